@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use jeton_core::backup::{self, Header, Plan, Survey};
+use jeton_core::backup::{self, BackupSummary, Header, Plan};
 use jeton_core::ids::{LogIndex, UnixMs};
 use jeton_core::inspect;
 use jeton_core::tables::{MemTables, ReadTables as _, Tables as _};
@@ -82,7 +82,7 @@ pub fn fuzz_backup(input: &[u8]) -> bool {
     let Ok(mut reader) = BackupReader::from_file(file, Path::new("backup")) else { return false };
     let Ok(header) = Header::decode(&reader.marker().opaque) else { return false };
 
-    let mut survey = Survey::default();
+    let mut survey = BackupSummary::default();
     let mut tables = MemTables::new();
     while let Ok(Some(page)) = reader.next_rows() {
         for (key, value) in page {

@@ -27,7 +27,7 @@ const MEMORY_BASE_BYTES: u64 = 8 << 20;
 const MEMORY_PER_INPUT_BYTE: u64 = 64;
 
 /// A fuzz target: a decoder with its seed corpus.
-pub struct Target {
+pub struct FuzzTarget {
     /// The name that selects the target.
     pub name: &'static str,
     seeds: fn() -> Vec<Vec<u8>>,
@@ -36,24 +36,24 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: &[Target] = &[
-    Target { name: "token", seeds: seeds::tokens, decode: callers::fuzz_token },
-    Target { name: "request", seeds: seeds::requests, decode: callers::fuzz_request },
-    Target { name: "json", seeds: seeds::json, decode: callers::fuzz_json },
-    Target { name: "form", seeds: seeds::forms, decode: jeton_server::fuzzing::form },
-    Target { name: "proxy", seeds: seeds::proxies, decode: jeton_server::fuzzing::proxy },
-    Target { name: "settings", seeds: seeds::settings, decode: callers::fuzz_settings },
-    Target { name: "import", seeds: seeds::imports, decode: callers::fuzz_import },
-    Target { name: "session", seeds: seeds::sessions, decode: callers::fuzz_session },
-    Target { name: "peer", seeds: seeds::peers, decode: jeton_raft::fuzzing::peer_message },
-    Target { name: "entry", seeds: seeds::entries, decode: state_machine::fuzz_entry },
-    Target { name: "row", seeds: seeds::rows, decode: state_machine::fuzz_row },
-    Target { name: "log", seeds: seeds::segments, decode: files::fuzz_log },
-    Target { name: "state", seeds: seeds::states, decode: files::fuzz_state },
-    Target { name: "backup", seeds: seeds::backups, decode: files::fuzz_backup },
+pub const TARGETS: &[FuzzTarget] = &[
+    FuzzTarget { name: "token", seeds: seeds::tokens, decode: callers::fuzz_token },
+    FuzzTarget { name: "request", seeds: seeds::requests, decode: callers::fuzz_request },
+    FuzzTarget { name: "json", seeds: seeds::json, decode: callers::fuzz_json },
+    FuzzTarget { name: "form", seeds: seeds::forms, decode: jeton_server::fuzzing::form },
+    FuzzTarget { name: "proxy", seeds: seeds::proxies, decode: jeton_server::fuzzing::proxy },
+    FuzzTarget { name: "settings", seeds: seeds::settings, decode: callers::fuzz_settings },
+    FuzzTarget { name: "import", seeds: seeds::imports, decode: callers::fuzz_import },
+    FuzzTarget { name: "session", seeds: seeds::sessions, decode: callers::fuzz_session },
+    FuzzTarget { name: "peer", seeds: seeds::peers, decode: jeton_raft::fuzzing::peer_message },
+    FuzzTarget { name: "entry", seeds: seeds::entries, decode: state_machine::fuzz_entry },
+    FuzzTarget { name: "row", seeds: seeds::rows, decode: state_machine::fuzz_row },
+    FuzzTarget { name: "log", seeds: seeds::segments, decode: files::fuzz_log },
+    FuzzTarget { name: "state", seeds: seeds::states, decode: files::fuzz_state },
+    FuzzTarget { name: "backup", seeds: seeds::backups, decode: files::fuzz_backup },
 ];
 
-impl Target {
+impl FuzzTarget {
     /// Returns the target with this name, if any.
     #[must_use]
     pub fn by_name(name: &str) -> Option<&'static Self> {

@@ -6,11 +6,11 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
-use jeton_fuzz::Target;
+use jeton_fuzz::FuzzTarget;
 
-static TARGET: LazyLock<&Target> = LazyLock::new(|| {
+static TARGET: LazyLock<&FuzzTarget> = LazyLock::new(|| {
     let name = std::env::var("FUZZ_TARGET").unwrap_or_default();
-    Target::by_name(&name).unwrap_or_else(|| panic!("there is no target {name:?}"))
+    FuzzTarget::by_name(&name).unwrap_or_else(|| panic!("there is no target {name:?}"))
 });
 
 #[allow(clippy::disallowed_methods)] // the files belong to this program alone

@@ -4,7 +4,7 @@
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use jeton_core::backup::{self, Survey};
+use jeton_core::backup::{self, BackupSummary};
 use jeton_core::codec::{self, DecodeError};
 use jeton_core::command::{Command, Entry, Operation};
 use jeton_core::ids::{DurationMs, LogIndex, UnixMs};
@@ -123,6 +123,6 @@ pub fn fuzz_row(input: &[u8]) -> bool {
     // The other row decoders may reject the row, but must not panic.
     let _ =
         (inspect::payload(key, &value), inspect::owning_tenant(key), backup::strip(key, &value));
-    let _ = Survey::default().add(key, &value);
+    let _ = BackupSummary::default().add(key, &value);
     readable
 }

@@ -4,7 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use jeton_core::text::hex;
-use jeton_fuzz::{TARGETS, Target};
+use jeton_fuzz::{FuzzTarget, TARGETS};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -53,7 +53,7 @@ fn mutate(input: &mut Vec<u8>, seeds: &[Vec<u8>], rng: &mut StdRng) {
 
 /// Runs the target `name` on its seeds and on mutations of them. Fails if the target panics.
 fn run_mutated_inputs(name: &str) {
-    let target = Target::by_name(name).expect("the target exists");
+    let target = FuzzTarget::by_name(name).expect("the target exists");
     let seeds = target.init_seeds();
     let run = |input: &[u8]| {
         let result = catch_unwind(AssertUnwindSafe(|| target.run(input)));
@@ -84,7 +84,7 @@ macro_rules! targets {
         })*
 
         #[test]
-        fn every_target_has_a_test() {
+        fn every_fuzz_target_has_a_test_with_mutated_inputs() {
             let names: Vec<_> = TARGETS.iter().map(|target| target.name).collect();
             assert_eq!(names, [$(stringify!($name)),*]);
         }
@@ -94,7 +94,7 @@ targets!(token request json form proxy settings import session peer entry row lo
 
 #[test]
 fn entry_with_a_million_empty_commands_is_refused_before_allocation() {
-    let target = Target::by_name("entry").expect("the target exists");
+    let target = FuzzTarget::by_name("entry").expect("the target exists");
     let _ = target.init_seeds();
 
     // Encode the start of a log entry by hand. The bytes are the encoding version (3), the number

@@ -16,11 +16,11 @@ pub fn clock_ns() -> u128 {
 }
 
 /// A handle to a child process. Dropping the handle kills the process.
-pub struct Actor {
+pub struct ChildProcess {
     child: Child,
 }
 
-impl Actor {
+impl ChildProcess {
     /// Runs the ignored test `test_name` in a child process, with the environment variable `name`
     /// set to `value`. Sends each stdout line that `parse` accepts to `line_sender`.
     pub fn start<T: Send + 'static>(

@@ -14,7 +14,7 @@ use jeton_client::{
 };
 use tokio::time::Instant;
 
-use crate::load::Load;
+use crate::load::RotationLoad;
 use crate::restored_node::{
     KEEP_CONFIRMATION, back_up, connect_when_ready, free_port, jeton, json, path_str, restore,
     start_node,
@@ -85,7 +85,7 @@ async fn restore_does_not_revive_tokens_that_were_revoked_after_the_backup() -> 
     // Take the backup from a follower, while rotations are running.
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("monday.backup");
-    let load = Load::start(&world, 8).await?;
+    let load = RotationLoad::start(&world, 8).await?;
     load.wait_for_rotations(200).await?;
     let follower = (world.cluster.leader(CALL_TIMEOUT).await? + 1) % 3;
     let created = back_up(&world.cluster.endpoints()[follower], &backup).await?;

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use crate::world::{CALL_TIMEOUT, STARTUP_TIMEOUT, TestWorld};
-use holder::Holder;
+use holder::LockHolderProcess;
 use reports::{HolderReport, LockHistory};
 
 const PROCESSES: usize = 3;
@@ -65,7 +65,7 @@ fn random_below(entropy: &SeededEntropy, bound: u64) -> Result<u64> {
 struct LockTest {
     world: TestWorld,
     rng: SeededEntropy,
-    holders: Vec<Holder>,
+    holders: Vec<LockHolderProcess>,
     reports: mpsc::UnboundedReceiver<HolderReport>,
     histories: Vec<LockHistory>,
     /// The node whose clock is ahead now, and by how many milliseconds.
@@ -89,7 +89,9 @@ impl LockTest {
         let (sender, reports) = mpsc::unbounded_channel();
         let endpoints = world.cluster.endpoints().join(",");
         let holders = (0..PROCESSES as u64)
-            .map(|index| Holder::start(&endpoints, seed ^ (index + 1) << 32, sender.clone()))
+            .map(|index| {
+                LockHolderProcess::start(&endpoints, seed ^ (index + 1) << 32, sender.clone())
+            })
             .collect::<Result<_>>()?;
 
         Ok(Self {

@@ -43,7 +43,8 @@ async fn expect_counts(node: &Client, families: usize, sessions: usize) -> Resul
 }
 
 #[tokio::test]
-async fn live_counts_agree_with_a_full_count_after_kills_a_restore_and_expiry() -> Result<()> {
+async fn counters_of_active_logins_stay_correct_after_node_kills_a_restore_and_expiry() -> Result<()>
+{
     let mut world = TestWorld::new(&[]).await?;
     let tenant = world.tenant()?;
 

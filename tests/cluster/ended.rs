@@ -89,7 +89,8 @@ async fn upgrade_keeps_records_that_an_older_release_restored() -> Result<()> {
 }
 
 #[tokio::test]
-async fn revocations_and_exceptions_apply_to_logins_expired_by_a_clock_jump() -> Result<()> {
+async fn login_revoked_during_a_clock_jump_stays_revoked_and_exempt_login_is_active_afterwards()
+-> Result<()> {
     let mut node = Node::new(binary()?).await?;
     let admin = node.client().admin();
     let secret = OauthSecret::random(&OsEntropy)?;

@@ -38,7 +38,11 @@ async fn log_in_concurrently(
 
 /// Lists the subject's families on every node until `stop` is set, and asserts that they never
 /// exceed the cap.
-fn spawn_cap_watchers(tenants: &[Tenant], subject: &str, stop: &Arc<AtomicBool>) -> Vec<Watcher> {
+fn spawn_cap_watchers(
+    tenants: &[Tenant],
+    subject: &str,
+    stop: &Arc<AtomicBool>,
+) -> Vec<CapCheckTask> {
     let watcher = |tenant: &Tenant| {
         let tenant = tenant.clone();
         let stop = Arc::clone(stop);
@@ -56,10 +60,10 @@ fn spawn_cap_watchers(tenants: &[Tenant], subject: &str, stop: &Arc<AtomicBool>)
     tenants.iter().map(watcher).collect()
 }
 
-type Watcher = tokio::task::JoinHandle<Result<usize, jeton_client::Error>>;
+type CapCheckTask = tokio::task::JoinHandle<Result<usize, jeton_client::Error>>;
 
 #[tokio::test]
-async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()> {
+async fn active_families_never_exceed_the_cap_during_a_thousand_concurrent_logins() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
 
@@ -139,7 +143,8 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
 }
 
 #[tokio::test]
-async fn deny_policy_admits_exactly_the_cap() -> Result<()> {
+async fn cap_with_the_deny_policy_accepts_logins_up_to_its_limit_and_refuses_the_rest() -> Result<()>
+{
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
 
@@ -188,7 +193,8 @@ async fn count_listed(tenant: &Tenant, families: &Families) -> Result<BTreeMap<F
 }
 
 #[tokio::test]
-async fn stable_families_are_listed_exactly_once_under_churn() -> Result<()> {
+async fn listing_returns_each_existing_family_once_while_others_are_created_and_revoked()
+-> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
     let stable = world.create_families("carol", 200).await?;

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use jeton_client::{Check, Cut, Validation};
 use jeton_core::reply::Refusal;
 
-use crate::load::Load;
+use crate::load::RotationLoad;
 use crate::world::{CALL_TIMEOUT, STARTUP_TIMEOUT, TestWorld};
 
 /// The number of reads that are queued at the frozen node when it resumes.
@@ -17,7 +17,7 @@ const READS: usize = 200;
 #[tokio::test]
 async fn frozen_leader_serves_no_stale_reads_after_resuming() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
-    let load = Load::start(&world, 16).await?;
+    let load = RotationLoad::start(&world, 16).await?;
     for round in 0..3 {
         let subject = format!("mallory-{round}");
         let families = world.create_families(&subject, 10).await?;
@@ -71,7 +71,7 @@ async fn frozen_leader_serves_no_stale_reads_after_resuming() -> Result<()> {
 #[tokio::test]
 async fn a_follower_that_was_frozen_catches_up_before_it_reads() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
-    let load = Load::start(&world, 16).await?;
+    let load = RotationLoad::start(&world, 16).await?;
     for round in 0..3 {
         let subject = format!("mallory-{round}");
         let families = world.create_families(&subject, 10).await?;

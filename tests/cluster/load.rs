@@ -10,13 +10,13 @@ use tokio::task::JoinHandle;
 use crate::world::{CALL_TIMEOUT, TestWorld, rotate_context};
 
 /// A group of background tasks, each of which keeps rotating the token of its own family.
-pub struct Load {
+pub struct RotationLoad {
     stop: Arc<AtomicBool>,
     rotations: Arc<AtomicU64>,
     callers: Vec<JoinHandle<Result<()>>>,
 }
 
-impl Load {
+impl RotationLoad {
     /// Starts `callers` callers. Their clients know all nodes, and fail over between them.
     pub async fn start(world: &TestWorld, callers: usize) -> Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));

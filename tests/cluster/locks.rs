@@ -68,7 +68,8 @@ async fn waiters_keep_their_queue_position_across_failovers() -> Result<()> {
 }
 
 #[tokio::test]
-async fn single_flight_that_outlasts_its_callers_deadline_still_shares_its_result() -> Result<()> {
+async fn waiting_caller_gets_the_shared_result_even_if_the_work_exceeds_the_workers_timeout()
+-> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let first_tenant = world.tenant_on(0)?;
     let second_tenant = world.tenant_on(1)?;
@@ -101,7 +102,8 @@ async fn single_flight_that_outlasts_its_callers_deadline_still_shares_its_resul
 }
 
 #[tokio::test]
-async fn a_hundred_callers_on_three_nodes_share_one_flight() -> Result<()> {
+async fn hundred_concurrent_single_flight_callers_run_the_work_once_and_share_its_result()
+-> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
     let executions = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));

@@ -8,7 +8,7 @@ use jeton_client::{Check, Client, Config, Cut, Validation};
 use jeton_core::reply::Refusal;
 use tokio::time::Instant;
 
-use crate::load::Load;
+use crate::load::RotationLoad;
 use crate::world::{CALL_TIMEOUT, STARTUP_TIMEOUT, TestWorld};
 
 /// The interval between two checks of a node's state.
@@ -26,9 +26,10 @@ async fn voters(world: &TestWorld) -> Result<Vec<u64>> {
 }
 
 #[tokio::test]
-async fn node_bootstrapped_from_a_base_file_serves_and_votes() -> Result<()> {
+async fn new_member_that_catches_up_from_a_base_file_serves_reads_and_can_become_leader()
+-> Result<()> {
     let mut world = TestWorld::new(&["--log-segment-bytes", "1048576"]).await?;
-    let load = Load::start(&world, 16).await?;
+    let load = RotationLoad::start(&world, 16).await?;
     let families = world.create_families("mallory", 2_000).await?;
     load.wait_for_rotations(500).await?;
 
@@ -120,9 +121,9 @@ async fn membership_changes_sent_to_a_follower_reach_the_leader() -> Result<()> 
 }
 
 #[tokio::test]
-async fn repeated_leadership_transfers_fail_no_calls() -> Result<()> {
+async fn no_call_fails_during_repeated_leadership_transfers() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
-    let load = Load::start(&world, 32).await?;
+    let load = RotationLoad::start(&world, 32).await?;
 
     for _ in 0..8 {
         load.wait_for_rotations(100).await?;
@@ -144,7 +145,7 @@ async fn removed_leader_steps_down_and_triggers_no_elections() -> Result<()> {
     let new_node = world.cluster.grow()?;
     world.cluster.join(new_node, true).await?;
     let families = world.create_families("mallory", 2).await?;
-    let load = Load::start(&world, 16).await?;
+    let load = RotationLoad::start(&world, 16).await?;
     load.wait_for_rotations(100).await?;
 
     // Remove the leader, and then revoke through a remaining member.
@@ -187,9 +188,9 @@ async fn removed_leader_steps_down_and_triggers_no_elections() -> Result<()> {
 }
 
 #[tokio::test]
-async fn rolling_restart_fails_no_calls() -> Result<()> {
+async fn no_call_fails_during_a_rolling_restart() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
-    let load = Load::start(&world, 16).await?;
+    let load = RotationLoad::start(&world, 16).await?;
 
     for node in 0..3 {
         load.wait_for_rotations(100).await?;
@@ -206,7 +207,7 @@ async fn rolling_restart_fails_no_calls() -> Result<()> {
 #[tokio::test]
 async fn a_node_that_lost_its_disk_is_refused_and_can_be_replaced() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
-    let load = Load::start(&world, 16).await?;
+    let load = RotationLoad::start(&world, 16).await?;
     let (leader, status) = leader_status(&world).await?;
     let damaged_node = (leader + 1) % 3;
     let id = world.cluster.status(damaged_node).await?.node_id;
@@ -265,7 +266,7 @@ async fn node_that_lost_only_its_log_refuses_to_start() -> Result<()> {
 #[tokio::test]
 async fn node_that_lost_its_log_and_state_is_refused_and_can_be_replaced() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
-    let load = Load::start(&world, 16).await?;
+    let load = RotationLoad::start(&world, 16).await?;
     load.wait_for_rotations(100).await?;
 
     let (leader, _) = leader_status(&world).await?;

@@ -87,7 +87,8 @@ fn count_outcomes(responses: Vec<OpaqueRotation>, generation: u64) -> Result<Rot
 }
 
 #[tokio::test]
-async fn concurrent_rotations_are_adopted_or_replayed_without_forking_the_family() -> Result<()> {
+async fn concurrent_refreshes_with_different_successors_advance_the_family_by_one_generation()
+-> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
     let first = new_token();
@@ -136,7 +137,8 @@ async fn concurrent_rotations_are_adopted_or_replayed_without_forking_the_family
 }
 
 #[tokio::test]
-async fn opaque_stampede_yields_one_successor_and_reuse_is_detected() -> Result<()> {
+async fn concurrent_refreshes_of_an_opaque_token_get_one_successor_and_later_reuse_is_detected()
+-> Result<()> {
     let world = TestWorld::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];

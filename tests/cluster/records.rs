@@ -138,7 +138,7 @@ async fn increment(tenant: &Tenant) -> Result<u64> {
 }
 
 #[tokio::test]
-async fn concurrent_compare_and_swap_loses_no_updates() -> Result<()> {
+async fn concurrent_compare_and_swap_writes_to_a_record_lose_no_updates() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let new = NewRecord::new("counter", digest("counter")).create_only().value("0");
     world.tenant()?.put_record(new, CALL_TIMEOUT).await?;

@@ -47,7 +47,8 @@ async fn increment(connection: &mut RedisConnection, keys: &[&str]) -> Result<Ve
 }
 
 #[tokio::test]
-async fn scripts_on_a_shared_key_run_once_and_in_connection_order() -> Result<()> {
+async fn redis_scripts_on_one_key_each_run_once_in_the_order_their_connection_sent_them()
+-> Result<()> {
     let world = start_multi_region(&[]).await?;
 
     let callers = (0..6).map(async |caller| {

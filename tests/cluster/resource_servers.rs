@@ -11,7 +11,7 @@ use jeton_client::{Claims, Client, Config, NewSession, Position, Verdict, ViewOp
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::actor::{Actor, clock_ns};
+use crate::actor::{ChildProcess, clock_ns};
 use crate::world::{CALL_TIMEOUT, CLIENT, TENANT, TestWorld};
 
 /// The environment variable that passes the endpoints and the sessions' positions to the child,
@@ -24,7 +24,7 @@ const PAUSE_THRESHOLD_NS: u128 = 100_000_000;
 
 /// The view's verdict on a session, and the time of the check.
 #[derive(Debug, Clone, Copy)]
-struct Decision {
+struct SessionCheckResult {
     session: usize,
     verdict: VerdictKind,
     checked_ns: u128,
@@ -37,7 +37,7 @@ enum VerdictKind {
     Stale,
 }
 
-impl Decision {
+impl SessionCheckResult {
     fn print(self) {
         let Self { session, verdict, checked_ns } = self;
         println!("\nsaid {session} {verdict:?} {checked_ns}");
@@ -98,7 +98,7 @@ async fn child_process() -> Result<()> {
                     });
                 last_verdicts[number] = Some((verdict, checked_ns));
                 if should_report {
-                    Decision { session: number, verdict, checked_ns }.print();
+                    SessionCheckResult { session: number, verdict, checked_ns }.print();
                 }
             }
         }
@@ -124,7 +124,7 @@ async fn paused_resource_server_never_accepts_a_revoked_session_after_the_stalen
     }
 
     let settings = format!("{} {}", world.cluster.endpoints().join(","), positions.join(","));
-    let mut server = Server::start(&settings, pauses.len())?;
+    let mut server = ResourceServerProcess::start(&settings, pauses.len())?;
     for (number, pause) in pauses.into_iter().enumerate() {
         while server.last_verdicts[number] != Some(VerdictKind::Active) {
             server.next_decision().await?;
@@ -167,21 +167,26 @@ async fn paused_resource_server_never_accepts_a_revoked_session_after_the_stalen
 }
 
 /// A resource server process, with its latest verdict on each session.
-struct Server {
-    process: Actor,
-    decisions: mpsc::UnboundedReceiver<Decision>,
+struct ResourceServerProcess {
+    process: ChildProcess,
+    decisions: mpsc::UnboundedReceiver<SessionCheckResult>,
     last_verdicts: Vec<Option<VerdictKind>>,
 }
 
-impl Server {
+impl ResourceServerProcess {
     fn start(settings: &str, sessions: usize) -> Result<Self> {
         let (sender, decisions) = mpsc::unbounded_channel();
         let test_name = "resource_servers::child_process";
-        let process = Actor::start(test_name, (SERVER_ENV, settings), Decision::parse, sender)?;
+        let process = ChildProcess::start(
+            test_name,
+            (SERVER_ENV, settings),
+            SessionCheckResult::parse,
+            sender,
+        )?;
         Ok(Self { process, decisions, last_verdicts: vec![None; sessions] })
     }
 
-    async fn next_decision(&mut self) -> Result<Decision> {
+    async fn next_decision(&mut self) -> Result<SessionCheckResult> {
         let decision = timeout(CALL_TIMEOUT, self.decisions.recv()).await.context("no verdict")?;
         let decision = decision.context("the resource server has exited")?;
         self.last_verdicts[decision.session] = Some(decision.verdict);

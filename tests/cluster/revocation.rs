@@ -81,7 +81,7 @@ async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
 }
 
 #[tokio::test]
-async fn no_rotation_or_creation_escapes_a_concurrent_cutoff() -> Result<()> {
+async fn revoking_a_subject_also_ends_tokens_from_concurrent_rotations_and_logins() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
     for round in 0..10 {

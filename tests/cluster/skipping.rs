@@ -64,7 +64,8 @@ async fn connect_redis(cluster: &Cluster, node: usize) -> Result<RedisConnection
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
-async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction() -> Result<()> {
+async fn cluster_crashed_by_a_transaction_recovers_by_skipping_it_as_the_manual_describes()
+-> Result<()> {
     let released = released::binary("0.2.0")?;
     let home = tempfile::tempdir()?;
     let dir = home.path();

@@ -80,7 +80,8 @@ async fn join_callers(callers: Callers) -> Result<(usize, BTreeSet<String>, Refr
 }
 
 #[tokio::test]
-async fn stampede_causes_one_rotation_and_at_most_five_commands() -> Result<()> {
+async fn concurrent_refreshes_of_one_token_cause_one_rotation_and_at_most_five_log_commands()
+-> Result<()> {
     let world = TestWorld::new(NO_MAINTENANCE_FLAGS).await?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let family = world.create_families("alice", 1).await?.remove(0);
@@ -99,7 +100,8 @@ async fn stampede_causes_one_rotation_and_at_most_five_commands() -> Result<()> 
 }
 
 #[tokio::test]
-async fn stampede_yields_one_successor_when_the_leader_is_killed() -> Result<()> {
+async fn concurrent_refreshes_of_one_token_get_the_same_successor_when_the_leader_is_killed()
+-> Result<()> {
     let mut world = TestWorld::new(NO_MAINTENANCE_FLAGS).await?;
     let mut token = world.create_families("bob", 1).await?.remove(0).token;
     // Run three rounds, which kill the leader before any caller has a response, after the first

@@ -12,7 +12,7 @@ use jeton_client::{ApiKey, Client, Config, NewFamily, OsEntropy, Role, Rotation,
 use jeton_harness::cluster::ClusterSpec;
 use jeton_harness::ports::free_address;
 use jeton_harness::process::{Process, ProcessSpec};
-use jeton_pki::{Authority, Purpose};
+use jeton_pki::{Authority, CertificatePurpose};
 use tokio::process::Command;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -150,13 +150,13 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
 }
 
 /// Background callers that rotate tokens continuously.
-struct Load {
+struct TlsRotationLoad {
     stop: Arc<AtomicBool>,
     rotated: Arc<AtomicU64>,
     callers: Vec<JoinHandle<Result<()>>>,
 }
 
-impl Load {
+impl TlsRotationLoad {
     async fn start(config: Config, callers: usize) -> Result<Self> {
         let stop = Arc::<AtomicBool>::default();
         let rotated = Arc::<AtomicU64>::default();
@@ -211,7 +211,7 @@ impl TlsFiles {
     /// Issues the certificate and key that all nodes share, with one name per node.
     fn issue_certificate(&self, authority: &Authority) -> Result<()> {
         let names = ["one.test", "two.test", "three.test", "localhost", "127.0.0.1"];
-        let issued = authority.issue(Purpose::Node, &names.map(str::to_owned), DAY)?;
+        let issued = authority.issue(CertificatePurpose::Node, &names.map(str::to_owned), DAY)?;
         self.write("key.pem", &issued.key)?;
         self.write("cert.pem", &issued.certificate)
     }
@@ -249,7 +249,8 @@ fn reload_all(world: &mut TestWorld) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn enabling_tls_and_access_control_and_rotating_the_ca_fails_no_calls() -> Result<()> {
+async fn no_call_fails_while_tls_and_access_control_are_enabled_and_the_ca_is_replaced()
+-> Result<()> {
     let dir = tempfile::tempdir()?;
     let files = TlsFiles(dir.path().to_owned());
     files.write("jeton.toml", "")?;
@@ -257,7 +258,7 @@ async fn enabling_tls_and_access_control_and_rotating_the_ca_fails_no_calls() ->
     spec.flags = ["--config".into(), files.0.join("jeton.toml").into()].to_vec();
     let mut world = TestWorld::start(spec).await?;
     let endpoints = world.cluster.endpoints();
-    let plaintext_load = Load::start(Config::new(endpoints.clone()), 4).await?;
+    let plaintext_load = TlsRotationLoad::start(Config::new(endpoints.clone()), 4).await?;
 
     // Step 1: accept TLS as well as plaintext, and move the callers to TLS.
     let (old_ca, _) = Authority::new("first", DAY)?;
@@ -276,7 +277,7 @@ async fn enabling_tls_and_access_control_and_rotating_the_ca_fails_no_calls() ->
         let tls = Tls::new().authorities(&authorities);
         move |config: Config| config.tls(tls.clone())
     };
-    let load = Load::start(with_tls(Config::new(endpoints.clone())), 4).await?;
+    let load = TlsRotationLoad::start(with_tls(Config::new(endpoints.clone())), 4).await?;
     plaintext_load.finish().await?;
 
     // Step 2: require TLS.
@@ -291,7 +292,8 @@ async fn enabling_tls_and_access_control_and_rotating_the_ca_fails_no_calls() ->
     web.grant(Role::AuthServer, None);
     admin.set_identity(&web, Some((&key, None)), CALL_TIMEOUT).await?;
     let with_api_key = move |config: Config| with_tls(config).api_key(key.clone());
-    let authenticated_load = Load::start(with_api_key(Config::new(endpoints.clone())), 4).await?;
+    let authenticated_load =
+        TlsRotationLoad::start(with_api_key(Config::new(endpoints.clone())), 4).await?;
     load.finish().await?;
 
     world.cluster.set_client_configurator(with_api_key.clone());

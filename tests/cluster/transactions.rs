@@ -157,7 +157,8 @@ async fn token_reuse_revokes_the_family_and_rolls_back_the_transaction() -> Resu
 /// Sends many transactions that rotate the same token to three nodes, while the leader is killed.
 /// All transactions must get the same successor, and each must write its own record.
 #[tokio::test]
-async fn concurrent_transactions_share_one_rotation_and_all_commit() -> Result<()> {
+async fn concurrent_transactions_that_rotate_one_token_all_commit_with_the_same_successor()
+-> Result<()> {
     const CALLERS: usize = 60;
     let mut world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
@@ -261,7 +262,7 @@ async fn write(tenant: &Tenant, fence: Fence) -> Result<Option<u64>> {
 }
 
 #[tokio::test]
-async fn a_guarded_record_accepts_no_stale_fence() -> Result<()> {
+async fn record_protected_by_a_lock_refuses_writes_with_an_outdated_fence() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
     let ttl = Duration::from_millis(500);
@@ -295,7 +296,7 @@ async fn a_guarded_record_accepts_no_stale_fence() -> Result<()> {
 /// leaders are being killed. Some callers sleep until their lease has expired. No version of the
 /// record may have a lower fence than the version before it.
 #[tokio::test]
-async fn slow_holders_never_overwrite_later_holders() -> Result<()> {
+async fn former_lock_holder_never_overwrites_the_record_written_by_a_later_holder() -> Result<()> {
     const HOLDERS: usize = 6;
     const ROUNDS: usize = 12;
     let mut world = TestWorld::new(&[]).await?;

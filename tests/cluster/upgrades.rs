@@ -14,7 +14,7 @@ use jeton_harness::recorder::Recorder;
 use jeton_harness::workload::{Drill, Plan};
 use tokio::time::Instant;
 
-use crate::load::Load;
+use crate::load::RotationLoad;
 use crate::released;
 use crate::world::{
     CALL_TIMEOUT, STARTUP_TIMEOUT, TestWorld, binary, levels, rotate_context, wait_for_latest_level,
@@ -146,7 +146,7 @@ async fn upgrade_under_load(version: &str) -> Result<()> {
     let first = world.tenant()?.put_record(request.clone(), CALL_TIMEOUT).await?;
     world.tenant()?.create_session(NewSession::new("alices", "alice"), CALL_TIMEOUT).await?;
 
-    let load = Load::start(&world, 8).await?;
+    let load = RotationLoad::start(&world, 8).await?;
     for node in 0..world.cluster.len() {
         restart_with(&mut world.cluster, node, &new_binary).await?;
 
@@ -299,12 +299,12 @@ async fn expect_active(world: &TestWorld, node: usize, family: &Issued) -> Resul
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
-async fn mixed_releases_exchange_base_files_and_rollback_fails_after_the_level_rises() -> Result<()>
-{
+async fn old_and_new_nodes_accept_each_others_base_files_and_a_raised_level_prevents_rollback()
+-> Result<()> {
     let released = released::binary(released::OLDEST)?;
     let new_binary = binary()?;
     let mut world = TestWorld::start(spec(&released)).await?;
-    let load = Load::start(&world, 8).await?;
+    let load = RotationLoad::start(&world, 8).await?;
     let families = world.create_families("mallory", 500).await?;
     let Rotation::Rotated(head) =
         world.tenant()?.rotate(&families[0].token, rotate_context(), CALL_TIMEOUT).await?
@@ -387,7 +387,7 @@ async fn mixed_releases_exchange_base_files_and_rollback_fails_after_the_level_r
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
 #[allow(clippy::disallowed_methods, reason = "the test writes a configuration file")]
-async fn directories_of_all_releases_open_with_either_engine() -> Result<()> {
+async fn data_directory_of_every_release_opens_with_both_storage_engines() -> Result<()> {
     let scratch = jeton_harness::scratch::Scratch::new()?;
     let config = scratch.path().join("jeton.toml");
     for version in [released::OLDEST, "0.2.0", released::LATEST] {

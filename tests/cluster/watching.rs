@@ -168,7 +168,8 @@ async fn view_denies_a_token_soon_after_its_revocation() -> Result<()> {
 }
 
 #[tokio::test]
-async fn view_without_quorum_fails_closed_and_recovers() -> Result<()> {
+async fn view_reports_stale_while_the_cluster_has_no_quorum_and_recovers_afterwards() -> Result<()>
+{
     let mut world = TestWorld::new(&[]).await?;
     let tenant = world.tenant()?;
     let options = ViewOptions { max_staleness: Duration::from_secs(2), ..ViewOptions::default() };

@@ -32,7 +32,7 @@ fn tests_enable_no_extra_features_in_shared_dependencies() {
 }
 
 #[test]
-fn no_package_turns_on_planted_faults() {
+fn no_package_enables_the_deliberate_bugs_that_are_meant_for_the_simulation() {
     let packages = packages("normal,dev");
     let core = packages.iter().find(|package| package.starts_with("jeton-core "));
     assert!(!core.expect("the core is in the tree").contains("planted-faults"));

@@ -77,7 +77,7 @@ fn paths_in_the_documents_exist() {
 /// Each "How to add" section of `extending.md` ends with an example identifier and a list of files.
 /// Checks that each of those files contains the identifier.
 #[test]
-fn how_to_examples_appear_in_every_listed_file() {
+fn each_example_identifier_in_the_extension_guide_appears_in_the_files_listed_for_it() {
     let root = super::root();
     let text = std::fs::read_to_string(root.join("docs/contributors/extending.md"))
         .expect("a readable document");

@@ -194,7 +194,7 @@ const PROPOSERS: [&str; 2] =
     ["crates/server-base/src/admission/permit.rs", "crates/server-base/src/audit.rs"];
 
 #[test]
-fn server_proposes_commands_only_through_admission_permits_and_the_audit_log() {
+fn only_admission_control_and_the_audit_log_propose_commands_in_the_server() {
     let mut found = Vec::new();
     for path in super::files(&super::root().join("crates"), "rs") {
         let text = std::fs::read_to_string(&path).expect("source is text");

@@ -337,7 +337,7 @@ fn example_violations(name: &str, files: &[(&str, &str)]) -> Vec<String> {
 }
 
 #[test]
-fn upward_import_is_detected_in_every_syntax() {
+fn import_from_a_higher_layer_is_detected_in_every_syntax() {
     for code in [
         "use crate::high;",
         "use crate::{low::{b, c}, high::X};",
@@ -362,7 +362,7 @@ fn comments_strings_and_test_code_are_not_imports() {
 }
 
 #[test]
-fn only_the_rules_layer_of_core_may_have_a_cycle() {
+fn import_cycle_is_reported_except_in_the_marked_layer_of_the_core_crate() {
     let files = [("a.rs", "use crate::b::B;"), ("b.rs", "use super::a::A;")];
     assert_eq!(example_violations("x", &files), ["a cycle: a.rs uses b, b.rs uses a"]);
     assert_eq!(example_violations("core", &files), [""; 0]);

@@ -119,7 +119,7 @@ impl Callers {
         // The liveness check ends the injection of random faults. Each check after it requests the
         // specific faults that it needs.
         invariants::liveness::verify(self).await?;
-        invariants::late_copies::verify(self).await?;
+        invariants::delayed_requests::verify(self).await?;
         invariants::latency::verify(self).await?;
         invariants::acknowledged::verify(self).await?;
         let is_long = self.cluster.operations_min > 0;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use jeton_server::config::Timing;
-use jeton_storage::disk::Loss;
+use jeton_storage::disk::CrashLoss;
 use rand::Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use turmoil::Sim;
@@ -238,7 +238,7 @@ impl FaultInjector {
     fn cut_power(&mut self, sim: &mut Sim<'_>, spared: Option<usize>, ends_at: Duration) {
         for node in 1..=self.machines.len() {
             if Some(node) != spared && !self.machine(node).is_down.get() {
-                self.crash_with_loss(sim, node, Loss::Unsynced);
+                self.crash_with_loss(sim, node, CrashLoss::Unsynced);
                 self.scheduled.push((ends_at, ScheduledAction::Start(node)));
             }
         }
@@ -458,7 +458,8 @@ impl FaultInjector {
     fn crash(&mut self, sim: &mut Sim<'_>, node: usize) {
         // A killed process loses no written data. A power cut loses a random part of the unsynced
         // data.
-        let loss = if chance(30) { Loss::Nothing } else { Loss::Some(choose(Rng::random)) };
+        let loss =
+            if chance(30) { CrashLoss::Nothing } else { CrashLoss::Some(choose(Rng::random)) };
         self.crash_with_loss(sim, node, loss);
 
         let delay = if chance(30) {
@@ -469,7 +470,7 @@ impl FaultInjector {
         self.scheduled.push((now() + delay, ScheduledAction::Start(node)));
     }
 
-    fn crash_with_loss(&mut self, sim: &mut Sim<'_>, node: usize, loss: Loss) {
+    fn crash_with_loss(&mut self, sim: &mut Sim<'_>, node: usize, loss: CrashLoss) {
         self.record_event(format_args!("node {node} crashes: {loss:?}"));
         let machine = self.machine(node);
         // Crash the disk first, so that nothing is written while the process is dropped.
@@ -488,7 +489,7 @@ impl FaultInjector {
                 if machine.is_down.replace(false) && !self.control.is_removed(node) {
                     machine.repair_disk();
                     machine.may_stop.set(false);
-                    machine.disk.crash(Loss::Nothing);
+                    machine.disk.crash(CrashLoss::Nothing);
                     self.counts.upgrades += usize::from(chance(50) && machine.upgrade());
                     self.record_event(format_args!("node {node} starts"));
                     sim.bounce(address(node));

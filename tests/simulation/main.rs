@@ -72,14 +72,14 @@ const FAULTS_DISABLED_MESSAGE: &str =
 
 /// A test case, listed and filtered as in Rust's standard test harness.
 struct Test {
-    check: Check,
+    check: PassCondition,
     /// Whether the test is so slow that it runs only in the scheduled CI checks. An ordinary test
     /// run reports it as ignored.
     is_scheduled: bool,
 }
 
 /// The condition that a test checks.
-enum Check {
+enum PassCondition {
     /// The simulation with this seed must pass. If `repeat` is set, it runs twice, and both runs
     /// must produce the same report.
     Seed { seed: u64, repeat: bool },
@@ -169,14 +169,14 @@ fn tests() -> Result<Vec<Test>> {
         &regressions[..regressions.len().saturating_sub(RECENT_REGRESSION_COUNT)];
 
     let planted = Fault::ALL.iter().map(|fault| Test {
-        check: Check::Planted(*fault),
+        check: PassCondition::Planted(*fault),
         is_scheduled: LIKELY_SEEDS.iter().any(|(slow, _)| slow == fault),
     });
 
     let seeds =
         SEEDS.iter().chain(&regressions).chain(&LOCAL_SEEDS).chain(&OUTAGE_SEEDS).enumerate();
     let seeds = seeds.map(|(index, &seed)| Test {
-        check: Check::Seed { seed, repeat: index < REPEATED_SEED_COUNT },
+        check: PassCondition::Seed { seed, repeat: index < REPEATED_SEED_COUNT },
         is_scheduled: older_regressions.contains(&seed),
     });
     Ok(planted.chain(seeds).collect())
@@ -188,14 +188,16 @@ impl fmt::Display for Test {
             f.write_str("scheduled::")?;
         }
         match &self.check {
-            Check::Seed { seed, repeat: false } => write!(f, "seed_{seed}_passes"),
-            Check::Seed { seed, repeat: true } => write!(f, "seed_{seed}_passes_twice_alike"),
-            Check::Planted(fault) => write!(f, "planted::{fault:?}_is_found"),
+            PassCondition::Seed { seed, repeat: false } => write!(f, "seed_{seed}_passes"),
+            PassCondition::Seed { seed, repeat: true } => {
+                write!(f, "seed_{seed}_passes_twice_alike")
+            }
+            PassCondition::Planted(fault) => write!(f, "planted::{fault:?}_is_found"),
         }
     }
 }
 
-impl Check {
+impl PassCondition {
     /// Runs the check, and returns a one-line summary.
     fn run(&self) -> Result<String> {
         match *self {

@@ -17,7 +17,7 @@ use jeton_storage::disk::MemDisk;
 use parking_lot::Mutex;
 
 use crate::network::{SimulatedNetwork, listen};
-use crate::regions::Regions;
+use crate::regions::RegionRoundTrips;
 use crate::{work, world};
 
 /// The client port of every node. The peer port is `CLIENT_PORT + 1`.
@@ -53,7 +53,7 @@ pub struct ClusterConfig {
     pub timing: Timing,
     /// The round-trip times between the nodes' regions. If `None`, each message has a random
     /// latency.
-    pub regions: Option<Regions>,
+    pub regions: Option<RegionRoundTrips>,
     /// Whether the membership changes. If so, a spare node waits to be added.
     pub changes_members: bool,
     /// Whether all members run a release that supports the Redis protocol.

@@ -18,9 +18,9 @@ const JITTER: Duration = Duration::from_millis(2);
 
 /// The round-trip times between three regions, in milliseconds.
 #[derive(Debug, Clone, Copy)]
-pub struct Regions([u64; 3]);
+pub struct RegionRoundTrips([u64; 3]);
 
-impl Regions {
+impl RegionRoundTrips {
     pub fn random() -> Self {
         Self(choose(|rng| *ROUND_TRIP_PRESETS.choose(rng).unwrap_or(&ROUND_TRIP_PRESETS[0])))
     }

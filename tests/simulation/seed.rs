@@ -17,7 +17,7 @@ use crate::callers::Callers;
 use crate::control::FaultControl;
 use crate::faults::{FaultCounts, FaultInjector};
 use crate::node::{CALLERS_HOST, ClusterConfig, Machine, address};
-use crate::regions::Regions;
+use crate::regions::RegionRoundTrips;
 use crate::world::{chance, choose, now};
 use crate::{work, world};
 
@@ -99,7 +99,7 @@ fn simulate(seed: u64) -> Result<Report> {
     let old_level = Level(choose(|rng| rng.random_range(0..Level::KNOWN.0)));
     let old_percent = if chance(30) && seed < FIRST_LOCAL_CHECKS_SEED { 50 } else { 0 };
     cluster.supports_redis = old_percent == 0 || old_level >= Level::OF_KEYS;
-    cluster.regions = has_regions.then(Regions::random);
+    cluster.regions = has_regions.then(RegionRoundTrips::random);
     let tick_ms = if has_regions { 2 } else { (delay_ms / 5).clamp(1, 5) };
     println!("{cluster:?}; without regions, messages take up to {delay_ms} ms");
 

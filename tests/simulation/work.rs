@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use jeton_storage::background::{self, Work};
+use jeton_storage::background::{self, BackgroundTask};
 use rand::Rng;
 use tokio::runtime::{Handle, Id};
 
@@ -30,7 +30,7 @@ pub fn register_fsync_delay(fsync_delay_ms: Rc<Cell<u64>>) {
     FSYNC_DELAYS_MS.with_borrow_mut(|delays| delays.insert(Handle::current().id(), fsync_delay_ms));
 }
 
-fn schedule(name: &str, work: Work) {
+fn schedule(name: &str, work: BackgroundTask) {
     // If there is no runtime, the node has just crashed, so drop the job.
     let Ok(runtime) = Handle::try_current() else { return };
 

@@ -38,14 +38,14 @@ use clock::ClusterClock;
 use copy::Copier;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::TenantScoped;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, print_stderr, time};
 use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
 use journal::Journal;
-use overview::Overview;
-use owners::Owners;
-use report::PassCounts;
+use overview::DryRunSummary;
+use owners::KeyOwnerResolver;
+use report::CopyPassCounts;
 use scan::{KeyFilter, Scan};
 use server::ConnectOptions;
 use source::RedisSource;
@@ -130,7 +130,7 @@ pub fn run(args: TenantScoped<ImportCommand>, format: Format) -> CommandFuture<'
 async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Result<Exit> {
     let TenantScoped { connection, tenant, command: ImportCommand::Import(redis) } = args;
     let address = Address::parse(&redis.url).map_err(|reason| {
-        Usage::error(format!("the URL of Redis {reason}: write redis://host:6379/0"))
+        UsageError::error(format!("the URL of Redis {reason}: write redis://host:6379/0"))
     })?;
 
     let config = connect::config(&connection)?;
@@ -149,7 +149,7 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
     let follows_changes = !redis.once && !redis.dry_run;
     let mut source = RedisSource::connect(address, &connect_options, follows_changes).await?;
     let outage_timeout = if follows_changes { timeout.max(OUTAGE_TIMEOUT) } else { timeout };
-    let owners = Owners::fetch(&mut target, tenant.clone(), outage_timeout).await?;
+    let owners = KeyOwnerResolver::fetch(&mut target, tenant.clone(), outage_timeout).await?;
     target.outage_timeout = outage_timeout;
 
     let database_notes = source.other_databases.iter().map(|(db, keys)| {
@@ -158,7 +158,7 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
     let notes: Vec<String> = database_notes.collect();
 
     let (printout, is_success) = if redis.dry_run {
-        let mut overview = Overview::default();
+        let mut overview = DryRunSummary::default();
         let mut scan = Scan::new(redis.key_filter());
         while let Some(page) = scan.next_page(&mut source).await? {
             page.keys.iter().for_each(|key| overview.add(key, &owners));
@@ -200,8 +200,8 @@ async fn copy(
     args: &RedisArgs,
     notes: &[String],
     format: Format,
-) -> anyhow::Result<PassCounts> {
-    let mut totals = PassCounts::default();
+) -> anyhow::Result<CopyPassCounts> {
+    let mut totals = CopyPassCounts::default();
     let mut signals = UnixSignals::shutdown()?;
 
     let has_restarted = copier.has_redis_restarted() && !args.again;
@@ -233,7 +233,7 @@ async fn copy(
         if has_same_refusals {
             counts.refused.0.clear();
         }
-        if counts != PassCounts::default() {
+        if counts != CopyPassCounts::default() {
             format.print_next(&counts.printout())?;
         }
     }
@@ -250,7 +250,7 @@ async fn copy(
 /// first.
 async fn copy_all(
     copier: &mut Copier<'_>,
-    totals: &mut PassCounts,
+    totals: &mut CopyPassCounts,
     signals: &mut UnixSignals,
 ) -> anyhow::Result<()> {
     let is_stopped = AtomicBool::new(false);

@@ -50,7 +50,7 @@ use duplicates::{DuplicateFinder, Duplicates};
 use entry::{RowContent, RowParser};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::Connection;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, duration, time};
 use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::parallel;
@@ -58,7 +58,7 @@ use jeton_cli_base::runtime::progress::Progress;
 use names::Field;
 use report::{ImportOutcome, ImportReport};
 use rows::{Row, RowError, Rows};
-use source::Source;
+use source::ExportReader;
 use transfer::TokenImporter;
 
 /// The record kind under which a tenant stores the digests of completely imported files.
@@ -161,8 +161,9 @@ async fn import(
     format: Format,
 ) -> anyhow::Result<Exit> {
     let name = args.file.display();
-    let source = Source::open(&args.file);
-    let source = source.map_err(|error| Usage::error(format!("{name} can't be read: {error}")))?;
+    let source = ExportReader::open(&args.file);
+    let source =
+        source.map_err(|error| UsageError::error(format!("{name} can't be read: {error}")))?;
     let mut file = ExportFile { args, source, duplicates: Arc::default() };
     let mut parser = file.build_parser()?;
 
@@ -200,7 +201,8 @@ async fn import(
         // Some errors, such as a suspended user, can only be detected by the cluster. Do a dry run
         // to find them before anything is written.
         let mut dry_run_report = file.validate_rows(&parser, expiry_max)?;
-        file.send_rows(&parser, &new_importer(true), Pass::Active, &mut dry_run_report).await?;
+        file.send_rows(&parser, &new_importer(true), RowSelection::Active, &mut dry_run_report)
+            .await?;
         if dry_run_report.invalid > 0 {
             report = dry_run_report;
             report.active = report.imported;
@@ -215,8 +217,8 @@ async fn import(
         let importer = new_importer(args.dry_run);
         // Process the revoked and expired rows first. If an earlier import stored their tokens,
         // those tokens should be revoked as soon as possible.
-        file.send_rows(&parser, &importer, Pass::Ended, &mut report).await?;
-        file.send_rows(&parser, &importer, Pass::Active, &mut report).await?;
+        file.send_rows(&parser, &importer, RowSelection::Ended, &mut report).await?;
+        file.send_rows(&parser, &importer, RowSelection::Active, &mut report).await?;
         if args.dry_run { ImportOutcome::DryRun } else { ImportOutcome::Imported }
     };
 
@@ -243,7 +245,7 @@ async fn was_imported(tenant: &Tenant, key: KeyDigest, timeout: Duration) -> any
 /// Selects which rows of the file are sent to the cluster: the active ones, or the revoked and
 /// expired ones.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Pass {
+enum RowSelection {
     Active,
     Ended,
 }
@@ -251,7 +253,7 @@ enum Pass {
 /// The export file, and the flags that control its parsing.
 struct ExportFile<'a> {
     args: &'a ImportArgs,
-    source: Source,
+    source: ExportReader,
     duplicates: Arc<Duplicates>,
 }
 
@@ -265,7 +267,7 @@ impl ImportArgs {
 
     /// Creates a usage error that concerns the whole file.
     fn file_error(&self, reason: impl std::fmt::Display) -> anyhow::Error {
-        Usage::error(format!("{}: {reason}", self.file.display()))
+        UsageError::error(format!("{}: {reason}", self.file.display()))
     }
 }
 
@@ -380,13 +382,13 @@ impl ExportFile<'_> {
         &mut self,
         parser: &RowParser,
         importer: &Arc<TokenImporter>,
-        pass: Pass,
+        pass: RowSelection,
         report: &mut ImportReport,
     ) -> anyhow::Result<()> {
         let (count, label) = match pass {
-            Pass::Active if importer.is_dry_run => (report.active, "checking tokens"),
-            Pass::Active => (report.active, "importing tokens"),
-            Pass::Ended => (report.revocation_candidates, "checking ended tokens"),
+            RowSelection::Active if importer.is_dry_run => (report.active, "checking tokens"),
+            RowSelection::Active => (report.active, "importing tokens"),
+            RowSelection::Ended => (report.revocation_candidates, "checking ended tokens"),
         };
         if count == 0 {
             return Ok(());
@@ -397,8 +399,10 @@ impl ExportFile<'_> {
             .parsed_rows(parser)?
             .filter_map(|row| row.map(|(line, content)| Some((line, content.ok()?))).transpose());
         let rows = rows.filter(|row| match row {
-            Ok((_, RowContent::Active(_))) => pass == Pass::Active,
-            Ok((_, RowContent::Skipped(_, digest))) => pass == Pass::Ended && digest.is_some(),
+            Ok((_, RowContent::Active(_))) => pass == RowSelection::Active,
+            Ok((_, RowContent::Skipped(_, digest))) => {
+                pass == RowSelection::Ended && digest.is_some()
+            }
             Err(_) => true,
         });
 

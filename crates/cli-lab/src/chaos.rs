@@ -17,7 +17,7 @@ use jeton_harness::distances::RoundTrips;
 use parking_lot::Mutex;
 
 use crate::demo::random_seed;
-use crate::demo::view::View;
+use crate::demo::view::ProgressDisplay;
 use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Printout, print_stderr};
@@ -139,7 +139,7 @@ async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
         settings: args.settings,
     };
 
-    let view = Mutex::new(View::new());
+    let view = Mutex::new(ProgressDisplay::new());
     let run = chaos::run(&plan, |message| view.lock().print_event(message));
     let result = unless_interrupted(with_timer_bar("attacking", plan.duration, run)).await;
     let report = result.with_context(|| format!("the run failed (--seed {seed})"))?;

@@ -24,7 +24,7 @@ use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::interrupt::unless_interrupted;
 use report::{is_ok, printout};
-use view::{NodeLine, View};
+use view::{NodeLine, ProgressDisplay};
 
 /// Timeout for the three nodes to form a cluster.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -93,7 +93,7 @@ pub fn run(args: DemoArgs, format: Format) -> CommandFuture<'static> {
 
 async fn demonstrate(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
     let seed = args.seed.map_or_else(random_seed, Ok)?;
-    let view = Arc::new(Mutex::new(View::new()));
+    let view = Arc::new(Mutex::new(ProgressDisplay::new()));
     let result = unless_interrupted(run_drill(&args, seed, &view)).await;
     view.lock().finish();
     let drill = result.with_context(|| format!("the demo failed (--seed {seed})"))?;
@@ -113,7 +113,11 @@ async fn demonstrate(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
     Ok(if ok { Exit::Ok } else { Exit::Refused })
 }
 
-async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyhow::Result<Drill> {
+async fn run_drill(
+    args: &DemoArgs,
+    seed: u64,
+    view: &Arc<Mutex<ProgressDisplay>>,
+) -> anyhow::Result<Drill> {
     let binary = std::env::current_exe().context("can't find this program")?;
     let settings = args.settings.clone();
     let spec = ClusterSpec { tls: args.tls, settings, ..ClusterSpec::new(binary, 3) };
@@ -167,7 +171,7 @@ async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyho
 
 /// Polls the nodes' status and updates the progress display, until the task is aborted.
 async fn update_view(
-    view: Arc<Mutex<View>>,
+    view: Arc<Mutex<ProgressDisplay>>,
     recorder: Recorder,
     names: Vec<String>,
     clients: Vec<Client>,

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_may_be_repeated_or_listed() {
+    fn endpoint_flag_may_be_repeated_or_hold_a_list() {
         for line in [
             "jeton cluster status --endpoint a:1 --endpoint b:2",
             "jeton cluster --endpoint a:1,b:2 status",
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_or_conflicting_criteria_are_rejected() {
+    fn revoke_check_suspend_and_resume_reject_missing_or_conflicting_flags() {
         assert!(parse("jeton revoke --jti abc").is_err(), "--jti requires --client");
         assert!(parse("jeton revoke --jti abc --client web --subject alice").is_err());
         assert!(parse("jeton check").is_err());

@@ -223,7 +223,7 @@ mod tests {
     use crate::args::help;
 
     #[test]
-    fn warning_placeholders_match_command_arguments() {
+    fn each_placeholder_in_a_confirmation_warning_names_an_argument_of_its_command() {
         let mut root = help::command();
         root.build();
         for (path, warning) in WARNINGS {

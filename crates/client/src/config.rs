@@ -17,7 +17,7 @@ use crate::tls::Tls;
 
 /// The cluster id that a configured endpoint reported most recently. All connections of a client
 /// share this value.
-pub(crate) type KnownCluster = Arc<RwLock<Option<AsciiMetadataValue>>>;
+pub(crate) type SharedClusterId = Arc<RwLock<Option<AsciiMetadataValue>>>;
 
 /// The maximum number of endpoints in a configuration. The same limit applies to the endpoints that
 /// the client discovers.
@@ -68,7 +68,7 @@ pub struct Config {
     /// The validated TLS configuration.
     pub(crate) client_tls: Option<Arc<ClientTls>>,
     pub(crate) key: KeySource,
-    pub(crate) cluster: KnownCluster,
+    pub(crate) cluster: SharedClusterId,
 }
 
 impl Config {
@@ -113,7 +113,7 @@ impl Config {
             network: None,
             tls: None,
             client_tls: None,
-            cluster: KnownCluster::default(),
+            cluster: SharedClusterId::default(),
             key: KeySource::None,
         }
     }
@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_become_uris() {
+    fn endpoint_addresses_are_normalized_to_http_uris() {
         assert_eq!(endpoint_uri("127.0.0.1:7401").as_deref(), Ok("http://127.0.0.1:7401"));
         assert_eq!(endpoint_uri("http://node-1:7401/").as_deref(), Ok("http://node-1:7401"));
         assert_eq!(endpoint_uri("https://node-1:7401").as_deref(), Ok("http://node-1:7401"));
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn every_invalid_field_is_reported() {
+    fn config_validation_reports_all_invalid_fields_at_once() {
         let config = Config::new(["ftp://a:1", "a", "a:1/x", ""]).connect_timeout(Duration::ZERO);
         let Err(Error::InvalidArgument { violations }) = config.validate() else {
             panic!("the invalid configuration was accepted");

@@ -164,7 +164,7 @@ mod tests {
         let metadata = answer::IssuedTokenParts {
             family: FamilyId([5; 16]),
             generation: Generation(3),
-            key: Some(answer::MacKey { kid: Kid(1), mac: Mac([7; 16]) }),
+            key: Some(answer::MacWithKeyId { kid: Kid(1), mac: Mac([7; 16]) }),
             expires_at: UnixMs(2),
             idle_expires_at: UnixMs(1),
         };
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_differ_by_their_secret() {
+    fn tokens_with_different_secrets_are_not_equal() {
         assert_ne!(issued([6; 32]).token, issued([7; 32]).token);
     }
 

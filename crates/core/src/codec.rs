@@ -73,7 +73,7 @@ const BINCODE_CONFIG: bincode::config::Configuration = bincode::config::standard
 /// Why a value can't be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum FormError {
+pub enum CodecError {
     /// A description of the problem.
     #[error("{0}")]
     Message(String),
@@ -83,16 +83,16 @@ pub enum FormError {
     /// The value sets a field that the legacy encodings (forms 1 and 2) can't represent. It must be
     /// encoded in form 3, which stores each structure's field count.
     #[error("it uses a field that this form can't encode")]
-    NeedsCountedForm,
+    NeedsFieldCounts,
 }
 
-impl serde::ser::Error for FormError {
+impl serde::ser::Error for CodecError {
     fn custom<T: std::fmt::Display>(problem: T) -> Self {
         Self::Message(problem.to_string())
     }
 }
 
-impl serde::de::Error for FormError {
+impl serde::de::Error for CodecError {
     fn custom<T: std::fmt::Display>(problem: T) -> Self {
         Self::Message(problem.to_string())
     }
@@ -126,7 +126,7 @@ pub enum DecodeError {
     Unknown,
     /// The bytes are not a valid value of the expected type.
     #[error("not a value of this kind")]
-    Malformed(#[source] FormError),
+    Malformed(#[source] CodecError),
     /// The bytes are not a valid row in the plain layout.
     #[error("not a row of this kind")]
     Plain(#[source] PlainError),
@@ -156,7 +156,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], bytes_max: usize) -> Result<T, 
     let (found, body) = split_form(bytes, bytes_max)?;
     let form = Form::from_number(found).ok_or(DecodeError::Format { found })?;
     let (value, excess) = read::read(form, body).map_err(|error| match error {
-        FormError::UnknownField => DecodeError::Unknown,
+        CodecError::UnknownField => DecodeError::Unknown,
         other => DecodeError::Malformed(other),
     })?;
     reject_trailing(value, excess)

@@ -18,7 +18,7 @@ use crate::codec::{read_row, read_rows};
 use crate::command::{Binding, Presented, RecordKindSettings, RequestName, Rotate};
 use crate::context::clock;
 use crate::error::Error;
-use crate::family::rotate::{self, Presentation, RotationDecision};
+use crate::family::rotate::{self, RotationDecision, RotationRequest};
 use crate::family::{self, ChainLocation, opaque};
 use crate::ids::{
     ClientId, FamilyId, KeyDigest, RecordKind, SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
@@ -51,7 +51,7 @@ pub use match_counter::MatchCounter;
 
 /// The result of a rotation's dry run, which shows whether the rotation must be written to the log.
 #[derive(Debug, Clone, PartialEq)]
-pub enum RotationRead {
+pub enum RotationDryRun {
     /// The final reply. No log entry is needed.
     Settled(Reply),
     /// The rotation changes rows or emits an event. The caller must propose it as a command, and
@@ -490,27 +490,27 @@ pub fn try_rotation(
     tenant: Option<&TenantSnapshot>,
     request: &RequestName,
     rotate: &Rotate,
-) -> Result<RotationRead, TablesError> {
+) -> Result<RotationDryRun, TablesError> {
     let now = now.max(meta.clock);
     let new_reply = |outcome| Reply { position: meta.position, at: now, outcome };
 
     let request = match admission::request(Some(request)) {
         Ok(request) => request,
-        Err(refusal) => return Ok(RotationRead::Settled(new_reply(Err(refusal)))),
+        Err(refusal) => return Ok(RotationDryRun::Settled(new_reply(Err(refusal)))),
     };
     let Some(TenantSnapshot(tenant)) = tenant else {
-        return Ok(RotationRead::Settled(new_reply(Err(Refusal::TenantUnknown))));
+        return Ok(RotationDryRun::Settled(new_reply(Err(Refusal::TenantUnknown))));
     };
 
-    let presentation = Presentation { command: rotate, request, now };
+    let presentation = RotationRequest { command: rotate, request, now };
     let rows = tenant.rows(tables, now);
     let (case, decision) = rotate::decide(rows, &presentation)?;
 
     if matches!(decision, RotationDecision::Reuse(_)) {
-        return Ok(RotationRead::Reuse);
+        return Ok(RotationDryRun::Reuse);
     }
     if rotate::needs_entry(&decision) {
-        return Ok(RotationRead::NeedsEntry);
+        return Ok(RotationDryRun::NeedsEntry);
     }
-    Ok(RotationRead::Settled(rotate::build_reply(case.as_ref(), decision, new_reply)))
+    Ok(RotationDryRun::Settled(rotate::build_reply(case.as_ref(), decision, new_reply)))
 }

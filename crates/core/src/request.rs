@@ -29,7 +29,7 @@ use crate::context::Context;
 use crate::context::clock::Jump;
 use crate::context::expiry::{self, VisitResult};
 use crate::context::level::Level;
-use crate::family::rotate::{self, Presentation, RotationDecision};
+use crate::family::rotate::{self, RotationDecision, RotationRequest};
 use crate::ids::{
     DurationMs, FamilyId, KeyDigest, RecordKind, RequestId, SessionId, TenantId, UnixMs,
 };
@@ -216,7 +216,7 @@ pub(crate) fn is_rotation_before_jump(
         return Ok(false);
     }
 
-    let presentation = Presentation { command, request, now: ctx.now };
+    let presentation = RotationRequest { command, request, now: ctx.now };
     Ok(matches!(
         rotate::decide(ctx.tenant_rows(tenant), &presentation)?.1,
         RotationDecision::Reuse(_)

@@ -92,14 +92,14 @@ pub const EXPIRY_KIND: u8 = 0x42;
 pub(crate) type KeyRange = (Vec<u8>, Vec<u8>);
 
 /// Reads all rows between two keys, page by page. Rows may change between pages.
-pub(crate) struct Pages {
+pub(crate) struct PagedScan {
     from: Vec<u8>,
     to: Vec<u8>,
     rows_per_page: usize,
     is_finished: bool,
 }
 
-impl Pages {
+impl PagedScan {
     /// Creates a scan over `range` that reads `rows_per_page` rows at a time.
     pub(crate) fn new(range: KeyRange, rows_per_page: usize) -> Self {
         Self { from: range.0, to: range.1, rows_per_page, is_finished: false }

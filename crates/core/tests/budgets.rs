@@ -226,7 +226,7 @@ fn read_over_budget_is_refused() {
 }
 
 #[test]
-fn commands_are_not_limited_below_the_level_of_budgets() {
+fn commands_have_no_work_limit_until_the_cluster_level_enables_budgets() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::OF_LASTING_REVOCATIONS)).unwrap();
     state.execute(transaction(parse_commands(1, |_| "SET text x*250000".to_owned()))).unwrap();
@@ -238,7 +238,7 @@ fn commands_are_not_limited_below_the_level_of_budgets() {
 }
 
 #[test]
-fn entry_budget_stops_large_writes_but_admits_a_full_batch_of_logins() {
+fn budget_of_one_log_entry_allows_few_large_writes_but_a_full_batch_of_logins() {
     let mut state = state_with_budgets();
 
     // Only the first few of these large writes are applied.
@@ -299,7 +299,7 @@ fn run_to_completion(state: &mut State, step: &Operation) -> usize {
 }
 
 #[test]
-fn cap_eviction_over_budget_is_refused_and_evicts_nothing() {
+fn new_family_is_refused_and_evicts_nothing_if_enforcing_its_cap_exceeds_the_budget() {
     let mut state = state_with_large_families();
     // A cap of 1 would have to evict all of the existing families.
     let cap = FamilyCap { max: 1, scope: CapScope::Subject, policy: CapPolicy::EvictOldest };
@@ -308,7 +308,7 @@ fn cap_eviction_over_budget_is_refused_and_evicts_nothing() {
 }
 
 #[test]
-fn revoking_a_large_grant_revokes_and_reports_every_family() {
+fn revoking_a_grant_with_many_large_families_revokes_each_and_emits_its_event() {
     let mut state = state_with_large_families();
     let report = apply(
         &mut state,
@@ -350,7 +350,7 @@ fn sweeps_process_all_large_families_in_several_steps() {
 }
 
 #[test]
-fn listings_and_counts_find_everything_with_the_smallest_budget() {
+fn listing_and_counting_families_completes_even_with_a_budget_of_zero_per_step() {
     let state = state_with_large_families();
     let subject = Some(SubjectId::new("alice").unwrap());
     let query = FamilyQuery { subject: subject.clone(), ..FamilyQuery::default() };
@@ -417,7 +417,7 @@ fn state_with_large_records() -> State {
 }
 
 #[test]
-fn bulk_access_to_large_records_is_refused_but_bulk_deletion_completes() {
+fn reading_or_updating_many_large_records_is_refused_but_deleting_them_succeeds() {
     let mut state = state_with_large_records();
 
     // Finding the newest record would have to read all records with the index key.
@@ -447,7 +447,7 @@ fn bulk_access_to_large_records_is_refused_but_bulk_deletion_completes() {
 }
 
 #[test]
-fn large_keys_are_flushed_in_steps_and_cost_little_to_watch() {
+fn watching_a_large_list_is_cheap_and_flushing_large_keys_takes_several_sweep_steps() {
     let mut state = state_with_large_keys();
     for part in 0..20 {
         assert_succeeds(

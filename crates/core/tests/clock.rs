@@ -134,7 +134,7 @@ fn assert_jump_leaves_no_trace(extra_scripts: [&str; 2]) {
 /// Below level 13, setting the clock back moves the entries of some records in the expiry index.
 /// After an upgrade, the sweep must still remove such a record, and only once it has expired.
 #[test]
-fn sweep_handles_expiry_entries_moved_by_an_older_release() {
+fn record_is_swept_on_time_even_if_an_older_release_moved_its_expiry_index_entry() {
     let mut story = Story::over(Memory::default());
     let mut run_and_count_records = |lines: &str| {
         for line in lines.split(", ") {

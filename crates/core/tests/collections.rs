@@ -164,14 +164,14 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..crate::properties::config() })]
 
     #[test]
-    fn paging_does_not_change_replies(steps in prop::collection::vec(any::<(usize, u64)>(), 60)) {
+    fn collections_split_into_pages_give_the_same_replies_as_single_row_collections(steps in prop::collection::vec(any::<(usize, u64)>(), 60)) {
         // At the level `OF_KEYS`, every collection is still stored in a single row.
         let states = [Level::KNOWN, Level::OF_KEYS].map(state_at_level);
         assert_same_replies(states, COMMAND_TEMPLATES, &steps);
     }
 
     #[test]
-    fn sweep_does_not_change_hash_fields(
+    fn sweeping_expired_hash_fields_does_not_change_any_reply(
         steps in prop::collection::vec(any::<(usize, u64)>(), 30)
     ) {
         assert_same_replies([Level::KNOWN; 2].map(state_at_level), HASH_FIELD_TEMPLATES, &steps);
@@ -179,7 +179,7 @@ proptest! {
 }
 
 #[test]
-fn set_at_the_old_size_limit_grows_after_upgrade_and_reads_stay_within_budget() {
+fn full_set_can_grow_after_upgrade_to_paging_and_small_reads_stay_within_budget() {
     let mut state = state_at_level(Level::OF_KEYS);
     let member = " #-padded-to-a-long-identifier";
     let sadd_command = |part: usize| {
@@ -219,7 +219,7 @@ fn set_at_the_old_size_limit_grows_after_upgrade_and_reads_stay_within_budget() 
 }
 
 #[test]
-fn scan_returns_each_stable_member_once_despite_concurrent_writes() {
+fn sscan_returns_each_untouched_member_once_while_others_are_added_and_removed() {
     let mut state = state_at_level(Level::KNOWN);
     let mut cursor = "0".to_owned();
     let mut scanned_members = Vec::new();
@@ -247,7 +247,7 @@ fn scan_returns_each_stable_member_once_despite_concurrent_writes() {
 }
 
 #[test]
-fn max_size_members_are_distinguished_by_their_last_byte() {
+fn members_of_maximum_size_that_differ_only_in_the_last_byte_stay_distinct() {
     let mut state = state_at_level(Level::KNOWN);
     let common_prefix = "x".repeat(256 * 1024 - 1);
     for command in ["ZADD z 1", "ZREM z"] {

@@ -279,7 +279,7 @@ fn interrupted_erasure_keeps_logins_revoked() {
 }
 
 #[test]
-fn revocation_after_erasure_survives_the_erasure_cleanup() {
+fn cutoff_written_after_an_erasure_is_not_removed_with_the_erased_data() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     erase_all(&mut state, "alice", 1_000);
@@ -296,7 +296,7 @@ fn revocation_after_erasure_survives_the_erasure_cleanup() {
 }
 
 #[test]
-fn export_pages_with_large_values_fit_in_a_response() {
+fn each_page_of_a_personal_data_export_fits_in_a_response_despite_large_records() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     for key in 0..20 {
@@ -325,7 +325,7 @@ fn export_pages_with_large_values_fit_in_a_response() {
 
 /// Logins that a subject creates while it is being erased expire and are swept like any others.
 #[test]
-fn sweep_removes_logins_created_during_an_erasure() {
+fn logins_created_during_an_erasure_are_swept_once_they_expire() {
     for rows_max in [1, 1_000] {
         let mut state = State::new();
         state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();

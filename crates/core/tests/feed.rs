@@ -214,7 +214,7 @@ pub fn state_with_all_feed_rows() -> State {
 }
 
 #[test]
-fn index_entries_are_removed_with_expired_and_with_erased_logins() {
+fn device_and_exchange_index_entries_are_removed_when_logins_expire_or_are_erased() {
     let count_index_entries = |state: &State| {
         ["exchange", "exchange_index", "device_session"].map(|kind| count_rows(state, kind))
     };
@@ -251,7 +251,7 @@ fn events_are_retained_for_a_week_for_an_offline_receiver() {
 /// The horizon describes the oldest access tokens that a view can check. A longer token lifetime
 /// must not move it back, because the feed has already removed older events.
 #[test]
-fn raising_the_access_ttl_does_not_make_views_cover_removed_events() {
+fn raising_the_access_ttl_does_not_let_views_check_tokens_whose_events_are_gone() {
     let mut state = upgraded_state();
     revoke(&mut state, alice_criteria());
     let revocation_position = state.machine.meta().position;

@@ -388,7 +388,7 @@ fn example_record_key() -> RecordKey {
 }
 
 #[test]
-fn extended_operation_encodings_are_stable() {
+fn encodings_of_operations_with_fields_added_after_release_are_stable() {
     // First check the log entries: each operation alone, and then inside a transaction.
     let operations = extended_operations();
     let parts = operations
@@ -902,7 +902,7 @@ fn issuer_and_stream_encodings_are_stable() {
 /// Covers the kinds of rows that the golden files of the tests above don't contain. To cover a new
 /// kind, add operations that write such a row to `steps`, and its name to `kinds`.
 #[test]
-fn remaining_row_encodings_are_stable() {
+fn encodings_of_row_kinds_without_their_own_golden_test_are_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -990,7 +990,7 @@ fn local_checks_setting_encoding_is_stable() {
 }
 
 #[test]
-fn feed_report_and_index_row_encodings_are_stable() {
+fn encodings_of_revocation_feed_rows_and_related_indexes_are_stable() {
     let state = crate::feed::state_with_all_feed_rows();
     let first_row = |kind: &str| {
         let mut rows = state.tables.rows();
@@ -1002,7 +1002,7 @@ fn feed_report_and_index_row_encodings_are_stable() {
 }
 
 #[test]
-fn trail_encoding_is_stable_and_old_trails_are_removed() {
+fn stored_requests_of_old_rotations_have_a_stable_encoding_and_expire() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let mut index = 0;
@@ -1054,7 +1054,7 @@ fn trail_encoding_is_stable_and_old_trails_are_removed() {
 }
 
 #[test]
-fn all_users_logout_and_record_kind_encodings_are_stable() {
+fn encodings_for_logging_out_all_users_and_declaring_record_kinds_are_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -1089,7 +1089,7 @@ fn all_users_logout_and_record_kind_encodings_are_stable() {
 }
 
 #[test]
-fn reusable_tenant_name_encoding_is_stable() {
+fn encoding_of_a_tenant_created_with_the_reuse_name_option_is_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let settings = TenantSettings::default();
@@ -1114,7 +1114,7 @@ fn reusable_tenant_name_encoding_is_stable() {
 }
 
 #[test]
-fn repeated_cutoff_encoding_is_stable() {
+fn cutoff_of_a_subject_revoked_more_than_once_has_a_stable_encoding() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -1145,7 +1145,7 @@ fn repeated_cutoff_encoding_is_stable() {
 }
 
 #[test]
-fn revoked_unknown_tokens_row_is_stable_and_bounded() {
+fn revoking_unknown_tokens_writes_one_row_of_bounded_size_and_stable_encoding() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -1251,7 +1251,7 @@ fn every_row_kind_has_a_golden_example_that_decodes() {
 }
 
 #[test]
-fn interruption_and_default_grace_encodings_are_stable() {
+fn encodings_of_service_interruptions_and_the_grace_setting_are_stable() {
     let settings = TenantSettings { grace_until_used: true, ..TenantSettings::default() };
     let operations = [
         Operation::RaiseLevel(Level::OF_INTERRUPTED_GRACE),
@@ -1371,7 +1371,7 @@ fn debug_output_hides_secrets() {
 }
 
 #[test]
-fn mac_depends_on_every_input() {
+fn token_mac_changes_with_key_tenant_family_generation_and_digest() {
     let key = |byte| KeyMaterial([byte; 32]);
     let other_tenant = TenantId::new("acm").unwrap();
     let macs = [

@@ -4,7 +4,7 @@
 //! afterwards. The state machine drops such a write and counts it in `KeysRan::late`. It recognizes
 //! late saves by a tombstone, a row of the kind `redis_ended`.
 
-use jeton_core::backup::{self, Header, Plan, Survey};
+use jeton_core::backup::{self, BackupSummary, Header, Plan};
 use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
@@ -118,7 +118,7 @@ impl App {
     /// Backs up the state and restores it, which revokes the logins of all users.
     fn restore(&mut self) {
         let State { machine, tables, index, now, .. } = &mut self.state;
-        let mut survey = Survey::default();
+        let mut survey = BackupSummary::default();
         let mut copy = MemTables::new();
         let now = *now;
         for (key, value) in tables.rows() {
@@ -184,7 +184,7 @@ impl App {
 }
 
 #[test]
-fn owner_is_derived_from_the_final_value() {
+fn redis_key_belongs_to_the_user_named_in_its_value_after_the_last_write() {
     for (lines, owner) in [
         ("MSET t @bob s @alice", "alice"),
         ("MSETNX s @alice", "alice"),
@@ -212,7 +212,7 @@ fn owner_is_derived_from_the_final_value() {
 }
 
 #[test]
-fn unparsable_value_keeps_its_owner_and_is_counted() {
+fn key_overwritten_with_unparsable_value_keeps_its_owner_and_counts_as_unreadable() {
     for (login, overwrite) in [
         ("SET s @alice", "SET s compressed"),
         ("SET s @alice", r#"MSET s {"id":"bob""#),
@@ -268,7 +268,7 @@ fn logout_removes_only_keys_owned_solely_by_the_user() {
 }
 
 #[test]
-fn late_save_is_dropped_regardless_of_intervening_commands() {
+fn saving_a_revoked_session_is_ignored_even_after_other_commands_on_its_key() {
     let terminations: [fn(&mut App); 3] = [|app| _ = app.revoke(), App::erase, App::restore];
     let intervening_commands =
         ["GET s", "DEL s", "HSET s seen 1", "SET s {}", "SET s @bob", "FLUSHDB"];
@@ -307,7 +307,7 @@ fn late_save_is_dropped_regardless_of_intervening_commands() {
 }
 
 #[test]
-fn late_save_is_dropped_when_logout_precedes_revocation() {
+fn saving_a_deleted_session_is_ignored_if_its_user_was_revoked_after_the_deletion() {
     let terminations: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
     for logout in ["DEL s", "SET s {}", "SET s @bob", "RENAME s t", "FLUSHDB"] {
         for (entries, end_session) in [PLAIN_RULES, PREFIX_RULES].into_iter().zip(terminations) {
@@ -331,7 +331,7 @@ fn late_save_is_dropped_when_logout_precedes_revocation() {
 }
 
 #[test]
-fn late_save_is_dropped_when_session_was_revoked_during_clock_jump() {
+fn saving_a_session_that_was_revoked_right_after_a_clock_jump_is_ignored() {
     let terminations: [fn(&mut App); 3] = [
         App::erase,
         |app| _ = (app.revoke(), app.run("DEL s")),
@@ -348,7 +348,7 @@ fn late_save_is_dropped_when_session_was_revoked_during_clock_jump() {
 }
 
 #[test]
-fn clock_jump_does_not_unblock_a_revoked_key_name() {
+fn revoked_session_cannot_be_written_back_even_after_a_clock_jump() {
     let terminations: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
     for (entries, end_session) in [PLAIN_RULES, PREFIX_RULES]
         .into_iter()
@@ -365,7 +365,7 @@ fn clock_jump_does_not_unblock_a_revoked_key_name() {
 }
 
 #[test]
-fn repeated_logouts_do_not_evict_a_revoked_sessions_tombstone() {
+fn revoked_session_stays_blocked_after_another_user_repeatedly_reuses_its_key() {
     let mut app = App::new(PREFIX_RULES);
     app.run("SET s @alice");
     app.revoke();
@@ -377,7 +377,7 @@ fn repeated_logouts_do_not_evict_a_revoked_sessions_tombstone() {
 }
 
 #[test]
-fn every_kind_of_logout_blocks_a_unique_key_name_for_an_hour() {
+fn with_unique_key_names_any_logout_blocks_saving_the_session_for_an_hour() {
     for logout in [
         "DEL s",
         "GETDEL s",
@@ -422,7 +422,7 @@ fn late_hash_update_does_not_recreate_a_deleted_session() {
 }
 
 #[test]
-fn flush_impersonation_and_rule_change_do_not_block_a_unique_key_name() {
+fn unique_key_name_can_be_reused_after_a_flush_user_switch_or_configuration_change() {
     for (line, entries) in
         [("FLUSHDB", UNIQUE_NAME_RULES), ("SET s @bob", UNIQUE_NAME_RULES), ("DEL s", PREFIX_RULES)]
     {
@@ -514,7 +514,7 @@ fn outcome_while_suspended(login: &str, line: &str, atomic: bool) -> &'static st
 }
 
 #[test]
-fn a_logout_ends_a_suspended_session_and_other_changes_are_refused() {
+fn session_of_a_suspended_user_can_be_logged_out_but_not_otherwise_changed() {
     for (login, outcome, lines) in [
         (TEXT_LOGIN, "ended", "DEL s, GETDEL s, EXPIRE s 0, GETEX s PXAT 1, MSET s {}"),
         (TEXT_LOGIN, "ended", "SET s {}, SET s @bob, SET s {} XX, DEL s ; SETNX s {}"),
@@ -569,7 +569,7 @@ fn only_logout_commands_end_a_suspended_session() {
 }
 
 #[test]
-fn expiry_of_the_user_field_blocks_a_unique_key_name() {
+fn with_unique_key_names_an_expired_user_field_cannot_be_written_back() {
     for should_sweep in [false, true] {
         let mut app = App::new(UNIQUE_NAME_RULES);
         app.run(EXPIRING_LOGIN);
@@ -586,7 +586,7 @@ fn expiry_of_the_user_field_blocks_a_unique_key_name() {
 }
 
 #[test]
-fn revocation_blocks_a_unique_key_name_for_its_previous_owner() {
+fn with_unique_key_names_a_revoked_session_cannot_switch_back_to_its_previous_user() {
     for line in ["GET s", "DEL s"] {
         let mut app = App::new(UNIQUE_NAME_RULES);
         app.run("SET s @bob");
@@ -600,7 +600,7 @@ fn revocation_blocks_a_unique_key_name_for_its_previous_owner() {
 }
 
 #[test]
-fn unique_key_name_may_contain_the_subject() {
+fn with_unique_key_names_a_revoked_key_stays_blocked_even_if_named_after_its_user() {
     let mut app = App::new(UNIQUE_NAME_RULES);
     app.run("SET s:alice:7f3a @alice");
     app.revoke();
@@ -609,7 +609,7 @@ fn unique_key_name_may_contain_the_subject() {
 }
 
 #[test]
-fn adopting_a_key_assigns_its_owner_and_applies_revocations() {
+fn adopt_command_gives_an_existing_key_its_owner_and_applies_past_revocations() {
     let mut app = App::new(&[]);
     app.run("MSET s1 @alice s2 @alice s3 @bob s4 {}");
     app.revoke();
@@ -649,7 +649,7 @@ fn blocked_key_name_encoding_is_stable() {
 }
 
 #[test]
-fn logout_without_revocation_does_not_block_the_key_name() {
+fn deleted_session_key_can_be_reused_if_its_user_was_not_revoked_since_the_login() {
     let mut app = App::new(PREFIX_RULES);
     app.revoke();
     for line in ["SET s @alice", "DEL s", "SET s @alice"] {
@@ -669,7 +669,7 @@ fn late_save_without_a_user_does_not_restore_the_session() {
 }
 
 #[test]
-fn anonymous_save_to_a_revoked_key_is_blocked_only_briefly() {
+fn session_without_a_user_can_reuse_a_revoked_key_name_only_after_a_short_delay() {
     let mut app = App::new(PREFIX_RULES);
     app.run("SET s @alice");
     app.revoke();
@@ -679,7 +679,7 @@ fn anonymous_save_to_a_revoked_key_is_blocked_only_briefly() {
 }
 
 #[test]
-fn key_name_stays_blocked_for_both_revoked_owners() {
+fn neither_of_two_successively_revoked_users_of_a_key_can_write_it_back() {
     let mut app = App::new(PREFIX_RULES);
     for session in ["@alice", "@bob"] {
         app.run(&format!("SET s {session}"));
@@ -690,7 +690,7 @@ fn key_name_stays_blocked_for_both_revoked_owners() {
 }
 
 #[test]
-fn reused_key_name_is_unblocked_after_ten_seconds() {
+fn key_name_meant_for_reuse_is_writable_ten_seconds_after_its_user_is_erased() {
     let reused: &[&str] = &["prefix=s names=reused id"];
     for (old_rules, new_rules, name) in [
         (PLAIN_RULES, PLAIN_RULES, "s"),
@@ -730,7 +730,7 @@ fn erasure_tombstone_has_no_personal_data_and_eventually_expires() {
 }
 
 #[test]
-fn write_for_blocked_owner_is_refused_without_affecting_other_commands() {
+fn write_for_a_revoked_or_suspended_user_fails_without_affecting_other_commands() {
     let mut app = App::new(PLAIN_RULES);
     app.run("SET s @alice");
     app.revoke();
@@ -758,7 +758,7 @@ fn write_for_blocked_owner_is_refused_without_affecting_other_commands() {
 }
 
 #[test]
-fn parsing_values_is_charged_to_the_budget() {
+fn parsing_a_session_to_find_its_user_counts_against_the_request_budget() {
     // Each of the 40 `redis_subjects` rules parses the stored value separately. For a value of 250
     // kB, that work exceeds the request's budget.
     let mut app = App::new(&["id"; 40]);
@@ -769,7 +769,7 @@ fn parsing_values_is_charged_to_the_budget() {
 }
 
 #[test]
-fn a_revocation_counts_its_records_and_keys() {
+fn count_of_revocation_matches_includes_active_records_and_redis_keys() {
     let mut app = App::new(PLAIN_RULES);
 
     // Flushed, expired and unowned keys must not be counted.
@@ -803,7 +803,7 @@ fn a_revocation_counts_its_records_and_keys() {
 }
 
 #[test]
-fn owner_rule_owner_and_tombstone_encodings_are_stable() {
+fn encodings_related_to_redis_key_ownership_are_stable() {
     let mut app = App::new(PREFIX_RULES);
     app.run("SET s1 @alice ; SET s2 @bob");
     app.erase();
@@ -828,7 +828,7 @@ fn owner_rule_owner_and_tombstone_encodings_are_stable() {
 }
 
 #[test]
-fn paged_session_with_long_name_is_size_limited_and_erased_with_its_user() {
+fn session_stored_in_several_rows_is_size_limited_and_erased_with_its_user() {
     let extra_fields = String::from_iter((0..300).map(|index| format!(" f{index} v")));
     let name = "s".repeat(9_000);
     for (rules, field) in [(PREFIX_RULES, "id alice"), (&["id"], "any @alice")] {
@@ -845,7 +845,7 @@ fn paged_session_with_long_name_is_size_limited_and_erased_with_its_user() {
 }
 
 #[test]
-fn a_late_save_never_leaves_two_keys_with_the_same_pages() {
+fn batch_is_refused_if_ignoring_a_revoked_save_would_make_two_keys_share_rows() {
     let mut app = App::new(PREFIX_RULES);
     app.run("SET s1 @alice");
     app.revoke();
@@ -859,7 +859,7 @@ fn a_late_save_never_leaves_two_keys_with_the_same_pages() {
 }
 
 #[test]
-fn oversized_hash_cannot_be_renamed_to_a_session_key() {
+fn hash_above_the_session_size_limit_cannot_be_renamed_to_a_session_key() {
     let mut app = App::new(PREFIX_RULES);
     app.run("HSET large id alice a x*200000 b x*200000");
     assert!(app.replies("RENAME large s")[0].contains("has at most"));

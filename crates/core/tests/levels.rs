@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use jeton_core::backup::{self, Survey};
+use jeton_core::backup::{self, BackupSummary};
 use jeton_core::command::{Command, Entry, Operation};
 use jeton_core::ids::{DurationMs, LogIndex, UnixMs};
 use jeton_core::level::{self, Level, UnsupportedLevel};
@@ -90,11 +90,11 @@ fn older_release_refuses_entry_and_state_of_a_newer_level() {
 }
 
 #[test]
-fn backup_preserves_the_level_and_newer_levels_are_refused() {
+fn backup_preserves_the_cluster_level_and_is_refused_if_that_level_is_unsupported() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
 
-    let mut survey = Survey::default();
+    let mut survey = BackupSummary::default();
     for (key, value) in state.tables.rows() {
         let stripped = backup::strip(key, value).unwrap();
         stripped.into_iter().for_each(|value| survey.add(key, &value).unwrap());
@@ -109,7 +109,7 @@ fn backup_preserves_the_level_and_newer_levels_are_refused() {
     // unsupported level rather than the unreadable row.
     tables.put(vec![0x3f, 0, 0], vec![9, 9, 9]);
     let (key, value) = tables.rows().next().unwrap();
-    let error = Survey::default().add(key, value).unwrap_err();
+    let error = BackupSummary::default().add(key, value).unwrap_err();
     assert!(error.to_string().contains(&format!("level {FUTURE_LEVEL} is in force")), "{error}");
 }
 

@@ -151,10 +151,10 @@ fn publish(len: usize, ttl: DurationMs) -> Operation {
 }
 
 /// A field name, an operation at the field's limit, and an operation just beyond the limit.
-type Case = (&'static str, Operation, Operation);
+type FieldLimitCase = (&'static str, Operation, Operation);
 
 /// Returns the cases for limits on request fields. The refusal names the field.
-fn cases() -> Vec<Case> {
+fn cases() -> Vec<FieldLimitCase> {
     let minute = DurationMs(60_000);
     let unchanged = SettingsChange::default();
 
@@ -457,7 +457,7 @@ fn entry_holds_at_most_1024_commands() {
 }
 
 #[test]
-fn identity_certificates_keys_and_grants_are_limited() {
+fn identity_has_a_limited_number_of_certificates_api_keys_and_roles() {
     let key =
         |n: u32| ApiKey { number: n, hash: KeyHash([n as u8; 32]), made_at: T0, ends_at: None };
     let grant = |n: usize| Grant { role: Role::ALL[n % 3], tenant: None };
@@ -605,7 +605,7 @@ fn issuers_and_streams_have_limits() {
 }
 
 #[test]
-fn identities_and_members_are_bounded() {
+fn numbers_of_identities_oauth_clients_members_and_audit_logs_are_limited() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(jeton_core::level::Level::KNOWN)).unwrap();
 
@@ -767,7 +767,7 @@ const INTERNAL_LIMITS: &[&str] = &[
 ];
 
 #[test]
-fn every_limit_is_tested_or_listed() {
+fn every_limit_constant_is_tested_here_or_listed_as_exempt() {
     // A limit counts as tested if its name occurs in this file, above the two lists.
     let this_file = include_str!("limits.rs");
     let test_source = this_file.split("const TESTED_ELSEWHERE").next().unwrap();

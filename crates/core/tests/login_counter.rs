@@ -15,7 +15,7 @@ use crate::fixture::{State, acme, family, number};
 
 /// Feeds the writes of a test to a `LoginCounter`, and compares its counts with a full scan.
 #[derive(Default)]
-pub struct CounterChecker {
+pub struct LoginCountChecker {
     counter: LoginCounter,
     /// The rows at the previous check, from which the writes since then are derived.
     previous_tables: MemTables,
@@ -23,9 +23,9 @@ pub struct CounterChecker {
 }
 
 /// Family counts by tenant and client. Sessions are counted under an empty client name.
-type Counts = BTreeMap<(String, String), u64>;
+type LoginCounts = BTreeMap<(String, String), u64>;
 
-impl CounterChecker {
+impl LoginCountChecker {
     /// Notifies the `LoginCounter` of the rows written since the previous call. If the counter then
     /// has no unprocessed rows left, compares its counts with a full table scan.
     pub fn update_and_check(&mut self, tables: &MemTables, now: UnixMs) {
@@ -65,8 +65,8 @@ impl CounterChecker {
     }
 }
 
-fn incremental_counts(counter: &mut LoginCounter, now: UnixMs) -> Counts {
-    let mut counts = Counts::new();
+fn incremental_counts(counter: &mut LoginCounter, now: UnixMs) -> LoginCounts {
+    let mut counts = LoginCounts::new();
     for (tenant, logins) in counter.count(now, Position(1)) {
         let total: u64 = logins.clients.iter().map(|(_, count)| count).sum();
         assert_eq!(logins.families, total);
@@ -81,8 +81,8 @@ fn incremental_counts(counter: &mut LoginCounter, now: UnixMs) -> Counts {
 }
 
 /// Counts the active logins by reading every family and session.
-fn full_scan_counts(tables: &MemTables, now: UnixMs) -> Counts {
-    let mut counts = Counts::new();
+fn full_scan_counts(tables: &MemTables, now: UnixMs) -> LoginCounts {
+    let mut counts = LoginCounts::new();
 
     // Round down to whole seconds, which is the counter's resolution.
     let now = UnixMs(now.0 / 1_000 * 1_000);
@@ -126,12 +126,12 @@ fn login(state: &mut State, id: u64, change: impl FnOnce(&mut CreateFamily)) {
 
 /// Covers cases that the random histories lack: exchanged tokens, grants and suspended clients.
 #[test]
-fn counts_follow_suspension_and_revocation_of_parent_logins() {
+fn login_counts_drop_exchanged_families_when_their_parent_is_suspended_or_revoked() {
     let mut state = State::new();
-    let mut checker = CounterChecker::default();
+    let mut checker = LoginCountChecker::default();
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
 
-    let active_families = |checker: &mut CounterChecker, state: &State| {
+    let active_families = |checker: &mut LoginCountChecker, state: &State| {
         checker.update_and_check(&state.tables, state.now);
         while !checker.counter.catch_up(&state.tables, state.now, 5).unwrap() {}
         assert_eq!(

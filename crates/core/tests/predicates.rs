@@ -17,7 +17,7 @@ use jeton_core::tables::MemTables;
 use jeton_core::tables::digest::row_digest;
 use proptest::prelude::*;
 
-use crate::login_counter::CounterChecker;
+use crate::login_counter::LoginCountChecker;
 
 const T0: UnixMs = UnixMs(1_800_000_000_000);
 
@@ -38,7 +38,7 @@ impl Replies for ReplyCollector {
 
 /// The model of a family or session: the fields that predicates match on.
 #[derive(Debug, Clone, PartialEq)]
-struct ModelObject {
+struct ModelLogin {
     subject: u8,
     device: u8,
     /// For a family, the session that it is bound to. For a session, its own id.
@@ -152,8 +152,8 @@ struct World {
     /// Whether this state machine runs the sweeps in the random test steps. If not, it applies a
     /// no-op in their place.
     sweeps_enabled: bool,
-    families: BTreeMap<u8, ModelObject>,
-    sessions: BTreeMap<u8, ModelObject>,
+    families: BTreeMap<u8, ModelLogin>,
+    sessions: BTreeMap<u8, ModelLogin>,
     /// How often each family was recreated under a new id after a revocation, keyed by the family's
     /// number in the test.
     incarnations: BTreeMap<u8, u8>,
@@ -415,7 +415,7 @@ impl World {
                 let subject = *subject;
                 let region = *region;
                 let session = Some(*name);
-                let object = ModelObject {
+                let object = ModelLogin {
                     subject,
                     device: 1,
                     session,
@@ -435,7 +435,7 @@ impl World {
                 let region = *region;
                 let session = *session;
                 let ip = (*ip > 0).then_some(*ip);
-                let object = ModelObject {
+                let object = ModelLogin {
                     subject,
                     device: 2,
                     session,
@@ -475,7 +475,7 @@ impl World {
     /// Marks every currently matching family and session as revoked in the model.
     fn revoke(&mut self, cut: &RevocationSpec, request: &RevokeWhere, reply: &Reply) {
         let position = reply.position;
-        let is_match = |object: &ModelObject, is_session: bool| {
+        let is_match = |object: &ModelLogin, is_session: bool| {
             (cut.subject == 0 || cut.subject == object.subject)
                 && (cut.device == 0 || cut.device == object.device)
                 && (cut.session == 0 || object.session == Some(cut.session))
@@ -603,7 +603,7 @@ proptest! {
         steps in prop::collection::vec(step(), 1..90),
     ) {
         let mut world = World::new(true);
-        let mut counter_checker = CounterChecker::default();
+        let mut counter_checker = LoginCountChecker::default();
         for step in &steps {
             world.step(step);
             world.check();
@@ -629,7 +629,7 @@ proptest! {
 /// swept. The caller retries with the same request id. A refused retry changes no row, and doesn't
 /// advance the sweep.
 #[test]
-fn revocation_over_the_predicate_limit_waits_for_the_oldest_sweep() {
+fn at_the_predicate_limit_a_new_predicate_is_refused_until_the_oldest_is_swept() {
     let mut world = World::new(true);
     for name in 0..6 {
         world.step(&Step::Create { name, subject: 1, session: None, ip: name % 4, region: 1 });

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use jeton_core::backup::{self, Header, Plan, Survey};
+use jeton_core::backup::{self, BackupSummary, Header, Plan};
 use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
@@ -16,7 +16,7 @@ use jeton_core::{codec, inspect};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 
-use crate::login_counter::CounterChecker;
+use crate::login_counter::LoginCountChecker;
 use crate::world::{
     self, ReplyCollector, StatusListChecker, Step, World, lock_steps, record_steps, steps,
 };
@@ -24,7 +24,7 @@ use crate::world::{
 /// Backs up and restores the state of `world`, and asserts that the result can be swept to
 /// completion. `keep_logins` selects whether the restore keeps or revokes the logins.
 pub fn assert_restored_state_works(world: &World, keep_logins: bool) {
-    let mut survey = Survey::default();
+    let mut survey = BackupSummary::default();
     let mut tables = MemTables::new();
     for (key, value) in world.tables.rows() {
         let json: serde_json::Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
@@ -87,7 +87,7 @@ proptest! {
     /// An incrementally updated status list denies exactly the tokens that `CheckAccess` denies.
     /// The level is raised at a random step.
     #[test]
-    fn a_status_list_agrees_with_every_check(steps in steps(60), raised in 0_usize..60) {
+    fn status_list_denies_exactly_the_tokens_that_check_access_denies(steps in steps(60), raised in 0_usize..60) {
         let mut world = World::default();
         let mut lists = StatusListChecker::new(&mut world);
         for (number, step) in steps.iter().enumerate() {
@@ -108,7 +108,7 @@ proptest! {
     /// idempotent, reads agree with writes, and the digest matches the rows. See
     /// `World::check_entry`.
     #[test]
-    fn random_histories_preserve_invariants(steps in steps(80)) {
+    fn random_command_sequences_preserve_the_rotation_and_revocation_invariants(steps in steps(80)) {
         let mut world = World::default();
         for step in &steps {
             world.step(step);
@@ -120,7 +120,7 @@ proptest! {
     #[test]
     fn active_login_counts_match_a_full_scan(steps in steps(80)) {
         let mut world = World::default();
-        let mut checker = CounterChecker::default();
+        let mut checker = LoginCountChecker::default();
         for step in &steps {
             world.step(step);
             checker.update_and_check(&world.tables, world.now);
@@ -131,7 +131,7 @@ proptest! {
     /// Fences increase, leases never overlap, and waiters are served in order. See
     /// `LockModel::check_entry`.
     #[test]
-    fn random_lock_histories_preserve_invariants(steps in lock_steps(120)) {
+    fn random_lock_commands_keep_leases_exclusive_fences_increasing_and_waiters_in_order(steps in lock_steps(120)) {
         let mut world = World::default();
         for step in &steps {
             world.step(step);
@@ -141,7 +141,7 @@ proptest! {
     /// A value is consumed only once, each change increments the version, and deleted records stay
     /// deleted. See `World::check_record`.
     #[test]
-    fn random_record_histories_preserve_invariants(steps in record_steps(120)) {
+    fn random_record_commands_never_consume_a_value_twice_or_revive_a_deleted_record(steps in record_steps(120)) {
         let mut world = World::default();
         for step in &steps {
             world.step(step);
@@ -151,7 +151,7 @@ proptest! {
     /// Every row can be backed up and read back. The backup omits values that a restored cluster
     /// could hand out a second time, and the restored state can be swept to completion.
     #[test]
-    fn every_history_can_be_backed_up_and_restored(
+    fn state_after_any_command_sequence_can_be_backed_up_and_restored(
         steps in steps(60),
         records in record_steps(40),
         locks in lock_steps(40),
@@ -213,7 +213,7 @@ proptest! {
 
     /// Native and opaque tokens follow the same rules, so a script gets the same replies with both.
     #[test]
-    fn native_and_opaque_families_agree(steps in steps(80)) {
+    fn native_and_opaque_tokens_get_the_same_replies_to_the_same_commands(steps in steps(80)) {
         let mut native = World::with_token_kind(false);
         let mut opaque = World::with_token_kind(true);
         for step in steps.iter().filter(|step| step.applies_to_both_token_kinds()) {
@@ -268,7 +268,7 @@ proptest! {
 
     /// Commands in one entry are evaluated as if each had its own entry.
     #[test]
-    fn batching_does_not_change_outcomes(steps in steps(40), size in 2_usize..9) {
+    fn commands_have_the_same_outcomes_in_one_log_entry_as_in_separate_entries(steps in steps(40), size in 2_usize..9) {
         let mut world = World::default();
         steps.iter().for_each(|step| drop(world.step(step)));
         let commands: Vec<_> = world.log.iter()
@@ -295,7 +295,7 @@ proptest! {
 
     /// Corrupted bytes either fail to decode, or give an entry that is applied or refused.
     #[test]
-    fn hostile_bytes_never_panic(
+    fn decoding_and_applying_corrupted_log_entries_never_panics(
         steps in steps(30),
         at in 0_usize..1_000,
         garbage in prop::collection::vec(any::<u8>(), 1..8),
@@ -342,7 +342,7 @@ proptest! {
     /// The state machine applies entries with extreme timestamps, request ages and generations
     /// without panicking, and its digest still matches the rows.
     #[test]
-    fn hostile_numbers_never_panic(
+    fn extreme_timestamps_request_ages_and_generations_never_cause_a_panic(
         stamps in prop::collection::vec(prop_oneof![Just(u64::MAX), Just(0), any::<u64>()], 1..12),
         ages in prop::collection::vec(prop_oneof![Just(u64::MAX), 0_u64..700_000], 12),
         generations in prop::collection::vec(prop_oneof![Just(u64::MAX), 0_u64..4], 12),
@@ -383,7 +383,7 @@ fn contains_fence(operation: &Operation) -> bool {
 /// Checks that the random histories produce every listed kind of reply. Otherwise the property
 /// tests could pass without reaching the cases that they are meant to test.
 #[test]
-fn random_histories_cover_every_reply_kind() {
+fn random_command_sequences_produce_every_expected_kind_of_reply() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let mut outcome_counts = std::collections::BTreeMap::new();
     for round in 0..460 {

@@ -151,7 +151,7 @@ fn run_keys(steps: Vec<RedisCommand>) -> Operation {
 }
 
 #[test]
-fn command_and_key_encodings_are_stable() {
+fn encodings_of_redis_commands_and_stored_redis_keys_are_stable() {
     // Every supported command must have an example in one of the golden tests.
     for spec in RedisCommandSpec::all() {
         let uses_command =
@@ -227,7 +227,7 @@ fn command_and_key_encodings_are_stable() {
 
 /// A Redis command that fails to move data to another key must leave that data in the source key.
 #[test]
-fn a_refused_command_changes_nothing() {
+fn refused_redis_command_leaves_the_stored_keys_unchanged() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
     let mut execute_line = |line: &str| {
@@ -284,7 +284,7 @@ proptest! {
     /// The sweep changes no reply, local reads agree with reads through the log, and a final flush
     /// leaves no rows, not even in the expiry index.
     #[test]
-    fn random_key_histories_preserve_invariants(steps in steps(), rows_max in 1_u32..9) {
+    fn random_redis_commands_get_the_same_replies_with_and_without_sweeps(steps in steps(), rows_max in 1_u32..9) {
         let mut swept = State::new();
         let mut unswept = State::new();
         for state in [&mut swept, &mut unswept] {
@@ -343,7 +343,7 @@ proptest! {
 
 /// Erasing a subject removes its keys and their expiry entries.
 #[test]
-fn the_keys_of_an_erased_subject_are_removed() {
+fn erasing_a_subject_removes_its_redis_keys() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
     for name in ["alice", "bob"] {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jeton_core::access::{AccessClaims, forming};
-use jeton_core::backup::{self, CredentialKind, Header, Plan, RestoreError, Survey};
+use jeton_core::backup::{self, BackupSummary, CredentialKind, Header, Plan, RestoreError};
 use jeton_core::command::{
     Acquire, Command, Consume, CreateFamily, CreateSession, CreateTenant, Entry, KeyMaterial,
     Operation, Precondition, PutRecord, PutWhen, RecordRoots, RequestName, SeenOnce, SetIssuer,
@@ -139,8 +139,8 @@ impl World {
         }
     }
 
-    fn back_up(&self) -> (Header, Survey, MemTables) {
-        let mut survey = Survey::default();
+    fn back_up(&self) -> (Header, BackupSummary, MemTables) {
+        let mut survey = BackupSummary::default();
         let mut tables = MemTables::new();
         for (key, value) in self.tables.rows() {
             if let Some(value) = backup::strip(key, value).unwrap() {
@@ -169,7 +169,7 @@ impl World {
         let plan = plan(now, keep_logins);
         let meta = backup::restore(&mut tables, &header, &survey, &plan).unwrap();
 
-        let mut restored_survey = Survey::default();
+        let mut restored_survey = BackupSummary::default();
         tables.rows().for_each(|(key, value)| restored_survey.add(key, value).unwrap());
         assert_eq!(restored_survey.digest, meta.rows, "the digest must match the rows");
         Self { machine: Machine::restore(&meta), tables, index: 2, now }
@@ -194,7 +194,7 @@ fn tenant() -> TenantId {
 }
 
 #[test]
-fn backup_omits_replies_and_leases_and_fences_increase_after_restore() {
+fn backup_omits_cached_replies_and_locks_but_fences_still_increase_after_restore() {
     let mut world = World::new();
     let old_fence = world.acquire_fence(2);
     let (_, survey, _) = world.back_up();
@@ -260,7 +260,7 @@ fn one_time_proof_issued_after_the_restore_is_accepted_once() {
 /// `forming::horizon` returns the earliest issue time that the cluster accepts, or 0 if there is no
 /// such limit.
 #[test]
-fn earliest_token_issue_time_applies_only_to_new_clusters_and_tolerates_bad_clocks() {
+fn only_a_new_cluster_refuses_tokens_that_predate_it_and_it_allows_for_bad_clocks() {
     let horizon = |world: &World, formed_at, host_now| {
         let meta = world.machine.meta();
         forming::horizon(&world.tables, meta, &tenant(), formed_at, host_now).unwrap()
@@ -346,7 +346,7 @@ fn set_one_day_lifetime(put: &mut PutRecord) {
 }
 
 #[test]
-fn restore_revokes_expiring_records_even_from_an_older_level() {
+fn restore_revokes_records_with_a_lifetime_even_if_the_backup_has_an_older_level() {
     let mut world = World::new();
     let pre_backup_position = Position::new(0, LogIndex(world.index + 1), 0);
     world.put("session", set_one_day_lifetime).unwrap();
@@ -374,7 +374,7 @@ fn restore_revokes_expiring_records_even_from_an_older_level() {
 }
 
 #[test]
-fn restore_uses_record_kind_declarations_from_the_backup() {
+fn restore_revokes_records_according_to_the_kind_settings_stored_in_the_backup() {
     // Declares whether the records of a kind are logins.
     let declare = |world: &mut World, kind: &str, logins: bool| {
         let kind = RecordKind::new(kind).unwrap();
@@ -436,7 +436,7 @@ fn recreated_tenant_invalidates_the_deleted_tenants_status_lists() {
 }
 
 #[test]
-fn second_restore_does_not_revive_one_time_records() {
+fn one_time_record_revoked_by_a_restore_stays_revoked_after_a_second_restore() {
     let mut world = World::new();
     world.put("invitation", |_| {}).unwrap();
 
@@ -481,7 +481,7 @@ fn restored_record_cannot_be_consumed_until_it_is_rewritten() {
 }
 
 #[test]
-fn backup_lists_certificate_names_and_restore_can_revoke_them() {
+fn restore_can_revoke_the_caller_certificates_listed_in_the_backup() {
     let mut world = World::new();
     world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
     let identity =
@@ -603,7 +603,7 @@ fn status_list_indices_are_not_reused_after_a_restore() {
 }
 
 #[test]
-fn import_of_pre_restore_token_is_refused_unless_logins_were_kept() {
+fn token_issued_before_a_restore_can_be_imported_only_if_the_restore_kept_logins() {
     for (keep_logins, after_ms, is_imported) in
         [(false, 0, false), (true, 0, true), (false, 1, true)]
     {

@@ -62,7 +62,7 @@ fn exceeded_limit(outcome: Result<Done, Refusal>) -> String {
 }
 
 #[test]
-fn first_capped_login_evicts_up_to_the_roster_size_limit() {
+fn first_login_with_a_cap_evicts_old_families_unless_the_subject_has_too_many() {
     let mut logins = LoginFixture::new();
     logins.create_uncapped(limits::ROSTER_MEMBERS_MAX + 1);
     assert_eq!(exceeded_limit(logins.create_capped(CapPolicy::EvictOldest)), "ROSTER_MEMBERS_MAX");
@@ -87,7 +87,7 @@ fn first_capped_login_evicts_up_to_the_roster_size_limit() {
 }
 
 #[test]
-fn first_capped_login_scans_a_bounded_number_of_families() {
+fn first_login_with_a_cap_is_refused_if_it_would_scan_too_many_families() {
     let mut logins = LoginFixture::new();
     logins.create_uncapped(limits::ROSTER_SEARCH_MAX);
     logins.revoke_all();
@@ -102,7 +102,7 @@ fn first_capped_login_scans_a_bounded_number_of_families() {
 }
 
 #[test]
-fn oversized_roster_is_dropped_and_rebuilt() {
+fn family_list_for_caps_is_discarded_when_too_long_and_rebuilt_after_revocation() {
     let mut logins = LoginFixture::new();
     assert_eq!(evicted_count(logins.create_capped(CapPolicy::Deny)), 0);
     logins.create_uncapped(limits::ROSTER_MEMBERS_MAX - 1);

@@ -59,7 +59,7 @@ fn truncated_session_is_not_mistaken_for_another_user_or_a_logout() {
 }
 
 #[test]
-fn json_parsing_matches_common_application_parsers() {
+fn json_session_parser_handles_edge_cases_like_common_json_libraries() {
     for (value, content) in [
         (r#"{"q":"pizza\ud83d","id":"alice","\udc00":1}"#, user("alice")),
         (r#"{"a":NaN,"b":-Infinity,"c":1e999,"id":"alice"}"#, user("alice")),
@@ -91,7 +91,7 @@ fn json_parsing_matches_common_application_parsers() {
 }
 
 #[test]
-fn user_is_found_after_deeply_nested_values() {
+fn session_parser_finds_a_user_field_that_follows_deeply_nested_values() {
     let repeated = |part: &[u8]| part.repeat(100_000);
 
     // The formats are JSON, MessagePack, pickle and PHP.
@@ -114,7 +114,7 @@ proptest! {
     #![proptest_config(crate::properties::config())]
 
     #[test]
-    fn user_input_cannot_change_the_extracted_user(
+    fn text_entered_by_a_user_cannot_change_the_user_id_parsed_from_a_session(
         typed in r#"([{}\[\]",:;|\\ ]|id|bob|s:3:|\PC){0,30}"#
     ) {
         let json = json!({ "a": [&typed], "id": "alice", format!("z{typed}"): &typed });
@@ -127,7 +127,7 @@ proptest! {
 }
 
 #[test]
-fn owner_rules_parse_or_fail_with_a_specific_error() {
+fn redis_subjects_rules_parse_or_fail_with_a_specific_error() {
     let (tenant, rule) = OwnerRule::parse("tenant=acme  prefix=s: names=reused a.b").unwrap();
     assert_eq!(tenant, Some(crate::fixture::acme()));
     assert_eq!((&*rule.prefix, &*rule.place), ("s:", "a.b"));

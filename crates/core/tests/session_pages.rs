@@ -61,7 +61,7 @@ impl SessionFixture {
 }
 
 #[test]
-fn end_session_reply_lists_clients_up_to_the_limit() {
+fn ending_a_session_returns_a_limited_number_of_its_oauth_clients() {
     for (clients, more) in [(limits::NOTIFIED_CLIENTS_MAX, false), (129, true)] {
         let mut fixture = SessionFixture::new();
         for client in 0..clients {

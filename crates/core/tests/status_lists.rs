@@ -45,7 +45,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
 /// don't name, such as a parent family. Only tokens with an indirect root need their status list
 /// bit recomputed after every revocation.
 #[test]
-fn tracked_token_is_flagged_if_its_claims_omit_a_root() {
+fn status_list_token_is_flagged_if_it_can_be_revoked_by_a_root_not_in_its_claims() {
     for (setup, token, has_indirect_roots) in [
         ("create f device=phone", "family=f", false),
         ("session s subject=alice ; create f session=s device=phone", "family=f", false),

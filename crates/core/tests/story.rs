@@ -66,7 +66,7 @@ use jeton_core::codec;
 use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
-use jeton_core::read::{self, DecodedTenants, RotationRead};
+use jeton_core::read::{self, DecodedTenants, RotationDryRun};
 use jeton_core::reply::*;
 use jeton_core::tables::digest::row_digest;
 
@@ -144,7 +144,7 @@ pub struct Story<S> {
     request_count: u64,
     /// The paginated listing of records in progress. The script command `more` fetches its next
     /// page.
-    listing: Option<records::Listing>,
+    listing: Option<records::RecordListingState>,
     /// The number of rotations generated so far by the script command `crowd`, which rotates one
     /// token many times to simulate a race.
     racing_rotation_count: u64,
@@ -530,7 +530,7 @@ impl<S: Store> Story<S> {
         let lease_advance = std::mem::take(&mut self.pending_lease_time);
         let entry = Entry { stamp: self.now, lease_advance, commands };
         let rows_before =
-            matches!(read_path_result, Some(RotationRead::Settled(_))).then(|| self.store.rows());
+            matches!(read_path_result, Some(RotationDryRun::Settled(_))).then(|| self.store.rows());
         let mut collector = ReplyCollector::default();
         self.store.apply(index, &entry, &mut collector);
 
@@ -547,7 +547,7 @@ impl<S: Store> Story<S> {
 
         // If the rotation could be answered without a log entry, then applying it through the log
         // must give the same reply, change no rows and emit no events.
-        if let Some(RotationRead::Settled(reply)) = &read_path_result {
+        if let Some(RotationDryRun::Settled(reply)) = &read_path_result {
             assert_eq!(reply.outcome, collector.replies[0].outcome, "the read path disagrees");
             assert_eq!(rows_before.as_ref(), Some(&rows), "a read-path reply changes no rows");
             assert!(collector.events.is_empty(), "a read-path reply emits no events");
@@ -561,7 +561,7 @@ impl<S: Store> Story<S> {
             out += &ends::check_reply_waits(&rows, command, reply, &collector.events);
         }
 
-        if matches!(read_path_result, Some(RotationRead::Settled(_))) {
+        if matches!(read_path_result, Some(RotationDryRun::Settled(_))) {
             out.insert_str(0, "without an entry: ");
         }
         collector.events.iter().for_each(|event| words::event(&mut out, event));
@@ -577,7 +577,7 @@ impl<S: Store> Story<S> {
 
     /// Evaluates a rotation without a log entry. Returns `None` for other commands, and for a
     /// rotation without a request id.
-    fn try_read_path(&self, command: &Command) -> Option<RotationRead> {
+    fn try_read_path(&self, command: &Command) -> Option<RotationDryRun> {
         let (Operation::Rotate(operation), Some(name)) = (&command.operation, &command.request)
         else {
             return None;

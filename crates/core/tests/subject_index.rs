@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use jeton_core::access::AccessClaims;
-use jeton_core::backup::{self, Header, Plan, Survey};
+use jeton_core::backup::{self, BackupSummary, Header, Plan};
 use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::issuer::{Hidden, Issuer, SigningKey};
@@ -87,25 +87,25 @@ fn create_indexed_data(state: &mut State, name: &str, first_id: u64) {
 /// The cost of an operation: the number of table reads, the number of table writes, and the bytes
 /// that they transfer.
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
-struct Work {
+struct TableAccessCounts {
     reads: usize,
     writes: usize,
     bytes: usize,
 }
 
 /// Wraps tables, and counts every access to them.
-struct CountedTables<'a> {
+struct AccessCountingTables<'a> {
     tables: &'a mut MemTables,
-    work: Cell<Work>,
+    work: Cell<TableAccessCounts>,
 }
 
-impl<'a> CountedTables<'a> {
+impl<'a> AccessCountingTables<'a> {
     fn new(tables: &'a mut MemTables) -> Self {
         Self { tables, work: Cell::default() }
     }
 
     fn count(&self, reads: usize, writes: usize, bytes: usize) {
-        self.work.update(|work| Work {
+        self.work.update(|work| TableAccessCounts {
             reads: work.reads + reads,
             writes: work.writes + writes,
             bytes: work.bytes + bytes,
@@ -113,7 +113,7 @@ impl<'a> CountedTables<'a> {
     }
 }
 
-impl ReadTables for CountedTables<'_> {
+impl ReadTables for AccessCountingTables<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TablesError> {
         let value = self.tables.get(key)?;
         self.count(1, 0, value.as_ref().map_or(0, Bytes::len));
@@ -127,7 +127,7 @@ impl ReadTables for CountedTables<'_> {
     }
 }
 
-impl Tables for CountedTables<'_> {
+impl Tables for AccessCountingTables<'_> {
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.count_write(&key, value.len());
         self.tables.put(key, value);
@@ -139,22 +139,22 @@ impl Tables for CountedTables<'_> {
     }
 }
 
-impl CountedTables<'_> {
+impl AccessCountingTables<'_> {
     /// Counts a write. Debug builds read each row again before they write it, so this subtracts the
     /// bytes of that extra read.
     fn count_write(&self, key: &[u8], bytes: usize) {
         self.count(0, 1, bytes);
         let old = self.tables.get(key).unwrap().filter(|_| cfg!(debug_assertions));
         let reread_bytes = old.map_or(0, |old| old.len());
-        self.work.update(|work| Work { bytes: work.bytes - reread_bytes, ..work });
+        self.work.update(|work| TableAccessCounts { bytes: work.bytes - reread_bytes, ..work });
     }
 }
 
 /// Applies an operation as one entry, and returns its result and its table accesses.
-fn apply_counted(state: &mut State, operation: Operation) -> (Done, Work) {
+fn apply_counted(state: &mut State, operation: Operation) -> (Done, TableAccessCounts) {
     let commands = vec![state.command("acme", operation, DurationMs(0))];
     let entry = Entry { stamp: state.now, lease_advance: DurationMs(0), commands };
-    let mut tables = CountedTables::new(&mut state.tables);
+    let mut tables = AccessCountingTables::new(&mut state.tables);
     let mut collector = ReplyCollector::default();
 
     state.index += 1;
@@ -164,7 +164,7 @@ fn apply_counted(state: &mut State, operation: Operation) -> (Done, Work) {
 
 /// Erases the subject `alice` in as many log entries as needed. Returns the counts of table
 /// accesses for each entry.
-fn counted_erasure(state: &mut State) -> Vec<Work> {
+fn counted_erasure(state: &mut State) -> Vec<TableAccessCounts> {
     let mut cursor = None;
     let mut steps = Vec::new();
     loop {
@@ -182,12 +182,12 @@ fn counted_erasure(state: &mut State) -> Vec<Work> {
 
 /// Exports the data of the subject `alice`. Returns her rows in key order, and the counts of table
 /// accesses for each page of the export.
-fn counted_export(state: &mut State, rows_max: usize) -> (Vec<SubjectRow>, Vec<Work>) {
+fn counted_export(state: &mut State, rows_max: usize) -> (Vec<SubjectRow>, Vec<TableAccessCounts>) {
     let mut cursor = None;
     let mut exported_rows = Vec::new();
     let mut pages = Vec::new();
     loop {
-        let tables = CountedTables::new(&mut state.tables);
+        let tables = AccessCountingTables::new(&mut state.tables);
         let (rows, next) =
             page(&tables, &acme(), &subject("alice"), cursor.as_ref(), rows_max).unwrap();
         exported_rows.extend(rows);
@@ -262,7 +262,7 @@ fn erasure_and_export_cost_is_independent_of_other_subjects() {
         (1..=others)
             .for_each(|nth| create_indexed_data(&mut state, &format!("user-{nth}"), 10 * nth));
 
-        let access_counts = |steps: Vec<Work>| -> Vec<_> {
+        let access_counts = |steps: Vec<TableAccessCounts>| -> Vec<_> {
             steps.iter().map(|work| (work.reads, work.writes)).collect()
         };
         let unindexed_erasure = counted_erasure(&mut without_index(&state));
@@ -410,7 +410,7 @@ fn an_export_that_began_before_the_index_was_complete_returns_each_row_once() {
 }
 
 #[test]
-fn family_removed_from_family_indexes_is_erased_with_its_records() {
+fn erasure_removes_a_revoked_family_and_its_records_after_its_index_rows_are_swept() {
     for level in [UNINDEXED_LEVEL, Level::KNOWN] {
         let mut state = state_at(level);
         state.execute(family(|_| {})).unwrap();
@@ -433,7 +433,7 @@ fn family_removed_from_family_indexes_is_erased_with_its_records() {
 
 /// Replaces the state with one that is restored from its backup.
 fn restore(state: &mut State, keep: bool) {
-    let mut survey = Survey::default();
+    let mut survey = BackupSummary::default();
     let mut tables = MemTables::new();
     for (key, value) in state.tables.rows() {
         let Some(value) = backup::strip(key, value).unwrap() else { continue };
@@ -456,11 +456,11 @@ fn restore(state: &mut State, keep: bool) {
 }
 
 /// An event type, a subject index, and two random numbers that select ids and variants.
-type Event = (u8, usize, u64, u64);
+type RandomOperation = (u8, usize, u64, u64);
 
 /// Applies one randomly generated operation to `state`. Refusals are ignored, because many random
 /// operations are invalid in the current state.
-fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): Event) {
+fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): RandomOperation) {
     let name = ["alice", "alice", "bobby", "carol"][subject_number];
     let session_id = |nth: u64| SessionId::new(&format!("sid-{}", nth % 4)).unwrap();
     let family_id = |nth: u64| FamilyId(number(nth % 6));

@@ -210,7 +210,7 @@ fn transact(world: &mut World, compare: Vec<Comparison>, then: Vec<Part>) -> Rep
 }
 
 #[test]
-fn operations_per_branch_are_limited() {
+fn transaction_with_too_many_operations_in_a_branch_is_refused() {
     let mut world = World::default();
     let max = limits::TRANSACTION_OPERATIONS_MAX;
     let parts = |count: usize| (0..count).map(|index| put(index as u8, 1)).collect::<Vec<_>>();

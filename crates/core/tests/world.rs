@@ -22,7 +22,7 @@ use jeton_core::ids::*;
 use jeton_core::level::{self, Level};
 use jeton_core::limits;
 use jeton_core::machine::Machine;
-use jeton_core::read::{self, DecodedTenants, FamilyView, RotationRead};
+use jeton_core::read::{self, DecodedTenants, FamilyView, RotationDryRun};
 use jeton_core::reply::*;
 use jeton_core::tables::MemTables;
 use jeton_core::tables::digest::row_digest;
@@ -476,12 +476,12 @@ impl World {
         // `try_read_path` has evaluated the rotation without a log entry. It must have reported
         // that an entry is needed if and only if applying the rotation had an effect.
         match read_path_result {
-            Some(RotationRead::Settled(settled)) => {
+            Some(RotationDryRun::Settled(settled)) => {
                 assert_eq!(settled.outcome, reply.outcome, "the read path disagrees with the log");
                 assert_eq!(self.tables, tables_before);
                 assert_eq!(self.output.events.len(), event_count);
             }
-            Some(RotationRead::NeedsEntry | RotationRead::Reuse) => {
+            Some(RotationDryRun::NeedsEntry | RotationDryRun::Reuse) => {
                 let had_no_effect =
                     self.tables == tables_before && self.output.events.len() == event_count;
                 assert!(!had_no_effect, "the requested entry had no effect: {reply:?}");
@@ -496,7 +496,7 @@ impl World {
 
     /// Evaluates a `Rotate` command by only reading the state, as a node does before it writes a
     /// log entry. Returns `None` for other commands.
-    fn try_read_path(&self, command: &Command) -> Option<RotationRead> {
+    fn try_read_path(&self, command: &Command) -> Option<RotationDryRun> {
         let Operation::Rotate(operation) = &command.operation else { return None };
         let tenant = command.tenant.as_ref().unwrap();
         let name = command.request.as_ref().unwrap();

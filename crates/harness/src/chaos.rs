@@ -50,7 +50,7 @@ use crate::web_apps::{USER_FIELD, WebApp};
 use crate::workload::{self, Drill, DrillProgress, TENANTS};
 use disk::Disk;
 use evidence::Evidence;
-use fault::Requirement;
+use fault::FaultRequirement;
 use inject::{Injector, RECOVERY_TIMEOUT};
 use network::Network;
 use tool::ToolError;
@@ -168,30 +168,32 @@ impl NodeResources {
             |requirement| plan.faults.iter().any(|fault| fault.requirement() == requirement);
 
         if plan.from.is_none() {
-            skip_reasons
-                .insert(Requirement::Release, "needs the binary of an older release".to_owned());
+            skip_reasons.insert(
+                FaultRequirement::Release,
+                "needs the binary of an older release".to_owned(),
+            );
         }
 
         if !plan.isolated {
             let reason = "needs root, Linux namespaces, and the tools unshare and ip";
             skip_reasons.extend(
-                [Requirement::Network, Requirement::Disks]
+                [FaultRequirement::Network, FaultRequirement::Disks]
                     .map(|requirement| (requirement, reason.to_owned())),
             );
         } else {
-            if is_required(Requirement::Network) {
+            if is_required(FaultRequirement::Network) {
                 match Network::new(dir, plan.nodes) {
                     Ok(network) => resources.network = Some(network),
                     Err(error) => {
-                        drop(skip_reasons.insert(Requirement::Network, format!("{error:#}")))
+                        drop(skip_reasons.insert(FaultRequirement::Network, format!("{error:#}")))
                     }
                 }
             }
-            if is_required(Requirement::Disks) {
+            if is_required(FaultRequirement::Disks) {
                 match (1..=plan.nodes).map(|node| Disk::new(dir, node)).collect() {
                     Ok(disks) => resources.disks = disks,
                     Err(error) => {
-                        drop(skip_reasons.insert(Requirement::Disks, format!("{error:#}")))
+                        drop(skip_reasons.insert(FaultRequirement::Disks, format!("{error:#}")))
                     }
                 }
             }
@@ -273,7 +275,7 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         cluster.client(0)?.admin().enable_local_checks(&[], &[], RECOVERY_TIMEOUT).await?;
     }
 
-    let run = Run {
+    let run = ChaosRun {
         plan,
         resources: &resources,
         recorder: Recorder::default(),
@@ -355,7 +357,7 @@ async fn supports_flag(binary: &Path, flag: &str) -> Result<bool> {
 }
 
 /// The state of a run in progress.
-struct Run<'p> {
+struct ChaosRun<'p> {
     plan: &'p Plan,
     resources: &'p NodeResources,
     recorder: Recorder,
@@ -373,7 +375,7 @@ struct Run<'p> {
     timeline: Mutex<Vec<String>>,
 }
 
-impl Run<'_> {
+impl ChaosRun<'_> {
     /// Runs the object workloads while injecting faults.
     async fn run_workloads_with_faults(
         &self,

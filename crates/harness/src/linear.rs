@@ -192,8 +192,9 @@ fn is_linearizable<O: Operation>(calls: &[Call<O>]) -> Option<bool> {
     }
 
     let completed_count = calls.iter().filter(|call| call.returned.is_some()).count();
-    let mut search = Search { calls, visited: HashSet::new() };
-    let has_order = search.linearize(AppliedSet::default(), &O::Object::default(), completed_count);
+    let mut search = LinearizationSearch { calls, visited: HashSet::new() };
+    let has_order =
+        search.linearize(LinearizedCallSet::default(), &O::Object::default(), completed_count);
     // If the search gave up at `VISITED_STATES_MAX` without finding a valid order, such an order
     // may still exist, so return `None`.
     (has_order || search.visited.len() < VISITED_STATES_MAX).then_some(has_order)
@@ -202,9 +203,9 @@ fn is_linearizable<O: Operation>(calls: &[Call<O>]) -> Option<bool> {
 /// A bit set of the operations that the linearizability search has already placed in its sequential
 /// order.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
-struct AppliedSet([u64; OPERATIONS_MAX / 64]);
+struct LinearizedCallSet([u64; OPERATIONS_MAX / 64]);
 
-impl AppliedSet {
+impl LinearizedCallSet {
     fn contains(self, index: usize) -> bool {
         self.0[index / 64] >> (index % 64) & 1 == 1
     }
@@ -216,16 +217,21 @@ impl AppliedSet {
 }
 
 /// A depth-first search for a sequential order of the calls.
-struct Search<'h, O: Operation> {
+struct LinearizationSearch<'h, O: Operation> {
     /// All calls, in the order of their start.
     calls: &'h [Call<O>],
-    visited: HashSet<(AppliedSet, O::Object)>,
+    visited: HashSet<(LinearizedCallSet, O::Object)>,
 }
 
-impl<O: Operation> Search<'_, O> {
+impl<O: Operation> LinearizationSearch<'_, O> {
     /// Returns whether the calls that are not yet in `applied` can be linearized, starting from the
     /// state `object`. `remaining` counts those that have a response, and so must take effect.
-    fn linearize(&mut self, applied: AppliedSet, object: &O::Object, remaining: usize) -> bool {
+    fn linearize(
+        &mut self,
+        applied: LinearizedCallSet,
+        object: &O::Object,
+        remaining: usize,
+    ) -> bool {
         if remaining == 0 {
             return true;
         }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
-use jeton_pki::{Authority, CA_CERTIFICATE_FILE, Purpose};
+use jeton_pki::{Authority, CA_CERTIFICATE_FILE, CertificatePurpose};
 
 /// The validity period of test certificates, which is longer than any test.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
@@ -40,7 +40,8 @@ impl Pki {
     /// Issues a certificate for a node on loopback. Returns the flags that make the node use it.
     pub fn issue_for_node(&self, name: &str, node_dir: &Path) -> Result<Vec<OsString>> {
         let names = [name, "localhost", "127.0.0.1"].map(str::to_owned);
-        let issued = self.authority.issue(Purpose::Node, &names, CERTIFICATE_LIFETIME)?;
+        let issued =
+            self.authority.issue(CertificatePurpose::Node, &names, CERTIFICATE_LIFETIME)?;
 
         let certificate = node_dir.join("cert.pem");
         let key = node_dir.join("key.pem");

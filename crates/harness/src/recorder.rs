@@ -17,18 +17,18 @@ use jeton_core::ids::{Generation, Position};
 
 /// Records the calls of a workload. Clones are cheap and share one history.
 #[derive(Debug, Clone, Default)]
-pub struct Recorder(Arc<Shared>);
+pub struct Recorder(Arc<RecorderState>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct RecorderState {
     history: Mutex<History>,
     totals: Mutex<Totals>,
-    gap: Mutex<WriteGap>,
+    gap: Mutex<WriteGapTracker>,
 }
 
 /// Measures the longest period in which no write of the workload succeeded.
 #[derive(Debug, Default)]
-struct WriteGap {
+struct WriteGapTracker {
     /// The time of the last successful write, or the start of the measurement if that is later.
     /// `None` while no measurement is running.
     since: Option<Instant>,
@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_are_ordered_and_counted() {
+    fn recorder_counts_overlapping_calls_and_preserves_their_order() {
         let recorder = Recorder::default();
         let key = FamilyKey { tenant: TenantId::new("t").unwrap(), family: FamilyId([1; 16]) };
 
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_longest_gap_is_the_time_between_successes() {
+    async fn recorder_measures_the_longest_time_between_successful_writes() {
         let recorder = Recorder::default();
         let key = FamilyKey { tenant: TenantId::new("t").unwrap(), family: FamilyId([1; 16]) };
         let revoke = || {

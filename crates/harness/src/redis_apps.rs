@@ -11,7 +11,7 @@ use futures::future::try_join_all;
 use jeton_core::reply::RedisAnswer;
 use tokio::time::sleep;
 
-use crate::redis_caller::{Journal, RedisCaller};
+use crate::redis_caller::{RedisCaller, RedisCommandLog};
 
 /// Number of apps, which share all keys.
 const APPS: usize = 4;
@@ -34,8 +34,8 @@ pub async fn run(
     rounds: &AtomicUsize,
 ) -> Result<usize> {
     let holders = AtomicUsize::default();
-    let journal = Journal::default();
-    let shared = Shared { nodes, tenant, run_id, rounds, holders, journal };
+    let journal = RedisCommandLog::default();
+    let shared = SharedAppState { nodes, tenant, run_id, rounds, holders, journal };
     let mut reader = App::new(&shared, APPS).redis;
     let journal = &shared.journal;
 
@@ -104,17 +104,17 @@ pub async fn run(
 }
 
 /// State shared by all apps.
-struct Shared<'s> {
+struct SharedAppState<'s> {
     nodes: &'s [String],
     tenant: &'s str,
     run_id: u64,
     rounds: &'s AtomicUsize,
     /// The number of apps that currently believe they hold the lock. It must never exceed one.
     holders: AtomicUsize,
-    journal: Journal,
+    journal: RedisCommandLog,
 }
 
-impl Shared<'_> {
+impl SharedAppState<'_> {
     fn code_key(&self, round: usize) -> String {
         format!("code:{}:{round}", self.run_id)
     }
@@ -125,7 +125,7 @@ impl Shared<'_> {
 }
 
 struct App<'s> {
-    shared: &'s Shared<'s>,
+    shared: &'s SharedAppState<'s>,
     number: usize,
     redis: RedisCaller<'s>,
 }
@@ -144,7 +144,7 @@ struct AppResult {
 }
 
 impl<'s> App<'s> {
-    fn new(shared: &'s Shared<'s>, number: usize) -> Self {
+    fn new(shared: &'s SharedAppState<'s>, number: usize) -> Self {
         let redis = RedisCaller::new(shared.nodes, shared.tenant, &shared.journal, number);
         Self { shared, number, redis }
     }

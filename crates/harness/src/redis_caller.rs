@@ -18,9 +18,9 @@ const PRINTED_COMMANDS_MAX: usize = 40;
 
 /// A log of Redis commands, with their times and replies.
 #[derive(Default)]
-pub(crate) struct Journal(Mutex<Vec<String>>);
+pub(crate) struct RedisCommandLog(Mutex<Vec<String>>);
 
-impl Journal {
+impl RedisCommandLog {
     fn add(&self, call: Call, args: &[&str], reply: Option<&RedisAnswer>) {
         let reply = match reply {
             Some(RedisAnswer::Text(text)) => String::from_utf8_lossy(text).into_owned(),
@@ -52,7 +52,7 @@ impl Journal {
 pub(crate) struct RedisCaller<'c> {
     nodes: &'c [String],
     tenant: &'c str,
-    journal: &'c Journal,
+    journal: &'c RedisCommandLog,
     /// A counter that increases with each connection attempt. The counter modulo the number of
     /// nodes is the index of the next node to try.
     connect_attempts: usize,
@@ -61,7 +61,12 @@ pub(crate) struct RedisCaller<'c> {
 
 impl<'c> RedisCaller<'c> {
     /// Creates a caller. `number` selects the node that it connects to first.
-    pub fn new(nodes: &'c [String], tenant: &'c str, journal: &'c Journal, number: usize) -> Self {
+    pub fn new(
+        nodes: &'c [String],
+        tenant: &'c str,
+        journal: &'c RedisCommandLog,
+        number: usize,
+    ) -> Self {
         Self { nodes, tenant, journal, connect_attempts: number, connection: None }
     }
 

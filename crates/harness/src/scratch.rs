@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn abandoned_directory_is_removed_when_the_next_is_created() {
+    fn creating_a_scratch_directory_removes_those_left_by_killed_processes() {
         let parent = tempfile::tempdir().unwrap();
         let in_use = Scratch::new_in(parent.path()).unwrap();
         let killed = Scratch::new_in(parent.path()).unwrap();

@@ -25,7 +25,7 @@ use tokio::time::sleep;
 use crate::check::check_login;
 use crate::history::web::{Access, Ending, LoginHistory, LoginKind, LoginUse, ObservedLogin};
 use crate::history::{Call, Tick};
-use crate::redis_caller::{Journal, RedisCaller};
+use crate::redis_caller::{RedisCaller, RedisCommandLog};
 
 /// The JSON field of a Redis session that contains the user's id. The nodes must list it in their
 /// setting `redis_subjects`.
@@ -63,7 +63,7 @@ impl WebApp<'_> {
         let mut rng = StdRng::seed_from_u64(run_id);
         let ending = [Ending::Logout, Ending::Revocation, Ending::Erasure][rng.random_range(0..3)];
         let user = format!("visitor-{run_id}");
-        let journal = Journal::default();
+        let journal = RedisCommandLog::default();
 
         // A second user, `neighbour`, gets the same kinds of logins as `user`. The neighbour is
         // never logged out, so all of the neighbour's logins must stay active.
@@ -162,7 +162,7 @@ struct Login<'a> {
 impl<'a> Login<'a> {
     async fn create(
         app: WebApp<'a>,
-        journal: &'a Journal,
+        journal: &'a RedisCommandLog,
         user: &'a str,
         kind: LoginKind,
         number: usize,

@@ -85,7 +85,7 @@ fn invalid_file(path: &Path, problem: impl Into<String>) -> PkiError {
 
 /// The role for which a certificate is issued. It determines the extended key usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum CertificatePurpose {
     /// A node, which accepts connections and calls other nodes.
     Node,
     /// A client.
@@ -197,7 +197,7 @@ impl Authority {
     /// Returns [`PkiError::Name`] if a name is not a valid DNS name, IP address or URI.
     pub fn issue(
         &self,
-        purpose: Purpose,
+        purpose: CertificatePurpose,
         names: &[String],
         lifetime: Duration,
     ) -> Result<IssuedCertificate, PkiError> {
@@ -213,10 +213,10 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match purpose {
-            Purpose::Node => {
+            CertificatePurpose::Node => {
                 vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
             }
-            Purpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            CertificatePurpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
 
         set_validity(&mut params, lifetime);
@@ -433,7 +433,7 @@ mod tests {
         let authority = Authority::read(dir.path()).unwrap();
 
         let requested = names(&["node1.example", "spiffe://example/node", "127.0.0.1", "::1"]);
-        let leaf = authority.issue(Purpose::Node, &requested, 100 * DAY).unwrap();
+        let leaf = authority.issue(CertificatePurpose::Node, &requested, 100 * DAY).unwrap();
         let path = dir.path().join("new/node.pem");
         write(&path, &leaf.certificate, false, "").unwrap();
         assert_eq!(read_names(&path).unwrap(), requested);
@@ -457,7 +457,7 @@ mod tests {
     fn invalid_names_are_refused() {
         let (authority, _) = Authority::new("Jeton", DAY).unwrap();
         for name in ["", "a b", "a..b", "é.example", "a:7401", "*", "a.*.b", &"a".repeat(64)] {
-            let leaf = authority.issue(Purpose::Client, &names(&[name]), DAY);
+            let leaf = authority.issue(CertificatePurpose::Client, &names(&[name]), DAY);
             assert!(matches!(leaf, Err(PkiError::Name(_))), "{name}");
         }
     }

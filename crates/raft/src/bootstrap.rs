@@ -111,14 +111,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::host::random::random;
 use crate::peer::handler::Identity;
-use crate::peer::join_handler::{JoinHandler, Offer, OfferResponse, ProbeResponse, Purpose};
+use crate::peer::join_handler::{JoinHandler, Offer, OfferPurpose, OfferResponse, ProbeResponse};
 use crate::peer::resolver::{self, Resolver};
 use crate::peer::{Connector, JoinClient};
 use crate::time::clock::Clock;
 use crate::types::cluster_age::with_creation_time;
 use crate::types::{Member, NodeId};
 pub use join::{Invitation, JoinError, offer_membership};
-pub use start_progress::{InitError, Phase, StartProgress, StartState};
+pub use start_progress::{InitError, StartProgress, StartState, StartupPhase};
 
 /// The maximum number of initial members of a cluster. Node ids up to this number are reserved for
 /// them.
@@ -140,7 +140,7 @@ pub fn node_id_at(index: u64) -> NodeId {
 
 /// The bootstrap flags, which are identical on every node.
 #[derive(Debug, Clone, Default)]
-pub struct Flags {
+pub struct BootstrapFlags {
     /// The number of initial members. With 0, the node waits for `cluster add` or `cluster init`.
     pub expect: usize,
     /// The first members' peer addresses, including this node's, or one name that resolves to all
@@ -148,7 +148,7 @@ pub struct Flags {
     pub join: Vec<String>,
 }
 
-impl Flags {
+impl BootstrapFlags {
     /// Returns whether `join` is a single DNS name that stands for all initial members. This
     /// depends only on the flags, not on what the name resolves to.
     fn uses_discovery(&self) -> bool {
@@ -183,7 +183,7 @@ pub async fn bootstrap_node(
     // may empty the data directory of a waiting node, which would destroy this member's data.
     if let Some(identity) = join_handler.identity().filter(|_| join_handler.is_formed()) {
         progress.update(|state| {
-            (state.phase, state.identity) = (Phase::Recovering, Some(identity));
+            (state.phase, state.identity) = (StartupPhase::Recovering, Some(identity));
         });
         return Ok(BootstrapOutcome { identity, first_members: None });
     }
@@ -203,7 +203,7 @@ pub async fn bootstrap_node(
     let identity = join_handler.identity();
     let forming = plan.as_ref().map(|plan| plan.members.clone());
     progress.update(|state| {
-        (state.phase, state.identity, state.forming) = (Phase::Waiting, identity, forming);
+        (state.phase, state.identity, state.forming) = (StartupPhase::Waiting, identity, forming);
     });
 
     let progress = Arc::clone(progress);
@@ -216,7 +216,7 @@ pub async fn bootstrap_node(
 ///
 /// # Errors
 /// Returns [`BootstrapError::Config`] if the flags are inconsistent.
-pub fn check_flags(flags: &Flags, own_address: &str) -> Result<(), BootstrapError> {
+pub fn check_flags(flags: &BootstrapFlags, own_address: &str) -> Result<(), BootstrapError> {
     first_members(flags, own_address).map(drop)
 }
 
@@ -655,7 +655,7 @@ impl Bootstrap {
         }
 
         let offer = Offer {
-            purpose: Purpose::Bootstrap { expected: member_addresses.to_vec() },
+            purpose: OfferPurpose::Bootstrap { expected: member_addresses.to_vec() },
             identity: offered,
             caller: self.join_handler.member().peer_addr.clone(),
             address: address.to_owned(),
@@ -689,7 +689,7 @@ fn node_id_in_list(member_addresses: &[String], address: &str) -> NodeId {
 }
 
 /// Returns the join addresses, sorted and deduplicated.
-fn sorted_addresses(flags: &Flags, own_address: &str) -> Vec<String> {
+fn sorted_addresses(flags: &BootstrapFlags, own_address: &str) -> Vec<String> {
     let mut addresses = flags.join.clone();
     // A node that forms a cluster alone needs no `--join` list, so use its own address.
     if addresses.is_empty() && flags.expect == 1 {
@@ -702,7 +702,7 @@ fn sorted_addresses(flags: &Flags, own_address: &str) -> Vec<String> {
 
 /// Validates the flags, and returns the sorted addresses of the initial members. With DNS discovery
 /// the list is empty.
-fn first_members(flags: &Flags, own_address: &str) -> Result<Vec<String>, BootstrapError> {
+fn first_members(flags: &BootstrapFlags, own_address: &str) -> Result<Vec<String>, BootstrapError> {
     if flags.uses_discovery() {
         return Ok(Vec::new());
     }

@@ -23,8 +23,8 @@ use crate::replica::Replica;
 use crate::types::trouble::Trouble;
 use crate::write::Writes;
 use crate::write::disk_space::DiskSpace;
-use backlog::BacklogWatch;
-use stalls::Stalls;
+use backlog::BacklogMonitor;
+use stalls::StallPercentage;
 use status::Status;
 
 /// Collects the health of this node's components, and exchanges health reports with the other
@@ -39,8 +39,8 @@ pub(crate) struct HealthMonitor {
     introductions: Arc<Introductions>,
     names: Arc<MemberNames>,
     /// The share of time in which the host didn't schedule this node.
-    stalls: Stalls,
-    backlog: BacklogWatch,
+    stalls: StallPercentage,
+    backlog: BacklogMonitor,
     /// The problems to report because other clusters were detected at the addresses in `--join`.
     other_clusters: Mutex<Vec<Trouble>>,
     /// Problems that the server layer has reported.
@@ -71,8 +71,8 @@ impl HealthMonitor {
             membership: Arc::clone(membership),
             introductions: Arc::clone(introductions),
             names: Arc::clone(names),
-            stalls: Stalls::default(),
-            backlog: BacklogWatch::default(),
+            stalls: StallPercentage::default(),
+            backlog: BacklogMonitor::default(),
             other_clusters: Mutex::default(),
             server_troubles: Mutex::default(),
             describe: OnceLock::new(),

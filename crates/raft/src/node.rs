@@ -75,7 +75,7 @@ pub struct Node {
 }
 
 struct Inner {
-    parts: Arc<Parts>,
+    parts: Arc<NodeComponents>,
     /// The tasks and resources to release when the node stops. `None` once shutdown has begun.
     resources: Mutex<Option<NodeResources>>,
     runtime: Runtime,
@@ -83,7 +83,7 @@ struct Inner {
 
 /// The components of a running node, from the lowest layer up. Only this module has access to all
 /// of them; each component and task is given just the components that it calls.
-struct Parts {
+struct NodeComponents {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
     writes: Arc<Writes>,
@@ -147,7 +147,7 @@ pub struct StartingNode {
     runtime: Runtime,
 }
 
-type StartResult = Result<(Arc<Parts>, NodeResources), StartError>;
+type StartResult = Result<(Arc<NodeComponents>, NodeResources), StartError>;
 
 struct AbortOnDrop(JoinHandle<StartResult>);
 
@@ -494,7 +494,8 @@ impl Node {
         deadline: Instant,
     ) -> BoxFuture<'_, Vec<(NodeId, Member)>> {
         // A stopping node queries no members, so it reports all of them as pending.
-        let all_members = |parts: &Parts| parts.replica.leadership().members.as_ref().clone();
+        let all_members =
+            |parts: &NodeComponents| parts.replica.leadership().members.as_ref().clone();
         self.on_runtime(all_members, async move |parts| {
             parts.reads.wait_for_all(position, deadline).await
         })
@@ -636,8 +637,8 @@ impl Node {
     /// finished, returns the result of `fallback`.
     fn on_runtime<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
-        fallback: fn(&Parts) -> T,
-        work: impl FnOnce(Arc<Parts>) -> F,
+        fallback: fn(&NodeComponents) -> T,
+        work: impl FnOnce(Arc<NodeComponents>) -> F,
     ) -> BoxFuture<'_, T> {
         // Box the future, so that `spawn` is monomorphized only once per result type.
         let work: BoxFuture<'static, T> = Box::pin(work(Arc::clone(&self.inner.parts)));
@@ -648,16 +649,16 @@ impl Node {
     }
 }
 
-fn timeout_error<T>(_: &Parts) -> MembersResult<T> {
+fn timeout_error<T>(_: &NodeComponents) -> MembersResult<T> {
     Err(MembersError::DeadlineExceeded)
 }
 
-fn stopping_error<T>(_: &Parts) -> std::io::Result<T> {
+fn stopping_error<T>(_: &NodeComponents) -> std::io::Result<T> {
     Err(std::io::Error::other("the node is stopping"))
 }
 
-async fn stop(parts: &Parts, resources: NodeResources) {
-    let Parts { replica, reads, writes, transfer, .. } = parts;
+async fn stop(parts: &NodeComponents, resources: NodeResources) {
+    let NodeComponents { replica, reads, writes, transfer, .. } = parts;
 
     // Finish the pending writes and transfer leadership while Raft is still running.
     replica.begin_shutdown();

@@ -31,13 +31,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
-use jeton_core::backup::{self, Header, Plan, RestorableRecord, RestoreError, Survey};
+use jeton_core::backup::{self, BackupSummary, Header, Plan, RestorableRecord, RestoreError};
 use jeton_core::codec::DecodeError;
 use jeton_core::ids::{ClusterId, DurationMs, LogIndex, Position, TenantId, UnixMs};
 use jeton_core::level;
 use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner, Incarnation};
 use jeton_storage::disk::{Disk, RealDisk};
-use jeton_storage::encrypted_backup::{KeyId, SealedError};
+use jeton_storage::encrypted_backup::{EncryptedFileError, KeyId};
 use jeton_storage::encryption::{self, EncryptionError};
 use jeton_storage::log::{LogError, LogOptions, RaftLog};
 use jeton_storage::ownership::{NodeDirs, OwnershipError};
@@ -56,7 +56,7 @@ pub use jeton_storage::encrypted_backup::Passphrase;
 pub use jeton_storage::encryption::OperatorKeys;
 
 pub use file::BackupDownload;
-pub(crate) use file::{BackupWriter, Secret};
+pub(crate) use file::{BackupSecret, BackupWriter};
 pub use pipe::BackupPipe;
 pub use recover::{RecoveryReport, recover};
 
@@ -98,7 +98,7 @@ pub enum OfflineError {
     NotEncrypted(PathBuf),
     /// The backup can't be opened with this passphrase.
     #[error("{} can't be opened", path.display())]
-    Sealed { path: PathBuf, source: SealedError },
+    Sealed { path: PathBuf, source: EncryptedFileError },
     /// The file can't be read, or is damaged.
     #[error(transparent)]
     File(StateError),
@@ -151,7 +151,10 @@ impl OfflineError {
     /// Returns whether the backup can't be decrypted because the given passphrase is wrong.
     #[must_use]
     pub fn is_wrong_passphrase(&self) -> bool {
-        matches!(self, Self::WrongKey { .. } | Self::Sealed { source: SealedError::Passphrase, .. })
+        matches!(
+            self,
+            Self::WrongKey { .. } | Self::Sealed { source: EncryptedFileError::Passphrase, .. }
+        )
     }
 
     /// Returns whether the data directory's encryption key is missing or wrong.
@@ -186,7 +189,7 @@ impl OfflineError {
             | Self::NotEncrypted(_) => true,
             Self::Inspect(error) => error.is_permanent(),
             Self::Encryption(error) => error.is_plaintext_file(),
-            Self::Sealed { source, .. } => !matches!(source, SealedError::Io(_)),
+            Self::Sealed { source, .. } => !matches!(source, EncryptedFileError::Io(_)),
             Self::File(StateError::Damaged { .. } | StateError::Newer { .. }) => true,
             _ => false,
         }
@@ -199,7 +202,7 @@ pub struct VerifiedBackup {
     /// The backup's header.
     pub header: Header,
     /// The row counts and the digest of the rows.
-    pub survey: Survey,
+    pub survey: BackupSummary,
     /// Length of the file.
     pub bytes: u64,
     /// Whether the file is encrypted.
@@ -264,7 +267,7 @@ fn read_and_verify(source: &BackupInput) -> Result<VerifiedBackup, OfflineError>
     let mut reader = source.open_reader()?;
     let header = Header::decode(&reader.marker().opaque).map_err(OfflineError::Header)?;
 
-    let mut survey = Survey::default();
+    let mut survey = BackupSummary::default();
     while let Some(page) = reader.next_rows().map_err(OfflineError::File)? {
         for (key, value) in &page {
             survey.add(key, value).map_err(|error| OfflineError::Row {
@@ -334,7 +337,7 @@ impl TenantRecords {
 
 /// How and where to restore a backup.
 #[derive(Debug, Clone)]
-pub struct Restore {
+pub struct RestoreOptions {
     /// The directory to create: missing or empty.
     pub data_dir: PathBuf,
     /// The address at which peers will reach the node, `host:port`.
@@ -374,7 +377,7 @@ pub struct RestoreReport {
 pub fn restore(
     file: &Path,
     passphrase: Option<&Passphrase>,
-    restore: &Restore,
+    restore: &RestoreOptions,
 ) -> Result<RestoreReport, OfflineError> {
     let source = BackupInput::open(&RealDisk, file, passphrase)?;
     restore_to_target(&RestoreTarget::default(), &source, restore, &SystemClock)
@@ -398,7 +401,7 @@ impl Default for RestoreTarget {
 fn restore_to_target(
     target: &RestoreTarget,
     source: &BackupInput,
-    restore: &Restore,
+    restore: &RestoreOptions,
     clock: &dyn Clock,
 ) -> Result<RestoreReport, OfflineError> {
     let verified = read_and_verify(source)?;
@@ -441,7 +444,7 @@ fn write_state(
     target: &RestoreTarget,
     source: &BackupInput,
     dir: &Path,
-    restore: &Restore,
+    restore: &RestoreOptions,
     verified: &VerifiedBackup,
     plan: &Plan,
 ) -> Result<Position, OfflineError> {

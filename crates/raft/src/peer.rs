@@ -34,7 +34,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use addresses::Addresses;
+pub(crate) use addresses::MemberAddresses;
 pub(crate) use client::JoinClient;
 pub use client::Peers;
 pub use client::connect::{Connector, PeerCallError, TcpConnector};

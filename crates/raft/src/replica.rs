@@ -36,10 +36,10 @@ use crate::store::Raft;
 use crate::store::applier::Applier;
 use crate::store::levels::Levels;
 use crate::store::log_store::LogStore;
-use crate::store::progress::Progress;
+use crate::store::older_cluster::OlderClusterState;
+use crate::store::progress::ApplyProgress;
 use crate::store::state_machine::{MarkerForm, StateMachine};
 use crate::store::stores::{ClaimedStores, Stores};
-use crate::store::yielded::YieldState;
 use crate::time::clock::{Clock, TimestampSource};
 use crate::time::stalls::StallDetector;
 use crate::types::durations::StageLatencies;
@@ -49,9 +49,9 @@ use crate::types::node_health::Health;
 use crate::types::{NodeId, Vote};
 use chosen_leader::ChosenLeader;
 use digests::ReportedDigests;
-use distances::Distances;
+use distances::RoundTripTimes;
 use liveness::Liveness;
-use promises::Promises;
+use promises::CommitPromises;
 use quorum::QueryLimiter;
 use response_times::ResponseTimes;
 use seams::Seams;
@@ -69,7 +69,7 @@ pub(crate) struct Replica {
     log_store: LogStore,
     state: State,
     machine: StateMachine,
-    progress: Arc<Progress>,
+    progress: Arc<ApplyProgress>,
     peers: Arc<Peers>,
     clock: Arc<dyn Clock>,
     stamps: TimestampSource,
@@ -79,11 +79,11 @@ pub(crate) struct Replica {
     leadership: watch::Sender<Leadership>,
     health: watch::Sender<Health>,
     liveness: Liveness,
-    distances: Distances,
+    distances: RoundTripTimes,
     response_times: ResponseTimes,
-    promises: Promises,
+    promises: CommitPromises,
     chosen_leader: ChosenLeader,
-    yield_state: YieldState,
+    yield_state: OlderClusterState,
     stage_latencies: StageLatencies,
     /// Caches the state machine's counters, so that reads need not decode them again. Holds the
     /// state's encoded metadata, and the counters decoded from those bytes.
@@ -121,7 +121,7 @@ impl Replica {
         let mut log_store = LogStore::new(log.clone()).map_err(boxed(StartError::Log))?;
         log_store.timeline.clone_from(&timeline);
         log_store.skipped = (!skipped.is_empty()).then(|| Arc::new(skipped));
-        let progress = Arc::new(Progress { levels, timeline, ..Progress::default() });
+        let progress = Arc::new(ApplyProgress { levels, timeline, ..ApplyProgress::default() });
         let stage_latencies = StageLatencies {
             log: Arc::clone(&log_store.append_latencies),
             ..StageLatencies::default()
@@ -177,9 +177,9 @@ impl Replica {
             leadership: watch::Sender::default(),
             health: watch::Sender::new(Health::Serving),
             liveness: Liveness::default(),
-            distances: Distances::default(),
+            distances: RoundTripTimes::default(),
             response_times: ResponseTimes::default(),
-            promises: Promises::default(),
+            promises: CommitPromises::default(),
             chosen_leader: ChosenLeader::default(),
             yield_state,
             stage_latencies,
@@ -204,7 +204,7 @@ impl Replica {
         &self.config
     }
 
-    pub(crate) fn yield_state(&self) -> &YieldState {
+    pub(crate) fn yield_state(&self) -> &OlderClusterState {
         &self.yield_state
     }
 
@@ -228,7 +228,7 @@ impl Replica {
         &self.machine
     }
 
-    pub(crate) fn progress(&self) -> &Progress {
+    pub(crate) fn progress(&self) -> &ApplyProgress {
         &self.progress
     }
 
@@ -257,7 +257,7 @@ impl Replica {
         &self.liveness
     }
 
-    pub(crate) fn distances(&self) -> &Distances {
+    pub(crate) fn distances(&self) -> &RoundTripTimes {
         &self.distances
     }
 
@@ -265,7 +265,7 @@ impl Replica {
         &self.response_times
     }
 
-    pub(crate) fn promises(&self) -> &Promises {
+    pub(crate) fn promises(&self) -> &CommitPromises {
         &self.promises
     }
 

@@ -1,12 +1,12 @@
 //! The log and the state machine as openraft uses them, on top of `jeton_storage`.
 
-pub(crate) mod applied_checks;
 mod applied_file;
 pub(crate) mod applier;
 pub(crate) mod apply_watch;
 pub(crate) mod awaited_replies;
 pub(crate) mod follower_waiters;
 pub(crate) mod levels;
+pub(crate) mod local_check_state;
 pub(crate) mod log_store;
 pub(crate) mod progress;
 pub(crate) mod skipped_commands;
@@ -24,4 +24,4 @@ pub type Raft = openraft::Raft<TypeConfig, state_machine::StateMachine>;
 
 /// A Raft snapshot: a base file, with the last log id and the membership that it contains.
 pub type Snapshot = openraft::Snapshot<LeaderId, NodeId, Member, snapshot::SnapshotFile>;
-pub(crate) mod yielded;
+pub(crate) mod older_cluster;

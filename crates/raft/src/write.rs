@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use jeton_core::command::{Command, Operation};
 use jeton_core::ids::TenantId;
-use jeton_core::read::{DecodedTenants, RotationRead};
+use jeton_core::read::{DecodedTenants, RotationDryRun};
 use jeton_core::reply::{Refusal, Reply};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -33,7 +33,7 @@ use crate::types::reply_sink::{ReplySink, ReplyWaiter};
 use batcher::OpenBatches;
 use command_queue::{CommandQueue, PendingCommand};
 use disk_space::DiskSpace;
-use pacing::WorkTicket;
+use pacing::WorkCharge;
 
 /// Timeout of the node's own proposals.
 const INTERNAL_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -140,7 +140,7 @@ impl Writes {
         let now = self.replica.stamps().estimate().unwrap_or_default();
         match self.check_rotation(&pending.command, now) {
             Ok(None) => self.enqueue(pending),
-            Ok(Some(RotationRead::Settled(reply)))
+            Ok(Some(RotationDryRun::Settled(reply)))
                 if matches!(reply.outcome, Err(Refusal::RateLimited { .. })) =>
             {
                 self.reply(pending, Ok(reply));
@@ -150,7 +150,7 @@ impl Writes {
                 // So evaluate it in a linearizable read before proposing it. See the module
                 // `rotations`.
                 pending.stall_delay = self.replica.stalls().poll();
-                if matches!(read, RotationRead::Settled(_)) || pending.stall_delay.0 > 0 {
+                if matches!(read, RotationDryRun::Settled(_)) || pending.stall_delay.0 > 0 {
                     self.queue_for_read([pending])
                 } else {
                     self.enqueue(pending)
@@ -190,7 +190,7 @@ impl Writes {
         for (pending, error) in late.into_iter().zip(errors) {
             // The command will not be proposed, so take back the estimated work that was counted
             // against its tenant's rate limit.
-            let ticket = WorkTicket::new(&pending);
+            let ticket = WorkCharge::new(&pending);
             if ticket.is_prepaid() {
                 self.queue.settle(&ticket, None);
             }

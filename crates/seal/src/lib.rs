@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_detected() {
+    fn seal_with_any_flipped_bit_fails_to_open() {
         let ids = test_ids("acme", "web");
         let sealed = seal(&presented(), context(&ids), &successor(), &NONCE);
 
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn every_truncation_is_detected() {
+    fn truncated_or_extended_seal_fails_to_open_with_a_length_error() {
         let ids = test_ids("acme", "web");
         let sealed = seal(&presented(), context(&ids), &successor(), &NONCE);
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_server_base::calls::failures::unexecuted;
-use jeton_server_base::resources::shares::Shares;
+use jeton_server_base::resources::shares::PerOwnerSemaphores;
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -32,7 +32,7 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The memory for large requests, and each caller's share of it.
 pub struct RequestMemory {
     free_kib: Arc<Semaphore>,
-    callers: Shares<u64>,
+    callers: PerOwnerSemaphores<u64>,
 }
 
 /// The memory reserved for one request. It is released on drop.
@@ -50,7 +50,7 @@ impl RequestMemory {
         let share =
             (to_kib(bytes) / SHARE_COUNT).max(to_kib(request_bytes_max * SHARE_REQUESTS_MIN));
         let free_kib = Arc::new(Semaphore::new(share as usize * SHARE_COUNT as usize));
-        Self { free_kib, callers: Shares::new(share) }
+        Self { free_kib, callers: PerOwnerSemaphores::new(share) }
     }
 
     /// Reserves `bytes` of memory, first from the caller's share and then from the whole pool.
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reservations_are_limited_per_caller_and_in_total() {
+    async fn request_memory_is_limited_per_caller_and_in_total() {
         let memory = RequestMemory::new(30 * REQUEST_BYTES_MAX, REQUEST_BYTES_MAX);
         let (first, refusal) = reserve_until_refused(&memory, 1).await;
         assert!(refusal.not_executed && refusal.reason == reason::OVERLOADED);

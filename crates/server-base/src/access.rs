@@ -45,7 +45,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{self, Extensions, HeaderMap, header};
 
 pub(crate) use directory::{CallerIdentity, Credentials};
-use directory::{Directory, LeaderResponse};
+use directory::{IdentityDirectory, LeaderResponse};
 pub use oauth_client::{AuthenticatedClient, ClientRight};
 use permissions::Permission;
 pub use permissions::REVOKE_WITHOUT_SUBJECT;
@@ -55,7 +55,7 @@ use crate::audit::{self, Actor, Audit, AuditEvent};
 use crate::calls::ResponseFuture;
 use crate::calls::failures::unexecuted;
 use crate::calls::local_state::catch_up;
-use crate::connections::limit::Remote;
+use crate::connections::limit::RemoteEndpoint;
 use crate::traces::context::Trace;
 
 /// Timeout for the read barrier that brings identities and their permissions up to date.
@@ -75,7 +75,7 @@ pub struct Caller {
     /// Whether the caller's request is a revocation. If so, every operation of the request is
     /// admitted under the higher rate limits that apply to revocations.
     pub(crate) is_revocation: bool,
-    pub remote: Arc<Remote>,
+    pub remote: Arc<RemoteEndpoint>,
     pub(crate) trace: Option<Trace>,
     key: PresentedKey,
     identity: Mutex<CachedIdentity>,
@@ -138,7 +138,7 @@ impl Caller {
     }
 
     /// Creates a caller from a request's headers and its connection.
-    pub fn from_headers(headers: &HeaderMap, remote: &Arc<Remote>) -> Self {
+    pub fn from_headers(headers: &HeaderMap, remote: &Arc<RemoteEndpoint>) -> Self {
         let mut key = PresentedKey::None;
         // Skip values that are not API keys: OAuth clients send their credentials in this header,
         // too.
@@ -156,7 +156,7 @@ impl Caller {
     }
 
     /// Creates a caller from an API key sent over a non-HTTP protocol. A malformed key is ignored.
-    pub fn with_key(text: &[u8], remote: &Arc<Remote>) -> Self {
+    pub fn with_key(text: &[u8], remote: &Arc<RemoteEndpoint>) -> Self {
         let key =
             parse_key(text).map_or(PresentedKey::None, |text| PresentedKey::new(remote, text));
         Self { remote: Arc::clone(remote), key, ..Self::default() }
@@ -165,7 +165,7 @@ impl Caller {
 
 impl PresentedKey {
     /// Hashes the key, unless it crossed a network without TLS.
-    fn new(remote: &Remote, text: &[u8]) -> Self {
+    fn new(remote: &RemoteEndpoint, text: &[u8]) -> Self {
         if remote.handshake.is_encrypted() || remote.is_loopback {
             Self::Key(KeyHash(Sha256::digest(text).into()))
         } else {
@@ -200,7 +200,7 @@ fn parse_key(text: &[u8]) -> Option<&[u8]> {
 
 /// Identifies callers, and checks their permissions.
 pub struct Access {
-    directory: Directory,
+    directory: IdentityDirectory,
     is_enabled: bool,
     /// The audit log, which records calls and refusals.
     pub audit: Arc<Audit>,
@@ -217,7 +217,7 @@ impl Access {
         audit: Arc<Audit>,
     ) -> Arc<Self> {
         let is_enabled = operators.is_some();
-        let directory = Directory::new(operators.unwrap_or_default(), clock);
+        let directory = IdentityDirectory::new(operators.unwrap_or_default(), clock);
         Arc::new(Self { directory, is_enabled, audit, throttle: LoginThrottle::default() })
     }
 
@@ -236,7 +236,7 @@ impl Access {
     }
 
     /// Returns the directory of identities, if access control is enabled.
-    fn directory(&self) -> Option<&Directory> {
+    fn directory(&self) -> Option<&IdentityDirectory> {
         self.is_enabled.then_some(&self.directory)
     }
 
@@ -400,7 +400,7 @@ impl Access {
     }
 
     fn node(&self) -> Option<&Node> {
-        self.directory().and_then(Directory::node)
+        self.directory().and_then(IdentityDirectory::node)
     }
 
     /// Whether this node can identify a caller without the leader.
@@ -576,7 +576,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_bearer_headers_with_api_keys_are_parsed() {
+    fn authorization_header_is_parsed_only_if_it_has_an_api_key_as_bearer_token() {
         assert_eq!(parse_bearer(b"Bearer jkey_abc"), Some(&b"jkey_abc"[..]));
         assert_eq!(parse_bearer(b"bearer  jkey_abc \r"), Some(&b"jkey_abc"[..]));
 

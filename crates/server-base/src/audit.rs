@@ -40,7 +40,7 @@ use tonic::Code;
 use tracing::{debug, error};
 
 use self::files::AuditFiles;
-pub use self::files::{FileLimits, files};
+pub use self::files::{AuditFileSettings, files};
 pub use self::line::{AuditEvent, Outcome};
 pub(crate) use self::operator_calls::{failure_outcome, is_audited, is_refusal};
 use self::quota::LineQuota;
@@ -94,7 +94,7 @@ impl Audit {
         file: &Path,
         data_disk: &dyn Disk,
         data_dir: &Path,
-        limits: FileLimits,
+        limits: AuditFileSettings,
         is_required: bool,
         counters: Arc<AuditCounters>,
         clock: Arc<dyn Clock>,

@@ -41,12 +41,12 @@ pub struct HttpClient {
 struct AllowedHost {
     /// A host name. A leading `*` matches all subdomains.
     host: String,
-    ports: Ports,
+    ports: AllowedPorts,
 }
 
 /// The allowed ports.
 #[derive(Clone, Copy)]
-enum Ports {
+enum AllowedPorts {
     /// Only the scheme's default port: 443 for HTTPS, and 80 for HTTP.
     SchemeDefault,
     One(u16),
@@ -60,9 +60,9 @@ impl AllowedHost {
         // Find the colon before the port. Colons within brackets belong to an IPv6 address.
         let colon = text.rfind(':').filter(|index| !text[*index..].contains(']'));
         let (host, ports) = match colon.map(|index| (&text[..index], &text[index + 1..])) {
-            None => (&*text, Ports::SchemeDefault),
-            Some((host, "*")) => (host, Ports::All),
-            Some((host, port)) => (host, Ports::One(port.parse().ok()?)),
+            None => (&*text, AllowedPorts::SchemeDefault),
+            Some((host, "*")) => (host, AllowedPorts::All),
+            Some((host, port)) => (host, AllowedPorts::One(port.parse().ok()?)),
         };
 
         let name = host.strip_prefix("*.").unwrap_or(host);
@@ -75,9 +75,9 @@ impl AllowedHost {
         let default_port = if uri.scheme_str() == Some("http") { 80 } else { 443 };
         let port = uri.port_u16().unwrap_or(default_port);
         let is_port_allowed = match self.ports {
-            Ports::SchemeDefault => port == default_port,
-            Ports::One(allowed) => port == allowed,
-            Ports::All => true,
+            AllowedPorts::SchemeDefault => port == default_port,
+            AllowedPorts::One(allowed) => port == allowed,
+            AllowedPorts::All => true,
         };
 
         is_port_allowed
@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn unfinished_response_is_abandoned_and_its_connection_closed() {
+    async fn client_closes_the_connection_if_the_server_never_finishes_its_response() {
         let error_head = "HTTP/1.1 500 No\r\nContent-Length: 999999\r\n\r\n";
         let endless = format!("{error_head}{}", "x".repeat(9_000));
         let timeout_error = "within 10 s";
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn thirty_messages_share_one_connection() {
+    async fn consecutive_requests_reuse_one_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         tokio::spawn(async move {

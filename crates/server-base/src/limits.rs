@@ -60,7 +60,7 @@ pub(crate) struct InFlightGuard {
 }
 
 /// The limits and current usage of either all identities or all tenants, by name.
-struct ShareTable {
+struct UsageLimiterTable {
     scope: &'static str,
     overrides: HashMap<String, Limit>,
     default_limit: Option<Limit>,
@@ -70,8 +70,8 @@ struct ShareTable {
 /// The currently configured limits, with the usage that is counted against them.
 struct ActiveLimits {
     entries: Vec<Limit>,
-    identities: ShareTable,
-    tenants: ShareTable,
+    identities: UsageLimiterTable,
+    tenants: UsageLimiterTable,
 }
 
 /// Enforces the limits of identities and tenants on this node.
@@ -84,7 +84,7 @@ pub struct Limits {
     near_limit: Arc<Tally>,
 }
 
-impl ShareTable {
+impl UsageLimiterTable {
     fn new(scope: &'static str) -> Self {
         Self { scope, overrides: HashMap::new(), default_limit: None, by_name: Mutex::default() }
     }
@@ -108,8 +108,8 @@ impl ShareTable {
 
 impl ActiveLimits {
     fn new(entries: &[Limit]) -> Self {
-        let mut identities = ShareTable::new("identity");
-        let mut tenants = ShareTable::new("tenant");
+        let mut identities = UsageLimiterTable::new("identity");
+        let mut tenants = UsageLimiterTable::new("tenant");
         for limit in entries {
             let (shares, name) = match &limit.target {
                 LimitTarget::Identity(name) => (&mut identities, name),
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn revocations_are_accepted_beyond_the_limit() {
+    async fn revocations_are_accepted_after_the_caller_has_reached_its_limit() {
         for (per_second, in_flight) in [(10, 0), (0, 10)] {
             let limits = limits(&[limit(EVERY_IDENTITY, per_second, in_flight, 0)]);
             let connection = Mutex::default();
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_operator_is_warned_before_anything_is_refused() {
+    async fn near_limit_warning_is_counted_before_any_operation_is_refused() {
         for (per_second, in_flight) in [(10, 0), (0, 10)] {
             let tenant = LimitTarget::Tenant(Some("a".into()));
             let limits = limits(&[limit(tenant, per_second, in_flight, 0)]);
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn refusals_are_spaced_out_up_to_a_maximum_delay() {
+    async fn rate_limit_refusals_are_sent_at_intervals_but_within_a_maximum_delay() {
         let limits = limits(&[limit(EVERY_IDENTITY, 1, 0, 0)]);
         let connection = Mutex::default();
         let web = limits.caller_share("web");

@@ -88,7 +88,7 @@ pub type ServedCertificate = (&'static str, Certificate, bool);
 
 /// The node's security status: which protections, such as TLS, are off, and which certificates it
 /// serves.
-pub struct Protection {
+pub struct SecurityStatus {
     /// The protections that are off, each with its metric label and a description for operators.
     pub missing: Vec<(&'static str, &'static str)>,
     /// Returns the certificates that are served now.
@@ -114,7 +114,7 @@ pub struct Metrics {
     pub limit: OnceLock<Arc<ConnectionLimit>>,
     /// Which protections, such as TLS, are turned off, and which certificates the node serves. Set
     /// at startup.
-    pub protection: OnceLock<Protection>,
+    pub protection: OnceLock<SecurityStatus>,
     pub http: HttpResponses,
     pub audit: Arc<AuditCounters>,
     pub events: Arc<Tally>,
@@ -129,7 +129,7 @@ pub struct Metrics {
     /// Events that receivers refused, by reason.
     pub signals_refused: Tally,
     pub redis: RedisCommands,
-    pub traffic: traffic::Traffic,
+    pub traffic: traffic::TrafficHistory,
     pub logins: Arc<LoginCounts>,
     /// The number of events that could not be recorded in the history of logins.
     pub login_events_lost: Arc<AtomicU64>,

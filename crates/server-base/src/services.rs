@@ -16,7 +16,7 @@ use crate::logins::history::History;
 use crate::metrics::Metrics;
 use crate::resources::accounts::{Account, Resource, UsageGuard};
 use crate::resources::read_pacing::ReadPacer;
-use crate::resources::threads::Threads;
+use crate::resources::threads::BlockingTaskRunner;
 use crate::services::feed::{Feed, Feeds};
 
 /// The parts of a started node that all protocols share. It has no state of its own.
@@ -34,7 +34,7 @@ pub struct Services {
     /// The history of logins, if this node keeps one.
     pub history: Option<Arc<History>>,
     /// Threads for CPU-bound work: signatures and status lists.
-    pub threads: Threads,
+    pub threads: BlockingTaskRunner,
     /// Becomes `true` at shutdown, when open streams must end.
     pub closing: watch::Receiver<bool>,
 }

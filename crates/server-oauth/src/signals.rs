@@ -33,7 +33,7 @@ use prost::Message as _;
 
 use self::status_list::StatusLists;
 use crate::jwt::verify::TokenVerifier;
-use crate::signals::retry_schedule::Retries;
+use crate::signals::retry_schedule::RetrySchedules;
 
 /// A node's shared state for sending events to receivers. "Transmitter" is the Shared Signals term
 /// for the sender.
@@ -45,7 +45,7 @@ pub struct Transmitter {
     /// Sends events to push receivers.
     http_client: HttpClient,
     /// The retry schedule for events that receivers did not accept.
-    retries: Retries,
+    retries: RetrySchedules,
     /// The cache of recently requested status lists.
     status_lists: StatusLists,
 }
@@ -59,7 +59,7 @@ impl Transmitter {
         status_list_ttl: Duration,
     ) -> Arc<Self> {
         let services = Arc::clone(dispatcher.services());
-        let retries = Retries::default();
+        let retries = RetrySchedules::default();
         let status_lists = StatusLists::new(status_list_ttl);
         Arc::new(Self { services, dispatcher, token_keys, http_client, retries, status_lists })
     }

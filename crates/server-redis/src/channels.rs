@@ -26,9 +26,9 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 
-use crate::pinned_memory::Claim;
-use mailbox::{Backlog, BacklogShare, QueuedMessage};
-pub(crate) use mailbox::{Delivery, Mailbox};
+use crate::pinned_memory::PinnedMemoryReservation;
+use mailbox::{Backlog, BacklogGuard, QueuedMessage};
+pub(crate) use mailbox::{Mailbox, MatchedMessage};
 pub(crate) use subscriptions::{Subscriptions, TopicKind};
 
 /// Maximum bytes of messages in all of this node's mailboxes. Above this limit, the slowest
@@ -56,7 +56,7 @@ pub(crate) struct Channels {
 
 /// A tenant's subscriptions and message queue. They are dropped with the tenant's last subscriber.
 pub(crate) struct TenantChannels {
-    queue: UnboundedSender<(QueuedMessage, [BacklogShare; 2])>,
+    queue: UnboundedSender<(QueuedMessage, [BacklogGuard; 2])>,
     queued: Backlog,
     last_queued: AtomicU64,
     last_delivered: watch::Sender<u64>,
@@ -70,7 +70,7 @@ pub(crate) struct Subscriber {
     pub(crate) mailbox: Arc<Mailbox>,
     /// Subscribed topics, indexed by [`TopicKind`].
     topics: [BTreeSet<Bytes>; 3],
-    memory: Claim,
+    memory: PinnedMemoryReservation,
 }
 
 impl Channels {
@@ -89,7 +89,7 @@ impl Channels {
         self: &Arc<Self>,
         tenant: &TenantId,
         connection_id: u64,
-        memory: Claim,
+        memory: PinnedMemoryReservation,
     ) -> Subscriber {
         let mailbox = Arc::new(Mailbox::new(tenant.clone(), connection_id));
         self.mailboxes.lock().insert(connection_id, Arc::clone(&mailbox));
@@ -124,7 +124,7 @@ impl Channels {
     async fn distribute(
         self: Arc<Self>,
         tenant_channels: Weak<TenantChannels>,
-        mut messages: UnboundedReceiver<(QueuedMessage, [BacklogShare; 2])>,
+        mut messages: UnboundedReceiver<(QueuedMessage, [BacklogGuard; 2])>,
     ) {
         let mut work = Work::NONE;
         while let Some((message, _)) = messages.recv().await

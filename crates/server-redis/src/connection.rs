@@ -71,7 +71,7 @@ const READ_AHEAD_BYTES: usize = 2 * READ_BYTES;
 type CommandResult = Result<RedisAnswer, RedisError>;
 
 /// The state of one client connection.
-pub(super) struct Session {
+pub(super) struct RedisConnectionState {
     pub(super) server: Arc<RedisServer>,
     pub(super) slot: Arc<ConnectionSlot>,
     pub(super) caller: Arc<Caller>,
@@ -99,7 +99,7 @@ pub(super) struct Session {
     subscriber: Option<Subscriber>,
 }
 
-impl Session {
+impl RedisConnectionState {
     pub(super) fn new(server: Arc<RedisServer>, connection: &Connection) -> Self {
         let slot = connection.connect_info();
         let connection_id = server.next_connection_id();

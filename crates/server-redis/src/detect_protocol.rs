@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tonic::transport::server::Connected as _;
 
 use crate::command_table::{is_redis_command, to_lowercase};
-use crate::connection::Session;
+use crate::connection::RedisConnectionState;
 use crate::server::RedisServer;
 
 /// Maximum connections queued for the gRPC and HTTP server.
@@ -92,7 +92,7 @@ async fn detect_and_serve(
     match first {
         Ok(true) => tokio::select! {
             biased;
-            () = Box::pin(Session::new(server, &connection).run(connection, closing)) => {}
+            () = Box::pin(RedisConnectionState::new(server, &connection).run(connection, closing)) => {}
             // The node may decide to close a connection whose client has not logged in. Wait for
             // that here, because `run` doesn't notice it while sleeping, such as after a wrong
             // password.

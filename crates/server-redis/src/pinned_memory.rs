@@ -37,7 +37,7 @@ struct MemoryUsage {
 
 /// Counts memory that a connection keeps allocated towards the node's limit. Dropping the
 /// reservation releases the bytes.
-pub(crate) struct Claim {
+pub(crate) struct PinnedMemoryReservation {
     pinned: Arc<PinnedMemory>,
     tenant: Option<TenantId>,
     bytes: usize,
@@ -51,8 +51,8 @@ impl PinnedMemory {
     }
 
     /// Creates a memory reservation of zero bytes for `tenant`, which can grow later.
-    pub(crate) fn claim(self: &Arc<Self>, tenant: Option<&TenantId>) -> Claim {
-        Claim { pinned: Arc::clone(self), tenant: tenant.cloned(), bytes: 0 }
+    pub(crate) fn claim(self: &Arc<Self>, tenant: Option<&TenantId>) -> PinnedMemoryReservation {
+        PinnedMemoryReservation { pinned: Arc::clone(self), tenant: tenant.cloned(), bytes: 0 }
     }
 }
 
@@ -77,7 +77,7 @@ impl MemoryUsage {
     }
 }
 
-impl Claim {
+impl PinnedMemoryReservation {
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -129,7 +129,7 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for PinnedMemoryReservation {
     fn drop(&mut self) {
         if self.bytes > SMALL_CLAIM_BYTES {
             self.pinned.usage.lock().release(&self.tenant, self.bytes);
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tenant_gets_half_of_free_memory_and_small_claims_always_fit() {
+    fn tenant_may_reserve_half_of_the_free_memory_and_small_reservations_always_succeed() {
         let pinned = PinnedMemory::new(1 << 30);
         let claim = |name: &str, bytes: usize| {
             let mut claim = pinned.claim(TenantId::new(name).ok().as_ref());

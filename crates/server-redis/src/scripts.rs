@@ -76,7 +76,7 @@ impl Item {
 }
 
 /// One client's script or transaction, which runs atomically within one budget.
-pub(crate) struct Job {
+pub(crate) struct ScriptJob {
     items: Vec<Item>,
     guards: Vec<RedisKeyGuard>,
     disconnect: DisconnectFlag,
@@ -88,7 +88,7 @@ pub(crate) struct Job {
     relay_term: Option<u64>,
 }
 
-impl Job {
+impl ScriptJob {
     pub(crate) fn new(
         items: Vec<Item>,
         guards: Vec<RedisKeyGuard>,
@@ -120,7 +120,7 @@ impl Job {
 /// at a time.
 struct QueuedJobs {
     /// The jobs in order; never empty.
-    jobs: Vec<Arc<Job>>,
+    jobs: Vec<Arc<ScriptJob>>,
     /// Whether these scripts may still be forwarded to the leader instead of running on this node.
     may_relay: bool,
     /// Sends the results back to the connection. If only the first few of `jobs` have run, there
@@ -171,7 +171,7 @@ impl Scripts {
         services: &Arc<Services>,
         tenant: &TenantId,
         db: u8,
-        jobs: Vec<Job>,
+        jobs: Vec<ScriptJob>,
     ) -> Vec<GuardedResult> {
         let may_relay = services.node.is_far() && !jobs.iter().any(|job| job.permit.is_audited());
         self.run_or_relay(services, (tenant, db), jobs, may_relay).await
@@ -181,7 +181,7 @@ impl Scripts {
         self: &Arc<Self>,
         services: &Arc<Services>,
         (tenant, db): (&TenantId, u8),
-        jobs: Vec<Job>,
+        jobs: Vec<ScriptJob>,
         mut may_relay: bool,
     ) -> Vec<GuardedResult> {
         let Some(queue_key) = jobs.first().map(|job| (tenant.clone(), db, job.first_key())) else {
@@ -191,12 +191,13 @@ impl Scripts {
         // A job on a different Redis key may join this batch only if that key has had no recent
         // conflict, and no other jobs are queued for it. Otherwise the batch would conflict with
         // the other writers of that key.
-        let may_join = |job: &Job| {
+        let may_join = |job: &ScriptJob| {
             let job_key = (tenant.clone(), db, job.first_key());
             job_key == queue_key
                 || !self.contended.has(&job_key) && !self.queues.lock().contains_key(&job_key)
         };
-        let mut jobs: Vec<Arc<Job>> = jobs.into_iter().take_while(may_join).map(Arc::new).collect();
+        let mut jobs: Vec<Arc<ScriptJob>> =
+            jobs.into_iter().take_while(may_join).map(Arc::new).collect();
         let same_key_count = jobs.iter().take_while(|job| job.first_key() == queue_key.2).count();
 
         loop {

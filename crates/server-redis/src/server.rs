@@ -12,7 +12,7 @@ use jeton_raft::EventSink;
 use jeton_raft::bootstrap::StartProgress;
 use jeton_server_base::access::Access;
 use jeton_server_base::resources::memory;
-use jeton_server_base::resources::shares::Shares;
+use jeton_server_base::resources::shares::PerOwnerSemaphores;
 use jeton_server_base::services::Services;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -41,7 +41,7 @@ pub struct RedisServer {
     pub(crate) channels: Arc<Channels>,
     pub(crate) pinned: Arc<PinnedMemory>,
     /// Permits for commands that scan a whole database.
-    pub(crate) full_scans: Shares<TenantId>,
+    pub(crate) full_scans: PerOwnerSemaphores<TenantId>,
     /// The cached `INFO keyspace` section of each large tenant, and the time when it was computed.
     pub(crate) keyspaces: Mutex<BTreeMap<TenantId, (Instant, String)>>,
     last_connection_id: AtomicU64,
@@ -72,7 +72,7 @@ impl RedisServer {
             channels,
             subjects,
             pinned,
-            full_scans: Shares::new(FULL_SCANS_MAX),
+            full_scans: PerOwnerSemaphores::new(FULL_SCANS_MAX),
             keyspaces: Mutex::default(),
             last_connection_id: AtomicU64::new(0),
         })

@@ -36,9 +36,9 @@ use jeton_server_base::services::Services;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
-use archive::Archive;
+use archive::BackupStorage;
 use destination::Destination;
-use inventory::{Finding, Inventory};
+use inventory::{BackupCheckResult, Inventory};
 use keys::BackupKeys;
 use name::BackupName;
 use offline::OperatorKeys;
@@ -71,7 +71,7 @@ fn to_backup_error(error: impl std::error::Error) -> BackupError {
 
 /// Schedules and runs this node's automatic backups.
 pub(crate) struct Backups {
-    archive: Archive,
+    archive: BackupStorage,
     steps: StepRunner,
     metrics: Arc<Metrics>,
     interval: DurationMs,
@@ -98,7 +98,7 @@ impl Backups {
     ) -> Result<Option<Self>, (&'static str, String)> {
         let steps = StepRunner::new(Arc::clone(metrics));
         Ok(Destination::from_settings(settings)?.map(|destination| Self {
-            archive: Archive::new(destination, data_dir, steps.clone()),
+            archive: BackupStorage::new(destination, data_dir, steps.clone()),
             steps,
             metrics: Arc::clone(metrics),
             interval: DurationMs::from_secs(settings.every_s),
@@ -206,7 +206,7 @@ impl Backups {
                 finding if finding.opens_with_current_key() => return Ok(name),
                 // This backup is corrupt. Create a new backup even if an older one is intact,
                 // because an operator would pick the newest backup for a restore.
-                Finding::Damaged { .. } => break,
+                BackupCheckResult::Damaged { .. } => break,
                 _ => {}
             }
         }
@@ -243,7 +243,11 @@ impl Backups {
     }
 
     /// Verifies a whole backup, unless a cached result is still valid.
-    async fn read_back(&mut self, node: &Node, name: BackupName) -> Result<Finding, BackupError> {
+    async fn read_back(
+        &mut self,
+        node: &Node,
+        name: BackupName,
+    ) -> Result<BackupCheckResult, BackupError> {
         let interval = Duration::from_millis(self.interval.0);
         if let Some(cached) = self.inventory.finding(name).filter(|entry| entry.is_fresh(interval))
         {
@@ -251,7 +255,7 @@ impl Backups {
         }
 
         let finding = self.archive.read_back(node, name, &self.keys).await?;
-        if !matches!(finding, Finding::Intact { .. }) {
+        if !matches!(finding, BackupCheckResult::Intact { .. }) {
             warn!("the backup {name} {finding}");
         }
         self.inventory.record(name, finding.clone());
@@ -262,11 +266,13 @@ impl Backups {
     /// operator learns whether any usable backup is left.
     async fn find_readable_backup(&mut self, node: &Node) {
         let mut names = self.inventory.newest_first();
-        names.retain(|name| self.inventory.finding(*name).is_some_and(Finding::may_be_restorable));
+        names.retain(|name| {
+            self.inventory.finding(*name).is_some_and(BackupCheckResult::may_be_restorable)
+        });
         for name in names.into_iter().take(FAILURES_MAX) {
             match self.read_back(node, name).await {
                 // Deleting old backups may free the space that a new one needs.
-                Ok(Finding::Intact { .. }) => return self.delete_old(name).await,
+                Ok(BackupCheckResult::Intact { .. }) => return self.delete_old(name).await,
                 Ok(_) => {}
                 Err(reason) => debug!(why = reason, "an older backup can't be read back"),
             }
@@ -316,14 +322,15 @@ impl Backups {
             let finding = self.archive.check_key(name, &self.keys).await;
             let finding = finding
                 .inspect_err(|reason| debug!(why = reason, "a backup's key can't be checked"));
-            if let Ok(damage @ Finding::Damaged { .. }) = &finding {
+            if let Ok(damage @ BackupCheckResult::Damaged { .. }) = &finding {
                 warn!("the backup {name} {damage}");
             }
 
             let is_unreadable = finding.is_err();
             // An unreadable backup may have been moved to cold storage by a lifecycle rule. Record
             // the time of the attempt, so that the next round checks other backups first.
-            self.inventory.record(name, finding.unwrap_or(Finding::Unread(Some(Instant::now()))));
+            self.inventory
+                .record(name, finding.unwrap_or(BackupCheckResult::Unread(Some(Instant::now()))));
             if is_unreadable {
                 return;
             }

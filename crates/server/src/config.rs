@@ -29,9 +29,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 pub use crate::process::logging::LogFormat;
-pub use check::Fault;
+pub use check::InvalidSetting;
 pub(crate) use check::parse_cluster_id;
-pub use explain::{ConfigReport, Source};
+pub use explain::{ConfigReport, SettingWithOrigin};
 pub use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
 pub use jeton_server_api::grpc::admin::address::address_problem;
 pub use jeton_server_oauth::endpoints::settings::{GatewayClient, SecretHash, SubjectIssuer};

@@ -20,10 +20,10 @@ const STEPS_PER_YIELD: u32 = 4;
 const YIELD_DELAY: Duration = Duration::from_micros(200);
 
 /// A background task.
-pub type Work = Box<dyn FnOnce() + Send>;
+pub type BackgroundTask = Box<dyn FnOnce() + Send>;
 
 /// The simulation's callback, which receives each task and its name.
-type Scheduler = Rc<dyn Fn(&str, Work)>;
+type Scheduler = Rc<dyn Fn(&str, BackgroundTask)>;
 
 thread_local! {
     static SIMULATION: RefCell<Option<Scheduler>> = const { RefCell::new(None) };
@@ -34,7 +34,7 @@ thread_local! {
 
 /// Puts the current thread into simulation mode: background tasks that it starts are passed to
 /// `schedule`, and no thread is spawned. `schedule` must defer each task, not run it inline.
-pub fn simulate(schedule: impl Fn(&str, Work) + 'static) {
+pub fn simulate(schedule: impl Fn(&str, BackgroundTask) + 'static) {
     SIMULATION.set(Some(Rc::new(schedule)));
 }
 

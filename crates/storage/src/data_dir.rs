@@ -12,7 +12,7 @@
 //! <data>/logins/ the history of logins: see [`crate::history`]
 //! <data>/KEYS    only if files are encrypted: see [`crate::encryption`]
 //! <data>/LIVES   distinguishes this directory, and those of other members, from old copies:
-//!                see [`crate::directory_lives`]
+//!                see [`crate::boot_history`]
 //! <data>/SKIPPED only after an operator has skipped commands: their ids
 //! <data>/YIELDED while the node refuses all calls because of an older cluster: that cluster's id
 //! <data>/APPLIED the node's progress in applying its log, also beyond the last checkpoint

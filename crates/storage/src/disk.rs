@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
 
-pub use mem::{Loss, MemDisk};
+pub use mem::{CrashLoss, MemDisk};
 pub use real::RealDisk;
 
 /// Writers of large files fsync after this many bytes. An fsync of the write-ahead log may have to

@@ -21,7 +21,7 @@
 //! salt.
 //!
 //! A frame is authenticated before any byte of it is used, and each frame can be decrypted alone.
-//! So [`SealedFile`] supports reads at any offset. This module never interprets the content.
+//! So [`DecryptingReader`] supports reads at any offset. This module never interprets the content.
 
 mod key_id;
 
@@ -72,9 +72,9 @@ impl fmt::Debug for Passphrase {
 
 /// The scrypt cost parameter. Trying one passphrase takes 2^cost KiB of memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cost(pub u8);
+pub struct ScryptCost(pub u8);
 
-impl Default for Cost {
+impl Default for ScryptCost {
     /// Returns a cost at which one key derivation takes 128 MiB of memory, and some tenths of a
     /// second.
     fn default() -> Self {
@@ -85,7 +85,7 @@ impl Default for Cost {
 /// Why an encrypted file can't be opened or read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum SealedError {
+pub enum EncryptedFileError {
     /// The file does not start with the magic bytes of an encrypted file.
     #[error("it is not an encrypted file, or its first bytes are damaged")]
     NotSealed,
@@ -141,14 +141,17 @@ struct StreamCipher {
 
 impl StreamCipher {
     /// Checks a header, and derives the keys of its file.
-    fn open(header: &[u8; HEADER_BYTES], passphrase: &Passphrase) -> Result<Self, SealedError> {
+    fn open(
+        header: &[u8; HEADER_BYTES],
+        passphrase: &Passphrase,
+    ) -> Result<Self, EncryptedFileError> {
         let version = u16::from_be_bytes([header[8], header[9]]);
         let (body, crc) = header.split_at(HEADER_BYTES - 4);
         if crc32fast::hash(body).to_be_bytes() != crc {
-            return Err(SealedError::Header);
+            return Err(EncryptedFileError::Header);
         }
         if version != VERSION {
-            return Err(SealedError::Newer { version });
+            return Err(EncryptedFileError::Newer { version });
         }
 
         // Byte 10 is the scrypt cost. Check it first, or a forged header could exhaust the memory.
@@ -156,12 +159,12 @@ impl StreamCipher {
         kdf_header.copy_from_slice(&body[..KDF_HEADER_BYTES]);
         let cost = kdf_header[10];
         if cost == 0 || cost > COST_MAX {
-            return Err(SealedError::TooCostly { cost });
+            return Err(EncryptedFileError::TooCostly { cost });
         }
 
         let stream = Self::derive(passphrase, &kdf_header)?;
         if stream.commitment != body[KDF_HEADER_BYTES..] {
-            return Err(SealedError::Passphrase);
+            return Err(EncryptedFileError::Passphrase);
         }
         Ok(stream)
     }
@@ -195,7 +198,7 @@ fn cipher_error(error: impl fmt::Display) -> io::Error {
 }
 
 /// Writes an encrypted file sequentially, frame by frame.
-pub struct SealedWriter {
+pub struct EncryptingWriter {
     file: Arc<dyn DiskFile>,
     stream: StreamCipher,
     /// Index of the next frame.
@@ -207,7 +210,7 @@ pub struct SealedWriter {
     pending: Zeroizing<Vec<u8>>,
 }
 
-impl SealedWriter {
+impl EncryptingWriter {
     /// Writes the header to an empty file. `salt` must be random and used for this file only.
     ///
     /// # Errors
@@ -216,7 +219,7 @@ impl SealedWriter {
         file: Arc<dyn DiskFile>,
         passphrase: &Passphrase,
         salt: [u8; 32],
-        cost: Cost,
+        cost: ScryptCost,
     ) -> io::Result<Self> {
         if cost.0 > COST_MAX {
             return Err(io::ErrorKind::InvalidInput.into());
@@ -285,10 +288,11 @@ pub fn has_encryption_magic(bytes: &[u8]) -> bool {
 /// Checks a passphrase against the first bytes of an encrypted file.
 ///
 /// # Errors
-/// [`SealedError::Passphrase`] if the passphrase is wrong; other errors if `prefix` doesn't start
+/// [`EncryptedFileError::Passphrase`] if the passphrase is wrong; other errors if `prefix` doesn't start
 /// with a valid header.
-pub fn check_passphrase(prefix: &[u8], passphrase: &Passphrase) -> Result<(), SealedError> {
-    let header = prefix.first_chunk().ok_or(SealedError::Short { bytes: prefix.len() as u64 })?;
+pub fn check_passphrase(prefix: &[u8], passphrase: &Passphrase) -> Result<(), EncryptedFileError> {
+    let header =
+        prefix.first_chunk().ok_or(EncryptedFileError::Short { bytes: prefix.len() as u64 })?;
     StreamCipher::open(header, passphrase).map(drop)
 }
 
@@ -306,7 +310,7 @@ pub fn is_sealed(file: &dyn DiskFile) -> io::Result<bool> {
 }
 
 /// A read-only view of an encrypted file's plaintext.
-pub struct SealedFile {
+pub struct DecryptingReader {
     file: Arc<dyn DiskFile>,
     stream: StreamCipher,
     /// Length of the encrypted file.
@@ -316,25 +320,28 @@ pub struct SealedFile {
     cached_frame: Mutex<Option<(u32, Zeroizing<Vec<u8>>)>>,
 }
 
-impl fmt::Debug for SealedFile {
+impl fmt::Debug for DecryptingReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SealedFile").field("bytes", &self.bytes).finish_non_exhaustive()
+        f.debug_struct("DecryptingReader").field("bytes", &self.bytes).finish_non_exhaustive()
     }
 }
 
-impl SealedFile {
+impl DecryptingReader {
     /// Opens an encrypted file, and decrypts its last frame to detect truncation. Corruption of any
     /// other frame is detected only when that frame is read.
     ///
     /// # Errors
-    /// [`SealedError`].
-    pub fn open(file: Arc<dyn DiskFile>, passphrase: &Passphrase) -> Result<Self, SealedError> {
+    /// [`EncryptedFileError`].
+    pub fn open(
+        file: Arc<dyn DiskFile>,
+        passphrase: &Passphrase,
+    ) -> Result<Self, EncryptedFileError> {
         if !is_sealed(file.as_ref())? {
-            return Err(SealedError::NotSealed);
+            return Err(EncryptedFileError::NotSealed);
         }
 
         let bytes = file.len()?;
-        let too_short_error = SealedError::Short { bytes };
+        let too_short_error = EncryptedFileError::Short { bytes };
         let mut header = [0; HEADER_BYTES];
         if bytes < (HEADER_BYTES + TAG_BYTES) as u64 {
             return Err(too_short_error);
@@ -359,7 +366,7 @@ impl SealedFile {
     }
 
     /// Reads and decrypts a frame.
-    fn read_frame(&self, read_frame: u32) -> Result<Zeroizing<Vec<u8>>, SealedError> {
+    fn read_frame(&self, read_frame: u32) -> Result<Zeroizing<Vec<u8>>, EncryptedFileError> {
         let from = HEADER_BYTES as u64 + u64::from(read_frame) * SEALED_FRAME_BYTES;
         let to = self.bytes.min(from + SEALED_FRAME_BYTES);
         let mut sealed = vec![0; usize::try_from(to - from).map_err(io::Error::other)?];
@@ -367,7 +374,7 @@ impl SealedFile {
 
         let is_last = read_frame + 1 == self.frames;
         let plaintext = self.stream.frames.decrypt(read_frame, is_last, sealed.as_slice());
-        plaintext.map(Zeroizing::new).map_err(|_| SealedError::Frame {
+        plaintext.map(Zeroizing::new).map_err(|_| EncryptedFileError::Frame {
             from,
             to,
             bytes: self.bytes,
@@ -375,8 +382,8 @@ impl SealedFile {
     }
 }
 
-/// Reading a corrupt frame fails with an `InvalidData` error that wraps a [`SealedError`].
-impl DiskFile for SealedFile {
+/// Reading a corrupt frame fails with an `InvalidData` error that wraps a [`EncryptedFileError`].
+impl DiskFile for DecryptingReader {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let frame = offset / FRAME_BYTES as u64;
         let Some(frame) = u32::try_from(frame).ok().filter(|frame| *frame < self.frames) else {
@@ -388,7 +395,7 @@ impl DiskFile for SealedFile {
             Some((number, plaintext)) if *number == frame => plaintext,
             stale => {
                 let plaintext = self.read_frame(frame).map_err(|error| match error {
-                    SealedError::Io(error) => error,
+                    EncryptedFileError::Io(error) => error,
                     damage => io::Error::new(io::ErrorKind::InvalidData, damage),
                 })?;
                 &mut stale.insert((frame, plaintext)).1

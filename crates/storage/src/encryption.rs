@@ -56,8 +56,8 @@ use zeroize::Zeroizing;
 
 use crate::data_dir::{AUDIT, DataDir};
 use crate::disk::{self, Disk};
-use crate::encrypted_backup::{Cost, Passphrase};
-pub use change::KeyChange;
+use crate::encrypted_backup::{Passphrase, ScryptCost};
+pub use change::EncryptionMigration;
 pub use encrypted_disk::EncryptedDisk;
 pub use error::EncryptionError;
 use error::io_error;
@@ -82,7 +82,7 @@ pub struct OperatorKeys {
     pub required: bool,
     /// The scrypt cost parameter, which determines how expensive it is to try a key on the `KEYS`
     /// file.
-    pub cost: Cost,
+    pub cost: ScryptCost,
 }
 
 impl Default for OperatorKeys {
@@ -90,7 +90,7 @@ impl Default for OperatorKeys {
     /// keys should be random. scrypt is only a safeguard that slows down the guessing of a weak
     /// key.
     fn default() -> Self {
-        Self { current: None, earlier: Vec::new(), required: false, cost: Cost(14) }
+        Self { current: None, earlier: Vec::new(), required: false, cost: ScryptCost(14) }
     }
 }
 
@@ -160,8 +160,12 @@ pub fn open(
     if refuses_plaintext(operator, was_fully_encrypted || is_empty) {
         keyring.refuse_plaintext();
     }
-    let change =
-        KeyChange::begin(Arc::clone(dir), operator.clone(), Arc::clone(&keyring), keys_are_final)?;
+    let change = EncryptionMigration::begin(
+        Arc::clone(dir),
+        operator.clone(),
+        Arc::clone(&keyring),
+        keys_are_final,
+    )?;
     let disk = EncryptedDisk::new(Arc::clone(dir.disk()), keyring).with_change(change);
 
     // Rewrite the `AUDIT` file with the current encryption now. Unlike log and state files, it is

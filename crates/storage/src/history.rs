@@ -28,7 +28,7 @@ use std::time::Duration;
 use jeton_core::ids::{DurationMs, UnixMs};
 
 use crate::disk::{Disk as _, RealDisk};
-use compaction::DayCopy;
+use compaction::CompactionCopy;
 use database::Database;
 
 const DAY: DurationMs = DurationMs::from_secs(24 * 3600);
@@ -63,7 +63,7 @@ pub struct History {
     /// already be running.
     compaction_queue: VecDeque<DayId>,
     /// The new database that the running compaction is filling, if there is one.
-    copy: Option<DayCopy>,
+    copy: Option<CompactionCopy>,
     /// The id of the database that receives new entries.
     today: Option<DayId>,
     /// The ids of the databases that have failed since this process started. These ids are never

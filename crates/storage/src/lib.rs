@@ -11,8 +11,8 @@ pub mod background;
 pub mod disk;
 
 // The data directory and its small files.
+pub mod boot_history;
 pub mod data_dir;
-pub mod directory_lives;
 pub mod init_plan;
 
 pub mod encrypted_backup;

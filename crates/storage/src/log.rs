@@ -70,7 +70,7 @@ mod log_state;
 mod record;
 mod recovery;
 mod segment;
-mod spare;
+mod segment_allocator;
 mod writer;
 
 use std::fmt;
@@ -87,7 +87,7 @@ pub use error::LogError;
 use flusher::Shared;
 use index::EntryRun;
 pub use recovery::{LogReport, TornBatch};
-use writer::Op;
+use writer::WriteOperation;
 
 /// Receives the result of a write, on the flusher thread. It must be quick, and must not wait for
 /// the log.
@@ -223,12 +223,12 @@ impl RaftLog {
     /// Errors are passed to `done`. After [`LogError::Gap`] or [`LogError::TooLarge`], nothing was
     /// written. Once the log has failed, `done` receives the error that caused the failure.
     pub fn append(&self, first: u64, entries: Vec<Bytes>, done: WriteCallback) {
-        self.inner.shared.submit(Op::Entries { first, entries }, Some(done));
+        self.inner.shared.submit(WriteOperation::Entries { first, entries }, Some(done));
     }
 
     /// Saves a vote, in order with all other writes. `done` is called when it is durable.
     pub fn save_vote(&self, vote: Bytes, done: WriteCallback) {
-        self.inner.shared.submit(Op::Vote(vote), Some(done));
+        self.inner.shared.submit(WriteOperation::Vote(vote), Some(done));
     }
 
     /// Whether `dir` contains a log, even a damaged one. Changes nothing.
@@ -245,7 +245,7 @@ impl RaftLog {
     /// # Errors
     /// Fails if `owner` is too large, or the log has failed or is closed.
     pub fn save_owner(&self, owner: Bytes) -> Result<(), LogError> {
-        self.inner.shared.write(Op::Owner(owner))
+        self.inner.shared.write(WriteOperation::Owner(owner))
     }
 
     /// Records the committed log id, replacing any pending one. It is written with the next batch,
@@ -256,20 +256,20 @@ impl RaftLog {
 
     /// Drops the entries from `index` on. The next entry appended must have this index.
     pub fn truncate_from(&self, index: u64, done: WriteCallback) {
-        self.inner.shared.submit(Op::Truncate(index), Some(done));
+        self.inner.shared.submit(WriteOperation::Truncate(index), Some(done));
     }
 
     /// Drops the entries up to and including `upto`, and stores `log_id` as the id of that entry.
     /// If `upto` is beyond the last entry, the next index becomes `upto + 1`. Unneeded segment
     /// files are removed later, in the background.
     pub fn purge(&self, upto: u64, log_id: Bytes, done: WriteCallback) {
-        self.inner.shared.submit(Op::Purge(upto, log_id), Some(done));
+        self.inner.shared.submit(WriteOperation::Purge(upto, log_id), Some(done));
     }
 
     /// Makes the log continue in a new segment file, so that purging all current entries also
     /// deletes their files. Does nothing if [`RaftLog::can_seal`] is false.
     pub fn seal(&self, done: WriteCallback) {
-        self.inner.shared.submit(Op::Seal, Some(done));
+        self.inner.shared.submit(WriteOperation::Seal, Some(done));
     }
 
     /// Returns whether the next segment has been preallocated, so that [`RaftLog::seal`] can switch

@@ -60,6 +60,7 @@ mod backpressure;
 mod backup;
 mod base;
 mod base_index;
+mod change_size;
 mod changes;
 mod checkpoint;
 mod checkpointer;
@@ -83,9 +84,8 @@ mod rows;
 mod sled_engine;
 mod sled_rows;
 mod sorted;
-mod tally;
-mod touched;
 mod view;
+mod written_keys;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -102,8 +102,8 @@ pub use error::{RowsError, StateError};
 pub use install::ReceivedBase;
 pub use marker::{Marker, MarkerError};
 pub use recovery::{Finding, OpenReport};
-pub use touched::{TouchedKeys, WriteFilter};
 pub use view::View;
+pub use written_keys::{TouchedKeys, WriteFilter};
 
 use crate::disk::Disk;
 use backpressure::Gate;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use jeton_core::ids::ClusterId;
 use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner, Incarnation, Stamp};
-use jeton_storage::disk::{Disk, Loss, MemDisk, RealDisk};
+use jeton_storage::disk::{CrashLoss, Disk, MemDisk, RealDisk};
 
 const OUR_CLUSTER: ClusterId = ClusterId([7; 16]);
 const OTHER_CLUSTER: ClusterId = ClusterId([8; 16]);
@@ -31,9 +31,9 @@ fn stamped_disk() -> MemDisk {
 }
 
 #[test]
-fn stamp_is_durable_idempotent_and_immutable() {
+fn cluster_and_node_id_survive_a_crash_and_can_only_be_set_again_to_the_same_values() {
     let disk = stamped_disk();
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
 
     let data = open(&disk, ExpectedOwner { cluster: Some(OUR_CLUSTER), node: Some(3) }).unwrap();
     assert_eq!(data.current_stamp(), Some(our_stamp(3)));
@@ -46,7 +46,7 @@ fn stamp_is_durable_idempotent_and_immutable() {
 }
 
 #[test]
-fn other_cluster_or_node_is_refused_with_explanation() {
+fn directory_of_another_cluster_or_node_is_refused_with_an_explanation() {
     let disk = stamped_disk();
 
     let error =
@@ -89,7 +89,7 @@ fn directory_is_locked_on_the_real_disk() {
 }
 
 #[test]
-fn data_directory_is_made_private_but_foreign_directory_keeps_its_mode() {
+fn open_restricts_permissions_unless_the_directory_contains_unrelated_files() {
     use std::fs::{Permissions, metadata, set_permissions};
     use std::os::unix::fs::PermissionsExt as _;
     let home = tempfile::tempdir().unwrap();
@@ -118,7 +118,7 @@ fn directory_with_unrelated_files_is_refused_and_left_unchanged() {
 }
 
 #[test]
-fn every_bit_flip_and_truncation_of_the_stamp_is_detected() {
+fn every_bit_flip_and_truncation_of_the_stamp_file_is_detected() {
     let disk = stamped_disk();
     let file = dir().join("STAMP");
     let bytes = disk.content(&file).unwrap();
@@ -143,7 +143,7 @@ fn every_bit_flip_and_truncation_of_the_stamp_is_detected() {
 }
 
 #[test]
-fn newer_format_is_distinguished_from_damage() {
+fn stamp_file_in_a_newer_format_is_reported_as_newer_and_not_as_corrupt() {
     let disk = stamped_disk();
     disk.damage(&dir().join("STAMP"), |bytes| {
         // Byte 8 holds the format. A newer format may also have a different length.
@@ -182,7 +182,7 @@ fn older_format_is_refused_with_explanation_and_left_unchanged() {
 }
 
 #[test]
-fn incarnation_is_durable_idempotent_and_immutable() {
+fn incarnation_id_survives_a_crash_and_can_only_be_set_again_to_the_same_value() {
     let disk = MemDisk::new();
     let data = open(&disk, EXPECT_ANY).unwrap();
     let incarnation = Incarnation([5; 16]);
@@ -191,7 +191,7 @@ fn incarnation_is_durable_idempotent_and_immutable() {
     data.stamp(OUR_CLUSTER, 3).unwrap();
     data.set_incarnation(incarnation).unwrap();
     drop(data);
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
 
     let data = open(&disk, EXPECT_ANY).unwrap();
     let expected_stamp = Stamp { incarnation: Some(incarnation), ..our_stamp(3) };
@@ -205,7 +205,7 @@ fn incarnation_is_durable_idempotent_and_immutable() {
 }
 
 #[test]
-fn crash_anywhere_while_stamping_leaves_nothing_or_the_whole_stamp() {
+fn crash_while_writing_the_stamp_file_leaves_it_either_complete_or_absent() {
     // Make the disk fail after 0, 1, 2, … calls, until the `STAMP` file is completely written
     // before the failure.
     let mut calls = 0;
@@ -222,10 +222,10 @@ fn crash_anywhere_while_stamping_leaves_nothing_or_the_whole_stamp() {
             if seed % 2 == 1 {
                 // Before the power cut, kill and restart the process. If the restarted process sees
                 // the `STAMP` file, that file must also survive the power cut.
-                disk.crash(Loss::Nothing);
+                disk.crash(CrashLoss::Nothing);
                 must_have_stamp |= open(&disk, EXPECT_ANY).unwrap().current_stamp().is_some();
             }
-            disk.crash(Loss::Some(seed));
+            disk.crash(CrashLoss::Some(seed));
 
             let data = open(&disk, EXPECT_ANY).unwrap();
             assert!(

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use jeton_storage::disk::{self, Disk, Loss, MemDisk, RealDisk};
+use jeton_storage::disk::{self, CrashLoss, Disk, MemDisk, RealDisk};
 
 fn path(name: &str) -> PathBuf {
     Path::new("/d").join(name)
@@ -29,7 +29,7 @@ fn power_cut_loses_unsynced_data() {
     second_file.write_at(b"x", 0).unwrap();
     second_file.sync().unwrap();
 
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     assert_eq!(disk.content(&path("a")).unwrap(), b"first");
     assert_eq!(disk.list(Path::new("/d")).unwrap(), ["a"]);
     assert!(file.write_at(b"late", 0).is_err(), "a crash must invalidate open handles");
@@ -39,9 +39,9 @@ fn power_cut_loses_unsynced_data() {
 fn unsynced_data_survives_a_kill_but_not_a_power_cut() {
     let disk = memory_disk();
     disk.create_new(&path("a")).unwrap().write_at(b"text", 0).unwrap();
-    disk.crash(Loss::Nothing);
+    disk.crash(CrashLoss::Nothing);
     assert_eq!(disk.content(&path("a")).unwrap(), b"text");
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     assert_eq!(disk.content(&path("a")), None);
 }
 
@@ -58,7 +58,7 @@ fn power_cut_persists_a_random_subset_of_unsynced_sectors() {
 
         // With 512-byte sectors, this write covers half a sector, two sectors, and half a sector.
         file.write_at(&[1; 1536], 256).unwrap();
-        disk.crash(Loss::Some(seed));
+        disk.crash(CrashLoss::Some(seed));
 
         let content = disk.content(&path("a")).unwrap();
         let halves: Vec<_> = content[256..1792].chunks(256).map(|half| half[0]).collect();
@@ -75,7 +75,7 @@ fn power_cut_persists_a_random_subset_of_unsynced_sectors() {
 }
 
 #[test]
-fn retried_fsync_does_not_make_data_durable() {
+fn retrying_a_failed_fsync_succeeds_but_does_not_make_the_data_durable() {
     let disk = memory_disk();
     let file = disk.create_new(&path("a")).unwrap();
     disk.sync_dir(Path::new("/d")).unwrap();
@@ -86,7 +86,7 @@ fn retried_fsync_does_not_make_data_durable() {
     disk.fail_syncs(false);
     file.sync().unwrap();
 
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     assert_eq!(disk.content(&path("a")).unwrap(), b"");
 }
 

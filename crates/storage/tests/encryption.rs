@@ -11,8 +11,8 @@ use jeton_core::ids::ClusterId;
 use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables as _, Tables as _};
 use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner};
-use jeton_storage::disk::{Disk, Loss, MemDisk};
-use jeton_storage::encrypted_backup::{Cost, Passphrase};
+use jeton_storage::disk::{CrashLoss, Disk, MemDisk};
+use jeton_storage::encrypted_backup::{Passphrase, ScryptCost};
 use jeton_storage::encryption::{self, EncryptedDisk, EncryptionError, Keyring, OperatorKeys};
 use jeton_storage::log::{LogOptions, RaftLog};
 use jeton_storage::state::{Marker, State, StateOptions};
@@ -27,7 +27,7 @@ type Failure = Box<dyn std::error::Error>;
 /// special: "off" in the first position disables encryption, and "required" sets
 /// [`OperatorKeys::required`].
 fn keys(names: &[&str]) -> OperatorKeys {
-    let mut keys = OperatorKeys { cost: Cost(1), ..OperatorKeys::default() };
+    let mut keys = OperatorKeys { cost: ScryptCost(1), ..OperatorKeys::default() };
     keys.required = names.contains(&"required");
 
     let names = names.iter().enumerate();
@@ -145,7 +145,7 @@ fn populated_disk(names: &[&str]) -> MemDisk {
     (2..=3).for_each(|index| node.write(index).unwrap());
 
     drop(node);
-    disk.crash(Loss::Nothing);
+    disk.crash(CrashLoss::Nothing);
     disk
 }
 
@@ -196,7 +196,7 @@ fn wrong_or_missing_key_is_refused_with_advice() {
 
 /// Writes a state file in chunks, reads it at various offsets, and truncates it to many lengths.
 #[test]
-fn encrypted_file_round_trips_and_truncation_is_visible() {
+fn encrypted_file_reads_back_as_written_and_never_looks_intact_when_truncated() {
     let raw_disk = MemDisk::new();
     let path = Path::new("/file");
     let keyring = Arc::new(Keyring::fixed(&[[7; 32]], true, [1; 32]));
@@ -237,7 +237,7 @@ fn encrypted_file_round_trips_and_truncation_is_visible() {
 
 /// An encrypted directory has format 3, so releases without encryption support refuse to open it.
 #[test]
-fn the_stamp_makes_older_releases_refuse_encrypted_files() {
+fn encrypted_directory_gets_a_format_number_that_older_releases_refuse() {
     let format = |disk: &MemDisk| {
         DataDir::open(Arc::new(disk.clone()), Path::new(DIR), ExpectedOwner::default())
             .map(|dir| dir.format())
@@ -258,7 +258,9 @@ fn change_with_power_cuts(
     ends_encrypted: bool,
 ) {
     let original = populated_disk(old_keys);
-    for loss in [Loss::Unsynced, Loss::Nothing, Loss::Some(7), Loss::Some(0xbeef)] {
+    for loss in
+        [CrashLoss::Unsynced, CrashLoss::Nothing, CrashLoss::Some(7), CrashLoss::Some(0xbeef)]
+    {
         let mut encryption_states = BTreeSet::new();
         for calls in 0.. {
             let disk = original.fork();
@@ -281,7 +283,7 @@ fn change_with_power_cuts(
             while !node.replace_files().unwrap() {}
             node.assert_has_writes_up_to(4);
             drop(node);
-            disk.crash(Loss::Unsynced);
+            disk.crash(CrashLoss::Unsynced);
 
             assert_eq!(
                 leaking_files(&disk).is_empty(),
@@ -325,7 +327,7 @@ fn key_rotation_replaces_old_files_and_invalidates_old_key() {
     assert!(node.replace_files().unwrap(), "one base build and one purge must suffice");
     assert!(change().is_complete() && change().outdated() == 0);
     drop(node);
-    disk.crash(Loss::Nothing);
+    disk.crash(CrashLoss::Nothing);
 
     assert!(matches!(start_error(&disk, &["a"]), EncryptionError::WrongKey { .. }));
     Node::start(&disk, &["b"]).unwrap().assert_has_writes_up_to(3);
@@ -337,7 +339,7 @@ fn converted_disk() -> MemDisk {
     let node = Node::start(&disk, &["a"]).unwrap();
     while !node.replace_files().unwrap() {}
     drop(node);
-    disk.crash(Loss::Nothing);
+    disk.crash(CrashLoss::Nothing);
     disk
 }
 
@@ -414,12 +416,12 @@ fn plaintext_directory_is_refused_if_encryption_is_required() {
 fn encryption_can_be_reenabled_before_decryption_finishes() {
     let disk = populated_disk(&["a"]);
     Node::start(&disk, &["off", "a"]).unwrap().write(4).unwrap();
-    disk.crash(Loss::Nothing);
+    disk.crash(CrashLoss::Nothing);
     Node::start(&disk, &["a"]).unwrap().assert_has_writes_up_to(4);
 }
 
 #[test]
-fn key_change_waits_for_login_history_to_be_rekeyed() {
+fn encryption_change_does_not_finish_until_the_login_history_is_reencrypted() {
     let disk = populated_disk(&["off"]);
     let logins = Path::new(DIR).join("logins");
     disk.create_dir_all(&logins).unwrap();

@@ -40,7 +40,7 @@ fn sled_rows_from_commit_3aa9240_are_imported() {
 /// code that retained its value, a record with an idle lifetime, a session with authentication
 /// details, and the grant's revocation.
 #[test]
-fn rows_with_added_fields_from_commit_029ef9d_are_readable() {
+fn family_record_and_session_rows_written_by_commit_029ef9d_are_readable() {
     assert_opens_intact(&Fixture {
         commit: "029ef9d",
         applied: 12,
@@ -51,7 +51,7 @@ fn rows_with_added_fields_from_commit_029ef9d_are_readable() {
 
 /// The fixture has an OAuth client, an audit log cursor and an erased subject.
 #[test]
-fn client_and_erasure_rows_from_commit_8f23ef3_are_readable() {
+fn oauth_client_and_erasure_rows_written_by_commit_8f23ef3_are_readable() {
     assert_opens_intact(&Fixture {
         commit: "8f23ef3",
         applied: 38,
@@ -63,7 +63,7 @@ fn client_and_erasure_rows_from_commit_8f23ef3_are_readable() {
 /// The fixture has issuers, streams with delivery cursors, access tokens in two status lists,
 /// revocations by a cutoff and a sweep, and a tenant with a shortened access token lifetime.
 #[test]
-fn signal_rows_from_commit_3c318f5_are_readable() {
+fn stream_and_status_list_rows_written_by_commit_3c318f5_are_readable() {
     assert_opens_intact(&Fixture {
         commit: "3c318f5",
         applied: 23,

@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc};
 use bytes::Bytes;
 use jeton_core::ids::ClusterId;
 use jeton_storage::data_dir::{DataDir, ExpectedOwner, Incarnation};
-use jeton_storage::disk::{Disk, Loss, MemDisk};
+use jeton_storage::disk::{CrashLoss, Disk, MemDisk};
 use jeton_storage::log::{LogError, LogOptions, RaftLog};
 use jeton_storage::ownership::{NodeDirs, OwnershipError};
 
@@ -99,7 +99,7 @@ fn node_restarts_with_its_own_log_and_state() {
 }
 
 #[test]
-fn a_lost_log_is_distinguished_from_a_new_one() {
+fn node_that_has_voted_refuses_to_start_if_its_log_is_missing() {
     let disk = disk_after_vote();
     remove(&disk, &log_dir());
     remove(&disk, &state_dir());
@@ -170,7 +170,7 @@ fn log_or_state_from_another_data_directory_is_refused() {
 }
 
 #[test]
-fn stale_stamp_with_a_used_log_is_refused() {
+fn node_refuses_to_start_with_a_stamp_file_copied_before_its_first_vote() {
     let disk = MemDisk::new();
     let data = DataDir::open(Arc::new(disk.clone()), dir(), ExpectedOwner::default()).unwrap();
     data.stamp(CLUSTER, 3).unwrap();
@@ -187,7 +187,7 @@ fn stale_stamp_with_a_used_log_is_refused() {
 }
 
 #[test]
-fn every_segment_records_its_owner() {
+fn every_log_segment_records_which_node_owns_the_log() {
     let disk = disk_after_vote();
     let node = Node::start(&disk, 2, false).unwrap();
 
@@ -216,8 +216,8 @@ fn every_segment_records_its_owner() {
 /// detect a log that is removed afterwards.
 #[test]
 fn node_restarts_and_keeps_its_vote_after_any_power_cut() {
-    let losses = [Loss::Nothing, Loss::Unsynced];
-    for loss in losses.into_iter().chain((0..6).map(Loss::Some)) {
+    let losses = [CrashLoss::Nothing, CrashLoss::Unsynced];
+    for loss in losses.into_iter().chain((0..6).map(CrashLoss::Some)) {
         let mut calls = 0;
         loop {
             let disk = MemDisk::new();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jeton_core::ids::ClusterId;
 use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner};
-use jeton_storage::disk::{Disk, Loss, MemDisk};
+use jeton_storage::disk::{CrashLoss, Disk, MemDisk};
 
 const DIR: &str = "/data";
 
@@ -24,7 +24,7 @@ fn directory_of_an_interrupted_restore_is_refused() {
             dir.stamp(ClusterId([1; 16]), 1).unwrap();
         }
         drop(dir);
-        disk.crash(Loss::Some(7));
+        disk.crash(CrashLoss::Some(7));
 
         let error = open(&disk).unwrap_err();
         assert!(matches!(error, DataDirError::HalfRestored { .. }), "{error}");
@@ -37,14 +37,14 @@ fn directory_of_an_interrupted_restore_is_refused() {
 }
 
 #[test]
-fn completed_restore_opens_and_refuses_another_restore() {
+fn restored_directory_can_be_opened_but_not_restored_into_again() {
     let disk = MemDisk::default();
     let dir = open(&disk).unwrap();
     dir.begin_restore().unwrap();
     dir.stamp(ClusterId([1; 16]), 1).unwrap();
     dir.end_restore().unwrap();
     drop(dir);
-    disk.crash(Loss::Some(7));
+    disk.crash(CrashLoss::Some(7));
 
     let dir = open(&disk).unwrap();
     assert_eq!(dir.current_stamp().unwrap().node, 1);

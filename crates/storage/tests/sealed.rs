@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use jeton_storage::disk::{Disk, DiskFile, MemDisk};
 use jeton_storage::encrypted_backup::{
-    Cost, Passphrase, SealedError, SealedFile, SealedWriter, is_sealed,
+    DecryptingReader, EncryptedFileError, EncryptingWriter, Passphrase, ScryptCost, is_sealed,
 };
 
 /// A low key derivation cost, to keep the tests fast.
-const LOW_COST: Cost = Cost(4);
+const LOW_COST: ScryptCost = ScryptCost(4);
 const FRAME_BYTES: usize = 64 * 1024;
 const HEADER_BYTES: usize = 79;
 /// The size of an encrypted frame, including its 16-byte authentication tag.
@@ -36,15 +36,16 @@ fn plaintext(len: usize) -> Vec<u8> {
 fn encrypt(plaintext: &[u8], chunk_len: usize) -> Vec<u8> {
     let file = file(&[]);
     let mut writer =
-        SealedWriter::begin(Arc::clone(&file), &passphrase("right"), [7; 32], LOW_COST).unwrap();
+        EncryptingWriter::begin(Arc::clone(&file), &passphrase("right"), [7; 32], LOW_COST)
+            .unwrap();
     plaintext.chunks(chunk_len).for_each(|chunk| writer.write(chunk).unwrap());
     writer.finish().unwrap();
     file.read_all().unwrap()
 }
 
 /// Decrypts all of `content` with the given passphrase.
-fn decrypt(content: &[u8], secret: &str) -> Result<Vec<u8>, SealedError> {
-    let opened = SealedFile::open(file(content), &passphrase(secret))?;
+fn decrypt(content: &[u8], secret: &str) -> Result<Vec<u8>, EncryptedFileError> {
+    let opened = DecryptingReader::open(file(content), &passphrase(secret))?;
     opened.read_all().map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData => *error.into_inner().unwrap().downcast().unwrap(),
         _ => panic!("{error}"),
@@ -79,10 +80,10 @@ fn plaintext_of_any_length_round_trips() {
 }
 
 #[test]
-fn any_offset_can_be_read_directly() {
+fn encrypted_backup_can_be_read_at_any_offset_without_reading_from_the_start() {
     let plaintext = plaintext(3 * FRAME_BYTES + 5);
     let content = encrypt(&plaintext, FRAME_BYTES);
-    let opened = SealedFile::open(file(&content), &passphrase("right")).unwrap();
+    let opened = DecryptingReader::open(file(&content), &passphrase("right")).unwrap();
 
     for offset in [3 * FRAME_BYTES, FRAME_BYTES - 3, 0, 2 * FRAME_BYTES + 9] {
         let mut buffer = [0; 5];
@@ -97,7 +98,7 @@ fn any_offset_can_be_read_directly() {
 #[test]
 fn incorrect_passphrase_is_distinguished_from_corruption() {
     let content = encrypt(&plaintext(100), 100);
-    assert!(matches!(decrypt(&content, "wrong"), Err(SealedError::Passphrase)));
+    assert!(matches!(decrypt(&content, "wrong"), Err(EncryptedFileError::Passphrase)));
     assert!(Passphrase::new(Vec::new()).is_none(), "an empty passphrase must be refused");
     assert_eq!(format!("{:?}", passphrase("right")), "Passphrase(…)");
 }
@@ -114,10 +115,14 @@ fn every_flipped_bit_is_detected() {
         flipped[offset] ^= 1 << (offset % 8);
         let error = decrypt(&flipped, "right").unwrap_err();
         match offset {
-            0..8 => assert!(matches!(error, SealedError::NotSealed), "byte {offset}: {error}"),
-            8..HEADER_BYTES => assert!(matches!(error, SealedError::Header), "{offset}: {error}"),
+            0..8 => {
+                assert!(matches!(error, EncryptedFileError::NotSealed), "byte {offset}: {error}")
+            }
+            8..HEADER_BYTES => {
+                assert!(matches!(error, EncryptedFileError::Header), "{offset}: {error}")
+            }
             _ => {
-                let SealedError::Frame { from, to, .. } = error else {
+                let EncryptedFileError::Frame { from, to, .. } = error else {
                     panic!("{offset}: {error}")
                 };
                 assert!((from..to).contains(&(offset as u64)), "{offset} is not in {from}..{to}");
@@ -137,17 +142,19 @@ fn truncation_at_any_length_is_detected() {
         let error = decrypt(&content[..len], "right").unwrap_err();
         let detected = matches!(
             error,
-            SealedError::NotSealed | SealedError::Short { .. } | SealedError::Frame { .. }
+            EncryptedFileError::NotSealed
+                | EncryptedFileError::Short { .. }
+                | EncryptedFileError::Frame { .. }
         );
         assert!(detected, "{len} bytes: {error}");
     }
 
     let longer = [&content[..], &[0; 40]].concat();
-    assert!(matches!(decrypt(&longer, "right"), Err(SealedError::Frame { .. })));
+    assert!(matches!(decrypt(&longer, "right"), Err(EncryptedFileError::Frame { .. })));
 }
 
 #[test]
-fn reordered_missing_and_foreign_frames_are_detected() {
+fn decryption_fails_if_frames_are_reordered_missing_or_from_another_file() {
     let content = encrypt(&plaintext(3 * FRAME_BYTES), FRAME_BYTES);
     let frame_range = |frame: usize| {
         HEADER_BYTES + frame * SEALED_FRAME_BYTES..HEADER_BYTES + (frame + 1) * SEALED_FRAME_BYTES
@@ -156,25 +163,26 @@ fn reordered_missing_and_foreign_frames_are_detected() {
     let mut swapped = content.clone();
     swapped[frame_range(0)].copy_from_slice(&content[frame_range(1)]);
     swapped[frame_range(1)].copy_from_slice(&content[frame_range(0)]);
-    assert!(matches!(decrypt(&swapped, "right"), Err(SealedError::Frame { .. })));
+    assert!(matches!(decrypt(&swapped, "right"), Err(EncryptedFileError::Frame { .. })));
 
     let dropped = [&content[..HEADER_BYTES], &content[frame_range(1).start..]].concat();
-    assert!(matches!(decrypt(&dropped, "right"), Err(SealedError::Frame { .. })));
+    assert!(matches!(decrypt(&dropped, "right"), Err(EncryptedFileError::Frame { .. })));
 
     // Splice in a frame from a file with the same plaintext and passphrase, but a different salt.
     let other = file(&[]);
     let mut writer =
-        SealedWriter::begin(Arc::clone(&other), &passphrase("right"), [8; 32], LOW_COST).unwrap();
+        EncryptingWriter::begin(Arc::clone(&other), &passphrase("right"), [8; 32], LOW_COST)
+            .unwrap();
     writer.write(&plaintext(3 * FRAME_BYTES)).unwrap();
     writer.finish().unwrap();
 
     let mut spliced = content.clone();
     spliced[frame_range(1)].copy_from_slice(&other.read_all().unwrap()[frame_range(1)]);
-    assert!(matches!(decrypt(&spliced, "right"), Err(SealedError::Frame { .. })));
+    assert!(matches!(decrypt(&spliced, "right"), Err(EncryptedFileError::Frame { .. })));
 }
 
 #[test]
-fn tampered_header_or_excessive_cost_is_refused() {
+fn backup_with_a_tampered_header_or_an_excessive_key_derivation_cost_is_refused() {
     let content = encrypt(b"x", 1);
     let error_with_byte = |offset: usize, byte: u8| {
         let mut tampered = content.clone();
@@ -187,16 +195,17 @@ fn tampered_header_or_excessive_cost_is_refused() {
     // In the header, byte 9 is the low byte of the format version, byte 10 is the key derivation
     // cost, and the salt starts at byte 11.
     for cost in [0, 19, 63, 255] {
-        assert!(matches!(error_with_byte(10, cost), SealedError::TooCostly { .. }));
+        assert!(matches!(error_with_byte(10, cost), EncryptedFileError::TooCostly { .. }));
     }
-    assert!(matches!(error_with_byte(9, 2), SealedError::Newer { version: 2 }));
+    assert!(matches!(error_with_byte(9, 2), EncryptedFileError::Newer { version: 2 }));
 
     // The derived keys depend on every byte of the header.
-    assert!(matches!(error_with_byte(10, 5), SealedError::Passphrase));
-    assert!(matches!(error_with_byte(11, 0), SealedError::Passphrase));
+    assert!(matches!(error_with_byte(10, 5), EncryptedFileError::Passphrase));
+    assert!(matches!(error_with_byte(11, 0), EncryptedFileError::Passphrase));
 
-    let error =
-        SealedWriter::begin(file(&[]), &passphrase("right"), [7; 32], Cost(19)).err().unwrap();
+    let error = EncryptingWriter::begin(file(&[]), &passphrase("right"), [7; 32], ScryptCost(19))
+        .err()
+        .unwrap();
     assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
 }
 

@@ -59,7 +59,7 @@ impl Handshake {
 
 /// An incoming connection, with or without TLS.
 pub struct IncomingConnection {
-    state: State,
+    state: ConnectionState,
     probation: Option<Arc<Probation>>,
     /// Resolves to `true` if the connection must be closed because its caller failed to identify
     /// itself, and to `false` if it may stay open. `None` if no identification is pending.
@@ -70,7 +70,7 @@ pub struct IncomingConnection {
     revoked: Arc<ArcSwap<RevokedCertificates>>,
 }
 
-enum State {
+enum ConnectionState {
     Undecided { stream: TcpStream, server: Arc<ServerConfig>, required: bool },
     Handshaking(Box<FallibleAccept<TcpStream>>),
     Open(Box<dyn network::Stream>),
@@ -81,16 +81,16 @@ impl IncomingConnection {
     /// Wraps a TCP connection that never uses TLS.
     #[must_use]
     pub fn plain(stream: TcpStream) -> Self {
-        Self::new(State::Open(Box::new(stream)))
+        Self::new(ConnectionState::Open(Box::new(stream)))
     }
 
     /// Wraps a connection of a simulated network, without TLS.
     #[must_use]
     pub fn simulated(stream: Box<dyn network::Stream>) -> Self {
-        Self::new(State::Open(stream))
+        Self::new(ConnectionState::Open(stream))
     }
 
-    fn new(state: State) -> Self {
+    fn new(state: ConnectionState) -> Self {
         Self {
             state,
             probation: None,
@@ -111,7 +111,7 @@ impl IncomingConnection {
         revoked: Arc<ArcSwap<RevokedCertificates>>,
     ) -> Self {
         Self {
-            state: State::Undecided { stream, server, required },
+            state: ConnectionState::Undecided { stream, server, required },
             probation: None,
             probation_outcome: None,
             handshake: Arc::default(),
@@ -155,7 +155,7 @@ impl IncomingConnection {
 
         self.probation_outcome = None;
         if failed {
-            self.state = State::Closed;
+            self.state = ConnectionState::Closed;
             let message = "its caller has not identified itself";
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, message));
         }
@@ -171,7 +171,7 @@ impl IncomingConnection {
         // Check for revocation on writes as well as reads, so that a caller that only receives data
         // is disconnected, too.
         if self.handshake.certificate().is_some_and(|peer| self.revoked.load().contains(peer)) {
-            self.state = State::Closed;
+            self.state = ConnectionState::Closed;
             let message = "its certificate was revoked";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, message)));
         }
@@ -182,9 +182,11 @@ impl IncomingConnection {
     fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match &mut self.state {
-                State::Open(_) => return Poll::Ready(Ok(())),
-                State::Closed => return Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
-                State::Handshaking(accept) => {
+                ConnectionState::Open(_) => return Poll::Ready(Ok(())),
+                ConnectionState::Closed => {
+                    return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
+                }
+                ConnectionState::Handshaking(accept) => {
                     let stream = ready!(Pin::new(&mut **accept).poll(cx));
                     let stream = stream.map_err(|(error, stream)| {
                         // rustls has already sent the reason as a TLS alert, so the refusal needs
@@ -200,7 +202,7 @@ impl IncomingConnection {
                     if self.callers == Callers::Members
                         && certificate.as_ref().is_none_or(|peer| !peer.allows_server_auth)
                     {
-                        self.state = State::Closed;
+                        self.state = ConnectionState::Closed;
                         let message = "a client's certificate, but only nodes may connect";
                         let denied = io::Error::new(io::ErrorKind::PermissionDenied, message);
                         return Poll::Ready(Err(denied));
@@ -214,9 +216,9 @@ impl IncomingConnection {
                         probation.release();
                     }
 
-                    self.state = State::Open(Box::new(stream));
+                    self.state = ConnectionState::Open(Box::new(stream));
                 }
-                State::Undecided { stream, .. } => {
+                ConnectionState::Undecided { stream, .. } => {
                     let mut prefix = [0; HTTP2_PREFIX.len()];
                     let mut prefix = ReadBuf::new(&mut prefix);
                     ready!(stream.poll_peek(cx, &mut prefix))?;
@@ -227,19 +229,19 @@ impl IncomingConnection {
     }
 
     fn refuse(&mut self, stream: TcpStream, refusal: Vec<u8>) {
-        self.state = State::Closed;
+        self.state = ConnectionState::Closed;
         self.probation_outcome = None;
         tokio::spawn(send_refusal(stream, refusal, self.probation.take()));
     }
 
     fn detect_tls(&mut self, prefix: &[u8]) -> io::Result<()> {
-        let state = std::mem::replace(&mut self.state, State::Closed);
-        let State::Undecided { stream, server, required } = state else { return Ok(()) };
+        let state = std::mem::replace(&mut self.state, ConnectionState::Closed);
+        let ConnectionState::Undecided { stream, server, required } = state else { return Ok(()) };
 
         match prefix.first() {
             Some(&TLS_HANDSHAKE_BYTE) => {
                 let accept = TlsAcceptor::from(server).accept(stream).into_fallible();
-                self.state = State::Handshaking(Box::new(accept));
+                self.state = ConnectionState::Handshaking(Box::new(accept));
                 self.probation.iter().for_each(|probation| probation.begin_tls());
             }
             Some(_) if required => {
@@ -248,7 +250,7 @@ impl IncomingConnection {
             }
             // Either plaintext is allowed, or the caller has disconnected without sending anything.
             // In the second case, the next read returns end of file.
-            _ => self.state = State::Open(Box::new(stream)),
+            _ => self.state = ConnectionState::Open(Box::new(stream)),
         }
         Ok(())
     }
@@ -337,7 +339,7 @@ impl AsyncRead for IncomingConnection {
 
         let filled_before = buf.filled().len();
         let result = match &mut self.state {
-            State::Open(stream) => Pin::new(stream).poll_read(cx, buf),
+            ConnectionState::Open(stream) => Pin::new(stream).poll_read(cx, buf),
             _ => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         };
 
@@ -361,7 +363,7 @@ impl AsyncWrite for IncomingConnection {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_open(cx))?;
         match &mut self.state {
-            State::Open(stream) => Pin::new(stream).poll_write(cx, bytes),
+            ConnectionState::Open(stream) => Pin::new(stream).poll_write(cx, bytes),
             _ => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     }
@@ -373,7 +375,7 @@ impl AsyncWrite for IncomingConnection {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_open(cx))?;
         match &mut self.state {
-            State::Open(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            ConnectionState::Open(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
             _ => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     }
@@ -387,7 +389,7 @@ impl AsyncWrite for IncomingConnection {
         // must also detect that an unidentified connection has timed out or was evicted.
         self.check_probation(cx)?;
         match &mut self.state {
-            State::Open(stream) => Pin::new(stream).poll_flush(cx),
+            ConnectionState::Open(stream) => Pin::new(stream).poll_flush(cx),
             // The connection is not open, so there is nothing to flush.
             _ => Poll::Ready(Ok(())),
         }
@@ -395,9 +397,9 @@ impl AsyncWrite for IncomingConnection {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.state {
-            State::Undecided { stream, .. } => Pin::new(stream).poll_shutdown(cx),
-            State::Open(stream) => Pin::new(stream).poll_shutdown(cx),
-            State::Handshaking(_) | State::Closed => Poll::Ready(Ok(())),
+            ConnectionState::Undecided { stream, .. } => Pin::new(stream).poll_shutdown(cx),
+            ConnectionState::Open(stream) => Pin::new(stream).poll_shutdown(cx),
+            ConnectionState::Handshaking(_) | ConnectionState::Closed => Poll::Ready(Ok(())),
         }
     }
 }

@@ -19,7 +19,7 @@ use tonic::codegen::{BoxFuture, Service};
 
 use crate::addresses;
 use crate::material::revoked::RevokedCertificates;
-use crate::material::{self, Certificate, Files, Material, TlsError, provider, system_roots};
+use crate::material::{self, Certificate, Files, TlsError, TlsMaterial, provider, system_roots};
 use crate::mode::{Mode, Oldest};
 use crate::names::Names;
 use crate::network::{Network, Stream};
@@ -113,7 +113,7 @@ impl ClientTls {
     /// Reads the files and returns the rustls configuration. Reuses the cached configuration if the
     /// files' content is unchanged.
     fn config(&self) -> Result<Arc<CachedConfig>, TlsError> {
-        let material = Material::read(&self.files)?;
+        let material = TlsMaterial::read(&self.files)?;
         if let Some(cached) = &*self.cached.load()
             && cached.digest == material.digest
         {
@@ -149,10 +149,10 @@ impl ClientTls {
 
 /// Opens connections for `tonic`'s channels.
 #[derive(Clone)]
-pub struct Dialer(Route);
+pub struct Dialer(DialMode);
 
 #[derive(Clone)]
-enum Route {
+enum DialMode {
     Plain,
     Server(Arc<ClientTls>),
     Member(Arc<Port>, Arc<dyn PeerVerifier>),
@@ -163,14 +163,14 @@ impl Dialer {
     /// Creates a dialer that connects without TLS.
     #[must_use]
     pub fn plain() -> Self {
-        Self(Route::Plain)
+        Self(DialMode::Plain)
     }
 
     /// Creates a dialer that connects with TLS. The server's certificate must contain the dialed
     /// host name, or the configured server name if there is one.
     #[must_use]
     pub fn servers(tls: Arc<ClientTls>) -> Self {
-        Self(Route::Server(tls))
+        Self(DialMode::Server(tls))
     }
 
     /// Creates a dialer for connections to other members, which uses the certificate and the CAs of
@@ -180,13 +180,13 @@ impl Dialer {
     /// never falls back because of an invalid certificate.
     #[must_use]
     pub fn members(port: Arc<Port>, verifier: Arc<dyn PeerVerifier>) -> Self {
-        Self(Route::Member(port, verifier))
+        Self(DialMode::Member(port, verifier))
     }
 
     /// Creates a dialer that connects through a simulated network, without TLS.
     #[must_use]
     pub fn simulated(network: Arc<dyn Network>) -> Self {
-        Self(Route::Simulated(network))
+        Self(DialMode::Simulated(network))
     }
 
     async fn connect(self, uri: Uri) -> io::Result<OutgoingConnection> {
@@ -196,12 +196,12 @@ impl Dialer {
         let connect_tcp = || addresses::connect(&host, port);
 
         match self.0 {
-            Route::Plain => connect_tcp().await.map(OutgoingConnection::new),
-            Route::Simulated(network) => {
+            DialMode::Plain => connect_tcp().await.map(OutgoingConnection::new),
+            DialMode::Simulated(network) => {
                 network.connect(host, port).await.map(OutgoingConnection::new)
             }
-            Route::Server(tls) => tls.secure(&host, connect_tcp()).await,
-            Route::Member(local_port, verifier) => {
+            DialMode::Server(tls) => tls.secure(&host, connect_tcp()).await,
+            DialMode::Member(local_port, verifier) => {
                 let config = local_port.client_config().ok_or(io::ErrorKind::InvalidInput)?;
                 let stream = match handshake(config, &host, connect_tcp().await?).await {
                     Ok(stream) => stream,

@@ -83,14 +83,14 @@ pub struct Certificate {
 
 /// The parsed content of the certificate, key and CA files. `digest` is a hash of all three files,
 /// which shows whether they have changed.
-pub(crate) struct Material {
+pub(crate) struct TlsMaterial {
     pub(crate) identity: Option<(Arc<CertifiedKey>, Certificate)>,
     pub(crate) authorities: Option<Arc<RootCertStore>>,
     pub(crate) revoked: RevokedCertificates,
     pub(crate) digest: [u8; 32],
 }
 
-impl Material {
+impl TlsMaterial {
     /// Reads all files whose path is not empty.
     pub(crate) fn read(files: &Files) -> Result<Self, TlsError> {
         let mut hasher = Sha256::new();

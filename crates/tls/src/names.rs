@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wildcard_covers_one_label_but_is_not_an_exact_match() {
+    fn wildcard_name_is_valid_for_one_subdomain_level_but_is_not_expanded_in_exact_lookups() {
         let names = Names {
             uris: vec!["spiffe://example.org/node/1".to_owned()],
             dns: vec!["*.jeton.example".to_owned(), "one.example".to_owned()],

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use crate::accepted::IncomingConnection;
 use crate::material::revoked::RevokedCertificates;
-use crate::material::{Certificate, Files, Material, TlsError, provider, read_pem_file};
+use crate::material::{Certificate, Files, TlsError, TlsMaterial, provider, read_pem_file};
 use crate::mode::{Callers, Mode, Oldest};
 use crate::verify::AuthorityVerifier;
 use crate::verify::unrevoked::RevocationVerifier;
@@ -50,7 +50,7 @@ impl Port {
         callers: Callers,
         files: Files,
     ) -> Result<Arc<Self>, TlsError> {
-        let material = Material::read(&files)?;
+        let material = TlsMaterial::read(&files)?;
         let revoked = Arc::new(ArcSwap::from_pointee(material.revoked.clone()));
         let current = CurrentConfig::new(material, oldest, callers, &files)?;
         let current = ArcSwap::from_pointee(current);
@@ -72,7 +72,7 @@ impl Port {
             self.revoked.store(Arc::new(revoked));
         }
 
-        let material = Material::read(&self.files)?;
+        let material = TlsMaterial::read(&self.files)?;
         if material.digest == self.current.load().digest {
             return Ok(false);
         }
@@ -152,7 +152,7 @@ impl Port {
 
 impl CurrentConfig {
     fn new(
-        material: Material,
+        material: TlsMaterial,
         oldest: Oldest,
         callers: Callers,
         files: &Files,

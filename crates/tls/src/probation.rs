@@ -58,12 +58,12 @@ pub struct OpenConnections {
     /// An evicted connection needs one of these permits to stay open for [`HANDSHAKE_GRACE`]. The
     /// permits are limited, so that slow handshakes can't occupy all sockets.
     handshakes: Semaphore,
-    counts: Mutex<Counts>,
+    counts: Mutex<ConnectionCounts>,
 }
 
 /// The accounting of a port's connections. Evicted connections are no longer counted.
 #[derive(Default)]
-struct Counts {
+struct ConnectionCounts {
     /// The number of connections ever accepted, which is also the newest connection's number.
     accepted: u64,
     /// The number of open connections whose callers have identified themselves.
@@ -126,7 +126,7 @@ impl PendingConnection {
     }
 }
 
-impl Counts {
+impl ConnectionCounts {
     fn open_count(&self) -> usize {
         self.passed + self.pending.len()
     }
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn eviction_prefers_the_dominant_address_then_the_oldest_connection() {
+    async fn full_port_evicts_its_oldest_unidentified_connection_preferring_a_flooding_address() {
         let port = OpenConnections::new(4, 9, 1 << 20);
         let identified = connect_from(&port, 1);
         identified.pass(4);
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_evicted_caller_may_finish_its_first_request_or_its_handshake() {
+    async fn evicted_connection_gets_time_to_finish_a_request_or_handshake_that_it_has_begun() {
         // The port allows one open connection, so all but the newest are evicted. Only one evicted
         // connection at a time gets extra time for its TLS handshake.
         let port = OpenConnections::new(1, 2, 1 << 20);
@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn shared_memory_limit_evicts_the_oldest_large_connection() {
+    async fn oldest_large_connection_is_evicted_when_unidentified_callers_use_too_much_memory() {
         let port = OpenConnections::new(9, 9, 1_000);
         let [small, identified, old, new] = [1; 4].map(|host| connect_from(&port, host));
         small.record_received(EXEMPT_BYTES);

@@ -23,7 +23,7 @@ const LOG_INTERVAL_S: u64 = 30;
 /// is more than one, because a new attempt may succeed while an older attempt hangs.
 const THREADS_PER_KIND_MAX: usize = 4;
 
-static WAITS: Mutex<Waits> = Mutex::new(Waits::new());
+static WAITS: Mutex<WaitRegistry> = Mutex::new(WaitRegistry::new());
 static FALLBACK_PRINTER: OnceLock<fn(&str)> = OnceLock::new();
 /// For each `kind` of blocking task that [`run_detached`] is currently running, the semaphore that
 /// limits the number of its threads.
@@ -34,7 +34,7 @@ static THREAD_PERMITS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTr
 #[must_use]
 pub struct Wait(u64);
 
-struct Waits {
+struct WaitRegistry {
     last_id: u64,
     /// The description, advice and elapsed seconds of each active wait.
     active: BTreeMap<u64, (String, &'static str, u64)>,
@@ -69,7 +69,7 @@ impl Drop for Wait {
     }
 }
 
-impl Waits {
+impl WaitRegistry {
     const fn new() -> Self {
         Self { last_id: 0, active: BTreeMap::new(), has_thread: false }
     }
@@ -173,8 +173,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_waits_are_logged_periodically_without_duplicates() {
-        let mut waits = Waits::new();
+    fn long_waits_with_the_same_description_log_one_warning_per_interval() {
+        let mut waits = WaitRegistry::new();
         waits.begin("a key".to_owned(), "ask");
         waits.begin("a key".to_owned(), "ask");
         let lines: Vec<_> = (0..60).flat_map(|_| waits.tick()).collect();
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stuck_work_uses_bounded_threads_and_does_not_block_other_kinds() {
+    async fn hanging_tasks_occupy_a_limited_number_of_threads_and_unrelated_tasks_still_run() {
         let mut stuck = Vec::new();
         for _ in 0..3 * THREADS_PER_KIND_MAX {
             let (release, released) = mpsc::channel::<()>();

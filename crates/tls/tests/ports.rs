@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_pki::{Authority, Purpose};
+use jeton_pki::{Authority, CertificatePurpose};
 use jeton_tls::{
     Callers, ClientTls, Dialer, Files, Handshake, Mode, Names, Oldest, PeerVerifier, Port,
 };
@@ -52,7 +52,7 @@ impl TestCa {
         path
     }
 
-    fn files(&self, holder: &str, purpose: Purpose, names: &[&str]) -> Files {
+    fn files(&self, holder: &str, purpose: CertificatePurpose, names: &[&str]) -> Files {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let issued = self.authority.issue(purpose, &names, DAY).unwrap();
         Files {
@@ -68,7 +68,7 @@ impl TestCa {
     }
 
     fn issue_node_files(&self, names: &[&str]) -> Files {
-        self.files("node", Purpose::Node, names)
+        self.files("node", CertificatePurpose::Node, names)
     }
 }
 
@@ -203,7 +203,8 @@ async fn optional_client_certificate_identifies_the_caller() {
     let ca = TestCa::new();
     let port =
         port(Mode::Require, Callers::Clients, ca.issue_node_files(&["127.0.0.1", "node.example"]));
-    let identity = ca.files("web", Purpose::Client, &["web.example", "spiffe://example/web"]);
+    let identity =
+        ca.files("web", CertificatePurpose::Client, &["web.example", "spiffe://example/web"]);
 
     let (uri, server) = spawn_server(&port).await;
     ping(client(identity.clone(), None), &uri).await.unwrap();
@@ -231,7 +232,7 @@ async fn revoked_certificate_is_refused_immediately() {
     let ca = TestCa::persisted();
     let files = ca.issue_node_files(&["127.0.0.1"]);
     let port = port(Mode::Require, Callers::Clients, files.clone());
-    let stolen = ca.files("web", Purpose::Client, &["web.example"]);
+    let stolen = ca.files("web", CertificatePurpose::Client, &["web.example"]);
 
     // Open a connection while the certificate is still valid.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -263,7 +264,7 @@ async fn revoked_certificate_is_refused_immediately() {
 
     // A renewed client certificate is accepted. After that, check that clients refuse a node whose
     // certificate is revoked.
-    let renewed = ca.files("web", Purpose::Client, &["web.example"]);
+    let renewed = ca.files("web", CertificatePurpose::Client, &["web.example"]);
     let (uri, _server) = spawn_server(&port).await;
     ping(client(renewed.clone(), None), &uri).await.unwrap();
 
@@ -274,7 +275,7 @@ async fn revoked_certificate_is_refused_immediately() {
 }
 
 #[tokio::test]
-async fn callers_without_tls_are_served_or_refused_with_a_reason() {
+async fn plaintext_callers_are_served_in_prefer_mode_and_get_an_error_in_require_mode() {
     let ca = TestCa::new();
     let files = ca.issue_node_files(&["127.0.0.1"]);
     for mode in [Mode::Prefer, Mode::Require] {
@@ -339,7 +340,9 @@ async fn reload_applies_new_certificate_only_with_its_matching_key() {
 async fn peer_port_refuses_a_client_certificate() {
     let ca = TestCa::new();
     let port = port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
-    for (purpose, accepted) in [(Purpose::Client, false), (Purpose::Node, true)] {
+    for (purpose, accepted) in
+        [(CertificatePurpose::Client, false), (CertificatePurpose::Node, true)]
+    {
         let identity = ca.files("own", purpose, &["own.example"]);
         let (uri, server) = spawn_server(&port).await;
         assert_eq!(ping(client(identity, None), &uri).await.is_ok(), accepted, "{purpose:?}");
@@ -352,7 +355,7 @@ async fn unknown_ca_is_refused_by_client_and_server() {
     let ca = TestCa::new();
     let other_ca = TestCa::new();
     let port = port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
-    let foreign = other_ca.files("web", Purpose::Client, &["web.example"]);
+    let foreign = other_ca.files("web", CertificatePurpose::Client, &["web.example"]);
 
     let (uri, _server) = spawn_server(&port).await;
     let error = ping(client(foreign.clone(), None), &uri).await.unwrap_err();
@@ -416,7 +419,7 @@ async fn member_dialer_checks_names_and_falls_back_to_plaintext_in_prefer_mode()
 async fn a_connection_to_a_member_ends_when_its_certificate_is_revoked() {
     let ca = TestCa::persisted();
     let local_port = port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
-    let stolen = ca.files("stolen", Purpose::Node, &["127.0.0.1"]);
+    let stolen = ca.files("stolen", CertificatePurpose::Node, &["127.0.0.1"]);
     let other = port(Mode::Require, Callers::Members, stolen.clone());
 
     let (uri, _server) = spawn_server(&other).await;
@@ -453,7 +456,7 @@ fn open_result(ca: &TestCa, certificate: &[u8], key: &[u8]) -> String {
 }
 
 #[test]
-fn common_certificate_file_variants_load_or_report_the_cause() {
+fn common_certificate_file_formats_either_load_or_fail_with_a_helpful_error() {
     let ca = TestCa::new();
     let files = ca.issue_node_files(&["127.0.0.1"]);
     let read = |path: &Path| std::fs::read_to_string(path).unwrap();

@@ -65,7 +65,7 @@ pub struct IssuedTokenParts {
     /// The token's number within its family.
     pub generation: Generation,
     /// The MAC and key id of a native token; `None` if the token is opaque.
-    pub key: Option<MacKey>,
+    pub key: Option<MacWithKeyId>,
     /// When the family's absolute lifetime ends.
     pub expires_at: UnixMs,
     /// When the family expires unless it is rotated first.
@@ -74,7 +74,7 @@ pub struct IssuedTokenParts {
 
 /// The MAC of a native token, together with the id of its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MacKey {
+pub struct MacWithKeyId {
     /// The id of the key that the MAC was computed with.
     pub kid: Kid,
     /// The mac over tenant, family, generation and the secret's digest.
@@ -105,7 +105,7 @@ pub fn decode_issued(field: &str, token: &v1::IssuedToken) -> Result<IssuedToken
         0 => None,
         kid => {
             let mac = decode_field(&format!("{field}.mac"), token.mac.clone())?;
-            Some(MacKey { kid: Kid(kid), mac })
+            Some(MacWithKeyId { kid: Kid(kid), mac })
         }
     };
 

@@ -16,7 +16,7 @@ pub const PARTS_MAX: usize = 131_072;
 const DEPTH_MAX: usize = 16;
 
 /// A protobuf field that is a list or map, or that contains one at some depth.
-struct Field {
+struct CountedField {
     number: u32,
     /// How much each entry counts towards [`PARTS_MAX`]; 0 if the field is not a list or map.
     weight: usize,

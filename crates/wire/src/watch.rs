@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_change_round_trips() {
+    fn every_kind_of_change_in_the_revocation_feed_survives_encoding_and_decoding() {
         let subject = SubjectId::new("alice").expect("the id should be valid");
         let client = ClientId::new("web").expect("the id should be valid");
         let session = SessionId::new("sid").expect("the id should be valid");
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_change_is_an_error() {
+    fn revocation_event_with_an_unknown_kind_of_change_fails_to_decode() {
         let cursor =
             FeedPlace { cluster: ClusterId([3; 16]), position: Position(1), at: UnixMs(1) };
         let unknown = v1::RevocationChange { change: None };

@@ -21,7 +21,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::reports::{HolderReport, Writer};
+use super::reports::{HolderReport, WriterBehaviour};
 use super::{KIND, LEASE_TTL, LOCKS, lock_name, random_below};
 use crate::world::{CALL_TIMEOUT, TENANT};
 
@@ -80,8 +80,13 @@ async fn child_process() -> Result<()> {
     let tasks = (0..TASKS).map(|task| {
         let rng = SeededEntropy::new(seed + task as u64);
         let lock = task % LOCKS;
-        let contender =
-            Contender { tenant: tenant.clone(), lock, rng, previous_fence: None, write_count: 0 };
+        let contender = LockContender {
+            tenant: tenant.clone(),
+            lock,
+            rng,
+            previous_fence: None,
+            write_count: 0,
+        };
         tokio::spawn(contender.run())
     });
 
@@ -92,7 +97,7 @@ async fn child_process() -> Result<()> {
 }
 
 /// A task that repeatedly acquires one lock.
-struct Contender {
+struct LockContender {
     tenant: Tenant,
     lock: usize,
     rng: SeededEntropy,
@@ -102,7 +107,7 @@ struct Contender {
     write_count: u64,
 }
 
-impl Contender {
+impl LockContender {
     async fn run(mut self) -> Result<()> {
         loop {
             let request = NewLease::new(lock_name(self.lock)).ttl(LEASE_TTL).wait(ACQUIRE_TIMEOUT);
@@ -121,7 +126,7 @@ impl Contender {
             if let Some(previous_fence) = self.previous_fence.replace(fence)
                 && random_below(&self.rng, 4)? == 0
             {
-                self.write(previous_fence, Writer::Spent, || false).await;
+                self.write(previous_fence, WriterBehaviour::Spent, || false).await;
             }
 
             // Choose at random how to use the lock. In 2 of 24 cases, write without checking the
@@ -157,7 +162,7 @@ impl Contender {
             // Wait between checking the lease and writing, so that the test sometimes pauses this
             // process between the two.
             tokio::time::sleep(WRITE_DELAY.min(duration)).await;
-            self.write(fence, Writer::Careful, || lease.is_held()).await;
+            self.write(fence, WriterBehaviour::Careful, || lease.is_held()).await;
         }
 
         let ran_out = !lease.is_held();
@@ -191,14 +196,14 @@ impl Contender {
         // Sleep for between half the TTL and twice the TTL.
         let delay = LEASE_TTL / 20 * (10 + random_below(&self.rng, 31)? as u32);
         tokio::time::sleep(delay).await;
-        self.write(fence, Writer::Reckless, || false).await;
+        self.write(fence, WriterBehaviour::Reckless, || false).await;
         Ok(())
     }
 
     /// Overwrites the record that the lock protects, on condition that the lock is held with
     /// `fence`, and reports the result. If the write is refused, the report includes the result of
     /// `is_held`: whether this holder still considers its lease valid.
-    async fn write(&mut self, fence: Fence, writer: Writer, is_held: impl Fn() -> bool) {
+    async fn write(&mut self, fence: Fence, writer: WriterBehaviour, is_held: impl Fn() -> bool) {
         self.write_count += 1;
         let lock = self.lock;
         let name = lock_name(self.lock);
@@ -224,11 +229,11 @@ impl Contender {
 }
 
 /// A handle to a child process that competes for locks.
-pub struct Holder {
+pub struct LockHolderProcess {
     child: Child,
 }
 
-impl Holder {
+impl LockHolderProcess {
     /// Starts a holder that sends its reports to `reports`.
     pub fn start(
         endpoints: &str,

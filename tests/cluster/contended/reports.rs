@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 
 /// How a lock holder behaves when it writes the record that the lock protects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Writer {
+pub enum WriterBehaviour {
     /// A lock holder that checks that its lease is still valid just before it writes.
     Careful,
     /// A holder that doesn't check its lease, which may have expired or passed to another holder.
@@ -26,18 +26,18 @@ pub enum HolderReport {
     Granted { lock: usize, fence: u64, at_ns: u128 },
     /// The holder has sent a write to the record that the lock protects. The response may never
     /// arrive.
-    Sent { lock: usize, writer: Writer },
+    Sent { lock: usize, writer: WriterBehaviour },
     /// The cluster accepted a write, which created `version` at `position`.
-    Wrote { lock: usize, fence: u64, writer: Writer, version: u64, position: u64 },
+    Wrote { lock: usize, fence: u64, writer: WriterBehaviour, version: u64, position: u64 },
     /// The cluster refused a write. `held` is whether the writer still considered its lease valid
     /// afterwards.
-    Refused { lock: usize, fence: u64, writer: Writer, held: bool },
+    Refused { lock: usize, fence: u64, writer: WriterBehaviour, held: bool },
     /// The holder has stopped using the lock. It considered its lease valid until `until_ns`.
     /// `ran_out` is true if it let the lease expire, and false if it released the lock.
     Held { lock: usize, fence: u64, until_ns: u128, ran_out: bool },
 }
 
-impl Writer {
+impl WriterBehaviour {
     fn name(self) -> &'static str {
         match self {
             Self::Careful => "careful",
@@ -80,18 +80,18 @@ impl HolderReport {
             ["granted", _, fence, at] => {
                 Self::Granted { lock, fence: fence.parse().ok()?, at_ns: at.parse().ok()? }
             }
-            ["sent", _, writer] => Self::Sent { lock, writer: Writer::parse(writer)? },
+            ["sent", _, writer] => Self::Sent { lock, writer: WriterBehaviour::parse(writer)? },
             ["wrote", _, fence, writer, version, position] => Self::Wrote {
                 lock,
                 fence: fence.parse().ok()?,
-                writer: Writer::parse(writer)?,
+                writer: WriterBehaviour::parse(writer)?,
                 version: version.parse().ok()?,
                 position: position.parse().ok()?,
             },
             ["refused", _, fence, writer, held] => Self::Refused {
                 lock,
                 fence: fence.parse().ok()?,
-                writer: Writer::parse(writer)?,
+                writer: WriterBehaviour::parse(writer)?,
                 held: held.parse().ok()?,
             },
             ["held", _, fence, until, ran_out] => Self::Held {
@@ -119,7 +119,7 @@ impl HolderReport {
 /// One version of the record that a lock protects, with the fence and the position of the write
 /// that created it.
 #[derive(Debug, Clone, Copy)]
-struct Version {
+struct RecordVersion {
     fence: u64,
     position: u64,
 }
@@ -127,7 +127,7 @@ struct Version {
 /// The time at which a lock holder stopped treating its lease as valid, and whether the lease
 /// expired rather than being released.
 #[derive(Debug, Clone, Copy)]
-struct HoldEnd {
+struct LockHoldEnd {
     until_ns: u128,
     ran_out: bool,
 }
@@ -140,9 +140,9 @@ pub struct LockHistory {
     /// fence.
     grants: BTreeMap<u64, u128>,
     /// For each fence, when and how its holder stopped holding the lock.
-    ends: BTreeMap<u64, HoldEnd>,
+    ends: BTreeMap<u64, LockHoldEnd>,
     /// The acknowledged writes of the guarded record, by the version that each created.
-    versions: BTreeMap<u64, Version>,
+    versions: BTreeMap<u64, RecordVersion>,
     /// The number of writes that were sent, including those whose response was lost.
     sent: u64,
     /// The number of refused writes by lock holders that did not check their lease first.
@@ -167,21 +167,24 @@ impl LockHistory {
             }
             HolderReport::Sent { .. } => self.sent += 1,
             HolderReport::Wrote { fence, writer, version, position, .. } => {
-                ensure!(writer != Writer::Spent, "a write with spent fence {fence} was accepted");
-                let duplicate = self.versions.insert(version, Version { fence, position });
+                ensure!(
+                    writer != WriterBehaviour::Spent,
+                    "a write with spent fence {fence} was accepted"
+                );
+                let duplicate = self.versions.insert(version, RecordVersion { fence, position });
                 ensure!(duplicate.is_none(), "version {version} was written twice");
             }
             HolderReport::Refused { fence, writer, held, .. } => {
                 ensure!(!held, "fence {fence} was refused before its holder's local deadline");
                 *match writer {
-                    Writer::Careful => &mut self.refused_careful,
-                    Writer::Reckless => &mut self.refused_reckless,
-                    Writer::Spent => &mut self.refused_spent,
+                    WriterBehaviour::Careful => &mut self.refused_careful,
+                    WriterBehaviour::Reckless => &mut self.refused_reckless,
+                    WriterBehaviour::Spent => &mut self.refused_spent,
                 } += 1;
             }
             HolderReport::Held { fence, until_ns, ran_out, .. } => {
                 self.ran_out += u64::from(ran_out);
-                self.ends.insert(fence, HoldEnd { until_ns, ran_out });
+                self.ends.insert(fence, LockHoldEnd { until_ns, ran_out });
             }
         }
         Ok(())
@@ -245,7 +248,7 @@ impl LockHistory {
 
         // A fence is the position of the write that acquired the lock, so it can be compared with
         // the position of a write to the record.
-        for (version, Version { fence, position }) in &self.versions {
+        for (version, RecordVersion { fence, position }) in &self.versions {
             ensure!(fence < position, "version {version} was written before its fence {fence}");
             let newer = self.grants.range(fence + 1..*position).next();
             ensure!(newer.is_none(), "version {version} under {fence}, after the grant {newer:?}");
@@ -299,7 +302,7 @@ mod tests {
     }
 
     fn wrote(fence: u64, version: u64, position: u64) -> HolderReport {
-        HolderReport::Wrote { lock: 0, fence, writer: Writer::Reckless, version, position }
+        HolderReport::Wrote { lock: 0, fence, writer: WriterBehaviour::Reckless, version, position }
     }
 
     fn history(lines: &[HolderReport]) -> LockHistory {
@@ -311,13 +314,18 @@ mod tests {
     }
 
     #[test]
-    fn reports_round_trip_through_text() {
+    fn lock_holder_reports_are_unchanged_after_printing_and_parsing() {
         let lines = [
             granted(7, 8),
             held(7, 9),
             wrote(7, 1, 12),
-            HolderReport::Sent { lock: 3, writer: Writer::Careful },
-            HolderReport::Refused { lock: 3, fence: 7, writer: Writer::Spent, held: false },
+            HolderReport::Sent { lock: 3, writer: WriterBehaviour::Careful },
+            HolderReport::Refused {
+                lock: 3,
+                fence: 7,
+                writer: WriterBehaviour::Spent,
+                held: false,
+            },
         ];
         for line in lines {
             assert_eq!(HolderReport::parse(&line.to_line()), Some(line));
@@ -326,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_holds_are_detected() {
+    fn checker_detects_two_callers_that_hold_a_lock_at_the_same_time() {
         let good = [granted(1, 10), held(1, 20), granted(5, 25), held(5, 30), granted(9, 31)];
         assert_eq!(history(&good).check_holds().unwrap(), Some(1));
 
@@ -340,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_writes_are_detected() {
+    fn checker_detects_an_accepted_write_with_an_outdated_fence() {
         let grants = [granted(10, 1), granted(20, 2)];
         let check =
             |writes: &[HolderReport]| history(&[&grants[..], writes].concat()).check_versions();
@@ -353,7 +361,7 @@ mod tests {
         let spent = HolderReport::Wrote {
             lock: 0,
             fence: 10,
-            writer: Writer::Spent,
+            writer: WriterBehaviour::Spent,
             version: 3,
             position: 23,
         };
@@ -361,16 +369,20 @@ mod tests {
     }
 
     #[test]
-    fn lease_expiry_before_the_holders_deadline_is_detected() {
-        let refused =
-            |held| HolderReport::Refused { lock: 0, fence: 1, writer: Writer::Careful, held };
+    fn checker_detects_a_write_refused_while_the_holder_still_considered_its_lease_valid() {
+        let refused = |held| HolderReport::Refused {
+            lock: 0,
+            fence: 1,
+            writer: WriterBehaviour::Careful,
+            held,
+        };
         assert!(history(&[]).add(refused(false)).is_ok());
         assert!(history(&[]).add(refused(true)).is_err());
     }
 
     #[test]
-    fn final_version_must_match_the_writes_of_the_holders() {
-        let sent = HolderReport::Sent { lock: 0, writer: Writer::Reckless };
+    fn checker_rejects_a_final_record_version_that_no_lock_holder_can_have_written() {
+        let sent = HolderReport::Sent { lock: 0, writer: WriterBehaviour::Reckless };
         let lines = [granted(10, 1), sent, wrote(10, 1, 12), sent];
 
         history(&lines).check_final_version(1, "10/0").unwrap();

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::COSTLY;
 use super::connection::Outcome;
 use super::input_rng::InputRng;
-use super::request::{Protocol, Request, Template, UNIQUE_ID};
+use super::request::{Protocol, Request, RequestTemplate, UNIQUE_ID};
 
 /// The default of `message_bytes_max`.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
@@ -36,7 +36,7 @@ pub fn method(name: &str) -> Result<MethodDescriptor> {
 }
 
 /// Builds a JSON request with an arbitrary body.
-pub fn json_request(method: &MethodDescriptor, body: &Template) -> Request {
+pub fn json_request(method: &MethodDescriptor, body: &RequestTemplate) -> Request {
     let path = method.full_name().trim_start_matches("jeton.").replace('.', "/");
     let headers = format!("Content-Type: application/json\r\nJeton-Deadline-Ms: {DEADLINE_MS}\r\n");
     let request = Request::http(&format!("POST /{path}"), &headers, body);
@@ -46,8 +46,8 @@ pub fn json_request(method: &MethodDescriptor, body: &Template) -> Request {
 /// An API method and its request, encoded both as JSON and as protobuf.
 pub struct Call {
     method: MethodDescriptor,
-    json: Template,
-    protobuf: Template,
+    json: RequestTemplate,
+    protobuf: RequestTemplate,
 }
 
 impl Call {
@@ -66,8 +66,8 @@ impl Call {
 
         let message = DynamicMessage::deserialize(method.input(), &fields);
         let message = message.with_context(|| format!("invalid request for {name}"))?;
-        let protobuf = Template::new(message.encode_to_vec());
-        Ok(Self { method, json: Template::new(fields.to_string()), protobuf })
+        let protobuf = RequestTemplate::new(message.encode_to_vec());
+        Ok(Self { method, json: RequestTemplate::new(fields.to_string()), protobuf })
     }
 
     pub fn grpc(&self) -> Request {
@@ -98,11 +98,12 @@ impl Call {
         let prefixes = (0..count as u64).map(|tag| {
             let operation = v1::Operation { tag, deadline_ms: DEADLINE_MS, ..Default::default() };
             let head = [operation.encode_to_vec(), field_header(field.number(), length)].concat();
-            Template::fixed([field_header(1, head.len() + length), head].concat())
+            RequestTemplate::fixed([field_header(1, head.len() + length), head].concat())
         });
         let prefixes: Vec<_> = prefixes.collect();
 
-        let template = Template::join(prefixes.iter().flat_map(|head| [head, &self.protobuf]));
+        let template =
+            RequestTemplate::join(prefixes.iter().flat_map(|head| [head, &self.protobuf]));
         Ok(Request { protocol: Protocol::Grpc(method("Pipeline")?), template, operations: count })
     }
 
@@ -112,13 +113,14 @@ impl Call {
         let count = count.min(MESSAGE_BYTES_MAX / (self.json.bytes.len() + 64));
 
         let name = field.json_name();
-        let opening = Template::fixed(format!(r#"{{"operations":[{{"{name}":"#));
-        let separator = Template::fixed(format!(r#"}},{{"{name}":"#));
-        let closing = Template::fixed("}]}");
+        let opening = RequestTemplate::fixed(format!(r#"{{"operations":[{{"{name}":"#));
+        let separator = RequestTemplate::fixed(format!(r#"}},{{"{name}":"#));
+        let closing = RequestTemplate::fixed("}]}");
 
         let repetitions = (1..count).flat_map(|_| [&separator, &self.json]);
-        let body =
-            Template::join([&opening, &self.json].into_iter().chain(repetitions).chain([&closing]));
+        let body = RequestTemplate::join(
+            [&opening, &self.json].into_iter().chain(repetitions).chain([&closing]),
+        );
         Ok(Request { operations: count, ..json_request(&method("Pipeline")?, &body) })
     }
 

@@ -35,29 +35,29 @@ const RELEASE_SCRIPT: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] \
 
 /// One measured call of the tenant that sends normal requests: when the call was due, its latency,
 /// and its result.
-pub struct Sample {
+pub struct CallMeasurement {
     pub due: Instant,
     pub latency: Duration,
     pub error: Option<String>,
 }
 
-impl Sample {
+impl CallMeasurement {
     fn new(due: Instant, latency: Duration, result: Result<()>) -> Self {
         Self { due, latency, error: result.err().map(|error| format!("{error:#}")) }
     }
 }
 
-pub struct Samples {
-    pub revocations: Vec<Sample>,
-    pub locks: Vec<Sample>,
+pub struct BystanderMeasurements {
+    pub revocations: Vec<CallMeasurement>,
+    pub locks: Vec<CallMeasurement>,
 }
 
-pub struct Bystander {
+pub struct BystanderTenant {
     stop: watch::Sender<bool>,
-    thread: JoinHandle<Result<Samples>>,
+    thread: JoinHandle<Result<BystanderMeasurements>>,
 }
 
-impl Bystander {
+impl BystanderTenant {
     /// Starts the thread that sends the normal requests of the bystander tenant, and waits until
     /// that tenant's users are logged in.
     pub async fn start(addresses: Vec<String>, options: &Options) -> Result<Self> {
@@ -85,7 +85,7 @@ impl Bystander {
                 );
                 let (revocations, locks) =
                     tokio::join!(users.log_out(call_interval, &stopped), locks);
-                Ok(Samples { revocations, locks })
+                Ok(BystanderMeasurements { revocations, locks })
             })
         });
 
@@ -98,7 +98,7 @@ impl Bystander {
     }
 
     /// Stops the bystander, waits for its calls in flight, and returns the samples.
-    pub fn stop(self) -> Result<Samples> {
+    pub fn stop(self) -> Result<BystanderMeasurements> {
         self.stop.send_replace(true);
         self.thread.join().map_err(|_| anyhow!("the bystander panicked"))?
     }
@@ -139,7 +139,7 @@ impl Users {
         self: Arc<Self>,
         call_interval: Duration,
         stop: &watch::Receiver<bool>,
-    ) -> Vec<Sample> {
+    ) -> Vec<CallMeasurement> {
         let mut ticks = interval(call_interval);
         let mut calls = JoinSet::new();
 
@@ -161,7 +161,7 @@ impl Users {
                     }
                     users.log_in(format!("user-{number}")).await.context("the next login")
                 };
-                Sample::new(due, latency, follow_up.await)
+                CallMeasurement::new(due, latency, follow_up.await)
             });
         }
 
@@ -209,7 +209,7 @@ async fn sample_locks(
     call_interval: Duration,
     response_timeout: Duration,
     stop: &watch::Receiver<bool>,
-) -> Vec<Sample> {
+) -> Vec<CallMeasurement> {
     let mut ticks = interval(call_interval);
     let mut calls = JoinSet::new();
     let pools: Vec<_> =
@@ -225,7 +225,7 @@ async fn sample_locks(
                 acquire_and_release(&pool.0, &pool.1, &format!("lock-{number}")),
             )
             .await;
-            Sample::new(due, due.elapsed(), result.context("no response").flatten())
+            CallMeasurement::new(due, due.elapsed(), result.context("no response").flatten())
         });
     }
 

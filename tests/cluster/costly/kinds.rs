@@ -9,13 +9,13 @@ pub mod web;
 use anyhow::{Result, ensure};
 use futures::future::LocalBoxFuture;
 
-use super::phase::{Flood, Setup};
+use super::phase::{RepeatedRequests, Setup};
 
 #[derive(Clone, Copy)]
 pub struct Kind {
     /// The module and function name, such as `keys/copy`.
     pub name: &'static str,
-    pub build: for<'a> fn(&'a Setup<'a>) -> LocalBoxFuture<'a, Result<Flood>>,
+    pub build: for<'a> fn(&'a Setup<'a>) -> LocalBoxFuture<'a, Result<RepeatedRequests>>,
 }
 
 impl Kind {

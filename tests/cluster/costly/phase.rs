@@ -24,14 +24,14 @@ use super::request::{Commands, Request};
 const REFUSAL_BACKOFF: Duration = Duration::from_millis(5);
 
 /// The requests of one kind, which the connections send repeatedly during a phase.
-pub struct Flood {
+pub struct RepeatedRequests {
     pub requests: Vec<Request>,
     /// The phase ends after this many operations. The limit bounds the disk usage of operations
     /// that store new data each time.
     pub operations_max: usize,
 }
 
-impl From<Vec<Request>> for Flood {
+impl From<Vec<Request>> for RepeatedRequests {
     fn from(requests: Vec<Request>) -> Self {
         Self { requests, operations_max: usize::MAX }
     }
@@ -39,7 +39,7 @@ impl From<Vec<Request>> for Flood {
 
 /// The cluster that receives the expensive requests, with the state that all phases of the test
 /// share while they use that cluster.
-pub struct Target<'a> {
+pub struct TargetCluster<'a> {
     pub options: &'a Options,
     pub addresses: Vec<String>,
     pub report: &'a RefCell<Report>,
@@ -51,7 +51,7 @@ pub struct Target<'a> {
 /// The context for preparing and sending one kind of expensive request. Each context has its own
 /// Redis database and its own subject. The data of both is deleted when the phase of the test ends.
 pub struct Setup<'a> {
-    target: &'a Target<'a>,
+    target: &'a TargetCluster<'a>,
     kind: Kind,
     database: usize,
     subject: String,
@@ -62,7 +62,7 @@ pub struct Setup<'a> {
 impl<'a> Setup<'a> {
     /// Creates the context for one kind of expensive request. A phase may send several kinds at
     /// once: `index` numbers them, and selects this kind's Redis database.
-    pub fn new(target: &'a Target<'a>, kind: Kind, index: usize, rng: InputRng) -> Self {
+    pub fn new(target: &'a TargetCluster<'a>, kind: Kind, index: usize, rng: InputRng) -> Self {
         let subject = rng.text(jeton_core::limits::ID_BYTES_MAX).to_owned();
         Self { target, kind, database: index, subject, uses_subject: Cell::new(false), rng }
     }
@@ -81,7 +81,7 @@ impl<'a> Setup<'a> {
     }
 
     fn connection(&self, number: usize) -> Connection {
-        let Target { addresses, options, .. } = self.target;
+        let TargetCluster { addresses, options, .. } = self.target;
         Connection::new(
             &addresses[number % addresses.len()],
             self.database,
@@ -156,7 +156,7 @@ impl<'a> Setup<'a> {
 
     /// Sends the requests of `flood` repeatedly on `connections` connections, in a seeded random
     /// order.
-    async fn flood(&self, mut flood: Flood, connections: usize) {
+    async fn flood(&self, mut flood: RepeatedRequests, connections: usize) {
         // Only the soak test shuffles the requests. The short version keeps their order, so that
         // the smallest request doesn't have to wait behind larger ones.
         if !self.rng.is_slice {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
-use super::bystander::{Sample, Samples};
+use super::bystander::{BystanderMeasurements, CallMeasurement};
 use super::connection::Outcome;
 
 /// The limit for the 99th percentile of one tenant's revocation latencies while another tenant
@@ -18,7 +18,7 @@ const REASON_CHARS_MAX: usize = 110;
 
 /// The measurements for one period of the test: either a phase of expensive requests, or the
 /// deletion of that phase's data.
-pub struct Period {
+pub struct PeriodMeasurements {
     pub name: String,
     pub started_at: Instant,
     pub elapsed: Duration,
@@ -31,7 +31,7 @@ pub struct Period {
     pub term: Option<u64>,
 }
 
-impl Display for Period {
+impl Display for PeriodMeasurements {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         let name = &self.name;
         let elapsed = self.elapsed.as_secs_f64();
@@ -68,7 +68,7 @@ struct Latencies {
 }
 
 impl Latencies {
-    fn add(&mut self, sample: &Sample) {
+    fn add(&mut self, sample: &CallMeasurement) {
         self.sorted.insert(
             self.sorted.partition_point(|elapsed| *elapsed < sample.latency),
             sample.latency,
@@ -92,7 +92,7 @@ impl Display for Latencies {
 
 #[derive(Default)]
 pub struct Report {
-    pub periods: Vec<Period>,
+    pub periods: Vec<PeriodMeasurements>,
     /// The number of clusters that passed the restart check: all nodes had equal state digests,
     /// both before and after they were killed and restarted.
     pub restarts: usize,
@@ -136,7 +136,7 @@ impl Report {
         self.faults.push(fault);
     }
 
-    pub fn record_bystander(&mut self, samples: Samples) {
+    pub fn record_bystander(&mut self, samples: BystanderMeasurements) {
         for (column, samples) in [samples.revocations, samples.locks].iter().enumerate() {
             for sample in samples {
                 let next_period_index =
@@ -208,7 +208,7 @@ impl Report {
 
     /// Returns, for each node, the highest of the measurements that `values` selects. Considers
     /// only the test periods called `name`, or all periods if `name` is `None`.
-    fn highest(&self, name: Option<&str>, values: fn(&Period) -> &[u64]) -> Vec<u64> {
+    fn highest(&self, name: Option<&str>, values: fn(&PeriodMeasurements) -> &[u64]) -> Vec<u64> {
         let mut highest = Vec::new();
         for period in
             self.periods.iter().filter(|period| name.is_none_or(|name| period.name == name))
@@ -284,7 +284,7 @@ fn megabytes(bytes: &[u64]) -> String {
 }
 
 #[test]
-fn high_revocation_p99_fails_the_run_and_names_the_phase() {
+fn report_names_the_slow_test_phase_if_the_p99_latency_of_revocations_is_too_high() {
     let started_at = Instant::now();
     let evaluate = |slow_calls: u64| {
         let mut report = Report::default();
@@ -294,7 +294,7 @@ fn high_revocation_p99_fails_the_run_and_names_the_phase() {
             let elapsed = Duration::ZERO;
             let peak_bytes = Vec::new();
             let disk_bytes = Vec::new();
-            report.periods.push(Period {
+            report.periods.push(PeriodMeasurements {
                 name,
                 started_at,
                 elapsed,
@@ -309,10 +309,17 @@ fn high_revocation_p99_fails_the_run_and_names_the_phase() {
         // into the period that is named "second".
         let revocations = (0..100).map(|second| {
             let elapsed = if second >= 100 - slow_calls { P99_MAX } else { P99_MAX / 2 };
-            Sample { due: started_at + Duration::from_secs(second), latency: elapsed, error: None }
+            CallMeasurement {
+                due: started_at + Duration::from_secs(second),
+                latency: elapsed,
+                error: None,
+            }
         });
 
-        report.record_bystander(Samples { revocations: revocations.collect(), locks: Vec::new() });
+        report.record_bystander(BystanderMeasurements {
+            revocations: revocations.collect(),
+            locks: Vec::new(),
+        });
         report.slow_revocations()
     };
 

@@ -22,12 +22,12 @@ const TRANSACTION_BYTES_MAX: usize = 496 * 1024;
 /// An encoded request with placeholders, which are replaced by unique values each time the request
 /// is sent.
 #[derive(Clone, Default)]
-pub struct Template {
+pub struct RequestTemplate {
     pub bytes: Bytes,
     placeholders: Vec<usize>,
 }
 
-impl Template {
+impl RequestTemplate {
     /// Creates a template without placeholders.
     pub fn fixed(bytes: impl Into<Bytes>) -> Self {
         Self { bytes: bytes.into(), placeholders: Vec::new() }
@@ -84,19 +84,19 @@ pub enum Protocol {
 #[derive(Clone)]
 pub struct Request {
     pub protocol: Protocol,
-    pub template: Template,
+    pub template: RequestTemplate,
     /// The number of commands or operations in the request.
     pub operations: usize,
 }
 
 impl Request {
     /// Builds an HTTP request. `line` is the method and the path, and each header ends with CRLF.
-    pub fn http(line: &str, headers: &str, body: &Template) -> Self {
+    pub fn http(line: &str, headers: &str, body: &RequestTemplate) -> Self {
         let length = body.bytes.len();
         let head = format!(
             "{line} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {length}\r\n{headers}\r\n"
         );
-        let template = Template::join([&Template::fixed(head), body]);
+        let template = RequestTemplate::join([&RequestTemplate::fixed(head), body]);
         Self { protocol: Protocol::Http(None), template, operations: 1 }
     }
 }
@@ -171,7 +171,7 @@ impl Commands {
     }
 
     pub fn request(self) -> Request {
-        let template = Template::fixed(self.bytes);
+        let template = RequestTemplate::fixed(self.bytes);
         Request { protocol: Protocol::Redis, template, operations: self.count }
     }
 

@@ -13,12 +13,12 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::Options;
-use super::bystander::Bystander;
+use super::bystander::BystanderTenant;
 use super::input_rng::InputRng;
 use super::kinds::Kind;
 use super::nodes::{NODES, Nodes};
-use super::phase::{self, Setup, Target};
-use super::report::{Period, Report};
+use super::phase::{self, Setup, TargetCluster};
+use super::report::{PeriodMeasurements, Report};
 
 /// The number of kinds of expensive requests that form a group. The test first sends each kind of a
 /// group alone, and then all of them together.
@@ -28,7 +28,7 @@ const CLEANUP_PERIOD_NAME: &str = "(cleaning up)";
 
 /// Determines which kinds of expensive requests are sent in each phase of the test, and when the
 /// test ends.
-struct Schedule<'a> {
+struct PhaseSchedule<'a> {
     options: &'a Options,
     rng: InputRng,
     deadline: Instant,
@@ -38,7 +38,7 @@ struct Schedule<'a> {
     rounds: usize,
 }
 
-impl Schedule<'_> {
+impl PhaseSchedule<'_> {
     /// Returns whether the test should run another phase. If `round` has no phases left and the
     /// test continues, plans the next round of phases.
     fn has_next(&mut self) -> bool {
@@ -66,7 +66,7 @@ pub async fn run(options: &Options) -> Result<Report> {
     let started_at = Instant::now();
     let deadline = started_at + options.duration;
     let round = VecDeque::new();
-    let mut schedule = Schedule { options, rng, deadline, round, rounds: 0 };
+    let mut schedule = PhaseSchedule { options, rng, deadline, round, rounds: 0 };
     let report = RefCell::new(Report::default());
 
     // Each iteration starts a new cluster, and runs phases of expensive requests against it until a
@@ -75,8 +75,9 @@ pub async fn run(options: &Options) -> Result<Report> {
         let faults_before = report.borrow().faults().len();
         let mut nodes = Nodes::start(options).await?;
         let addresses = nodes.cluster.endpoints();
-        let bystander = Bystander::start(addresses.clone(), options).await?;
-        let target = Target { options, addresses, report: &report, fixtures: RefCell::default() };
+        let bystander = BystanderTenant::start(addresses.clone(), options).await?;
+        let target =
+            TargetCluster { options, addresses, report: &report, fixtures: RefCell::default() };
 
         let mut last_phase = String::new();
         let mut is_healthy = true;
@@ -110,7 +111,7 @@ pub async fn run(options: &Options) -> Result<Report> {
 
 async fn run_phase(
     nodes: &mut Nodes,
-    target: &Target<'_>,
+    target: &TargetCluster<'_>,
     name: &str,
     kinds: &[Kind],
     rng: &InputRng,
@@ -128,7 +129,7 @@ async fn run_phase(
 /// up, so that no backlog affects the next phase. Fails if a node exits or hangs.
 async fn measure_period(
     nodes: &mut Nodes,
-    target: &Target<'_>,
+    target: &TargetCluster<'_>,
     name: &str,
     work: impl Future<Output = Result<()>>,
 ) -> Result<()> {
@@ -158,7 +159,7 @@ async fn measure_period(
         .await;
 
     nodes.update_memory_peaks(&mut peak_bytes);
-    let period = Period {
+    let period = PeriodMeasurements {
         name: name.into(),
         started_at,
         elapsed: started_at.elapsed(),

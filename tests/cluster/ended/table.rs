@@ -239,7 +239,7 @@ macro_rules! row_kinds {
 kinds::every_kind!(row_kinds);
 
 /// Whether the rows of one kind grant access, record that access has ended, or do neither.
-enum RowRole {
+enum RowEffectOnAccess {
     /// Rows of this kind store or refer to the listed kinds of tokens, sessions or credentials.
     Grants(&'static [AccessKind]),
     /// Rows of this kind record that access was ended by one of the listed methods.
@@ -251,15 +251,15 @@ enum RowRole {
 /// Returns whether rows of `kind` grant access, record its end, or do neither. The match has no
 /// wildcard, so that each new row kind must be classified here. If the new kind grants or ends
 /// access, also add an [`AccessKind`] or an [`EndMethod`] for it.
-fn role(kind: RowKind) -> RowRole {
+fn role(kind: RowKind) -> RowEffectOnAccess {
     use RowKind as Row;
     use {AccessKind::*, EndMethod::*};
     match kind {
-        Row::tenant => RowRole::Grants(&[NewLogin]),
-        Row::family | Row::ancestor => RowRole::Grants(&[RefreshToken, OpaqueToken]),
-        Row::session => RowRole::Grants(&[Session]),
-        Row::tracked => RowRole::Grants(&[AccessToken]),
-        Row::record => RowRole::Grants(&[
+        Row::tenant => RowEffectOnAccess::Grants(&[NewLogin]),
+        Row::family | Row::ancestor => RowEffectOnAccess::Grants(&[RefreshToken, OpaqueToken]),
+        Row::session => RowEffectOnAccess::Grants(&[Session]),
+        Row::tracked => RowEffectOnAccess::Grants(&[AccessToken]),
+        Row::record => RowEffectOnAccess::Grants(&[
             Code,
             ReferenceToken,
             PythonSession,
@@ -270,24 +270,27 @@ fn role(kind: RowKind) -> RowRole {
             BetterAuthSession,
             LastingRecord,
         ]),
-        Row::redis_key | Row::redis_page => RowRole::Grants(&[RedisSession]),
-        Row::identity => RowRole::Grants(&[ApiKey]),
-        Row::oauth_client => RowRole::Grants(&[ClientSecret]),
-        Row::stream => RowRole::Grants(&[Stream]),
-        Row::cutoff => {
-            RowRole::KeepsEnded(&[RevokeSubject, RevokeClient, RevokeDevice, RevokeTenant])
-        }
-        Row::grant_cut => RowRole::KeepsEnded(&[RevokeGrant, ReplayCode]),
-        Row::predicate | Row::revocation => RowRole::KeepsEnded(&[RevokeAddress]),
-        Row::reauthentication => RowRole::KeepsEnded(&[Reauthenticate]),
-        Row::suspension => RowRole::KeepsEnded(&[SuspendSubject, SuspendClient]),
-        Row::denied => RowRole::KeepsEnded(&[DenyJti]),
-        Row::erased => RowRole::KeepsEnded(&[Erase]),
-        Row::record_cut => RowRole::KeepsEnded(&[DeleteByIndex]),
-        Row::redis_ended => RowRole::KeepsEnded(&[RevokeSubject, Erase]),
-        Row::unknown_tokens => RowRole::KeepsEnded(&[RevokeToken]),
-        Row::deleted_tenant => RowRole::KeepsEnded(&[RevokeTenant]),
-        Row::redis_flush => RowRole::KeepsEnded(&[Flush]),
+        Row::redis_key | Row::redis_page => RowEffectOnAccess::Grants(&[RedisSession]),
+        Row::identity => RowEffectOnAccess::Grants(&[ApiKey]),
+        Row::oauth_client => RowEffectOnAccess::Grants(&[ClientSecret]),
+        Row::stream => RowEffectOnAccess::Grants(&[Stream]),
+        Row::cutoff => RowEffectOnAccess::KeepsEnded(&[
+            RevokeSubject,
+            RevokeClient,
+            RevokeDevice,
+            RevokeTenant,
+        ]),
+        Row::grant_cut => RowEffectOnAccess::KeepsEnded(&[RevokeGrant, ReplayCode]),
+        Row::predicate | Row::revocation => RowEffectOnAccess::KeepsEnded(&[RevokeAddress]),
+        Row::reauthentication => RowEffectOnAccess::KeepsEnded(&[Reauthenticate]),
+        Row::suspension => RowEffectOnAccess::KeepsEnded(&[SuspendSubject, SuspendClient]),
+        Row::denied => RowEffectOnAccess::KeepsEnded(&[DenyJti]),
+        Row::erased => RowEffectOnAccess::KeepsEnded(&[Erase]),
+        Row::record_cut => RowEffectOnAccess::KeepsEnded(&[DeleteByIndex]),
+        Row::redis_ended => RowEffectOnAccess::KeepsEnded(&[RevokeSubject, Erase]),
+        Row::unknown_tokens => RowEffectOnAccess::KeepsEnded(&[RevokeToken]),
+        Row::deleted_tenant => RowEffectOnAccess::KeepsEnded(&[RevokeTenant]),
+        Row::redis_flush => RowEffectOnAccess::KeepsEnded(&[Flush]),
         Row::level
         | Row::local_checks
         | Row::tenant_keys
@@ -320,22 +323,22 @@ fn role(kind: RowKind) -> RowRole {
         | Row::exchange
         | Row::exchange_index
         | Row::device_session
-        | Row::replaced_cutoff => RowRole::Neither,
+        | Row::replaced_cutoff => RowEffectOnAccess::Neither,
     }
 }
 
 #[test]
-fn manual_lists_an_end_method_for_every_kind_of_access() {
+fn manual_lists_a_way_to_end_every_kind_of_token_session_and_credential() {
     let mut granted = Vec::new();
     for role in ROW_KINDS.iter().copied().map(role) {
         match role {
-            RowRole::Grants(access_kinds) => granted.extend(access_kinds),
-            RowRole::KeepsEnded(methods) => {
+            RowEffectOnAccess::Grants(access_kinds) => granted.extend(access_kinds),
+            RowEffectOnAccess::KeepsEnded(methods) => {
                 assert!(methods.iter().all(|method| {
                     AccessKind::ALL.iter().any(|access_kind| method.ends(*access_kind))
                 }));
             }
-            RowRole::Neither => {}
+            RowEffectOnAccess::Neither => {}
         }
     }
 

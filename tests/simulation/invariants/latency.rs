@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use crate::callers::{CALL_TIMEOUT, Callers};
 use crate::control::FaultRequest;
-use crate::regions::Regions;
+use crate::regions::RegionRoundTrips;
 use crate::world::now;
 
 /// The timeout for the leadership to move to the centre. The cluster waits 30 s before it moves the
@@ -34,7 +34,7 @@ pub async fn verify(callers: &Callers) -> Result<()> {
     };
 
     let deadline = now() + LEADER_MOVE_TIMEOUT;
-    while !Regions::is_at_centre(callers.leader_status().await?.0) {
+    while !RegionRoundTrips::is_at_centre(callers.leader_status().await?.0) {
         ensure!(now() < deadline, "the leader does not go to the centre");
         sleep(Duration::from_secs(1)).await;
     }
@@ -84,5 +84,5 @@ pub async fn verify(callers: &Callers) -> Result<()> {
         "without the leader, a write at node {node} takes {elapsed:?}"
     );
 
-    super::rivals::verify(callers, leader).await
+    super::overlapping_elections::verify(callers, leader).await
 }

@@ -8,7 +8,7 @@ use jeton_client::admin::ClusterStatus;
 use jeton_client::{ApiKey, Client, Config, Tenant, Tls};
 
 use crate::input::flags::{Connection, TenantFlag};
-use crate::output::exit::Usage;
+use crate::output::exit::UsageError;
 use crate::with;
 
 /// The environment variable for the API key. There is no flag for the key itself, because arguments
@@ -67,5 +67,5 @@ pub fn config(connection: &Connection) -> anyhow::Result<Config> {
 }
 
 fn parse_api_key(source: &str, text: &str) -> anyhow::Result<ApiKey> {
-    ApiKey::new(text).map_err(|error| Usage::error(format!("{source}: {error}")))
+    ApiKey::new(text).map_err(|error| UsageError::error(format!("{source}: {error}")))
 }

@@ -7,7 +7,7 @@ use jeton_server::config::environment::{misspelled_variable_errors, value_proble
 use crate::input::argv::{Arguments, all_variables};
 use crate::input::connect::API_KEY_VAR;
 use crate::input::profiles::PROFILE_VAR;
-use crate::output::exit::Usage;
+use crate::output::exit::UsageError;
 
 /// The environment variable in which `jeton lock run` passes the fence to its child process.
 pub const FENCE_VAR: &str = "JETON_FENCE";
@@ -20,7 +20,7 @@ pub fn check(root: &clap::Command, arguments: &Arguments) -> anyhow::Result<()> 
     for name in arguments.variables(root) {
         let Some(value) = std::env::var_os(name) else { continue };
         if let Some(problem) = value_problem(&value.to_string_lossy()) {
-            return Err(Usage::error(format!("the environment variable {name} {problem}")));
+            return Err(UsageError::error(format!("the environment variable {name} {problem}")));
         }
     }
     Ok(())

@@ -9,7 +9,7 @@ use clap::{Arg, Command};
 use super::argv::Arguments;
 use super::connect::API_KEY_VAR;
 use super::profiles::{PROFILE_FLAGS, PROFILE_VAR, Profile, Profiles};
-use crate::output::exit::Usage;
+use crate::output::exit::UsageError;
 
 const CERTIFICATE_FLAGS: [&str; 2] = ["tls-cert", "tls-key"];
 const API_KEY_FLAG: &str = "api-key-file";
@@ -104,12 +104,12 @@ fn implicit_profile(endpoint_flag: Option<String>, needs_tenant: bool) -> Result
 
     match endpoints.as_ref().and_then(|list| list.split(',').find(is_foreign)) {
         None => Ok(profile.clone()),
-        Some(foreign_endpoint) if env_profile.is_some() => Err(Usage::error(format!(
+        Some(foreign_endpoint) if env_profile.is_some() => Err(UsageError::error(format!(
             "{foreign_endpoint} is not an endpoint of the profile {name}: \
              add --profile {name}, or unset {PROFILE_VAR}"
         ))),
         Some(foreign_endpoint) if needs_tenant && profile.contains_key("tenant") => {
-            Err(Usage::error(format!(
+            Err(UsageError::error(format!(
                 "{foreign_endpoint} is not an endpoint of the default profile {name}, \
                  so its tenant doesn't apply: add --tenant, or --profile {name}"
             )))

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::output::exit::Usage;
+use crate::output::exit::UsageError;
 
 /// The environment variable that selects a profile.
 pub const PROFILE_VAR: &str = "JETON_PROFILE";
@@ -61,12 +61,12 @@ impl Profiles {
         };
         if !folder.is_dir() {
             let problem = "is a file, but profiles need a directory there: move it away";
-            return Err(Usage::error(format!("{} {problem}", folder.display())));
+            return Err(UsageError::error(format!("{} {problem}", folder.display())));
         }
 
         let path = folder.join(Self::FILE_NAME);
         let file_error = |reason: String| {
-            Usage::error(format!("{}: {reason}: correct or remove it", path.display()))
+            UsageError::error(format!("{}: {reason}: correct or remove it", path.display()))
         };
         let text = match std::fs::read_to_string(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
@@ -92,14 +92,14 @@ impl Profiles {
 
     pub fn get(&self, name: &str) -> Result<&Profile> {
         let missing = || format!("there is no profile {name:?}: see jeton profile list");
-        self.profiles.get(name).ok_or_else(|| Usage::error(missing()))
+        self.profiles.get(name).ok_or_else(|| UsageError::error(missing()))
     }
 
     /// Replaces the profiles file atomically, and returns its path.
     #[allow(clippy::disallowed_methods, reason = "profiles are not node data")]
     pub fn save(&self) -> Result<PathBuf> {
         let folder =
-            config_dir().ok_or_else(|| Usage::error("set HOME or XDG_CONFIG_HOME first"))?;
+            config_dir().ok_or_else(|| UsageError::error("set HOME or XDG_CONFIG_HOME first"))?;
         let path = folder.join(Self::FILE_NAME);
 
         // Write a temporary file, fsync it, and rename it over the old file.

@@ -6,7 +6,7 @@ use std::io::Read as _;
 use jeton_client::{KeyDigest, digest};
 use jeton_core::text::hex;
 
-use crate::output::exit::Usage;
+use crate::output::exit::UsageError;
 
 /// The size limit for a secret on standard input. It is larger than any valid token or key.
 const SECRET_BYTES_MAX: u64 = 64 * 1024;
@@ -20,18 +20,18 @@ pub fn read_argument(argument: &str) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     std::io::stdin().take(SECRET_BYTES_MAX).read_to_end(&mut bytes)?;
     if bytes.is_empty() {
-        return Err(Usage::error("`-` means standard input, which is empty"));
+        return Err(UsageError::error("`-` means standard input, which is empty"));
     }
 
     let text = jeton_server::text::decode(&bytes);
-    let text = text.map_err(|error| Usage::error(format!("standard input: {error}")))?;
+    let text = text.map_err(|error| UsageError::error(format!("standard input: {error}")))?;
     Ok(text.into_owned())
 }
 
 /// Reads a text file in any common encoding. The name `-` means standard input.
 pub fn read_file(name: &str) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
-    let read_error = |error| Usage::error(format!("{name} can't be read: {error}"));
+    let read_error = |error| UsageError::error(format!("{name} can't be read: {error}"));
     if name == "-" {
         std::io::stdin().read_to_end(&mut bytes)?;
     } else {
@@ -41,7 +41,7 @@ pub fn read_file(name: &str) -> anyhow::Result<String> {
     }
 
     let text = jeton_server::text::decode(&bytes);
-    let text = text.map_err(|error| Usage::error(format!("{name}: {error}")))?;
+    let text = text.map_err(|error| UsageError::error(format!("{name}: {error}")))?;
     Ok(text.into_owned())
 }
 
@@ -109,8 +109,8 @@ impl KeyArg {
         };
         match parsed {
             Ok(Self::Digest(digest)) => Ok(digest),
-            Ok(Self::Stdin) => Err(Usage::error("the key on standard input is `-`")),
-            Err(error) => Err(Usage::error(format!("the key on standard input: {error}"))),
+            Ok(Self::Stdin) => Err(UsageError::error("the key on standard input is `-`")),
+            Err(error) => Err(UsageError::error(format!("the key on standard input: {error}"))),
         }
     }
 }

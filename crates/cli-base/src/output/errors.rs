@@ -10,7 +10,7 @@ use jeton_server::StartError;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::output::exit::{Exit, Usage, server_exit_code, start_error};
+use crate::output::exit::{Exit, UsageError, server_exit_code, start_error};
 use crate::output::refusal::reason;
 use crate::output::terminal::Screen;
 use crate::output::{Format, escape, print_stderr, progress};
@@ -116,7 +116,7 @@ impl ErrorReport {
                 }
                 return report;
             }
-            None if error.is::<Usage>() => "USAGE",
+            None if error.is::<UsageError>() => "USAGE",
             None => start_error(error).map_or("FAILED", StartError::reason),
         }
         .to_owned();
@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeout_message_keeps_context_cause_and_outcome() {
+    fn timeout_message_has_context_last_error_and_whether_request_may_take_effect() {
         let message = |outcome_unknown| {
             let last = Some("no quorum; accept older data".to_owned());
             let timeout_error = Error::DeadlineExceeded { outcome_unknown, attempts: 1, last };
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn reason_is_a_separate_field_and_not_repeated_in_message() {
+    fn json_error_has_its_reason_in_a_separate_field_and_not_in_the_message() {
         let report = |error: Error| ErrorReport::from_error(&anyhow::Error::new(error));
         let refusal_report = report(Error::Refused(Refusal::TenantUnknown));
         assert_eq!(
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn an_error_is_one_json_object_on_one_line() {
-        let error = ErrorReport::from_error(&Usage::error("a\nb\u{9b}"));
+        let error = ErrorReport::from_error(&UsageError::error("a\nb\u{9b}"));
         let json = error.json();
         assert!(!json.contains(['\n', '\u{9b}']), "{json}");
         let json: serde_json::Value = serde_json::from_str(&json).unwrap();

@@ -99,7 +99,7 @@ impl Exit {
 
     /// Returns the exit code for an error.
     pub fn from_error(error: &anyhow::Error) -> Self {
-        if error.downcast_ref::<Usage>().is_some() {
+        if error.downcast_ref::<UsageError>().is_some() {
             return Self::Usage;
         }
 
@@ -150,22 +150,22 @@ pub fn server_exit_code(error: &anyhow::Error) -> Option<u8> {
 
 /// A usage error that is detected after clap has parsed the command line.
 #[derive(Debug)]
-pub struct Usage(String);
+pub struct UsageError(String);
 
-impl Usage {
+impl UsageError {
     /// Creates a usage error. The message should tell the user how to correct the command.
     pub fn error(message: impl Into<String>) -> anyhow::Error {
         anyhow::Error::new(Self(message.into()))
     }
 }
 
-impl fmt::Display for Usage {
+impl fmt::Display for UsageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Usage {}
+impl std::error::Error for UsageError {}
 
 #[cfg(test)]
 mod tests {
@@ -186,7 +186,7 @@ mod tests {
             assert_eq!(code(error), exit);
         }
 
-        assert_eq!(Exit::from_error(&Usage::error("no such flag")), Exit::Usage);
+        assert_eq!(Exit::from_error(&UsageError::error("no such flag")), Exit::Usage);
         assert_eq!(Exit::from_error(&anyhow::anyhow!("disk full")), Exit::Failed);
     }
 }

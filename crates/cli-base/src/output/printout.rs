@@ -298,13 +298,13 @@ mod tests {
     }
 
     #[test]
-    fn fields_render_without_headings() {
+    fn fields_render_as_label_and_value_rows_without_a_heading_line() {
         let table = Printout::default().field("family", "ab").field("head", 3);
         assert_eq!(table.render(Screen::default()), "family  ab\nhead    3\n");
     }
 
     #[test]
-    fn terminal_overrides_do_not_affect_piped_output() {
+    fn terminal_only_text_does_not_appear_in_piped_output() {
         let part = Printout::default().at_terminal("user", "a\nb");
         let printout = Printout::result("UNKNOWN").at_terminal("result", "NOT FOUND").and(part);
         let terminal = Screen { columns: Some(80), ..Screen::default() };

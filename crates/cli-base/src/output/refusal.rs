@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn revoked_refusal_has_cause_and_string_position_in_json() {
+    fn json_of_revoked_refusal_contains_the_cause_and_the_position_as_a_string() {
         let by = RevokedBy {
             cause: RevocationCause::Cutoff,
             position: Position(1 << 60),

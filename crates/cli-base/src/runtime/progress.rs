@@ -217,13 +217,13 @@ mod tests {
     }
 
     #[test]
-    fn bar_shows_completed_fraction() {
+    fn progress_bar_shows_the_completed_fraction() {
         let drawn = format_bar("tokens", 250_000, 1_000_000, Duration::from_secs(10));
         assert_eq!(drawn, "tokens [=====               ] 25%, 30 s to go");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn parts_are_claimed_once_and_not_after_deadline() {
+    async fn each_work_item_is_handed_out_once_and_none_after_the_deadline() {
         let progress = Progress::new(3, None);
         let claimed: Vec<u32> = std::iter::from_fn(|| progress.claim_next()).collect();
         assert_eq!(claimed, [0, 1, 2]);

@@ -28,12 +28,12 @@ mod resume;
 
 use super::RedisArgs;
 use super::clock::ClusterClock;
-use super::journal::{Journal, Stage, hash};
+use super::journal::{Journal, KeyImportStage, hash};
 use super::keys::{Key, command};
-use super::owners::Owners;
-use super::report::{Comparison, PassCounts};
+use super::owners::KeyOwnerResolver;
+use super::report::{CopyPassCounts, KeyCountComparison};
 use super::scan::{KeyFilter, Page, Scan};
-use super::source::{Counters, RedisSource};
+use super::source::{RedisSource, ShardCounters};
 use super::target::ClusterTarget;
 use super::write::{encode_value, millis_until, with_adoption, write_commands};
 use jeton_cli_base::runtime::progress::Progress;
@@ -68,7 +68,7 @@ enum CopyState {
 
 /// The last observed state of a Redis key.
 #[derive(Clone, Copy)]
-struct KnownKey {
+struct TrackedRedisKey {
     state: CopyState,
     /// The earliest time at which the key may have been created in Redis. If the key's user has
     /// logged out in the cluster since this time, the key is not copied.
@@ -95,22 +95,22 @@ struct KnownKey {
 }
 
 /// A key whose value is new or has changed in Redis, and must be written to the cluster.
-struct Change<'a> {
+struct ChangedKey<'a> {
     key: &'a Key,
     /// The hash of the new value.
     value: u64,
     subject: Option<SubjectId>,
     /// The key's state before this pass.
-    old: KnownKey,
+    old: TrackedRedisKey,
 }
 
 /// Copies keys from Redis to the cluster, and remembers what it has copied.
 pub struct Copier<'a> {
     source: RedisSource,
     target: ClusterTarget,
-    owners: Owners,
+    owners: KeyOwnerResolver,
     key_filter: KeyFilter<'a>,
-    known_keys: HashMap<Bytes, KnownKey>,
+    known_keys: HashMap<Bytes, TrackedRedisKey>,
     journal: Journal,
     clock: ClusterClock,
     /// Whether to copy a key again if the copy from an earlier run was deleted or has expired. Set
@@ -119,7 +119,7 @@ pub struct Copier<'a> {
     /// The number of the current pass, counted from 1.
     pass: u64,
     /// The shards' statistics and the cluster's time at the start of the previous pass.
-    previous_pass: (Vec<Counters>, UnixMs),
+    previous_pass: (Vec<ShardCounters>, UnixMs),
     /// The number of consecutive passes in which `SCAN` returned over 10 % fewer keys than `DBSIZE`
     /// reported.
     incomplete_passes: u32,
@@ -132,7 +132,7 @@ impl<'a> Copier<'a> {
     pub fn new(
         source: RedisSource,
         target: ClusterTarget,
-        owners: Owners,
+        owners: KeyOwnerResolver,
         journal: Journal,
         clock: ClusterClock,
         args: &'a RedisArgs,
@@ -155,15 +155,15 @@ impl<'a> Copier<'a> {
 
     /// Scans all keys in Redis, and applies to the cluster what has changed since the previous
     /// pass. If `is_stopped` becomes true, returns an error after the current page.
-    pub async fn run_pass(&mut self, is_stopped: &AtomicBool) -> Result<PassCounts> {
+    pub async fn run_pass(&mut self, is_stopped: &AtomicBool) -> Result<CopyPassCounts> {
         let now = self.clock.now();
         self.pass += 1;
         self.has_expired_copies = false;
-        let mut counts = PassCounts::default();
+        let mut counts = CopyPassCounts::default();
 
         let counters_before = self.source.counters().await?;
         let total_keys =
-            |counters: &[Counters]| counters.iter().map(|shard| shard.keys).sum::<u64>();
+            |counters: &[ShardCounters]| counters.iter().map(|shard| shard.keys).sum::<u64>();
         let progress =
             Progress::new(u32::try_from(total_keys(&counters_before)).unwrap_or(u32::MAX), None);
         let is_first = self.pass == 1;
@@ -220,7 +220,7 @@ impl<'a> Copier<'a> {
         self.incomplete_passes == 0
     }
 
-    async fn copy_page(&mut self, page: &Page, counts: &mut PassCounts) -> Result<()> {
+    async fn copy_page(&mut self, page: &Page, counts: &mut CopyPassCounts) -> Result<()> {
         self.restore_from_journal(page, counts).await?;
         self.drop_hidden_copies(page).await?;
 
@@ -242,7 +242,7 @@ impl<'a> Copier<'a> {
             let hash = value_hash(key, value);
             if hash != old.value || old.state == CopyState::Missing {
                 let subject = self.owners.subject(&key.name, value);
-                changes.push(Change { key, value: hash, subject, old });
+                changes.push(ChangedKey { key, value: hash, subject, old });
             }
         }
 
@@ -298,8 +298,8 @@ impl<'a> Copier<'a> {
         self.target.query_integers(&deletions).await.map(drop)
     }
 
-    fn initial_state(&self, key: &Key, shard: usize) -> KnownKey {
-        KnownKey {
+    fn initial_state(&self, key: &Key, shard: usize) -> TrackedRedisKey {
+        TrackedRedisKey {
             state: CopyState::Missing,
             earliest_creation: self.previous_pass.1,
             value: 0,
@@ -316,14 +316,14 @@ impl<'a> Copier<'a> {
 
     /// Records that the current pass has seen a key. Returns the key's previous state, or `None` if
     /// `SCAN` has already returned the key in this pass.
-    fn mark_seen(&mut self, key: &Key, shard: usize) -> Option<KnownKey> {
+    fn mark_seen(&mut self, key: &Key, shard: usize) -> Option<TrackedRedisKey> {
         let last_seen_pass = self.pass;
         let expiry = key.expiry;
         let initial = self.initial_state(key, shard);
         let known = self.known_keys.entry(key.name.clone()).or_insert(initial);
         let old = std::mem::replace(
             known,
-            KnownKey { expiry, last_seen_pass, is_retained: false, ..*known },
+            TrackedRedisKey { expiry, last_seen_pass, is_retained: false, ..*known },
         );
         (old.last_seen_pass < last_seen_pass).then_some(old)
     }
@@ -333,7 +333,7 @@ impl<'a> Copier<'a> {
     async fn update_expiries(
         &mut self,
         expiry_changes: &[(&Key, &'static str)],
-        counts: &mut PassCounts,
+        counts: &mut CopyPassCounts,
     ) -> Result<()> {
         let expire_command = |(key, condition): &(&Key, &'static str)| {
             let ttl = millis_until(key.expiry.unwrap_or_else(Instant::now));
@@ -354,14 +354,16 @@ impl<'a> Copier<'a> {
             let Some(old) = self.known_keys.get(&key.name).copied() else { continue };
             let state =
                 if *exists == 0 { self.handle_missing_copy(&old, counts) } else { old.state };
-            self.known_keys
-                .insert(key.name.clone(), KnownKey { state, copy_expiry: key.expiry, ..old });
+            self.known_keys.insert(
+                key.name.clone(),
+                TrackedRedisKey { state, copy_expiry: key.expiry, ..old },
+            );
             counts.extended += updated_count;
         }
         Ok(())
     }
 
-    fn count_refusal(&self, key: &Key, reason: &str, counts: &mut PassCounts) {
+    fn count_refusal(&self, key: &Key, reason: &str, counts: &mut CopyPassCounts) {
         *counts
             .refused
             .entry(&key.name, &self.owners.rules)
@@ -369,21 +371,27 @@ impl<'a> Copier<'a> {
             .or_default() += 1;
     }
 
-    fn record_outcome(&mut self, change: &Change<'_>, state: CopyState, exists: bool) {
+    fn record_outcome(&mut self, change: &ChangedKey<'_>, state: CopyState, exists: bool) {
         let subject_hash =
             change.subject.as_ref().map(|user| user_hash(&change.key.name, user.as_str()));
         if let Some(known) = self.known_keys.get_mut(&change.key.name) {
             let value = change.value;
             let copy_expiry = change.key.expiry;
             let existed_in_cluster = known.existed_in_cluster || exists;
-            *known =
-                KnownKey { state, value, subject_hash, copy_expiry, existed_in_cluster, ..*known };
+            *known = TrackedRedisKey {
+                state,
+                value,
+                subject_hash,
+                copy_expiry,
+                existed_in_cluster,
+                ..*known
+            };
         }
     }
 
     /// Returns the earliest time at which the user may have logged in to the session in a key.
     /// Applies to a key that is new, or that now names another user.
-    fn login_time(&self, old: &KnownKey) -> UnixMs {
+    fn login_time(&self, old: &TrackedRedisKey) -> UnixMs {
         if old.state == CopyState::Missing { old.earliest_creation } else { self.previous_pass.1 }
     }
 
@@ -391,15 +399,15 @@ impl<'a> Copier<'a> {
     /// the cluster.
     async fn drop_conflicting_changes(
         &mut self,
-        changes: &mut Vec<Change<'_>>,
-        counts: &mut PassCounts,
+        changes: &mut Vec<ChangedKey<'_>>,
+        counts: &mut CopyPassCounts,
     ) -> Result<()> {
         let mut login_indexes = vec![];
         let mut logins = vec![];
         let mut update_indexes = vec![];
         let mut owner_queries = vec![];
 
-        for (index, Change { key, subject, old, .. }) in changes.iter().enumerate() {
+        for (index, ChangedKey { key, subject, old, .. }) in changes.iter().enumerate() {
             let is_new = old.state == CopyState::Missing;
             if let Some(subject) = subject.as_ref().filter(|user| {
                 is_new || old.subject_hash != Some(user_hash(&key.name, user.as_str()))
@@ -425,7 +433,7 @@ impl<'a> Copier<'a> {
         for (index, reply) in
             update_indexes.into_iter().zip(self.target.pipeline(&owner_queries).await?)
         {
-            let Change { key, subject, old, .. } = &changes[index];
+            let ChangedKey { key, subject, old, .. } = &changes[index];
             // The `JETON.OWNER` reply holds the key's state and subject. A key that the cluster
             // doesn't have can't belong to another user.
             let owner = match owner_fields(&reply)? {
@@ -447,7 +455,11 @@ impl<'a> Copier<'a> {
 
     /// Returns the new state of a key whose copy could not be updated because the copy no longer
     /// exists in the cluster. `old` is the key's state before this pass.
-    fn handle_missing_copy(&mut self, old: &KnownKey, counts: &mut PassCounts) -> CopyState {
+    fn handle_missing_copy(
+        &mut self,
+        old: &TrackedRedisKey,
+        counts: &mut CopyPassCounts,
+    ) -> CopyState {
         let has_expired = old.copy_expiry.is_some_and(|expiry| expiry <= Instant::now());
         if old.state != CopyState::Copied {
             old.state
@@ -467,10 +479,10 @@ impl<'a> Copier<'a> {
     }
 
     /// Writes the values, and returns one reply per change.
-    async fn send_writes(&mut self, changes: &[Change<'_>]) -> Result<Vec<RedisAnswer>> {
+    async fn send_writes(&mut self, changes: &[ChangedKey<'_>]) -> Result<Vec<RedisAnswer>> {
         let mut commands = Vec::new();
         let mut reply_indexes = Vec::new();
-        for Change { key, old, .. } in changes {
+        for ChangedKey { key, old, .. } in changes {
             let is_update = old.state != CopyState::Missing;
             if let Ok(value) = &key.value {
                 commands.extend(write_commands(
@@ -511,8 +523,8 @@ impl<'a> Copier<'a> {
 
     async fn write_changes(
         &mut self,
-        changes: &[Change<'_>],
-        counts: &mut PassCounts,
+        changes: &[ChangedKey<'_>],
+        counts: &mut CopyPassCounts,
     ) -> Result<()> {
         let replies = self.send_writes(changes).await?;
         let mut extensions = Vec::new();
@@ -561,20 +573,21 @@ impl<'a> Copier<'a> {
     /// shard.
     async fn propagate_deletions(
         &mut self,
-        earlier: &[Counters],
-        current: &[Counters],
-        counts: &mut PassCounts,
+        earlier: &[ShardCounters],
+        current: &[ShardCounters],
+        counts: &mut CopyPassCounts,
     ) -> Result<()> {
         let pass = self.pass;
         let checked_at = Instant::now();
-        let has_expired = |key: &KnownKey| key.expiry.is_some_and(|expiry| expiry <= checked_at);
+        let has_expired =
+            |key: &TrackedRedisKey| key.expiry.is_some_and(|expiry| expiry <= checked_at);
 
         // Stop tracking keys that are gone from Redis because they have expired. Their copies in
         // the cluster expire without help from the import.
         for (name, _) in
             self.known_keys.extract_if(|_, key| key.last_seen_pass < pass && has_expired(key))
         {
-            self.journal.advance(&name, Stage::Copied, Stage::Deleted);
+            self.journal.advance(&name, KeyImportStage::Copied, KeyImportStage::Deleted);
         }
 
         // Stop the import if a Redis shard was emptied. Redis counts flushes of all its databases
@@ -615,12 +628,12 @@ impl<'a> Copier<'a> {
         self.delete_copies(&deletions, counts).await
     }
 
-    async fn delete_copies(&mut self, names: &[Bytes], counts: &mut PassCounts) -> Result<()> {
+    async fn delete_copies(&mut self, names: &[Bytes], counts: &mut CopyPassCounts) -> Result<()> {
         for names in names.chunks(BATCH_SIZE) {
             let commands: Vec<_> = names.iter().map(|name| command("DEL", name)).collect();
             counts.deleted += self.target.query_integers(&commands).await?.iter().sum::<u64>();
             for name in names {
-                self.journal.advance(name, Stage::Copied, Stage::Deleted);
+                self.journal.advance(name, KeyImportStage::Copied, KeyImportStage::Deleted);
             }
         }
         Ok(())
@@ -628,9 +641,9 @@ impl<'a> Copier<'a> {
 
     /// Counts the Redis keys that the last copy pass has seen, and how many of those keys exist in
     /// the cluster.
-    pub async fn compare(&mut self) -> Result<Comparison> {
-        let mut comparison = Comparison { in_redis: 0, in_jeton: 0 };
-        let is_current = |key: &KnownKey| {
+    pub async fn compare(&mut self) -> Result<KeyCountComparison> {
+        let mut comparison = KeyCountComparison { in_redis: 0, in_jeton: 0 };
+        let is_current = |key: &TrackedRedisKey| {
             key.last_seen_pass == self.pass
                 && key.expiry.is_none_or(|expiry| expiry > Instant::now())
         };
@@ -670,7 +683,7 @@ fn owner_fields(reply: &RedisAnswer) -> Result<&[RedisAnswer]> {
 
 /// Returns the `PEXPIRE` option with which to update the expiry of a key's copy: `LT` to shorten
 /// it, or `GT` to extend it. Returns `None` if the copy needs no update.
-fn expiry_condition(key: &Key, old: &KnownKey) -> Option<&'static str> {
+fn expiry_condition(key: &Key, old: &TrackedRedisKey) -> Option<&'static str> {
     let expiry = key.expiry?;
     let copy_expiry = old.copy_expiry?;
     match old.state {

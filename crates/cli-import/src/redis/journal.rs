@@ -43,7 +43,7 @@ pub fn hash<W: AsRef<[u8]>>(name: &[u8], parts: &[W]) -> u64 {
 
 /// The stage that a key's import has reached.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub enum KeyImportStage {
     /// The import was about to copy the key, but has recorded no result. The copy may or may not
     /// exist in the cluster.
     Intended = 1,
@@ -57,7 +57,7 @@ pub enum Stage {
 /// The journal's information about the import's last write of a key to the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct CopyRecord {
-    pub stage: Stage,
+    pub stage: KeyImportStage,
     /// The hash of the written value.
     pub value: u64,
     /// The hash of the user id in the copied value, or `None` if the value names no user.
@@ -89,7 +89,12 @@ impl Entry {
             stored.map(u64::from_be_bytes);
         let [subject, expiry, incarnation] =
             [subject, expiry, incarnation].map(|number| (number != 0).then_some(number));
-        let stages = [Stage::Intended, Stage::Refused, Stage::Copied, Stage::Deleted];
+        let stages = [
+            KeyImportStage::Intended,
+            KeyImportStage::Refused,
+            KeyImportStage::Copied,
+            KeyImportStage::Deleted,
+        ];
         let stage = stages.into_iter().find(|candidate| *candidate as u64 == stage)?;
         let copy = CopyRecord { stage, value, subject, expiry: expiry.map(UnixMs), incarnation };
         Some((name, Self { copy, source, recorded_at: UnixMs(recorded_at), is_seen: false }))
@@ -199,14 +204,15 @@ impl Journal {
         let entry = self.entries.get_mut(&name_hash(name)).filter(|entry| !entry.is_seen)?;
         entry.is_seen = true;
         self.aliases.insert(entry.source);
-        Some(entry.copy).filter(|copy| copy.stage != Stage::Refused)
+        Some(entry.copy).filter(|copy| copy.stage != KeyImportStage::Refused)
     }
 
     /// Returns the hash that identifies the Redis process from which a key was most recently copied
     /// (see [`CopyRecord::incarnation`]). Considers only copies from the current source address.
     pub fn last_incarnation(&self) -> Option<u64> {
-        let is_copy =
-            |entry: &&Entry| entry.source == self.source && entry.copy.stage == Stage::Copied;
+        let is_copy = |entry: &&Entry| {
+            entry.source == self.source && entry.copy.stage == KeyImportStage::Copied
+        };
         self.entries
             .values()
             .filter(is_copy)
@@ -224,7 +230,8 @@ impl Journal {
     /// copied it from this Redis, and the current run has not found it.
     pub fn has_vanished(&self, name: &[u8]) -> bool {
         self.entries.get(&name_hash(name)).is_some_and(|entry| {
-            let may_be_copied = matches!(entry.copy.stage, Stage::Intended | Stage::Copied);
+            let may_be_copied =
+                matches!(entry.copy.stage, KeyImportStage::Intended | KeyImportStage::Copied);
             may_be_copied && !entry.is_seen && self.aliases.contains(&entry.source)
         })
     }
@@ -244,7 +251,7 @@ impl Journal {
     }
 
     /// Moves a key to `stage` if it is currently in the stage `from`.
-    pub fn advance(&mut self, name: &[u8], from: Stage, stage: Stage) {
+    pub fn advance(&mut self, name: &[u8], from: KeyImportStage, stage: KeyImportStage) {
         if let Some(old) =
             self.entries.get(&name_hash(name)).filter(|entry| entry.copy.stage == from)
         {
@@ -264,7 +271,8 @@ impl Journal {
         // from Redis. Any other key may still exist in Redis with a longer TTL, and a later run
         // must know that the key was already copied.
         self.entries.retain(|_, Entry { copy, .. }| {
-            matches!(copy.stage, Stage::Intended | Stage::Copied) || !copy.has_expired(now)
+            matches!(copy.stage, KeyImportStage::Intended | KeyImportStage::Copied)
+                || !copy.has_expired(now)
         });
 
         // Write the new records before deleting the old ones, so that a crash loses no entry.

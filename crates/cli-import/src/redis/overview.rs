@@ -7,7 +7,7 @@ use jeton_core::limits::KEY_VALUE_BYTES_MAX;
 use jeton_core::redis::owner::{OwnerFinding, PathContent};
 
 use super::keys::{Key, UnsupportedKey};
-use super::owners::Owners;
+use super::owners::KeyOwnerResolver;
 use jeton_cli_base::output::Printout;
 
 /// Limits the number of key-prefix groups in a report. Once the report has `GROUPS_MAX` groups, new
@@ -18,9 +18,9 @@ const OTHER_GROUP: &str = "(other)";
 
 /// A map from key prefixes to values.
 #[derive(Default, Clone, PartialEq, Eq)]
-pub struct ByPrefix<T>(pub BTreeMap<String, T>);
+pub struct KeyPrefixMap<T>(pub BTreeMap<String, T>);
 
-impl<T: Default> ByPrefix<T> {
+impl<T: Default> KeyPrefixMap<T> {
     /// Returns the map's value for the prefix of the key `name`. The prefix comes from a matching
     /// rule in `rules`. If no rule matches, the prefix is guessed from the name.
     pub fn entry(&mut self, name: &[u8], rules: &[OwnerRule]) -> &mut T {
@@ -75,13 +75,13 @@ pub struct PrefixStats {
 
 /// The result of a dry run.
 #[derive(Default)]
-pub struct Overview {
-    prefixes: ByPrefix<PrefixStats>,
+pub struct DryRunSummary {
+    prefixes: KeyPrefixMap<PrefixStats>,
     unsupported_reasons: BTreeMap<String, u64>,
 }
 
-impl Overview {
-    pub fn add(&mut self, key: &Key, owners: &Owners) {
+impl DryRunSummary {
+    pub fn add(&mut self, key: &Key, owners: &KeyOwnerResolver) {
         let stats = self.prefixes.entry(&key.name, &owners.rules);
         stats.keys += 1;
 
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefixes_omit_ids_and_group_count_is_limited() {
+    fn reported_key_prefixes_contain_no_ids_and_their_number_is_limited() {
         for (name, expected) in [
             ("sess:abcdefghijklmnop", "sess:"),
             ("app:sess:x:y", "app:sess:"),
@@ -182,7 +182,7 @@ mod tests {
 
         // Add 1,000 distinct two-word prefixes; adding 49 maps the digits to the letters a to j.
         // The first 50 get their own groups, and the rest share "user:".
-        let mut counts = ByPrefix::<u64>::default();
+        let mut counts = KeyPrefixMap::<u64>::default();
         for number in 0..1_000_u32 {
             let word: String = number.to_string().bytes().map(|b| char::from(b + 49)).collect();
             *counts.entry(format!("user:{word}:x").as_bytes(), &[]) += 1;

@@ -16,13 +16,13 @@ use jeton_core::reply::RedisAnswer;
 use super::target::ClusterTarget;
 
 /// Applies the tenant's `redis_subjects` rules to determine the users that own keys.
-pub struct Owners {
+pub struct KeyOwnerResolver {
     pub rules: Vec<OwnerRule>,
     tenant: Tenant,
     timeout: Duration,
 }
 
-impl Owners {
+impl KeyOwnerResolver {
     /// Fetches the tenant's `redis_subjects` rules from a node. Nodes of release 0.2 don't know the
     /// command, which counts as having no rules.
     pub async fn fetch(

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::overview::ByPrefix;
+use super::overview::KeyPrefixMap;
 use jeton_cli_base::output::Printout;
 
 /// Counts what happened to the keys during one or more copy passes over Redis.
 #[derive(Default, Clone, PartialEq, Eq)]
-pub struct PassCounts {
+pub struct CopyPassCounts {
     pub copied: u64,
     /// The number of keys that were not copied because the tenant already had them.
     pub existing: u64,
@@ -36,18 +36,18 @@ pub struct PassCounts {
     /// since an earlier run, because the restart may have restored sessions that were logged out.
     pub after_restart: u64,
     /// How many keys the last pass has not copied, by prefix and reason.
-    pub refused: ByPrefix<BTreeMap<String, u64>>,
+    pub refused: KeyPrefixMap<BTreeMap<String, u64>>,
 }
 
 /// The final key counts in Redis and in the cluster.
-pub struct Comparison {
+pub struct KeyCountComparison {
     /// The number of keys in Redis that match the prefix filter.
     pub in_redis: u64,
     /// The number of keys counted in `in_redis` that also exist in the cluster.
     pub in_jeton: u64,
 }
 
-impl PassCounts {
+impl CopyPassCounts {
     /// Adds the counters of a later pass.
     pub fn add(&mut self, later: &Self) {
         self.copied += later.copied;
@@ -151,8 +151,12 @@ impl PassCounts {
 
     /// Returns the final report, with `notes` before its summary line, and whether the run
     /// succeeded.
-    pub fn final_report(&self, comparison: &Comparison, notes: Vec<String>) -> (Printout, bool) {
-        let Comparison { in_redis, in_jeton } = comparison;
+    pub fn final_report(
+        &self,
+        comparison: &KeyCountComparison,
+        notes: Vec<String>,
+    ) -> (Printout, bool) {
+        let KeyCountComparison { in_redis, in_jeton } = comparison;
         let refused = self.refused_keys();
         let summary = format!("Jeton has {in_jeton} of the {in_redis} keys that Redis had");
 

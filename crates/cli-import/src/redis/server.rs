@@ -21,9 +21,9 @@ pub struct ConnectOptions {
 
 /// The fields of an `INFO` reply.
 #[derive(Default)]
-pub struct Info(HashMap<String, String>);
+pub struct InfoReply(HashMap<String, String>);
 
-impl Info {
+impl InfoReply {
     pub fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
@@ -142,8 +142,8 @@ impl RedisServer {
 
     /// Reads `INFO`. Fails if the server is unsuitable as a source: Jeton itself, a Sentinel, a
     /// Redis that is still loading, or a replica that is disconnected from its primary.
-    pub async fn info(&mut self) -> Result<Info> {
-        let mut info = Info::default();
+    pub async fn info(&mut self) -> Result<InfoReply> {
+        let mut info = InfoReply::default();
         for command in [&["INFO"][..], &["INFO", "commandstats"]] {
             let RedisAnswer::Text(text) = self.query(command).await? else {
                 bail!("Redis sent an unexpected reply to INFO");

@@ -8,7 +8,7 @@ use jeton_core::reply::RedisAnswer;
 use tokio::time::{Duration, Instant, sleep};
 
 use super::address::Address;
-use super::server::{ConnectOptions, Info, RedisServer};
+use super::server::{ConnectOptions, InfoReply, RedisServer};
 
 /// The number of hash slots in a Redis Cluster.
 const SLOT_COUNT: i64 = 16_384;
@@ -21,7 +21,7 @@ type SlotMap = Vec<((i64, i64), String, u16)>;
 
 /// A snapshot of a shard's statistics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Counters {
+pub struct ShardCounters {
     pub keys: u64,
     /// The number of evicted keys, or `None` if the server doesn't report it.
     evicted: Option<u64>,
@@ -34,7 +34,7 @@ pub struct Counters {
     evicts_only_expiring: bool,
 }
 
-impl Counters {
+impl ShardCounters {
     /// Returns whether Redis may have evicted a given key since the counters `earlier` were read.
     /// `has_expiry` is whether the key has a TTL, because some eviction policies spare keys without
     /// one.
@@ -153,7 +153,7 @@ impl RedisSource {
     }
 
     /// Reads the counters of all shards. Fails after a restart, failover or resharding.
-    pub async fn counters(&mut self) -> Result<Vec<Counters>> {
+    pub async fn counters(&mut self) -> Result<Vec<ShardCounters>> {
         let mut counters = Vec::new();
         for shard in &mut self.shards {
             counters.push(shard.counters().await?);
@@ -186,7 +186,7 @@ impl Shard {
         Ok(())
     }
 
-    async fn counters(&mut self) -> Result<Counters> {
+    async fn counters(&mut self) -> Result<ShardCounters> {
         self.catch_up().await?;
         let RedisAnswer::Int(keys @ 0..) = self.server.query(&["DBSIZE"]).await? else {
             bail!("Redis sent an unexpected reply to DBSIZE");
@@ -194,7 +194,7 @@ impl Shard {
         let keys = keys.cast_unsigned();
 
         let Some(initial_identity) = &self.identity else {
-            return Ok(Counters { keys, ..Counters::default() });
+            return Ok(ShardCounters { keys, ..ShardCounters::default() });
         };
         let mut info = self.server.info().await?;
         ensure!(
@@ -212,7 +212,7 @@ impl Shard {
             info = primary.info().await?;
         }
 
-        Ok(Counters {
+        Ok(ShardCounters {
             keys,
             evicted: info.number("evicted_keys"),
             flushes,
@@ -227,7 +227,7 @@ impl Shard {
 
 async fn connect_to_primary(
     replica: &RedisServer,
-    info: &Info,
+    info: &InfoReply,
     options: &ConnectOptions,
 ) -> Result<RedisServer> {
     let address =
@@ -243,7 +243,7 @@ async fn connect_to_primary(
     Ok(primary)
 }
 
-fn server_identity(info: &Info) -> String {
+fn server_identity(info: &InfoReply) -> String {
     let primary = if info.text("role") == "slave" { info.text("master_replid") } else { "" };
     format!("{} {primary} {:?}", info.text("run_id"), info.number("cmdstat_migrate"))
 }

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::dates::{self, DateOrder};
-use super::frameworks::{self, Framework, Quirk};
-use super::names::{self, ColumnKind, Field, Rank, normalize};
+use super::frameworks::{self, Framework, FrameworkQuirk};
+use super::names::{self, ColumnKind, ColumnMatchRank, Field, normalize};
 use super::rows::Row;
 use super::values;
 
@@ -53,7 +53,7 @@ impl ColumnOverrides<'_> {
             outer.chain([name]).any(|name| normalize(name) == normalize(ignored))
         };
         match self.columns.iter().find(|(_, column)| normalize(column) == normalize(name)) {
-            Some((field, _)) => ColumnKind::Field(field.clone(), Rank::Explicit),
+            Some((field, _)) => ColumnKind::Field(field.clone(), ColumnMatchRank::Explicit),
             None if self.ignored.iter().any(is_ignored) => ColumnKind::Irrelevant,
             None => names::classify(name),
         }
@@ -126,8 +126,9 @@ impl ColumnSurvey {
         {
             // Keep reading the other expiry columns even if `--column` names one. The earliest
             // expiry applies, so reading all of them can only shorten a token's lifetime.
-            let is_additive =
-                |other_rank: &Rank| *other_rank == Rank::Explicit && *field == Field::ExpiresAt;
+            let is_additive = |other_rank: &ColumnMatchRank| {
+                *other_rank == ColumnMatchRank::Explicit && *field == Field::ExpiresAt
+            };
             let has_better = mapped_columns.iter().any(|(_, other, other_rank)| {
                 other == field && other_rank < rank && !is_additive(other_rank)
             });
@@ -214,9 +215,9 @@ impl ColumnSurvey {
         let token_column = self.columns.iter().find(has_tokens);
 
         // Skip the remaining checks if the user has named the token column with `--column`.
-        if token_column
-            .is_some_and(|column| matches!(column.meaning, ColumnKind::Field(_, Rank::Explicit)))
-        {
+        if token_column.is_some_and(|column| {
+            matches!(column.meaning, ColumnKind::Field(_, ColumnMatchRank::Explicit))
+        }) {
             return Ok(());
         }
 
@@ -225,7 +226,9 @@ impl ColumnSurvey {
                 Err(format!("it is a table of {name}. {obstacle}"))
             }
             (
-                Some(Framework { name, quirk: Some(Quirk::NonExpiringMaybeHashed), .. }),
+                Some(Framework {
+                    name, quirk: Some(FrameworkQuirk::NonExpiringMaybeHashed), ..
+                }),
                 Some(ColumnStats {
                     name: column,
                     has_non_hash_value: false,
@@ -239,15 +242,16 @@ impl ColumnSurvey {
             )),
             // The framework's token table has six columns. If the export has exactly six, its query
             // didn't join the second table, which holds the revocations.
-            (Some(Framework { name, quirk: Some(Quirk::SeparateRevocationTable), .. }), _)
-                if self.columns.len() == 6 =>
-            {
-                Err(format!(
-                    "it looks like a table of {name}, which keeps revocations in a second table. \
+            (
+                Some(Framework {
+                    name, quirk: Some(FrameworkQuirk::SeparateRevocationTable), ..
+                }),
+                _,
+            ) if self.columns.len() == 6 => Err(format!(
+                "it looks like a table of {name}, which keeps revocations in a second table. \
                  Export both with the query in docs/reference/import.md. If no token was revoked, \
                  add --column token=token"
-                ))
-            }
+            )),
             (_, None) => {
                 Err("it has no column \"token\" or \"digest\": add --column token=NAME".into())
             }
@@ -311,17 +315,17 @@ impl ColumnStats {
     ) -> ColumnKind {
         let name = normalize(self.name.split('.').next().unwrap_or_default());
         let is_set_by_flag = overrides.ignored.iter().any(|ignored| normalize(ignored) == name)
-            || matches!(self.meaning, ColumnKind::Field(_, Rank::Explicit));
+            || matches!(self.meaning, ColumnKind::Field(_, ColumnMatchRank::Explicit));
         let is_access_token_link = name == "accesstokenid" && self.non_empty_count > 0;
 
         match framework.filter(|_| !is_set_by_flag) {
             Some(framework) if framework.ignored_columns.contains(&&*name) => {
                 ColumnKind::Irrelevant
             }
-            Some(Framework { quirk: Some(Quirk::NeedsAccessToken), .. })
+            Some(Framework { quirk: Some(FrameworkQuirk::NeedsAccessToken), .. })
                 if is_access_token_link =>
             {
-                ColumnKind::Field(Field::Required, Rank::Common)
+                ColumnKind::Field(Field::Required, ColumnMatchRank::Common)
             }
             _ => self.meaning.clone(),
         }
@@ -366,10 +370,10 @@ impl Columns {
     /// an expiry column, or comes from a framework whose tokens never expire. In such a file, a
     /// token without an expiry never expires.
     pub fn has_expiry(&self) -> bool {
-        self.has(&Field::ExpiresAt) || self.has_quirk(Quirk::NonExpiringMaybeHashed)
+        self.has(&Field::ExpiresAt) || self.has_quirk(FrameworkQuirk::NonExpiringMaybeHashed)
     }
 
-    pub fn has_quirk(&self, quirk: Quirk) -> bool {
+    pub fn has_quirk(&self, quirk: FrameworkQuirk) -> bool {
         self.framework.is_some_and(|framework| framework.quirk == Some(quirk))
     }
 }

@@ -29,7 +29,7 @@ pub enum DateOrder {
 
 /// A timestamp parsed from the export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FileTime {
+pub enum ParsedTimestamp {
     Exact(UnixMs),
     /// A timestamp without a time zone, parsed as UTC.
     Local(UnixMs),
@@ -61,11 +61,11 @@ pub fn is_date(text: &str) -> bool {
 
 /// Parses a timestamp. An error is a sentence fragment, which the caller appends to the column's
 /// name.
-pub fn parse(text: &str, order: Option<DateOrder>) -> Result<FileTime, &'static str> {
+pub fn parse(text: &str, order: Option<DateOrder>) -> Result<ParsedTimestamp, &'static str> {
     // Recent spreadsheets put a narrow space before AM and PM.
     let text = text.replace(['\u{a0}', '\u{202f}'], " ").to_ascii_uppercase();
     if ["INFINITY", "+INFINITY", "NEVER"].contains(&&*text) {
-        return Ok(FileTime::Exact(NEVER));
+        return Ok(ParsedTimestamp::Exact(NEVER));
     }
 
     // A Unix timestamp may have a fractional part, which is dropped.
@@ -77,8 +77,8 @@ pub fn parse(text: &str, order: Option<DateOrder>) -> Result<FileTime, &'static 
     };
 
     match u64::try_from(unix_ms) {
-        Ok(unix_ms @ UNIX_MS_MIN..) if has_zone => Ok(FileTime::Exact(UnixMs(unix_ms))),
-        Ok(unix_ms @ UNIX_MS_MIN..) => Ok(FileTime::Local(UnixMs(unix_ms))),
+        Ok(unix_ms @ UNIX_MS_MIN..) if has_zone => Ok(ParsedTimestamp::Exact(UnixMs(unix_ms))),
+        Ok(unix_ms @ UNIX_MS_MIN..) => Ok(ParsedTimestamp::Local(UnixMs(unix_ms))),
         _ if unix_ms == 0 => Err("is 0, which means 1970: leave it empty if there is no such time"),
         _ => Err("is before 2001: if it counts days or seconds from now, export it as a date"),
     }
@@ -198,7 +198,7 @@ mod tests {
             "2027-01-15 03:00:00.0000000 -05:00",
             "Fri, 15 Jan 2027 08:00:00 GMT",
         ] {
-            assert_eq!(parse(text, None), Ok(FileTime::Exact(EXPECTED_TIME)), "{text}");
+            assert_eq!(parse(text, None), Ok(ParsedTimestamp::Exact(EXPECTED_TIME)), "{text}");
         }
 
         // These formats have no time zone.
@@ -214,15 +214,18 @@ mod tests {
         ] {
             assert_eq!(
                 parse(text, DateOrder::infer(text)),
-                Ok(FileTime::Local(EXPECTED_TIME)),
+                Ok(ParsedTimestamp::Local(EXPECTED_TIME)),
                 "{text}"
             );
         }
 
         let midnight = UnixMs(EXPECTED_TIME.0 - 8 * 3_600_000);
-        assert_eq!(parse("2027-01-15", None), Ok(FileTime::Exact(midnight)));
-        assert_eq!(parse("1/15/27 12:00 AM", Some(DateOrder::Mdy)), Ok(FileTime::Local(midnight)));
-        assert_eq!(parse("infinity", None), Ok(FileTime::Exact(NEVER)));
+        assert_eq!(parse("2027-01-15", None), Ok(ParsedTimestamp::Exact(midnight)));
+        assert_eq!(
+            parse("1/15/27 12:00 AM", Some(DateOrder::Mdy)),
+            Ok(ParsedTimestamp::Local(midnight))
+        );
+        assert_eq!(parse("infinity", None), Ok(ParsedTimestamp::Exact(NEVER)));
     }
 
     #[test]

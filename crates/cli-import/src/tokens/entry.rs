@@ -6,8 +6,8 @@ use jeton_client::{ClientId, DeviceId, OPAQUE_BYTES_MIN, OpaqueDigest, SubjectId
 use jeton_core::ids::{DurationMs, millis};
 
 use super::columns::Columns;
-use super::dates::{self, DateOrder, FileTime, NEVER};
-use super::frameworks::Quirk;
+use super::dates::{self, DateOrder, NEVER, ParsedTimestamp};
+use super::frameworks::FrameworkQuirk;
 use super::names::{Field, normalize};
 use super::rows::Row;
 use super::values::{self, SkipReason};
@@ -150,7 +150,7 @@ impl RowParser {
     }
 
     fn digest(&self, cells: &[Cell<'_>]) -> Result<Option<OpaqueDigest>, String> {
-        let is_blob = self.columns.has_quirk(Quirk::Blobs);
+        let is_blob = self.columns.has_quirk(FrameworkQuirk::Blobs);
         match unique_value(cells, &Field::Token)? {
             Some(token) => values::digest_token(&values::decode_blob(token, is_blob)).map(Some),
             None => unique_value(cells, &Field::Digest)?.map(values::parse_digest).transpose(),
@@ -284,7 +284,7 @@ impl RowParser {
                 // A time in the future is a scheduled revocation. Accept it as such only if it is
                 // further ahead than the largest time zone offset. A nearer time could be a past
                 // revocation that was written in local time.
-                Ok(FileTime::Exact(timestamp) | FileTime::Local(timestamp))
+                Ok(ParsedTimestamp::Exact(timestamp) | ParsedTimestamp::Local(timestamp))
                     if timestamp > self.now.plus(UTC_OFFSET_MAX) =>
                 {
                     return self.parse_time(cell).map(Ok);
@@ -302,7 +302,10 @@ impl RowParser {
     }
 
     /// Returns the row's earliest issue time, and its column.
-    fn issued_at<'a>(&self, cells: &[Cell<'a>]) -> Result<Option<(&'a str, FileTime)>, String> {
+    fn issued_at<'a>(
+        &self,
+        cells: &[Cell<'a>],
+    ) -> Result<Option<(&'a str, ParsedTimestamp)>, String> {
         let mut times = Vec::new();
         for Cell { column, value, .. } in non_empty_cells(cells, &Field::IssuedAt) {
             let timestamp = dates::parse(value, self.effective_date_order())
@@ -314,13 +317,14 @@ impl RowParser {
         }
 
         let first = times.into_iter().min_by_key(|(_, timestamp)| self.earliest_utc(*timestamp));
-        Ok(first.or(self.issued_at.map(|timestamp| ("--issued-at", FileTime::Exact(timestamp)))))
+        Ok(first
+            .or(self.issued_at.map(|timestamp| ("--issued-at", ParsedTimestamp::Exact(timestamp)))))
     }
 
     fn expires_at(
         &self,
         cells: &[Cell<'_>],
-        issued_at: Option<(&str, FileTime)>,
+        issued_at: Option<(&str, ParsedTimestamp)>,
     ) -> Result<UnixMs, String> {
         let ends = non_empty_cells(cells, &Field::ExpiresAt).map(|cell| self.parse_time(cell));
         if let Some(end) = ends.collect::<Result<Vec<_>, _>>()?.into_iter().min() {
@@ -358,20 +362,20 @@ impl RowParser {
         self.to_utc(column, timestamp)
     }
 
-    fn to_utc(&self, column: &str, timestamp: FileTime) -> Result<UnixMs, String> {
+    fn to_utc(&self, column: &str, timestamp: ParsedTimestamp) -> Result<UnixMs, String> {
         match timestamp {
-            FileTime::Local(_) if !self.utc => {
+            ParsedTimestamp::Local(_) if !self.utc => {
                 Err(format!("\"{column}\" has no time zone: add --utc if it is in UTC"))
             }
-            FileTime::Exact(timestamp) | FileTime::Local(timestamp) => Ok(timestamp),
+            ParsedTimestamp::Exact(timestamp) | ParsedTimestamp::Local(timestamp) => Ok(timestamp),
         }
     }
 
     /// Returns the earliest UTC time that `timestamp` can mean if its time zone is unknown.
-    fn earliest_utc(&self, timestamp: FileTime) -> UnixMs {
+    fn earliest_utc(&self, timestamp: ParsedTimestamp) -> UnixMs {
         match timestamp {
-            FileTime::Local(timestamp) if !self.utc => timestamp.minus(UTC_OFFSET_MAX),
-            FileTime::Exact(timestamp) | FileTime::Local(timestamp) => timestamp,
+            ParsedTimestamp::Local(timestamp) if !self.utc => timestamp.minus(UTC_OFFSET_MAX),
+            ParsedTimestamp::Exact(timestamp) | ParsedTimestamp::Local(timestamp) => timestamp,
         }
     }
 }

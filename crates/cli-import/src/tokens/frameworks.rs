@@ -11,12 +11,12 @@ pub struct Framework {
     pub ignored_columns: &'static [&'static str],
     /// Explains why the tokens can't be imported directly, and what to do instead.
     pub unsupported_reason: Option<&'static str>,
-    pub quirk: Option<Quirk>,
+    pub quirk: Option<FrameworkQuirk>,
 }
 
 /// A framework-specific property of refresh tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Quirk {
+pub enum FrameworkQuirk {
     /// The framework's tokens never expire. Depending on the framework's configuration, its table
     /// holds either the tokens or their hashes.
     NonExpiringMaybeHashed,
@@ -41,27 +41,27 @@ static FRAMEWORKS: [Framework; 10] = [
     Framework {
         name: "Simple JWT",
         signature: "id jti token userid createdat expiresat",
-        quirk: Some(Quirk::SeparateRevocationTable),
+        quirk: Some(FrameworkQuirk::SeparateRevocationTable),
         ..DEFAULTS
     },
     Framework {
         name: "django-oauth-toolkit",
         signature: "token accesstokenid applicationid userid revoked",
-        quirk: Some(Quirk::NeedsAccessToken),
+        quirk: Some(FrameworkQuirk::NeedsAccessToken),
         ..DEFAULTS
     },
     Framework {
         name: "Doorkeeper",
         signature: "token refreshtoken resourceownerid expiresin revokedat",
         ignored_columns: &["expiresin"],
-        quirk: Some(Quirk::NonExpiringMaybeHashed),
+        quirk: Some(FrameworkQuirk::NonExpiringMaybeHashed),
         ..DEFAULTS
     },
     Framework {
         name: "Spring Authorization Server",
         signature: "registeredclientid principalname refreshtokenvalue",
         ignored_columns: &["state", "attributes"],
-        quirk: Some(Quirk::Blobs),
+        quirk: Some(FrameworkQuirk::Blobs),
         ..DEFAULTS
     },
     Framework {

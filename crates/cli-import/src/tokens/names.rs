@@ -104,7 +104,7 @@ const STATE_NAMES: [&str; 8] =
 /// How well a column's name matches a [`Field`]. If several columns of a row match the same field,
 /// only the best matches are used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rank {
+pub enum ColumnMatchRank {
     /// Mapped explicitly by `--column`.
     Explicit,
     /// The column's name is unambiguous. For example, `refresh_token` is preferred to `token`, and
@@ -116,7 +116,7 @@ pub enum Rank {
 /// The classification of a column by its name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ColumnKind {
-    Field(Field, Rank),
+    Field(Field, ColumnMatchRank),
     /// The column can safely be ignored, for example because it describes an access token or the
     /// time of last use.
     Irrelevant,
@@ -173,7 +173,7 @@ pub fn normalize(name: &str) -> String {
 /// Classifies a column by its name.
 pub fn classify(name: &str) -> ColumnKind {
     if let Some(attribute) = name.trim().strip_prefix("attribute.") {
-        return ColumnKind::Field(Field::Attribute(attribute.to_owned()), Rank::Exact);
+        return ColumnKind::Field(Field::Attribute(attribute.to_owned()), ColumnMatchRank::Exact);
     }
 
     let normalized = normalize(name);
@@ -189,7 +189,10 @@ pub fn classify(name: &str) -> ColumnKind {
     let is_exact =
         after_refresh.is_some() || ["subject", "sub", "client", "clientid"].contains(&&*normalized);
     match matched_field {
-        Some(field) => ColumnKind::Field(field, if is_exact { Rank::Exact } else { Rank::Common }),
+        Some(field) => ColumnKind::Field(
+            field,
+            if is_exact { ColumnMatchRank::Exact } else { ColumnMatchRank::Common },
+        ),
         None if has_prefix(&OTHER_TOKEN_PREFIXES) => ColumnKind::Irrelevant,
         None if has_prefix(&USAGE_PREFIXES) && !has_state_substring(&normalized) => {
             ColumnKind::Irrelevant

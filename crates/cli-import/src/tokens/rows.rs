@@ -30,7 +30,7 @@ pub struct RowError {
     pub reason: String,
 }
 
-enum Layout {
+enum FileFormat {
     JsonLines,
     /// A sequence of multi-line JSON objects.
     JsonObjects,
@@ -48,7 +48,7 @@ enum Layout {
 /// only that row, and the outer error means that the rest of the file can't be read.
 pub struct Rows<R> {
     lines: LineReader<R>,
-    layout: Layout,
+    layout: FileFormat,
 }
 
 impl<R: BufRead> Rows<R> {
@@ -61,17 +61,17 @@ impl<R: BufRead> Rows<R> {
         // be a column separator in a CSV header.
         let first_bytes = lines.buffered()?.trim_ascii_start();
         let layout = match first_bytes.first() {
-            None => Layout::JsonLines,
-            Some(b'{') if is_json_lines(first_bytes) => Layout::JsonLines,
-            Some(b'{') => Layout::JsonObjects,
-            Some(b'[') => Layout::JsonArray { index: 0, is_closed: true },
+            None => FileFormat::JsonLines,
+            Some(b'{') if is_json_lines(first_bytes) => FileFormat::JsonLines,
+            Some(b'{') => FileFormat::JsonObjects,
+            Some(b'[') => FileFormat::JsonArray { index: 0, is_closed: true },
             Some(_) => {
                 let (separator, names) = csv::find_header(&mut lines, is_header)?.ok_or(
                     "no line names a column \"token\" (or \"digest\"): a CSV file needs a header \
                      with the columns token, subject and client. If the tokens are in another \
                      column, add --column token=NAME",
                 )?;
-                Layout::Csv { separator, names: names.into_iter().map(Arc::from).collect() }
+                FileFormat::Csv { separator, names: names.into_iter().map(Arc::from).collect() }
             }
         };
         Ok(Self { lines, layout })
@@ -80,14 +80,14 @@ impl<R: BufRead> Rows<R> {
     fn next_row(&mut self) -> Result<Option<Result<Row, RowError>>, String> {
         let lines = &mut self.lines;
         match &mut self.layout {
-            Layout::JsonLines => {
+            FileFormat::JsonLines => {
                 lines.skip(b"")?;
                 let line = lines.number;
                 Ok(lines.next_line()?.map(|text| parse_json_line(line, &text)))
             }
-            Layout::JsonObjects if lines.skip(b",")?.is_none() => Ok(None),
-            Layout::JsonObjects => next_object(lines, lines.number, "JSON"),
-            Layout::JsonArray { index, is_closed } => loop {
+            FileFormat::JsonObjects if lines.skip(b",")?.is_none() => Ok(None),
+            FileFormat::JsonObjects => next_object(lines, lines.number, "JSON"),
+            FileFormat::JsonArray { index, is_closed } => loop {
                 match (lines.skip(b",")?, *is_closed) {
                     (None, true) => return Ok(None),
                     // Enter or leave an array. A file may contain several arrays.
@@ -99,7 +99,7 @@ impl<R: BufRead> Rows<R> {
                 }
                 lines.skip_byte()?;
             },
-            Layout::Csv { separator, names } => loop {
+            FileFormat::Csv { separator, names } => loop {
                 let Some(row) = csv::next_row(lines, *separator)? else { return Ok(None) };
                 // Skip repetitions of the header, which occur if several exports were concatenated.
                 let cells = row.cells.iter().map(|cell| cell.trim_start_matches('\u{feff}').trim());
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn unrecoverable_syntax_error_fails_the_file() {
+    fn unrecoverable_syntax_error_aborts_reading_the_whole_file() {
         for (text, message) in [
             ("t1\nt2\n", "needs a header"),
             ("[{},\n{}", "cut off in line 2"),

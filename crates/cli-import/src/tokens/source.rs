@@ -22,13 +22,13 @@ pub trait SeekableText: Read + Seek + Send {}
 impl<T: Read + Seek + Send> SeekableText for T {}
 
 /// An export that can be read repeatedly.
-pub struct Source {
+pub struct ExportReader {
     text: Box<dyn SeekableText>,
     /// The offset of the text after the byte-order mark.
     start: u64,
 }
 
-impl Source {
+impl ExportReader {
     /// Opens a file; `-` is standard input.
     pub fn open(path: &Path) -> io::Result<Self> {
         if path == Path::new("-") {
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     fn decode_source(bytes: &[u8]) -> io::Result<String> {
-        let mut source = Source::from_reader(Box::new(io::Cursor::new(bytes.to_vec())))?;
+        let mut source = ExportReader::from_reader(Box::new(io::Cursor::new(bytes.to_vec())))?;
         // Read the source twice, to check that the second read starts from the beginning again.
         source.read()?.fill_buf()?;
         io::read_to_string(source.read()?)

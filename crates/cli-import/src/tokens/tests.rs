@@ -21,7 +21,7 @@ fn parse_export(text: &str, flags: &str) -> String {
     let text = std::io::Cursor::new(text.replace('$', TOKEN));
     let mut file = ExportFile {
         args,
-        source: Source::from_reader(Box::new(text)).unwrap(),
+        source: ExportReader::from_reader(Box::new(text)).unwrap(),
         duplicates: Arc::default(),
     };
 
@@ -65,7 +65,7 @@ fn parse_with_column(column: &str, value: &str, flags: &str) -> String {
 const NEVER_EXPIRES: &str = "7 at web until never";
 
 #[test]
-fn idle_flag_lifts_expiry_but_keeps_scheduled_revocation() {
+fn with_idle_flag_family_outlives_token_expiry_but_not_a_future_revocation_time() {
     for column in ["expires_at", "expired_at"] {
         assert_eq!(parse_with_column(column, "2030-01-01", "--idle 30d"), NEVER_EXPIRES);
         assert_eq!(parse_with_column(column, "2020-01-01", "--idle 30d"), "Expired");
@@ -77,7 +77,7 @@ fn idle_flag_lifts_expiry_but_keeps_scheduled_revocation() {
 }
 
 #[test]
-fn state_columns_mark_tokens_active_or_ended() {
+fn columns_such_as_revoked_or_status_decide_whether_a_token_is_active() {
     for (column, active, ended) in [
         ("revoked", "f;0;false;;NULL;None;\\0;FALSCH", "t;1;TRUE;yes;\u{1};2026-12-02 10:00:00+00"),
         ("revoked_at", ";0;0000-00-00 00:00:00", "1790000000;2027-01-15 18:00:00;3/4/2026"),
@@ -129,7 +129,7 @@ fn unrecognized_state_is_an_error() {
 }
 
 #[test]
-fn unrecognized_state_column_requires_a_flag() {
+fn unknown_column_that_may_mark_revoked_tokens_stops_import_until_a_flag_names_it() {
     for (column, value) in [
         ("rotated_at", "1"),
         ("ablauf", "2020-01-01"),
@@ -167,7 +167,7 @@ fn unrecognized_state_column_requires_a_flag() {
 }
 
 #[test]
-fn harmless_extra_columns_need_no_flag() {
+fn columns_unrelated_to_token_validity_are_ignored_without_a_flag() {
     for (column, value) in
         [("scope", "read"), ("id", "1"), ("last_used_at", "2026-01-01"), ("rotated_at", "")]
     {
@@ -228,14 +228,14 @@ fn id_formatted_as_float_is_an_error() {
 }
 
 #[test]
-fn wrapped_or_placeholder_values_are_row_errors() {
+fn row_with_object_id_wrapper_bytes_literal_or_na_placeholder_is_an_error() {
     for row in ["$,ObjectId(65a1)", "$,#N/A", "b'$',7"] {
         assert!(parse_export(&format!("token,sub\n{row}\n"), "").starts_with("wrong"), "{row}");
     }
 }
 
 #[test]
-fn mixed_type_column_admits_only_refresh_tokens() {
+fn only_refresh_tokens_are_imported_from_a_file_with_several_token_types() {
     let parse_mixed_types =
         |column| parse_export(&format!("token,sub,{column}\n$,7,refresh\n$,7,invite\n"), "");
     assert!(parse_mixed_types("type").starts_with(&format!("{NEVER_EXPIRES}; wrong")));
@@ -252,7 +252,7 @@ fn truncated_line_is_an_error() {
 }
 
 #[test]
-fn competing_columns_resolve_by_exact_name_or_flag() {
+fn column_flag_or_more_specific_name_decides_between_columns_for_the_same_field() {
     let users = "token,user_id,username\n$,7,alice\n";
     assert!(
         parse_export(users, "").contains("--column subject=user_id or --column subject=username")

@@ -188,7 +188,7 @@ mod tests {
     const TOKEN: &str = "tGzv3JOkF0XG5Qx2TlKWIA";
 
     #[test]
-    fn digest_matches_token_in_every_encoding() {
+    fn sha256_in_hex_or_base64_parses_to_the_same_digest_as_its_token() {
         let token = digest_token(TOKEN).unwrap();
         let digits = hex::encode(&Sha256::digest(TOKEN));
         for encoded in [
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixed_blobs_are_decoded_and_bare_hex_is_not() {
+    fn blob_is_decoded_only_if_it_has_a_hex_or_base64_prefix() {
         let digits = hex::encode(TOKEN.as_bytes());
         assert_eq!(decode_blob(&format!("\\x{digits}"), false), TOKEN);
         assert_eq!(decode_blob(&format!("0x{digits}"), false), TOKEN);

@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn report_has_bytes_per_entry_and_ratio_to_hash_map() {
+    fn report_shows_memory_per_revocation_and_check_time_relative_to_a_hash_map() {
         let times = CheckTimes {
             active_ns: 123.44,
             denied_ns: 80.0,

@@ -13,14 +13,14 @@ use jeton_client::{Client, Cut, NewFamily, Reach};
 use super::meter::Nodes;
 use super::nodes::STEP_TIMEOUT;
 use super::operations::Caller;
-use super::operations::report::{LoadReport, Step};
+use super::operations::report::{LoadReport, LoadStepResult};
 use super::operations::rotate::{self, Family};
 use super::report::LoadSummary;
 use super::{fill, load};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::Connection;
 use jeton_cli_base::output::Format;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 
 /// The tenant of the benchmark. All its logins are revoked at the end, so nobody else may use it.
 const TENANT: &str = "jeton-bench";
@@ -85,7 +85,9 @@ impl Nodes for RemoteNodes {
 pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
     let ClusterArgs { connection, rate, in_flight, seconds, families } = args;
     if in_flight > families {
-        return Err(Usage::error("--families must be at least --in-flight: one for each caller"));
+        return Err(UsageError::error(
+            "--families must be at least --in-flight: one for each caller",
+        ));
     }
 
     let client = Client::connect(connect::config(&connection)?.prefer_leader(true)).await?;
@@ -109,7 +111,7 @@ pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
         let time = Duration::from_secs(seconds);
         let (callers, measurement) = load::measure(&nodes, callers, WARMUP, time, rate).await?;
         items = Caller::gather(callers);
-        steps.push(Step { in_flight, rate, figures: LoadSummary::new(&measurement) });
+        steps.push(LoadStepResult { in_flight, rate, figures: LoadSummary::new(&measurement) });
     }
 
     // Verify the results, and then clean up.

@@ -33,7 +33,7 @@ use super::operations::Caller;
 use super::operations::rotate::{self, Family};
 use super::report::{as_f64, rounded_ratio};
 use super::{fill, load};
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::numbers::format_latency;
 use jeton_cli_base::output::{Format, Printout};
 
@@ -108,7 +108,7 @@ fn latency_printout(latencies: &Histogram<u64>, label: &str) -> Printout {
 /// Runs the benchmark.
 pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     if args.nodes.tls {
-        return Err(Usage::error("jeton bench flood does not support TLS: omit --tls"));
+        return Err(UsageError::error("jeton bench flood does not support TLS: omit --tls"));
     }
 
     let mut cluster = args.nodes.start().await?;

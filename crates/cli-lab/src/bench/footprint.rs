@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn usage_per_family_comes_from_the_largest_growth() {
+    fn memory_and_disk_per_family_are_computed_from_the_node_that_grew_most() {
         let empty = vec![Some(30 << 20), Some(20 << 20), None];
         let mut footprint = Footprint { memory_empty_bytes: empty, ..Footprint::default() };
         let end = vec![Some((30 << 20) + 5_000), Some((20 << 20) + 9_000), Some(1 << 30)];

@@ -31,7 +31,7 @@ pub struct Measurement {
 
 /// A set of running callers, which are aborted on drop.
 #[derive(Debug)]
-pub struct Load<W> {
+pub struct LoadGenerator<W> {
     callers: JoinSet<Result<CallerResult<W>>>,
     stage: watch::Sender<Stage>,
 }
@@ -55,7 +55,7 @@ struct CallerResult<W> {
     latencies: Vec<u32>,
 }
 
-impl<W: Workload> Load<W> {
+impl<W: Workload> LoadGenerator<W> {
     /// Starts the callers. `rate` is their combined number of requests per second.
     pub fn start(callers: Vec<W>, rate: Option<u32>) -> Self {
         let stage = watch::Sender::new(Stage::Unmeasured);
@@ -184,7 +184,7 @@ pub async fn measure<W: Workload>(
     time: Duration,
     rate: Option<u32>,
 ) -> Result<(Vec<W>, Measurement)> {
-    let mut load = Load::start(callers, rate);
+    let mut load = LoadGenerator::start(callers, rate);
     load.keep_running(warmup).await?;
 
     let meter = UsageMeter::start(nodes).await?;
@@ -215,7 +215,7 @@ mod tests {
     async fn stall_increases_latency_of_every_request_that_it_delays() {
         // A hundred requests per second, and the first response takes 50 ms instead of one.
         let work = vec![FakeWorkload(vec![Duration::from_millis(50)])];
-        let mut load = Load::start(work, Some(100));
+        let mut load = LoadGenerator::start(work, Some(100));
         load.set_recording(true);
         load.keep_running(Duration::from_millis(995)).await.unwrap();
         let (_, latencies) = load.stop().await.unwrap();
@@ -227,8 +227,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn callers_share_the_rate_and_stop_while_sleeping() {
-        let mut load = Load::start((0..500).map(|_| FakeWorkload(Vec::new())).collect(), Some(10));
+    async fn rate_applies_to_all_callers_together_and_sleeping_callers_stop_at_once() {
+        let mut load =
+            LoadGenerator::start((0..500).map(|_| FakeWorkload(Vec::new())).collect(), Some(10));
         load.set_recording(true);
         load.keep_running(Duration::from_millis(1_950)).await.unwrap();
 

@@ -29,10 +29,10 @@ use super::nodes::{self, NodesArgs};
 use super::order::spread;
 use super::plot::PlotFile;
 use super::report::{LoadSummary, as_f64};
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::parallel;
-use report::{LoadReport, Step};
+use report::{LoadReport, LoadStepResult};
 
 /// The options shared by the benchmarks that repeat an operation, such as `jeton bench rotate`.
 #[derive(Debug, Clone, Args)]
@@ -88,7 +88,7 @@ pub struct FamiliesArgs {
 }
 
 /// The target of one operation: a family, a record or a lock.
-pub trait Item: Send + 'static {
+pub trait OperationTarget: Send + 'static {
     /// Per-caller state that persists between operations.
     type CallerState: Default + Send;
 
@@ -104,7 +104,7 @@ pub trait Item: Send + 'static {
 
 /// A caller that uses its items round-robin.
 #[derive(Debug)]
-pub struct Caller<I: Item> {
+pub struct Caller<I: OperationTarget> {
     tenant: Tenant,
     items: Vec<I>,
     completed: usize,
@@ -115,7 +115,7 @@ pub struct Caller<I: Item> {
     state: I::CallerState,
 }
 
-impl<I: Item> Caller<I> {
+impl<I: OperationTarget> Caller<I> {
     /// Creates `callers` callers, and distributes `items` among them in the scattered order of
     /// [`spread`]. Even a short run then uses items from all parts of the list.
     pub fn distribute(tenants: &[Tenant], items: Vec<I>, callers: u32) -> Vec<Self> {
@@ -143,7 +143,7 @@ impl<I: Item> Caller<I> {
     }
 }
 
-impl<I: Item> Workload for Caller<I> {
+impl<I: OperationTarget> Workload for Caller<I> {
     async fn send_request(&mut self) -> Result<()> {
         let index = self.completed % self.items.len();
         let sequence = self.first_sequence + self.completed;
@@ -159,7 +159,9 @@ impl LoadArgs {
         match (self.in_flight.as_slice(), self.rate.as_slice()) {
             (callers, []) => Ok(callers.iter().map(|callers| (*callers, None)).collect()),
             ([callers], rates) => Ok(rates.iter().map(|rate| (*callers, Some(*rate))).collect()),
-            _ => Err(Usage::error("with --rate, give one --in-flight: it counts for all steps")),
+            _ => {
+                Err(UsageError::error("with --rate, give one --in-flight: it counts for all steps"))
+            }
         }
     }
 
@@ -169,7 +171,7 @@ impl LoadArgs {
         self.steps()?;
         if self.in_flight.iter().any(|callers| *callers > items) {
             let problem = format!("--{flag} must be at least --in-flight: one for each caller");
-            return Err(Usage::error(problem));
+            return Err(UsageError::error(problem));
         }
         self.plot.as_deref().map(PlotFile::new).transpose()
     }
@@ -184,12 +186,12 @@ impl LoadArgs {
 
     /// Runs the benchmark at each configured concurrency or rate in turn. Returns the items and the
     /// measurements.
-    async fn measure<I: Item>(
+    async fn measure<I: OperationTarget>(
         &self,
         cluster: &Cluster,
         tenants: &[Tenant],
         mut items: Vec<I>,
-    ) -> Result<(Vec<I>, Vec<Step>)> {
+    ) -> Result<(Vec<I>, Vec<LoadStepResult>)> {
         let warmup = Duration::from_secs(self.warmup);
         let time = Duration::from_secs(self.seconds);
         let steps = self.steps()?;
@@ -211,7 +213,7 @@ impl LoadArgs {
                 ));
             }
 
-            results.push(Step { in_flight: *in_flight, rate: *rate, figures });
+            results.push(LoadStepResult { in_flight: *in_flight, rate: *rate, figures });
         }
         Ok((items, results))
     }
@@ -219,7 +221,7 @@ impl LoadArgs {
 
 /// Benchmarks an operation on families. `to_item` and `to_family` convert between a family and the
 /// operation's item.
-async fn run_on_families<I: Item>(
+async fn run_on_families<I: OperationTarget>(
     args: FamiliesArgs,
     format: Format,
     operation_name: &'static str,

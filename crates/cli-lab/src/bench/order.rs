@@ -32,7 +32,7 @@ mod tests {
     }
 
     #[test]
-    fn short_subsequence_is_evenly_distributed() {
+    fn short_part_of_the_order_covers_the_whole_range_evenly() {
         let count = 100_000;
         for from in [0, 31_000, 98_000] {
             let mut tenths = [0; 10];

@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use tempfile::NamedTempFile;
 
 use super::report::as_f64;
-use jeton_cli_base::output::exit::Usage;
+use jeton_cli_base::output::exit::UsageError;
 
 const WIDTH: f64 = 760.0;
 const LEFT_MARGIN: f64 = 76.0;
@@ -88,7 +88,7 @@ impl PlotFile {
         let folder = folder.unwrap_or(Path::new("."));
         let file = tempfile::Builder::new().prefix(".plot-").tempfile_in(folder);
         let path_error =
-            |reason: String| Usage::error(format!("--plot {}: {reason}", path.display()));
+            |reason: String| UsageError::error(format!("--plot {}: {reason}", path.display()));
 
         if path.is_dir() {
             return Err(path_error("is a directory: name a file in it".to_owned()));
@@ -364,7 +364,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticks_are_round_and_cover_all_values() {
+    fn axis_ticks_are_round_numbers_that_span_all_values() {
         assert_eq!(linear_ticks(23_000.0), [0.0, 5e3, 10e3, 15e3, 20e3, 25e3]);
         assert_eq!(linear_ticks(4.0), [0.0, 1.0, 2.0, 3.0, 4.0]);
         assert_eq!(log_ticks(10_000.0, 1_000_000.0).format_ticks(), ["10k", "100k", "1M"]);
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_and_overlapping_ticks_are_dropped() {
+    fn duplicate_and_overlapping_axis_ticks_are_dropped() {
         let sizes = [300.0, 4_000.0, 300.0, 310.0];
         let axis = Axis::new(sizes.into_iter(), true, 0.0, 500.0).with_ticks(sizes.to_vec());
         assert_eq!(axis.ticks.format_ticks(), ["300", "4k"]);

@@ -20,9 +20,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::nodes::{self, NodesArgs, STEP_TIMEOUT, TENANT};
 use super::report::micros;
 use crate::demo::random_seed;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Json, Printout, print_stderr};
-use visit::{CALLS, Region};
+use visit::{CALLS, RegionClients};
 
 /// How long to wait before measuring, so that the nodes can determine their round-trip times and
 /// open their streams.
@@ -73,7 +73,7 @@ pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
         None
     };
     if let Some(problem) = problem {
-        return Err(Usage::error(&problem));
+        return Err(UsageError::error(&problem));
     }
 
     let mut cluster = args.nodes.start_with_latency(Some(trips.clone())).await?;
@@ -82,8 +82,8 @@ pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
     nodes::connect_tenants(&cluster, 1, |config| config).await?;
     make_leader(&cluster, leader).await?;
 
-    let regions = (0..trips.regions()).map(|node| Region::new(&cluster, node));
-    let regions = regions.collect::<Result<Vec<Region>>>()?;
+    let regions = (0..trips.regions()).map(|node| RegionClients::new(&cluster, node));
+    let regions = regions.collect::<Result<Vec<RegionClients>>>()?;
     let measure = |time| {
         try_join_all(regions.iter().map(move |region| simulate_users(region, args.rate, time)))
     };
@@ -141,7 +141,11 @@ pub(super) async fn make_leader(cluster: &Cluster, node: usize) -> Result<()> {
 }
 
 /// Simulates users for `time`. Returns the sorted latencies of each kind of call.
-async fn simulate_users(region: &Region, rate: u32, time: Duration) -> Result<Vec<Vec<Duration>>> {
+async fn simulate_users(
+    region: &RegionClients,
+    rate: u32,
+    time: Duration,
+) -> Result<Vec<Vec<Duration>>> {
     let started_at = Instant::now();
     let count = (time * rate).as_secs().div_ceil(CALLS.len() as u64);
     let visits = (0..count).map(async |_| {

@@ -32,11 +32,11 @@ use tokio::time::{Instant, sleep};
 
 use super::fill;
 use super::nodes::{self, NodesArgs, STEP_TIMEOUT};
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::parallel;
 use load::{Family, RunState, Sample};
-use report::{Findings, Timeline, printout};
+use report::{Timeline, VerificationResults, printout};
 
 /// The address range whose families the benchmark revokes.
 const REVOKED_RANGE: &str = "10.0.0.0/8";
@@ -92,7 +92,7 @@ struct RunResult {
 pub async fn run(args: RevokeArgs, format: Format) -> Result<Exit> {
     if args.families / 2 < args.in_flight {
         let problem = "--families must be at least twice --in-flight: two for each caller";
-        return Err(Usage::error(problem));
+        return Err(UsageError::error(problem));
     }
 
     let mut cluster = args.nodes.start().await?;
@@ -239,8 +239,8 @@ async fn wait_for_sweep(
 }
 
 /// Verifies the recorded responses, and the final state of every family.
-async fn check_families(tenant: &Tenant, result: &RunResult) -> Result<Findings> {
-    let mut findings = Findings::default();
+async fn check_families(tenant: &Tenant, result: &RunResult) -> Result<VerificationResults> {
+    let mut findings = VerificationResults::default();
     let marked = result.sweep.families;
     if marked != result.inside.len() as u64 {
         let inside = result.inside.len();

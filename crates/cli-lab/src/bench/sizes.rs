@@ -25,14 +25,14 @@ use tokio::time::{Instant, sleep};
 
 use super::fill;
 use super::footprint::Footprint;
-use super::load::{self, Load, Measurement};
+use super::load::{self, LoadGenerator, Measurement};
 use super::meter::UsageMeter;
 use super::nodes::{self, NodesArgs};
 use super::operations::Caller;
 use super::operations::rotate::{self, Family};
 use super::plot::PlotFile;
 use super::report::{LoadSummary, rounded};
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::numbers::format_number;
 use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::parallel;
@@ -103,11 +103,13 @@ struct SizedCluster {
 pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
     if args.families.iter().any(|families| *families < args.in_flight) {
         let problem = "each of --families must be at least --in-flight";
-        return Err(Usage::error(problem));
+        return Err(UsageError::error(problem));
     }
     let distinct: BTreeSet<u32> = args.families.iter().copied().collect();
     if distinct.len() < args.families.len() {
-        return Err(Usage::error("--families names a size twice: name each once, and add --turns"));
+        return Err(UsageError::error(
+            "--families names a size twice: name each once, and add --turns",
+        ));
     }
     let plot = args.plot.as_deref().map(PlotFile::new).transpose()?;
 
@@ -234,7 +236,7 @@ impl SizedCluster {
         self.footprint.record_end(&self.cluster, self.families)?;
         let restart = recovery::restart(&mut self.cluster).await?;
 
-        let mut load = Load::start(self.callers, rate);
+        let mut load = LoadGenerator::start(self.callers, rate);
         let join = load.run_during(recovery::join(&mut self.cluster)).await?;
         let (callers, _) = load.stop().await?;
 

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn any_violation_fails_the_run() {
+    fn demo_fails_if_any_guarantee_was_violated() {
         for rule in [Rule::Lost, Rule::MissedTheft, Rule::Undecided] {
             let mut drill = passing_drill();
             let detail = String::new();
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn run_fails_if_a_scenario_never_occurred() {
+    fn demo_fails_if_an_expected_event_such_as_token_reuse_never_happened() {
         let mut drill = passing_drill();
         drill.leader_kills = 0;
         assert!(!is_ok(&drill));

@@ -28,14 +28,14 @@ pub struct NodeLine {
 
 /// Shows the progress on standard error.
 #[derive(Debug)]
-pub struct View {
+pub struct ProgressDisplay {
     is_terminal: bool,
     started: Instant,
     drawn_lines: usize,
     last_update: (Instant, Totals),
 }
 
-impl View {
+impl ProgressDisplay {
     /// Creates a view that redraws its lines if standard error is a terminal.
     pub fn new() -> Self {
         let now = Instant::now();
@@ -143,8 +143,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_update_is_erased_exactly_once() {
-        let mut view = View { is_terminal: true, ..View::new() };
+    fn previous_progress_lines_are_erased_from_the_terminal_exactly_once() {
+        let mut view = ProgressDisplay { is_terminal: true, ..ProgressDisplay::new() };
         assert_eq!(view.take_erase_sequence(), "");
 
         let nodes = [NodeLine { name: "node-1".into(), role: "leader", applied: Some(9) }];
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_live_lines_fit_80_columns() {
+    fn progress_lines_of_the_demo_fit_in_80_columns() {
         let rotated = 9_999_999;
         let replayed = 999_999;
         let reused = 9_999;
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_per_second() {
+    fn rate_converts_a_count_and_a_duration_to_events_per_second() {
         assert_eq!(rate(50, Duration::from_millis(250)), 200);
         assert_eq!(rate(5, Duration::ZERO), 5_000);
     }

@@ -10,7 +10,7 @@ use crate::admin::key_options::{self, KeyOptions, store_then_register};
 use crate::admin::released_streams;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ClusterScoped;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Printout, print_stderr};
 
 const AFTER_HELP: &str = "\
@@ -153,7 +153,7 @@ pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::
             let grant = Grant { role, tenant: parse_tenant(tenant)? };
             if !identity.grants.contains(&grant) {
                 let current_roles = format_roles(&identity.grants).join(", ");
-                return Err(Usage::error(format!(
+                return Err(UsageError::error(format!(
                     "{name} has no such role; it has: {current_roles}"
                 )));
             }
@@ -212,7 +212,7 @@ async fn run_key_command(
         KeyCommand::Remove { name, number } => {
             let mut identity = get_identity(admin, &name, timeout).await?;
             if identity.keys.iter().all(|key| key.number != number) {
-                return Err(Usage::error(format!("{name} has no key {number}")));
+                return Err(UsageError::error(format!("{name} has no key {number}")));
             }
 
             identity.keys.retain(|key| key.number != number);
@@ -224,7 +224,7 @@ async fn run_key_command(
 
 fn parse_tenant(tenant: Option<String>) -> anyhow::Result<Option<TenantId>> {
     let tenant = tenant.map(|name| TenantId::new(&name));
-    tenant.transpose().map_err(|error| Usage::error(error.to_string()))
+    tenant.transpose().map_err(|error| UsageError::error(error.to_string()))
 }
 
 /// Fetches the identity with this name. If there is none, returns a new, unsaved identity with
@@ -242,7 +242,7 @@ async fn get_identity(admin: &Admin, name: &str, timeout: Duration) -> anyhow::R
     if identity.version == 0 {
         let message =
             format!("there is no identity {name}: `jeton access grant {name} ROLE` creates it");
-        return Err(Usage::error(message));
+        return Err(UsageError::error(message));
     }
     Ok(identity)
 }

@@ -13,7 +13,7 @@ use clap::Subcommand;
 pub use check::is_check_command;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ClusterScoped;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Printout};
 
 const NOTES: &str = "\
@@ -95,7 +95,7 @@ pub enum ClusterCommand {
 /// Runs a `jeton cluster` subcommand and prints its result.
 pub async fn run(args: ClusterScoped<ClusterCommand>, format: Format) -> anyhow::Result<Exit> {
     if matches!(args.command, ClusterCommand::Init { .. }) && args.connection.endpoints.len() > 1 {
-        return Err(Usage::error(
+        return Err(UsageError::error(
             "cluster init takes one endpoint, that of the first node: with another one, a repeated \
              call could form a second cluster",
         ));

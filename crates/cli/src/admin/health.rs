@@ -114,12 +114,12 @@ mod tests {
     }
 
     #[test]
-    fn required_tls_uses_name_from_node_certificate() {
+    fn tls_server_name_comes_from_node_certificate_if_node_requires_tls() {
         let dir = tempfile::tempdir().unwrap();
         let day = std::time::Duration::from_secs(86_400);
         let (authority, _) = jeton_pki::Authority::new("test", day).unwrap();
         let names = ["spiffe://example/node1", "*.example"].map(str::to_owned);
-        let issued = authority.issue(jeton_pki::Purpose::Node, &names, day).unwrap();
+        let issued = authority.issue(jeton_pki::CertificatePurpose::Node, &names, day).unwrap();
         let file = dir.path().join("cert.pem");
         jeton_pki::write(&file, &issued.certificate, true, "").unwrap();
 

@@ -8,7 +8,7 @@ use jeton_client::admin::{Issuer, IssuerChange};
 
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ClusterScoped;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Json, Printout, duration, time};
 
 /// Works with issuers.
@@ -103,7 +103,7 @@ fn with_key(change: IssuerChange, key_args: KeyArgs) -> anyhow::Result<IssuerCha
     let change = change.algorithm(&algorithm);
     let Some(file) = key else { return Ok(change) };
 
-    let read_error = |error| Usage::error(format!("cannot read {}: {error}", file.display()));
+    let read_error = |error| UsageError::error(format!("cannot read {}: {error}", file.display()));
     let bytes = jeton_server::text::read_bytes(&file).map_err(read_error)?;
     // Text around the key, such as the names that `openssl pkcs12` writes, may be in any encoding.
     let pem =

@@ -12,7 +12,7 @@ use crate::admin::key_options::{self, KeyOptions, store_then_register};
 use crate::admin::released_streams;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ClusterScoped;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Printout, print_stderr};
 
 const NOTES: &str = "\
@@ -223,7 +223,7 @@ async fn run_secret_command(
         SecretCommand::Remove { named, number } => {
             let mut client = get_client(admin, &named, timeout).await?;
             if client.secrets.iter().all(|secret| secret.number != number) {
-                return Err(Usage::error(format!("{} has no secret {number}", named.id)));
+                return Err(UsageError::error(format!("{} has no secret {number}", named.id)));
             }
 
             client.secrets.retain(|secret| secret.number != number);
@@ -259,7 +259,7 @@ async fn get_client(
             "the tenant {tenant} has no client {id}: `jeton oauth-client set {id} --tenant \
              {tenant}` creates it"
         );
-        return Err(Usage::error(message));
+        return Err(UsageError::error(message));
     }
     Ok(client)
 }

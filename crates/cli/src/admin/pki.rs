@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use jeton_pki::{Authority, CA_CERTIFICATE_FILE, CA_KEY_FILE, Purpose};
+use jeton_pki::{Authority, CA_CERTIFICATE_FILE, CA_KEY_FILE, CertificatePurpose};
 
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Printout, duration};
 
 const NOTES: &str = "\
@@ -98,9 +98,11 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
             jeton_pki::write(&certificate, &issued.certificate, false, advice)?;
             printout(vec![name.clone()], &certificate, &key, None, issued.ends_at_unix_ms)
         }
-        PkiCommand::Node(certificate_args) => certificate_args.issue_certificate(Purpose::Node)?,
+        PkiCommand::Node(certificate_args) => {
+            certificate_args.issue_certificate(CertificatePurpose::Node)?
+        }
         PkiCommand::Client(certificate_args) => {
-            certificate_args.issue_certificate(Purpose::Client)?
+            certificate_args.issue_certificate(CertificatePurpose::Client)?
         }
     };
 
@@ -109,7 +111,7 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
 }
 
 impl CertificateArgs {
-    fn issue_certificate(&self, purpose: Purpose) -> anyhow::Result<Printout> {
+    fn issue_certificate(&self, purpose: CertificatePurpose) -> anyhow::Result<Printout> {
         let authority = Authority::read(&self.authority)?;
         let output_path = |name: &str| self.to.join(name);
         let names = if self.renew {
@@ -119,7 +121,9 @@ impl CertificateArgs {
         };
         if names.is_empty() {
             let path = display_path(&output_path(CERTIFICATE_FILE));
-            return Err(Usage::error(format!("the certificate in {path} has no names to copy")));
+            return Err(UsageError::error(format!(
+                "the certificate in {path} has no names to copy"
+            )));
         }
 
         let issued = authority.issue(purpose, &names, self.lifetime)?;

@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 
 use jeton_cli_base::input::profiles::{PROFILE_VAR, Profile, Profiles};
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Printout, duration, or_dash};
 
 const NOTES: &str = "\
@@ -84,7 +84,7 @@ fn parse_file_path(path: &str) -> Result<String> {
     absolute
         .into_os_string()
         .into_string()
-        .map_err(|_| Usage::error("its folder's name is not UTF-8"))
+        .map_err(|_| UsageError::error("its folder's name is not UTF-8"))
 }
 
 impl ProfileArgs {

@@ -6,7 +6,7 @@ use jeton_client::admin::{Delivery, Stream};
 
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::TenantScoped;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Printout, duration, or_dash, time};
 
 const NOTES: &str = "\
@@ -152,7 +152,7 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
                         "there is no stream {id} yet: choose how it receives events, with --poll, \
                          --push or --logout"
                     );
-                    return Err(Usage::error(message));
+                    return Err(UsageError::error(message));
                 }
             };
 
@@ -170,7 +170,9 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
 
             let authorization = authorization_from.map(|name| {
                 let unset_error = |_| {
-                    Usage::error(format!("the environment variable {name} is not set, or not text"))
+                    UsageError::error(format!(
+                        "the environment variable {name} is not set, or not text"
+                    ))
                 };
                 std::env::var(&name).map_err(unset_error)
             });
@@ -180,7 +182,7 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
         StreamCommand::Retry { id } => {
             let streams = admin.streams(&tenant, timeout).await?;
             if streams.iter().all(|stream| stream.id != id) {
-                return Err(Usage::error(format!("there is no stream {id}")));
+                return Err(UsageError::error(format!("there is no stream {id}")));
             }
             format.print(&printout(admin.retry_stream(&tenant, &id, timeout).await?))?;
         }

@@ -8,7 +8,7 @@ use jeton_client::{ActiveLogins, Kid, TenantView};
 
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ClusterScoped;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Json, Printout, duration, or_dash};
 use jeton_cli_base::with;
 
@@ -151,7 +151,7 @@ pub async fn run(args: ClusterScoped<TenantCommand>, format: Format) -> anyhow::
         TenantCommand::Set { tenant, if_version, settings } => {
             let change = settings.to_change();
             if change == SettingsChange::new() {
-                return Err(Usage::error("nothing to change: name at least one setting"));
+                return Err(UsageError::error("nothing to change: name at least one setting"));
             }
             printout(admin.set_tenant(&tenant, if_version, change, timeout).await?)
         }

@@ -50,7 +50,7 @@ fn id_with_leading_dash_is_accepted() {
 }
 
 #[test]
-fn flags_and_typos_are_not_parsed_as_ids() {
+fn flags_and_misspelled_flags_are_not_mistaken_for_ids_that_begin_with_a_dash() {
     for words in [
         vec!["revoke", "--subject", "--dry-run"],
         vec!["revoke", "--subject", "--client", "web"],

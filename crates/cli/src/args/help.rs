@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_command_is_in_one_group() {
+    fn help_lists_each_command_in_exactly_one_group() {
         let mut grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
         let root = command();
         let mut all: Vec<_> = root.get_subcommands().map(Command::get_name).collect();

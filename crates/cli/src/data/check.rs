@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn denial_json_has_basis_and_string_position() {
+    fn json_of_denied_token_has_the_reason_and_the_revocation_position_as_a_string() {
         let denied = Denied {
             basis: Basis::IssuedAt,
             cause: RevocationCause::Cutoff,

@@ -21,7 +21,7 @@ use guard::{GuardedCommand, shell_exit_code, shutdown_timeout};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::environment::{FENCE_VAR, LOCK_VAR};
 use jeton_cli_base::input::flags::TenantScoped;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::refusal::refused;
 use jeton_cli_base::output::{Format, Printout, duration, or_dash, print_stderr};
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
@@ -186,9 +186,10 @@ fn print_refusal(refusal: Refusal, format: Format) -> Result<Exit> {
 
 impl LeaseArgs {
     fn lease_name(&self) -> Result<LeaseName> {
-        let lock = LockName::new(&self.lock).map_err(|error| Usage::error(error.to_string()))?;
+        let lock =
+            LockName::new(&self.lock).map_err(|error| UsageError::error(error.to_string()))?;
         let holder =
-            HolderId::new(&self.holder).map_err(|error| Usage::error(error.to_string()))?;
+            HolderId::new(&self.holder).map_err(|error| UsageError::error(error.to_string()))?;
         Ok(LeaseName { lock, holder, fence: Fence(self.fence) })
     }
 }

@@ -17,7 +17,7 @@ use jeton_cli_base::input::flags::TenantScoped;
 use jeton_cli_base::input::parse::{family_id, pair};
 use jeton_cli_base::input::secret_args::KeyArg;
 use jeton_cli_base::output::errors::ReplacementMessage;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::refusal::refused;
 use jeton_cli_base::output::{Format, Printout, duration, time};
 use jeton_cli_base::with;
@@ -383,7 +383,7 @@ fn read_value(text: &str, key: &KeyArg, index: &[KeyArg]) -> Result<Vec<u8>> {
         return Ok(text.as_bytes().to_vec());
     }
     if *key == KeyArg::Stdin || index.contains(&KeyArg::Stdin) {
-        return Err(Usage::error("key and value can't both come from standard input"));
+        return Err(UsageError::error("key and value can't both come from standard input"));
     }
 
     let mut value = Vec::new();
@@ -429,7 +429,7 @@ fn new_record(args: &PutArgs) -> Result<NewRecord> {
     );
 
     if let [kind, key] = &args.made_from[..] {
-        record = record.made_from(kind, KeyArg::parse(key).map_err(Usage::error)?.digest()?);
+        record = record.made_from(kind, KeyArg::parse(key).map_err(UsageError::error)?.digest()?);
     }
     if args.create_only {
         record = record.create_only();
@@ -453,7 +453,7 @@ async fn run_delete(tenant: &Tenant, args: DeleteArgs, timeout: Duration) -> Res
         return Ok(Printout::result("DELETED").json("position", position.to_string()).note(note));
     }
 
-    let Some(key) = args.key else { return Err(Usage::error("name a key")) };
+    let Some(key) = args.key else { return Err(UsageError::error("name a key")) };
     let key = key.digest()?;
     if let Some(position) = args.if_created {
         tenant.delete_record_created_at(&args.kind, key, Position(position), timeout).await?;

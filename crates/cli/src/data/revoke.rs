@@ -12,7 +12,7 @@ use jeton_client::{
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{Connection, TenantFlag};
 use jeton_cli_base::input::parse::family_id;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::numbers::format_count;
 use jeton_cli_base::output::{Format, Printout, duration, time};
 use jeton_cli_base::with;
@@ -180,13 +180,13 @@ fn parse_attribute(text: &str) -> Result<(String, String), String> {
 pub fn validate_criteria(criteria: &RevokeCriteria) -> anyhow::Result<()> {
     if criteria.created_before.is_some_and(|before| before < EXPIRY_MIN) {
         let message = "--created-before is decades ago: give a time like 2030-01-31T12:00:00Z";
-        return Err(Usage::error(message));
+        return Err(UsageError::error(message));
     }
 
     for (name, value) in &criteria.attribute {
         if criteria.attribute.iter().any(|other| other.0 == *name && other.1 != *value) {
             let message = format!("--attribute has two values for {name:?}: revoke once for each");
-            return Err(Usage::error(message));
+            return Err(UsageError::error(message));
         }
     }
     Ok(())

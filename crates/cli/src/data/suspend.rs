@@ -8,7 +8,7 @@ use crate::data::revoke::{ALL_USERS_NOTE, describe_matches, matches_nothing};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{Connection, TenantFlag};
 use jeton_cli_base::input::parse::family_id;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Printout};
 
 const NOTES: &str = "\
@@ -118,7 +118,7 @@ impl SuspensionRoot {
     }
 
     fn into_suspendable(self) -> anyhow::Result<Suspendable> {
-        let usage_error = |error| Usage::error(format!("{error}"));
+        let usage_error = |error| UsageError::error(format!("{error}"));
         Ok(match self {
             Self { subject: Some(subject), .. } => {
                 Suspendable::Subject(SubjectId::new(&subject).map_err(usage_error)?)

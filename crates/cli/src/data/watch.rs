@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn change_renders_as_one_line_with_string_position() {
+    fn revocation_is_printed_as_one_line_and_its_json_position_is_a_string() {
         let subject = SubjectId::new("alice").ok();
         let except = jeton_client::Except::default();
         let cutoff = Change::Cutoff { subject, client: None, device: None, session: None, except };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use jeton_core::ids::{DurationMs, TenantId};
 use jeton_server::offline::{
-    self, BackupDownload, BackupPipe, OfflineError, OperatorKeys, Passphrase, Restore,
+    self, BackupDownload, BackupPipe, OfflineError, OperatorKeys, Passphrase, RestoreOptions,
     TenantRecords, VerifiedBackup,
 };
 use jeton_server::waiting::Wait;
@@ -20,7 +20,7 @@ use crate::node::restore_report::{self, CredentialArgs};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{ClusterScoped, Connection, default_endpoint, default_peer};
 use jeton_cli_base::input::parse::host_port;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Printout, duration, print_stderr, progress};
 use jeton_cli_base::runtime::progress::ProgressBar;
 
@@ -30,7 +30,7 @@ mod tenant;
 
 use passphrase::PassphraseArgs;
 use source::{BackupSource, STDIO_PATH};
-use tenant::Selection;
+use tenant::RecordSelection;
 
 /// The sentence with which an operator acknowledges the risk of `--keep`. That flag stops a restore
 /// from revoking a tenant's logins.
@@ -132,7 +132,7 @@ pub enum BackupCommand {
         tenant: String,
         /// Which records return.
         #[command(flatten)]
-        selection: Selection,
+        selection: RecordSelection,
         /// The passphrase, if the backup is encrypted.
         #[command(flatten)]
         under: PassphraseArgs,
@@ -192,7 +192,7 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
         } => {
             let proof_lifetime_ms = jeton_core::ids::millis(proofs_live);
             let owner = DataOwner::from_dir(&data_dir);
-            let restore = Restore {
+            let restore = RestoreOptions {
                 data_dir,
                 peer_addr: peer_address,
                 client_addr: client_address,
@@ -250,7 +250,7 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 }
 
 /// The destination of a backup that is being received.
-enum Destination {
+enum BackupDestination {
     File(BackupDownload),
     /// The backup goes to standard output, but writing has not begun. It needs the backup's total
     /// length, which arrives with the first chunk.
@@ -258,7 +258,7 @@ enum Destination {
     Pipe(BackupPipe),
 }
 
-impl Destination {
+impl BackupDestination {
     /// Writes a chunk of a backup of `total` bytes. Returns the number of bytes written so far.
     fn write(&mut self, bytes: &[u8], total: u64) -> Result<u64, OfflineError> {
         if let Self::PendingPipe(passphrase) = self {
@@ -285,10 +285,10 @@ async fn create(
     // node has encryption keys.
     let is_encrypted_here = passphrase.is_some();
     let mut target = if to == Path::new(STDIO_PATH) {
-        Destination::PendingPipe(passphrase)
+        BackupDestination::PendingPipe(passphrase)
     } else {
         let _wait = Wait::for_file(to);
-        Destination::File(BackupDownload::create(to, passphrase)?)
+        BackupDestination::File(BackupDownload::create(to, passphrase)?)
     };
 
     let admin = connect::client(connection).await?.admin();
@@ -309,12 +309,12 @@ async fn create(
     drop(bar);
 
     let verified = match target {
-        Destination::File(download) => {
+        BackupDestination::File(download) => {
             progress(&format!("{} bytes have arrived: verifying them", download.bytes()));
             download.finish(keys)?
         }
-        Destination::Pipe(pipe) => pipe.finish()?,
-        Destination::PendingPipe(_) => {
+        BackupDestination::Pipe(pipe) => pipe.finish()?,
+        BackupDestination::PendingPipe(_) => {
             anyhow::bail!("the node sent an empty backup: repeat the command")
         }
     };
@@ -334,16 +334,17 @@ async fn create(
 fn parse_kept_tenants(keep: &[String]) -> anyhow::Result<BTreeSet<TenantId>> {
     let parse_entry = |text: &String| {
         let Some((tenant, phrase)) = text.split_once('=') else {
-            return Err(Usage::error(format!(
+            return Err(UsageError::error(format!(
                 "--keep {text}: write TENANT=\"{RISK_ACKNOWLEDGEMENT}\""
             )));
         };
         if phrase != RISK_ACKNOWLEDGEMENT {
             let message =
                 format!("--keep {tenant}: the words must be exactly \"{RISK_ACKNOWLEDGEMENT}\"");
-            return Err(Usage::error(message));
+            return Err(UsageError::error(message));
         }
-        TenantId::new(tenant).map_err(|error| Usage::error(format!("--keep {tenant}: {error}")))
+        TenantId::new(tenant)
+            .map_err(|error| UsageError::error(format!("--keep {tenant}: {error}")))
     };
 
     keep.iter().map(parse_entry).collect()

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use jeton_server::config::{ConfigError, ConfigReport, Source};
+use jeton_server::config::{ConfigError, ConfigReport, SettingWithOrigin};
 
 use crate::node::server::ServerArgs;
 use jeton_cli_base::output::errors::full_message;
@@ -61,13 +61,13 @@ pub fn run(args: &ConfigArgs, warnings: Vec<String>, format: Format) -> anyhow::
             Ok(Exit::Ok)
         }
         ConfigCommand::Check(server) => {
-            let Explanation { result, exit, diagnostics, .. } =
+            let ConfigCheckOutput { result, exit, diagnostics, .. } =
                 explain(&server.to_server_args(), warnings);
             format.print(&Printout::result(result).and(diagnostics))?;
             Ok(exit)
         }
         ConfigCommand::Explain(server) => {
-            let Explanation { settings, result, exit, diagnostics } =
+            let ConfigCheckOutput { settings, result, exit, diagnostics } =
                 explain(&server.to_server_args(), warnings);
             format.print(&settings.json("result", result).and(diagnostics))?;
             Ok(exit)
@@ -76,7 +76,7 @@ pub fn run(args: &ConfigArgs, warnings: Vec<String>, format: Format) -> anyhow::
 }
 
 /// The effective settings of a configuration, and the result of validating them.
-struct Explanation {
+struct ConfigCheckOutput {
     settings: Printout,
     /// The result label to print: `GOOD` for a valid configuration, otherwise `WRONG`.
     result: &'static str,
@@ -85,7 +85,7 @@ struct Explanation {
     diagnostics: Printout,
 }
 
-fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> Explanation {
+fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> ConfigCheckOutput {
     let report = match server.layers() {
         Ok(layers) => layers.explain(),
         Err(error) => ConfigReport::from_error(error),
@@ -111,7 +111,7 @@ fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> Explanation {
     let problem = |(key, message)| Printout::default().json("key", key).json("message", message);
     let problems: Json = problems.into_iter().map(problem).collect();
     let diagnostics = diagnostics.json("problems", problems).json("doubts", warnings);
-    Explanation { settings, result, exit, diagnostics }
+    ConfigCheckOutput { settings, result, exit, diagnostics }
 }
 
 /// Splits a configuration error into messages. Each message comes with the key of the invalid
@@ -133,7 +133,7 @@ fn error_messages(error: ConfigError) -> Vec<(Option<String>, String)> {
 
 /// Formats a setting's effective value in TOML syntax, its source (such as a flag or the file), and
 /// the sources that it overrides.
-fn setting_printout(source: Source) -> Printout {
+fn setting_printout(source: SettingWithOrigin) -> Printout {
     let from = source.origin.map_or_else(|| "default".to_owned(), |origin| origin.to_string());
     let overruled: Vec<String> = source.overruled.iter().map(ToString::to_string).collect();
     let override_suffix = if overruled.is_empty() {

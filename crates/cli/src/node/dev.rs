@@ -24,7 +24,7 @@ use tracing::info;
 use crate::node::server::serve;
 use jeton_cli_base::input::flags::default_endpoint;
 use jeton_cli_base::input::parse::setting;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, or_dash, print_stderr};
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
 
@@ -86,7 +86,7 @@ pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
             "data_dir" => "--data-dir",
             _ => continue,
         };
-        return Err(Usage::error(format!("--set {key}: use {flag}")));
+        return Err(UsageError::error(format!("--set {key}: use {flag}")));
     }
 
     let listen = if args.listen.ends_with(":0") {
@@ -133,18 +133,19 @@ struct DevSetup {
 async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::Result<Exit> {
     let DevSetup { args, format, listen, secret, flags } = setup;
     if args.data_dir.is_some() {
-        return Err(Usage::error(
+        return Err(UsageError::error(
             "--data-dir needs --nodes 1: for a persistent cluster, use jeton server",
         ));
     }
 
     let first_address =
-        listen.parse().map_err(|_| Usage::error("--listen needs an IP address and a port"))?;
+        listen.parse().map_err(|_| UsageError::error("--listen needs an IP address and a port"))?;
     // Check that the port is free. If an unrelated node were listening there, `jeton dev` would
     // mistake it for the node that it is about to start.
     let bind_result = tokio::net::TcpListener::bind(first_address).await.map(drop);
-    bind_result
-        .map_err(|error| Usage::error(format!("{listen}: {error}: choose another --listen")))?;
+    bind_result.map_err(|error| {
+        UsageError::error(format!("{listen}: {error}: choose another --listen"))
+    })?;
 
     let flags =
         flags.into_iter().chain(args.settings).map(|(key, value)| (key.replace('_', "-"), value));

@@ -7,7 +7,7 @@ use jeton_server::offline::OperatorKeys;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
-use jeton_cli_base::output::exit::Usage;
+use jeton_cli_base::output::exit::UsageError;
 
 /// The option with these keys.
 #[derive(Debug, Args)]
@@ -34,11 +34,11 @@ impl DiskKeys {
         // keep handling I/O.
         let read_future = encryption_keys::read(&entries);
         let keys = block_in_place(|| Handle::current().block_on(read_future))
-            .map_err(|error| Usage::error(error.to_string()))?;
+            .map_err(|error| UsageError::error(error.to_string()))?;
 
         if self.encryption_required && keys.current.is_none() {
             let message = "--encryption-required needs a key at the beginning of --encryption-keys";
-            return Err(Usage::error(message.to_owned()));
+            return Err(UsageError::error(message.to_owned()));
         }
         Ok(OperatorKeys { required: self.encryption_required, ..keys })
     }

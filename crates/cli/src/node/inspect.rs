@@ -14,7 +14,7 @@ use jeton_server::offline::inspect::{
 use serde_json::{Value, json};
 
 use crate::node::disk_keys::DiskKeys;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Printout, escape, or_dash, print_stderr};
 
 const NOTES: &str = "\
@@ -71,7 +71,7 @@ pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
         && inspect::kind_range(kind).is_none()
     {
         let kinds = inspect::kinds().collect::<Vec<_>>().join(", ");
-        return Err(Usage::error(format!("--rows {kind}: no such kind; there are {kinds}")));
+        return Err(UsageError::error(format!("--rows {kind}: no such kind; there are {kinds}")));
     }
 
     // Work on temporary copies, so that the data directory stays unchanged.
@@ -132,7 +132,7 @@ impl LineWriter {
 
 fn print_rows(args: &InspectArgs, inspection: &Inspection, kind: &str) -> anyhow::Result<()> {
     let tenant = args.tenant.as_deref().map(TenantId::new).transpose();
-    let tenant = tenant.map_err(|error| Usage::error(format!("--tenant: {error}")))?;
+    let tenant = tenant.map_err(|error| UsageError::error(format!("--tenant: {error}")))?;
 
     let mut lines = LineWriter::new(args.limit);
     inspection.rows(kind, |key, value| {

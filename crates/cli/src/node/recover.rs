@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use clap::Args;
 use jeton_core::backup::DEFAULT_PROOF_LIFETIME;
-use jeton_server::offline::{self, RecoveryReport, Restore};
+use jeton_server::offline::{self, RecoveryReport, RestoreOptions};
 
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
@@ -65,7 +65,7 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
     let scratch =
         scratch.with_context(|| format!("can't create a directory in {}", parent_dir.display()))?;
 
-    let restore = Restore {
+    let restore = RestoreOptions {
         data_dir: args.data_dir.clone(),
         peer_addr: args.peer_address.clone(),
         client_addr: args.client_address.clone(),

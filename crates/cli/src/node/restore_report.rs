@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use jeton_core::backup::{Credential, CredentialKind, Survey};
+use jeton_core::backup::{BackupSummary, Credential, CredentialKind};
 use jeton_core::ids::{DurationMs, UnixMs};
 use jeton_core::text::rounded_duration;
 
@@ -23,7 +23,7 @@ impl CredentialArgs {
     /// Lists the old cluster's credentials, such as API keys, that haven't expired at `now`. The
     /// heading states whether they are valid in the new cluster, or were revoked by
     /// `--end-credentials`.
-    pub fn printout(&self, survey: &Survey, now: UnixMs) -> Printout {
+    pub fn printout(&self, survey: &BackupSummary, now: UnixMs) -> Printout {
         let is_unexpired =
             |credential: &&Credential| credential.ends_at.is_none_or(|end| now < end);
         let items: Vec<Printout> =

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn list_flags_may_be_repeated_and_aliases_are_accepted() {
+    fn flags_of_list_settings_may_be_repeated_and_flag_aliases_are_accepted() {
         let flags = parse("server --join a:1 --join b:1,c:1 --listen 0.0.0.0:9").unwrap();
         assert_eq!(value(&flags, "join").as_deref(), Some("a:1,b:1,c:1"));
         assert_eq!(value(&flags, "client_listen").as_deref(), Some("0.0.0.0:9"));

@@ -54,7 +54,7 @@ async fn identity_can_be_created_without_role() {
 }
 
 #[tokio::test]
-async fn removing_identity_lists_its_streams() {
+async fn removing_an_identity_prints_the_event_streams_that_it_owned() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     for args in [

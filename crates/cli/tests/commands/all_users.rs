@@ -33,7 +33,7 @@ async fn can_refresh(login: &Value, endpoints: &str) -> bool {
 }
 
 #[tokio::test]
-async fn all_users_logout_keeps_non_login_records() {
+async fn logging_out_all_users_keeps_records_that_are_not_logins() {
     let cluster = cluster(1).await;
     let endpoints = &cluster.endpoints().join(",");
     run("tenant create acme", endpoints).await;
@@ -82,7 +82,7 @@ async fn all_users_logout_keeps_non_login_records() {
 }
 
 #[tokio::test]
-async fn revoked_flag_restores_records_of_revoked_or_deleted_tenant() {
+async fn restore_tenant_with_revoked_flag_brings_back_records_of_revoked_or_deleted_tenant() {
     let cluster = cluster(1).await;
     let endpoints = &cluster.endpoints().join(",");
     run("tenant create acme", endpoints).await;

@@ -12,9 +12,9 @@ use super::{TEST_TIMEOUT, code, jeton, json, stderr_text};
 
 /// A defect that `jeton audit verify` reports in an audit log: its name, and the numbers of the
 /// first and last affected lines.
-type Fault = (String, Option<u64>, Option<u64>);
+type AuditLogFault = (String, Option<u64>, Option<u64>);
 
-fn faults(report: &Value) -> Vec<Fault> {
+fn faults(report: &Value) -> Vec<AuditLogFault> {
     let fault = |entry: &Value| {
         let name = entry["fault"].as_str().expect("a name").to_owned();
         (name, entry["first"].as_u64(), entry["last"].as_u64())
@@ -28,7 +28,7 @@ async fn verify_tampered(
     endpoints: &str,
     dir: &Path,
     change: impl Fn(&mut Vec<String>),
-) -> Vec<Fault> {
+) -> Vec<AuditLogFault> {
     let mut lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
     change(&mut lines);
     let file = dir.join("changed.jsonl");
@@ -53,7 +53,7 @@ async fn new_audit_log_verifies_as_intact() {
 }
 
 #[tokio::test]
-async fn tampering_is_detected_after_node_is_killed() {
+async fn tampering_with_an_audit_log_is_detected_even_after_its_node_was_killed() {
     let spec = ClusterSpec { audited: true, ..ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 3) };
     let mut cluster = Cluster::start(spec).expect("nodes start");
     cluster.wait_ready(TEST_TIMEOUT).await.expect("nodes get ready");

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::typed::file;
+use super::user_input::file;
 use super::{cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
 
 /// Returns the numbers of restored, replaced, already existing and ended records.
@@ -12,7 +12,7 @@ fn counts(report: &Value) -> [u64; 4] {
 }
 
 #[tokio::test]
-async fn restore_tenant_restores_deleted_but_not_revoked_records() {
+async fn restore_tenant_brings_back_deleted_records_and_skips_revoked_records() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     let run = async |args: &str| {

@@ -6,7 +6,7 @@ use super::stopping::count_nodes_in;
 use super::{cluster, code, jeton, json, parse_json_output, stderr_text};
 
 #[tokio::test]
-async fn rotate_benchmark_verifies_its_results() {
+async fn rotate_benchmark_reports_figures_and_verifies_the_acknowledged_generations() {
     let args = "bench rotate --in-flight 16 --families 200 --seconds 1 --warmup 0 -o json";
     let output = jeton(args, "").await;
     assert_eq!(code(&output), 0, "{}", stderr_text(&output));
@@ -24,7 +24,7 @@ async fn rotate_benchmark_verifies_its_results() {
 }
 
 #[tokio::test]
-async fn each_operation_benchmark_reports_throughput() {
+async fn validate_read_consume_lock_and_mixed_benchmarks_report_throughput() {
     for (benchmark, size_field) in [
         ("validate --families 100", "families"),
         ("read --families 100 --unary", "families"),
@@ -46,7 +46,7 @@ async fn each_operation_benchmark_reports_throughput() {
 }
 
 #[tokio::test]
-async fn cluster_benchmark_leaves_no_logins_behind() {
+async fn benchmark_of_an_existing_cluster_leaves_no_active_logins() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
 
@@ -66,7 +66,7 @@ async fn cluster_benchmark_leaves_no_logins_behind() {
 }
 
 #[tokio::test]
-async fn rate_steps_produce_latency_plot() {
+async fn benchmark_with_several_request_rates_writes_a_latency_plot() {
     let dir = tempfile::tempdir().unwrap();
     let plot = dir.path().join("curve.svg");
     let args = format!(
@@ -96,7 +96,7 @@ async fn rate_steps_produce_latency_plot() {
 }
 
 #[tokio::test]
-async fn invalid_load_is_rejected_before_nodes_start() {
+async fn invalid_benchmark_flags_are_rejected_before_any_node_starts() {
     for (args, expected) in [
         ("rotate --families 10", "at least --in-flight"),
         ("lock --locks 10", "--locks must be at least --in-flight"),
@@ -125,7 +125,7 @@ async fn create_benchmark_reports_initial_and_final_throughput() {
 }
 
 #[tokio::test]
-async fn sizes_benchmark_reports_and_plots_each_size() {
+async fn sizes_benchmark_reports_and_plots_results_for_each_number_of_families() {
     let dir = tempfile::tempdir().unwrap();
     let plot = dir.path().join("sizes.svg");
     let args = format!(
@@ -181,7 +181,7 @@ async fn sizes_benchmark_reports_and_plots_each_size() {
 }
 
 #[tokio::test]
-async fn invalid_sizes_are_rejected_before_nodes_start() {
+async fn sizes_benchmark_rejects_invalid_flags_before_any_node_starts() {
     for (args, expected) in [
         ("--families 500,500", "names a size twice"),
         ("--families 500,100 --in-flight 200", "at least --in-flight"),
@@ -195,7 +195,7 @@ async fn invalid_sizes_are_rejected_before_nodes_start() {
 }
 
 #[tokio::test]
-async fn flood_benchmark_measures_with_and_without_flood() {
+async fn flood_benchmark_measures_rotations_with_and_without_a_flooding_caller() {
     let args = "bench flood --nodes 1 --rate 50 --in-flight 200 --connections 2 --turns 1 \
                  --seconds 1 --set limits=[{identity=\"127.0.0.2\",in_flight=50}] -o json";
     let output = jeton(args, "").await;

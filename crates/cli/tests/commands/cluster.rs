@@ -75,7 +75,7 @@ async fn server_rejects_directory_or_port_in_use() {
 }
 
 #[tokio::test]
-async fn check_and_status_report_failed_nodes() {
+async fn cluster_check_and_cluster_status_report_nodes_that_are_down() {
     let mut cluster = cluster(3).await;
     let endpoints = cluster.endpoints();
     let all = endpoints.join(",");
@@ -174,7 +174,7 @@ async fn wait_for_report(
 const CANARIES: [&str; 3] = ["cGxhbnRlZCBrZXkgb2YgdGhpcnR5", "5ec4e75ec4e7", "alice-planted"];
 
 #[tokio::test]
-async fn bundle_contains_diagnostics_but_no_secrets() {
+async fn diagnostics_bundle_has_the_nodes_reports_but_no_secrets_or_user_names() {
     let [key, hash, user] = CANARIES;
     let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 3);
     let hash = format!("{hash:e<64}");

@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
 use super::signals::wait_for_line;
-use super::typed::{command, file};
+use super::user_input::{command, file};
 use super::{code, jeton, parse_json_output, stderr_text};
 
 async fn run_config(args: &[&str], variables: &[(&str, &str)]) -> (Value, i32) {
@@ -40,7 +40,7 @@ async fn explain_shows_source_of_each_setting() {
 }
 
 #[tokio::test]
-async fn check_reports_all_errors_with_server_exit_code() {
+async fn config_check_reports_all_errors_and_exits_with_the_code_that_the_server_would_use() {
     let dir = tempfile::tempdir().unwrap();
     let text = b"data_dri = \"/srv\"\ndrain_ms = \"soon\"\nlog_format = \"xml\"\n";
     let path = file(dir.path(), "jeton.toml", text);
@@ -69,7 +69,7 @@ async fn syntax_error_is_printed_on_multiple_lines() {
 }
 
 #[tokio::test]
-async fn server_rejects_quotes_or_carriage_return_in_variable() {
+async fn server_rejects_environment_variable_with_quotes_or_a_carriage_return() {
     let dir = tempfile::tempdir().unwrap();
     let volume = dir.path().join("volume");
     for value in [format!("\"{}\"", volume.display()), format!("{}\r", volume.display())] {
@@ -83,7 +83,7 @@ async fn server_rejects_quotes_or_carriage_return_in_variable() {
 }
 
 #[tokio::test]
-async fn dev_node_applies_set_flags() {
+async fn jeton_dev_applies_the_settings_given_with_the_set_flag() {
     // A misspelt setting and an invalid value are rejected.
     let rejected = command(&["dev", "--set", "redis_subject=userId"], &[]).output().await.unwrap();
     assert!(stderr_text(&rejected).contains("redis_subject"), "{}", stderr_text(&rejected));

@@ -10,7 +10,7 @@ use tokio::process::{Child, ChildStdout};
 use tokio::time::timeout;
 
 use super::stopping::count_nodes_in;
-use super::typed::command;
+use super::user_input::command;
 use super::{TEST_TIMEOUT, code, jeton, stderr_text};
 
 struct DevProcess {
@@ -86,7 +86,7 @@ async fn killed_leader_restarts_at_the_same_address() {
 }
 
 #[tokio::test]
-async fn invalid_command_stops_the_nodes_with_an_error() {
+async fn invalid_control_command_makes_jeton_dev_stop_its_nodes_and_fail() {
     for (line, expected) in [("pause", "unknown command"), ("kill 1", "no node has the address")] {
         let mut dev = DevProcess::start(&["--control"]);
         dev.send(line).await;

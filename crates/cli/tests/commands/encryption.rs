@@ -274,7 +274,7 @@ impl EncryptedCluster {
 }
 
 #[tokio::test]
-async fn key_change_preserves_history_and_invalidates_old_key() {
+async fn login_history_survives_an_encryption_key_change_and_the_old_key_cannot_read_it() {
     let mut nodes = EncryptedCluster::start(1, &[]).await;
     let endpoints = nodes.endpoints.clone();
     let data = nodes.cluster.data_dir(0);
@@ -321,7 +321,7 @@ async fn key_change_preserves_history_and_invalidates_old_key() {
 }
 
 #[tokio::test]
-async fn plaintext_files_are_rejected_by_server_and_offline_commands() {
+async fn server_and_offline_commands_reject_plaintext_files_in_an_encrypted_directory() {
     let mut nodes = EncryptedCluster::start(1, &[]).await;
     let endpoints = nodes.endpoints.clone();
     let data = nodes.cluster.data_dir(0);

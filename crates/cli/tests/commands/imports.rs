@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::typed::file;
+use super::user_input::file;
 use super::{cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
 
 const TOKEN_COUNT: u32 = 300;
@@ -128,7 +128,7 @@ async fn active_tokens(numbers: std::ops::Range<u32>, endpoints: &str) -> Vec<u3
 }
 
 #[tokio::test]
-async fn reimport_applies_new_revocations_and_revives_no_token() {
+async fn repeated_import_applies_new_revocations_and_never_reactivates_a_token() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default", &endpoints).await;
@@ -174,7 +174,7 @@ async fn reimport_applies_new_revocations_and_revives_no_token() {
 }
 
 #[tokio::test]
-async fn import_with_idle_flag_lets_rotation_extend_expiry() {
+async fn token_imported_with_idle_flag_gets_a_later_expiry_when_it_is_rotated() {
     const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
@@ -235,7 +235,7 @@ async fn empty_or_invalid_import_reports_failure() {
 }
 
 #[tokio::test]
-async fn duplicate_rows_use_earliest_expiry_or_revocation() {
+async fn token_listed_twice_in_an_import_gets_its_earliest_expiry_or_revocation() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default", &endpoints).await;

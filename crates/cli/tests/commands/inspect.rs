@@ -99,7 +99,7 @@ async fn inspect_shows_state_and_log_of_killed_node() {
 }
 
 #[tokio::test]
-async fn invalid_directory_or_flags_are_reported() {
+async fn inspect_reports_an_invalid_data_directory_or_invalid_flags() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().display();
     for (args, exit, message) in [

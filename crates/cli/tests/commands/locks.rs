@@ -104,7 +104,7 @@ async fn lock_run_holds_lock_and_returns_exit_code() {
 }
 
 #[tokio::test]
-async fn command_that_ignores_sigterm_is_killed() {
+async fn lock_run_kills_a_command_that_ignores_sigterm_when_the_lease_is_lost() {
     let (mut cluster, endpoints) = start_with_tenant().await;
     let script = "trap '' TERM; echo runs; while :; do sleep 1; done";
     let flags = ["--ttl", "1s", "--kill-after", "300ms"];

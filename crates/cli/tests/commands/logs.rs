@@ -8,7 +8,7 @@ use std::time::Duration;
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
-use super::typed::command;
+use super::user_input::command;
 use super::{TEST_TIMEOUT, jeton, jeton_with_stdin, json, parse_json_output};
 
 async fn cluster(nodes: usize) -> Cluster {
@@ -19,7 +19,7 @@ async fn cluster(nodes: usize) -> Cluster {
 }
 
 #[tokio::test]
-async fn waiting_node_logs_missing_members() {
+async fn node_waiting_for_its_cluster_logs_which_members_are_missing() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().display().to_string();
     let addresses = [(); 3].map(|()| jeton_harness::ports::free_address().unwrap().to_string());

@@ -3,7 +3,7 @@
 use super::{cluster, code, jeton, json, stderr_text};
 
 #[tokio::test]
-async fn client_secrets_rotate_with_overlap() {
+async fn old_oauth_client_secret_is_kept_for_a_while_after_a_new_one_is_added() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme", &endpoints).await;

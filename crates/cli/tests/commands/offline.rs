@@ -7,7 +7,7 @@ use std::io::Write;
 use super::{code, jeton, stderr_text};
 
 #[tokio::test]
-async fn server_reports_unknown_key_added_to_default_config() {
+async fn server_refuses_to_start_and_names_an_unknown_setting_in_its_config_file() {
     let printed = jeton("config default", "").await;
     assert_eq!(code(&printed), 0);
 

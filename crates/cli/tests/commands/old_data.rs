@@ -13,7 +13,7 @@ use super::{TEST_TIMEOUT, code, jeton, json, stderr_text};
 /// The write-ahead log in the test archive uses two features of level 9. Its entries have the
 /// extensible format, and some writes apply only if their record was created at a given position.
 #[tokio::test]
-async fn log_of_commit_9aea81b_replays_with_same_results() {
+async fn write_ahead_log_written_by_commit_9aea81b_replays_to_the_same_state() {
     let dir = tempfile::tempdir().unwrap();
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kept/data-9aea81b.tar.gz");
     let unpack = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status();

@@ -42,7 +42,7 @@ async fn authorization_code_can_be_consumed_only_once() {
 }
 
 #[tokio::test]
-async fn guess_limits_and_dpop_proof_expiry_are_enforced() {
+async fn record_commands_limit_failed_lookups_and_refuse_expired_dpop_proofs() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
@@ -82,7 +82,7 @@ async fn guess_limits_and_dpop_proof_expiry_are_enforced() {
 }
 
 #[tokio::test]
-async fn record_made_from_a_code_is_revoked_with_its_grant() {
+async fn record_made_from_an_authorization_code_is_revoked_with_the_codes_grant() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
@@ -106,7 +106,7 @@ async fn record_made_from_a_code_is_revoked_with_its_grant() {
 }
 
 #[tokio::test]
-async fn record_is_revoked_with_its_root_family() {
+async fn record_written_with_family_root_flag_is_revoked_with_that_family() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;

@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 
 use super::TEST_TIMEOUT;
-use super::typed::command;
+use super::user_input::command;
 
 /// The service manager's end of the notification socket. Reads block.
 struct ServiceManager(UnixDatagram);
@@ -75,7 +75,7 @@ async fn manager_is_notified_of_start_reload_and_stop() {
 }
 
 #[tokio::test]
-async fn waiting_server_reports_its_status_and_stays_unready_after_reload() {
+async fn server_without_a_cluster_reports_why_and_does_not_report_ready_after_a_reload() {
     let dir = tempfile::tempdir().unwrap();
     let name = format!("jeton-test-{}", std::process::id());
     let address = SocketAddr::from_abstract_name(&name).unwrap();

@@ -6,14 +6,14 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use jeton_pki::{Authority, Purpose};
+use jeton_pki::{Authority, CertificatePurpose};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::stopping::count_nodes_in;
-use super::typed::command;
+use super::user_input::command;
 use super::{TEST_TIMEOUT, cluster, code, jeton, stderr_text};
 
 /// The validity period of test certificates.
@@ -53,8 +53,9 @@ async fn sighup_reloads_certificates() {
     let file = |name: &str| dir.path().join(name).display().to_string();
     let (authority, _) = Authority::new("jeton", CERTIFICATE_VALIDITY).unwrap();
     let write_certificate = |name: &str| {
-        let issued =
-            authority.issue(Purpose::Node, &[name.to_owned()], CERTIFICATE_VALIDITY).unwrap();
+        let issued = authority
+            .issue(CertificatePurpose::Node, &[name.to_owned()], CERTIFICATE_VALIDITY)
+            .unwrap();
         std::fs::write(file("key.pem"), issued.key).unwrap();
         std::fs::write(file("cert.pem"), issued.certificate).unwrap();
     };
@@ -153,7 +154,7 @@ fn is_running(pid: i32) -> bool {
 }
 
 #[tokio::test]
-async fn signal_to_lock_run_terminates_its_command() {
+async fn signal_sent_to_jeton_lock_run_stops_the_command_that_it_started() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default", &endpoints).await;
@@ -206,7 +207,7 @@ async fn signal_to_lock_run_terminates_its_command() {
 }
 
 #[tokio::test]
-async fn nodes_of_a_killed_benchmark_exit_and_the_next_command_cleans_up() {
+async fn nodes_of_a_killed_benchmark_exit_and_the_next_command_deletes_their_files() {
     let dir = tempfile::tempdir().unwrap();
     let variables = [("TMPDIR", dir.path().to_str().unwrap())];
     let args = ["bench", "create", "--families", "100000000"];

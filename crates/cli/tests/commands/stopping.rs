@@ -71,7 +71,7 @@ async fn assert_clean_stop(args: &str, trigger: &str, signal: Signal) {
 }
 
 #[tokio::test]
-async fn a_benchmark_under_load_leaves_nothing_behind() {
+async fn benchmark_stopped_under_load_leaves_no_processes_or_files() {
     let args = "bench rotate --families 300 --in-flight 16 --seconds 3600";
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
         assert_clean_stop(args, "300 families in", signal).await;
@@ -79,14 +79,14 @@ async fn a_benchmark_under_load_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn benchmark_stopped_during_startup_leaves_nothing_behind() {
+async fn benchmark_stopped_during_startup_leaves_no_processes_or_files() {
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
         assert_clean_stop("bench create --families 100000000", "nodes start", signal).await;
     }
 }
 
 #[tokio::test]
-async fn the_demo_leaves_nothing_behind() {
+async fn demo_stopped_by_a_signal_leaves_no_processes_or_files() {
     let args = "demo --seconds 3600 --users 60 --families 400 --callers 16";
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
         assert_clean_stop(args, "the cluster is formed", signal).await;
@@ -94,7 +94,7 @@ async fn the_demo_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn chaos_run_leaves_nothing_behind() {
+async fn chaos_run_stopped_by_a_signal_leaves_no_processes_or_files() {
     let args = "chaos --seconds 3600 --faults kill,partition,power --callers 8";
     assert_clean_stop(args, "callers begin", Signal::TERM).await;
 }

@@ -14,7 +14,7 @@ async fn rows_contain(kind: &str, name: &str, dir: &str) -> bool {
 }
 
 #[tokio::test]
-async fn backup_after_erasure_contains_only_the_subjects_revocation() {
+async fn backup_taken_after_an_erasure_names_the_erased_user_only_in_a_revocation() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme", &endpoints).await;
@@ -73,7 +73,7 @@ fn history_bytes(data: &Path) -> usize {
 }
 
 #[tokio::test]
-async fn base_checkpoint_removes_an_erased_subject_from_all_files() {
+async fn writing_a_base_file_after_an_erasure_removes_the_subject_from_older_files() {
     let mut cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     let data = cluster.data_dir(0);
@@ -143,7 +143,7 @@ async fn base_checkpoint_removes_an_erased_subject_from_all_files() {
 }
 
 #[tokio::test]
-async fn erasure_reports_a_remaining_suspension() {
+async fn erasing_a_suspended_user_prints_the_command_that_lifts_the_suspension() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme", &endpoints).await;

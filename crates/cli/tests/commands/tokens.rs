@@ -158,7 +158,7 @@ async fn opaque_tokens_are_minted_rotated_adopted_and_revoked() {
 }
 
 #[tokio::test]
-async fn families_are_capped_listed_and_counted() {
+async fn cap_limits_a_users_families_and_they_can_be_listed_and_counted() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme --families-max-soft 3", &endpoints).await;

@@ -3,7 +3,7 @@
 use super::{cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
 
 #[tokio::test]
-async fn code_is_exchanged_in_one_transaction() {
+async fn one_transaction_consumes_an_authorization_code_and_creates_a_family() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
@@ -60,7 +60,7 @@ async fn code_is_exchanged_in_one_transaction() {
 }
 
 #[tokio::test]
-async fn invalid_document_is_a_usage_error() {
+async fn invalid_transaction_json_is_a_usage_error() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;

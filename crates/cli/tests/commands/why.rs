@@ -151,7 +151,7 @@ async fn count_events_and_complete_nodes(endpoints: &str) -> (usize, usize) {
 }
 
 #[tokio::test]
-async fn login_history_is_available_while_any_node_stores_it() {
+async fn login_history_is_available_as_long_as_one_node_still_stores_it() {
     let mut cluster = cluster(3).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
@@ -207,7 +207,7 @@ async fn why_prints_the_command_that_lifts_a_suspension() {
 /// family by its id. `jeton why` must work without that permission.
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test writes a configuration file")]
-async fn support_and_auditors_find_a_login_by_a_long_name_a_token_or_its_id() {
+async fn why_finds_a_login_by_long_subject_token_or_family_id_for_support_and_auditor_roles() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str| dir.path().join(name).display().to_string();
     std::fs::write(file("jeton.toml"), "access_control = false").unwrap();

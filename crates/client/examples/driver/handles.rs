@@ -46,7 +46,7 @@ type Registry<T> = RefCell<HashMap<String, T>>;
 
 /// The clients, leases, views and watchers that stay open between the steps of a conformance test
 /// scenario.
-pub struct Handles {
+pub struct ScenarioObjects {
     default_connection: Connection,
     clients: Registry<Connection>,
     leases: Registry<Lease>,
@@ -62,7 +62,7 @@ fn find<T: Clone>(registry: &Registry<T>, name: &str) -> Result<T> {
     registry.borrow().get(name).cloned().ok_or(DriverError::Untypable)
 }
 
-impl Handles {
+impl ScenarioObjects {
     pub fn new(default_connection: Connection) -> Self {
         Self {
             default_connection,

@@ -17,14 +17,15 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::{LocalSet, spawn_local};
 
-use handles::{Connection, Handles};
+use handles::{Connection, ScenarioObjects};
 use request::{DriverError, Request};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
     let config = Config::new([std::env::var("JETON_ENDPOINTS")?]).reach(Reach::Configured);
-    let handles = Rc::new(Handles::new(Connection::open(config, Duration::from_secs(30)).await?));
+    let handles =
+        Rc::new(ScenarioObjects::new(Connection::open(config, Duration::from_secs(30)).await?));
 
     // Reading standard input blocks, so a separate thread does it.
     let (sender, mut lines) = mpsc::unbounded_channel();
@@ -45,7 +46,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 /// Handles a request and prints the response. The call runs in a separate task, because it may
 /// panic or be cancelled.
-async fn respond(handles: Rc<Handles>, request: Value) {
+async fn respond(handles: Rc<ScenarioObjects>, request: Value) {
     let id = request["id"].clone();
     let task_handles = Rc::clone(&handles);
     let call = spawn_local(async move { task_handles.perform(Request(&request)).await });

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn only_listed_secrets_open_a_value() {
+    fn value_is_decrypted_only_by_the_secrets_that_it_was_sealed_with() {
         let aad = record_context("acme", "device", "d");
         for opener in &openers() {
             assert_eq!(open(&aad, &sealed_sample(), opener).unwrap()[..], b"grant"[..]);
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn value_does_not_open_for_another_record() {
+    fn sealed_value_cannot_be_decrypted_as_the_value_of_another_record() {
         let [opener, _] = openers();
         for aad in [
             record_context("acmf", "device", "d"),
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn peppered_digest_differs_from_plain_digest_and_secret() {
+    fn peppered_digest_differs_from_the_plain_digest_and_from_the_decryption_secret() {
         let pepper = Pepper::new([7; 16]).unwrap();
         assert_ne!(pepper.digest("WDJB"), digest("WDJB"));
         assert_ne!(pepper.digest("WDJB").0[..], RecordSecret::peppered(&pepper, "WDJB").0[..16]);

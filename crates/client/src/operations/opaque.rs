@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn debug_output_is_redacted_and_equality_compares_texts() {
+    fn opaque_token_hides_its_text_from_debug_and_is_compared_by_text() {
         let token = OpaqueToken::new("secret-secret-secret-secret").unwrap();
         assert!(!format!("{token:?}").contains("secret"));
         assert_eq!(token, OpaqueToken::new("secret-secret-secret-secret").unwrap());

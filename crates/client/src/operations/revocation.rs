@@ -31,9 +31,9 @@ pub(crate) const TIMESTAMP_MIN: UnixMs = UnixMs(978_307_200_000);
 /// Records whether the caller has set a revocation criterion twice, for example two different
 /// subjects. That is probably a mistake, because only the last value is revoked.
 #[derive(Debug, Clone)]
-struct OverwriteFlag(bool);
+struct CriterionOverwriteDetector(bool);
 
-impl OverwriteFlag {
+impl CriterionOverwriteDetector {
     fn set<T: PartialEq>(&mut self, criterion: &mut Option<T>, value: Option<T>) {
         self.0 |= criterion.is_some() && *criterion != value;
         *criterion = value;
@@ -48,7 +48,7 @@ pub struct Cut {
     validator: Validator,
     pub(crate) revoke: RevokeWhere,
     grant: Option<GrantId>,
-    replaced: OverwriteFlag,
+    replaced: CriterionOverwriteDetector,
     pub(crate) request: Option<RequestId>,
 }
 
@@ -56,7 +56,13 @@ impl Cut {
     fn new() -> Self {
         let validator = Validator::default();
         let revoke = RevokeWhere::default();
-        Self { validator, revoke, grant: None, replaced: OverwriteFlag(false), request: None }
+        Self {
+            validator,
+            revoke,
+            grant: None,
+            replaced: CriterionOverwriteDetector(false),
+            request: None,
+        }
     }
 
     /// Selects everything that belongs to a subject, to log the user out everywhere.

@@ -244,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn result_opens_only_with_the_same_secret_tenant_lock_and_fence() {
+    fn shared_result_decrypts_only_with_the_same_secret_tenant_lock_and_fence() {
         let sealer = |secret: &str, tenant: &str, lock: &str, fence: u64| {
             let flight = SingleFlight::new(lock, secret.as_bytes());
             flight.sealer(&TenantId::new(tenant).unwrap(), Fence(fence))

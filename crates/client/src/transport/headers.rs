@@ -7,7 +7,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::config::KnownCluster;
+use crate::config::SharedClusterId;
 
 /// A gRPC channel that adds the API key and the cluster id to each request.
 pub(crate) type KeyedChannel = InterceptedService<Channel, Headers>;
@@ -18,7 +18,7 @@ pub(crate) struct Headers {
     pub key: Option<AsciiMetadataValue>,
     /// The expected cluster id, which lets a node of another cluster reject the request. It is set
     /// only for discovered addresses, because another cluster may have taken over such an address.
-    pub cluster: Option<KnownCluster>,
+    pub cluster: Option<SharedClusterId>,
 }
 
 impl Interceptor for Headers {

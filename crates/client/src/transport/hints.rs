@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn only_hints_to_configured_addresses_and_members_are_followed() {
+    fn redirect_is_followed_only_to_a_configured_address_or_a_cluster_member() {
         let hints = hints(Reach::Members);
         let now = Instant::now();
 
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn configured_reach_ignores_hints_to_other_members() {
+    fn client_limited_to_configured_addresses_ignores_redirects_to_other_members() {
         let hints = hints(Reach::Configured);
         let now = Instant::now();
         hints.set_members([OTHER.to_owned()].into_iter());
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn removed_member_is_dropped_as_endpoint_and_leader() {
+    fn client_forgets_removed_member_both_as_endpoint_and_as_cached_leader() {
         let hints = hints(Reach::Members);
         let now = Instant::now();
         hints.set_members([OTHER.to_owned()].into_iter());

@@ -279,13 +279,13 @@ fn mask_claims(claims: &AccessClaims, mask: u8) -> AccessClaims {
     }
 }
 
-struct Run {
+struct ViewSimulation {
     history: History,
     nodes: Vec<Replica>,
     viewers: Vec<Viewer>,
 }
 
-impl Run {
+impl ViewSimulation {
     fn new() -> Self {
         let history = History::new();
         let mut nodes: Vec<_> = (0..NODES).map(|_| Replica::default()).collect();
@@ -324,7 +324,7 @@ proptest! {
     /// position: the same basis, cause, position and time.
     #[test]
     fn view_agrees_with_the_cluster(steps in steps(60)) {
-        let mut run = Run::new();
+        let mut run = ViewSimulation::new();
         for step in &steps {
             run.step(step);
             for (claims, cluster, view) in run.verdicts(&run.history.tokens) {
@@ -336,11 +336,11 @@ proptest! {
     /// If a token lacks some claims, a view may differ from `CheckAccess`. That is allowed only if
     /// the token has a family or session, whose stored row gives the cluster more information.
     #[test]
-    fn missing_claims_cause_only_documented_differences(
+    fn view_and_cluster_differ_only_as_documented_for_tokens_with_missing_claims(
         steps in steps(60),
         kept in prop::collection::vec(any::<u8>(), 40),
     ) {
-        let mut run = Run::new();
+        let mut run = ViewSimulation::new();
         for step in &steps {
             run.step(step);
             let full = run.history.tokens.iter().zip(kept.iter().cycle());
@@ -377,7 +377,7 @@ proptest! {
     /// once and in order.
     #[test]
     fn a_watcher_receives_every_event_once(steps in steps(120)) {
-        let mut run = Run::new();
+        let mut run = ViewSimulation::new();
         for step in &steps {
             run.step(step);
             prop_assert!(run.viewers.iter().all(|viewer| viewer.received_all(&run.history)));
@@ -392,14 +392,14 @@ proptest! {
 
 /// Guards against vacuous property tests, in which nothing is denied or no watcher reconnects.
 #[test]
-fn random_histories_cover_every_verdict() {
+fn random_test_histories_produce_every_possible_result_of_a_token_check() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     let mut snapshots = 0;
     let mut received = 0;
 
     for _ in 0..150 {
-        let mut run = Run::new();
+        let mut run = ViewSimulation::new();
         for step in steps(60).new_tree(&mut runner).unwrap().current() {
             run.step(&step);
             for (_, _, verdict) in run.verdicts(&run.history.tokens) {

@@ -326,7 +326,7 @@ async fn status_reports_leader() {
 }
 
 #[tokio::test]
-async fn prefer_leader_discovers_unconfigured_leader() {
+async fn client_that_prefers_the_leader_finds_it_even_if_its_address_is_not_configured() {
     let follower = start_node().await;
     let leader = start_node().await;
     follower.admin.report_leader(&leader);

@@ -75,7 +75,7 @@ async fn leader_hint_causes_immediate_retry_with_same_request_id() {
 }
 
 #[tokio::test]
-async fn hint_for_unconfigured_leader_is_followed_if_status_confirms_it() {
+async fn redirect_to_unconfigured_leader_is_followed_if_cluster_status_lists_its_address() {
     let leader = start_healthy_node().await;
     let follower = start_follower(leader.address).await;
     follower.admin.report_leader(&leader);
@@ -87,7 +87,7 @@ async fn hint_for_unconfigured_leader_is_followed_if_status_confirms_it() {
 }
 
 #[tokio::test]
-async fn leader_at_connection_limit_is_skipped_but_serves_admin_calls() {
+async fn leader_at_connection_limit_gets_no_rotations_but_still_serves_admin_calls() {
     let leader = start_healthy_node().await;
     leader.exhaust_connections();
 
@@ -114,7 +114,7 @@ async fn leader_at_connection_limit_is_skipped_but_serves_admin_calls() {
 }
 
 #[tokio::test]
-async fn hint_for_non_member_is_ignored() {
+async fn redirect_to_an_address_that_is_not_a_cluster_member_is_ignored() {
     let non_member = start_healthy_node().await;
     let member = start_healthy_node().await;
     let follower = start_follower(non_member.address).await;
@@ -127,7 +127,7 @@ async fn hint_for_non_member_is_ignored() {
 }
 
 #[tokio::test]
-async fn reach_configured_ignores_hint_for_unconfigured_member() {
+async fn client_limited_to_configured_nodes_does_not_follow_redirect_to_another_member() {
     let leader = start_healthy_node().await;
     let follower = start_follower(leader.address).await;
     follower.admin.report_leader(&leader);
@@ -141,7 +141,7 @@ async fn reach_configured_ignores_hint_for_unconfigured_member() {
 }
 
 #[tokio::test]
-async fn malformed_and_self_referring_hints_are_ignored() {
+async fn redirect_is_ignored_if_its_address_is_malformed_or_points_to_the_same_node() {
     for hint in ["", "nonsense", "ftp://10.0.0.1:7401", "10.0.0.1"] {
         let follower = start_follower(hint).await;
         rotate(&follower.client().await).await.unwrap_err();
@@ -160,7 +160,7 @@ async fn malformed_and_self_referring_hints_are_ignored() {
 }
 
 #[tokio::test]
-async fn circular_hints_do_not_cause_redirect_loop() {
+async fn nodes_that_name_each_other_as_leader_do_not_cause_a_redirect_loop() {
     let port = bind_free_port();
     let other_address = port.local_addr().unwrap();
     let first = start_follower(other_address).await;
@@ -184,7 +184,7 @@ async fn circular_hints_do_not_cause_redirect_loop() {
 }
 
 #[tokio::test]
-async fn healthy_node_is_reached_despite_circular_hints() {
+async fn client_reaches_healthy_node_although_two_others_redirect_to_each_other() {
     // Start two nodes, each of which names the other as the leader.
     let ports = [bind_free_port(), bind_free_port()];
     let addresses = ports.each_ref().map(|port| port.local_addr().unwrap());
@@ -220,7 +220,7 @@ async fn error_explains_why_leader_is_unreachable() {
 }
 
 #[tokio::test]
-async fn hint_for_unreachable_leader_falls_back_to_follower() {
+async fn call_is_retried_at_the_follower_if_the_reported_leader_is_unreachable() {
     let unreachable = unused_address();
 
     // The follower redirects the first attempt of each call, and serves the retry.
@@ -266,7 +266,7 @@ async fn membership_changes_reuse_cached_leader_hint() {
 }
 
 #[tokio::test]
-async fn expired_hint_is_ignored() {
+async fn cached_leader_address_is_not_used_after_it_expires() {
     let follower = start_healthy_node().await;
     let leader = start_healthy_node().await;
     follower.admin.redirect_to(leader.address);
@@ -281,7 +281,7 @@ async fn expired_hint_is_ignored() {
 }
 
 #[tokio::test]
-async fn cached_hint_is_replaced_after_leader_steps_down() {
+async fn cached_leader_address_is_replaced_after_the_leader_steps_down() {
     let follower = start_healthy_node().await;
     let former_leader = start_healthy_node().await;
     let new_leader = start_healthy_node().await;
@@ -309,7 +309,7 @@ async fn cached_hint_is_replaced_after_leader_steps_down() {
 }
 
 #[tokio::test]
-async fn prefer_leader_stays_with_hinted_leader() {
+async fn client_that_prefers_the_leader_sends_later_calls_there_after_a_redirect() {
     let leader = start_healthy_node().await;
     let follower = start_follower(leader.address).await;
     let client_config = config([&follower]).prefer_leader(true);

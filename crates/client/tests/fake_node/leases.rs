@@ -184,7 +184,7 @@ async fn lease_granted_after_waiting_is_renewed_before_use() {
 }
 
 #[tokio::test]
-async fn drop_releases_lease_but_into_name_does_not() {
+async fn dropped_lease_is_released_but_lease_converted_into_its_name_stays_held() {
     let node = FakeNode::start(|operation| match operation.request.as_ref().unwrap() {
         Request::Acquire(_) => grant(7, 60_000, false),
         _ => acknowledge_release(operation),

@@ -34,7 +34,7 @@ async fn a_hundred_concurrent_rotations_share_a_few_messages() {
 }
 
 #[tokio::test]
-async fn batch_respects_operation_limit() {
+async fn message_contains_no_more_than_the_maximum_number_of_operations() {
     let node = FakeNode::start(|operation| Action::Respond(rotated(operation))).await;
     let acme = node.acme().await;
     let token = token(4);

@@ -21,7 +21,7 @@ async fn rotate(node: &FakeNode, timeout: Duration) -> Result<Rotation, Error> {
 }
 
 #[tokio::test]
-async fn read_timeout_is_not_an_unknown_outcome() {
+async fn read_that_times_out_is_reported_as_having_had_no_effect() {
     let node = FakeNode::start(|_| Action::Ignore).await;
     let error =
         node.acme().await.validate(&token(4), Check::new(), SHORT_CALL_TIMEOUT).await.unwrap_err();
@@ -48,7 +48,7 @@ fn fail_with_long_delay(failure: Failure) -> Action {
 }
 
 #[tokio::test]
-async fn outcome_is_known_if_no_attempt_was_executed() {
+async fn failed_call_reports_no_effect_if_none_of_its_attempts_was_executed() {
     let node = start_failing_node(|call| match call {
         1..=3 => Action::Fail(not_executed()),
         _ => fail_with_long_delay(not_executed()),
@@ -65,7 +65,7 @@ async fn outcome_is_known_if_no_attempt_was_executed() {
 }
 
 #[tokio::test]
-async fn outcome_stays_unknown_if_retries_are_not_executed() {
+async fn outcome_of_lost_attempt_stays_unknown_if_node_executes_none_of_the_retries() {
     let node = start_failing_node(|call| match call {
         1 => Action::BreakStream,
         2 => Action::Fail(not_executed()),
@@ -78,7 +78,7 @@ async fn outcome_stays_unknown_if_retries_are_not_executed() {
 }
 
 #[tokio::test]
-async fn outcome_stays_unknown_if_retry_is_denied() {
+async fn outcome_of_lost_attempt_stays_unknown_if_the_retry_is_denied_access() {
     let node = start_failing_node(|call| match call {
         1 => Action::BreakStream,
         _ => Action::Fail(failure(Code::PermissionDenied, reason::REFUSED).not_executed()),
@@ -91,7 +91,7 @@ async fn outcome_stays_unknown_if_retry_is_denied() {
 }
 
 #[tokio::test]
-async fn rate_limit_after_unknown_outcome_is_retried() {
+async fn rate_limited_call_is_retried_if_an_earlier_attempt_may_have_taken_effect() {
     let rate_limit_failure = failure(Code::ResourceExhausted, reason::RATE_LIMITED)
         .retry_after(Duration::from_millis(20))
         .not_executed();
@@ -111,7 +111,7 @@ async fn rate_limit_after_unknown_outcome_is_retried() {
 }
 
 #[tokio::test]
-async fn retry_delay_beyond_deadline_fails_immediately() {
+async fn call_fails_immediately_if_the_retry_delay_would_exceed_its_deadline() {
     let node = FakeNode::start(|_| {
         let failure = failure(Code::Unavailable, reason::OVERLOADED);
         Action::Fail(failure.retry_after(Duration::from_secs(3_600)).not_executed())
@@ -139,7 +139,7 @@ async fn rate_limit_is_reported_without_retry() {
 }
 
 #[tokio::test]
-async fn server_validation_error_names_field() {
+async fn validation_error_from_the_server_contains_the_name_of_the_invalid_field() {
     let node =
         FakeNode::start(|_| Action::Fail(Violation::new("binding.jkt", "is not base64url").into()))
             .await;
@@ -178,7 +178,7 @@ async fn refusal_is_returned_without_retry() {
 }
 
 #[tokio::test]
-async fn superseded_token_returns_head_generation() {
+async fn refresh_with_superseded_token_reports_the_generation_of_the_newest_token() {
     let node = FakeNode::start(|_| {
         let superseded = v1::Superseded { head_generation: 9 };
         Action::Respond(rotate_response(v1::rotate_response::Outcome::Superseded(superseded)))
@@ -224,7 +224,7 @@ async fn response_with_wrong_type_or_generation_is_protocol_error() {
 }
 
 #[tokio::test]
-async fn refused_connection_is_unavailable_with_known_outcome() {
+async fn refused_connection_returns_unavailable_error_that_reports_no_effect() {
     // Bind a port and close it again, to get an address that refuses connections.
     let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = port.local_addr().unwrap().to_string();
@@ -237,7 +237,7 @@ async fn refused_connection_is_unavailable_with_known_outcome() {
 }
 
 #[tokio::test]
-async fn all_nodes_down_is_unavailable_with_known_outcome() {
+async fn call_while_all_nodes_are_down_returns_unavailable_error_that_reports_no_effect() {
     let node = FakeNode::start(|_| Action::Ignore).await;
     let client = Client::connect(config([&node])).await.unwrap();
     let acme = client.tenant("acme").unwrap();

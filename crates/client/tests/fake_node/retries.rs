@@ -48,7 +48,7 @@ async fn retry_after_lost_response_keeps_request_id_and_successor() {
 }
 
 #[tokio::test]
-async fn retry_increases_age_and_reduces_remaining_time() {
+async fn retry_carries_a_higher_request_age_and_less_time_until_its_deadline() {
     const RETRY_DELAY: Duration = Duration::from_millis(40);
     let busy = || {
         let failure = failure(Code::Unavailable, reason::NOT_PROPOSED);
@@ -104,7 +104,7 @@ async fn create_family_retry_keeps_ids_and_secret() {
 }
 
 #[tokio::test]
-async fn repeatable_handle_reuses_request_id_until_stale() {
+async fn repeated_calls_can_share_one_request_id_for_ten_minutes_but_not_longer() {
     let node = FakeNode::start(|_| Action::Fail(failure(Code::Internal, "INTERNAL"))).await;
     let acme = node.acme().await;
     let login = acme.repeatable().unwrap();
@@ -194,7 +194,7 @@ async fn reads_and_revocations_are_retried() {
 }
 
 #[tokio::test]
-async fn a_logout_of_all_users_at_an_older_node_asks_for_an_upgrade() {
+async fn logging_out_all_users_on_an_older_node_fails_with_advice_to_upgrade() {
     // Imitate an older node. It ignores the request field that selects all users, and so rejects
     // the request for having no criteria.
     let node = FakeNode::start(|_| {

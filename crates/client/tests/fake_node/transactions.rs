@@ -85,7 +85,7 @@ async fn after_a_broken_stream_the_identical_transaction_is_sent_again() {
 }
 
 #[tokio::test]
-async fn responses_that_do_not_match_steps_are_errors() {
+async fn transaction_fails_if_the_responses_do_not_match_its_steps() {
     // The valid response would be a put, followed by a rotation to generation 5.
     let bad_responses: [fn() -> Action; 6] = [
         || respond_with(vec![put_response()]),

@@ -86,7 +86,7 @@ async fn broken_unary_call_is_retried_with_same_request_id() {
 }
 
 #[tokio::test]
-async fn unary_failure_preserves_retry_delay() {
+async fn error_of_unary_call_contains_the_retry_delay_that_the_node_sent() {
     let node = FakeNode::start(|_| {
         Action::Fail(
             failure(Code::ResourceExhausted, reason::RATE_LIMITED)

@@ -76,7 +76,7 @@ impl WatchService for StalledWatchService {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_returned_although_the_watch_does_not_begin() {
+async fn watcher_returns_the_snapshot_even_if_the_event_stream_never_starts() {
     let tenant = FakeNode::start(|_| Action::Ignore).await.acme().await;
     let probe_interval = Duration::from_millis(10);
     let idle_timeout = Duration::from_millis(50);
@@ -111,7 +111,7 @@ async fn rejected_api_key_fails_initial_view_load() {
 }
 
 #[tokio::test]
-async fn stale_view_allows_tokens_only_after_initial_load_and_within_retained_history() {
+async fn view_allowed_to_be_stale_accepts_no_token_before_loading_or_older_than_its_history() {
     let node = FakeNode::start(|_| Action::Ignore).await;
     let tenant = node.client().await.tenant("brief-sweeping").unwrap();
     let view = tenant.view(ViewOptions { on_stale: OnStale::Allow, ..Default::default() }).unwrap();

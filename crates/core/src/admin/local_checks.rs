@@ -5,7 +5,7 @@
 //! The state machine's rules don't depend on the setting. It is stored as a row so that all nodes
 //! see its changes in log order.
 
-mod ends;
+mod invalidation;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ use crate::reply::{Done, Refusal};
 use crate::rows::keys;
 use crate::tables::{ReadTables, TablesError};
 
-pub use ends::invalidation_position;
+pub use invalidation::invalidation_position;
 
 /// The cluster-wide setting that decides which tokens and sessions a node may check against its
 /// local state alone.

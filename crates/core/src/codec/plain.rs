@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn compact_numbers_round_trip_in_any_order() {
+    fn delta_encoded_numbers_round_trip_whether_they_increase_or_decrease() {
         let edges = [0, 1, 127, 128, u64::MAX / 2, u64::MAX / 2 + 1, u64::MAX];
         let pairs = edges.iter().flat_map(|a| edges.iter().flat_map(move |b| [*a, *b]));
         let values: Vec<_> =

@@ -5,7 +5,7 @@ use serde::de::value::U32Deserializer;
 use serde::de::{self, Deserialize, DeserializeSeed, IntoDeserializer as _, Visitor};
 
 use super::since::{LEGACY_FORM_LEVEL_MAX, later_fields};
-use super::{BINCODE_CONFIG, Form, FormError, old};
+use super::{BINCODE_CONFIG, CodecError, Form, old};
 use crate::command::level::Level;
 
 /// The maximum nesting depth of lists. Replies contain replies, but no valid value is more than a
@@ -19,7 +19,7 @@ static ZEROS: [u8; 64] = [0; 64];
 pub(super) fn read<'de, T: Deserialize<'de>>(
     form: Form,
     bytes: &'de [u8],
-) -> Result<(T, usize), FormError> {
+) -> Result<(T, usize), CodecError> {
     let mut reader = Reader {
         input: bytes,
         trailer: None,
@@ -46,14 +46,14 @@ struct Reader<'de> {
 }
 
 impl<'de> Reader<'de> {
-    fn number<T: bincode::Decode<()>>(&mut self) -> Result<T, FormError> {
+    fn number<T: bincode::Decode<()>>(&mut self) -> Result<T, CodecError> {
         let (value, bytes_read) =
             bincode::decode_from_slice(self.input, BINCODE_CONFIG).map_err(de::Error::custom)?;
         self.input = &self.input[bytes_read..];
         Ok(value)
     }
 
-    fn read_bytes(&mut self) -> Result<&'de [u8], FormError> {
+    fn read_bytes(&mut self) -> Result<&'de [u8], CodecError> {
         let len = self.read_len()?;
         let (bytes, rest) = self.input.split_at(len);
         self.input = rest;
@@ -62,22 +62,22 @@ impl<'de> Reader<'de> {
 
     /// Reads a length. Each element has at least one byte, so a length that exceeds the remaining
     /// bytes is an error.
-    fn read_len(&mut self) -> Result<usize, FormError> {
+    fn read_len(&mut self) -> Result<usize, CodecError> {
         let len = usize::try_from(self.number::<u64>()?).unwrap_or(usize::MAX);
         if len > self.input.len() {
-            return Err(FormError::Message("it is truncated".to_owned()));
+            return Err(CodecError::Message("it is truncated".to_owned()));
         }
         Ok(len)
     }
 
-    fn read_str(&mut self) -> Result<&'de str, FormError> {
+    fn read_str(&mut self) -> Result<&'de str, CodecError> {
         std::str::from_utf8(self.read_bytes()?).map_err(de::Error::custom)
     }
 
     /// Decodes a value whose added fields are stored in a trailer, after all original fields. This
     /// takes two passes, because the trailer's start is known only once the original fields have
     /// been read.
-    fn read_extended<T: Deserialize<'de>>(&mut self) -> Result<T, FormError> {
+    fn read_extended<T: Deserialize<'de>>(&mut self) -> Result<T, CodecError> {
         let start = self.input;
         let outer_trailer = self.trailer.take();
 
@@ -97,11 +97,11 @@ impl<'de> Reader<'de> {
         &mut self,
         structure: &'static str,
         names: &'static [&'static str],
-    ) -> Result<Fields<'_, 'de>, FormError> {
+    ) -> Result<Fields<'_, 'de>, CodecError> {
         let count =
             if self.has_field_counts { usize::from(self.number::<u8>()?) } else { names.len() };
         if count > names.len() {
-            return Err(FormError::UnknownField);
+            return Err(CodecError::UnknownField);
         }
 
         Ok(Fields {
@@ -117,14 +117,14 @@ impl<'de> Reader<'de> {
 
 macro_rules! numbers {
     ($($method:ident $visit:ident),*) => {$(
-        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CodecError> {
             visitor.$visit(self.number()?)
         }
     )*};
 }
 
 impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
-    type Error = FormError;
+    type Error = CodecError;
 
     numbers!(
         deserialize_bool visit_bool, deserialize_i8 visit_i8, deserialize_i16 visit_i16,
@@ -134,27 +134,27 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         deserialize_char visit_char
     );
 
-    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CodecError> {
         visitor.visit_borrowed_str(self.read_str()?)
     }
 
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CodecError> {
         self.deserialize_str(visitor)
     }
 
-    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CodecError> {
         visitor.visit_borrowed_bytes(self.read_bytes()?)
     }
 
-    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CodecError> {
         self.deserialize_bytes(visitor)
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CodecError> {
         if self.number::<bool>()? { visitor.visit_some(self) } else { visitor.visit_none() }
     }
 
-    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CodecError> {
         visitor.visit_unit()
     }
 
@@ -162,7 +162,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, FormError> {
+    ) -> Result<V::Value, CodecError> {
         visitor.visit_unit()
     }
 
@@ -170,15 +170,15 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, FormError> {
+    ) -> Result<V::Value, CodecError> {
         visitor.visit_newtype_struct(self)
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CodecError> {
         let remaining = self.read_len()?;
         self.list_depth += 1;
         if self.list_depth > LIST_DEPTH_MAX {
-            return Err(FormError::Message("it is nested too deeply".to_owned()));
+            return Err(CodecError::Message("it is nested too deeply".to_owned()));
         }
 
         let value = visitor.visit_seq(Elements { reader: self, remaining })?;
@@ -190,7 +190,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         self,
         remaining: usize,
         visitor: V,
-    ) -> Result<V::Value, FormError> {
+    ) -> Result<V::Value, CodecError> {
         visitor.visit_seq(Elements { reader: self, remaining })
     }
 
@@ -199,7 +199,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         _: &'static str,
         len: usize,
         visitor: V,
-    ) -> Result<V::Value, FormError> {
+    ) -> Result<V::Value, CodecError> {
         self.deserialize_tuple(len, visitor)
     }
 
@@ -208,7 +208,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         name: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, FormError> {
+    ) -> Result<V::Value, CodecError> {
         visitor.visit_seq(self.begin_struct(name, fields)?)
     }
 
@@ -217,10 +217,10 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         name: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, FormError> {
+    ) -> Result<V::Value, CodecError> {
         let index = old::alternate_tags(name).variant_index(self.number()?, variants);
         // New variants are always appended, so an out-of-range tag comes from a newer release.
-        let (index, is_extended) = index.ok_or(FormError::UnknownField)?;
+        let (index, is_extended) = index.ok_or(CodecError::UnknownField)?;
         visitor.visit_enum(Variant {
             reader: self,
             name: variants[index as usize],
@@ -229,8 +229,8 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         })
     }
 
-    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, FormError> {
-        Err(FormError::Message("the format is not self-describing".to_owned()))
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, CodecError> {
+        Err(CodecError::Message("the format is not self-describing".to_owned()))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -246,12 +246,12 @@ struct Elements<'a, 'de> {
 }
 
 impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
-    type Error = FormError;
+    type Error = CodecError;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(
         &mut self,
         seed: T,
-    ) -> Result<Option<T::Value>, FormError> {
+    ) -> Result<Option<T::Value>, CodecError> {
         let Some(remaining) = self.remaining.checked_sub(1) else { return Ok(None) };
         self.remaining = remaining;
         seed.deserialize(&mut *self.reader).map(Some)
@@ -274,12 +274,12 @@ struct Fields<'a, 'de> {
 }
 
 impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
-    type Error = FormError;
+    type Error = CodecError;
 
     fn next_element_seed<T: DeserializeSeed<'de>>(
         &mut self,
         seed: T,
-    ) -> Result<Option<T::Value>, FormError> {
+    ) -> Result<Option<T::Value>, CodecError> {
         let reader = &mut *self.reader;
         let index = self.next_index;
         let Some(name) = self.names.get(index) else { return Ok(None) };
@@ -329,31 +329,41 @@ struct Variant<'a, 'de> {
 }
 
 impl<'de> de::EnumAccess<'de> for Variant<'_, 'de> {
-    type Error = FormError;
+    type Error = CodecError;
     type Variant = Self;
 
-    fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self), FormError> {
-        let index: U32Deserializer<FormError> = self.index.into_deserializer();
+    fn variant_seed<V: DeserializeSeed<'de>>(
+        self,
+        seed: V,
+    ) -> Result<(V::Value, Self), CodecError> {
+        let index: U32Deserializer<CodecError> = self.index.into_deserializer();
         Ok((seed.deserialize(index)?, self))
     }
 }
 
 impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
-    type Error = FormError;
+    type Error = CodecError;
 
-    fn unit_variant(self) -> Result<(), FormError> {
+    fn unit_variant(self) -> Result<(), CodecError> {
         Ok(())
     }
 
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, FormError> {
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(
+        self,
+        seed: T,
+    ) -> Result<T::Value, CodecError> {
         seed.deserialize(self.reader)
     }
 
-    fn newtype_variant<T: Deserialize<'de>>(self) -> Result<T, FormError> {
+    fn newtype_variant<T: Deserialize<'de>>(self) -> Result<T, CodecError> {
         if self.is_extended { self.reader.read_extended() } else { T::deserialize(self.reader) }
     }
 
-    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, FormError> {
+    fn tuple_variant<V: Visitor<'de>>(
+        self,
+        len: usize,
+        visitor: V,
+    ) -> Result<V::Value, CodecError> {
         de::Deserializer::deserialize_tuple(self.reader, len, visitor)
     }
 
@@ -361,7 +371,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
         self,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, FormError> {
+    ) -> Result<V::Value, CodecError> {
         visitor.visit_seq(self.reader.begin_struct(self.name, fields)?)
     }
 }

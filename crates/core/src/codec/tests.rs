@@ -81,7 +81,7 @@ fn encoding_is_unchanged_if_no_new_field_is_set() {
 }
 
 #[test]
-fn fields_up_to_level_8_are_encoded_last() {
+fn fields_added_up_to_level_8_are_encoded_after_the_original_fields() {
     let extended = now::Outer { older: Some(7), ..current_value() };
     // Form 2 is the body of form 1, followed by `Some(7)`.
     let body = [&encode(&old_value())[1..], &[1, 7]].concat();
@@ -121,7 +121,7 @@ fn trailing_default_fields_are_omitted() {
 }
 
 #[test]
-fn required_level_is_highest_level_of_set_fields() {
+fn value_requires_the_highest_level_among_its_non_default_fields() {
     let required_level = |value: &now::Outer| {
         let counted = write::write::<ByteCounter>(value, 0);
         let written = write::write::<Vec<u8>>(value, 0);

@@ -4,7 +4,7 @@ use serde::ser::{self, Impossible, Serialize};
 
 use super::output::Output;
 use super::since::{LEGACY_FORM_LEVEL_MAX, later_fields};
-use super::{BINCODE_CONFIG, Form, FormError, old};
+use super::{BINCODE_CONFIG, CodecError, Form, old};
 use crate::command::level::Level;
 
 /// An encoded value.
@@ -26,7 +26,7 @@ pub(super) fn write<O: Output>(
     // value again in form 3, which stores field counts.
     let mut writer = Writer::<O>::new(header_len, false);
     let mut result = value.serialize(&mut writer);
-    if let Err(FormError::NeedsCountedForm) = result {
+    if let Err(CodecError::NeedsFieldCounts) = result {
         writer = Writer::new(header_len, true);
         result = value.serialize(&mut writer);
     }
@@ -75,7 +75,7 @@ impl<O: Output> Writer<O> {
         Self { bytes, trailer: O::default(), has_field_counts, level: Level::FIRST }
     }
 
-    fn number(&mut self, value: impl bincode::Encode) -> Result<(), FormError> {
+    fn number(&mut self, value: impl bincode::Encode) -> Result<(), CodecError> {
         bincode::encode_into_writer(value, BincodeWriter(&mut self.bytes), BINCODE_CONFIG)
             .map_err(ser::Error::custom)
     }
@@ -95,7 +95,7 @@ impl<O: Output> Writer<O> {
 
 macro_rules! numbers {
     ($($method:ident $type:ty),*) => {$(
-        fn $method(self, value: $type) -> Result<(), FormError> {
+        fn $method(self, value: $type) -> Result<(), CodecError> {
             self.number(value)
         }
     )*};
@@ -103,12 +103,12 @@ macro_rules! numbers {
 
 impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
     type Ok = ();
-    type Error = FormError;
+    type Error = CodecError;
     type SerializeSeq = Self;
     type SerializeTuple = Self;
     type SerializeTupleStruct = Self;
     type SerializeTupleVariant = Self;
-    type SerializeMap = Impossible<(), FormError>;
+    type SerializeMap = Impossible<(), CodecError>;
     type SerializeStruct = Fields<'a, O>;
     type SerializeStructVariant = Fields<'a, O>;
 
@@ -118,35 +118,35 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
         serialize_u128 u128, serialize_f32 f32, serialize_f64 f64, serialize_char char
     );
 
-    fn serialize_u8(self, value: u8) -> Result<(), FormError> {
+    fn serialize_u8(self, value: u8) -> Result<(), CodecError> {
         self.bytes.push(value);
         Ok(())
     }
 
-    fn serialize_str(self, value: &str) -> Result<(), FormError> {
+    fn serialize_str(self, value: &str) -> Result<(), CodecError> {
         self.serialize_bytes(value.as_bytes())
     }
 
-    fn serialize_bytes(self, value: &[u8]) -> Result<(), FormError> {
+    fn serialize_bytes(self, value: &[u8]) -> Result<(), CodecError> {
         self.number(value.len() as u64)?;
         self.bytes.extend(value);
         Ok(())
     }
 
-    fn serialize_none(self) -> Result<(), FormError> {
+    fn serialize_none(self) -> Result<(), CodecError> {
         self.serialize_u8(0)
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), FormError> {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), CodecError> {
         self.bytes.push(1);
         value.serialize(self)
     }
 
-    fn serialize_unit(self) -> Result<(), FormError> {
+    fn serialize_unit(self) -> Result<(), CodecError> {
         Ok(())
     }
 
-    fn serialize_unit_struct(self, _: &'static str) -> Result<(), FormError> {
+    fn serialize_unit_struct(self, _: &'static str) -> Result<(), CodecError> {
         Ok(())
     }
 
@@ -155,7 +155,7 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
         enumeration: &'static str,
         index: u32,
         _: &'static str,
-    ) -> Result<(), FormError> {
+    ) -> Result<(), CodecError> {
         self.number(old::alternate_tags(enumeration).tag(index))
     }
 
@@ -163,7 +163,7 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
         self,
         _: &'static str,
         value: &T,
-    ) -> Result<(), FormError> {
+    ) -> Result<(), CodecError> {
         value.serialize(self)
     }
 
@@ -173,7 +173,7 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
         index: u32,
         variant: &'static str,
         value: &T,
-    ) -> Result<(), FormError> {
+    ) -> Result<(), CodecError> {
         let tags = old::alternate_tags(enumeration);
         let start = self.bytes.end();
         self.number(tags.tag(index))?;
@@ -195,17 +195,17 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
         Ok(())
     }
 
-    fn serialize_seq(self, len: Option<usize>) -> Result<Self, FormError> {
-        let len = len.ok_or(FormError::Message("a list of unknown length".to_owned()))?;
+    fn serialize_seq(self, len: Option<usize>) -> Result<Self, CodecError> {
+        let len = len.ok_or(CodecError::Message("a list of unknown length".to_owned()))?;
         self.number(len as u64)?;
         Ok(self)
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Self, FormError> {
+    fn serialize_tuple(self, _: usize) -> Result<Self, CodecError> {
         Ok(self)
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Self, FormError> {
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Self, CodecError> {
         Ok(self)
     }
 
@@ -215,16 +215,16 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
         index: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Self, FormError> {
+    ) -> Result<Self, CodecError> {
         self.serialize_unit_variant(enumeration, index, variant)?;
         Ok(self)
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Self::SerializeMap, FormError> {
-        Err(FormError::Message("maps are stored as lists of pairs".to_owned()))
+    fn serialize_map(self, _: Option<usize>) -> Result<Self::SerializeMap, CodecError> {
+        Err(CodecError::Message("maps are stored as lists of pairs".to_owned()))
     }
 
-    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Fields<'a, O>, FormError> {
+    fn serialize_struct(self, name: &'static str, _: usize) -> Result<Fields<'a, O>, CodecError> {
         Ok(self.begin_struct(name))
     }
 
@@ -234,7 +234,7 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
         index: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Fields<'a, O>, FormError> {
+    ) -> Result<Fields<'a, O>, CodecError> {
         self.serialize_unit_variant(enumeration, index, variant)?;
         Ok(self.begin_struct(variant))
     }
@@ -248,13 +248,13 @@ macro_rules! elements {
     ($($list:ident $method:ident),*) => {$(
         impl<O: Output> ser::$list for &mut Writer<O> {
             type Ok = ();
-            type Error = FormError;
+            type Error = CodecError;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), FormError> {
+            fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), CodecError> {
                 value.serialize(&mut **self)
             }
 
-            fn end(self) -> Result<(), FormError> {
+            fn end(self) -> Result<(), CodecError> {
                 Ok(())
             }
         }
@@ -279,7 +279,7 @@ struct Fields<'a, O: Output> {
 }
 
 impl<O: Output> Fields<'_, O> {
-    fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), FormError> {
+    fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), CodecError> {
         let writer = &mut *self.writer;
         let start = writer.bytes.end();
         value.serialize(&mut *writer)?;
@@ -318,7 +318,7 @@ impl<O: Output> Fields<'_, O> {
         if added_field.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX) {
             writer.trailer.append(&writer.bytes, start);
         } else if is_set {
-            return Err(FormError::NeedsCountedForm);
+            return Err(CodecError::NeedsFieldCounts);
         }
         writer.bytes.truncate(start);
         Ok(())
@@ -336,17 +336,17 @@ macro_rules! structures {
     ($($structure:ident),*) => {$(
         impl<O: Output> ser::$structure for Fields<'_, O> {
             type Ok = ();
-            type Error = FormError;
+            type Error = CodecError;
 
             fn serialize_field<T: Serialize + ?Sized>(
                 &mut self,
                 name: &'static str,
                 value: &T,
-            ) -> Result<(), FormError> {
+            ) -> Result<(), CodecError> {
                 self.field(name, value)
             }
 
-            fn end(self) -> Result<(), FormError> {
+            fn end(self) -> Result<(), CodecError> {
                 self.close();
                 Ok(())
             }

@@ -41,7 +41,7 @@ pub(crate) struct Roster {
 }
 
 /// Whether a family in a cap's list of families is still active.
-enum MemberState {
+enum CappedFamilyState {
     Active(LoadedFamily),
     /// The family has expired, but so recently that a delayed request, which was sent before the
     /// expiry, could still rotate it.
@@ -134,7 +134,7 @@ fn build_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
         }
 
         for IndexedFamily { created, family } in page {
-            if !matches!(member_state(rows, created, family)?, MemberState::Ended) {
+            if !matches!(member_state(rows, created, family)?, CappedFamilyState::Ended) {
                 roster.members.push((created, family));
             }
             check_budget(rows, Work::NONE)?;
@@ -151,14 +151,14 @@ fn member_state(
     rows: TenantRows<'_>,
     created: Position,
     family: FamilyId,
-) -> RowsResult<MemberState> {
+) -> RowsResult<CappedFamilyState> {
     let state = member_state_at(rows, created, family)?;
-    if let MemberState::Ended = state
+    if let CappedFamilyState::Ended = state
         && let Some(time_without_jump) = clock::without_doubted_jump(rows.tables, rows.now)?
-        && let MemberState::Active(_) =
+        && let CappedFamilyState::Active(_) =
             member_state_at(rows.tenant.rows(rows.tables, time_without_jump), created, family)?
     {
-        return Ok(MemberState::ExpiredByJump);
+        return Ok(CappedFamilyState::ExpiredByJump);
     }
     Ok(state)
 }
@@ -167,22 +167,22 @@ fn member_state_at(
     rows: TenantRows<'_>,
     created: Position,
     family: FamilyId,
-) -> RowsResult<MemberState> {
+) -> RowsResult<CappedFamilyState> {
     let loaded = super::load(rows, family)?;
     // A different creation position means that a newer family has reused the id.
     let Some(loaded) = loaded.filter(|loaded| loaded.row.created == created) else {
-        return Ok(MemberState::Ended);
+        return Ok(CappedFamilyState::Ended);
     };
 
     // A suspended family counts towards the cap, because it may be resumed.
     let loaded = loaded.without_suspension();
     Ok(match loaded.liveness(rows.now, rows.now) {
-        Liveness::Gone | Liveness::Revoked(_) => MemberState::Ended,
+        Liveness::Gone | Liveness::Revoked(_) => CappedFamilyState::Ended,
         Liveness::Expired { idle, .. } if idle.passed(limits::REQUEST_TTL, rows.now) => {
-            MemberState::Ended
+            CappedFamilyState::Ended
         }
-        Liveness::Expired { .. } => MemberState::RecentlyExpired(loaded),
-        Liveness::Active | Liveness::Suspended(_) => MemberState::Active(loaded),
+        Liveness::Expired { .. } => CappedFamilyState::RecentlyExpired(loaded),
+        Liveness::Active | Liveness::Suspended(_) => CappedFamilyState::Active(loaded),
     })
 }
 
@@ -212,23 +212,23 @@ fn enforce_cap(
         match member_state(rows, entry.0, entry.1)? {
             // Keep at most `max - 1` existing families, because the new family counts towards the
             // cap, too.
-            MemberState::Active(_) if active_count + 1 < max => {
+            CappedFamilyState::Active(_) if active_count + 1 < max => {
                 active_count += 1;
                 survivors.push(entry);
             }
-            MemberState::ExpiredByJump => survivors.push(entry),
-            MemberState::Active(_) if cap.policy == CapPolicy::Deny => {
+            CappedFamilyState::ExpiredByJump => survivors.push(entry),
+            CappedFamilyState::Active(_) if cap.policy == CapPolicy::Deny => {
                 return Err(Refusal::CapReached { max: cap.max }.into());
             }
-            MemberState::Active(loaded) => {
+            CappedFamilyState::Active(loaded) => {
                 write_cost += Work::written(loaded.bytes.len());
                 evicted.push((entry.1, loaded));
             }
-            MemberState::RecentlyExpired(loaded) => {
+            CappedFamilyState::RecentlyExpired(loaded) => {
                 write_cost += Work::written(loaded.bytes.len());
                 recently_expired.push((entry.1, loaded));
             }
-            MemberState::Ended => {}
+            CappedFamilyState::Ended => {}
         }
         check_budget(rows, write_cost)?;
     }
@@ -257,7 +257,7 @@ fn prune_roster(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
     let mut survivors = Vec::new();
     for entry in &roster.members {
         if rows.tables.is_spent()
-            || !matches!(member_state(rows, entry.0, entry.1)?, MemberState::Ended)
+            || !matches!(member_state(rows, entry.0, entry.1)?, CappedFamilyState::Ended)
         {
             survivors.push(*entry);
         }

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_grace_outlasts_the_recovery_from_an_outage() {
+    fn short_grace_is_extended_until_nodes_have_recovered_from_an_outage() {
         // The outage lasts from 0 s to 10 s. Each case is a grace, and the time at which it
         // expires.
         for (grace_s, end_s) in [(0, 0), (1, 13), (2, 14), (3, 14), (4, 14), (30, 40)] {
@@ -165,7 +165,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_spent_token_is_accepted_for_one_to_two_graces_of_uninterrupted_time(
+        fn spent_token_is_accepted_for_one_to_two_grace_periods_not_counting_interruptions(
             grace_ms in 0_u64..30,
             periods in prop::collection::vec((0_u64..200, 0_u64..40), 0..12),
         ) {

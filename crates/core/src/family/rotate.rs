@@ -37,14 +37,14 @@ use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
 /// A request to rotate a token, together with the time at which the request is evaluated.
-pub(crate) struct Presentation<'a> {
+pub(crate) struct RotationRequest<'a> {
     pub(crate) command: &'a Rotate,
     pub(crate) request: RequestName,
     /// The state machine's current time.
     pub(crate) now: UnixMs,
 }
 
-impl Presentation<'_> {
+impl RotationRequest<'_> {
     /// Returns when the token was first presented.
     fn presented_at(&self) -> UnixMs {
         self.now.minus(self.request.age)
@@ -52,7 +52,7 @@ impl Presentation<'_> {
 }
 
 /// The stored data that is needed to evaluate a presented token.
-pub(crate) struct RotationCase {
+pub(crate) struct RotationInputs {
     pub(crate) loaded: LoadedFamily,
     /// The presented token, resolved to its family and generation.
     pub(crate) token: PresentedToken,
@@ -67,9 +67,9 @@ pub(crate) struct RotationCase {
     grace_start: UnixMs,
 }
 
-impl RotationCase {
+impl RotationInputs {
     /// Compares the request's device and IP address with those stored in the family.
-    fn origin_match(&self, presentation: &Presentation<'_>) -> OriginMatch {
+    fn origin_match(&self, presentation: &RotationRequest<'_>) -> OriginMatch {
         let row = &self.loaded.row;
         let origin = &presentation.command.origin;
         let device = row.device.as_ref().zip(origin.device.as_ref());
@@ -125,9 +125,9 @@ pub(crate) enum RotationDecision {
 
 /// Decides the outcome of a refresh by the rotation table in docs/reference/tokens.md.
 pub(crate) fn apply_table(
-    case: &RotationCase,
+    case: &RotationInputs,
     tenant: &Tenant,
-    presentation: &Presentation<'_>,
+    presentation: &RotationRequest<'_>,
 ) -> RotationDecision {
     let row = &case.loaded.row;
     let command = presentation.command;
@@ -252,8 +252,8 @@ pub(crate) fn apply_table(
 /// Either the request gets the existing successor, or its own successor is accepted as an alias of
 /// the existing successor. Returns `None` if the presented token can't open the sealed successor.
 fn decide_for_sibling(
-    case: &RotationCase,
-    presentation: &Presentation<'_>,
+    case: &RotationInputs,
+    presentation: &RotationRequest<'_>,
     spent: &Spent,
     seal: &Bytes,
 ) -> Option<RotationDecision> {
@@ -291,16 +291,16 @@ pub(crate) fn satisfies_binding(bound: &Binding, proved: &Binding) -> bool {
 /// Returns whether the request is a retry of the rotation that spent this token. The request id is
 /// honoured only for [`REPLY_RETENTION`], so that an attacker can't resend a captured request
 /// later.
-fn is_retry(spent: &Spent, presentation: &Presentation<'_>) -> bool {
+fn is_retry(spent: &Spent, presentation: &RotationRequest<'_>) -> bool {
     spent.request == presentation.request.id
         && !spent.rotated_at.passed(REPLY_RETENTION, presentation.now)
 }
 
 /// Whether this request's id was already used to rotate another token of the family.
 fn reuses_request_id(
-    case: &RotationCase,
+    case: &RotationInputs,
     location: ChainLocation,
-    presentation: &Presentation<'_>,
+    presentation: &RotationRequest<'_>,
 ) -> bool {
     let ring = case.loaded.row.ring.iter().enumerate();
     let mut same_request = ring.filter(|(_, spent)| is_retry(spent, presentation));
@@ -309,9 +309,9 @@ fn reuses_request_id(
 }
 
 fn classify_reuse(
-    case: &RotationCase,
+    case: &RotationInputs,
     tenant: &Tenant,
-    presentation: &Presentation<'_>,
+    presentation: &RotationRequest<'_>,
     ring_entry: Option<(usize, &Spent)>,
 ) -> Reuse {
     // A reused token doesn't revoke its family in two cases: the tenant is in shadow mode, or the
@@ -358,8 +358,8 @@ fn check_rate_limit(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<Uni
 /// exist.
 pub(crate) fn decide(
     rows: TenantRows<'_>,
-    presentation: &Presentation<'_>,
-) -> RowsResult<(Option<RotationCase>, RotationDecision)> {
+    presentation: &RotationRequest<'_>,
+) -> RowsResult<(Option<RotationInputs>, RotationDecision)> {
     if let Err(violation) = presentation.command.check() {
         return Ok((None, RotationDecision::Refused(violation.into())));
     }
@@ -375,8 +375,10 @@ pub(crate) fn decide(
     };
     if has_expired
         && let Some(now) = clock::without_recent_jump(rows.tables, rows.now)?
-        && let theft @ (_, RotationDecision::Reuse(_)) =
-            decide_at(rows.tenant.rows(rows.tables, now), &Presentation { now, ..*presentation })?
+        && let theft @ (_, RotationDecision::Reuse(_)) = decide_at(
+            rows.tenant.rows(rows.tables, now),
+            &RotationRequest { now, ..*presentation },
+        )?
     {
         return Ok(theft);
     }
@@ -385,8 +387,8 @@ pub(crate) fn decide(
 
 fn decide_at(
     rows: TenantRows<'_>,
-    presentation: &Presentation<'_>,
-) -> RowsResult<(Option<RotationCase>, RotationDecision)> {
+    presentation: &RotationRequest<'_>,
+) -> RowsResult<(Option<RotationInputs>, RotationDecision)> {
     let found = opaque::resolve(rows, &presentation.command.token)?;
     let Some((token, loaded)) = found else {
         return Ok((None, RotationDecision::Refused(Refusal::NotFound)));
@@ -413,14 +415,14 @@ fn decide_at(
         head.made_at
     };
 
-    let case = RotationCase { loaded, token, existing_successor, is_late_retry, grace_start };
+    let case = RotationInputs { loaded, token, existing_successor, is_late_retry, grace_start };
     let decision = apply_table(&case, rows.tenant, presentation);
     Ok((Some(case), decision))
 }
 
 /// Builds the reply for a decision. `new_reply` creates a reply at the current position.
 pub(crate) fn build_reply(
-    case: Option<&RotationCase>,
+    case: Option<&RotationInputs>,
     decision: RotationDecision,
     new_reply: impl FnOnce(Result<Done, Refusal>) -> Reply,
 ) -> Reply {
@@ -472,7 +474,7 @@ pub(crate) fn rotate(
     request: RequestName,
     command: &Rotate,
 ) -> RowsResult<Reply> {
-    let presentation = Presentation { command, request, now: ctx.now };
+    let presentation = RotationRequest { command, request, now: ctx.now };
     let (mut case, decision) = decide(ctx.tenant_rows(tenant), &presentation)?;
     if let Some(case) = &mut case {
         apply_decision(ctx, tenant, &presentation, case, &decision)?;
@@ -484,8 +486,8 @@ pub(crate) fn rotate(
 fn apply_decision(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    presentation: &Presentation<'_>,
-    case: &mut RotationCase,
+    presentation: &RotationRequest<'_>,
+    case: &mut RotationInputs,
     decision: &RotationDecision,
 ) -> RowsResult<()> {
     let id = &tenant.id;
@@ -547,10 +549,10 @@ fn apply_decision(
 fn advance_head(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    presentation: &Presentation<'_>,
-    case: &mut RotationCase,
+    presentation: &RotationRequest<'_>,
+    case: &mut RotationInputs,
 ) -> RowsResult<()> {
-    let RotationCase { loaded, token, .. } = case;
+    let RotationInputs { loaded, token, .. } = case;
     let row = &mut loaded.row;
     let now = ctx.now;
     assert_eq!(loaded.revoked, None, "a revoked family can't rotate");
@@ -603,10 +605,10 @@ fn advance_head(
 fn adopt(
     ctx: &mut Context<'_>,
     id: &TenantId,
-    presentation: &Presentation<'_>,
-    case: &mut RotationCase,
+    presentation: &RotationRequest<'_>,
+    case: &mut RotationInputs,
 ) -> RowsResult<()> {
-    let RotationCase { loaded, token, .. } = case;
+    let RotationInputs { loaded, token, .. } = case;
     assert_eq!(loaded.revoked, None, "a revoked family can't adopt a token");
 
     let family = token.family;

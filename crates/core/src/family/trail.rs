@@ -34,12 +34,12 @@ use crate::tables::digest::bytes_digest;
 use crate::tenant::TenantRows;
 
 /// The number of consecutive rotations that one [`TrailPage`] can record.
-const PAGE_LEN: u64 = 16;
+const ROTATIONS_PER_PAGE: u64 = 16;
 /// The bytes that are stored for each past rotation: four for the hash of its request id, and four
 /// for the milliseconds until the next rotation.
-const MARK_BYTES: usize = 8;
+const TRAIL_ENTRY_BYTES: usize = 8;
 
-/// The request hashes and times of up to [`PAGE_LEN`] consecutive rotations, oldest first.
+/// The request hashes and times of up to [`ROTATIONS_PER_PAGE`] consecutive rotations, oldest first.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TrailPage {
     /// The time of the first rotation after those in this page. The page stores only intervals, so
@@ -56,7 +56,7 @@ impl TrailPage {
     /// Returns the request hash and the time of one rotation. `offset` counts backwards, so 0 is
     /// the newest rotation in the page.
     fn rotation(&self, offset: usize) -> Option<([u8; 4], UnixMs)> {
-        let marks = self.marks.as_chunks::<MARK_BYTES>().0.iter().rev();
+        let marks = self.marks.as_chunks::<TRAIL_ENTRY_BYTES>().0.iter().rev();
         let mut rotations = marks.scan(self.followed_at, |at, &[a, b, c, d, interval @ ..]| {
             *at = at.minus(DurationMs(u32::from_le_bytes(interval).into()));
             Some(([a, b, c, d], *at))
@@ -102,7 +102,7 @@ pub(super) fn extend(
     let marks = Bytes::from(
         [&earlier_marks[..], &hash_request_id(evicted.request), &interval.to_le_bytes()].concat(),
     );
-    if generation % PAGE_LEN < PAGE_LEN - 1 {
+    if generation % ROTATIONS_PER_PAGE < ROTATIONS_PER_PAGE - 1 {
         row.links.trail = marks;
         return Ok(());
     }
@@ -110,7 +110,7 @@ pub(super) fn extend(
     // This rotation is the last of its page. Move the collected request hashes out of the family's
     // row, into a row of their own.
     let page = TrailPage { followed_at: oldest_in_ring.rotated_at, marks };
-    let key = keys::trail_page(id, family, generation / PAGE_LEN);
+    let key = keys::trail_page(id, family, generation / ROTATIONS_PER_PAGE);
     expiry::write(ctx, key, &page, page.forgotten_at())
 }
 
@@ -131,8 +131,8 @@ pub(super) fn contains(
         return Ok(false);
     }
 
-    let page_number = generation / PAGE_LEN;
-    let last_in_page = page_number * PAGE_LEN + (PAGE_LEN - 1);
+    let page_number = generation / ROTATIONS_PER_PAGE;
+    let last_in_page = page_number * ROTATIONS_PER_PAGE + (ROTATIONS_PER_PAGE - 1);
     // Rotations that don't fill a whole page yet are stored in the family's row, instead of in a
     // separate row.
     let page = if last_in_page > newest {

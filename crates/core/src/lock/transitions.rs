@@ -13,7 +13,7 @@ use crate::planted::Fault;
 use crate::reply::{Done, Granted, LeaseNotice, Reply};
 use crate::request;
 use crate::rows::keys;
-use crate::tables::{Pages, RowsResult};
+use crate::tables::{PagedScan, RowsResult};
 
 /// The number of waiters to read at a time when searching for the next holder. The search may have
 /// to skip waiters that have timed out, but have not been removed yet.
@@ -106,7 +106,7 @@ impl<'a> LoadedLock<'a> {
         }
 
         let waiter_key = |position| keys::lock_waiter(self.id, self.name, Position(position));
-        let mut waiters = Pages::new((waiter_key(0), waiter_key(u64::MAX)), WAITER_PAGE_ROWS);
+        let mut waiters = PagedScan::new((waiter_key(0), waiter_key(u64::MAX)), WAITER_PAGE_ROWS);
         while let Some(page) = waiters.next(ctx.tables)? {
             for (key, bytes) in &page {
                 let waiter: Waiter = decode_row(bytes)?;

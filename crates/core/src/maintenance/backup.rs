@@ -28,7 +28,7 @@
 //! on locks ([`Plan::keep`]).
 //!
 //! Credentials stay valid, because no program could call the new cluster without them. The
-//! [`Survey`] lists them, and the operator can choose to revoke them
+//! [`BackupSummary`] lists them, and the operator can choose to revoke them
 //! ([`Plan::revokes_credentials`]).
 //!
 //! Like the whole crate, this module does no I/O. The caller provides the time and the ids, and is
@@ -57,7 +57,7 @@ use crate::rows::keys::{self, kind};
 use crate::rows::meta::Meta;
 use crate::signals::tracked;
 use crate::tables::digest::row_digest;
-use crate::tables::{Pages, Tables, TablesError};
+use crate::tables::{PagedScan, Tables, TablesError};
 use crate::tenant::{self, Restored, TenantRow};
 
 pub use credentials::{Credential, CredentialKind};
@@ -135,7 +135,7 @@ pub(crate) fn keep_if_target_kept(key: &[u8], value: &Bytes) -> Result<Option<By
 
 /// A summary of a backup's content, built by decoding one row at a time.
 #[derive(Debug, Default)]
-pub struct Survey {
+pub struct BackupSummary {
     /// Number of rows by kind.
     pub kinds: BTreeMap<&'static str, u64>,
     /// The ids of the tenants.
@@ -155,7 +155,7 @@ pub struct Survey {
     permanent_counts: BTreeMap<(TenantId, RecordKind), u64>,
 }
 
-impl Survey {
+impl BackupSummary {
     /// Validates one row of the backup, and adds it to the summary.
     ///
     /// # Errors
@@ -248,7 +248,11 @@ const CLOCK_BEHIND_MAX: DurationMs = DurationMs::from_secs(10);
 ///
 /// # Errors
 /// [`RestoreError`].
-pub fn check_restorable(header: &Header, survey: &Survey, plan: &Plan) -> Result<(), RestoreError> {
+pub fn check_restorable(
+    header: &Header,
+    survey: &BackupSummary,
+    plan: &Plan,
+) -> Result<(), RestoreError> {
     let new = Position::new(plan.base, plan.index, 0);
     let old = header.meta.position;
     if new <= old || plan.base <= header.meta.base {
@@ -265,9 +269,9 @@ pub fn check_restorable(header: &Header, survey: &Survey, plan: &Plan) -> Result
 }
 
 /// Discards the replies and events of a restore. Watchers learn of the restore from the feed.
-struct NoReplies;
+struct DiscardedReplies;
 
-impl Replies for NoReplies {
+impl Replies for DiscardedReplies {
     fn wants_replies(&self) -> bool {
         false
     }
@@ -283,7 +287,7 @@ impl Replies for NoReplies {
 pub fn restore(
     tables: &mut dyn Tables,
     header: &Header,
-    survey: &Survey,
+    survey: &BackupSummary,
     plan: &Plan,
 ) -> Result<Meta, RestoreError> {
     check_restorable(header, survey, plan)?;
@@ -298,7 +302,7 @@ pub fn restore(
     let level = level::in_force(tables)?;
     let mut ctx = Context {
         tables,
-        replies: &mut NoReplies,
+        replies: &mut DiscardedReplies,
         tenants: &mut TenantCache::new(),
         rows_digest: &mut meta.rows,
         now: meta.clock,
@@ -321,7 +325,7 @@ pub fn restore(
         credentials::revoke_all(&mut ctx)?;
     }
 
-    let mut tenants = Pages::new(keys::all(kind::TENANT), PAGE_ROWS);
+    let mut tenants = PagedScan::new(keys::all(kind::TENANT), PAGE_ROWS);
     while let Some(page) = tenants.next(ctx.tables)? {
         for (key, row) in &page {
             let Some(id) = keys::parse_tenant(key) else { continue };
@@ -336,7 +340,7 @@ fn mark_restored(
     ctx: &mut Context<'_>,
     id: &TenantId,
     tenant: TenantRow,
-    survey: &Survey,
+    survey: &BackupSummary,
     plan: &Plan,
 ) -> Result<(), TablesError> {
     let kept = plan.keep.contains(id);

@@ -35,7 +35,7 @@ use crate::revocation::predicate::Predicate;
 use crate::rows::keys::{self, kind};
 use crate::session::SessionRow;
 use crate::signals::issuer::Issuer;
-use crate::tables::{Pages, ReadTables, RowsResult};
+use crate::tables::{PagedScan, ReadTables, RowsResult};
 use crate::tenant::{self, TenantRow};
 
 /// The number of rows per scan.
@@ -443,7 +443,7 @@ fn for_each_row(
     range: (Vec<u8>, Vec<u8>),
     mut visit: impl FnMut(&mut Context<'_>, &Bytes, &Bytes) -> RowsResult<()>,
 ) -> RowsResult<()> {
-    let mut pages = Pages::new(range, PAGE_ROWS);
+    let mut pages = PagedScan::new(range, PAGE_ROWS);
     while let Some(page) = pages.next(ctx.tables)? {
         for (key, bytes) in &page {
             if !tenant::is_leftover(ctx, key)? {

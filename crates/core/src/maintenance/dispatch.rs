@@ -13,7 +13,7 @@ use crate::context::expiry::VisitResult;
 use crate::ids::Position;
 use crate::maintenance::backup;
 use crate::maintenance::clock_correction::{ClockCorrection, change};
-use crate::maintenance::personal_data::{Candidate, Remainder, rows as personal};
+use crate::maintenance::personal_data::{Candidate, RowErasureAction, rows as personal};
 use crate::rows::keys::{self, kind};
 use crate::rows::kinds::every_kind;
 use crate::tables::{ReadTables, RowsResult, TablesError};
@@ -78,11 +78,11 @@ macro_rules! is_personal {
 }
 
 macro_rules! remainder {
-    ([nobody] $value:tt ($($argument:ident)*)) => { Ok(Remainder::Unchanged) };
-    ([shown $found:ident] $value:tt ($($argument:ident)*)) => { Ok(Remainder::Unchanged) };
+    ([nobody] $value:tt ($($argument:ident)*)) => { Ok(RowErasureAction::Unchanged) };
+    ([shown $found:ident] $value:tt ($($argument:ident)*)) => { Ok(RowErasureAction::Unchanged) };
     ([named |$row:ident| $position:expr] [$type:ty] ($ctx:ident $found:ident $cutoff:ident)) => {{
         let $row: $type = decode_row($found.bytes)?;
-        Ok(if $position < $cutoff { Remainder::Nothing } else { Remainder::Unchanged })
+        Ok(if $position < $cutoff { RowErasureAction::Remove } else { RowErasureAction::Unchanged })
     }};
     ([by $found:ident $left:ident] $value:tt ($($argument:ident)*)) => {
         personal::$left($($argument),*)
@@ -187,10 +187,10 @@ macro_rules! dispatch {
             ctx: &mut Context<'_>,
             row: Candidate<'_>,
             cutoff: Position,
-        ) -> RowsResult<Remainder> {
+        ) -> RowsResult<RowErasureAction> {
             match row.key[0] {
                 $(kind::$name => remainder!($person $value (ctx row cutoff)),)*
-                _ => Ok(Remainder::Unchanged),
+                _ => Ok(RowErasureAction::Unchanged),
             }
         }
 

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_sorted_and_map_to_names_and_ranges() {
+    fn row_kinds_are_sorted_and_each_has_a_name_and_a_key_range() {
         assert!(KINDS.is_sorted_by(|(a, _), (b, _)| a < b));
         for (kind, name) in KINDS {
             assert_eq!(kind_name(&[*kind, 0, 0]), *name);

@@ -206,15 +206,15 @@ pub(crate) struct Candidate<'a> {
 }
 
 /// The result of erasing a subject's data from one row.
-pub(crate) enum Remainder {
+pub(crate) enum RowErasureAction {
     /// The row stays as it is, because it is newer than the cutoff or expires soon.
     Unchanged,
     /// The caller must remove the row.
-    Nothing,
+    Remove,
     /// The handler has already removed the row and its index entries.
     AlreadyRemoved,
     /// The caller must replace the row with this anonymized value.
-    Row(Vec<u8>),
+    Replace(Vec<u8>),
 }
 
 /// Erases the subject's data from a row that is older than the cutoff. Returns whether it did.
@@ -224,13 +224,13 @@ fn erase_row(
     cutoff: Position,
 ) -> Result<bool, TablesError> {
     match dispatch::erase(ctx, row, cutoff)? {
-        Remainder::Unchanged => return Ok(false),
-        Remainder::AlreadyRemoved => {}
-        Remainder::Nothing => {
+        RowErasureAction::Unchanged => return Ok(false),
+        RowErasureAction::AlreadyRemoved => {}
+        RowErasureAction::Remove => {
             rows::remove_from_index(ctx, row.key, row.bytes)?;
             ctx.delete(row.key, row.bytes);
         }
-        Remainder::Row(redacted) => {
+        RowErasureAction::Replace(redacted) => {
             let before = indexed_names(ctx.tables, row.key, row.bytes)?;
             let after = indexed_names(ctx.tables, row.key, &redacted)?;
             subject_index::update(ctx, row.key, &before, &after)?;

@@ -28,7 +28,7 @@ use crate::reply::{Done, LeaseNotice, Refusal};
 use crate::revocation::{self, feed};
 use crate::rows::keys::{self, kind};
 use crate::signals::tracked;
-use crate::tables::{Pages, RowsResult};
+use crate::tables::{PagedScan, RowsResult};
 use crate::tenant::{self, DeletedTenant, Restored, Tenant};
 
 /// The row kinds that are removed as soon as a deletion begins, so that background tasks stop
@@ -117,7 +117,7 @@ fn begin_deletion(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
     identity::withdraw_grants_in(ctx, id)?;
 
     for kind in KINDS_REMOVED_FIRST {
-        let mut pages = Pages::new(keys::tenant_range(kind, id), PAGE_ROWS);
+        let mut pages = PagedScan::new(keys::tenant_range(kind, id), PAGE_ROWS);
         while let Some(page) = pages.next(ctx.tables)? {
             page.iter().for_each(|(key, value)| ctx.delete(key, value));
         }

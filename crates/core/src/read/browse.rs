@@ -3,9 +3,9 @@
 //! The queries use only indexes that the state machine maintains anyway. Each call reads a small
 //! number of rows, so that the caller can throttle a long listing.
 
-mod endings;
 mod names;
 mod newest;
+mod revocations;
 mod web_sessions;
 
 use crate::codec::read_rows;
@@ -20,9 +20,11 @@ use crate::tables::ReadTables;
 use crate::tenant::Tenant;
 
 pub use crate::revocation::last_logout;
-pub use endings::{Ending, EndingTarget, NewestEndings, subject_suspension, suspensions};
 pub use names::{NameSearch, clients};
 use newest::ReverseScan;
+pub use revocations::{
+    AffectedLogins, RevocationListing, RevocationOrSuspension, subject_suspension, suspensions,
+};
 pub use web_sessions::{WebSession, WebSessionStore, web_sessions};
 
 /// Lists logins, the newest first.

@@ -28,7 +28,7 @@ use crate::read::{DecodedTenants, TenantSnapshot};
 use crate::reply::{ActiveLogins, RevokedBy};
 use crate::revocation::predicate::Predicate;
 use crate::revocation::suspension;
-use crate::revocation::sweep::{Candidates, can_match_sessions};
+use crate::revocation::sweep::{CandidateSource, can_match_sessions};
 use crate::rows::keys::{self, index, kind};
 use crate::tables::digest::bytes_digest;
 use crate::tables::{ReadTables, RowsResult, TablesError};
@@ -69,7 +69,7 @@ pub struct LoginCounter {
 /// A range of families or sessions that must be evaluated again, with the cursor of its scan.
 struct PendingScan {
     tenant: TenantId,
-    source: Candidates,
+    source: CandidateSource,
     kind: u8,
     after: Option<Vec<u8>>,
 }
@@ -284,8 +284,9 @@ impl LoginCounter {
             kind::GRANT_CUT => {
                 let grant = keys::parse_name(&key).map(|(_, grant)| grant);
                 let index = grant.map(|name| keys::family_index(&id, index::GRANT, &[name]));
-                self.scans
-                    .extend(index.map(|index| PendingScan::new(&id, Candidates::Index(index))));
+                self.scans.extend(
+                    index.map(|index| PendingScan::new(&id, CandidateSource::Index(index))),
+                );
             }
             _ => {
                 // The row is a cutoff, a required reauthentication or a suspension.
@@ -300,19 +301,20 @@ impl LoginCounter {
     /// Queues scans of all families and sessions with the subject, client, device and session in
     /// `matching`. The scans may cover additional rows.
     fn queue_scans(&mut self, id: &TenantId, matching: &Criteria) {
-        self.scans.push_back(PendingScan::new(id, Candidates::for_families(id, matching)));
+        self.scans.push_back(PendingScan::new(id, CandidateSource::for_families(id, matching)));
 
         if let Some(session) = &matching.session {
             self.pending_keys.insert(keys::session(id, session));
         } else if can_match_sessions(matching) {
-            let source = Candidates::for_sessions(id, matching);
-            let is_full_scan =
-                |scan: &PendingScan| matches!(scan.source, Candidates::All) && scan.tenant == *id;
+            let source = CandidateSource::for_sessions(id, matching);
+            let is_full_scan = |scan: &PendingScan| {
+                matches!(scan.source, CandidateSource::All) && scan.tenant == *id
+            };
             let is_unstarted =
                 |scan: &PendingScan| scan.kind == kind::SESSION && scan.after.is_none();
             // Don't queue a scan of all the tenant's sessions if such a scan is already waiting to
             // start.
-            if !matches!(source, Candidates::All)
+            if !matches!(source, CandidateSource::All)
                 || !self.scans.iter().any(|pending| is_full_scan(pending) && is_unstarted(pending))
             {
                 self.scans
@@ -402,7 +404,8 @@ impl LoginCounter {
         // suspension has already queued the session's families for a recount.
         if old.is_some() && old != new {
             let bound_families = keys::family_index(rows.id(), index::SESSION, &[name.as_str()]);
-            self.scans.push_back(PendingScan::new(rows.id(), Candidates::Index(bound_families)));
+            self.scans
+                .push_back(PendingScan::new(rows.id(), CandidateSource::Index(bound_families)));
         }
         Ok(())
     }
@@ -410,7 +413,7 @@ impl LoginCounter {
 
 impl PendingScan {
     /// Creates a scan over all families in `source`.
-    fn new(tenant: &TenantId, source: Candidates) -> Self {
+    fn new(tenant: &TenantId, source: CandidateSource) -> Self {
         Self { tenant: tenant.clone(), source, kind: kind::FAMILY, after: None }
     }
 }

@@ -9,7 +9,7 @@ use crate::maintenance::personal_data::backfill;
 use crate::record::{RecordRow, delete, logins};
 use crate::reply::MatchCount;
 use crate::revocation::roots::{self, Roots};
-use crate::revocation::view::{LoginCounter, MatchScope};
+use crate::revocation::view::{LoginMatchCounter, MatchScope};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
@@ -29,16 +29,16 @@ pub struct MatchCounter {
     /// Whether the revocation is a logout of all users, which affects only the records that are
     /// logins.
     all_users: bool,
-    logins: LoginCounter,
+    logins: LoginMatchCounter,
     /// The running count; `None` until families and sessions have been counted.
     count: Option<MatchCount>,
     /// A stack of the row kinds that remain to be counted. The last element is the current kind.
     kinds: Vec<u8>,
-    progress: KindProgress,
+    progress: RowKindScanProgress,
 }
 
 #[derive(Debug, Clone, Default)]
-struct KindProgress {
+struct RowKindScanProgress {
     /// The key prefix of the subject index entries to scan, or `None` to scan all the tenant's rows
     /// of this kind. It is chosen once, before the first page.
     index: Option<Vec<u8>>,
@@ -59,8 +59,8 @@ impl MatchCounter {
             _ => vec![kind::RECORD],
         };
 
-        let logins = LoginCounter::new(matching.clone(), scope);
-        let progress = KindProgress::default();
+        let logins = LoginMatchCounter::new(matching.clone(), scope);
+        let progress = RowKindScanProgress::default();
         Self { matching, all_users: false, logins, count: None, kinds, progress }
     }
 
@@ -96,11 +96,11 @@ impl MatchCounter {
         for _ in 0..rows_max.div_ceil(PAGE_ROWS).max(1) {
             let Some(&kind) = self.kinds.last() else { break };
             let is_complete = self.count_page(loaded_tenant.rows(tables, now), kind, &mut count)?;
-            let KindProgress { rows, bytes, .. } = self.progress;
+            let RowKindScanProgress { rows, bytes, .. } = self.progress;
             if is_complete || rows > limits::COUNT_EXACT_MAX || bytes > KIND_BYTES_MAX {
                 count.others_exact &= is_complete;
                 self.kinds.pop();
-                self.progress = KindProgress::default();
+                self.progress = RowKindScanProgress::default();
             }
             if tables.is_spent() {
                 break;

@@ -32,7 +32,7 @@ pub(crate) struct Misses {
 
 /// The guesser and limits of an admitted lookup, which [`record_miss`] needs if the lookup fails.
 #[derive(Clone, Copy)]
-pub(crate) struct AttemptGuard<'a> {
+pub(crate) struct AdmittedLookup<'a> {
     limits: AttemptLimits,
     guesser: &'a KeyDigest,
 }
@@ -43,7 +43,7 @@ pub(crate) fn check_limits<'a>(
     rows: TenantRows<'_>,
     kind: &RecordKind,
     guesser: Option<&'a KeyDigest>,
-) -> Result<Option<AttemptGuard<'a>>, Error> {
+) -> Result<Option<AdmittedLookup<'a>>, Error> {
     let TenantRows { tables, now, .. } = rows;
     let id = rows.id();
     let Some(limits) = kind::settings(tables, id, kind)?.attempts else { return Ok(None) };
@@ -63,7 +63,7 @@ pub(crate) fn check_limits<'a>(
 
     match delay {
         Some(retry_after) => Err(Refusal::AttemptsExceeded { retry_after }.into()),
-        None => Ok(Some(AttemptGuard { limits, guesser })),
+        None => Ok(Some(AdmittedLookup { limits, guesser })),
     }
 }
 
@@ -72,9 +72,9 @@ pub(crate) fn record_miss(
     ctx: &mut Context<'_>,
     id: &TenantId,
     kind: &RecordKind,
-    guard: Option<AttemptGuard<'_>>,
+    guard: Option<AdmittedLookup<'_>>,
 ) -> RowsResult<()> {
-    let Some(AttemptGuard { limits, guesser }) = guard else { return Ok(()) };
+    let Some(AdmittedLookup { limits, guesser }) = guard else { return Ok(()) };
     for scope in [Some(guesser), None] {
         let key = keys::record::attempts(id, kind, scope);
         let earlier: Option<Misses> = read_row(ctx.tables, &key)?;

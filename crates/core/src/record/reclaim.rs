@@ -12,7 +12,7 @@ use crate::tables::RowsResult;
 
 /// The number of rows that the sweep read and removed for one record or one bulk deletion.
 #[derive(Default)]
-pub(crate) struct Visit {
+pub(crate) struct SweepCounts {
     /// The number of records that were read on behalf of a bulk deletion. The row that was due in
     /// the sweep is not counted.
     pub(crate) scanned: u32,
@@ -22,7 +22,7 @@ pub(crate) struct Visit {
 
 /// Sweeps the record or bulk deletion whose row key is `target`. `entry` is the key of the row's
 /// entry in the expiry index, which has become due.
-pub(crate) fn visit(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
+pub(crate) fn visit(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<SweepCounts> {
     match target[0] {
         kind::RECORD => reclaim_record(ctx, entry, target),
         _ => sweep_cut(ctx, entry, target),
@@ -30,7 +30,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsR
 }
 
 /// Removes a record whose entry in the expiry index is due. Each record has exactly one such entry.
-fn reclaim_record(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
+fn reclaim_record(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<SweepCounts> {
     let (id, kind, key) =
         keys::record::parse_record(target).expect("the key is a record's row key");
     let bytes = ctx.tables.get(target)?;
@@ -45,17 +45,17 @@ fn reclaim_record(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsRes
         // release repairs the index.
         ctx.remove(entry)?;
         expected_entry.map_or(Ok(()), |expected_entry| ctx.write(expected_entry, &()))?;
-        return Ok(Visit::default());
+        return Ok(SweepCounts::default());
     };
 
     let path = RecordPath { id: &id, kind: &kind, key: &key };
     super::write(ctx, path, Some((&bytes, &row)), None)?;
-    Ok(Visit { scanned: 0, reclaimed: 1 })
+    Ok(SweepCounts { scanned: 0, reclaimed: 1 })
 }
 
 /// Removes one batch of the records that a bulk deletion covers. Schedules another visit if records
 /// remain, and otherwise removes the deletion's own row.
-fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<Visit> {
+fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<SweepCounts> {
     let entry_value = ctx.tables.get(entry)?;
     if let Some(entry_value) = &entry_value {
         ctx.delete(entry, entry_value);
@@ -74,7 +74,7 @@ fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<V
         from = keys::successor(&keys::record::index_entry(&id, &kind, &index, swept));
     }
 
-    let mut visit = Visit::default();
+    let mut visit = SweepCounts::default();
     let entries = ctx.tables.scan(&from, &to, limits::CUT_ROWS_MAX as usize)?;
     let mut has_more = entries.len() == limits::CUT_ROWS_MAX as usize;
     for (entry, _) in &entries {

@@ -6,7 +6,7 @@ use crate::ids::{KeyDigest, RecordKind, UnixMs};
 use crate::limits;
 use crate::reply::{RecordPage, RecordView, Refusal};
 use crate::rows::keys;
-use crate::tables::{Pages, RowsResult};
+use crate::tables::{PagedScan, RowsResult};
 use crate::tenant::TenantRows;
 
 /// A function that loads one record for a lookup by index key, or returns `None` to omit the
@@ -106,7 +106,7 @@ pub(crate) fn page(
     let mut page = RecordPage::default();
     let mut bytes = 0;
     let mut scanned = 0;
-    let mut pages = Pages::new((from, to), rows_max.clamp(1, limits::FIND_ROWS_MAX));
+    let mut pages = PagedScan::new((from, to), rows_max.clamp(1, limits::FIND_ROWS_MAX));
     while let Some(entries) = pages.next(rows.tables)? {
         for (entry, _) in &entries {
             let Some(key) = keys::record::indexed_key(entry) else { continue };

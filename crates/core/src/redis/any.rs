@@ -1,6 +1,6 @@
 //! Commands on keys of any type.
 
-use super::draft::{CommandResult, Draft, Runnable};
+use super::draft::{CommandResult, Draft, RunnableCommand};
 use crate::command::{AnyCommand, EndChange, EndWhen, RedisError};
 use crate::ids::UnixMs;
 use crate::reply::RedisAnswer;
@@ -17,7 +17,7 @@ pub(super) fn should_replace_expiry(when: EndWhen, old: Option<UnixMs>, new: Uni
     }
 }
 
-impl Runnable for AnyCommand {
+impl RunnableCommand for AnyCommand {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Count { names } => {

@@ -41,7 +41,7 @@ pub(crate) fn run(
 
     let mut work = Work::NONE;
     let plan_result = plan_changes(ctx, rows, command, &mut work);
-    if let Ok(Plan { flushed: Some(all_databases), .. }) = plan_result {
+    if let Ok(PlannedBatch { flushed: Some(all_databases), .. }) = plan_result {
         if all_databases {
             flush::begin_all(ctx, &tenant.id)?
         } else {
@@ -50,7 +50,12 @@ pub(crate) fn run(
     }
 
     let outcome = match plan_result {
-        Ok(Plan { replies, notices, changes: OwnedChanges { keys, unreadable, late }, .. }) => {
+        Ok(PlannedBatch {
+            replies,
+            notices,
+            changes: OwnedChanges { keys, unreadable, late },
+            ..
+        }) => {
             write::write_changes(ctx, &tenant.id, command.db, &command.owner_rules, keys)?;
             notices
                 .into_iter()
@@ -75,7 +80,7 @@ pub(crate) fn run(
 
 /// The replies and pending changes of the Redis commands that fit in one log entry.
 #[derive(Default)]
-struct Plan {
+struct PlannedBatch {
     replies: Vec<RedisAnswer>,
     /// `Some(true)` if the commands included `FLUSHALL`, `Some(false)` if they only included
     /// `FLUSHDB`, and `None` if they flushed nothing.
@@ -95,7 +100,7 @@ fn plan_changes(
     rows: DatabaseRows<'_>,
     command: &RunKeys,
     work: &mut Work,
-) -> Result<Plan, CommandAbort> {
+) -> Result<PlannedBatch, CommandAbort> {
     // Stop a long pipeline at the soft limit, so that it doesn't starve other requests. Its
     // remaining commands run in a later log entry.
     let (hard_limit, soft_limit) = match (ctx.level >= Level::OF_BUDGETS, command.whole) {
@@ -123,7 +128,7 @@ fn plan_changes(
             (true, true, true) => return Err(RedisError::TooCostly.into()),
             // The batch's reads or replies are too large, and it can't be retried with fewer
             // commands.
-            (true, true, false) => return Ok(Plan::default()),
+            (true, true, false) => return Ok(PlannedBatch::default()),
             // The draft contains changes of the Redis command that exceeded the limit. Discard the
             // draft, and run only the preceding commands again.
             (true, false, _) => continue,
@@ -135,7 +140,7 @@ fn plan_changes(
             draft.assign_owners(&command.owners);
             let (flushed, keys) = draft.into_changes();
             let changes = OwnedChanges { keys, ..OwnedChanges::default() };
-            return Ok(Plan { replies, flushed, changes, notices });
+            return Ok(PlannedBatch { replies, flushed, changes, notices });
         }
 
         // Determine the owner of each changed key from the key's final value.
@@ -169,7 +174,7 @@ fn plan_changes(
                 &steps[..if budget.is_spent() { 1 } else { steps.len() / 2 }]
             }
             assignment_result => {
-                return assignment_result.map(|changes| Plan {
+                return assignment_result.map(|changes| PlannedBatch {
                     replies,
                     flushed,
                     changes,

@@ -154,7 +154,7 @@ impl From<TablesError> for CommandAbort {
 pub(super) type CommandResult = Result<RedisAnswer, CommandAbort>;
 
 /// A group of Redis commands that can run on a draft.
-pub(super) trait Runnable {
+pub(super) trait RunnableCommand {
     /// Runs the command on the draft `keys`, and returns its reply.
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult;
 }

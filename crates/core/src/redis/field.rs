@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::any::should_replace_expiry;
 use super::collection::{Member, Members};
-use super::draft::{CommandAbort, CommandResult, Draft, Runnable};
+use super::draft::{CommandAbort, CommandResult, Draft, RunnableCommand};
 use super::hash::reply_for_each;
 use super::row::KeyEnd;
 use super::row::KeyType::Hash;
@@ -82,7 +82,7 @@ fn field_expiry(field: &Member) -> Option<UnixMs> {
     (field.number > 0).then_some(UnixMs(field.number))
 }
 
-impl Runnable for FieldCommand {
+impl RunnableCommand for FieldCommand {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         match self {
             Self::Time { name, fields, is_left, in_seconds } => {

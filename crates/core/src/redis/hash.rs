@@ -3,14 +3,14 @@
 use bytes::Bytes;
 
 use super::collection::Member;
-use super::draft::{CommandAbort, CommandResult, Draft, Runnable};
+use super::draft::{CommandAbort, CommandResult, Draft, RunnableCommand};
 use super::number::add_float;
 use super::row::KeyType::Hash;
 use crate::budget::Work;
 use crate::command::{HashCommand, MemberScan, RedisError, integer};
 use crate::reply::RedisAnswer;
 
-impl Runnable for HashCommand {
+impl RunnableCommand for HashCommand {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Get { name, field } => RedisAnswer::text(keys.members(name, Hash)?.value(field)?),

@@ -108,7 +108,7 @@ mod tests {
     use crate::tables::MemTables;
 
     #[test]
-    fn head_decodes_every_field_except_the_value() {
+    fn key_metadata_is_decoded_correctly_when_the_value_is_skipped() {
         let one = Bytes::from("one");
         let two = Bytes::from("two");
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::collection::Members;
-use super::draft::{CommandAbort, CommandResult, Draft, Runnable};
+use super::draft::{CommandAbort, CommandResult, Draft, RunnableCommand};
 use super::row::KeyType::List;
 use crate::command::{ListCommand, RedisError};
 use crate::reply::RedisAnswer;
@@ -66,7 +66,7 @@ fn find_indexes(
     Ok(found)
 }
 
-impl Runnable for ListCommand {
+impl RunnableCommand for ListCommand {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Count { name } => RedisAnswer::count(keys.members(name, List)?.len()?),

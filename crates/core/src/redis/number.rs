@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn indexes_match_a_fisher_yates_shuffle() {
+    fn lazily_drawn_random_indexes_equal_a_full_fisher_yates_shuffle() {
         for seed in 0..100 {
             // Shuffle eagerly with the same seed, to get the expected order.
             let mut all = Vec::from_iter(0..9);

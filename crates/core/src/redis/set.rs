@@ -4,14 +4,14 @@ use bytes::Bytes;
 
 use super::collection::{Member, Members};
 use super::combine::combine_sets;
-use super::draft::{CommandAbort, CommandResult, Draft, Runnable};
+use super::draft::{CommandAbort, CommandResult, Draft, RunnableCommand};
 use super::hash::{name_replies, reply_for_each, scan_reply};
 use super::row::KeyType::Set;
 use super::row::KeyValue;
 use crate::command::{Combination, MemberScan, SetCommand};
 use crate::reply::RedisAnswer;
 
-impl Runnable for SetCommand {
+impl RunnableCommand for SetCommand {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Members { name } => {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::collection::{Member, Members, decode_score, encode_score};
 use super::combine::combine_sorted_sets;
-use super::draft::{CommandAbort, CommandResult, Draft, Runnable};
+use super::draft::{CommandAbort, CommandResult, Draft, RunnableCommand};
 use super::hash::{reply_for_each, scan_reply};
 use super::list::resolve_range;
 use super::row::KeyType::Sorted;
@@ -18,7 +18,7 @@ use crate::reply::{RedisAnswer, format_float};
 type ScoredMembers = Vec<(Bytes, f64)>;
 
 /// The members that a range selects, in ascending score order.
-enum Selection {
+enum SelectedMembers {
     Ranks(Range<usize>),
     /// The result of selecting a range of member names in a sorted set whose scores differ. Such
     /// members need not be adjacent in score order, so they are listed individually.
@@ -64,9 +64,9 @@ fn select(
     bounds: &SortedSpan,
     sorted: &Members<'_>,
     reverse: bool,
-) -> Result<Selection, CommandAbort> {
+) -> Result<SelectedMembers, CommandAbort> {
     let len = sorted.len()?;
-    Ok(Selection::Ranks(match bounds {
+    Ok(SelectedMembers::Ranks(match bounds {
         SortedSpan::Nothing => 0..0,
         SortedSpan::Ranks(from, to) => mirrored(resolve_range(*from, *to, len), len, reverse),
         SortedSpan::Scores(from, to) => ranks_between((from, to), len, |score, inclusive| {
@@ -78,7 +78,7 @@ fn select(
             let Some((order, _)) = sorted.order_bounds()?.filter(|(low, high)| low == high) else {
                 let mut all = members_at_ranks(sorted, 0..len)?;
                 all.retain(|(name, _)| (from.as_ref(), to.as_ref()).contains(&name));
-                return Ok(Selection::Scattered(all));
+                return Ok(SelectedMembers::Scattered(all));
             };
             ranks_between((from, to), len, |name, inclusive| {
                 Ok(sorted.rank(order, name)? + usize::from(inclusive && sorted.has(name)?))
@@ -87,7 +87,7 @@ fn select(
     }))
 }
 
-impl Selection {
+impl SelectedMembers {
     fn len(&self) -> usize {
         match self {
             Self::Ranks(ranks) => ranks.len(),
@@ -167,7 +167,7 @@ fn rank_reply(sorted: &Members<'_>, member: &[u8], reverse: bool) -> CommandResu
     Ok(RedisAnswer::count(if reverse { sorted.len()? - 1 - rank } else { rank }))
 }
 
-impl Runnable for SortedCommand {
+impl RunnableCommand for SortedCommand {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Count { name } => RedisAnswer::count(keys.members(name, Sorted)?.len()?),
@@ -260,7 +260,7 @@ impl Runnable for SortedCommand {
                 select(span, sorted, false)?.remove(sorted).map(RedisAnswer::count)
             })?,
             Self::Pop { name, count, max } => keys.edit(name, Sorted, [], |sorted| {
-                let all = Selection::Ranks(0..sorted.len()?);
+                let all = SelectedMembers::Ranks(0..sorted.len()?);
                 let popped = all.read(sorted, (0, count.unwrap_or(1)), *max)?;
                 sorted.remove_all(popped.iter().map(|(member, _)| member))?;
                 Ok(match count {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::draft::{CommandAbort, CommandResult, Draft, Runnable};
+use super::draft::{CommandAbort, CommandResult, Draft, RunnableCommand};
 use super::key::Key;
 use super::list::resolve_range;
 use super::number::add_float;
@@ -12,7 +12,7 @@ use crate::command::{RedisError, SetAnswer, SetText, SetWhen, TextCommand, integ
 use crate::limits;
 use crate::reply::RedisAnswer;
 
-impl Runnable for TextCommand {
+impl RunnableCommand for TextCommand {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         Ok(match self {
             Self::Get { name } => RedisAnswer::text(keys.text(name)?),
@@ -113,7 +113,7 @@ fn write_whole(keys: &mut Draft<'_>, name: &Bytes, text: Vec<u8>) -> CommandResu
     keys.put_value(name, KeyValue::Text(text.into())).map(|()| length)
 }
 
-impl Runnable for SetText {
+impl RunnableCommand for SetText {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         // The outer `Option` is `None` for a missing key, and the inner one for no expiry.
         let old_expiry = keys.get(&self.name)?.map(|key| key.end);

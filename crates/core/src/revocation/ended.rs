@@ -32,7 +32,7 @@ pub(crate) fn record_already_ended(ctx: &mut Context<'_>, id: &TenantId, clients
 }
 
 /// The method for listing the logins that a cutoff has ended.
-pub(super) enum EndedListing {
+pub(super) enum EndedLoginListing {
     /// A background scan lists the logins after the cutoff is written.
     Report { matching: Box<Criteria>, has_exceptions: bool },
     /// Holds a limited number of logins that were active before the cutoff was written. They are
@@ -47,12 +47,12 @@ pub(super) fn prepare_listing(
     tenant: &Tenant,
     matching: &Criteria,
     has_exceptions: bool,
-) -> RowsResult<Option<EndedListing>> {
+) -> RowsResult<Option<EndedLoginListing>> {
     if !has_streams(ctx, &tenant.id)? {
         return Ok(None);
     }
     if ctx.level >= Level::OF_COMPLETE_FEED && !ctx.is_erasure {
-        return Ok(Some(EndedListing::Report {
+        return Ok(Some(EndedLoginListing::Report {
             matching: Box::new(matching.clone()),
             has_exceptions,
         }));
@@ -89,21 +89,21 @@ pub(super) fn prepare_listing(
         ended.more |= more;
     }
 
-    Ok(Some(EndedListing::Limited(ended)))
+    Ok(Some(EndedLoginListing::Limited(ended)))
 }
 
 /// Records in the feed which logins the cutoff actually ended.
 pub(super) fn finish_listing(
     ctx: &mut Context<'_>,
     id: &TenantId,
-    listing: Option<EndedListing>,
+    listing: Option<EndedLoginListing>,
 ) -> RowsResult<()> {
     let mut ended = match listing {
         None => return Ok(()),
-        Some(EndedListing::Report { matching, has_exceptions }) => {
+        Some(EndedLoginListing::Report { matching, has_exceptions }) => {
             return super::report::start_for_receivers(ctx, id, &matching, has_exceptions);
         }
-        Some(EndedListing::Limited(ended)) => ended,
+        Some(EndedLoginListing::Limited(ended)) => ended,
     };
 
     let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };

@@ -257,9 +257,9 @@ pub(super) fn begin(
     let id = &tenant.id;
     assert!(usize::from(tenant.predicates) < limits::PREDICATES_MAX, "too many predicates");
 
-    let rows_estimate = match sweep::Candidates::for_families(id, &command.matching) {
-        sweep::Candidates::All => index::family_count(ctx.tables, id)?,
-        sweep::Candidates::Index(_) => 0,
+    let rows_estimate = match sweep::CandidateSource::for_families(id, &command.matching) {
+        sweep::CandidateSource::All => index::family_count(ctx.tables, id)?,
+        sweep::CandidateSource::Index(_) => 0,
     };
     let predicate = Predicate {
         position: ctx.position,

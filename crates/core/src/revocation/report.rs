@@ -25,7 +25,7 @@ use crate::error::Outcome;
 use crate::ids::{KeyDigest, Position, TenantId, UnixMs};
 use crate::reply::{Done, EventKind};
 use crate::rows::keys::{self, SessionIndex, kind};
-use crate::tables::{Pages, ReadTables, RowsResult};
+use crate::tables::{PagedScan, ReadTables, RowsResult};
 use crate::tenant::Tenant;
 use crate::{family, session};
 
@@ -298,7 +298,7 @@ fn has_rows(tables: &dyn ReadTables, kind: u8, id: &TenantId) -> RowsResult<bool
 /// streams, also starts recording which feed entries the sweep removes. Called when
 /// [`Level::OF_COMPLETE_FEED`] comes into force.
 pub(crate) fn begin_backfill(ctx: &mut Context<'_>) -> RowsResult<()> {
-    let mut tenants = Pages::new(keys::all(kind::TENANT), SCAN_BATCH_ROWS);
+    let mut tenants = PagedScan::new(keys::all(kind::TENANT), SCAN_BATCH_ROWS);
     while let Some(page) = tenants.next(ctx.tables)? {
         for id in page.iter().filter_map(|(key, _)| keys::parse_tenant(key)) {
             // Use the indexes to test whether the tenant has logins, because index rows are small.

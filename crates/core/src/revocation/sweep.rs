@@ -35,14 +35,14 @@ const SCAN_BATCH_ROWS: usize = 64;
 
 /// Selects which rows to scan for the logins that a predicate may match: all rows, or a range of an
 /// index.
-pub(crate) enum Candidates {
+pub(crate) enum CandidateSource {
     /// All rows of the tenant.
     All,
     /// Scan only the logins whose index entries start with this key prefix.
     Index(Vec<u8>),
 }
 
-impl Candidates {
+impl CandidateSource {
     /// Selects the narrowest family index for the criteria, or all families.
     pub(crate) fn for_families(id: &TenantId, matching: &Criteria) -> Self {
         family::index::most_selective(id, matching.keys()).map_or(Self::All, Self::Index)
@@ -156,8 +156,10 @@ impl SweepPass {
         // Newer predicates join the oldest predicate's pass only if the pass scans all families,
         // and only at the start of the pass.
         let is_starting = first.walk.is_none();
-        let is_full_scan =
-            matches!(Candidates::for_families(rows.id(), &first.matching), Candidates::All);
+        let is_full_scan = matches!(
+            CandidateSource::for_families(rows.id(), &first.matching),
+            CandidateSource::All
+        );
         members.retain(|SweptPredicate { predicate, .. }| {
             let shares_pass = is_full_scan && (is_starting || predicate.walk == Some(oldest));
             shares_pass || predicate.position == oldest
@@ -260,8 +262,8 @@ fn sweep_rows(
     let id = &tenant.id;
     let oldest = pass.oldest();
     let (source, kind) = match oldest.stage {
-        Stage::Families => (Candidates::for_families(id, &oldest.matching), kind::FAMILY),
-        _ => (Candidates::for_sessions(id, &oldest.matching), kind::SESSION),
+        Stage::Families => (CandidateSource::for_families(id, &oldest.matching), kind::FAMILY),
+        _ => (CandidateSource::for_sessions(id, &oldest.matching), kind::SESSION),
     };
     let (from, to) = source.range(id, kind, oldest.after.as_ref());
     let rows = ctx.tables.scan(&from, &to, rows_max)?;
@@ -296,7 +298,7 @@ fn mark_family(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     pass: &mut SweepPass,
-    source: &Candidates,
+    source: &CandidateSource,
     key: &[u8],
     scanned_value: &Bytes,
 ) -> RowsResult<bool> {
@@ -339,7 +341,7 @@ fn mark_session(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     pass: &mut SweepPass,
-    source: &Candidates,
+    source: &CandidateSource,
     key: &[u8],
     scanned_value: &Bytes,
 ) -> RowsResult<bool> {

@@ -2,7 +2,7 @@
 
 use super::predicate::{Predicate, matches_now};
 use super::spared::Spared;
-use super::sweep::{Candidates, can_match_sessions};
+use super::sweep::{CandidateSource, can_match_sessions};
 use super::{check_created_before, cutoff_mask, replaced, report};
 use crate::codec::read_row;
 use crate::command::{Criteria, Except};
@@ -160,7 +160,7 @@ pub enum MatchScope {
 /// Counts the logins that match a revocation, in several steps: first families, then sessions. It
 /// visits at most [`limits::COUNT_EXACT_MAX`] rows in each stage; beyond that the count is inexact.
 #[derive(Debug, Clone)]
-pub(crate) struct LoginCounter {
+pub(crate) struct LoginMatchCounter {
     matching: Criteria,
     scope: MatchScope,
     spared: Option<Spared>,
@@ -172,7 +172,7 @@ pub(crate) struct LoginCounter {
     count: MatchCount,
 }
 
-impl LoginCounter {
+impl LoginMatchCounter {
     /// Creates a counter that has not visited any row.
     pub(crate) fn new(matching: Criteria, scope: MatchScope) -> Self {
         let count = MatchCount { exact: true, ..MatchCount::default() };
@@ -250,10 +250,10 @@ impl LoginCounter {
 
         self.count.families = self.matched;
         if !is_complete {
-            let source = Candidates::for_families(rows.id(), &self.matching);
+            let source = CandidateSource::for_families(rows.id(), &self.matching);
             let total = match source {
-                Candidates::All => index::family_count(rows.tables, rows.id())?,
-                Candidates::Index(_) => {
+                CandidateSource::All => index::family_count(rows.tables, rows.id())?,
+                CandidateSource::Index(_) => {
                     let (from, to) = source.range(rows.id(), kind::FAMILY, None);
                     rows.tables.scan(&from, &to, INDEX_COUNTED_MAX)?.len() as u64
                 }
@@ -294,7 +294,7 @@ impl LoginCounter {
     }
 
     fn scan_families(&mut self, rows: TenantRows<'_>, rows_max: usize) -> RowsResult<usize> {
-        let source = Candidates::for_families(rows.id(), &self.matching);
+        let source = CandidateSource::for_families(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::FAMILY, self.after.as_ref());
         let scanned_rows = rows.tables.scan(&from, &to, rows_max)?;
 
@@ -326,7 +326,7 @@ impl LoginCounter {
     }
 
     fn scan_sessions(&mut self, rows: TenantRows<'_>, rows_max: usize) -> RowsResult<usize> {
-        let source = Candidates::for_sessions(rows.id(), &self.matching);
+        let source = CandidateSource::for_sessions(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::SESSION, self.after.as_ref());
         let (names, scanned) = match &self.matching.session {
             // The criteria name one session, so no scan is needed. A count of 0 scanned rows

@@ -21,7 +21,7 @@ use crate::ids::{ClientId, Position, SessionId, SubjectId, TenantId, UnixMs};
 use crate::limits;
 use crate::reply::Refusal;
 use crate::rows::keys::{self, SessionIndex};
-use crate::tables::{Pages, ReadTables, RowsResult};
+use crate::tables::{PagedScan, ReadTables, RowsResult};
 use crate::tenant::TenantRows;
 
 /// An entry of a session index.
@@ -176,7 +176,7 @@ fn page(
     }
 
     let mut names = Vec::new();
-    let mut pages = Pages::new((from, to), limit + 1);
+    let mut pages = PagedScan::new((from, to), limit + 1);
     while let Some(page) = pages.next(tables)? {
         for (key, row) in page {
             if let Some(name) = keys::parse_session_entry(prefix, &key)

@@ -42,10 +42,10 @@ impl Shuffle {
     }
 
     /// Precomputes the permutation of one list, for many lookups.
-    pub(crate) fn list_order(&self, list: u64) -> ListOrder {
+    pub(crate) fn list_order(&self, list: u64) -> ListPermutation {
         let inputs =
             (0..FEISTEL_ROUNDS).flat_map(|round| (0..HALF_RANGE).map(move |half| (round, half)));
-        ListOrder(inputs.map(|(round, half)| self.mix(list, round, half)).collect())
+        ListPermutation(inputs.map(|(round, half)| self.mix(list, round, half)).collect())
     }
 
     /// The Feistel round function: hashes half of a slot number with the secret seed.
@@ -62,9 +62,9 @@ impl Shuffle {
 /// A lookup table (20 KiB) of the Feistel round function for one status list. It maps slots to
 /// public indexes without hashing.
 #[derive(Debug)]
-pub(crate) struct ListOrder(Vec<u16>);
+pub(crate) struct ListPermutation(Vec<u16>);
 
-impl ListOrder {
+impl ListPermutation {
     /// Returns the public index of a slot, like [`Shuffle::index`].
     pub(crate) fn index(&self, slot: u32) -> u32 {
         permute(slot, |round, half| self.0[round * HALF_RANGE + half])
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_slot_maps_to_a_distinct_index() {
+    fn shuffle_maps_each_status_list_slot_to_a_distinct_index() {
         let shuffle = Shuffle { from: 0, seed: Hidden(vec![7; 32]) };
         let order = shuffle.list_order(3);
 

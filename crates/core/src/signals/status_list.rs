@@ -22,7 +22,7 @@ use crate::limits::STATUS_LIST_LEN;
 use crate::revocation::access::{self, Access};
 use crate::revocation::feed::{self, Change, FeedClock, FeedEntry};
 use crate::rows::meta::Meta;
-use crate::signals::shuffle::ListOrder;
+use crate::signals::shuffle::ListPermutation;
 use crate::signals::tracked::{self, Tracked};
 use crate::tables::{ReadTables, TablesError};
 use crate::tenant::{Tenant, TenantRows};
@@ -32,12 +32,12 @@ use crate::tenant::{Tenant, TenantRows};
 pub struct StatusList {
     number: u64,
     /// The permutation from slots to bit indexes, or `None` if the list is not shuffled.
-    order: Option<ListOrder>,
+    order: Option<ListPermutation>,
     bits: Vec<u8>,
     /// How often a bit of the status list has changed so far.
     changes: u64,
     /// The hashed claims of each token that is already in the list, indexed by slot.
-    names: Vec<NameHashes>,
+    names: Vec<IdentifierHashes>,
     /// The cluster's position, time and predicates when the last completed update began. The next
     /// update reads the revocation feed from that position. `None` until the first update
     /// completes.
@@ -59,7 +59,7 @@ struct UpdateStart {
 #[derive(Debug)]
 struct ListUpdate {
     start: UpdateStart,
-    changed: ChangedNames,
+    changed: ChangedIdentifiers,
     /// The feed cursor, or `None` once the feed has been read to its end.
     after: Option<Position>,
     /// The number of slots that the list already contained when this update started.
@@ -172,8 +172,8 @@ impl StatusList {
             let access = access::check_claims(&rows, &token.claims.as_claims())?;
             self.set_denied(*slot, access != Access::Active);
             // The rows of expired tokens are gone, so fill their slots with empty hashes.
-            self.names.resize((*slot - first_slot) as usize, NameHashes::default());
-            self.names.push(NameHashes::from_token(token));
+            self.names.resize((*slot - first_slot) as usize, IdentifierHashes::default());
+            self.names.push(IdentifierHashes::from_token(token));
         }
         if page.len() == rows_max {
             self.update = Some(update);
@@ -235,7 +235,7 @@ impl StatusList {
             positions.fold(0, |sum: u64, position| sum.wrapping_mul(31).wrapping_add(position));
         let start = UpdateStart { position: meta.position, clock: meta.clock, predicates_hash };
 
-        let mut changed = ChangedNames::default();
+        let mut changed = ChangedIdentifiers::default();
         if let Some(previous) = self.last_update {
             let is_feed_complete = clock.reaches_back_to(previous.position, previous.clock);
             changed.affects_all = !is_feed_complete || previous.predicates_hash != predicates_hash;
@@ -265,7 +265,7 @@ impl StatusList {
 
 /// An identifier by which a change in the feed can affect an access token.
 #[derive(Clone, Copy)]
-enum Name<'a> {
+enum TokenIdentifier<'a> {
     Subject(&'a SubjectId),
     Client(&'a ClientId),
     Device(&'a DeviceId),
@@ -274,7 +274,7 @@ enum Name<'a> {
     Token(&'a Jti),
 }
 
-impl Name<'_> {
+impl TokenIdentifier<'_> {
     /// Returns the index of the name's type, and the name's hash. A hash collision only causes an
     /// unnecessary check.
     fn kind_and_hash(self) -> (usize, u32) {
@@ -298,7 +298,7 @@ impl Name<'_> {
 
 /// The hashes of the identifiers in an access token's claims. They take 28 bytes per token.
 #[derive(Debug, Clone, Copy, Default)]
-struct NameHashes {
+struct IdentifierHashes {
     /// The hashes of the token's subject, client, device, session, family and `jti`. A hash is 0 if
     /// the token lacks that claim.
     hashes: [u32; 6],
@@ -307,15 +307,15 @@ struct NameHashes {
     has_unnamed_roots: bool,
 }
 
-impl NameHashes {
+impl IdentifierHashes {
     fn from_token(Tracked { claims, hangs_elsewhere, .. }: &Tracked) -> Self {
         let names = [
-            claims.subject.as_ref().map(Name::Subject),
-            claims.client.as_ref().map(Name::Client),
-            claims.device.as_ref().map(Name::Device),
-            claims.session.as_ref().map(Name::Session),
-            claims.family.as_ref().map(Name::Family),
-            claims.jti.as_ref().map(Name::Token),
+            claims.subject.as_ref().map(TokenIdentifier::Subject),
+            claims.client.as_ref().map(TokenIdentifier::Client),
+            claims.device.as_ref().map(TokenIdentifier::Device),
+            claims.session.as_ref().map(TokenIdentifier::Session),
+            claims.family.as_ref().map(TokenIdentifier::Family),
+            claims.jti.as_ref().map(TokenIdentifier::Token),
         ];
         let hashes = names.map(|name| name.map_or(0, |name| name.kind_and_hash().1));
         Self { hashes, has_unnamed_roots: *hangs_elsewhere }
@@ -324,13 +324,13 @@ impl NameHashes {
 
 /// The hashed identifiers that the feed has revoked, suspended or resumed since the last update.
 #[derive(Debug, Default)]
-struct ChangedNames {
+struct ChangedIdentifiers {
     /// Whether every token must be checked again, regardless of its claims.
     affects_all: bool,
     hashes: [HashSet<u32>; 6],
 }
 
-impl ChangedNames {
+impl ChangedIdentifiers {
     fn is_empty(&self) -> bool {
         !self.affects_all && self.hashes.iter().all(HashSet::is_empty)
     }
@@ -339,20 +339,20 @@ impl ChangedNames {
     fn add(&mut self, entry: &FeedEntry) {
         for change in &entry.changes {
             let name = match change {
-                Change::FamilyRevoked { family, .. } => Name::Family(family),
-                Change::SessionEnded { session } => Name::Session(session),
-                Change::Reauthentication { subject } => Name::Subject(subject),
-                Change::AccessTokenRevoked { jti, .. } => Name::Token(jti),
+                Change::FamilyRevoked { family, .. } => TokenIdentifier::Family(family),
+                Change::SessionEnded { session } => TokenIdentifier::Session(session),
+                Change::Reauthentication { subject } => TokenIdentifier::Subject(subject),
+                Change::AccessTokenRevoked { jti, .. } => TokenIdentifier::Token(jti),
                 // A cutoff may name several roots, but only affects tokens that have all of them.
                 // Matching any one of those roots therefore finds every affected token.
-                Change::Cutoff { subject: Some(id), .. } => Name::Subject(id),
-                Change::Cutoff { session: Some(id), .. } => Name::Session(id),
-                Change::Cutoff { device: Some(id), .. } => Name::Device(id),
-                Change::Cutoff { client: Some(id), .. } => Name::Client(id),
+                Change::Cutoff { subject: Some(id), .. } => TokenIdentifier::Subject(id),
+                Change::Cutoff { session: Some(id), .. } => TokenIdentifier::Session(id),
+                Change::Cutoff { device: Some(id), .. } => TokenIdentifier::Device(id),
+                Change::Cutoff { client: Some(id), .. } => TokenIdentifier::Client(id),
                 Change::Suspended { what } | Change::Resumed { what } => match what {
-                    Suspendable::Subject(id) => Name::Subject(id),
-                    Suspendable::Client(id) => Name::Client(id),
-                    Suspendable::Family(id) => Name::Family(id),
+                    Suspendable::Subject(id) => TokenIdentifier::Subject(id),
+                    Suspendable::Client(id) => TokenIdentifier::Client(id),
+                    Suspendable::Family(id) => TokenIdentifier::Family(id),
                     Suspendable::Tenant => return self.affects_all = true,
                 },
                 Change::Cutoff { .. } => return self.affects_all = true,
@@ -365,7 +365,7 @@ impl ChangedNames {
         }
     }
 
-    fn may_affect(&self, names: &NameHashes) -> bool {
+    fn may_affect(&self, names: &IdentifierHashes) -> bool {
         let mut kinds = self.hashes.iter().zip(&names.hashes);
         self.affects_all
             || names.has_unnamed_roots

@@ -27,7 +27,7 @@ use crate::revocation::access::AccessClaims;
 use crate::revocation::denial;
 use crate::rows::keys;
 use crate::signals::issuer;
-use crate::signals::shuffle::{ListOrder, Shuffle};
+use crate::signals::shuffle::{ListPermutation, Shuffle};
 use crate::tables::{ReadTables, TablesError};
 use crate::tenant::Tenant;
 use crate::{family, limits, session};
@@ -107,7 +107,7 @@ impl StatusPlaces {
 
     /// Returns a status list's permutation, or `None` if the list's tokens are indexed in the order
     /// in which they were issued.
-    pub(crate) fn order(&self, list: u64) -> Option<ListOrder> {
+    pub(crate) fn order(&self, list: u64) -> Option<ListPermutation> {
         let shuffle = self.shuffle.as_ref().filter(|order| order.from <= list)?;
         Some(shuffle.list_order(list))
     }

@@ -99,7 +99,7 @@ impl Replies for CollectedEvents {
 }
 
 /// The uncommitted effects of a transaction: its row changes, events and feed entries.
-pub(super) struct Draft {
+pub(super) struct TransactionDraft {
     changes: BTreeMap<Vec<u8>, Option<Bytes>>,
     rows_digest: u128,
     collected: CollectedEvents,
@@ -111,7 +111,7 @@ pub(super) struct Draft {
 pub(super) fn draft<W>(
     ctx: &Context<'_>,
     work: impl FnOnce(&mut Context<'_>) -> Result<W, Error>,
-) -> Result<(W, Draft), Error> {
+) -> Result<(W, TransactionDraft), Error> {
     let mut tables = Overlay { base: &*ctx.tables, changes: BTreeMap::new() };
     let mut collected = CollectedEvents::default();
     let mut rows_digest = *ctx.rows_digest;
@@ -132,10 +132,10 @@ pub(super) fn draft<W>(
 
     let output = work(&mut draft_ctx)?;
     let feed = draft_ctx.changes;
-    Ok((output, Draft { changes: tables.changes, rows_digest, collected, feed }))
+    Ok((output, TransactionDraft { changes: tables.changes, rows_digest, collected, feed }))
 }
 
-impl Draft {
+impl TransactionDraft {
     /// Writes the changes. `ctx` must be the one that the draft was created from, and unchanged
     /// since.
     pub(super) fn commit(self, ctx: &mut Context<'_>) {
@@ -185,7 +185,7 @@ mod tests {
     proptest! {
         /// Reading through an overlay gives the same results as applying its writes to the rows.
         #[test]
-        fn overlay_reads_match_applied_writes(
+        fn reading_through_an_overlay_gives_the_same_rows_as_applying_its_writes(
             first in changes(), then in changes(), from in key(), to in key(), max in 0_usize..30,
         ) {
             let mut base = MemTables::new();

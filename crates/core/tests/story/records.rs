@@ -199,7 +199,7 @@ pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
 
 /// The state of a paginated listing of records: the record kind, the index key to search for, the
 /// page size and the cursor.
-pub type Listing = (RecordKind, KeyDigest, u32, Option<KeyDigest>);
+pub type RecordListingState = (RecordKind, KeyDigest, u32, Option<KeyDigest>);
 
 impl<S: Store> Story<S> {
     /// Executes `get`, `newest`, `find` or `more`.

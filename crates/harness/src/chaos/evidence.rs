@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     #[allow(clippy::disallowed_methods)] // the files belong to the test alone
-    fn history_and_logs_outlive_the_run() {
+    fn saved_history_and_node_logs_survive_removal_of_the_run_directory() {
         let parent = tempfile::tempdir().unwrap();
         let run = Scratch::new_in(parent.path()).unwrap();
         std::fs::create_dir(run.path().join("node-1")).unwrap();

@@ -34,7 +34,7 @@ pub enum Fault {
 
 /// A resource that a fault requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Requirement {
+pub(super) enum FaultRequirement {
     Nothing,
     /// The binary of an older release.
     Release,
@@ -88,14 +88,14 @@ impl Fault {
         })
     }
 
-    pub(super) fn requirement(self) -> Requirement {
+    pub(super) fn requirement(self) -> FaultRequirement {
         match self {
             Self::Kill | Self::Pause | Self::Outage | Self::Clock | Self::Member | Self::Bit => {
-                Requirement::Nothing
+                FaultRequirement::Nothing
             }
-            Self::Upgrade => Requirement::Release,
-            Self::Partition => Requirement::Network,
-            Self::FullDisk | Self::SlowDisk | Self::Power => Requirement::Disks,
+            Self::Upgrade => FaultRequirement::Release,
+            Self::Partition => FaultRequirement::Network,
+            Self::FullDisk | Self::SlowDisk | Self::Power => FaultRequirement::Disks,
         }
     }
 }

@@ -540,7 +540,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bit_flip_targets_live_data_and_is_reversible() {
+    fn bit_flip_hits_only_data_that_the_node_reads_and_a_second_flip_undoes_it() {
         let dir = tempfile::tempdir().unwrap();
         for part in ["log", "state"] {
             std::fs::create_dir(dir.path().join(part)).unwrap();

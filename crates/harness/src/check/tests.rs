@@ -161,7 +161,7 @@ fn node_that_rejects_the_owners_newest_token_is_detected() {
 }
 
 #[test]
-fn extra_generation_is_a_violation_unless_a_rotation_has_an_unknown_outcome() {
+fn unacknowledged_successor_is_a_violation_unless_a_rotation_has_an_unknown_outcome() {
     let mut scenario = Scenario::new();
     scenario.rotate(0).set_on_all_nodes(&active_family(2));
     assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
@@ -174,7 +174,7 @@ fn extra_generation_is_a_violation_unless_a_rotation_has_an_unknown_outcome() {
 }
 
 #[test]
-fn rotation_refused_as_revoked_may_have_taken_effect_earlier() {
+fn checker_allows_that_a_rotation_succeeded_before_its_retry_was_refused_as_revoked() {
     let mut scenario = Scenario::new();
     let revoked_at = scenario.revoke(subject_target("alice"));
     let seen = ObservedRotation::Revoked { cause: RevocationCause::Cutoff, position: revoked_at };
@@ -257,7 +257,7 @@ fn replay_invoked_after_revocation_is_detected() {
 }
 
 #[test]
-fn revocation_without_cause_is_detected() {
+fn family_revoked_without_a_matching_revocation_call_is_a_violation() {
     let mut scenario = Scenario::new();
     // The family belongs to alice, so a revocation of bob doesn't cover it.
     let revoked_at = scenario.revoke(subject_target("bob"));
@@ -289,7 +289,7 @@ fn cutoff_does_not_cover_families_created_later() {
 }
 
 #[test]
-fn revoked_response_before_any_revocation_is_a_false_revocation() {
+fn refusing_a_token_as_revoked_before_the_revocation_was_sent_is_a_violation() {
     let mut scenario = Scenario::new();
     let position = Position(99);
     let seen = ObservedRotation::Revoked { cause: RevocationCause::Cutoff, position };
@@ -305,7 +305,7 @@ fn revoked_response_before_any_revocation_is_a_false_revocation() {
 }
 
 #[test]
-fn treating_the_owner_as_a_thief_is_a_false_revocation() {
+fn reporting_token_reuse_to_the_legitimate_client_is_a_violation() {
     let mut scenario = Scenario::new();
     scenario.present(0, Caller::Owner, ObservedRotation::Reused { revoked: true });
     let revoked_at = scenario.next_position();
@@ -341,7 +341,7 @@ fn theft_is_a_violation_unless_it_is_refused_and_revokes_the_family() {
 }
 
 #[test]
-fn revocation_with_unknown_outcome_allows_active_or_revoked_family() {
+fn after_a_revocation_with_unknown_outcome_the_family_may_be_active_or_revoked() {
     for seen in [active_family(0), revoked_family(0, RevocationCause::Cutoff, Position(50))] {
         let mut scenario = Scenario::new();
         let call = scenario.next_call();
@@ -375,7 +375,7 @@ fn state_digests_must_match_at_a_common_position() {
 }
 
 #[test]
-fn unqueried_node_leaves_the_result_undecided() {
+fn check_is_undecided_if_a_node_was_not_queried_for_a_family() {
     let mut scenario = Scenario::new();
     scenario.set_on_all_nodes(&active_family(0));
     scenario.nodes[0].families.clear();
@@ -385,7 +385,7 @@ fn unqueried_node_leaves_the_result_undecided() {
 /// The family in this test is revoked for reuse, although no thief presented a token. That would
 /// happen if the cluster treated a delayed duplicate of a legitimate request as theft.
 #[test]
-fn false_reuse_violation_prints_only_the_latest_rotations() {
+fn report_of_a_family_wrongly_revoked_for_reuse_lists_only_its_latest_rotations() {
     let mut scenario = Scenario::new();
     for generation in 0..20 {
         scenario.rotate(generation);

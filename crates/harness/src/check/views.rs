@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_that_misses_or_invents_a_revocation_is_a_violation() {
+    fn view_that_allows_a_revoked_user_or_denies_an_active_user_is_a_violation() {
         assert_eq!(violated_rules(|_| {}), []);
         assert_eq!(violated_rules(|delay| delay.denied_after = None), [Rule::Lost]);
         assert_eq!(violated_rules(|delay| delay.wrongly_allowed = 1), [Rule::StaleView]);

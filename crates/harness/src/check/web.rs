@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn login_active_after_its_end_is_detected() {
+    fn login_reported_as_active_after_it_has_ended_is_a_violation() {
         let resurrected = Some(Rule::SucceededWhenDead);
         for kind in [WebSession, RedisSession, Family] {
             // The last read is concurrent with the erasure, so it may still see the login.
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_very_late_set_may_restore_a_redis_session() {
+    fn ended_redis_session_may_reappear_only_through_a_save_long_after_the_logout() {
         let resurrected = Some(Rule::SucceededWhenDead);
         let check_read_after =
             |kind, save| first_violated_rule(kind, true, &[save, (30, 31, Read, Active)]);
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn logout_of_an_unrelated_user_is_detected() {
+    fn login_that_ends_without_a_logout_is_a_violation() {
         let logged_out = Some(Rule::FalseRevocation);
         assert_eq!(
             first_violated_rule(

@@ -42,7 +42,7 @@ const DIGEST_A: SecretDigest = SecretDigest([1; 16]);
 const DIGEST_B: SecretDigest = SecretDigest([2; 16]);
 
 #[test]
-fn one_token_has_one_successor() {
+fn history_in_which_a_token_has_two_successors_is_not_linearizable() {
     let rotate = |presented, answer| Family::Rotate { presented, answer: Some(answer) };
     let rotated = RotateOutcome::Rotated;
     let replayed = RotateOutcome::Replayed;
@@ -99,7 +99,7 @@ fn one_token_has_one_successor() {
 }
 
 #[test]
-fn a_lock_has_one_holder_and_fences_grow() {
+fn lock_history_with_two_holders_or_a_decreasing_fence_is_not_linearizable() {
     let acquire =
         |holder, fence| Lock::Acquire { holder, answer: Some(AcquireOutcome::Granted(fence)) };
     let release = |holder, held| Lock::Release { holder, held };
@@ -141,7 +141,7 @@ fn a_lock_has_one_holder_and_fences_grow() {
 }
 
 #[test]
-fn value_is_consumed_once_and_reads_are_never_stale() {
+fn record_history_with_a_double_consume_or_a_stale_read_is_not_linearizable() {
     let put = |value, when, answer| Record::Put { value, when, answer: Some(answer) };
     let consume = |answer| Record::Consume { answer: Some(answer) };
     let create = || put(7, PutCondition::Absent, Ok(1));
@@ -168,7 +168,7 @@ fn value_is_consumed_once_and_reads_are_never_stale() {
 }
 
 #[test]
-fn session_ends_once_and_logout_revokes_earlier_logins() {
+fn history_with_a_session_or_login_active_after_its_logout_is_not_linearizable() {
     let end = |before| Session::End { before: Some(before) };
     let create = || Session::Create { made: Some(true) };
 
@@ -300,7 +300,7 @@ fn with_response(request: &Record, register: &Register) -> Record {
 }
 
 #[test]
-fn register_histories_are_linearizable_until_a_read_is_corrupted() {
+fn random_record_history_is_linearizable_unless_a_read_returns_an_unwritten_value() {
     let mut counterexample_count = 0;
     for seed in 0..60 {
         let mut rng = StdRng::seed_from_u64(seed);

@@ -143,7 +143,7 @@ mod tests {
     /// protected record. A second holder then acquires and releases the lock. The first holder
     /// never began its work, so the checker must not report two holders at once.
     #[tokio::test(start_paused = true)]
-    async fn lease_lost_before_work_begins_is_not_an_overlap() {
+    async fn caller_that_loses_its_lock_before_starting_work_is_not_reported_as_a_second_holder() {
         let second = hold(|| true, LEASE_POLL_INTERVAL * 3).await;
         assert!(second.is_some_and(|held| held.invoked < held.returned));
 

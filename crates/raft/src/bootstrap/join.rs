@@ -8,7 +8,7 @@ use jeton_core::level::Level;
 
 use super::{OFFER_TIMEOUT, PROBE_TIMEOUT};
 use crate::peer::handler::Identity;
-use crate::peer::join_handler::{Offer, OfferResponse, ProbeResponse, Purpose};
+use crate::peer::join_handler::{Offer, OfferPurpose, OfferResponse, ProbeResponse};
 use crate::peer::{Connector, JoinClient, PeerCallError};
 use crate::types::{Member, NodeId};
 
@@ -88,7 +88,7 @@ pub async fn offer_membership(
     };
 
     let offer = Offer {
-        purpose: Purpose::Join { voter: invitation.voter },
+        purpose: OfferPurpose::Join { voter: invitation.voter },
         identity: Identity { cluster: invitation.cluster, node },
         caller: invitation.leader_address.clone(),
         address: address.to_owned(),

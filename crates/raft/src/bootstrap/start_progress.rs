@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Flags, sorted_addresses};
+use super::{BootstrapFlags, sorted_addresses};
 use crate::peer::handler::Identity;
 
 /// The startup phase of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Phase {
+pub enum StartupPhase {
     /// The node opens the files in its directory.
     #[default]
     Opening,
@@ -30,7 +30,7 @@ pub enum Phase {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StartState {
     /// The current startup phase.
-    pub phase: Phase,
+    pub phase: StartupPhase,
     /// The node's id and cluster, once they are assigned.
     pub identity: Option<Identity>,
     /// The peer addresses of the initial members, once this node has begun to form a cluster for an
@@ -74,7 +74,7 @@ pub enum InitError {
 #[derive(Debug)]
 pub struct StartProgress {
     own_address: String,
-    pub(super) flags: Flags,
+    pub(super) flags: BootstrapFlags,
     request: Mutex<InitRequest>,
     request_submitted: Notify,
     state: watch::Sender<StartState>,
@@ -110,7 +110,7 @@ impl InitRequest {
 impl StartProgress {
     /// Creates the progress tracker for the node whose peer address is `own_address`.
     #[must_use]
-    pub fn new(own_address: String, flags: Flags) -> Arc<Self> {
+    pub fn new(own_address: String, flags: BootstrapFlags) -> Arc<Self> {
         let state = watch::Sender::new(StartState::default());
         Arc::new(Self {
             own_address,
@@ -133,11 +133,11 @@ impl StartProgress {
         let state = self.state();
         let own_address = &self.own_address;
         match (state.phase, &state.identity) {
-            (Phase::Opening, _) => "it opens its data directory".to_owned(),
-            (Phase::Recovering | Phase::Started(_), _) => {
+            (StartupPhase::Opening, _) => "it opens its data directory".to_owned(),
+            (StartupPhase::Recovering | StartupPhase::Started(_), _) => {
                 "it applies what was committed before it stopped".to_owned()
             }
-            (Phase::Waiting, identity) => {
+            (StartupPhase::Waiting, identity) => {
                 let summary = match identity {
                     Some(Identity { cluster, node }) => {
                         format!("it waits, as node {node}, for cluster {cluster} to be formed")
@@ -191,7 +191,7 @@ impl StartProgress {
             let members = self.validate_members(members)?;
 
             let mut states = self.state.subscribe();
-            let wait_until_open = states.wait_for(|state| state.phase != Phase::Opening);
+            let wait_until_open = states.wait_for(|state| state.phase != StartupPhase::Opening);
             if timeout_at(deadline, wait_until_open).await.is_err() {
                 return Err(InitError::DeadlineExceeded(self.not_ready_reason()));
             }
@@ -203,12 +203,13 @@ impl StartProgress {
 
             loop {
                 let current = states.borrow_and_update().clone();
-                if let (Phase::Started(cluster), Some(forming)) = (current.phase, &current.forming)
+                if let (StartupPhase::Started(cluster), Some(forming)) =
+                    (current.phase, &current.forming)
                     && *forming == members
                 {
                     return Ok(cluster);
                 }
-                if let Phase::Started(_) = current.phase {
+                if let StartupPhase::Started(_) = current.phase {
                     return Err(InitError::Started);
                 }
                 if let Some(message) =
@@ -247,7 +248,7 @@ impl StartProgress {
         let requested = if members.is_empty() { &self.flags.join } else { members };
         let requested =
             if requested.is_empty() { std::slice::from_ref(&self.own_address) } else { requested };
-        let flags = Flags { expect: 0, join: requested.to_vec() };
+        let flags = BootstrapFlags { expect: 0, join: requested.to_vec() };
         let list = sorted_addresses(&flags, &self.own_address);
 
         let invalid = |message: String| Err(InitError::Members(message));
@@ -284,7 +285,7 @@ impl StartProgress {
         let forming = state.forming.as_deref().or(request.members.as_deref());
         match (forming, state.identity) {
             // The node already has a cluster. `init` reports the result once the node has started.
-            _ if matches!(state.phase, Phase::Started(_) | Phase::Recovering) => {}
+            _ if matches!(state.phase, StartupPhase::Started(_) | StartupPhase::Recovering) => {}
             (Some(forming), _) if forming != members => {
                 return refused(format!(
                     "this node already forms a cluster of {}: repeat the call with the same \

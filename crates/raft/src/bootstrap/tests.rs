@@ -24,7 +24,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::TcpListenerStream;
 
-use super::{BootstrapError, BootstrapOutcome, Flags, StartProgress, bootstrap_node};
+use super::{BootstrapError, BootstrapFlags, BootstrapOutcome, StartProgress, bootstrap_node};
 use crate::peer::handler::{
     ClusterView, Forwarded, HealthReport, Identity, Introduction, IntroductionResponse,
     IntroductionResult, PeerHandler, ReadIndexError, ReportResponse,
@@ -119,10 +119,10 @@ fn member(address: &str) -> Member {
     Member { peer_addr: address.to_owned(), client_addr: format!("client-of-{address}") }
 }
 
-fn flags(addresses: &[String]) -> Flags {
+fn flags(addresses: &[String]) -> BootstrapFlags {
     // Reverse and duplicate the addresses, to check that the bootstrap sorts and deduplicates them.
     let join = addresses.iter().rev().chain(addresses).cloned().collect();
-    Flags { expect: addresses.len(), join }
+    BootstrapFlags { expect: addresses.len(), join }
 }
 
 fn open_data_dir(disk: &MemDisk) -> DataDir {
@@ -198,7 +198,7 @@ impl Node {
     /// Runs the bootstrap in the background.
     fn spawn_bootstrap(
         &self,
-        flags: Flags,
+        flags: BootstrapFlags,
     ) -> JoinHandle<Result<BootstrapOutcome, BootstrapError>> {
         self.spawn_bootstrap_with_progress(flags).1
     }
@@ -207,7 +207,7 @@ impl Node {
     /// test can submit init requests.
     fn spawn_bootstrap_with_progress(
         &self,
-        flags: Flags,
+        flags: BootstrapFlags,
     ) -> (Arc<StartProgress>, JoinHandle<Result<BootstrapOutcome, BootstrapError>>) {
         let join_handler = self.join_handler.clone();
         let progress = StartProgress::new(join_handler.member().peer_addr.clone(), flags);

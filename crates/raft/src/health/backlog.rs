@@ -58,9 +58,9 @@ impl Backlog {
 /// Holds the latest measurement of how far the sweeps are behind, and the time since which that lag
 /// has exceeded [`BACKLOG_AGE_MAX`]. Only the leader takes these measurements.
 #[derive(Default)]
-pub(crate) struct BacklogWatch(Mutex<(Option<Backlog>, Option<Instant>)>);
+pub(crate) struct BacklogMonitor(Mutex<(Option<Backlog>, Option<Instant>)>);
 
-impl BacklogWatch {
+impl BacklogMonitor {
     pub(crate) fn latest(&self) -> Option<Backlog> {
         self.0.lock().0
     }
@@ -115,8 +115,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_persistent_backlog_is_reported() {
-        let watch = BacklogWatch::default();
+    async fn lagging_sweep_is_reported_only_after_the_lag_has_persisted() {
+        let watch = BacklogMonitor::default();
         let long = Some(Backlog { expiry: BACKLOG_AGE_MAX * 4, ..Backlog::default() });
         watch.record(long);
         assert_eq!(watch.trouble(), None);

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn latency_spikes_do_not_trigger_advice() {
+    fn brief_latency_spikes_do_not_log_a_suggestion_to_lengthen_raft_timers() {
         assert!(advice(&Timers::LOCAL, &[900, 800, 900, 700, 1, 900, 900, 900, 900, 2]).is_empty());
         assert!(advice(&Timers::REGIONS, &[200; 100]).is_empty());
     }

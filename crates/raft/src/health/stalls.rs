@@ -19,9 +19,9 @@ const STALL_PERCENT_MAX: u32 = 40;
 
 /// The percentage of recent time in which the host didn't schedule this node, as a moving average.
 #[derive(Default)]
-pub(crate) struct Stalls(AtomicU32);
+pub(crate) struct StallPercentage(AtomicU32);
 
-impl Stalls {
+impl StallPercentage {
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         let percent = self.0.load(Ordering::Relaxed);
         (percent > STALL_PERCENT_MAX).then(|| {

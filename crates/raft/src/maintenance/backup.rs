@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 
 use crate::host::worker;
 use crate::offline::header::build_header;
-use crate::offline::{BackupWriter, Secret};
+use crate::offline::{BackupSecret, BackupWriter};
 use crate::replica::Replica;
 
 /// Size of the chunks in which a backup is streamed.
@@ -47,7 +47,7 @@ impl Backup {
         // Unlink the file at once, so that its space is freed when the handle is dropped.
         disk.remove(&path)?;
 
-        let opened = BackupWriter::new(path, Arc::clone(&file), Some(Secret::NodeKey(key)));
+        let opened = BackupWriter::new(path, Arc::clone(&file), Some(BackupSecret::NodeKey(key)));
         let mut writer = opened.map_err(io::Error::other)?;
         while writer.bytes < self.bytes {
             let remaining = usize::try_from(self.bytes - writer.bytes).unwrap_or(usize::MAX);

@@ -90,7 +90,7 @@ mod tests {
     use crate::replica::liveness::Liveness;
 
     #[test]
-    fn common_level_needs_a_recent_report_from_every_member() {
+    fn level_supported_by_all_members_is_unknown_until_each_has_reported_recently() {
         let liveness = Liveness::default();
         let now = Instant::now();
         let report = |node, level, reported_at| {

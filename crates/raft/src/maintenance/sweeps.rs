@@ -81,7 +81,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             deferrals = 0;
             let growth = || replica.state().view().expiry_growth();
             // `counts()[1]` is the number of commands that this node has proposed.
-            let mut size = StepSize::new(writes.counts()[1], growth());
+            let mut size = SweepStepSize::new(writes.counts()[1], growth());
             let next_step = || {
                 if replica.distances().call_latency() < REMOTE_ROUND_TRIP_MIN {
                     sweep_step(replica, writes, size.next(writes.counts()[1], growth))
@@ -105,7 +105,7 @@ fn has_expired_row(replica: &Replica) -> bool {
 
 /// Chooses the number of rows for each sweep step: few while clients write, and more while the
 /// cluster is idle.
-struct StepSize {
+struct SweepStepSize {
     /// The time at which `rows_min` was last adjusted, and the growth of the expiry index (entries
     /// added minus entries removed) up to that time.
     last_review: (Instant, i64),
@@ -118,7 +118,7 @@ struct StepSize {
     commands: u64,
 }
 
-impl StepSize {
+impl SweepStepSize {
     fn new(commands: u64, growth: i64) -> Self {
         let now = Instant::now();
         let rows = STEP_ROWS_MIN;
@@ -206,8 +206,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn step_size_tracks_the_load_and_grows_when_idle() {
-        let mut size = StepSize::new(0, 0);
+    async fn rows_per_sweep_step_grow_with_client_commands_and_double_while_idle() {
+        let mut size = SweepStepSize::new(0, 0);
         let mut next = |client_commands| size.next(size.commands + client_commands, || 0).0;
         // The inputs are the numbers of client commands since the previous step, and the outputs
         // are the step sizes in rows. The size doubles while the cluster is idle. Under load, it is
@@ -220,8 +220,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn minimum_step_size_doubles_until_the_expiry_index_shrinks() {
-        let mut size = StepSize::new(0, 0);
+    async fn minimum_rows_per_sweep_step_double_until_the_number_of_expiring_rows_falls() {
+        let mut size = SweepStepSize::new(0, 0);
         let mut rows = Vec::new();
         for growth in [-1, -2, 5, 5, 6, 7, 8, 9, 10, 4, 3] {
             sleep(STEP_REVIEW_INTERVAL).await;

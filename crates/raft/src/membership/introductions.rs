@@ -29,8 +29,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use jeton_storage::boot_history::{BootHistory, PeerBoot};
 use jeton_storage::data_dir::{DataDir, Incarnation};
-use jeton_storage::directory_lives::{BootHistory, PeerBoot};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};

@@ -14,7 +14,7 @@ use jeton_storage::log::LogError;
 use jeton_storage::state::{BaseReader, StateError};
 use tokio::time::Instant;
 
-use super::Parts;
+use super::NodeComponents;
 use crate::health::status::Status;
 use crate::host::worker;
 use crate::peer::handler::{
@@ -41,7 +41,7 @@ pub trait RelayHandler: Send + Sync {
 }
 
 #[tonic::async_trait]
-impl PeerHandler for Parts {
+impl PeerHandler for NodeComponents {
     fn identity(&self) -> (ClusterId, NodeId) {
         (self.replica.cluster(), self.replica.id())
     }

@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::Parts;
+use super::NodeComponents;
 use crate::config::NodeConfig;
 use crate::peer::PeerServer;
 use crate::peer::member_names::MemberNames;
@@ -75,7 +75,7 @@ pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> Connecti
 
 /// Spawns a task that runs the peer server on `incoming` until the stop signal arrives.
 pub(super) fn serve(
-    server: PeerServer<Parts>,
+    server: PeerServer<NodeComponents>,
     incoming: ConnectionStream,
     stop_signal: oneshot::Receiver<()>,
 ) -> JoinHandle<()> {

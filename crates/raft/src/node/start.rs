@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt as _;
+use jeton_storage::boot_history::BootHistory;
 use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner};
-use jeton_storage::directory_lives::BootHistory;
 use jeton_storage::disk::Disk;
 use jeton_storage::encryption;
 use openraft::errors::{InitializeError, RaftError};
@@ -15,8 +15,8 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{NodeResources, Parts, peer_port, tasks};
-use crate::bootstrap::{self, BootstrapOutcome, Flags, Phase, StartProgress};
+use super::{NodeComponents, NodeResources, peer_port, tasks};
+use crate::bootstrap::{self, BootstrapFlags, BootstrapOutcome, StartProgress, StartupPhase};
 use crate::config::{NodeConfig, Timers};
 use crate::health::HealthMonitor;
 use crate::host::random::random;
@@ -60,7 +60,7 @@ pub(super) async fn open_node(
 ) -> Result<OpenedNode, StartError> {
     validate_config(&config)?;
 
-    let flags = Flags { expect: config.bootstrap_expect, join: config.join.clone() };
+    let flags = BootstrapFlags { expect: config.bootstrap_expect, join: config.join.clone() };
     let (dir, disk) = open_dir(&config, &seams).await?;
     seams.disk = disk;
 
@@ -80,7 +80,7 @@ pub(super) async fn open_node(
 impl OpenedNode {
     /// Completes the start: forms or joins a cluster, replays the log, and spawns the background
     /// tasks on the caller's Tokio runtime.
-    pub(super) async fn finish(self) -> Result<(Arc<Parts>, NodeResources), StartError> {
+    pub(super) async fn finish(self) -> Result<(Arc<NodeComponents>, NodeResources), StartError> {
         let Self { config, mut seams, dir, port, progress } = self;
 
         // If the data directory already has a cluster id and a node id, it may contain a log. Open
@@ -105,7 +105,8 @@ impl OpenedNode {
                 .with_level(seams.level),
         );
 
-        let server = PeerServer::<Parts>::with_names(Arc::clone(&join_handler), Arc::clone(&names));
+        let server =
+            PeerServer::<NodeComponents>::with_names(Arc::clone(&join_handler), Arc::clone(&names));
         let (stop_server, stop_signal) = oneshot::channel();
         let incoming = match port {
             ConnectionSource::Tcp(listener) => peer_port::accept(listener, Arc::clone(&names)),
@@ -130,7 +131,7 @@ impl OpenedNode {
         let BootstrapOutcome { identity, first_members } =
             bootstrap_result.map_err(boxed(StartError::Bootstrap))?;
         progress.update(|state| {
-            (state.phase, state.identity) = (Phase::Recovering, Some(identity));
+            (state.phase, state.identity) = (StartupPhase::Recovering, Some(identity));
         });
 
         let stores = match opened_stores {
@@ -158,7 +159,7 @@ impl OpenedNode {
 
         let mut tasks = tasks::spawn(&parts, &join_handler);
         tasks.push(server_task);
-        progress.update(|state| state.phase = Phase::Started(identity.cluster));
+        progress.update(|state| state.phase = StartupPhase::Started(identity.cluster));
 
         let resources = NodeResources {
             tasks,
@@ -224,7 +225,7 @@ async fn open_dir(
     worker::run("jeton-open", open).await.map_err(StartError::Thread)?
 }
 
-/// Durably records this boot in the directory: see [`jeton_storage::directory_lives`].
+/// Durably records this boot in the directory: see [`jeton_storage::boot_history`].
 async fn record_boot(dir: &Arc<DataDir>, boot_id: u64) -> Result<BootHistory, StartError> {
     let dir = Arc::clone(dir);
     let record =
@@ -240,7 +241,7 @@ fn assemble_parts(
     join_handler: &JoinHandler,
     boot_history: BootHistory,
     names: Arc<MemberNames>,
-) -> Arc<Parts> {
+) -> Arc<NodeComponents> {
     let reads = Reads::new(&replica);
     let space = DiskSpace::new(&replica, log_full);
     let writes = Writes::new(&replica, &reads, &space);
@@ -259,7 +260,7 @@ fn assemble_parts(
     let transfer = LeaderTransfer::new(&replica, &reads, &space);
 
     let relay = OnceLock::new();
-    Arc::new(Parts {
+    Arc::new(NodeComponents {
         replica,
         reads,
         writes,

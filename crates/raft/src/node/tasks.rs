@@ -6,14 +6,14 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 
-use super::Parts;
+use super::NodeComponents;
 use crate::leader::{failover, heartbeats, placement};
 use crate::maintenance::{clock_jumps, level_upgrade, lock_expiry, revocation_sweep, sweeps};
 use crate::membership::certificate_names;
 use crate::peer::join_handler::JoinHandler;
 
 /// The background tasks in start order. Boxing gives all their futures the same type.
-const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 28] = [
+const TASKS: [fn(&NodeComponents) -> BoxFuture<'_, ()>; 28] = [
     |parts| heartbeats::run(&parts.replica).boxed(),
     |parts| failover::run(&parts.replica, &parts.monitor).boxed(),
     |parts| parts.writes.run_batcher().boxed(),
@@ -45,7 +45,10 @@ const TASKS: [fn(&Parts) -> BoxFuture<'_, ()>; 28] = [
 ];
 
 /// Spawns the task that tracks this node's Raft role, and then all of [`TASKS`].
-pub(super) fn spawn(parts: &Arc<Parts>, join_handler: &Arc<JoinHandler>) -> Vec<JoinHandle<()>> {
+pub(super) fn spawn(
+    parts: &Arc<NodeComponents>,
+    join_handler: &Arc<JoinHandler>,
+) -> Vec<JoinHandle<()>> {
     let replica = Arc::clone(&parts.replica);
     let join_handler = Arc::clone(join_handler);
     let consensus_task = tokio::spawn(async move { replica.follow_consensus(&join_handler).await });

@@ -112,7 +112,7 @@ async fn node_with_rotated_token() -> (tempfile::TempDir, Node, Arc<ManualClock>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_for_read_index_does_not_extend_grace() {
+async fn spent_token_presented_after_its_grace_is_reuse_despite_a_long_wait_for_the_read_index() {
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
     // The grace is one second. The spent token was presented half a second after the grace ended.
     // The request then waited for two seconds, until this node had applied the log up to the read
@@ -139,7 +139,7 @@ async fn waiting_for_read_index_does_not_extend_grace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn queueing_time_counts_towards_request_age() {
+async fn spent_token_received_within_its_grace_is_not_reuse_after_waiting_in_a_queue() {
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
     // The token was presented within its grace of one second, but the request then waited in a
     // queue for two seconds before it was submitted.
@@ -156,7 +156,7 @@ async fn queueing_time_counts_towards_request_age() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn token_that_may_be_late_only_because_of_a_stall_is_not_treated_as_reuse_until_retry() {
+async fn spent_token_must_be_resent_before_it_counts_as_reuse_if_node_stalled_during_its_grace() {
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
     let present = async || node.propose(command(4, rotate()), Instant::now() + TEST_TIMEOUT).await;
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use jeton_storage::disk::{Disk, DiskFile, RealDisk};
 use jeton_storage::encrypted_backup::{
-    self, Cost, HEADER_BYTES, KeyId, Passphrase, SealedError, SealedFile, SealedWriter,
+    self, DecryptingReader, EncryptedFileError, EncryptingWriter, HEADER_BYTES, KeyId, Passphrase,
+    ScryptCost,
 };
 use jeton_storage::state::{BackupReader, publish_backup};
 
@@ -40,10 +41,12 @@ impl BackupInput {
         let file = match (encrypted, passphrase) {
             (false, None) => file,
             (true, Some(passphrase)) => {
-                let opened = SealedFile::open(file, passphrase);
+                let opened = DecryptingReader::open(file, passphrase);
                 let path = path.to_owned();
                 Arc::new(opened.map_err(|source| match (source, key) {
-                    (SealedError::Passphrase, Some(key)) => OfflineError::WrongKey { path, key },
+                    (EncryptedFileError::Passphrase, Some(key)) => {
+                        OfflineError::WrongKey { path, key }
+                    }
                     (source, _) => OfflineError::Sealed { path, source },
                 })?)
             }
@@ -61,7 +64,7 @@ impl BackupInput {
 }
 
 /// The secret that encrypts a backup.
-pub(crate) enum Secret<'a> {
+pub(crate) enum BackupSecret<'a> {
     Passphrase(&'a Passphrase),
     /// A node's encryption key. The backup records the key's id.
     NodeKey(&'a Passphrase),
@@ -71,7 +74,7 @@ pub(crate) enum Secret<'a> {
 pub(crate) struct BackupWriter {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
-    encryptor: Option<SealedWriter>,
+    encryptor: Option<EncryptingWriter>,
     /// Bytes of the backup written so far.
     pub(crate) bytes: u64,
 }
@@ -81,16 +84,16 @@ impl BackupWriter {
     pub(crate) fn new(
         path: PathBuf,
         file: Arc<dyn DiskFile>,
-        secret: Option<Secret<'_>>,
+        secret: Option<BackupSecret<'_>>,
     ) -> Result<Self, OfflineError> {
         let begin_encryption =
-            |key, salt, cost| SealedWriter::begin(Arc::clone(&file), key, salt, cost);
+            |key, salt, cost| EncryptingWriter::begin(Arc::clone(&file), key, salt, cost);
         let sealed = match secret {
             None => None,
-            Some(Secret::Passphrase(passphrase)) => {
-                Some(begin_encryption(passphrase, random()?, Cost::default()))
+            Some(BackupSecret::Passphrase(passphrase)) => {
+                Some(begin_encryption(passphrase, random()?, ScryptCost::default()))
             }
-            Some(Secret::NodeKey(key)) => {
+            Some(BackupSecret::NodeKey(key)) => {
                 let salt = random()?;
                 let cost = OperatorKeys::default().cost;
                 Some(
@@ -153,7 +156,7 @@ impl BackupDownload {
         }
 
         let file = RealDisk.create_new(&partial).map_err(io_error("create", &partial))?;
-        let secret = passphrase.as_ref().map(Secret::Passphrase);
+        let secret = passphrase.as_ref().map(BackupSecret::Passphrase);
         let writer = BackupWriter::new(partial, Arc::clone(&file), secret)?;
         Ok(Self { path: path.to_owned(), file, writer, passphrase })
     }

@@ -31,7 +31,7 @@ use crate::store::skipped_commands::{SkippedCommands, is_placeholder};
 use crate::store::state_machine::MarkerForm;
 use crate::store::{applier, stores};
 pub use crate::types::command_id::{CommandId, CommandSummary};
-use crate::types::encoding::{FormError, decode_log_id, decode_record, decode_vote};
+use crate::types::encoding::{FormatError, decode_log_id, decode_record, decode_vote};
 use crate::types::{Member, NodeId, Payload};
 
 /// Number of rows that one scan of the state reads.
@@ -68,7 +68,7 @@ pub enum InspectError {
     Rows(#[from] TablesError),
     /// The metadata of the log or the state was written by a different release.
     #[error(transparent)]
-    Form(#[from] FormError),
+    Form(#[from] FormatError),
     /// The entries after the checkpoint can't be applied.
     #[error("the log can't be applied")]
     Replay(#[source] io::Error),

@@ -18,7 +18,7 @@ use jeton_storage::disk::DiskFile;
 use jeton_storage::encrypted_backup::{Passphrase, has_encryption_magic};
 use parking_lot::Mutex;
 
-use super::file::{BackupInput, BackupWriter, Secret};
+use super::file::{BackupInput, BackupSecret, BackupWriter};
 use super::{OfflineError, VerifiedBackup, io_error, read_and_verify};
 
 /// Maximum number of chunks that the verifier thread may lag behind.
@@ -48,7 +48,7 @@ impl BackupPipe {
     ) -> Result<Self, OfflineError> {
         let path = PathBuf::from(name);
         let out = Arc::new(PipeOutput(Mutex::new((out, 0))));
-        let secret = passphrase.map(Secret::Passphrase);
+        let secret = passphrase.map(BackupSecret::Passphrase);
         let writer = BackupWriter::new(path.clone(), Arc::clone(&out) as _, secret)?;
 
         // The verifier thread reads a copy of each chunk, as if the chunks were a file.

@@ -13,8 +13,8 @@ use jeton_core::reply::{Event, Replies, Reply};
 use jeton_core::tables::ReadTables as _;
 use jeton_core::tables::digest::row_digest;
 use jeton_storage::data_dir::Stamp;
-use jeton_storage::disk::{Loss, MemDisk};
-use jeton_storage::encrypted_backup::Cost;
+use jeton_storage::disk::{CrashLoss, MemDisk};
+use jeton_storage::encrypted_backup::ScryptCost;
 use jeton_storage::state::write_backup;
 
 use super::*;
@@ -124,7 +124,7 @@ struct RestoreHost {
 
 impl RestoreHost {
     fn restore(&self, source: &BackupInput) -> Result<RestoreReport, OfflineError> {
-        let restore = Restore {
+        let restore = RestoreOptions {
             data_dir: DIR.into(),
             peer_addr: "127.0.0.1:7402".to_owned(),
             client_addr: "127.0.0.1:7401".to_owned(),
@@ -138,7 +138,7 @@ impl RestoreHost {
         restore_to_target(&RestoreTarget { disk, log }, source, &restore, &RestoreClock)
     }
 
-    fn crash(&self, loss: Loss) {
+    fn crash(&self, loss: CrashLoss) {
         self.disk.crash(loss);
     }
 
@@ -215,19 +215,23 @@ fn inspect_and_retry_restore(target: RestoreHost, source: &BackupInput) -> Resto
     outcome
 }
 
-const LOSSES: [Loss; 4] =
-    [Loss::Unsynced, Loss::Nothing, Loss::Some(0x5a5a), Loss::Some(0xdead_beef)];
+const LOSSES: [CrashLoss; 4] = [
+    CrashLoss::Unsynced,
+    CrashLoss::Nothing,
+    CrashLoss::Some(0x5a5a),
+    CrashLoss::Some(0xdead_beef),
+];
 
 #[test]
 fn power_cut_during_restore_never_leaves_a_usable_partial_directory() {
     let key = Passphrase::new(b"key".to_vec()).map(Arc::new);
-    let encrypted = OperatorKeys { current: key, cost: Cost(1), ..OperatorKeys::default() };
+    let encrypted = OperatorKeys { current: key, cost: ScryptCost(1), ..OperatorKeys::default() };
     cut_power_at_every_disk_operation(&OperatorKeys::default(), &LOSSES);
     cut_power_at_every_disk_operation(&encrypted, &LOSSES[2..3]);
 }
 
 /// Cuts the power after 0, 1, 2, … disk operations, until a restore runs to completion.
-fn cut_power_at_every_disk_operation(keys: &OperatorKeys, losses: &[Loss]) {
+fn cut_power_at_every_disk_operation(keys: &OperatorKeys, losses: &[CrashLoss]) {
     let source = create_backup();
     let mut observed_states = BTreeSet::new();
     for loss in losses.iter().copied() {

@@ -37,7 +37,7 @@ use jeton_storage::state::{Marker, write_backup};
 use super::file::BackupInput;
 use super::header::build_header;
 use super::inspect::Inspection;
-use super::{OfflineError, Restore, RestoreReport, RestoreTarget, restore_to_target};
+use super::{OfflineError, RestoreOptions, RestoreReport, RestoreTarget, restore_to_target};
 use crate::peer::handler::Identity;
 use crate::time::clock::{Clock, SystemClock};
 use crate::types::NodeId;
@@ -74,7 +74,7 @@ pub struct RecoveryReport {
 pub fn recover(
     from: &Path,
     scratch: &Path,
-    restore: &Restore,
+    restore: &RestoreOptions,
     revoke_all: bool,
 ) -> Result<RecoveryReport, OfflineError> {
     let mut survivor = Inspection::open(from, scratch, &restore.encryption_keys)?;
@@ -111,7 +111,7 @@ pub fn recover(
     // Restore the temporary backup. A restore revokes the logins of all tenants except those in
     // `keep`.
     let all_tenants = || super::read_and_verify(&source).map(|verified| verified.survey.tenants);
-    let restore = Restore {
+    let restore = RestoreOptions {
         keep: if revoke_all { BTreeSet::new() } else { all_tenants()? },
         ..restore.clone()
     };

@@ -11,7 +11,7 @@ use crate::types::{Member, NodeId};
 /// The current address of each member. An address comes from the membership in the Raft log, unless
 /// the member has announced a newer address.
 #[derive(Default)]
-pub(crate) struct Addresses(Mutex<BTreeMap<NodeId, KnownAddress>>);
+pub(crate) struct MemberAddresses(Mutex<BTreeMap<NodeId, KnownAddress>>);
 
 struct KnownAddress {
     /// The address in the log; `None` until the log was read.
@@ -19,7 +19,7 @@ struct KnownAddress {
     current: Member,
 }
 
-impl Addresses {
+impl MemberAddresses {
     /// Updates the members and their addresses from the log.
     pub(crate) fn update_from_log<'a>(
         &self,
@@ -89,8 +89,8 @@ mod tests {
     }
 
     #[test]
-    fn most_recent_address_wins() {
-        let addresses = Addresses::default();
+    fn newest_member_address_is_used_whether_announced_or_read_from_the_log() {
+        let addresses = MemberAddresses::default();
         let update_from_log =
             |address: &str| addresses.update_from_log([(&3, &member_at(address))].into_iter());
         update_from_log("a");
@@ -112,8 +112,8 @@ mod tests {
     }
 
     #[test]
-    fn first_log_update_does_not_overwrite_reported_address() {
-        let addresses = Addresses::default();
+    fn address_announced_by_a_member_is_kept_when_addresses_are_first_read_from_the_log() {
+        let addresses = MemberAddresses::default();
         assert!(addresses.record_move(3, &member_at("b")));
         addresses.update_from_log([(&3, &member_at("a"))].into_iter());
         assert_eq!(addresses.get(3), Some(member_at("b")));

@@ -28,7 +28,7 @@ use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::addresses::Addresses;
+use super::addresses::MemberAddresses;
 use super::convert::health::{health_from_pb, trouble_to_pb};
 use super::convert::{
     append_result_from_pb, digests_from_pb, digests_to_pb, introduction_response_from_pb,
@@ -69,7 +69,7 @@ type PeerResult<T> = Result<T, PeerCallError>;
 #[derive(Clone)]
 pub struct Peers {
     connections: Arc<Connections>,
-    addresses: Arc<Addresses>,
+    addresses: Arc<MemberAddresses>,
     recipients: Arc<LogRecipients>,
     votes: Arc<VoteStreams>,
     identity: Identity,
@@ -136,7 +136,7 @@ impl Peers {
     }
 
     /// The members' addresses.
-    pub(crate) fn addresses(&self) -> &Arc<Addresses> {
+    pub(crate) fn addresses(&self) -> &Arc<MemberAddresses> {
         &self.addresses
     }
 

@@ -15,7 +15,7 @@ use openraft::raft::{StreamAppendError, TransferLeaderError};
 use super::handler::{
     ClusterView, Identity, Introduction, IntroductionResponse, IntroductionResult,
 };
-use super::join_handler::{Offer, ProbeResponse, Purpose};
+use super::join_handler::{Offer, OfferPurpose, ProbeResponse};
 use super::pb;
 use crate::types::encoding::{
     decode_membership, decode_payload, encode_membership, encode_payload,
@@ -354,10 +354,10 @@ pub(crate) fn probe_response_from_pb(probe: pb::ProbeResponse) -> DecodeResult<P
 
 pub(crate) fn offer_to_pb(offer: &Offer) -> pb::OfferRequest {
     let (purpose, expected) = match &offer.purpose {
-        Purpose::Bootstrap { expected } => {
+        OfferPurpose::Bootstrap { expected } => {
             (pb::offer_request::Purpose::Bootstrap, expected.clone())
         }
-        Purpose::Join { .. } => (pb::offer_request::Purpose::Join, Vec::new()),
+        OfferPurpose::Join { .. } => (pb::offer_request::Purpose::Join, Vec::new()),
     };
 
     pb::OfferRequest {
@@ -368,14 +368,16 @@ pub(crate) fn offer_to_pb(offer: &Offer) -> pb::OfferRequest {
         address: offer.address.clone(),
         expected,
         boot_id: offer.boot_id,
-        voter: offer.purpose == Purpose::Join { voter: true },
+        voter: offer.purpose == OfferPurpose::Join { voter: true },
     }
 }
 
 pub(crate) fn offer_from_pb(offer: pb::OfferRequest) -> DecodeResult<Offer> {
     let purpose = match offer.purpose() {
-        pb::offer_request::Purpose::Bootstrap => Purpose::Bootstrap { expected: offer.expected },
-        pb::offer_request::Purpose::Join => Purpose::Join { voter: offer.voter },
+        pb::offer_request::Purpose::Bootstrap => {
+            OfferPurpose::Bootstrap { expected: offer.expected }
+        }
+        pb::offer_request::Purpose::Join => OfferPurpose::Join { voter: offer.voter },
         pb::offer_request::Purpose::Unspecified => {
             return Err(MalformedMessage::new("an offer without a purpose"));
         }

@@ -41,7 +41,7 @@ pub struct ProbeResponse {
 #[derive(Debug, Clone)]
 pub struct Offer {
     /// Whether the offer bootstraps a cluster or extends one.
-    pub purpose: Purpose,
+    pub purpose: OfferPurpose,
     /// The cluster id and node id that the receiver is assigned.
     pub identity: Identity,
     /// Peer address of the node that makes the offer.
@@ -55,7 +55,7 @@ pub struct Offer {
 
 /// The purpose of a membership offer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Purpose {
+pub enum OfferPurpose {
     /// Forms a new cluster. `expected` holds the sorted peer addresses of all its initial members.
     Bootstrap { expected: Vec<String> },
     /// Adds a node to an existing cluster. If `voter` is set, it is promoted once it has caught up.
@@ -127,7 +127,7 @@ impl OfferRefused {
     }
 }
 
-type ViewSource = Arc<dyn Fn() -> ClusterView + Send + Sync>;
+type ClusterViewCallback = Arc<dyn Fn() -> ClusterView + Send + Sync>;
 
 /// Accepts or refuses offers of cluster membership, and responds to queries for this node's
 /// identity.
@@ -148,7 +148,7 @@ pub struct JoinHandler {
     /// accepts an offer to form a cluster from any node that has received a `cluster init` request.
     expected_members: Mutex<Option<(usize, Vec<String>)>>,
     foreign_cluster: Mutex<Option<(ClusterId, String)>>,
-    view_source: Mutex<Option<ViewSource>>,
+    view_source: Mutex<Option<ClusterViewCallback>>,
     stored_identity: watch::Sender<Option<Identity>>,
 }
 
@@ -216,7 +216,7 @@ impl JoinHandler {
 
     /// Sets the callback that returns the cluster's members and leader for responses to the `Probe`
     /// RPC. Called once the node is running.
-    pub(crate) fn set_view_source(&self, view_source: ViewSource) {
+    pub(crate) fn set_view_source(&self, view_source: ClusterViewCallback) {
         *self.view_source.lock() = Some(view_source);
     }
 
@@ -299,7 +299,7 @@ impl JoinHandler {
             None => {}
         }
 
-        if let Purpose::Bootstrap { expected } = &offer.purpose {
+        if let OfferPurpose::Bootstrap { expected } = &offer.purpose {
             self.check_bootstrap(offer, expected)?;
         }
 
@@ -311,7 +311,7 @@ impl JoinHandler {
     }
 
     fn record_voter_intent(&self, offer: &Offer) -> Result<(), DataDirError> {
-        let wants_vote = offer.purpose == Purpose::Join { voter: true };
+        let wants_vote = offer.purpose == OfferPurpose::Join { voter: true };
         self.dir.set_wants_vote(wants_vote)?;
         self.wants_vote.store(wants_vote, Ordering::Release);
         Ok(())

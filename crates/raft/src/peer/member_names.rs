@@ -25,7 +25,7 @@ use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 use tracing::warn;
 
-use super::{Addresses, Connector};
+use super::{Connector, MemberAddresses};
 use crate::types::{Member, NodeId};
 
 type StoredNames = BTreeMap<NodeId, Arc<str>>;
@@ -42,7 +42,7 @@ pub(crate) struct MemberNames {
     /// The members whose certificate contains only names that belong to other members, and about
     /// which a warning has already been logged.
     warned_members: Mutex<BTreeSet<NodeId>>,
-    addresses: OnceLock<Arc<Addresses>>,
+    addresses: OnceLock<Arc<MemberAddresses>>,
 }
 
 impl MemberNames {
@@ -69,7 +69,7 @@ impl MemberNames {
     }
 
     /// Sets the members' addresses.
-    pub(crate) fn set_addresses(&self, addresses: Arc<Addresses>) {
+    pub(crate) fn set_addresses(&self, addresses: Arc<MemberAddresses>) {
         // `set` fails only on a second call, and this method is called only once, at startup.
         let _ = self.addresses.set(addresses);
     }
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn lagging_node_accepts_unknown_leader_with_shared_wildcard_certificate() {
+    fn unknown_node_is_accepted_if_its_wildcard_certificate_matches_a_current_member() {
         let known = StoredNames::from([(1, "a.example".into()), (2, "gone.elsewhere".into())]);
         let find_member = |node| (node == 1).then(|| member_at("a.example:7402"));
         assert!(check_identity(&known, find_member, 384, &names(&["*.example"])).is_ok());

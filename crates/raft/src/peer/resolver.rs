@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn only_srv_or_single_host_name_enables_dns_discovery() {
+    fn dns_discovery_is_used_only_if_join_has_an_srv_name_or_one_host_name_for_all_nodes() {
         assert!(discovers(3, &["jeton:7402"]));
         assert!(discovers(3, &["dns+srv://_peer._tcp.jeton"]));
         assert!(!discovers(1, &["jeton:7402"]), "a single node needs no discovery");

@@ -82,10 +82,10 @@ impl<H: PeerHandler> RunningNode<H> {
 
 /// The server of the peer port. Cheap to clone.
 pub struct PeerServer<H> {
-    shared: Arc<Shared<H>>,
+    shared: Arc<PeerServerState<H>>,
 }
 
-struct Shared<H> {
+struct PeerServerState<H> {
     join_handler: Arc<JoinHandler>,
     running: OnceLock<RunningNode<H>>,
     names: Arc<MemberNames>,
@@ -110,7 +110,7 @@ impl<H: PeerHandler> PeerServer<H> {
     pub(crate) fn with_names(join_handler: Arc<JoinHandler>, names: Arc<MemberNames>) -> Self {
         let running = OnceLock::new();
         let stopping = watch::Sender::new(false);
-        Self { shared: Arc::new(Shared { join_handler, running, names, stopping }) }
+        Self { shared: Arc::new(PeerServerState { join_handler, running, names, stopping }) }
     }
 
     /// Starts routing RPCs to `node`. Calling this again has no effect.

@@ -85,12 +85,12 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A batch that the fake node received: the sender's id, the forwarded commands, and the sink for
 /// their replies.
-type Batch = (NodeId, Vec<Forwarded>, Arc<dyn ReplySink>);
+type ForwardedBatch = (NodeId, Vec<Forwarded>, Arc<dyn ReplySink>);
 
 /// A [`PeerHandler`] with canned responses, which tests can configure.
 struct FakeNode {
     disk: MemDisk,
-    batches: mpsc::UnboundedSender<Batch>,
+    batches: mpsc::UnboundedSender<ForwardedBatch>,
     /// The result that `verify_snapshot` returns.
     verify_result: Mutex<Result<(), String>>,
     /// Free space in the log, in bytes.
@@ -294,7 +294,7 @@ struct TestServer {
     server: PeerServer<FakeNode>,
     handler: Arc<FakeNode>,
     raft: Arc<FakeRaft>,
-    batches: mpsc::UnboundedReceiver<Batch>,
+    batches: mpsc::UnboundedReceiver<ForwardedBatch>,
     stop: Option<oneshot::Sender<()>>,
     task: JoinHandle<()>,
 }
@@ -358,7 +358,7 @@ impl TestServer {
         timeout(TEST_TIMEOUT, &mut self.task).await.expect("the server must stop").unwrap();
     }
 
-    async fn next_batch(&mut self) -> Batch {
+    async fn next_batch(&mut self) -> ForwardedBatch {
         timeout(TEST_TIMEOUT, self.batches.recv()).await.unwrap().unwrap()
     }
 }

@@ -14,7 +14,7 @@
 //! rounds have expired before the reply. So no node has to grant or store a lease, and a new leader
 //! has nothing to wait for.
 
-mod ends;
+mod revocation_wait;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -18,14 +18,14 @@ use crate::types::NodeId;
 const LATENCY_GAIN_MIN: Duration = Duration::from_millis(5);
 
 /// The reachable voters, with the priority, readiness and round-trip times that each has reported.
-pub(crate) struct Candidates {
+pub(crate) struct LeaderCandidates {
     /// Each voter's report on its suitability as leader, or `None` if it runs an older release.
     reports: BTreeMap<NodeId, Option<Candidacy>>,
     /// The total number of voters, including unreachable voters.
     voter_count: usize,
 }
 
-impl Candidates {
+impl LeaderCandidates {
     /// Excludes a voter that is down or about to stop.
     pub(crate) fn without(mut self, node: NodeId) -> Self {
         self.reports.remove(&node);
@@ -91,7 +91,7 @@ impl Candidates {
 impl Replica {
     /// Returns the voters that could become leader, as the leader sees them. Followers use the data
     /// from the leader's last response, so that they all prefer the same successor.
-    pub(crate) fn candidates(&self) -> Candidates {
+    pub(crate) fn candidates(&self) -> LeaderCandidates {
         let leadership = self.leadership();
         let mut reports = if leadership.is_leader() {
             self.liveness.recent_reports(Instant::now(), |report| report.candidacy.clone())
@@ -103,7 +103,7 @@ impl Replica {
         };
 
         reports.retain(|node, _| leadership.is_voter(*node));
-        Candidates { reports, voter_count: leadership.voters().len() }
+        LeaderCandidates { reports, voter_count: leadership.voters().len() }
     }
 }
 
@@ -114,7 +114,7 @@ mod tests {
 
     /// Builds voters 1, 2, … in the given `regions`, which are numbered 0 to 2. `a`, `b` and `c`
     /// are the round-trip times in microseconds between regions 0 and 1, 0 and 2, and 1 and 2.
-    fn candidates(regions: &[usize], [a, b, c]: [u32; 3], priorities: &[u32]) -> Candidates {
+    fn candidates(regions: &[usize], [a, b, c]: [u32; 3], priorities: &[u32]) -> LeaderCandidates {
         let between = [[300, a, b], [a, 300, c], [b, c, 300]];
         let report = |(region, priority): (&usize, &u32)| {
             let trip = |(node_id, other): (NodeId, &usize)| RoundTrip {
@@ -126,17 +126,17 @@ mod tests {
         };
 
         let reports = (1..).zip(regions.iter().zip(priorities).map(report)).collect();
-        Candidates { reports, voter_count: regions.len() }
+        LeaderCandidates { reports, voter_count: regions.len() }
     }
 
     const GLOBAL_ROUND_TRIPS: [u32; 3] = [65_000, 80_000, 140_000];
 
-    fn better_leaders(candidates: &Candidates, leader: NodeId) -> Vec<NodeId> {
+    fn better_leaders(candidates: &LeaderCandidates, leader: NodeId) -> Vec<NodeId> {
         candidates.better_than(leader).collect()
     }
 
     #[test]
-    fn central_voter_is_preferred_only_over_leaders_in_other_regions() {
+    fn central_voter_counts_as_better_leader_only_if_current_leader_is_in_another_region() {
         let three = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]);
         assert_eq!(
             [1, 2, 3].map(|leader| better_leaders(&three, leader)),
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn remaining_two_voters_rank_equally_when_centre_is_down() {
+    fn remaining_two_voters_are_equally_good_leaders_when_the_central_voter_is_down() {
         let two = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]).without(1);
         assert!(better_leaders(&two, 3).is_empty() && two.rank(2) == two.rank(3));
     }

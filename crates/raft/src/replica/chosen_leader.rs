@@ -50,7 +50,7 @@ mod tests {
     use crate::types::leadership::Role;
 
     #[tokio::test(start_paused = true)]
-    async fn leader_choice_expires_after_an_hour_or_with_its_term() {
+    async fn operators_choice_of_leader_expires_after_an_hour_or_when_the_term_ends() {
         let leads = |term| Leadership { role: Role::Leader, term, ..Leadership::default() };
         let chosen = ChosenLeader::default();
 

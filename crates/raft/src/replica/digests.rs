@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn only_minority_digest_is_reported_as_mismatch() {
+    fn state_digest_is_a_mismatch_only_if_it_differs_from_that_of_the_majority() {
         let mut digests = ReportedDigests::default();
         digests.record(1, &[(Position(10), A)]);
         assert!(digests.agreed_digests(&three_voters()).is_empty(), "one voter is not a majority");
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn three_different_digests_are_a_dispute() {
+    fn position_is_disputed_when_three_voters_report_three_different_state_digests() {
         let mut digests = ReportedDigests::default();
         digests.record(1, &[(Position(10), A)]);
         digests.record(2, &[(Position(10), B)]);

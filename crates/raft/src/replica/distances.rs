@@ -36,7 +36,7 @@ const IN_FLIGHT_MAX: u32 = 64;
 
 /// The measured round-trip times from this node to the other members.
 #[derive(Default)]
-pub(crate) struct Distances {
+pub(crate) struct RoundTripTimes {
     samples: Mutex<BTreeMap<NodeId, VecDeque<Duration>>>,
     /// See [`Self::call_latency`].
     call_latency_micros: AtomicU32,
@@ -44,7 +44,7 @@ pub(crate) struct Distances {
 
 /// Limits and paces the requests in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Window {
+pub(crate) struct PipelineWindow {
     /// While fewer than this many requests are in flight, the next request is sent without waiting
     /// for `interval`.
     unpaced: usize,
@@ -55,7 +55,7 @@ pub(crate) struct Window {
     pub(crate) interval: Duration,
 }
 
-impl Window {
+impl PipelineWindow {
     fn new(round_trip: Duration, unpaced: usize) -> Self {
         let interval = PACING_INTERVAL_MIN.max(round_trip / IN_FLIGHT_MAX);
         // Count the requests that are sent during one round trip. Add one, because the sender and
@@ -86,7 +86,7 @@ impl Window {
     }
 }
 
-impl Distances {
+impl RoundTripTimes {
     /// The round trip to a member, if it is known.
     pub(crate) fn round_trip_to(&self, node: NodeId) -> Option<Duration> {
         shortest_sample(self.samples.lock().get(&node)?)
@@ -109,8 +109,8 @@ impl Distances {
 
     /// Returns the limits on requests in flight that suit the current network latency. Up to
     /// `unpaced` concurrent requests may always be sent without a delay.
-    pub(crate) fn window(&self, unpaced: usize) -> Window {
-        Window::new(self.call_latency(), unpaced)
+    pub(crate) fn window(&self, unpaced: usize) -> PipelineWindow {
+        PipelineWindow::new(self.call_latency(), unpaced)
     }
 
     /// Records a measured round-trip time to `node`. Returns the shortest of the recent
@@ -207,8 +207,10 @@ mod tests {
     }
 
     #[test]
-    fn window_grows_with_round_trip_time_for_remote_members_only() {
-        let window = |trip| (Window::new(ms(trip), 2).capacity, Window::new(ms(trip), 2).interval);
+    fn longer_round_trip_allows_more_requests_in_flight_except_within_a_data_centre() {
+        let window = |trip| {
+            (PipelineWindow::new(ms(trip), 2).capacity, PipelineWindow::new(ms(trip), 2).interval)
+        };
         assert_eq!(
             [0, 5, 80, 640].map(window),
             [(2, ms(2)), (2, ms(2)), (41, ms(2)), (65, ms(10))]
@@ -217,7 +219,7 @@ mod tests {
 
     #[test]
     fn call_latency_is_max_of_leader_and_quorum_round_trips() {
-        let distances = Distances::default();
+        let distances = RoundTripTimes::default();
         for (node, trip) in [(2, 1), (3, 65), (4, 66), (5, 80)] {
             for elapsed in [trip + 300, trip, trip + 9] {
                 distances.record(node, ms(elapsed));

@@ -23,11 +23,11 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Liveness {
     /// When this node started.
     started_at: Instant,
-    inner: Mutex<Inner>,
+    inner: Mutex<LivenessState>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct LivenessState {
     /// Last contact with each member, seen by this node or reported by a leader.
     last_seen: BTreeMap<NodeId, Instant>,
     /// The last health report that each member sent to this node, and when it arrived.
@@ -151,7 +151,7 @@ impl Liveness {
     /// Replaces the list of members.
     pub(crate) fn set_members(&self, members: &[(NodeId, Member)], now: Instant) {
         let mut inner = self.inner.lock();
-        let Inner { last_seen, member_since, reports, .. } = &mut *inner;
+        let LivenessState { last_seen, member_since, reports, .. } = &mut *inner;
         let is_member = |node: &NodeId| members.iter().any(|(id, _)| id == node);
         last_seen.retain(|node, _| is_member(node));
         member_since.retain(|node, _| is_member(node));
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reachability_is_unknown_under_leader_of_older_release() {
+    fn reachability_of_other_followers_is_unknown_if_the_leader_runs_an_older_release() {
         let liveness = Liveness::default();
         let started_at = Instant::now();
         liveness.set_members(&[(1, Member::default()), (2, Member::default())], started_at);

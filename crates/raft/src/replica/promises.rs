@@ -46,14 +46,14 @@ const RESUBSCRIBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Tracks this leader's commit promises. A promise allows a follower to treat an entry as committed
 /// as soon as it has fsynced the entry.
 #[derive(Default)]
-pub(crate) struct Promises {
+pub(crate) struct CommitPromises {
     newest: Mutex<Option<LogId>>,
     /// Counts the followers that have subscribed to early commit notifications. The stream to each
     /// such follower holds a clone of this `Arc`.
     subscriptions: Arc<()>,
 }
 
-impl Promises {
+impl CommitPromises {
     /// Returns the index of the newest entry that the leader elected by `vote` has allowed a
     /// follower to commit early.
     pub(super) fn newest_index(&self, vote: &Vote) -> Option<u64> {
@@ -251,14 +251,14 @@ mod tests {
     }
 
     #[test]
-    fn voter_may_commit_early_the_newest_entry_for_which_it_completes_a_quorum() {
+    fn follower_may_commit_before_the_leader_if_its_own_fsync_completes_the_quorum() {
         assert_eq!(promised_index(&[20, 12, 11], 3), Some(20));
         assert_eq!(promised_index(&[20, 18, 12, 11, 10], 5), Some(18));
         assert_eq!(promised_index(&[20, 18, 12, 11, 10], 2), Some(12));
     }
 
     #[test]
-    fn no_early_commit_for_earlier_terms_learners_or_lagging_voters() {
+    fn commit_ahead_of_leader_is_denied_for_earlier_terms_learners_and_lagging_voters() {
         assert_eq!(promised_index(&[9, 5, 5], 2), None);
         assert_eq!(promised_index(&[11 + PROMISE_LAG_MAX, 10, 10], 2), None);
         assert_eq!(
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn no_early_commit_during_membership_change() {
+    fn follower_may_not_commit_before_the_leader_during_a_membership_change() {
         let old = BTreeSet::from([1, 2, 3]);
         let new = BTreeSet::from([1, 2]);
         assert_eq!(

@@ -67,12 +67,12 @@ mod tests {
     }
 
     #[test]
-    fn estimate_is_at_least_the_shortest_round_trip() {
+    fn estimated_response_time_is_raised_to_the_shortest_measured_round_trip() {
         assert_eq!(estimate_after_timeout(ms(1)), ms(110));
     }
 
     #[test]
-    fn estimate_recovers_when_member_responds_again() {
+    fn estimated_response_time_drops_when_a_member_responds_again_after_a_timeout() {
         assert_eq!(estimate_after_timeout(ms(900)), ms(120));
     }
 }

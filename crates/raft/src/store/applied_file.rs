@@ -190,7 +190,7 @@ mod tests {
 
     use jeton_core::ids::ClusterId;
     use jeton_storage::data_dir::ExpectedOwner;
-    use jeton_storage::disk::{Loss, MemDisk};
+    use jeton_storage::disk::{CrashLoss, MemDisk};
 
     use super::*;
 
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_replay_preserves_applied_index() {
+    fn recorded_applied_index_is_not_lowered_by_an_interrupted_log_replay() {
         let dir = open(&MemDisk::new());
         let serving = AppliedFile::open(&dir, false);
         serving.advance(9, false);
@@ -241,7 +241,7 @@ mod tests {
     fn applied_index_is_not_trusted_during_replay_after_power_cut() {
         let disk = MemDisk::new();
         AppliedFile::open(&open(&disk), false).advance(9, false);
-        disk.crash(Loss::Unsynced);
+        disk.crash(CrashLoss::Unsynced);
 
         let dir = open(&disk);
         AppliedFile::open(&dir, true).advance(4, true);
@@ -263,7 +263,7 @@ mod tests {
         applied_file.write();
 
         drop(dir);
-        disk.crash(Loss::Unsynced);
+        disk.crash(CrashLoss::Unsynced);
         assert_eq!(
             AppliedIndex::read(&open(&disk)),
             AppliedIndex { index: 5, is_exact: false, stopped_at: 0 }
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn encoding_is_stable_and_corruption_is_detected() {
+    fn applied_index_has_a_stable_encoding_and_fails_to_decode_if_corrupt() {
         let bytes = AppliedIndex { index: 258, is_exact: true, stopped_at: 0 }.encode();
         assert_eq!(bytes[..10], [1, 1, 0, 0, 0, 0, 0, 0, 1, 2]);
         for offset in 0..bytes.len() {

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::apply_watch::ApplyWatchdog;
-use super::progress::Progress;
+use super::progress::ApplyProgress;
 use super::snapshot::SnapshotFile;
 use super::state_machine::{EventSink, MarkerForm, log_id_to_parts};
 use crate::time::work::timed_work;
@@ -44,7 +44,7 @@ const DIGESTS_MAX: usize = 64;
 pub(crate) type EntryChunk = VecDeque<EntryResponder<TypeConfig>>;
 
 /// A job for the apply thread.
-pub(crate) enum Job {
+pub(crate) enum ApplyJob {
     Apply(EntryChunk, oneshot::Sender<io::Result<()>>),
     Install(SnapshotFile, oneshot::Sender<io::Result<()>>),
     GetAppliedState(oneshot::Sender<io::Result<(Option<LogId>, StoredMembership)>>),
@@ -59,7 +59,7 @@ pub(crate) struct Applier {
     /// The term of the last entry with commands. Lease time only advances within a term.
     lease_term: Option<u64>,
     state: State,
-    progress: Arc<Progress>,
+    progress: Arc<ApplyProgress>,
     events: Option<Arc<dyn EventSink>>,
     /// The id of the last log entry at startup. The events of entries up to this id are not
     /// reported again. If a new leader overwrites those entries, the new entries have higher ids,
@@ -88,7 +88,7 @@ impl Applier {
     /// Creates an applier that continues after the last entry that `state` contains.
     pub(crate) fn new(
         state: State,
-        progress: Arc<Progress>,
+        progress: Arc<ApplyProgress>,
         events: Option<Arc<dyn EventSink>>,
         reported_up_to: Option<LogId>,
     ) -> io::Result<Self> {
@@ -121,20 +121,20 @@ impl Applier {
         Self { inline_backoff, watchdog, ..self }
     }
 
-    pub(crate) fn run_job(&mut self, job: Job) {
+    pub(crate) fn run_job(&mut self, job: ApplyJob) {
         let reload_result =
             if std::mem::take(&mut self.needs_reload) { self.reload_from_state() } else { Ok(()) };
 
         // Sending a job's result fails only if the task that submitted the job is shutting down, so
         // ignore those errors.
         match job {
-            Job::Apply(chunk, done) => {
+            ApplyJob::Apply(chunk, done) => {
                 let _ = done.send(reload_result.and_then(|()| self.apply_chunk(chunk)));
             }
-            Job::Install(file, done) => {
+            ApplyJob::Install(file, done) => {
                 let _ = done.send(reload_result.and_then(|()| self.install(&file)));
             }
-            Job::GetAppliedState(done) => {
+            ApplyJob::GetAppliedState(done) => {
                 let _ = done.send(reload_result.map(|()| (self.applied, self.membership.clone())));
             }
         }

@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn next_start_logs_only_the_command_that_crashed() {
+    fn restart_logs_only_the_command_during_which_the_previous_start_crashed() {
         let dir = dir(&MemDisk::new());
         assert_eq!(replay(&dir, Some((7, 1))), []);
         assert_eq!(replay(&dir, Some((7, 1))), [(7, 1)]);
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn short_command_that_crashes_is_logged_at_the_third_start() {
+    fn cheap_command_that_crashes_the_node_is_logged_after_two_failed_starts() {
         let dir = dir(&MemDisk::new());
         assert_eq!(replay(&dir, Some((7, 0))), []);
         assert_eq!(replay(&dir, Some((7, 0))), []);
@@ -397,14 +397,14 @@ mod tests {
     }
 
     #[test]
-    fn kill_after_completed_replay_blames_no_command() {
+    fn restart_logs_no_suspect_command_if_node_was_killed_after_its_log_replay() {
         let dir = dir(&MemDisk::new());
         assert_eq!(replay(&dir, Some((LAST_INDEX + 1, 1))), []);
         assert_eq!(replay(&dir, None), []);
     }
 
     #[test]
-    fn replay_succeeds_on_full_disk() {
+    fn watchdog_does_not_stop_the_log_replay_when_the_disk_is_full() {
         let disk = MemDisk::new();
         let dir = dir(&disk);
         disk.limit(Some(0));

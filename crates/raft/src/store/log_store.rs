@@ -31,7 +31,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::skipped_commands::SkippedCommands;
-use super::timeline::Timeline;
+use super::timeline::EntryTimeline;
 use crate::types::durations::DurationHistogram;
 use crate::types::encoding::{
     decode_log_id, decode_record, decode_record_header, decode_vote, encode_log_id, encode_record,
@@ -50,18 +50,18 @@ const DECODED_CACHE_CAPACITY: usize = 4_096;
 #[derive(Clone)]
 pub struct LogStore {
     log: RaftLog,
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<SharedLogState>>,
     /// The latency of appends, including the fsync.
     pub(crate) append_latencies: Arc<DurationHistogram>,
     /// The write times of entries, if tracing is enabled.
-    pub(crate) timeline: Option<Arc<Timeline>>,
+    pub(crate) timeline: Option<Arc<EntryTimeline>>,
     /// The commands that an operator has configured this node not to apply, or `None` if there are
     /// none.
     pub(crate) skipped: Option<Arc<SkippedCommands>>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct SharedLogState {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
@@ -78,7 +78,7 @@ impl LogStore {
         let state = log.state();
         let log_id = |bytes: Bytes| decode_log_id(&bytes).map_err(io::Error::other);
         let vote = state.vote.map(|bytes| decode_vote(&bytes)).transpose();
-        let shared = Shared {
+        let shared = SharedLogState {
             vote: vote.map_err(io::Error::other)?,
             committed: state.committed.map(log_id).transpose()?,
             purged: state.purged.map(|(_, bytes)| log_id(bytes)).transpose()?,

@@ -9,17 +9,17 @@ use jeton_core::reply::StateDigest;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::applied_checks::AppliedChecks;
 use super::awaited_replies::AwaitedReplies;
 use super::follower_waiters::FollowerWaiters;
 use super::levels::Levels;
-use super::timeline::Timeline;
+use super::local_check_state::LocalCheckState;
+use super::timeline::EntryTimeline;
 use crate::types::StoredMembership;
 use crate::types::leadership::ConfirmedIndex;
 
 /// This node's apply progress, shared with the tasks that wait for it.
 #[derive(Default)]
-pub(crate) struct Progress {
+pub(crate) struct ApplyProgress {
     /// Index of the last applied entry.
     pub(crate) applied: watch::Sender<u64>,
     /// Term of the last applied entry.
@@ -52,17 +52,17 @@ pub(crate) struct Progress {
     pub(crate) membership: Mutex<Arc<StoredMembership>>,
     /// The setting for local checks (token checks without a quorum), and the times of recent
     /// changes. When an entry is applied, this field is updated before `membership` and `applied`.
-    pub(crate) checks: watch::Sender<AppliedChecks>,
+    pub(crate) checks: watch::Sender<LocalCheckState>,
     /// Tracks whether any request is waiting for the followers to apply an entry, in which case the
     /// leader doesn't delay its appends.
     pub(crate) follower_waiters: Arc<FollowerWaiters>,
     /// The replies that callers of this node wait for, while another node leads.
     pub(crate) awaited_replies: AwaitedReplies,
     /// The write and apply times of entries, if tracing is enabled.
-    pub(crate) timeline: Option<Arc<Timeline>>,
+    pub(crate) timeline: Option<Arc<EntryTimeline>>,
 }
 
-impl Progress {
+impl ApplyProgress {
     /// Returns whether a node that has applied up to `applied` may serve a read at `target`.
     ///
     /// Having applied any entry of a later term also suffices, because such an entry follows every
@@ -95,8 +95,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entry_of_later_term_satisfies_read_index() {
-        let progress = Progress::default();
+    fn read_index_counts_as_reached_once_an_entry_of_a_later_term_is_applied() {
+        let progress = ApplyProgress::default();
         progress.term.store(3, Ordering::Release);
         let confirmed = |term| ConfirmedIndex { index: 9, term, stamp: UnixMs(0) };
         assert!(progress.has_reached(confirmed(2), 5));

@@ -28,10 +28,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::Snapshot;
-use super::applier::{Applier, EntryChunk, Job};
+use super::applier::{Applier, ApplyJob, EntryChunk};
 use super::snapshot::{self, SnapshotBuilder, SnapshotFile};
 use crate::host::worker;
-use crate::types::encoding::{FormError, decode_membership, encode_membership};
+use crate::types::encoding::{FormatError, decode_membership, encode_membership};
 use crate::types::{LogId, RaftMembership, SnapshotMeta, StoredMembership, TypeConfig, log_id};
 
 /// Maximum number of entries in one job of the apply thread.
@@ -105,7 +105,7 @@ impl MarkerForm {
     ///
     /// # Errors
     /// Returns a [`FormError`] if the bytes were written by an incompatible release.
-    pub fn decode(opaque: &[u8]) -> Result<Self, FormError> {
+    pub fn decode(opaque: &[u8]) -> Result<Self, FormatError> {
         let (level, rest) = match opaque {
             [LEVEL_MARKER_TAG, a, b, c, d, rest @ ..] => {
                 (Level(u32::from_be_bytes([*a, *b, *c, *d])), rest)
@@ -119,7 +119,7 @@ impl MarkerForm {
                 // If the level is too new, report that instead of the decoding error that it has
                 // caused.
                 level.check_supported(Level::KNOWN)?;
-                Err(FormError::Decode { what: "a marker of the state", source })
+                Err(FormatError::Decode { what: "a marker of the state", source })
             }
         }
     }
@@ -131,7 +131,7 @@ impl MarkerForm {
     }
 
     /// Decodes the metadata in `marker`. An empty state has no marker, and gets the default values.
-    pub fn from_marker(marker: Option<&Marker>) -> Result<Self, FormError> {
+    pub fn from_marker(marker: Option<&Marker>) -> Result<Self, FormatError> {
         marker.map_or_else(|| Ok(Self::default()), |marker| Self::decode(&marker.opaque))
     }
 
@@ -186,7 +186,7 @@ impl MarkerForm {
     ///
     /// # Errors
     /// Returns a [`FormError`] if the membership was written by an incompatible release.
-    pub fn membership(&self) -> Result<StoredMembership, FormError> {
+    pub fn membership(&self) -> Result<StoredMembership, FormatError> {
         let membership = if self.membership.is_empty() {
             RaftMembership::default()
         } else {
@@ -210,7 +210,7 @@ struct ApplyWorker {
     applier: Arc<Mutex<Applier>>,
     /// Sends jobs to the thread that applies entries. `None` in a simulation, which has no such
     /// thread and schedules each job itself.
-    job_queue: Option<mpsc::Sender<Job>>,
+    job_queue: Option<mpsc::Sender<ApplyJob>>,
 }
 
 impl ApplyWorker {
@@ -230,7 +230,7 @@ impl ApplyWorker {
         Ok(Self { applier, job_queue: Some(jobs) })
     }
 
-    fn send(&self, job: Job) -> io::Result<()> {
+    fn send(&self, job: ApplyJob) -> io::Result<()> {
         if let Some(job_queue) = &self.job_queue {
             return job_queue.send(job).map_err(|_| thread_ended_error());
         }
@@ -288,7 +288,7 @@ impl StateMachine {
 
     async fn run_job<T>(
         &self,
-        job: impl FnOnce(oneshot::Sender<io::Result<T>>) -> Job,
+        job: impl FnOnce(oneshot::Sender<io::Result<T>>) -> ApplyJob,
     ) -> io::Result<T> {
         let (sender, receiver) = oneshot::channel();
         self.apply_worker.send(job(sender))?;
@@ -334,7 +334,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        self.run_job(Job::GetAppliedState).await
+        self.run_job(ApplyJob::GetAppliedState).await
     }
 
     async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
@@ -348,7 +348,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let mut chunk = chunk.into_iter().collect::<io::Result<EntryChunk>>()?;
             self.apply_worker.apply_short(&mut chunk)?;
             if !chunk.is_empty() {
-                self.run_job(|done| Job::Apply(chunk, done)).await?;
+                self.run_job(|done| ApplyJob::Apply(chunk, done)).await?;
             }
         }
         Ok(())
@@ -368,7 +368,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         _meta: &SnapshotMeta,
         snapshot: SnapshotFile,
     ) -> Result<(), io::Error> {
-        self.run_job(|done| Job::Install(snapshot, done)).await
+        self.run_job(|done| ApplyJob::Install(snapshot, done)).await
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {

@@ -15,8 +15,8 @@ use jeton_storage::ownership::NodeDirs;
 use jeton_storage::state::{State, StateOptions};
 
 use super::apply_watch::ApplyWatchdog;
+use super::older_cluster::OlderClusterState;
 use super::skipped_commands::SkippedCommands;
-use super::yielded::YieldState;
 use crate::config::{LARGE_BASE_BYTES, NodeConfig};
 use crate::host::random::random;
 use crate::host::worker;
@@ -33,7 +33,7 @@ pub(crate) struct Stores {
 pub(crate) struct ClaimedStores {
     pub(crate) stores: Stores,
     pub(crate) skipped: SkippedCommands,
-    pub(crate) yielded: YieldState,
+    pub(crate) yielded: OlderClusterState,
     /// Logs commands that may stop the node. `None` in a simulation, which has no threads.
     pub(crate) watchdog: Option<Arc<ApplyWatchdog>>,
 }
@@ -136,8 +136,8 @@ impl Stores {
 
             let applied = self.state.marker().map(|marker| marker.index);
             let skipped = SkippedCommands::open(&dir, cluster, &to_skip, &self.log, applied)?;
-            let yielded =
-                YieldState::open(&dir, &accepted_clusters).map_err(boxed(StartError::DataDir))?;
+            let yielded = OlderClusterState::open(&dir, &accepted_clusters)
+                .map_err(boxed(StartError::DataDir))?;
 
             let replay_upto = self.log.state().last.filter(|last| Some(*last) > applied);
             let watchdog = needs_watchdog.then(|| ApplyWatchdog::start(&dir, cluster, replay_upto));

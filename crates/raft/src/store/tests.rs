@@ -29,10 +29,12 @@ struct TestStoreBuilder(usize);
 const LARGE_MEMORY_BYTES: usize = 1 << 30;
 
 /// Objects that must outlive a store.
-type Guard = (Checkpointer, TempDir);
+type StoreResources = (Checkpointer, TempDir);
 
-impl StoreBuilder<TypeConfig, LogStore, StateMachine, Guard> for TestStoreBuilder {
-    async fn build(&self) -> Result<(Guard, LogStore, StateMachine), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, LogStore, StateMachine, StoreResources> for TestStoreBuilder {
+    async fn build(
+        &self,
+    ) -> Result<(StoreResources, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = TempDir::new().unwrap();
         let disk = Arc::new(RealDisk);
         let log_dir = dir.path().join("log");
@@ -131,7 +133,7 @@ fn seen_once(number: u64) -> Operation {
 /// The Raft task applies an entry with a single command itself, but aborts and hands it to the
 /// apply thread if a row must be read from disk. Both paths must produce the same state.
 #[tokio::test(flavor = "multi_thread")]
-async fn short_entries_give_same_state_with_rows_in_memory_or_on_disk() {
+async fn small_entries_produce_the_same_state_whether_rows_are_in_memory_or_on_disk() {
     let mut digests = Vec::new();
     for memory in [64 << 10, LARGE_MEMORY_BYTES] {
         let (_guard, _log, mut machine) = TestStoreBuilder(memory).build().await.unwrap();

@@ -21,9 +21,9 @@ pub struct EntryTimes {
 
 /// When the newest entries were written and applied, by index.
 #[derive(Default)]
-pub(crate) struct Timeline(Mutex<BTreeMap<u64, EntryTimes>>);
+pub(crate) struct EntryTimeline(Mutex<BTreeMap<u64, EntryTimes>>);
 
-impl Timeline {
+impl EntryTimeline {
     pub(crate) fn record(&self, entries: Range<u64>, set: impl Fn(&mut EntryTimes)) {
         let mut times = self.0.lock();
         entries.for_each(|index| set(times.entry(index).or_default()));

@@ -76,11 +76,11 @@ impl Clock for SystemClock {
 /// Collects the voters' clock reports, and derives the cluster's timestamps from them.
 pub(crate) struct TimestampSource {
     clock: Arc<dyn Clock>,
-    inner: Mutex<Inner>,
+    inner: Mutex<TimestampState>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct TimestampState {
     reports: BTreeMap<NodeId, ClockReport>,
     /// The latest median of the voters' wall clocks. A leader computes it, and a follower receives
     /// it from the leader.
@@ -121,7 +121,7 @@ impl ClockReading {
     }
 }
 
-impl Inner {
+impl TimestampState {
     fn fresh_report(&self, node: NodeId, uptime: Duration) -> Option<&ClockReport> {
         let fresh =
             |report: &&ClockReport| uptime.saturating_sub(report.wall.uptime) <= CLOCK_REPORT_TTL;
@@ -553,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn voter_time_is_adopted_after_full_cluster_restart() {
+    fn cluster_clock_restarts_from_voters_wall_clocks_after_all_nodes_were_down() {
         let mut cluster = TestCluster::new(3);
         cluster.stamp_entry();
         cluster.elapsed.0.fetch_add(DAYS_40.0, Ordering::AcqRel);
@@ -588,7 +588,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_without_cluster_clock_waits_for_all_voters() {
+    fn leader_that_does_not_know_the_cluster_time_waits_for_all_voters_clock_reports() {
         let mut cluster = TestCluster::new(3);
         let before = cluster.stamp_entry();
         cluster.set_skew(&[1, 2, 3], 3_600_000);
@@ -621,7 +621,7 @@ mod tests {
     }
 
     #[test]
-    fn median_ignores_one_faulty_clock() {
+    fn median_of_wall_clocks_is_not_distorted_by_one_faulty_clock() {
         let (_, stamps) = single_node();
         let now = Instant::now();
         stamps.record_wall_clock(1, UnixMs(1_000_000), now);
@@ -674,7 +674,7 @@ mod tests {
     }
 
     #[test]
-    fn both_configs_of_a_joint_membership_need_a_majority() {
+    fn median_time_needs_reports_from_majorities_of_both_voter_sets_in_joint_consensus() {
         let (_, stamps) = single_node();
         let now = Instant::now();
         let joint = vec![[1, 2, 3].into_iter().collect(), [3, 4, 5].into_iter().collect()];
@@ -688,7 +688,7 @@ mod tests {
     }
 
     #[test]
-    fn lease_advance_starts_at_zero_and_carries_over_sub_millisecond_remainders() {
+    fn lease_clock_advances_from_leaders_second_entry_on_and_loses_no_time_to_rounding() {
         let (_, stamps) = single_node();
         let start = Instant::now();
         assert_eq!(stamps.lease_advance(start), DurationMs(0));

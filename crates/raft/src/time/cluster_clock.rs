@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn clock_gradually_converges_to_wall_time() {
+    fn cluster_clock_converges_gradually_after_the_wall_clocks_are_shifted() {
         for jump in [5_000, -5_000] {
             let mut clocks = TestClocks::new();
             clocks.shift_wall_clocks(jump);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn suspended_time_counts_but_uptime_jump_does_not() {
+    fn cluster_clock_counts_host_sleep_but_ignores_a_jump_of_the_uptime_alone() {
         let mut clocks = TestClocks::new();
         clocks.advance(Duration::from_secs(8 * 3_600));
         assert_eq!(clocks.ahead_ms(), 0, "a suspension of eight hours must be counted");
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn wall_clocks_lagging_at_startup_are_accepted_once_corrected() {
+    fn cluster_clock_jumps_forward_when_wall_clocks_that_lagged_at_startup_are_fixed() {
         let uptime = Duration::from_secs(5);
         let last_timestamp = START;
         // Hosts without a clock battery restart after two days, and their wall clocks show 1970.
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn startup_correction_window_expires() {
+    fn cluster_clock_does_not_jump_if_wall_clocks_are_fixed_long_after_startup() {
         let uptime = Duration::from_secs(5);
         let clock = ClusterClock::from_wall_time(UnixMs(7_000), START, uptime);
         let mut clocks = TestClocks { clock, wall_time: UnixMs(7_000), uptime };

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stall_shortens_deadlines_of_writes_read_after_it() {
+    async fn process_stall_shortens_the_deadline_of_writes_received_right_after_the_stall() {
         let (_, stalls) = new_detector();
         advance(SECOND * 8).await;
         let resumed_at = Instant::now();
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn consecutive_long_stalls_are_added_up() {
+    async fn deadline_of_a_write_is_shortened_by_the_sum_of_consecutive_long_stalls() {
         for seconds in [&[6, 3][..], &[3, 3], &[2, 2, 2]] {
             let (_, stalls) = new_detector();
             for length in seconds {
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pause_or_suspension_counts_once_against_a_queued_writes_deadline() {
+    async fn process_pause_or_host_sleep_is_subtracted_only_once_from_timeout_of_queued_write() {
         let (clock, stalls) = new_detector();
         let received = Instant::now();
         advance(SECOND * 3).await;
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn short_stalls_are_not_added_up() {
+    async fn many_short_stalls_shorten_a_deadline_no_more_than_a_single_stall_does() {
         let (_, stalls) = new_detector();
         for _ in 0..2 * STALL_HISTORY_MAX {
             advance(SECOND / 2).await;

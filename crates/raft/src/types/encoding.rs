@@ -17,7 +17,7 @@ use super::{
 /// An error while decoding stored or received bytes. The bytes have passed a checksum, so they are
 /// not corrupt: another release wrote them.
 #[derive(Debug, thiserror::Error)]
-pub enum FormError {
+pub enum FormatError {
     /// The input is shorter than the fixed-size part of its encoding.
     #[error("{what} ends too early, after {len} bytes")]
     Short { what: &'static str, len: usize },
@@ -29,7 +29,7 @@ pub enum FormError {
     Decode { what: &'static str, source: codec::DecodeError },
     /// The state has a level that this release doesn't support.
     #[error(transparent)]
-    Beyond(#[from] UnsupportedLevel),
+    UnsupportedLevel(#[from] UnsupportedLevel),
     /// A membership lists a voter for which it has no node entry.
     #[error("a membership without nodes for all of its voters")]
     Membership,
@@ -48,9 +48,9 @@ pub fn encode_log_id(id: &LogId) -> Bytes {
 ///
 /// # Errors
 /// [`FormError::Short`] if bytes are missing.
-pub fn decode_log_id(mut bytes: &[u8]) -> Result<LogId, FormError> {
+pub fn decode_log_id(mut bytes: &[u8]) -> Result<LogId, FormatError> {
     if bytes.len() < LOG_ID_BYTES {
-        return Err(FormError::Short { what: "a log id", len: bytes.len() });
+        return Err(FormatError::Short { what: "a log id", len: bytes.len() });
     }
 
     let term = bytes.get_u64();
@@ -69,10 +69,10 @@ pub fn encode_vote(vote: &Vote) -> Bytes {
 ///
 /// # Errors
 /// [`FormError::Short`] if bytes are missing.
-pub fn decode_vote(mut bytes: &[u8]) -> Result<Vote, FormError> {
+pub fn decode_vote(mut bytes: &[u8]) -> Result<Vote, FormatError> {
     // Eight bytes each for the term and the node id, and one for the flag.
     if bytes.len() < 17 {
-        return Err(FormError::Short { what: "a vote", len: bytes.len() });
+        return Err(FormatError::Short { what: "a vote", len: bytes.len() });
     }
 
     let term = bytes.get_u64();
@@ -106,9 +106,9 @@ pub fn encode_membership(membership: &RaftMembership) -> Bytes {
 ///
 /// # Errors
 /// [`FormError`] if the bytes can't be decoded, or if a voter has no node entry.
-pub fn decode_membership(bytes: &[u8]) -> Result<RaftMembership, FormError> {
+pub fn decode_membership(bytes: &[u8]) -> Result<RaftMembership, FormatError> {
     let form: MembershipForm = codec::decode(bytes, MEMBERSHIP_BYTES_MAX)
-        .map_err(|source| FormError::Decode { what: "a membership", source })?;
+        .map_err(|source| FormatError::Decode { what: "a membership", source })?;
     let configs: Vec<BTreeSet<NodeId>> =
         form.configs.into_iter().map(|config| config.into_iter().collect()).collect();
     let nodes: BTreeMap<NodeId, Member> = form.nodes.into_iter().collect();
@@ -116,7 +116,7 @@ pub fn decode_membership(bytes: &[u8]) -> Result<RaftMembership, FormError> {
     if configs.is_empty() && nodes.is_empty() {
         return Ok(RaftMembership::default());
     }
-    RaftMembership::new(configs, nodes).map_err(|_| FormError::Membership)
+    RaftMembership::new(configs, nodes).map_err(|_| FormatError::Membership)
 }
 
 const KIND_BLANK: u8 = 0;
@@ -137,12 +137,12 @@ pub fn encode_payload(payload: &Payload) -> (u8, Bytes) {
 ///
 /// # Errors
 /// [`FormError`] if the kind is unknown or a membership does not decode.
-pub fn decode_payload(kind: u8, bytes: Bytes) -> Result<Payload, FormError> {
+pub fn decode_payload(kind: u8, bytes: Bytes) -> Result<Payload, FormatError> {
     match kind {
         KIND_BLANK => Ok(Payload::Blank),
         KIND_NORMAL => Ok(Payload::Normal(Proposal::from(bytes))),
         KIND_MEMBERSHIP => decode_membership(&bytes).map(Payload::Membership),
-        found => Err(FormError::Unknown { what: "a log entry's kind", found }),
+        found => Err(FormatError::Unknown { what: "a log entry's kind", found }),
     }
 }
 
@@ -166,7 +166,7 @@ pub fn encode_record(entry: &Entry) -> Bytes {
 ///
 /// # Errors
 /// [`FormError`] if the record is in a form that this release doesn't know.
-pub fn decode_record(index: u64, mut bytes: Bytes) -> Result<Entry, FormError> {
+pub fn decode_record(index: u64, mut bytes: Bytes) -> Result<Entry, FormatError> {
     let (kind, id) = decode_record_header(index, &bytes)?;
     bytes.advance(RECORD_HEADER_BYTES);
     Ok(Entry { log_id: id, payload: decode_payload(kind, bytes)? })
@@ -176,13 +176,13 @@ pub fn decode_record(index: u64, mut bytes: Bytes) -> Result<Entry, FormError> {
 ///
 /// # Errors
 /// [`FormError`] if the record is too short, or has an unknown version.
-pub fn decode_record_header(index: u64, mut bytes: &[u8]) -> Result<(u8, LogId), FormError> {
+pub fn decode_record_header(index: u64, mut bytes: &[u8]) -> Result<(u8, LogId), FormatError> {
     if bytes.len() < RECORD_HEADER_BYTES {
-        return Err(FormError::Short { what: "a log record", len: bytes.len() });
+        return Err(FormatError::Short { what: "a log record", len: bytes.len() });
     }
     match bytes.get_u8() {
         RECORD_VERSION => {}
-        found => return Err(FormError::Unknown { what: "a log record's version", found }),
+        found => return Err(FormatError::Unknown { what: "a log record's version", found }),
     }
 
     let kind = bytes.get_u8();

@@ -40,7 +40,7 @@ use tokio::time::Instant;
 use super::Writes;
 use super::command_queue::{BATCHES_MIN, PendingCommand};
 use super::forwarding::LeaderLink;
-use super::pacing::WorkTicket;
+use super::pacing::WorkCharge;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{Leadership, Role};
 use crate::types::node_health::Health;
@@ -70,7 +70,7 @@ pub(crate) struct OpenBatches {
 struct Batch {
     /// The commands in log order. A slot becomes `None` when its command's deadline passes.
     pending: Mutex<Vec<Option<PendingCommand>>>,
-    tickets: Vec<WorkTicket>,
+    tickets: Vec<WorkCharge>,
     earliest_deadline: Instant,
 }
 
@@ -94,7 +94,7 @@ impl OpenBatches {
         let earliest_deadline = pending.iter().map(|command| command.deadline).min();
         let batch = Arc::new(Batch {
             earliest_deadline: earliest_deadline.unwrap_or_else(Instant::now),
-            tickets: pending.iter().map(WorkTicket::new).collect(),
+            tickets: pending.iter().map(WorkCharge::new).collect(),
             pending: Mutex::new(pending.into_iter().map(Some).collect()),
         });
 
@@ -119,7 +119,7 @@ impl OpenBatches {
 }
 
 /// Delivers a batch's outcome to its callers exactly once, even if openraft drops the callback.
-struct Completion {
+struct BatchCompletion {
     writes: Arc<Writes>,
     proposed_at: Instant,
     batch_id: u64,
@@ -127,7 +127,7 @@ struct Completion {
     is_completed: bool,
 }
 
-impl Completion {
+impl BatchCompletion {
     fn complete(mut self, result: ClientWriteResult<TypeConfig>) {
         self.is_completed = true;
         match result {
@@ -190,7 +190,7 @@ impl Completion {
     }
 }
 
-impl Drop for Completion {
+impl Drop for BatchCompletion {
     fn drop(&mut self) {
         if !self.is_completed {
             self.writes.fail_all(
@@ -440,7 +440,7 @@ impl Writes {
             proposal.appended = Some(Arc::new(move |entry| batch.report_locations(entry)));
         }
 
-        let completion = Completion {
+        let completion = BatchCompletion {
             writes: Arc::clone(self),
             proposed_at: now,
             batch_id,

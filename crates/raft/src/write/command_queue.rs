@@ -27,7 +27,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::apply_speed::ApplySpeed;
-use super::pacing::WorkTicket;
+use super::pacing::WorkCharge;
 use crate::types::NodeId;
 use crate::types::errors::ProposeError;
 use crate::types::reply_sink::ReplySink;
@@ -307,7 +307,7 @@ impl CommandQueue {
 
     /// Corrects the work that was counted against a tenant's rate limit for a command: replaces the
     /// estimate with the actual `work`. `work` is `None` if the command was not applied.
-    pub(crate) fn settle(&self, ticket: &WorkTicket, work: Option<Work>) {
+    pub(crate) fn settle(&self, ticket: &WorkCharge, work: Option<Work>) {
         self.queue.lock().lanes.pacer.settle(ticket, work, Instant::now());
     }
 
@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tenants_are_served_round_robin_after_revocations() {
+    async fn queue_returns_revocations_first_and_then_alternates_between_tenants() {
         let queue = CommandQueue::default();
         for tag in 0..4 {
             queue.push(pending_command(rotation("loud", tag), u64::from(tag), LONG_TIMEOUT), true);
@@ -555,7 +555,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn revocation_flood_does_not_delay_or_shed_other_tenants_revocations() {
+    async fn flood_of_revocations_by_one_tenant_does_not_delay_or_reject_those_of_another() {
         let queue = CommandQueue::default();
         let replies = Arc::<RecordingSink>::default();
         // The tenant "loud" floods the queue, and "quiet" then sends one revocation. Commands are
@@ -601,14 +601,14 @@ mod tests {
         }
 
         queue.settle(
-            &WorkTicket::new(&pending_command(rotation("loud", 9), 9, LONG_TIMEOUT)),
+            &WorkCharge::new(&pending_command(rotation("loud", 9), 9, LONG_TIMEOUT)),
             Some(Work::COMMAND),
         );
         queue
     }
 
     #[tokio::test(start_paused = true)]
-    async fn costly_commands_go_last_and_wait_until_debt_is_repaid() {
+    async fn costly_commands_come_last_in_a_batch_and_wait_while_tenant_exceeds_its_work_limit() {
         let queue = queue_after_costly_rotation("quiet");
         let now = Instant::now();
         queue.push(pending_command(rotation("quiet", 7), 7, LONG_TIMEOUT), true);
@@ -627,7 +627,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn heavy_command_limits_tenant_to_one_costly_batch_in_flight() {
+    async fn tenant_may_have_only_one_costly_batch_in_flight_after_a_very_costly_command() {
         let queue = queue_after_costly_rotation("quiet");
         queue.take(3, usize::MAX);
         let large_command = |tag| PendingCommand {
@@ -645,12 +645,12 @@ mod tests {
         // command.
         let first = push_and_take(1).await;
         assert_eq!((tags(&first), tags(&push_and_take(2).await)), (vec![1], vec![]));
-        queue.settle(&WorkTicket::new(&first[0]), Some(Work::NONE));
+        queue.settle(&WorkCharge::new(&first[0]), Some(Work::NONE));
         assert_eq!(tags(&push_and_take(3).await), [2, 3]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn sole_tenant_is_not_throttled() {
+    async fn costly_commands_are_not_throttled_while_only_one_tenant_is_active() {
         let queue = queue_after_costly_rotation("loud");
         for tag in 0..3 {
             assert_eq!(tags(&queue.take_paced(Instant::now(), || false).0), [tag]);
@@ -658,7 +658,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn throttling_ends_when_commands_become_cheap() {
+    async fn tenant_is_no_longer_throttled_once_its_commands_become_cheap() {
         let queue = queue_after_costly_rotation("quiet");
         tokio::time::advance(Duration::from_secs(1)).await;
         for tag in 3..100 {
@@ -670,7 +670,7 @@ mod tests {
         let mut rounds = 0;
         while queue.backlog().0 > 0 {
             for taken in queue.take_paced(Instant::now(), || false).0 {
-                queue.settle(&WorkTicket::new(&taken), Some(Work::NONE));
+                queue.settle(&WorkCharge::new(&taken), Some(Work::NONE));
             }
             rounds += 1;
             assert!(rounds < 12);
@@ -678,7 +678,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn costly_commands_are_shed_before_their_deadline() {
+    async fn throttled_costly_commands_are_rejected_before_their_deadline_passes() {
         let queue = queue_after_costly_rotation("quiet");
         // Four fifths of the timeout have passed, and commands are shed after three quarters.
         let (batch, shed) =
@@ -687,7 +687,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn shared_cluster_uses_short_batches_with_slots_for_ordinary_commands() {
+    async fn batches_shrink_and_reserve_room_for_ordinary_commands_if_two_tenants_are_active() {
         let queue = CommandQueue::default();
         (0..2_000)
             .for_each(|_| queue.push(pending_command(revocation("loud"), 0, LONG_TIMEOUT), true));
@@ -720,7 +720,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn full_queue_admits_other_callers_up_to_their_share() {
+    async fn queue_filled_by_one_caller_still_admits_another_caller_up_to_its_fair_share() {
         let queue = CommandQueue::default();
         let replies = Arc::<RecordingSink>::default();
         for tag in 0..=QUEUE_COMMANDS_MAX as u64 {
@@ -776,7 +776,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn expired_rotation_is_replaced_by_its_next_duplicate() {
+    async fn duplicate_rotation_takes_the_place_of_a_queued_rotation_that_times_out() {
         let queue = CommandQueue::default();
         queue.push(pending_command(rotation("a", 7), 0, Duration::ZERO), true);
         queue.push(pending_command(rotation("a", 7), 1, LONG_TIMEOUT), true);
@@ -789,7 +789,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_full_queue_sheds_all_but_revocations() {
+    async fn full_queue_rejects_rotations_but_still_accepts_revocations() {
         let queue = CommandQueue::default();
         let replies = Arc::new(RecordingSink::default());
         let sink: Arc<dyn ReplySink> = replies.clone();
@@ -844,7 +844,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn queue_time_is_added_to_request_age_once() {
+    async fn repeated_updates_of_request_age_do_not_count_time_in_queue_twice() {
         let mut request = pending_command(rotation("a", 1), 0, LONG_TIMEOUT);
         let queued_at = request.age_updated_at;
         request.update_age(queued_at + Duration::from_micros(1_500));
@@ -854,7 +854,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn in_doubt_command_stays_in_doubt_after_failed_retry() {
+    async fn unknown_outcome_of_a_command_is_still_reported_as_unknown_after_a_failed_retry() {
         let delivered_result = |in_doubt, result: Result<Reply, ProposeError>| {
             let replies = Arc::new(RecordingSink::default());
             let mut retry = pending_command(rotation("a", 1), 0, LONG_TIMEOUT);

@@ -112,19 +112,19 @@ impl RecentTenants {
 
 /// Identifies a [`WorkDebt`]: the tenant, and whether the work is for revocations. A tenant's
 /// revocations are rate-limited separately, so that its other commands can't delay them.
-type Debtor = (TenantId, bool);
+type WorkDebtKey = (TenantId, bool);
 /// The key of a cost estimate: a tenant, one of its callers, and the name of an operation.
 type CostKey = (TenantId, u64, &'static str);
 
 /// The data needed to count a proposed command's actual work against its tenant's rate limit once
 /// the command is applied. It is kept even if the caller stops waiting.
-pub(crate) struct WorkTicket {
+pub(crate) struct WorkCharge {
     command: Arc<Command>,
     caller: u64,
     prepaid_work: Work,
 }
 
-impl WorkTicket {
+impl WorkCharge {
     pub(crate) fn new(pending: &PendingCommand) -> Self {
         let command = Arc::clone(&pending.command);
         Self { command, caller: pending.caller, prepaid_work: pending.prepaid_work }
@@ -137,7 +137,7 @@ impl WorkTicket {
     }
 }
 
-/// Tracks a [`Debtor`] that recently ran a [heavy](Work::HEAVY) command. The cost of its next
+/// Tracks a [`WorkDebtKey`] that recently ran a [heavy](Work::HEAVY) command. The cost of its next
 /// command may be underestimated, so it may have only one costly batch in flight. Other tenants
 /// then never wait behind two of its heavy batches in a row.
 struct HeavyDebtor {
@@ -152,8 +152,8 @@ struct HeavyDebtor {
 /// and are limited by the tasks that submit them.
 #[derive(Default)]
 pub(crate) struct Pacer {
-    debts: BTreeMap<Debtor, WorkDebt>,
-    heavy_debtors: BTreeMap<Debtor, HeavyDebtor>,
+    debts: BTreeMap<WorkDebtKey, WorkDebt>,
+    heavy_debtors: BTreeMap<WorkDebtKey, HeavyDebtor>,
     costs: BTreeMap<CostKey, (Work, Instant)>,
     pruned_at: Option<Instant>,
     pub(crate) tenants: RecentTenants,
@@ -170,7 +170,7 @@ fn charged_tenant(command: &Command) -> Option<&TenantId> {
     }
 }
 
-fn debtor(command: &Command) -> Option<Debtor> {
+fn debtor(command: &Command) -> Option<WorkDebtKey> {
     Some((charged_tenant(command)?.clone(), is_urgent(command)))
 }
 
@@ -240,8 +240,8 @@ impl Pacer {
     /// Counts a command's actual `work` against its tenant's rate limit, in place of the estimate
     /// that was counted in advance. Also updates the estimate for similar commands. `work` is
     /// `None` if the command was not applied.
-    pub(crate) fn settle(&mut self, ticket: &WorkTicket, work: Option<Work>, now: Instant) {
-        let WorkTicket { command, caller, prepaid_work } = ticket;
+    pub(crate) fn settle(&mut self, ticket: &WorkCharge, work: Option<Work>, now: Instant) {
+        let WorkCharge { command, caller, prepaid_work } = ticket;
         if let Some(debt) = self.debt_mut(command, now) {
             debt.refund(*prepaid_work);
             debt.add(work.unwrap_or_default(), now);
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn work_is_charged_by_the_greater_of_cost_and_elapsed_time() {
+    fn tenant_is_charged_for_running_time_if_that_exceeds_the_counted_work() {
         let elapsed = Duration::from_millis(100);
         assert_eq!(timed_work(Work::COMMAND, Duration::ZERO), Work::COMMAND);
 

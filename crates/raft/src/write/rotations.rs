@@ -16,7 +16,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use jeton_core::command::{Command, Operation};
 use jeton_core::ids::{DurationMs, UnixMs};
-use jeton_core::read::{self, RotationRead};
+use jeton_core::read::{self, RotationDryRun};
 use jeton_core::tables::TablesError;
 use tokio::time::Instant;
 
@@ -114,8 +114,8 @@ impl Writes {
         let timestamp = confirmed.stamp_at(now);
         let stall_delay = std::mem::take(&mut pending.stall_delay);
         match self.check_rotation(&pending.command, timestamp) {
-            Ok(Some(RotationRead::Settled(reply))) => self.reply(pending, Ok(reply)),
-            Ok(Some(RotationRead::Reuse)) if stall_delay.0 > 0 => {
+            Ok(Some(RotationDryRun::Settled(reply))) => self.reply(pending, Ok(reply)),
+            Ok(Some(RotationDryRun::Reuse)) if stall_delay.0 > 0 => {
                 self.decide_reuse(pending, stall_delay, timestamp);
             }
             Ok(_) if stall_delay.0 > 0 => self.enqueue(pending),
@@ -134,7 +134,7 @@ impl Writes {
         let mut aged_command = Command::clone(&pending.command);
         aged_command.add_age(stall_delay);
         match self.check_rotation(&aged_command, now) {
-            Ok(Some(RotationRead::Reuse)) => self.enqueue(pending),
+            Ok(Some(RotationDryRun::Reuse)) => self.enqueue(pending),
             Ok(_) => {
                 let retry_after = SOCKET_DRAIN_WINDOW;
                 self.reply(pending, Err(ProposeError::NotProposed { retry_after }));
@@ -149,7 +149,7 @@ impl Writes {
         &self,
         command: &Command,
         now: UnixMs,
-    ) -> Result<Option<RotationRead>, TablesError> {
+    ) -> Result<Option<RotationDryRun>, TablesError> {
         let (Operation::Rotate(rotate), Some(tenant), Some(request)) =
             (&command.operation, &command.tenant, &command.request)
         else {

@@ -53,7 +53,7 @@ fn drop_row(slot: &NodeSlot, key: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replica_with_lost_row_fences_itself_while_others_serve() {
+async fn node_that_lost_a_row_stops_serving_while_the_other_nodes_continue() {
     let mut cluster = Cluster::start(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let victim = (cluster.leader().await + 1) % 3;
@@ -259,7 +259,7 @@ async fn a_log_of_another_node_is_refused() {
 
 /// Simulates a crash during the first start. The node has not voted yet, so starting is safe.
 #[tokio::test(flavor = "multi_thread")]
-async fn node_with_claimed_but_empty_log_starts() {
+async fn node_starts_if_its_log_is_empty_but_already_names_the_node_as_owner() {
     let (slot, listener) = NodeSlot::new().await;
     let data = slot.dir.path().join("data");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);

@@ -85,9 +85,9 @@ async fn cluster_clock_jump_does_not_expire_leases() {
 }
 
 /// A clock that runs an hour ahead of all others.
-struct HourAhead;
+struct HourAheadClock;
 
-impl Clock for HourAhead {
+impl Clock for HourAheadClock {
     fn wall(&self) -> UnixMs {
         UnixMs(SystemClock.wall().0 + HOUR.0)
     }
@@ -97,7 +97,7 @@ impl Clock for HourAhead {
 async fn lease_time_never_outruns_real_time_despite_failovers_and_skew() {
     let mut cluster = Cluster::start_with_seams(3, |index, seams| {
         if index == 0 {
-            seams.clock = Arc::new(HourAhead);
+            seams.clock = Arc::new(HourAheadClock);
         }
     })
     .await;
@@ -166,7 +166,7 @@ impl Clock for BlockingClock {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lease_requested_during_leader_stall_lasts_its_full_ttl() {
+async fn lock_requested_while_the_leader_is_stalled_is_held_for_its_full_ttl() {
     const TTL: Duration = Duration::from_secs(1);
     let (sender, mut notices) = mpsc::unbounded_channel();
     let (slot, listener) = NodeSlot::new().await;
@@ -277,7 +277,7 @@ async fn next_settlement(notices: &mut mpsc::UnboundedReceiver<LeaseNotice>) -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_reports_expiry_of_leases_and_waits() {
+async fn every_node_reports_when_a_lock_lease_expires_or_a_wait_for_a_lock_times_out() {
     let (senders, mut receivers): (Vec<_>, Vec<_>) =
         (0..3).map(|_| mpsc::unbounded_channel()).unzip();
     let cluster = Cluster::start_with_seams(3, |index, seams| {

@@ -197,7 +197,7 @@ async fn new_leader_completes_interrupted_membership_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pending_voter_is_promoted_after_leader_change() {
+async fn node_that_is_being_added_as_voter_is_promoted_even_if_the_leader_crashes() {
     let mut cluster = Cluster::start(3).await;
     let (slot, startup) = start_empty_node().await;
     let leader_index = cluster.leader().await;
@@ -296,7 +296,7 @@ async fn a_node_can_be_added_again_if_its_addition_was_lost_with_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn promotion_lost_in_failover_is_retried() {
+async fn new_leader_promotes_learner_again_if_the_promotion_was_lost_in_a_failover() {
     let is_promoted =
         |members: &[MemberStatus]| members.iter().filter(|member| member.voter).count() == 4;
     let (cluster, _slot, node) = add_with_lost_leader(is_promoted).await;

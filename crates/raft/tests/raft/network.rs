@@ -25,11 +25,11 @@ use tonic::transport::{Channel, Endpoint};
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// Source address, destination address, and kind of traffic.
-type Route = (String, String, Traffic);
+type Route = (String, String, TrafficDirection);
 
 /// The side of a connection that sends the bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Traffic {
+enum TrafficDirection {
     /// Bytes from the node that opened the connection.
     Requests,
     /// Bytes from the node that accepted the connection.
@@ -59,7 +59,7 @@ impl Network {
     /// Blocks all traffic for the given `(from, to)` pairs.
     pub fn block<'a>(&self, routes: impl IntoIterator<Item = (&'a str, &'a str)>) {
         let routes = routes.into_iter().flat_map(|(from, to)| {
-            [Traffic::Requests, Traffic::Responses]
+            [TrafficDirection::Requests, TrafficDirection::Responses]
                 .map(|traffic| (from.to_owned(), to.to_owned(), traffic))
         });
         self.blocked_routes.send_modify(|blocked| blocked.extend(routes));
@@ -68,7 +68,7 @@ impl Network {
     /// Unblocks responses from `from` to `to`, including those to requests sent before the
     /// partition.
     pub fn allow_responses(&self, from: &str, to: &str) {
-        let route = (from.to_owned(), to.to_owned(), Traffic::Responses);
+        let route = (from.to_owned(), to.to_owned(), TrafficDirection::Responses);
         self.blocked_routes.send_modify(|blocked| {
             blocked.remove(&route);
         });
@@ -89,8 +89,8 @@ impl Network {
         local_addr: String,
         remote_addr: String,
     ) -> std::io::Result<DuplexStream> {
-        let requests = (local_addr.clone(), remote_addr.clone(), Traffic::Requests);
-        let responses = (remote_addr.clone(), local_addr, Traffic::Responses);
+        let requests = (local_addr.clone(), remote_addr.clone(), TrafficDirection::Requests);
+        let responses = (remote_addr.clone(), local_addr, TrafficDirection::Responses);
         self.wait_until_open(&requests).await;
         self.wait_until_open(&responses).await;
 

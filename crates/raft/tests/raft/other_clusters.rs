@@ -55,7 +55,7 @@ async fn all_members_persist_detection_of_older_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logins_stay_refused_while_detecting_member_restarts() {
+async fn logins_stay_refused_during_restart_of_the_member_that_detected_an_older_cluster() {
     let (slot, older) = start_single_node().await;
     propose_ok(&older, create_tenant(0)).await;
     let mut younger = Cluster::start(3).await;

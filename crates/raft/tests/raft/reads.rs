@@ -117,7 +117,7 @@ async fn node_without_quorum_serves_only_reads_within_staleness_bound() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bounded_reads_trigger_background_refresh() {
+async fn bounded_staleness_reads_make_the_node_refresh_its_read_index_in_the_background() {
     let cluster = Cluster::start(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let within_an_hour = Consistency::Bounded(Duration::from_secs(3_600));

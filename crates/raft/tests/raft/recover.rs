@@ -7,7 +7,7 @@ use jeton_core::backup::DEFAULT_PROOF_LIFETIME;
 use jeton_core::command::RevokeFamily;
 use jeton_core::ids::Generation;
 use jeton_core::reply::{Done, Refusal};
-use jeton_raft::offline::{OfflineError, OperatorKeys, RecoveryReport, Restore, recover};
+use jeton_raft::offline::{OfflineError, OperatorKeys, RecoveryReport, RestoreOptions, recover};
 use jeton_raft::{Consistency, Node, NodeConfig, ProposeError};
 
 use crate::harness::{
@@ -40,7 +40,7 @@ async fn recover_and_start(
     let (slot, listener) = NodeSlot::new().await;
     let mut config = slot.config();
     config.bootstrap_expect = 0;
-    let restore = Restore {
+    let restore = RestoreOptions {
         data_dir: config.data_dir.clone(),
         peer_addr: config.peer_addr.clone(),
         client_addr: config.client_addr.clone(),
@@ -189,7 +189,7 @@ async fn recovery_with_cutoff_revokes_existing_logins() {
 async fn recovery_refuses_directory_in_use() {
     let (slot, node) = crate::harness::start_single_node().await;
     let scratch = tempfile::TempDir::new().unwrap();
-    let restore = Restore {
+    let restore = RestoreOptions {
         data_dir: scratch.path().join("new"),
         peer_addr: "a:1".to_owned(),
         client_addr: "a:2".to_owned(),

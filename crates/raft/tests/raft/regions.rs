@@ -143,7 +143,7 @@ async fn a_follower_that_reaches_only_the_leader_serves_reads() {
 /// Each follower in turn loses contact with the leader. The first follower has seen the leader's
 /// lease expire, but after reconnecting it must refuse to vote for the second follower.
 #[tokio::test(flavor = "multi_thread")]
-async fn successive_follower_partitions_do_not_depose_leader() {
+async fn leader_keeps_leading_when_its_followers_are_disconnected_one_at_a_time() {
     let network = Network::new(Duration::ZERO);
     let cluster = Cluster::start_with_config(3, |_, config, seams| {
         config.timers = Timers::REGIONS;

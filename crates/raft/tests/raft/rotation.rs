@@ -73,7 +73,7 @@ async fn assert_concurrent_rotations_collapse(nodes: &[jeton_raft::Node], caller
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrent_rotations_are_collapsed_on_one_node() {
+async fn concurrent_rotations_of_one_token_on_one_node_need_few_proposals() {
     let (_slot, node) = start_single_node().await;
     assert_concurrent_rotations_collapse(std::slice::from_ref(&node), 1_000).await;
     node.shutdown().await;
@@ -81,12 +81,12 @@ async fn concurrent_rotations_are_collapsed_on_one_node() {
 
 /// An event sink that blocks the apply thread at the next event while `is_closed` is true.
 #[derive(Default)]
-struct Barrier {
+struct BlockingEventSink {
     is_closed: Mutex<bool>,
     opened: Condvar,
 }
 
-impl EventSink for Barrier {
+impl EventSink for BlockingEventSink {
     fn event(&self, _: Event) {
         let mut is_closed = self.is_closed.lock();
         while *is_closed {
@@ -106,9 +106,9 @@ impl ReplySink for ReplyChannel {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn duplicates_of_pending_rotation_share_one_command() {
+async fn identical_rotations_are_proposed_only_once_while_the_first_is_pending() {
     const CALLERS: u64 = 1_000;
-    let barrier = Arc::new(Barrier::default());
+    let barrier = Arc::new(BlockingEventSink::default());
     let (_slot, node) =
         start_single_node_with_seams(|seams| seams.events = Some(Arc::clone(&barrier) as _)).await;
     let family = create_tenant_and_family(&node).await;
@@ -150,7 +150,7 @@ async fn duplicates_of_pending_rotation_share_one_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrent_rotations_are_collapsed_on_three_nodes() {
+async fn concurrent_rotations_of_one_token_on_three_nodes_need_few_proposals() {
     let cluster = Cluster::start(3).await;
     assert_concurrent_rotations_collapse(&cluster.nodes, 1_000).await;
     cluster.stop().await;

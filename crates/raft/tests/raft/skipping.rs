@@ -167,7 +167,7 @@ async fn skipping_acknowledged_command_requires_force() {
 /// Runs on one thread, so that commands submitted together share an entry.
 #[tokio::test]
 #[allow(clippy::await_holding_lock, reason = "only the applying threads wait for it")]
-async fn members_and_offline_tools_skip_only_listed_commands() {
+async fn members_and_offline_tools_skip_only_the_commands_that_the_operator_listed() {
     let fault = Arc::new(PanicOnErasure::default());
     let panicking_sink = || Some(Arc::clone(&fault) as Arc<dyn EventSink>);
     let mut cluster = Cluster::start_with_config(3, |_, config, seams| {
@@ -285,7 +285,7 @@ async fn members_and_offline_tools_skip_only_listed_commands() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[allow(clippy::await_holding_lock, reason = "only the applying threads wait for it")]
-async fn member_that_applied_skipped_command_is_fenced() {
+async fn member_stops_serving_if_it_applied_a_command_that_the_majority_skipped() {
     const SURVIVOR: usize = 2;
     let fault = Arc::new(PanicOnErasure::default());
     let panicking_sink = || Some(Arc::clone(&fault) as Arc<dyn EventSink>);

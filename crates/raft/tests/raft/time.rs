@@ -19,9 +19,9 @@ use crate::harness::{
 };
 
 /// A wall clock that runs an hour ahead of the real time.
-struct HourAhead;
+struct HourAheadClock;
 
-impl Clock for HourAhead {
+impl Clock for HourAheadClock {
     fn wall(&self) -> UnixMs {
         UnixMs(SystemClock.wall().0 + 3_600_000)
     }
@@ -29,7 +29,7 @@ impl Clock for HourAhead {
 
 fn skew_first_node(index: usize, seams: &mut Seams) {
     if index == 0 {
-        seams.clock = Arc::new(HourAhead);
+        seams.clock = Arc::new(HourAheadClock);
     }
 }
 
@@ -182,7 +182,7 @@ async fn operator_can_undo_clock_jump_while_wall_clocks_are_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn setting_clock_back_is_refused_without_a_jump() {
+async fn setting_cluster_clock_back_is_refused_if_the_clock_has_not_jumped() {
     let (_slot, node) = start_single_node().await;
     let refused = node.set_clock_back(test_deadline()).await.unwrap_err();
     assert!(refused.to_string().contains("correct them first"), "{refused}");
@@ -230,7 +230,7 @@ impl Clock for SuspendedClock {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn resume_command_delayed_by_stall_is_declined() {
+async fn command_that_lifts_a_suspension_is_declined_if_a_stall_used_up_its_timeout() {
     let clocks: [Arc<SuspendedClock>; 3] = Default::default();
     let cluster =
         Cluster::start_with_seams(3, |index, seams| seams.clock = Arc::clone(&clocks[index]) as _)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::ids::{ClusterId, Position};
-use jeton_pki::{Authority, Purpose};
+use jeton_pki::{Authority, CertificatePurpose};
 use jeton_raft::peer::handler::Identity;
 use jeton_raft::peer::{Connector, Peers, TcpConnector};
 use jeton_raft::{Member, Node, NodeId, StartError};
@@ -35,7 +35,7 @@ impl TestCa {
     /// it.
     fn port(&self, name: &str, mode: Mode) -> Arc<Port> {
         let names = [name.to_owned()];
-        let issued = self.authority.issue(Purpose::Node, &names, DAY).unwrap();
+        let issued = self.authority.issue(CertificatePurpose::Node, &names, DAY).unwrap();
 
         let write = |file: String, text: &str| {
             let path = self.dir.path().join(file);

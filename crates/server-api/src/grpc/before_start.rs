@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_core::ids::UnixMs;
 use jeton_core::release;
-use jeton_raft::bootstrap::{InitError, Phase, StartProgress};
+use jeton_raft::bootstrap::{InitError, StartProgress, StartupPhase};
 use jeton_server_base::access;
 use jeton_server_base::calls::{deadline, failures};
 use jeton_wire::failure::reason;
@@ -51,7 +51,7 @@ pub fn service(progress: Arc<StartProgress>, started_at: UnixMs) -> LocalService
 fn status(progress: &StartProgress, started_at: UnixMs) -> pb::GetStatusResponse {
     let startup = progress.state();
     let state = match startup.phase {
-        Phase::Waiting => pb::NodeState::Waiting,
+        StartupPhase::Waiting => pb::NodeState::Waiting,
         _ => pb::NodeState::Starting,
     };
     let identity = startup.identity;

@@ -46,7 +46,7 @@ const RESPONSE_CHANNEL_CAPACITY: usize = 2;
 const FIELD_HEADER_BYTES_MAX: usize = 6;
 
 /// The service that takes many operations in one stream.
-pub struct Pipelines {
+pub struct PipelineHandler {
     pub dispatcher: Arc<Dispatcher>,
     pub outstanding_max: usize,
     pub message_bytes_max: usize,
@@ -58,7 +58,7 @@ pub struct Pipelines {
 type QueuedMessage = (Result<Bytes, Status>, UsageGuard);
 type ResponseSender = mpsc::Sender<QueuedMessage>;
 
-impl Pipelines {
+impl PipelineHandler {
     /// Returns the gRPC service and its name.
     pub fn into_service(self) -> (&'static str, LocalService) {
         ("jeton.v1.PipelineService", LocalService::from_fn(move |request| self.open(request)))

@@ -23,7 +23,7 @@ use jeton_server_base::access::{self, Caller};
 use jeton_server_base::calls::failures::{self, state_unreadable};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::services::Services;
-use jeton_server_base::services::feed::{Feed, FeedStep};
+use jeton_server_base::services::feed::{Feed, FeedReadOutcome};
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::watch_service_server::WatchService;
@@ -55,12 +55,12 @@ pub(crate) const WATCH_PATH: &str = "/jeton.v1.WatchService/Watch";
 const SNAPSHOT_PATH: &str = "/jeton.v1.WatchService/SnapshotRevocations";
 
 /// Implements `WatchService`, which streams new revocations and snapshots of those in force.
-pub struct Watches(pub Arc<Services>);
+pub struct WatchHandler(pub Arc<Services>);
 
 type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
 #[async_trait]
-impl WatchService for Watches {
+impl WatchService for WatchHandler {
     type WatchStream = Responses<v1::WatchResponse>;
     type SnapshotRevocationsStream = Responses<v1::SnapshotRevocationsResponse>;
 
@@ -371,7 +371,7 @@ impl Watcher {
             let next =
                 self.feed.next(&self.services.node, self.cursor.0, self.cursor.1, min_position);
             match next.map_err(|error| state_unreadable(&error))? {
-                FeedStep::Entries(entries) => {
+                FeedReadOutcome::Entries(entries) => {
                     for entry in entries {
                         let event = wire::encode_event(self.services.node.cluster(), &entry);
                         self.cursor = (entry.position, entry.at);
@@ -382,14 +382,14 @@ impl Watcher {
                     }
                     yield_now().await;
                 }
-                FeedStep::CaughtUp(..) if deletion_position.is_some() => {
+                FeedReadOutcome::CaughtUp(..) if deletion_position.is_some() => {
                     return Err(unknown_tenant());
                 }
-                FeedStep::CaughtUp(position, clock) => {
+                FeedReadOutcome::CaughtUp(position, clock) => {
                     self.cursor = (position, clock.confirmed_now_after(self.cursor.1));
                     return Ok(());
                 }
-                FeedStep::Compacted => return Err(compacted_failure()),
+                FeedReadOutcome::Compacted => return Err(compacted_failure()),
             }
         }
     }

@@ -14,7 +14,7 @@ use jeton_wire::operation::Kind;
 use jeton_wire::pb::v1;
 use jeton_wire::{Failure, Violation};
 
-use super::json::Call;
+use super::json::JsonRequestContext;
 use super::{empty_criteria, request_id};
 
 /// The fully qualified protobuf name of the pipeline method.
@@ -26,7 +26,7 @@ const OPERATIONS_MAX: usize = 32;
 pub(super) async fn call(
     dispatcher: &Arc<Dispatcher>,
     request: v1::PipelineRequest,
-    call: Call<'_>,
+    call: JsonRequestContext<'_>,
 ) -> Result<v1::PipelineResponse, Failure> {
     let mut operations = request.operations;
     prepare(&mut operations, call.timeout_ms()?)?;

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn body_size_limit_is_inclusive() {
+    async fn body_of_exactly_the_maximum_size_is_accepted() {
         let deadline = Instant::now() + Duration::from_secs(5);
         let read_whole = |max| read(frames(vec![b"abc", b"", b"def"]), max, deadline);
         assert_eq!(read_whole(6).await.expect("the body fits").as_slice(), b"abcdef");

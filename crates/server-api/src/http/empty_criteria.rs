@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_criterion_is_rejected_unless_all_criteria_are_present() {
+    fn empty_revocation_criterion_is_rejected_unless_json_lists_every_criterion() {
         let rejected_field = |json| rejected_field(&revoke_where(), json);
         assert_eq!(rejected_field(r#"{"subject":"","client":"web"}"#).as_deref(), Some("subject"));
         assert_eq!(rejected_field(r#"{"client":"web","device":null}"#).as_deref(), Some("device"));
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_criterion_is_rejected_in_batch() {
+    fn empty_revocation_criterion_is_also_rejected_within_a_batch_of_operations() {
         let operation = v1::Operation { request: Some(revoke_where()), ..v1::Operation::default() };
         let operations = [v1::Operation::default(), operation];
         let rejected_field = |json: &str| {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn other_methods_accept_empty_fields() {
+    fn methods_other_than_revoke_where_accept_empty_fields() {
         let validate = Request::Validate(v1::ValidateRequest::default());
         assert_eq!(rejected_field(&validate, r#"{"client":"","subject":""}"#), None);
     }

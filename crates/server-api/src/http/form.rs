@@ -8,7 +8,7 @@ pub const PARAMETERS_MAX: usize = 32;
 
 /// The reason why a URL-encoded form can't be parsed. The error never contains data from the form.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FormError {
+pub enum UrlEncodedFormError {
     /// A `%` without two hexadecimal digits after it, or bytes that are not UTF-8.
     Encoding,
     /// A parameter is present twice.
@@ -22,18 +22,20 @@ pub enum FormError {
 pub struct Form(Vec<(Zeroizing<String>, Zeroizing<String>)>);
 
 impl Form {
-    pub fn parse(bytes: &[u8]) -> Result<Self, FormError> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, UrlEncodedFormError> {
         let mut parameters: Vec<(Zeroizing<String>, Zeroizing<String>)> = Vec::new();
         for part in bytes.split(|b| *b == b'&').filter(|part| !part.is_empty()) {
             if parameters.len() == PARAMETERS_MAX {
-                return Err(FormError::TooMany);
+                return Err(UrlEncodedFormError::TooMany);
             }
 
             let mut halves = part.splitn(2, |b| *b == b'=');
-            let name = decode(halves.next().unwrap_or_default()).ok_or(FormError::Encoding)?;
-            let value = decode(halves.next().unwrap_or_default()).ok_or(FormError::Encoding)?;
+            let name =
+                decode(halves.next().unwrap_or_default()).ok_or(UrlEncodedFormError::Encoding)?;
+            let value =
+                decode(halves.next().unwrap_or_default()).ok_or(UrlEncodedFormError::Encoding)?;
             if parameters.iter().any(|(known, _)| *known == name) {
-                return Err(FormError::Duplicate);
+                return Err(UrlEncodedFormError::Duplicate);
             }
             parameters.push((name, value));
         }
@@ -86,12 +88,12 @@ mod tests {
         Form::parse(form).expect("the form is valid").get(name).map(str::to_owned)
     }
 
-    fn parse_error(form: &[u8]) -> Option<FormError> {
+    fn parse_error(form: &[u8]) -> Option<UrlEncodedFormError> {
         Form::parse(form).err()
     }
 
     #[test]
-    fn parameters_are_decoded() {
+    fn form_parameters_are_percent_decoded_and_empty_values_count_as_absent() {
         assert_eq!(get(b"token=a+b%2Bc%c3%a9&x", "token").as_deref(), Some("a b+c\u{e9}"));
         assert_eq!(get(b"token=a=b", "token").as_deref(), Some("a=b"));
         assert_eq!(get(b"&&token=a&", "token").as_deref(), Some("a"));
@@ -103,19 +105,19 @@ mod tests {
 
     #[test]
     fn duplicate_malformed_or_excess_parameters_are_rejected() {
-        assert_eq!(parse_error(b"token=a&token=a"), Some(FormError::Duplicate));
-        assert_eq!(parse_error(b"token=a&t%6fken=b"), Some(FormError::Duplicate));
-        assert_eq!(parse_error(b"x&x"), Some(FormError::Duplicate));
+        assert_eq!(parse_error(b"token=a&token=a"), Some(UrlEncodedFormError::Duplicate));
+        assert_eq!(parse_error(b"token=a&t%6fken=b"), Some(UrlEncodedFormError::Duplicate));
+        assert_eq!(parse_error(b"x&x"), Some(UrlEncodedFormError::Duplicate));
 
         for broken in [&b"a=%"[..], b"a=%4", b"a=%zz", b"a=%+1", b"a=\xff", b"%ff=a", b"a=%c3"] {
-            assert_eq!(parse_error(broken), Some(FormError::Encoding), "{broken:?}");
+            assert_eq!(parse_error(broken), Some(UrlEncodedFormError::Encoding), "{broken:?}");
         }
 
         let form_with_count = |n: usize| (0..n).map(|i| format!("p{i}=1&")).collect::<String>();
         assert_eq!(parse_error(form_with_count(PARAMETERS_MAX).as_bytes()), None);
         assert_eq!(
             parse_error(form_with_count(PARAMETERS_MAX + 1).as_bytes()),
-            Some(FormError::TooMany)
+            Some(UrlEncodedFormError::TooMany)
         );
     }
 }

@@ -57,7 +57,7 @@ pub struct ReceivedAt(pub Instant);
 
 /// The handler that serves one API method as JSON.
 #[derive(Clone)]
-pub(crate) struct Method {
+pub(crate) struct JsonMethodHandler {
     api: Arc<JsonApi>,
     /// The method's gRPC path.
     path: PathAndQuery,
@@ -74,7 +74,7 @@ enum Route {
     Service,
 }
 
-impl Method {
+impl JsonMethodHandler {
     /// Creates the handler for `method`.
     ///
     /// # Panics
@@ -116,7 +116,13 @@ impl Method {
         let parsed = from_json(self.input, &bytes)?;
         let has_proto_names = parsed.has_proto_names;
 
-        let call = Call { headers: &parts.headers, json: &bytes, caller, received, deadline };
+        let call = JsonRequestContext {
+            headers: &parts.headers,
+            json: &bytes,
+            caller,
+            received,
+            deadline,
+        };
         let result = match self.route {
             Route::Operation(kind) => self.call_operation(kind, parsed, call).await,
             Route::Batch => self.call_batch(parsed, call).await,
@@ -167,7 +173,7 @@ impl Method {
         &self,
         kind: Kind,
         parsed: EncodedMessage,
-        call: Call<'_>,
+        call: JsonRequestContext<'_>,
     ) -> Result<Vec<u8>, Failure> {
         let mut request = operation::request_from_bytes(kind, parsed.bytes.into())?;
         empty_criteria::check(&request, call.json)?;
@@ -181,7 +187,11 @@ impl Method {
         to_json(self.output, &execution.await?)
     }
 
-    async fn call_batch(&self, parsed: EncodedMessage, call: Call<'_>) -> Result<Vec<u8>, Failure> {
+    async fn call_batch(
+        &self,
+        parsed: EncodedMessage,
+        call: JsonRequestContext<'_>,
+    ) -> Result<Vec<u8>, Failure> {
         let has_proto_names = parsed.has_proto_names;
         let request = pipeline::decode_request(parsed.bytes.into())?;
         let mut response = batch::call(&self.api.dispatcher, request, call).await?;
@@ -201,7 +211,7 @@ impl Method {
     async fn call_service(
         &self,
         mut parsed: EncodedMessage,
-        call: Call<'_>,
+        call: JsonRequestContext<'_>,
     ) -> Result<Vec<u8>, Failure> {
         request_id::fill_message(self.input, &mut parsed, call.headers)?;
         let services = self.api.grpc.on_behalf_of(&call.extensions());
@@ -211,7 +221,7 @@ impl Method {
 }
 
 /// The context of a JSON request: everything except its decoded message.
-pub(crate) struct Call<'a> {
+pub(crate) struct JsonRequestContext<'a> {
     pub(crate) headers: &'a HeaderMap,
     pub(crate) json: &'a [u8],
     caller: Arc<Caller>,
@@ -219,7 +229,7 @@ pub(crate) struct Call<'a> {
     deadline: Instant,
 }
 
-impl Call<'_> {
+impl JsonRequestContext<'_> {
     /// Returns request extensions that identify the caller.
     pub(crate) fn extensions(&self) -> Extensions {
         let mut extensions = Extensions::new();

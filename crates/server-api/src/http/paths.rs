@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn unary_methods_have_paths_and_streams_have_none() {
+    fn unary_methods_have_http_paths_and_streaming_methods_have_none() {
         let methods = methods();
         let input = |path: &str| methods[path].input().full_name().to_owned();
         assert_eq!(input("/v1/TokenService/Rotate"), "jeton.v1.RotateRequest");

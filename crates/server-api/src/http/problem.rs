@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn overlong_path_is_not_echoed() {
+    async fn not_found_error_does_not_quote_an_overlong_request_path() {
         let (_, _, body) = render(Problem::unknown_path(&"/x".repeat(400))).await;
         assert!(body["detail"].as_str().expect("a string").starts_with("there is nothing at this"));
     }

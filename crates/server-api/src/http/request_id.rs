@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_and_admin_requests_derive_ids_the_same_way() {
+    fn admin_requests_derive_request_ids_from_idempotency_keys_as_operations_do() {
         // `fill_operation` derives each request's type name from its method's name.
         for kind in Kind::ALL {
             let path = kind.path().trim_start_matches("/jeton.").replacen('.', "/", 1);

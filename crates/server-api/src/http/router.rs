@@ -42,7 +42,7 @@ impl HttpRouter {
         }
 
         for (path, method) in paths::methods() {
-            let method = json::Method::new(&method, &api);
+            let method = json::JsonMethodHandler::new(&method, &api);
             let handler = move |request: Request| method.handle(request);
             router = router.route(&path, post(handler));
         }

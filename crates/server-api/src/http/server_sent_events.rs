@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn query_is_validated_and_last_event_id_overrides_from() {
+    fn watch_query_is_validated_and_last_event_id_header_overrides_its_start_position() {
         let parse = |query: &str, last: Option<&str>| {
             let mut headers = HeaderMap::new();
             if let Some(last) = last {

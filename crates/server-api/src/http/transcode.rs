@@ -29,9 +29,9 @@ const API_PREFIX: &str = "jeton.";
 const FIELDS_MAX: usize = 128;
 
 /// The schemas of all messages of the API, built on first use.
-static TABLES: LazyLock<Tables> = LazyLock::new(|| Tables::new(&API));
+static TABLES: LazyLock<SchemaRegistry> = LazyLock::new(|| SchemaRegistry::new(&API));
 
-struct Tables {
+struct SchemaRegistry {
     schemas: Vec<MessageSchema>,
     by_name: HashMap<String, usize>,
     /// Maps a field's name in the `.proto` files to its JSON name, if the two names differ.
@@ -56,10 +56,10 @@ struct Field {
     has_presence: bool,
     /// Index of the field's oneof. Only one field of a oneof may be present.
     oneof: Option<usize>,
-    kind: Kind,
+    kind: FieldType,
 }
 
-enum Kind {
+enum FieldType {
     Bool,
     Int32,
     Uint32,
@@ -89,7 +89,7 @@ pub(super) fn schema(name: &str) -> &'static MessageSchema {
     &TABLES.schemas[*index.expect("the API has a message with this name")]
 }
 
-impl Tables {
+impl SchemaRegistry {
     fn new(pool: &DescriptorPool) -> Self {
         let messages =
             pool.all_messages().filter(|message| message.full_name().starts_with(API_PREFIX));
@@ -157,17 +157,17 @@ impl Field {
             ProtoKind::Message(entry) if entry.is_map_entry() => {
                 let value = entry.map_entry_value_field().kind();
                 assert!(value == ProtoKind::String, "{}: not a string map", field.full_name());
-                Kind::StringMap
+                FieldType::StringMap
             }
-            ProtoKind::Message(message) => Kind::Message(schema_indexes[message.full_name()]),
-            ProtoKind::Enum(values) => Kind::Enum(Enum::new(&values)),
-            ProtoKind::Bool => Kind::Bool,
-            ProtoKind::Int32 => Kind::Int32,
-            ProtoKind::Uint32 => Kind::Uint32,
-            ProtoKind::Uint64 => Kind::Uint64,
-            ProtoKind::Sint64 => Kind::Sint64,
-            ProtoKind::String => Kind::Text,
-            ProtoKind::Bytes => Kind::Bytes,
+            ProtoKind::Message(message) => FieldType::Message(schema_indexes[message.full_name()]),
+            ProtoKind::Enum(values) => FieldType::Enum(Enum::new(&values)),
+            ProtoKind::Bool => FieldType::Bool,
+            ProtoKind::Int32 => FieldType::Int32,
+            ProtoKind::Uint32 => FieldType::Uint32,
+            ProtoKind::Uint64 => FieldType::Uint64,
+            ProtoKind::Sint64 => FieldType::Sint64,
+            ProtoKind::String => FieldType::Text,
+            ProtoKind::Bytes => FieldType::Bytes,
             other => panic!("{}: {other:?} is not supported in JSON", field.full_name()),
         };
 

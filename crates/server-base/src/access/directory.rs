@@ -36,7 +36,7 @@ pub struct CallerIdentity {
 }
 
 /// The cluster's identities, by their certificates and keys.
-pub(super) struct Directory {
+pub(super) struct IdentityDirectory {
     operators: ArcSwap<Vec<String>>,
     clock: Arc<dyn Clock>,
     /// Set when the node has started.
@@ -51,7 +51,7 @@ struct IdentityIndex {
     by_key: HashMap<KeyHash, (CallerIdentity, Option<UnixMs>)>,
 }
 
-impl Directory {
+impl IdentityDirectory {
     pub(super) fn new(operators: Vec<String>, clock: Arc<dyn Clock>) -> Self {
         let operators = ArcSwap::from_pointee(operators);
         Self { operators, clock, node: OnceLock::new(), index: ArcSwap::default() }

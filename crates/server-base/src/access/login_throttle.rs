@@ -68,7 +68,7 @@ mod tests {
     use crate::resources::accounts::REFUSAL_DELAY_MAX;
 
     #[tokio::test(start_paused = true)]
-    async fn repeated_failures_delay_only_their_source_network() {
+    async fn failed_authentications_delay_responses_only_to_the_network_they_came_from() {
         let throttle = LoginThrottle::default();
         let start = Instant::now();
         let delay_for = |address: &str| {

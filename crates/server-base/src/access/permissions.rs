@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn transaction_permission_covers_all_its_operations() {
+    fn role_that_may_run_a_transaction_may_also_call_each_of_its_operations() {
         macro_rules! parts {
             (parts { $($name:ident $folder:ident::$label:ident $place:ident;)* } $($rest:tt)*) => {
                 [$(Kind::$name),*]

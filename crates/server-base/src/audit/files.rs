@@ -56,7 +56,7 @@ pub(super) struct ChainHead {
 
 /// Rotation, retention and encryption settings of the audit log.
 #[derive(Debug, Clone, Copy)]
-pub struct FileLimits {
+pub struct AuditFileSettings {
     /// Size at which a file is rotated.
     pub file_bytes: u64,
     /// Number of rotated files to retain, or 0 to retain all.
@@ -69,7 +69,7 @@ pub struct FileLimits {
 pub(super) struct AuditFiles {
     disk: Arc<dyn Disk>,
     pub(super) path: PathBuf,
-    limits: FileLimits,
+    limits: AuditFileSettings,
     /// Whether there may be more rotated files than the limit allows. Set at startup and after each
     /// rotation.
     needs_pruning: bool,
@@ -100,7 +100,7 @@ impl AuditFiles {
         path: &Path,
         key_disk: &dyn Disk,
         key_file: &Path,
-        limits: FileLimits,
+        limits: AuditFileSettings,
     ) -> io::Result<Self> {
         if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
             disk.create_dir_all(dir)?;
@@ -380,7 +380,7 @@ fn rotated_path(path: &Path, number: u64) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use jeton_storage::disk::{Loss, MemDisk};
+    use jeton_storage::disk::{CrashLoss, MemDisk};
 
     use super::*;
 
@@ -389,7 +389,7 @@ mod tests {
 
     fn open(disk: &MemDisk, file_bytes: u64) -> io::Result<AuditFiles> {
         disk.create_dir_all(Path::new("/data"))?;
-        let limits = FileLimits { file_bytes, files: 0, encrypt: false };
+        let limits = AuditFileSettings { file_bytes, files: 0, encrypt: false };
         AuditFiles::open(Arc::new(disk.clone()), Path::new(PATH), disk, Path::new(KEY), limits)
     }
 
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn sequence_continues_across_restarts_and_rotations() {
+    fn sequence_numbers_continue_across_restarts_and_file_rotations() {
         let disk = MemDisk::new();
         let mut log = open(&disk, 600).unwrap();
         let key = log.head().key.clone();
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn encrypted_lines_need_the_key_and_continue_the_sequence() {
+    fn encrypted_lines_are_unreadable_without_the_key_and_keep_consecutive_numbers() {
         let disk = MemDisk::new();
         let mut log = open(&disk, u64::MAX).unwrap();
         log.append(&[line("in clear")]).unwrap();
@@ -491,9 +491,9 @@ mod tests {
             let has_finished = write().is_ok();
 
             disk.crash(match calls % 3 {
-                0 => Loss::Nothing,
-                1 => Loss::Unsynced,
-                _ => Loss::Some(calls),
+                0 => CrashLoss::Nothing,
+                1 => CrashLoss::Unsynced,
+                _ => CrashLoss::Some(calls),
             });
 
             let mut log = open(&disk, 1_500).unwrap();
@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn replacement_node_starts_a_new_file() {
+    fn replacement_node_does_not_append_to_the_audit_file_of_the_former_node() {
         let disk = MemDisk::new();
         let path = Path::new(PATH);
         let former_key = {
@@ -580,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn full_disk_loses_only_unacknowledged_lines() {
+    fn append_fails_on_a_full_disk_without_damaging_earlier_or_later_lines() {
         let disk = MemDisk::new();
         let mut log = open(&disk, u64::MAX).unwrap();
         log.append(&[line("before")]).unwrap();

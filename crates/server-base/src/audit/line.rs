@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_in_the_wrong_field_are_removed() {
+    fn secrets_that_a_caller_put_into_logged_fields_are_redacted() {
         let actor = Actor::default();
         let secret = "aB3-_".repeat(9);
         let tenant = format!("jkey_{secret}");

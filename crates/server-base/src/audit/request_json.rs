@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_fields_are_omitted() {
+    fn audit_json_of_a_request_omits_fields_of_type_bytes() {
         let key = admin::ApiKey { sha256: vec![0xab; 32].into(), number: 2, ..Default::default() };
         let grant = admin::Grant { role: admin::Role::Auditor.into(), tenant: "acme".to_owned() };
         let identity = admin::Identity {

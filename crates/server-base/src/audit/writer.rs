@@ -259,16 +259,16 @@ mod tests {
     use jeton_storage::disk::{Disk as _, MemDisk};
     use tracing::Level;
 
-    use super::super::files::FileLimits;
+    use super::super::files::AuditFileSettings;
     use super::*;
 
     #[test]
-    fn queue_overflow_before_cluster_forms_is_counted_and_logged() {
+    fn audit_lines_dropped_before_the_cluster_forms_are_counted_and_reported() {
         let disk = MemDisk::new();
         disk.create_dir_all(Path::new("/data")).unwrap();
         let path = Path::new("/logs/audit.jsonl");
         let key = Path::new("/data/AUDIT");
-        let limits = FileLimits { file_bytes: u64::MAX, files: 0, encrypt: false };
+        let limits = AuditFileSettings { file_bytes: u64::MAX, files: 0, encrypt: false };
         let log = AuditFiles::open(Arc::new(disk.clone()), path, &disk, key, limits).unwrap();
 
         let head = log.head().clone();

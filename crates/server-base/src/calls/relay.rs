@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn first_response_byte_distinguishes_success_from_failure() {
+    fn first_byte_of_a_relayed_response_marks_success_or_failure() {
         assert_eq!(&encode_response(Ok(Bytes::from_static(b"done")))[..], b"\0done");
 
         let response = encode_response(Err(failures::timed_out()));

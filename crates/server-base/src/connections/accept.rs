@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tracing::{debug, info, warn};
 
-use crate::connections::limit::{ConnectionLimit, ConnectionSlot, Remote, network};
+use crate::connections::limit::{ConnectionLimit, ConnectionSlot, RemoteEndpoint, network};
 use crate::connections::proxies::{self, TrustedProxies};
 use crate::resources::accounts::{Resource, UsageGuard};
 use crate::resources::unread_responses::{READ_STALL_TIMEOUT, ReaderState, STALL_CHECK_INTERVAL};
@@ -69,7 +69,7 @@ pub fn accept_simulated(
     ReceiverStream::new(connections).map(move |stream| {
         let stream = stream?;
         let probation = limit.open.admit(None, None);
-        let remote = Remote::new(stream.handshake(), None);
+        let remote = RemoteEndpoint::new(stream.handshake(), None);
         Ok(Connection::new(stream, remote, probation, &limit))
     })
 }
@@ -93,10 +93,10 @@ struct NewConnection {
     probation: Arc<Probation>,
 }
 
-type ProxyHeaders = FuturesUnordered<BoxFuture<'static, Option<NewConnection>>>;
+type PendingProxyHeaderReads = FuturesUnordered<BoxFuture<'static, Option<NewConnection>>>;
 
 impl ClientPort {
-    async fn next(&self, headers: &mut ProxyHeaders) -> Connection {
+    async fn next(&self, headers: &mut PendingProxyHeaderReads) -> Connection {
         loop {
             let accepted = tokio::select! {
                 Some(accepted) = headers.next() => accepted,
@@ -145,7 +145,7 @@ impl ClientPort {
             None => IncomingConnection::plain(stream),
         };
 
-        let mut remote = Remote::new(stream.handshake(), Some(from));
+        let mut remote = RemoteEndpoint::new(stream.handshake(), Some(from));
         remote.is_trusted_proxy = self.proxies.contains(from.ip());
         if let Some(caller) = caller.filter(|caller| *caller != from) {
             remote = remote.with_caller_address(Some(caller));
@@ -250,7 +250,7 @@ impl Connection {
 
     fn new(
         stream: IncomingConnection,
-        remote: Remote,
+        remote: RemoteEndpoint,
         probation: Arc<Probation>,
         limit: &ConnectionLimit,
     ) -> Self {

@@ -47,7 +47,7 @@ pub struct ConnectionLimit {
 }
 
 /// The settings of a [`ConnectionLimit`].
-pub struct ConnectionSizes {
+pub struct ConnectionLimitSettings {
     pub connections_max: usize,
     /// How many connections may be open in addition to `connections_max`. Up to `excess_max`
     /// further connections may be in the process of closing. When both allowances are used up, a
@@ -61,7 +61,7 @@ pub struct ConnectionSizes {
 
 /// Where a connection comes from, and its caller's certificate.
 #[derive(Default)]
-pub struct Remote {
+pub struct RemoteEndpoint {
     pub(crate) handshake: Arc<Handshake>,
     /// The caller's address.
     pub from: Option<SocketAddr>,
@@ -78,7 +78,7 @@ pub struct Remote {
     claim: Option<Arc<PermitClaim>>,
 }
 
-impl Remote {
+impl RemoteEndpoint {
     /// Describes a connection whose peer address is `from`.
     pub(crate) fn new(handshake: Arc<Handshake>, from: Option<SocketAddr>) -> Self {
         let is_loopback = from.is_some_and(|from| from.ip().to_canonical().is_loopback());
@@ -136,7 +136,7 @@ pub struct ConnectionSlot {
     claim: Arc<PermitClaim>,
     /// The responses that the caller has not read yet.
     pub unread: Arc<UnreadResponses>,
-    pub remote: Arc<Remote>,
+    pub remote: Arc<RemoteEndpoint>,
 }
 
 /// Tracks whether a connection is entitled to one of the `connections_max` permits, and holds the
@@ -166,8 +166,8 @@ impl PermitClaim {
 }
 
 impl ConnectionLimit {
-    pub fn new(sizes: &ConnectionSizes) -> Self {
-        let ConnectionSizes { connections_max, excess_max, unread_bytes_max, .. } = *sizes;
+    pub fn new(sizes: &ConnectionLimitSettings) -> Self {
+        let ConnectionLimitSettings { connections_max, excess_max, unread_bytes_max, .. } = *sizes;
         let capacity = connections_max + excess_max;
         let open = OpenConnections::new(capacity, excess_max, sizes.unidentified_bytes_max);
         let permits = Arc::new(Semaphore::new(connections_max));
@@ -190,7 +190,11 @@ impl ConnectionLimit {
     }
 
     /// Creates the state with which the connection limit tracks a new connection.
-    pub(crate) fn admit(&self, remote: Remote, probation: Arc<Probation>) -> Arc<ConnectionSlot> {
+    pub(crate) fn admit(
+        &self,
+        remote: RemoteEndpoint,
+        probation: Arc<Probation>,
+    ) -> Arc<ConnectionSlot> {
         let claim = Arc::new(PermitClaim {
             connections_max: self.connections_max,
             permits: Arc::clone(&self.permits),
@@ -200,7 +204,7 @@ impl ConnectionLimit {
         });
 
         Arc::new(ConnectionSlot {
-            remote: Arc::new(Remote { claim: Some(Arc::clone(&claim)), ..remote }),
+            remote: Arc::new(RemoteEndpoint { claim: Some(Arc::clone(&claim)), ..remote }),
             unread: UnreadResponses::new(
                 Account::for_caller(&self.node_account),
                 self.unread_bytes_max,
@@ -271,7 +275,7 @@ impl ConnectionLimit {
         let unidentified_bytes_max = usize::MAX;
         let unread_bytes_max = usize::MAX;
         let excess_max = 64;
-        Self::new(&ConnectionSizes {
+        Self::new(&ConnectionLimitSettings {
             connections_max,
             excess_max,
             unidentified_bytes_max,
@@ -295,7 +299,7 @@ mod tests {
     }
 
     fn anonymous_slot(limit: &ConnectionLimit) -> Arc<ConnectionSlot> {
-        limit.admit(Remote::default(), limit.open.admit(None, None))
+        limit.admit(RemoteEndpoint::default(), limit.open.admit(None, None))
     }
 
     fn identified_slot(limit: &ConnectionLimit) -> Arc<ConnectionSlot> {
@@ -310,7 +314,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn beyond_the_limit_probes_are_served_and_other_calls_wait() {
+    async fn above_the_connection_limit_health_checks_are_served_and_other_calls_wait() {
         let limit = ConnectionLimit::with_capacity(1);
         let first = identified_slot(&limit);
         let second = identified_slot(&limit);
@@ -335,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn anonymous_connection_is_closed_when_an_identified_caller_needs_capacity() {
+    async fn unauthenticated_connection_is_closed_to_make_room_for_an_authenticated_caller() {
         let limit = ConnectionLimit::with_capacity(1);
         let first = anonymous_slot(&limit);
         let closed = anonymous_slot(&limit);

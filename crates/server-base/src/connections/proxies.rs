@@ -104,25 +104,25 @@ pub(crate) async fn take_header(stream: &mut TcpStream) -> io::Result<Option<Soc
     loop {
         let len = stream.peek(&mut buffer).await?;
         match parse_header(&buffer[..len]) {
-            Header::None => return Ok(None),
-            Header::Some { len, from } => {
+            ProxyHeaderParseResult::None => return Ok(None),
+            ProxyHeaderParseResult::Some { len, from } => {
                 stream.read_exact(&mut buffer[..len]).await?;
                 return Ok(from);
             }
-            Header::Malformed => return Err(io::ErrorKind::InvalidData.into()),
+            ProxyHeaderParseResult::Malformed => return Err(io::ErrorKind::InvalidData.into()),
             // Sleep, and then peek again. Waiting until the socket is readable would return at
             // once, because the peeked bytes are still unread.
-            Header::Partial if len > 0 && len < HEADER_BYTES_MAX => {
+            ProxyHeaderParseResult::Partial if len > 0 && len < HEADER_BYTES_MAX => {
                 tokio::time::sleep(backoff).await;
                 backoff = (2 * backoff).min(PEEK_BACKOFF_MAX);
             }
-            Header::Partial => return Err(io::ErrorKind::UnexpectedEof.into()),
+            ProxyHeaderParseResult::Partial => return Err(io::ErrorKind::UnexpectedEof.into()),
         }
     }
 }
 
 #[derive(Debug, PartialEq)]
-enum Header {
+enum ProxyHeaderParseResult {
     None,
     Partial,
     Malformed,
@@ -131,20 +131,20 @@ enum Header {
 
 /// Whether a connection begins with a proxy's header.
 pub fn has_header(buffer: &[u8]) -> bool {
-    matches!(parse_header(buffer), Header::Some { .. })
+    matches!(parse_header(buffer), ProxyHeaderParseResult::Some { .. })
 }
 
-fn parse_header(buffer: &[u8]) -> Header {
+fn parse_header(buffer: &[u8]) -> ProxyHeaderParseResult {
     let matches_prefix =
         |prefix: &[u8]| prefix.iter().zip(buffer).all(|(left, right)| left == right);
     if !matches_prefix(b"PROXY ") && !matches_prefix(v2::PROTOCOL_PREFIX) {
-        return Header::None;
+        return ProxyHeaderParseResult::None;
     }
 
     // The `ppp` parser reports some incomplete version 1 lines as invalid, so wait for the line's
     // end.
     if matches_prefix(b"PROXY ") && buffer.len() < LINE_BYTES_MAX && !buffer.contains(&b'\n') {
-        return Header::Partial;
+        return ProxyHeaderParseResult::Partial;
     }
 
     match HeaderResult::parse(buffer) {
@@ -158,7 +158,7 @@ fn parse_header(buffer: &[u8]) -> Header {
                 }
                 v1::Addresses::Unknown => None,
             };
-            Header::Some { len: header.header.len(), from }
+            ProxyHeaderParseResult::Some { len: header.header.len(), from }
         }
         HeaderResult::V2(Ok(header)) => {
             let from = match header.addresses {
@@ -171,10 +171,10 @@ fn parse_header(buffer: &[u8]) -> Header {
                 }
                 _ => None,
             };
-            Header::Some { len: header.len(), from }
+            ProxyHeaderParseResult::Some { len: header.len(), from }
         }
-        parsed if ppp::PartialResult::is_incomplete(&parsed) => Header::Partial,
-        _ => Header::Malformed,
+        parsed if ppp::PartialResult::is_incomplete(&parsed) => ProxyHeaderParseResult::Partial,
+        _ => ProxyHeaderParseResult::Malformed,
     }
 }
 
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn caller_is_the_last_untrusted_address() {
+    fn caller_address_is_the_last_forwarded_address_that_is_not_a_trusted_proxy() {
         let caller_from = |name, value| caller(&[(name, value)]).unwrap_or_default();
         assert_eq!(caller_from("x-forwarded-for", "203.0.113.9"), "203.0.113.9");
         assert_eq!(caller_from("x-forwarded-for", "1.1.1.1, 203.0.113.9,10.0.0.2"), "203.0.113.9");
@@ -227,11 +227,21 @@ mod tests {
         let v1_header = b"PROXY TCP4 203.0.113.9 10.0.0.1 40000 7401\r\nGET /";
         let caller = SocketAddr::from(([203, 0, 113, 9], 40_000));
         let from = Some(caller);
-        assert_eq!(parse_header(v1_header), Header::Some { len: v1_header.len() - 5, from });
-        assert_eq!(parse_header(b"PROXY UNKNOWN\r\n"), Header::Some { len: 15, from: None });
+        assert_eq!(
+            parse_header(v1_header),
+            ProxyHeaderParseResult::Some { len: v1_header.len() - 5, from }
+        );
+        assert_eq!(
+            parse_header(b"PROXY UNKNOWN\r\n"),
+            ProxyHeaderParseResult::Some { len: 15, from: None }
+        );
 
         for len in 1..v1_header.len() - 5 {
-            assert_eq!(parse_header(&v1_header[..len]), Header::Partial, "{len} bytes");
+            assert_eq!(
+                parse_header(&v1_header[..len]),
+                ProxyHeaderParseResult::Partial,
+                "{len} bytes"
+            );
         }
 
         let v2_header = v2::Builder::with_addresses(
@@ -240,12 +250,18 @@ mod tests {
             (caller, SocketAddr::from(([10, 0, 0, 1], 7_401))),
         );
         let v2_header = v2_header.build().unwrap();
-        assert_eq!(parse_header(&v2_header), Header::Some { len: v2_header.len(), from });
-        assert_eq!(parse_header(&v2_header[..9]), Header::Partial);
+        assert_eq!(
+            parse_header(&v2_header),
+            ProxyHeaderParseResult::Some { len: v2_header.len(), from }
+        );
+        assert_eq!(parse_header(&v2_header[..9]), ProxyHeaderParseResult::Partial);
 
-        assert_eq!(parse_header(b"PROXY TCP4 nobody at all\r\n"), Header::Malformed);
+        assert_eq!(
+            parse_header(b"PROXY TCP4 nobody at all\r\n"),
+            ProxyHeaderParseResult::Malformed
+        );
         for other in [b"PRI * HTTP/2.0\r\n".as_slice(), b"GET / HTTP/1.1\r\n", b"\x16\x03\x01"] {
-            assert_eq!(parse_header(other), Header::None);
+            assert_eq!(parse_header(other), ProxyHeaderParseResult::None);
         }
     }
 }

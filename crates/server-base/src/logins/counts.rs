@@ -46,14 +46,14 @@ const STALENESS_THRESHOLD: Duration = Duration::from_secs(3);
 const BACKLOG_MAX: usize = 50_000;
 
 /// The active logins of each tenant.
-pub(crate) type Counts = BTreeMap<TenantId, ActiveLogins>;
+pub(crate) type ActiveLoginsByTenant = BTreeMap<TenantId, ActiveLogins>;
 
 /// This node's latest counts, or `None` until the first full scan has finished.
 #[derive(Default)]
-pub struct LoginCounts(RwLock<Option<Arc<Counts>>>);
+pub struct LoginCounts(RwLock<Option<Arc<ActiveLoginsByTenant>>>);
 
 impl LoginCounts {
-    pub fn newest(&self) -> Option<Arc<Counts>> {
+    pub fn newest(&self) -> Option<Arc<ActiveLoginsByTenant>> {
         self.0.read().clone()
     }
 
@@ -132,7 +132,7 @@ fn count_step(
     counter: &mut Option<LoginCounter>,
     node: &Node,
     now: UnixMs,
-) -> Result<Option<Counts>, TablesError> {
+) -> Result<Option<ActiveLoginsByTenant>, TablesError> {
     let budget = Budget::new(Work::STEP);
     while !budget.is_spent() {
         budget.spend(Work::ORDINARY);

@@ -336,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_follow_the_conventions_and_are_used_once() {
+    fn metric_names_are_unique_and_follow_prometheus_conventions() {
         let mut seen = BTreeSet::new();
         for metric in METRICS {
             let name = metric.name;

@@ -2,11 +2,11 @@
 
 use super::list;
 use super::page::Page;
-use crate::logins::counts::Counts;
+use crate::logins::counts::ActiveLoginsByTenant;
 
 /// Writes the numbers of active logins by tenant and client. If `include_names` is false, writes
 /// only the totals.
-pub(super) fn render(page: &mut Page, counts: Option<&Counts>, include_names: bool) {
+pub(super) fn render(page: &mut Page, counts: Option<&ActiveLoginsByTenant>, include_names: bool) {
     let tenants = || counts.into_iter().flatten();
     let write_families = |page: &mut Page, tenant, client, count: u64| {
         page.sample(&list::ACTIVE_FAMILIES, &[tenant, client], count);

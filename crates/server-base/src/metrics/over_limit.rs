@@ -27,10 +27,10 @@ pub const REQUEST_SIZE: &str = "REQUEST_SIZE";
 
 /// Refusals by tenant and limit. The tenant is empty if it is not known.
 #[derive(Default)]
-pub struct OverLimitCounters(Mutex<BTreeMap<(String, String), Series>>);
+pub struct OverLimitCounters(Mutex<BTreeMap<(String, String), RefusalCounter>>);
 
 #[derive(Default)]
-struct Series {
+struct RefusalCounter {
     count: u64,
     logged_at: Option<Instant>,
 }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_omit_field_paths_and_hide_tenants_unless_permitted() {
+    fn metric_labels_have_bare_field_names_and_show_tenants_only_if_permitted() {
         let counts = OverLimitCounters::default();
         for (tenant, field, problem) in [
             ("a", "then[3].put_record.value", "has 300000 bytes: the limit is 262144"),

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_beyond_the_maximum_share_one_counter() {
+    fn names_in_excess_of_the_limit_are_counted_together_as_other() {
         let tally = Tally::default();
         for number in 0..2 * NAMES_MAX {
             tally.add(&format!("name{number}"));

@@ -22,12 +22,12 @@ const SETTLE_DELAY_MS: u64 = 1_000;
 
 /// The samples of one node.
 #[derive(Default)]
-pub struct Traffic {
+pub struct TrafficHistory {
     samples: Mutex<VecDeque<TrafficSample>>,
     clock: OnceLock<Arc<dyn Clock>>,
 }
 
-impl Traffic {
+impl TrafficHistory {
     /// Takes a traffic sample at each interval, until the future is dropped.
     pub async fn run(metrics: Arc<Metrics>, clock: Arc<dyn Clock>) {
         let clock = metrics.traffic.clock.get_or_init(|| clock);
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_calls_of_all_nodes_are_added_before_percentiles_are_taken() {
+    fn latency_percentiles_are_computed_over_the_calls_of_all_nodes_together() {
         let sample = |at_unix_ms, calls, micros| {
             let metrics = Metrics::default();
             (0..calls).for_each(|_| metrics.redis.count("get", Duration::from_micros(micros)));

@@ -42,11 +42,11 @@ use crate::limits::LimitRefusal;
 use crate::operations::lock_waiters::{AcquireKey, AcquireReplySink, LockWaiters};
 use crate::operations::mac_keys::{MacCheck, MacKeys};
 use crate::operations::pending::{Followup, PendingOperation};
-use crate::operations::reads::{PendingRead, Reader, local, relayed};
+use crate::operations::reads::{PendingRead, ReadExecutor, local, relayed};
 use crate::operations::response_queue::{
     OperationReply, QueueMetrics, ReadyBatch, ResponseQueue, Slot, operation_result,
 };
-use crate::operations::responses::{self, ResponseWriter, WriteResult};
+use crate::operations::responses::{self, ReplyConversion, ResponseWriter};
 use crate::operations::{caep, minting, revocation_counts};
 use crate::services::Services;
 use crate::traces::context::{self, Trace};
@@ -59,7 +59,7 @@ pub struct Dispatcher {
     spans: Option<Arc<SpanExporter>>,
     mac_keys: Arc<MacKeys>,
     lock_waiters: Arc<LockWaiters>,
-    reader: Arc<Reader>,
+    reader: Arc<ReadExecutor>,
     responses: ResponseWriter,
 }
 
@@ -70,7 +70,7 @@ impl Dispatcher {
         spans: Option<Arc<SpanExporter>>,
     ) -> Arc<Self> {
         let mac_keys = Arc::new(MacKeys::new(services.node.clone()));
-        let reader = Arc::new(Reader {
+        let reader = Arc::new(ReadExecutor {
             mac_keys: mac_keys.clone(),
             lock_waiters: lock_waiters.clone(),
             pacer: Arc::clone(&services.read_pacer),
@@ -136,7 +136,8 @@ impl Dispatcher {
         let deadline = received_at + CATCH_UP_TIMEOUT;
         let kind = Kind::Validate;
         let call_queue = Arc::clone(queue);
-        let call = Call { tag: 0, kind, received: received_at, deadline, queue: call_queue };
+        let call =
+            OperationContext { tag: 0, kind, received: received_at, deadline, queue: call_queue };
         let slot = queue.open(call.pending(Arc::default(), Permit::internal()));
 
         let operation_bytes =
@@ -254,7 +255,13 @@ impl Dispatcher {
         let kind = Kind::from_request(&request);
         permit.describe_operation(&request, &traceparent);
 
-        let call = Call { tag, kind, received: received_at, deadline, queue: Arc::clone(queue) };
+        let call = OperationContext {
+            tag,
+            kind,
+            received: received_at,
+            deadline,
+            queue: Arc::clone(queue),
+        };
         let pending = PendingOperation { minted, ..call.pending(Arc::clone(tenant), permit) };
 
         // A lagging node relays linearizable reads to the leader. Encode the request for that now,
@@ -295,7 +302,7 @@ impl Dispatcher {
         self: &Arc<Self>,
         write: Write,
         pending: PendingOperation,
-        call: Call,
+        call: OperationContext,
     ) -> Result<(), Failure> {
         let Some(tenant) = &write.command.tenant else {
             return Err(reply::internal_error("a write has no tenant"));
@@ -359,8 +366,8 @@ impl Dispatcher {
         Ok(worst)
     }
 
-    fn submit(&self, permit: &Permit, command: Command, slot: Slot, call: Call) {
-        let Call { received: received_at, deadline, queue, .. } = call;
+    fn submit(&self, permit: &Permit, command: Command, slot: Slot, call: OperationContext) {
+        let OperationContext { received: received_at, deadline, queue, .. } = call;
         // An `Acquire` may have to wait for its lock. Send its reply to `LockWaiters`, which delays
         // the response until the wait is over.
         let sink: Arc<dyn ReplySink> = match AcquireKey::from_command(&command) {
@@ -472,8 +479,8 @@ impl Dispatcher {
 
         let reply = revocation_counts::count_or_retry(&self.services, &pending, reply, queue)?;
         match self.responses.write(&pending, reply) {
-            Ok(WriteResult::Response(response)) => Some(Ok(response)),
-            Ok(WriteResult::KeyUnknown(reply)) => {
+            Ok(ReplyConversion::Response(response)) => Some(Ok(response)),
+            Ok(ReplyConversion::KeyUnknown(reply)) => {
                 let responses = self.responses.clone();
                 queue.complete_later(pending.clone(), async move {
                     responses.write_after_catch_up(&pending, reply).await
@@ -495,7 +502,7 @@ fn poll_or_spawn(work: impl Future<Output = ()> + Send + 'static) {
 }
 
 /// An incoming operation's metadata, and the queue for its response.
-struct Call {
+struct OperationContext {
     /// The number that the caller chose to match this operation with its response.
     tag: u64,
     kind: Kind,
@@ -504,7 +511,7 @@ struct Call {
     queue: Arc<ResponseQueue>,
 }
 
-impl Call {
+impl OperationContext {
     fn pending(&self, tenant: Arc<str>, permit: Permit) -> PendingOperation {
         let Self { tag, kind, received: received_at, deadline, .. } = *self;
         let followup = Followup::Nothing;

@@ -137,7 +137,7 @@ pub(crate) struct FlightWaiter {
 }
 
 #[derive(Default)]
-struct Inner {
+struct WaiterTables {
     acquires: HashMap<Position, Vec<LockWaiter>>,
     flights: HashMap<(TenantId, LockName), Vec<FlightWaiter>>,
     /// The lock-queue positions of newly registered waiters. Each must be looked up in the state
@@ -151,7 +151,7 @@ struct Inner {
     closed: bool,
 }
 
-impl Inner {
+impl WaiterTables {
     fn is_empty(&self) -> bool {
         self.acquires.is_empty() && self.flights.is_empty() && self.pending_withdrawals.is_empty()
     }
@@ -167,14 +167,14 @@ impl Inner {
 /// publish (single flight).
 #[derive(Default)]
 pub struct LockWaiters {
-    inner: Mutex<Inner>,
+    inner: Mutex<WaiterTables>,
     wakeup: Notify,
 }
 
 impl LockWaiters {
     /// Locks the tables of waiters, so that `caller` can be added. If the node is shutting down,
     /// sends the caller a failure instead, and returns `None`.
-    fn lock_unless_closed(&self, caller: &WaitingCaller) -> Option<MutexGuard<'_, Inner>> {
+    fn lock_unless_closed(&self, caller: &WaitingCaller) -> Option<MutexGuard<'_, WaiterTables>> {
         let inner = self.inner.lock();
         if !inner.closed {
             return Some(inner);

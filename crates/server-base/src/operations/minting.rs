@@ -35,13 +35,13 @@ use crate::resources::random::random;
 /// The token that this node has minted for an operation.
 pub(crate) struct MintedToken {
     tenant: TenantId,
-    token: Token,
+    token: TokenSecret,
     /// If the operation is a rotation, the presented token and the OAuth client that presented it.
-    presented: Option<(Token, ClientId)>,
+    presented: Option<(TokenSecret, ClientId)>,
 }
 
 /// The secret part of a token, which only its holder has.
-enum Token {
+enum TokenSecret {
     Native { secret: Secret, family: FamilyId, generation: Generation },
     Opaque(Zeroizing<String>),
 }
@@ -99,7 +99,7 @@ fn mint_first_token(
     } else {
         let family = check::family("family_id", &create.family_id)?;
         let digest = secret.digest();
-        (Token::Native { secret, family, generation: Generation(0) }, digest)
+        (TokenSecret::Native { secret, family, generation: Generation(0) }, digest)
     };
     create.secret_digest = Bytes::copy_from_slice(&digest.0);
     Ok(MintedToken { tenant, token, presented: None })
@@ -126,13 +126,13 @@ fn mint_successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>,
             let context = SealContext { tenant: &tenant, family, generation, client: &client };
             let sealed = seal::seal(&presented, context, &secret, &nonce);
             let digest = secret.digest();
-            let token = Token::Native { secret, family, generation: generation.next() };
-            (Token::Native { secret: presented, family, generation }, token, digest, sealed)
+            let token = TokenSecret::Native { secret, family, generation: generation.next() };
+            (TokenSecret::Native { secret: presented, family, generation }, token, digest, sealed)
         }
         Err(_) => {
             let presented_digest = opaque_digest(text).unwrap_or(SecretDigest([0; 16]));
             let (token, digest) = opaque_token(&secret);
-            let Token::Opaque(minted) = &token else { unreachable!("the token is opaque") };
+            let TokenSecret::Opaque(minted) = &token else { unreachable!("the token is opaque") };
             let presented = text.as_bytes();
             let context = TextSealContext {
                 tenant: &tenant,
@@ -141,7 +141,7 @@ fn mint_successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>,
                 client: &client,
             };
             let sealed = seal::seal_text(context, minted.as_bytes(), &nonce);
-            (Token::Opaque(Zeroizing::new(text.clone())), token, digest, sealed)
+            (TokenSecret::Opaque(Zeroizing::new(text.clone())), token, digest, sealed)
         }
     };
 
@@ -150,11 +150,11 @@ fn mint_successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>,
     Ok(Some(MintedToken { tenant, token, presented: Some((presented, client)) }))
 }
 
-fn opaque_token(secret: &[u8; SECRET_BYTES]) -> (Token, SecretDigest) {
+fn opaque_token(secret: &[u8; SECRET_BYTES]) -> (TokenSecret, SecretDigest) {
     let mut text = Zeroizing::new(String::with_capacity(SECRET_BYTES.div_ceil(3) * 4));
     URL_SAFE_NO_PAD.encode_string(secret, &mut text);
     let digest = opaque_digest(&text).expect("43 characters are enough for a token");
-    (Token::Opaque(text), digest)
+    (TokenSecret::Opaque(text), digest)
 }
 
 impl MintedToken {
@@ -185,24 +185,24 @@ impl MintedToken {
 
     /// Decrypts the successor that an earlier rotation of the presented token has stored in
     /// `sealed`.
-    fn open_successor(&self, sealed: &[u8]) -> Result<Token, Failure> {
+    fn open_successor(&self, sealed: &[u8]) -> Result<TokenSecret, Failure> {
         let Some((presented, client)) = &self.presented else {
             return Err(reply::internal_error("a seal for a token that was not presented"));
         };
 
         let tenant = &self.tenant;
         let successor = match presented {
-            &Token::Native { ref secret, family, generation } => {
+            &TokenSecret::Native { ref secret, family, generation } => {
                 let context = SealContext { tenant, family, generation, client };
                 let secret = seal::open(secret, context, sealed);
                 let generation = generation.next();
-                secret.map(|secret| Token::Native { secret, family, generation })
+                secret.map(|secret| TokenSecret::Native { secret, family, generation })
             }
-            Token::Opaque(text) => {
+            TokenSecret::Opaque(text) => {
                 let digest = opaque_digest(text).unwrap_or(SecretDigest([0; 16]));
                 let presented = text.as_bytes();
                 let context = TextSealContext { tenant, presented, digest, client };
-                seal::open_text(context, sealed).map(Token::Opaque)
+                seal::open_text(context, sealed).map(TokenSecret::Opaque)
             }
         };
 
@@ -214,11 +214,17 @@ impl MintedToken {
         })
     }
 
-    fn format_token(&self, token: &Token, issued: &v1::IssuedToken) -> Result<String, Failure> {
+    fn format_token(
+        &self,
+        token: &TokenSecret,
+        issued: &v1::IssuedToken,
+    ) -> Result<String, Failure> {
         let issued = answer::decode_issued("token", issued).map_err(Failure::from)?;
         let (secret, family, generation) = match token {
-            Token::Opaque(text) => return Ok(text.to_string()),
-            Token::Native { secret, family, generation } => (secret.clone(), *family, *generation),
+            TokenSecret::Opaque(text) => return Ok(text.to_string()),
+            TokenSecret::Native { secret, family, generation } => {
+                (secret.clone(), *family, *generation)
+            }
         };
 
         let key = issued.key.ok_or_else(|| reply::internal_error("a native token has no mac"))?;
@@ -243,7 +249,7 @@ mod tests {
 
     #[test]
     fn minted_opaque_token_has_a_valid_format() {
-        let (Token::Opaque(text), digest) = opaque_token(&[0xff; 32]) else {
+        let (TokenSecret::Opaque(text), digest) = opaque_token(&[0xff; 32]) else {
             panic!("not an opaque token")
         };
         assert_eq!((text.len(), opaque_digest(&text)), (43, Some(digest)));

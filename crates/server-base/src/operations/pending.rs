@@ -43,7 +43,7 @@ pub(crate) enum Followup {
     Macs(Arc<TransactionParts>),
     /// The response to a `RevokeWhere` needs the number of revoked logins. The value also allows a
     /// retry if the revocation was refused because too many sweeps are pending.
-    Count(Arc<MatchingRevocation>),
+    Count(Arc<PendingRevokeWhere>),
 }
 
 impl Followup {
@@ -64,7 +64,7 @@ impl Followup {
                 let tenant = tenant.clone();
                 let matching = revoke.matching.clone();
                 let command = command.clone();
-                Self::Count(Arc::new(MatchingRevocation {
+                Self::Count(Arc::new(PendingRevokeWhere {
                     tenant,
                     matching,
                     command,
@@ -121,7 +121,7 @@ impl PendingPart {
 
 /// The data needed to retry a `RevokeWhere` command, and to count the logins that it has revoked.
 #[derive(Debug)]
-pub(crate) struct MatchingRevocation {
+pub(crate) struct PendingRevokeWhere {
     pub(crate) tenant: TenantId,
     pub(crate) matching: Criteria,
     /// The original command, which a retry submits again.

@@ -28,7 +28,7 @@ use crate::resources::read_pacing::{PacedReads, ReadPacer};
 use rows::{ReadError, RowReader};
 
 /// Serves read operations.
-pub(crate) struct Reader {
+pub(crate) struct ReadExecutor {
     pub(crate) mac_keys: Arc<MacKeys>,
     pub(crate) lock_waiters: Arc<LockWaiters>,
     pub(crate) pacer: Arc<ReadPacer>,
@@ -70,7 +70,7 @@ enum ReadPlan<'a> {
     AwaitFlight,
 }
 
-impl Reader {
+impl ReadExecutor {
     /// Serves all reads of a message.
     pub(crate) async fn serve(&self, mut reads: Vec<PendingRead>, queue: &Arc<ResponseQueue>) {
         // If local checks are on, first serve the token, session and record checks that need no

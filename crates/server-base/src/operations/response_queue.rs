@@ -108,7 +108,7 @@ impl ReadyBatch {
 }
 
 #[derive(Default)]
-struct Entry {
+struct SlotEntry {
     /// Incremented whenever this entry is reused for another operation. A late reply to the earlier
     /// operation then has a [`Slot`] with an outdated generation, and is ignored.
     generation: u32,
@@ -116,8 +116,8 @@ struct Entry {
 }
 
 #[derive(Default)]
-struct Inner {
-    entries: Vec<Entry>,
+struct QueueState {
+    entries: Vec<SlotEntry>,
     free: Vec<u32>,
     /// Adds this queue's pending operations to the node's total of outstanding operations. It is
     /// `None` only in the default value of this struct.
@@ -138,7 +138,7 @@ struct Inner {
     next_scan_at: Option<Instant>,
 }
 
-impl Inner {
+impl QueueState {
     fn occupancy(&self) -> usize {
         self.weight + self.replies.len() + self.done.len() + self.delayed.len()
     }
@@ -176,7 +176,7 @@ impl Inner {
         }
         self.next_scan_at = Some(now + OVERDUE_SCAN_INTERVAL);
 
-        let is_late = |entry: &Entry| {
+        let is_late = |entry: &SlotEntry| {
             entry.pending.as_ref().is_some_and(|pending| pending.deadline + DEADLINE_GRACE < now)
         };
         let overdue_indexes: Vec<_> =
@@ -187,7 +187,7 @@ impl Inner {
 
 /// The pending operations of one caller, and its unsent responses.
 pub struct ResponseQueue {
-    inner: Mutex<Inner>,
+    inner: Mutex<QueueState>,
     ready: Notify,
     capacity_freed: Notify,
     /// The responses that the connection's caller has not received yet. While their size exceeds
@@ -217,7 +217,7 @@ impl ResponseQueue {
         let QueueMetrics { node_account, latencies } = metrics;
         let outstanding = Some(UsageGuard::empty(node_account, Resource::Operations));
         Arc::new(Self {
-            inner: Mutex::new(Inner { outstanding, ..Inner::default() }),
+            inner: Mutex::new(QueueState { outstanding, ..QueueState::default() }),
             ready: Notify::new(),
             capacity_freed: Notify::new(),
             unread,
@@ -244,7 +244,7 @@ impl ResponseQueue {
         let index = match inner.free.pop() {
             Some(index) => index as usize,
             None => {
-                inner.entries.push(Entry::default());
+                inner.entries.push(SlotEntry::default());
                 inner.entries.len() - 1
             }
         };
@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slot_completes_once_even_after_its_entry_is_reused() {
+    async fn late_reply_does_not_complete_a_newer_operation_that_reuses_the_table_entry() {
         let queue = ResponseQueue::new(
             8,
             QueueMetrics::default(),
@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn full_queue_blocks_until_responses_are_sent() {
+    async fn full_queue_accepts_no_operations_until_its_responses_are_sent() {
         let queue = ResponseQueue::new(
             1,
             QueueMetrics::default(),
@@ -568,7 +568,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn limit_refusal_is_delayed_without_blocking_other_responses() {
+    async fn refusal_for_exceeding_a_limit_is_delayed_but_other_responses_are_not() {
         let queue = ResponseQueue::new(
             2,
             QueueMetrics::default(),
@@ -605,7 +605,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_unread_write_responses_block_new_operations() {
+    async fn queue_accepts_no_operations_while_large_responses_to_writes_remain_unread() {
         let unread = UnreadResponses::unbounded();
         let queue = ResponseQueue::new(
             1_000,
@@ -641,7 +641,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn abandoning_the_queue_ends_the_wait_for_capacity() {
+    async fn wait_for_queue_capacity_ends_when_the_caller_disconnects() {
         let metrics = QueueMetrics::default();
         let queue = ResponseQueue::new(
             1,
@@ -669,7 +669,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn abandoned_queue_releases_its_memory() {
+    async fn queue_frees_its_buffered_responses_when_the_caller_disconnects() {
         let unread = UnreadResponses::unbounded();
         let queue = ResponseQueue::new(
             8,

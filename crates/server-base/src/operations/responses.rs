@@ -25,7 +25,7 @@ pub(crate) struct ResponseWriter {
 /// The result of converting a reply into a response. Returns the reply unchanged if it issues a
 /// token whose MAC key this node doesn't know yet.
 #[expect(clippy::large_enum_variant, reason = "a box would cost every response an allocation")]
-pub(crate) enum WriteResult {
+pub(crate) enum ReplyConversion {
     Response(Response),
     KeyUnknown(Reply),
 }
@@ -41,12 +41,12 @@ impl ResponseWriter {
         &self,
         pending: &PendingOperation,
         reply: Reply,
-    ) -> Result<WriteResult, Failure> {
+    ) -> Result<ReplyConversion, Failure> {
         let mac = match &pending.followup {
             Followup::Macs(parts) => return self.write_transaction(parts, reply),
             Followup::Mac(secret) => match self.mac_for(secret, &reply)? {
                 Some(mac) => mac,
-                None => return Ok(WriteResult::KeyUnknown(reply)),
+                None => return Ok(ReplyConversion::KeyUnknown(reply)),
             },
             Followup::Nothing | Followup::Count(_) => None,
         };
@@ -55,7 +55,7 @@ impl ResponseWriter {
         if let Some(minted) = &pending.minted {
             response = minted.add_token(response)?;
         }
-        Ok(WriteResult::Response(response))
+        Ok(ReplyConversion::Response(response))
     }
 
     /// Waits until this node has applied the reply's position, and then converts the reply into a
@@ -72,8 +72,8 @@ impl ResponseWriter {
         }
 
         match self.write(pending, reply)? {
-            WriteResult::Response(response) => Ok(response),
-            WriteResult::KeyUnknown(_) => {
+            ReplyConversion::Response(response) => Ok(response),
+            ReplyConversion::KeyUnknown(_) => {
                 Err(reply::internal_error("a token was issued under a key that does not exist"))
             }
         }
@@ -83,26 +83,27 @@ impl ResponseWriter {
         &self,
         parts: &TransactionParts,
         reply: Reply,
-    ) -> Result<WriteResult, Failure> {
+    ) -> Result<ReplyConversion, Failure> {
         let position = reply.position;
         let at = reply.at;
         let done = match reply.outcome {
             Ok(Done::Transacted(done)) => *done,
             outcome => {
                 let reply = Reply { position, at, outcome };
-                return operation::reply(Kind::Transact, reply, None).map(WriteResult::Response);
+                return operation::reply(Kind::Transact, reply, None)
+                    .map(ReplyConversion::Response);
             }
         };
 
         let Some(macs) = self.macs_for(parts, &done)? else {
             let outcome = Ok(Done::Transacted(Box::new(done)));
-            return Ok(WriteResult::KeyUnknown(Reply { position, at, outcome }));
+            return Ok(ReplyConversion::KeyUnknown(Reply { position, at, outcome }));
         };
 
         let branch = parts.branch(done.unmet.is_none());
         let kinds: Vec<Kind> = branch.iter().map(|part| part.kind).collect();
         let response = transact::encode_response_with_parts(position, done, &kinds, &macs)?;
-        Ok(WriteResult::Response(Response::Transact(response)))
+        Ok(ReplyConversion::Response(Response::Transact(response)))
     }
 
     /// Computes the MACs of a transaction's tokens, with one entry per operation. Returns `None` if

@@ -16,7 +16,7 @@ use jeton_wire::revocation::revoke_where;
 use tokio::time::Instant;
 
 use crate::admission::Submission;
-use crate::operations::pending::{Followup, MatchingRevocation, PendingOperation};
+use crate::operations::pending::{Followup, PendingOperation, PendingRevokeWhere};
 use crate::operations::reads::queries::count_matching;
 use crate::operations::reads::rows::RowReader;
 use crate::operations::response_queue::ResponseQueue;
@@ -77,7 +77,7 @@ pub(crate) fn count_or_retry(
 fn schedule_retry(
     node: &Node,
     pending: &PendingOperation,
-    revocation: &Arc<MatchingRevocation>,
+    revocation: &Arc<PendingRevokeWhere>,
     retry_after: DurationMs,
     queue: &Arc<ResponseQueue>,
 ) -> bool {
@@ -95,7 +95,7 @@ fn schedule_retry(
 
     tokio::spawn(async move {
         tokio::time::sleep_until(retry_at).await;
-        let MatchingRevocation { command, received, .. } = &*revocation;
+        let PendingRevokeWhere { command, received, .. } = &*revocation;
         let command = command.clone();
         let received_at = *received;
         let tag = slot.0;
@@ -106,7 +106,7 @@ fn schedule_retry(
 
 async fn count_revoked(
     reads: PacedReads<'_>,
-    revocation: &MatchingRevocation,
+    revocation: &PendingRevokeWhere,
     position: Position,
     deadline: Instant,
 ) -> Option<MatchCount> {

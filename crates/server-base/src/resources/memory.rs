@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     #[allow(clippy::disallowed_methods)] // the files are the test's own
-    fn lowest_ancestor_limit_applies_in_cgroup_v1_and_v2() {
+    fn memory_limit_is_the_lowest_of_the_cgroup_and_its_ancestors_in_v1_and_v2() {
         let root = tempfile::tempdir().expect("a directory");
         let set = |file: &str, limit: &str| {
             let file = root.path().join(file);

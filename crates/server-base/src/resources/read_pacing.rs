@@ -37,13 +37,13 @@ const SOLE_TENANT_TIME_FACTOR: u32 = 2;
 /// Tracks the cost of each tenant's recent reads, and throttles the callers that run expensive
 /// reads.
 #[derive(Default)]
-pub struct ReadPacer(Mutex<Readers>);
+pub struct ReadPacer(Mutex<PacerState>);
 
 #[derive(Default)]
-struct Readers {
+struct PacerState {
     recent: RecentTenants,
     /// The tenants that have recently run expensive reads.
-    costly: BTreeMap<TenantId, CostlyTenant>,
+    costly: BTreeMap<TenantId, ThrottledTenant>,
 }
 
 /// The cost of a read step that was expensive enough to cause throttling.
@@ -55,7 +55,7 @@ struct CostlyRead {
 }
 
 #[derive(Default)]
-struct CostlyTenant {
+struct ThrottledTenant {
     debt: WorkDebt,
     /// The pairs of caller id and operation kind that have run expensive reads in this tenant. Only
     /// reads that match a pair are throttled.
@@ -63,7 +63,7 @@ struct CostlyTenant {
     queue: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl CostlyTenant {
+impl ThrottledTenant {
     fn is_busy(&self, now: Instant) -> bool {
         self.debt.paid_at(now).is_some() || Arc::strong_count(&self.queue) > 1
     }
@@ -88,7 +88,7 @@ impl ReadPacer {
     /// Adds the cost of an expensive read step to the tenant's [`WorkDebt`]. Further reads with the
     /// same `reader` (caller id and operation kind) wait until that debt has drained.
     fn charge(&self, tenant: &TenantId, reader: (u64, &'static str), step: &CostlyRead) {
-        let Readers { recent, costly: tenants } = &mut *self.0.lock();
+        let PacerState { recent, costly: tenants } = &mut *self.0.lock();
         let now = Instant::now();
         tenants.retain(|id, state| id == tenant || state.is_busy(now));
 
@@ -118,7 +118,7 @@ impl ReadPacer {
             let now = Instant::now();
             readers.recent.record(tenant, now);
             let must_wait =
-                |state: &&CostlyTenant| state.readers.contains(&reader) && state.is_busy(now);
+                |state: &&ThrottledTenant| state.readers.contains(&reader) && state.is_busy(now);
             readers.costly.get(tenant).filter(must_wait).map(|state| Arc::clone(&state.queue))
         };
 
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn sole_tenant_is_not_throttled_for_fast_reads_until_another_tenant_reads() {
+    async fn fast_reads_of_many_rows_are_throttled_only_if_another_tenant_is_active() {
         let pacer = ReadPacer::default();
         let start = Instant::now();
         let [noisy, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_costly_reads_of_a_tenant_in_debt_wait() {
+    async fn expensive_read_delays_only_reads_of_the_same_tenant_caller_and_kind() {
         let pacer = ReadPacer::default();
         let start = Instant::now();
         let [noisy, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());

@@ -9,12 +9,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Limits each owner, such as a tenant or caller, to the same number of permits, with one semaphore
 /// per active owner.
-pub struct Shares<Owner> {
+pub struct PerOwnerSemaphores<Owner> {
     share_size: u32,
     by_owner: Mutex<BTreeMap<Owner, Weak<Semaphore>>>,
 }
 
-impl<Owner: Ord + Clone> Shares<Owner> {
+impl<Owner: Ord + Clone> PerOwnerSemaphores<Owner> {
     /// Creates the semaphores, which give each owner `share_size` permits.
     pub fn new(share_size: u32) -> Self {
         Self { share_size, by_owner: Mutex::default() }
@@ -45,8 +45,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn owners_do_not_block_each_other_and_idle_shares_are_removed() {
-        let shares = Shares::new(3);
+    async fn each_owner_has_its_own_semaphore_and_unused_semaphores_are_removed() {
+        let shares = PerOwnerSemaphores::new(3);
         let permit = shares.acquire(&"loud", 100).await;
         assert!(shares.acquire(&"loud", 1).now_or_never().is_none());
         assert!(shares.acquire(&"quiet", 3).now_or_never().is_some());

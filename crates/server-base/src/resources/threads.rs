@@ -6,19 +6,19 @@ use std::num::NonZero;
 use jeton_core::ids::TenantId;
 use jeton_wire::{Failure, reply};
 
-use crate::resources::shares::Shares;
+use crate::resources::shares::PerOwnerSemaphores;
 
 /// Runs CPU-bound work, with a share of threads for each tenant.
-pub struct Threads(Shares<TenantId>);
+pub struct BlockingTaskRunner(PerOwnerSemaphores<TenantId>);
 
-impl Default for Threads {
+impl Default for BlockingTaskRunner {
     fn default() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-        Self(Shares::new(u32::try_from(cores.div_ceil(2)).unwrap_or(u32::MAX)))
+        Self(PerOwnerSemaphores::new(u32::try_from(cores.div_ceil(2)).unwrap_or(u32::MAX)))
     }
 }
 
-impl Threads {
+impl BlockingTaskRunner {
     /// Runs `work` on a blocking thread, after waiting until the tenant is below its thread limit.
     #[allow(clippy::disallowed_methods, reason = "the work uses no simulated clock or I/O")]
     pub async fn run<T: Send + 'static>(

@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn all_streaming_methods_are_recognized() {
+    fn is_stream_recognizes_every_server_streaming_method_except_the_pipeline() {
         let methods = API.services().flat_map(|service| service.methods().collect::<Vec<_>>());
         let mut streams = 0;
         for method in methods.filter(|method| method.is_server_streaming()) {
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_response_is_evicted_under_memory_pressure() {
+    async fn write_of_a_large_unread_response_is_aborted_when_the_node_is_short_of_memory() {
         let unread = UnreadResponses::new(Arc::default(), 4 * PRESSURE_SHARE_BYTES);
         let _held = unread.hold(2 * PRESSURE_SHARE_BYTES);
         assert!(unread.can_buffer(8 * PRESSURE_SHARE_BYTES));
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reader_is_stalled_only_after_timeout_without_progress() {
+    async fn caller_counts_as_stalled_only_if_it_reads_nothing_for_the_whole_timeout() {
         let unread = UnreadResponses::unbounded();
         assert_eq!(unread.reader_state(), ReaderState::Idle);
 
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn memory_pressure_disconnects_only_connections_above_their_share() {
+    async fn memory_shortage_disconnects_only_callers_with_many_unread_response_bytes() {
         let soon = || Instant::now() + Duration::from_millis(100);
         let node_account = Arc::default();
         let unread =
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn dropping_a_page_frees_its_permit() {
+    async fn dropping_a_buffered_list_page_lets_the_connection_buffer_another() {
         let unread = UnreadResponses::unbounded();
         let soon = || Instant::now() + Duration::from_secs(1);
         let mut pages = Vec::new();

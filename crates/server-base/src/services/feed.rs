@@ -41,12 +41,12 @@ pub struct Feed {
     tenant: TenantId,
     /// Counts the notifications of new entries.
     wakes: watch::Sender<u64>,
-    tail: Mutex<Tail>,
+    tail: Mutex<RecentEntriesCache>,
     metrics: Arc<WatchMetrics>,
 }
 
 /// A cache of a feed's newest entries, shared by all its watchers.
-struct Tail {
+struct RecentEntriesCache {
     entries: VecDeque<Arc<FeedEntry>>,
     /// The start of the cached range: `entries` holds every feed entry after this position, up to
     /// `read_to`.
@@ -61,7 +61,7 @@ struct Tail {
 type FeedRead = (Vec<FeedEntry>, Position, FeedClock);
 
 /// The result of reading a feed from a watcher's cursor.
-pub enum FeedStep {
+pub enum FeedReadOutcome {
     /// The next entries, in order.
     Entries(Vec<Arc<FeedEntry>>),
     /// There are no more entries up to this applied position. Includes the clock at that position.
@@ -86,7 +86,13 @@ impl Feeds {
         feeds.retain(|_, feed| feed.strong_count() > 0);
         let (from, clock) =
             node.view(|tables, meta| Ok((meta.position, FeedClock::load(tables, meta)?)))?;
-        let tail = Tail { entries: VecDeque::new(), from, read_to: from, clock, last_wake: 0 };
+        let tail = RecentEntriesCache {
+            entries: VecDeque::new(),
+            from,
+            read_to: from,
+            clock,
+            last_wake: 0,
+        };
 
         let tenant = tenant.clone();
         let wakes = watch::Sender::new(0);
@@ -143,7 +149,7 @@ impl Feed {
         after: Position,
         cursor_time: UnixMs,
         min_position: Position,
-    ) -> Result<FeedStep, TablesError> {
+    ) -> Result<FeedReadOutcome, TablesError> {
         let mut tail = self.tail.lock();
         let wake_count = *self.wakes.borrow();
         if tail.last_wake < wake_count || tail.read_to < min_position {
@@ -152,7 +158,7 @@ impl Feed {
         }
 
         if tail.clock.was_set_back_after(after, cursor_time) {
-            return Ok(FeedStep::Compacted);
+            return Ok(FeedReadOutcome::Compacted);
         }
 
         if after >= tail.from {
@@ -160,9 +166,9 @@ impl Feed {
             let entries: Vec<_> =
                 tail.entries.range(start..).take(ROWS_PER_STEP).cloned().collect();
             if !entries.is_empty() {
-                return Ok(FeedStep::Entries(entries));
+                return Ok(FeedReadOutcome::Entries(entries));
             }
-            return Ok(FeedStep::CaughtUp(tail.read_to.max(after), tail.clock));
+            return Ok(FeedReadOutcome::CaughtUp(tail.read_to.max(after), tail.clock));
         }
 
         drop(tail);
@@ -186,22 +192,22 @@ impl Feed {
         node: &Node,
         after: Position,
         cursor_time: UnixMs,
-    ) -> Result<FeedStep, TablesError> {
+    ) -> Result<FeedReadOutcome, TablesError> {
         let (entries, position, clock) = self.read_rows(node, after)?;
 
         // Check whether entries that the watcher needs have already been removed from the feed.
         // This check must follow the read, or entries could be removed unnoticed between the two.
         if !clock.reaches_back_to(after, cursor_time) {
-            return Ok(FeedStep::Compacted);
+            return Ok(FeedReadOutcome::Compacted);
         }
 
         if entries.is_empty() {
-            return Ok(FeedStep::CaughtUp(position.max(after), clock));
+            return Ok(FeedReadOutcome::CaughtUp(position.max(after), clock));
         }
-        Ok(FeedStep::Entries(entries.into_iter().map(Arc::new).collect()))
+        Ok(FeedReadOutcome::Entries(entries.into_iter().map(Arc::new).collect()))
     }
 
-    fn refresh(&self, node: &Node, tail: &mut Tail) -> Result<(), TablesError> {
+    fn refresh(&self, node: &Node, tail: &mut RecentEntriesCache) -> Result<(), TablesError> {
         loop {
             let after = tail.read_to;
             let (entries, position, clock) = self.read_rows(node, after)?;

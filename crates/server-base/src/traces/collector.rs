@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn setting_overrides_environment_and_errors_name_the_variable() {
+    fn trace_collector_setting_overrides_otel_variables_and_invalid_variables_are_named() {
         for (setting, variables, expected) in [
             ("", "", "off"),
             ("", "*ENDPOINT=http://a/otlp/", "http://a/otlp/v1/traces"),

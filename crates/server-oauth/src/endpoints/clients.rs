@@ -37,12 +37,12 @@ pub struct Clients {
 }
 
 /// Credentials that a caller has sent.
-struct Credentials {
+struct ClientCredentials {
     id: Zeroizing<String>,
     secret: Option<SecretHash>,
 }
 
-impl Credentials {
+impl ClientCredentials {
     fn new(id: &str, secret: &str) -> Self {
         let secret = Some(secret).filter(|secret| !secret.is_empty());
         let secret = secret.map(|secret| SecretHash(Sha256::digest(secret.as_bytes()).into()));
@@ -139,7 +139,7 @@ impl Clients {
         // All clients are compared, so that the duration doesn't reveal which ids exist.
         let is_match = |client: &&Arc<GatewayClient>| {
             let matches_client =
-                |credentials: &Credentials| credentials.matches_configured(client, names);
+                |credentials: &ClientCredentials| credentials.matches_configured(client, names);
             let is_valid = candidates
                 .iter()
                 .fold(false, |is_valid, credentials| is_valid | matches_client(credentials));
@@ -181,7 +181,10 @@ impl Clients {
 }
 
 /// Returns every possible decoding of a request's credentials.
-fn parse_credentials(headers: &HeaderMap, form: &Form) -> Result<Vec<Credentials>, OAuthError> {
+fn parse_credentials(
+    headers: &HeaderMap,
+    form: &Form,
+) -> Result<Vec<ClientCredentials>, OAuthError> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let header = values.next();
     let second_header = values.next();
@@ -194,7 +197,7 @@ fn parse_credentials(headers: &HeaderMap, form: &Form) -> Result<Vec<Credentials
     // Without an `Authorization` header, the client's credentials must be in the form body.
     let Some(header) = header else {
         let id = id.ok_or_else(OAuthError::invalid_client)?;
-        return Ok(vec![Credentials::new(id, secret.unwrap_or_default())]);
+        return Ok(vec![ClientCredentials::new(id, secret.unwrap_or_default())]);
     };
 
     if secret.is_some() {
@@ -213,7 +216,7 @@ fn parse_credentials(headers: &HeaderMap, form: &Form) -> Result<Vec<Credentials
 
 /// Parses an HTTP Basic header. Returns the credentials both with and without form decoding, or
 /// `None` if the header is malformed.
-fn parse_basic_auth(header: &[u8]) -> Option<Vec<Credentials>> {
+fn parse_basic_auth(header: &[u8]) -> Option<Vec<ClientCredentials>> {
     let space = header.iter().position(|b| *b == b' ')?;
     let (scheme, text) = header.split_at(space);
     if !scheme.eq_ignore_ascii_case(b"basic") {
@@ -233,9 +236,9 @@ fn parse_basic_auth(header: &[u8]) -> Option<Vec<Credentials>> {
     let secret = &decoded[colon + 1..];
 
     let encoded = form::decode(id).zip(form::decode(secret));
-    let encoded = encoded.map(|(id, secret)| Credentials::new(&id, &secret));
+    let encoded = encoded.map(|(id, secret)| ClientCredentials::new(&id, &secret));
     let plain = std::str::from_utf8(id).ok().zip(std::str::from_utf8(secret).ok());
-    let plain = plain.map(|(id, secret)| Credentials::new(id, secret));
+    let plain = plain.map(|(id, secret)| ClientCredentials::new(id, secret));
 
     let candidates: Vec<_> = encoded.into_iter().chain(plain).collect();
     (!id.is_empty() && !candidates.is_empty()).then_some(candidates)
@@ -401,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn two_authentication_methods_are_refused() {
+    fn request_that_authenticates_its_client_in_two_ways_is_refused() {
         assert_eq!(
             authenticate(None, Some("web:s1"), "client_id=web&client_secret=s1"),
             "invalid_request"

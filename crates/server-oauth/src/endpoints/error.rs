@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
-use jeton_server_api::http::form::{FormError, PARAMETERS_MAX};
+use jeton_server_api::http::form::{PARAMETERS_MAX, UrlEncodedFormError};
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use serde_json::json;
@@ -41,13 +41,17 @@ impl OAuthError {
         Self { status: StatusCode::PAYLOAD_TOO_LARGE, ..Self::invalid_request(message) }
     }
 
-    pub(super) fn invalid_form(error: FormError) -> Self {
+    pub(super) fn invalid_form(error: UrlEncodedFormError) -> Self {
         Self::invalid_request(match error {
-            FormError::Encoding => {
+            UrlEncodedFormError::Encoding => {
                 "the form is malformed: percent-encoding of UTF-8 is needed".into()
             }
-            FormError::Duplicate => "a parameter appears twice (RFC 6749 section 3.1)".into(),
-            FormError::TooMany => format!("the form has more than {PARAMETERS_MAX} parameters"),
+            UrlEncodedFormError::Duplicate => {
+                "a parameter appears twice (RFC 6749 section 3.1)".into()
+            }
+            UrlEncodedFormError::TooMany => {
+                format!("the form has more than {PARAMETERS_MAX} parameters")
+            }
         })
     }
 

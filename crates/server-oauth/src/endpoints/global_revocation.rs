@@ -39,7 +39,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::assertion::{self, AssertionSource};
-use super::providers::Provider;
+use super::providers::GlobalRevocationCaller;
 use super::revoke::random_request_name;
 use super::{
     Endpoints, OAuthError, UnauthenticatedRequest, authenticate, client_caller,
@@ -144,7 +144,7 @@ pub(super) async fn handle_request(
 async fn authenticate_caller(
     incoming: UnauthenticatedRequest<'_>,
     tenant: &TenantId,
-) -> Result<(Arc<Caller>, Provider), Problem> {
+) -> Result<(Arc<Caller>, GlobalRevocationCaller), Problem> {
     let header = incoming.request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let (scheme, credential) = header.and_then(|text| text.split_once(' ')).unwrap_or_default();
     let credential = credential.trim();
@@ -152,7 +152,10 @@ async fn authenticate_caller(
 
     // A bearer credential without dots can't be a JWT, so it must be an API key.
     if is_bearer && !credential.contains('.') {
-        return Ok((api_key_caller(incoming, tenant, credential).await?, Provider::default()));
+        return Ok((
+            api_key_caller(incoming, tenant, credential).await?,
+            GlobalRevocationCaller::default(),
+        ));
     }
 
     let mut issuer = None;
@@ -167,7 +170,10 @@ async fn authenticate_caller(
 
     let client = record_authentication(incoming, client).await;
     let client = client.map_err(OAuthError::into_failure)?;
-    Ok((client_caller(&client, incoming.request, true), Provider { client: Some(client), issuer }))
+    Ok((
+        client_caller(&client, incoming.request, true),
+        GlobalRevocationCaller { client: Some(client), issuer },
+    ))
 }
 
 /// Returns the caller for an API key. This endpoint always requires a valid key. If access control

@@ -25,14 +25,14 @@ use super::{Endpoints, admin};
 /// The caller of the Global Token Revocation endpoint, with the details that determine which
 /// identity provider's users it may log out.
 #[derive(Default)]
-pub(super) struct Provider {
+pub(super) struct GlobalRevocationCaller {
     /// The OAuth client, or `None` if the caller used an API key.
     pub(super) client: Option<Arc<GatewayClient>>,
     /// The `iss` of the caller's assertion.
     pub(super) issuer: Option<String>,
 }
 
-impl Provider {
+impl GlobalRevocationCaller {
     /// Checks that a user id (`sub`) from the identity provider `issuer` means the same user as the
     /// tenant's subject with that id. Fails if it could mean a different user.
     pub(super) fn check_issuer(

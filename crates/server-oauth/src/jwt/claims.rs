@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_token_types_are_not_access_tokens() {
+    fn id_tokens_logout_tokens_and_security_events_are_not_access_tokens() {
         let claims = Claims(Map::from_iter([("client_id".to_owned(), json!("web"))]));
         for (kind, expected) in [
             (Some("at+jwt"), true),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_with_only_azp_is_an_access_token_if_it_has_a_scope() {
+    fn jwt_with_azp_instead_of_client_id_is_an_access_token_only_if_it_has_a_scope() {
         let is_access_token = |value| claims(value).is_access_token(Some("JWT"));
         assert!(is_access_token(json!({ "azp": "web", "scope": "read" })));
         assert!(is_access_token(json!({ "azp": "web", "scp": ["read"] })));

@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn pss_key_is_stored_in_backward_compatible_form() {
+    fn ps256_key_is_stored_as_pkcs8_with_a_fixed_rsassa_pss_header() {
         let rsa = generate_key(Algorithm::RS256).expect("a key");
         let stored =
             rsa_to_stored_form(&rsa, Algorithm::RS256, Some(Algorithm::PS256)).expect("a key");

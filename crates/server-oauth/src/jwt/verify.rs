@@ -78,12 +78,12 @@ pub struct TokenVerifier(Arc<[KeyFile]>);
 /// A configured key file, with the keys that were last loaded from it.
 struct KeyFile {
     config: TokenKeys,
-    keys: ArcSwap<Vec<Key>>,
+    keys: ArcSwap<Vec<VerificationKey>>,
     /// Whether the last reload failed. This keeps the error from being logged repeatedly.
     has_reload_failed: AtomicBool,
 }
 
-struct Key {
+struct VerificationKey {
     id: Option<String>,
     /// The only algorithm allowed with this key, if the JWK names a known one.
     algorithm: Option<KeyAlgorithm>,
@@ -113,7 +113,7 @@ pub(crate) enum Verification {
     Unknown,
 }
 
-impl Key {
+impl VerificationKey {
     /// Returns whether this key matches the `alg` and `kid` in a token's header.
     fn may_have_signed(&self, algorithm: Algorithm, id: Option<&str>) -> bool {
         let key_ids = id.zip(self.id.as_deref());
@@ -124,7 +124,7 @@ impl Key {
 }
 
 /// Returns the public signature keys in a JWK set. Skips encryption keys and shared HMAC secrets.
-fn parse_key_set(text: &str) -> Vec<Key> {
+fn parse_key_set(text: &str) -> Vec<VerificationKey> {
     let set = serde_json::from_str(text).unwrap_or(KeySet { keys: Vec::new() });
     let parsed = set.keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
     let signing = parsed.filter(|key| {
@@ -140,13 +140,13 @@ fn parse_key_set(text: &str) -> Vec<Key> {
             .common
             .key_algorithm
             .filter(|algorithm| *algorithm != KeyAlgorithm::UNKNOWN_ALGORITHM);
-        Some(Key { id: key.common.key_id, algorithm, public })
+        Some(VerificationKey { id: key.common.key_id, algorithm, public })
     });
     keys.filter(|key| key.public.family() != AlgorithmFamily::Hmac).collect()
 }
 
 impl KeyFile {
-    fn read(config: &TokenKeys) -> Result<Vec<Key>, KeysError> {
+    fn read(config: &TokenKeys) -> Result<Vec<VerificationKey>, KeysError> {
         let path = || config.file.clone();
         let bytes = text::read_bytes(&config.file)
             .map_err(|source| KeysError::Read { path: path(), source })?;
@@ -173,7 +173,7 @@ impl TokenVerifier {
             let tenant = &*source.config.tenant;
             match KeyFile::read(&source.config) {
                 Ok(keys) => {
-                    let key_ids = |keys: &[Key]| -> Vec<_> {
+                    let key_ids = |keys: &[VerificationKey]| -> Vec<_> {
                         keys.iter().map(|key| key.id.clone()).collect()
                     };
                     if key_ids(&keys) != key_ids(&source.keys.load()) {
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     #[allow(clippy::disallowed_methods, reason = "an authorization server writes it")]
-    fn reload_keeps_previous_keys_if_file_is_broken() {
+    fn reloading_an_invalid_key_file_keeps_the_previously_loaded_keys() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("keys");
         let configured =

@@ -19,7 +19,7 @@ use axum::routing::{MethodFilter, MethodRouter, get, on};
 
 use self::discovery::{discover, keys, status_list};
 use self::poll::poll;
-use self::receiver::{HttpResult, Receiver};
+use self::receiver::{HttpResult, ReceiverRequest};
 use self::streams::{change, create, delete, read, read_status, set_status, verify};
 use crate::signals::Transmitter;
 
@@ -49,7 +49,7 @@ pub fn routes(transmitter: Arc<Transmitter>) -> Router {
 /// Builds a route that authorizes the receiver and reads its request before `handler` runs.
 fn receiver_route<A>(
     method: MethodFilter,
-    handler: fn(Receiver) -> A,
+    handler: fn(ReceiverRequest) -> A,
 ) -> MethodRouter<Arc<Transmitter>>
 where
     A: Future<Output = HttpResult> + Send + 'static,
@@ -59,7 +59,7 @@ where
     let handler =
         move |State(transmitter), Path(path): PathParams, request: Request| async move {
             let has_token = request.headers().contains_key(AUTHORIZATION);
-            let receiver = Receiver::from_request(transmitter, path, request).await;
+            let receiver = ReceiverRequest::from_request(transmitter, path, request).await;
             handler(receiver.map_err(|problem| {
                 if has_token { problem.with_invalid_token() } else { problem }
             })?)

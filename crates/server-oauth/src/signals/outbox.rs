@@ -587,7 +587,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_ends_before_the_first_event_that_was_not_received() {
+    fn stream_position_advances_only_up_to_the_first_unacknowledged_event() {
         let next = [(event(6, 3), 2), (event(6, 8), 2), (event(8, 1), 3)];
         let outbox = outbox(false, &next);
 
@@ -612,7 +612,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_event_is_dropped_before_it_leaves_the_feed() {
+    fn old_refused_event_is_given_up_only_if_the_receiver_has_accepted_a_later_event() {
         let mut outbox = outbox(false, &[(event(6, 3), 2)]);
         let is_last = |outbox: &Outbox, hours| {
             outbox.is_last_attempt(&outbox.pending[0], UnixMs(hours * HOUR))
@@ -625,7 +625,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_events_do_not_count_against_read_limit() {
+    fn events_that_the_receiver_refused_are_read_in_addition_to_the_limit_on_new_events() {
         let limit = ReadLimit { refused: 900, ..ReadLimit::items(16) };
         assert_eq!([1_024, 124, 1].map(|capacity| limit.max_events(capacity)), [916, 916, 901]);
         assert_eq!(limit.max_events(0), 1, "a full outbox reads only its oldest event");
@@ -636,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_is_renewed_unless_paused_stream_missed_events() {
+    fn idle_streams_position_is_stored_again_unless_that_would_hide_missed_events() {
         let mut idle = outbox(false, &[]);
         assert!(idle.needs_renewal());
 

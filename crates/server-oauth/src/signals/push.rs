@@ -143,7 +143,7 @@ impl CallLimiter {
 /// The delivery state that a worker keeps for its receiver: accepted events, recent failures and
 /// background calls.
 #[derive(Default)]
-struct ReceiverHealth {
+struct ReceiverDeliveryState {
     /// Where the next outbox scan resumes.
     cursor: Option<OutboxCursor>,
     /// The events that the receiver has accepted, but that the cluster has not yet recorded as
@@ -178,13 +178,13 @@ struct LateResponse {
 }
 
 /// A failure that delays all events of a receiver.
-struct Backoff {
+struct ReceiverWideFailure {
     reason: String,
     /// The minimum delay that the receiver requested.
     retry_after: Option<Duration>,
 }
 
-impl From<String> for Backoff {
+impl From<String> for ReceiverWideFailure {
     fn from(reason: String) -> Self {
         Self { reason, retry_after: None }
     }
@@ -192,11 +192,11 @@ impl From<String> for Backoff {
 
 /// The result of one pass that tries to deliver a receiver's due events.
 #[derive(Default)]
-struct RoundResult {
+struct DeliveryRoundResult {
     /// The number of events that were accepted, or dropped after their last attempt.
     settled_count: usize,
     /// The failure that stopped delivery before all due events were sent, if any.
-    failure: Option<Backoff>,
+    failure: Option<ReceiverWideFailure>,
     /// The stream is paused or disabled.
     is_paused: bool,
 }
@@ -210,7 +210,7 @@ impl Drop for Worker {
     }
 }
 
-impl ReceiverHealth {
+impl ReceiverDeliveryState {
     fn is_failing(&self) -> bool {
         self.last_failed_event.is_some() || self.consecutive_failures > 0
     }
@@ -320,14 +320,14 @@ impl PushDelivery {
         let Ok(feed) = self.transmitter.services.feed(tenant) else { return };
         let mut wakes = feed.subscribe();
         let mut backoff = INITIAL_BACKOFF;
-        let mut health = ReceiverHealth::default();
+        let mut health = ReceiverDeliveryState::default();
 
         loop {
             wakes.borrow_and_update();
             let round = self.send_due(stream_key, &mut health).await;
-            let round = round.unwrap_or_else(|reason| RoundResult {
+            let round = round.unwrap_or_else(|reason| DeliveryRoundResult {
                 failure: Some(reason.into()),
-                ..RoundResult::default()
+                ..DeliveryRoundResult::default()
             });
             if round.settled_count > 0 {
                 backoff = INITIAL_BACKOFF;
@@ -335,7 +335,7 @@ impl PushDelivery {
 
             let now = Instant::now();
             let (deadline, wake_early) = match round.failure {
-                Some(Backoff { reason, retry_after }) => {
+                Some(ReceiverWideFailure { reason, retry_after }) => {
                     warn!(%tenant, stream = %id, why = reason, "an event could not be delivered to \
                                                        a receiver, and will be resent");
                     self.transmitter.services.metrics.signals.add("failed");
@@ -371,8 +371,8 @@ impl PushDelivery {
     async fn send_due(
         &self,
         stream_key: &StreamKey,
-        health: &mut ReceiverHealth,
-    ) -> Result<RoundResult, String> {
+        health: &mut ReceiverDeliveryState,
+    ) -> Result<DeliveryRoundResult, String> {
         let (tenant, id, version) = stream_key;
         let retries = &self.transmitter.retries;
         let node = &self.transmitter.services.node;
@@ -389,7 +389,7 @@ impl PushDelivery {
             ..ReadLimit::items(EVENTS_PER_SCAN)
         };
         let outbox = Outbox::read(node, tenant, id, limit, health.cursor.take()).await;
-        let mut round = RoundResult::default();
+        let mut round = DeliveryRoundResult::default();
         let Some(outbox) = outbox.map_err(|error| error.to_string())? else { return Ok(round) };
         if outbox.stored.version != *version {
             // The stream has changed since this worker started. Either a new worker delivers its
@@ -484,7 +484,11 @@ impl PushDelivery {
     }
 
     /// Stores which events the receiver has accepted.
-    async fn store_progress(&self, outbox: &Outbox, health: &ReceiverHealth) -> Result<(), String> {
+    async fn store_progress(
+        &self,
+        outbox: &Outbox,
+        health: &ReceiverDeliveryState,
+    ) -> Result<(), String> {
         let progress = outbox.progress_after(&health.accepted);
         let deadline = Instant::now() + CLUSTER_TIMEOUT;
         let permit = Permit::internal();
@@ -496,7 +500,12 @@ impl PushDelivery {
     /// Returns whether an event may be sent now. An event is held back during its backoff, and
     /// while a slow call about the same user is running, so that account states can't arrive out of
     /// order.
-    fn is_ready(&self, outbox: &Outbox, item: &PendingEvent, health: &ReceiverHealth) -> bool {
+    fn is_ready(
+        &self,
+        outbox: &Outbox,
+        item: &PendingEvent,
+        health: &ReceiverDeliveryState,
+    ) -> bool {
         let retries = &self.transmitter.retries;
         let is_backing_off = retries
             .with_receiver(&outbox.stream_key(), |refused| refused.is_backing_off(item.position));
@@ -525,7 +534,7 @@ impl PushDelivery {
         outbox: &Outbox,
         item: &PendingEvent,
         now: UnixMs,
-        health: &mut ReceiverHealth,
+        health: &mut ReceiverDeliveryState,
     ) -> Result<Option<Result<HttpResponse, String>>, String> {
         let Some(url) = outbox.stored.stream.delivery.url() else { return Ok(None) };
         let host_permits = self.limiter.host_permits(url);
@@ -594,8 +603,8 @@ impl PushDelivery {
         now: UnixMs,
         response: Result<HttpResponse, String>,
         fails_alone: bool,
-        health: &mut ReceiverHealth,
-    ) -> Result<bool, Backoff> {
+        health: &mut ReceiverDeliveryState,
+    ) -> Result<bool, ReceiverWideFailure> {
         let stream_key = outbox.stream_key();
         let retries = &self.transmitter.retries;
         let (status, message, retry_after) = match response {
@@ -634,7 +643,7 @@ impl PushDelivery {
                 refused.is_blocked = true;
                 refused.record_failure(outbox.jti(item.position), item.short_type(), &message, now);
             });
-            return Err(Backoff { reason: message, retry_after });
+            return Err(ReceiverWideFailure { reason: message, retry_after });
         }
 
         // Postpone only this event, so that later events can be sent.
@@ -657,7 +666,7 @@ impl PushDelivery {
         retries.with_receiver(&stream_key, |refused| refused.is_blocked = all_wait);
         if all_wait {
             let reason = format!("it accepts no event, the last failed with {}", cause.message);
-            Err(Backoff { reason, retry_after })
+            Err(ReceiverWideFailure { reason, retry_after })
         } else {
             Ok(false)
         }
@@ -690,8 +699,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_receiver_that_fails_for_one_user_is_not_down() {
-        let mut health = ReceiverHealth::default();
+    fn receiver_is_not_considered_down_when_a_few_events_about_one_user_fail() {
+        let mut health = ReceiverDeliveryState::default();
         for _ in 1..DOWN_AFTER_EVENTS {
             health.consecutive_failures += 1;
             health.failed_users.insert("alice".to_owned());

@@ -35,7 +35,7 @@ const METHOD: &str = "/ssf";
 const OWNER_METHOD: &str = "/ssf of a stream's owner";
 
 /// A request's credentials, and whether the request changes streams.
-pub(super) struct Credentials {
+pub(super) struct ReceiverCredentials {
     pub(super) caller: Arc<Caller>,
     pub(super) headers: HeaderMap,
     pub(super) changes_streams: bool,
@@ -63,7 +63,7 @@ impl ReceiverIdentity {
     }
 }
 
-impl Credentials {
+impl ReceiverCredentials {
     /// Identifies the caller as an OAuth client if it sent an access token, and otherwise leaves it
     /// unchanged. Audits and refuses an invalid token.
     pub(super) async fn identify(
@@ -134,7 +134,7 @@ impl Credentials {
 async fn verify_access_token(
     transmitter: &Transmitter,
     tenant: &TenantId,
-    Credentials { caller, headers, .. }: &Credentials,
+    ReceiverCredentials { caller, headers, .. }: &ReceiverCredentials,
     deadline: Instant,
 ) -> Result<Option<ReceiverIdentity>, Failure> {
     let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());

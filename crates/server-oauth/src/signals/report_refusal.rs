@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reported_error_is_flattened_to_one_line() {
+    fn line_breaks_in_a_receivers_error_message_are_replaced_by_spaces() {
         let cause = RefusalCause::from_report(
             &json!({ "err": "invalid_key", "description": "no\nsuch key" }),
         );

@@ -40,7 +40,7 @@ pub(crate) type StreamKey = (TenantId, StreamId, u64);
 
 /// The events that each receiver did not accept, and when they are sent again.
 #[derive(Default)]
-pub(crate) struct Retries(Mutex<HashMap<StreamKey, RefusedEvents>>);
+pub(crate) struct RetrySchedules(Mutex<HashMap<StreamKey, RefusedEvents>>);
 
 /// The retry state of one receiver.
 #[derive(Default)]
@@ -77,7 +77,7 @@ pub(crate) struct ReceiverProblem {
 /// The delivery problems that a node appends to its [`jeton_wire::pb::admin_v1::MemberReport`].
 /// `GetStatus` doesn't return them, because they reveal the names of tenants' streams.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Report {
+pub(crate) struct DeliveryProblemReport {
     #[prost(message, repeated, tag = "100")]
     receivers: Vec<ReceiverProblem>,
 }
@@ -150,7 +150,7 @@ impl RefusedEvents {
     }
 }
 
-impl Retries {
+impl RetrySchedules {
     /// Runs `work` on a receiver's retry state. Creates the state if needed, and removes it once no
     /// problem remains.
     pub(crate) fn with_receiver<T>(
@@ -191,7 +191,7 @@ impl Retries {
     }
 
     /// Returns the delivery problems that this node reports to the other members.
-    pub(crate) fn report(&self) -> Report {
+    pub(crate) fn report(&self) -> DeliveryProblemReport {
         let by_stream = self.0.lock();
         let receivers = by_stream.iter().filter_map(|((tenant, stream, _), refused)| {
             let (problem, _) = refused.problem()?;
@@ -199,7 +199,7 @@ impl Retries {
             let stream = stream.to_string();
             Some(ReceiverProblem { tenant, stream, problem: Some(problem) })
         });
-        Report { receivers: receivers.take(REPORTED_RECEIVERS_MAX).collect() }
+        DeliveryProblemReport { receivers: receivers.take(REPORTED_RECEIVERS_MAX).collect() }
     }
 
     /// Returns a health problem if delivery to a receiver keeps failing.
@@ -239,7 +239,7 @@ pub(crate) fn delivery_problem(
 ) -> Option<DeliveryProblem> {
     let reports = status.members.iter().filter_map(|member| {
         // Members that run an older release don't report delivery problems.
-        Report::decode(member.health.report.clone()).ok()
+        DeliveryProblemReport::decode(member.health.report.clone()).ok()
     });
     let is_this_stream = |entry: &ReceiverProblem| {
         entry.tenant == tenant.as_str() && entry.stream == stream.as_str()
@@ -273,8 +273,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn persistent_delivery_problem_is_reported() {
-        let retries = Retries::default();
+    async fn lasting_failure_to_deliver_events_is_reported_as_a_health_problem() {
+        let retries = RetrySchedules::default();
         let position = EventPosition::last_in_command(Position(7));
         let name = |stream| {
             let tenant = TenantId::new("acme").expect("a name");
@@ -302,6 +302,6 @@ mod tests {
         for stream in ["siem", "mail"] {
             assert!(retries.with_receiver(&name(stream), |refused| refused.forget(position)));
         }
-        assert_eq!((retries.trouble(), retries.report()), (None, Report::default()));
+        assert_eq!((retries.trouble(), retries.report()), (None, DeliveryProblemReport::default()));
     }
 }

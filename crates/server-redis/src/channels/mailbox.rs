@@ -22,20 +22,20 @@ const RETAINED_CAPACITY: usize = 16;
 pub(super) struct Backlog(Arc<AtomicUsize>);
 
 /// A guard for bytes that were added to a [`Backlog`]. Dropping it subtracts them again.
-pub(super) struct BacklogShare(Arc<AtomicUsize>, usize);
+pub(super) struct BacklogGuard(Arc<AtomicUsize>, usize);
 
 impl Backlog {
     pub(super) fn bytes(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
 
-    pub(super) fn add(&self, bytes: usize) -> BacklogShare {
+    pub(super) fn add(&self, bytes: usize) -> BacklogGuard {
         self.0.fetch_add(bytes, Ordering::Relaxed);
-        BacklogShare(Arc::clone(&self.0), bytes)
+        BacklogGuard(Arc::clone(&self.0), bytes)
     }
 }
 
-impl Drop for BacklogShare {
+impl Drop for BacklogGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(self.1, Ordering::Relaxed);
     }
@@ -48,7 +48,7 @@ pub(crate) struct QueuedMessage {
     pub(super) number: u64,
     /// Whether the message is a keyspace event, as opposed to a published message.
     pub(super) is_event: bool,
-    share: BacklogShare,
+    share: BacklogGuard,
 }
 
 impl QueuedMessage {
@@ -75,10 +75,10 @@ impl QueuedMessage {
 }
 
 /// A message for one subscriber, with the pattern that matched.
-pub(crate) struct Delivery {
+pub(crate) struct MatchedMessage {
     pub(crate) message: Arc<QueuedMessage>,
     pub(crate) pattern: Option<Bytes>,
-    _shares: [BacklogShare; 2],
+    _shares: [BacklogGuard; 2],
 }
 
 /// The queue of messages that have yet to be sent to one connection.
@@ -86,7 +86,7 @@ pub(crate) struct Mailbox {
     pub(crate) tenant: TenantId,
     pub(super) connection_id: u64,
     /// The queued messages, or the reason why the connection must be closed.
-    queue: Mutex<Result<VecDeque<Delivery>, &'static str>>,
+    queue: Mutex<Result<VecDeque<MatchedMessage>, &'static str>>,
     backlog: Backlog,
     changed: Notify,
 }
@@ -114,10 +114,10 @@ impl Mailbox {
 
         if let Ok(queue) = &mut *self.queue.lock() {
             let _shares =
-                [self.backlog.add(message.bytes()), node_backlog.add(size_of::<Delivery>())];
+                [self.backlog.add(message.bytes()), node_backlog.add(size_of::<MatchedMessage>())];
             let message = Arc::clone(message);
             let pattern = pattern.cloned();
-            queue.push_back(Delivery { message, pattern, _shares });
+            queue.push_back(MatchedMessage { message, pattern, _shares });
             self.changed.notify_one();
         }
     }
@@ -132,7 +132,7 @@ impl Mailbox {
         self.queue.lock().as_ref().map(VecDeque::len).map_err(|reason| *reason)
     }
 
-    pub(crate) fn pop(&self) -> Option<Delivery> {
+    pub(crate) fn pop(&self) -> Option<MatchedMessage> {
         let mut queue = self.queue.lock();
         let queue = queue.as_mut().ok()?;
         if queue.len() == 1 {

@@ -45,11 +45,11 @@ impl TopicKind {
 
 /// The subscribers of one topic, by connection id. Each has its mailbox, and the sequence number of
 /// the last message before it subscribed. It receives only later messages.
-type Listeners = BTreeMap<u64, (Arc<Mailbox>, u64)>;
+type TopicSubscribers = BTreeMap<u64, (Arc<Mailbox>, u64)>;
 
 /// The subscriptions of one tenant, by their kind and name.
 #[derive(Default)]
-pub(crate) struct Subscriptions([BTreeMap<Bytes, Listeners>; 3]);
+pub(crate) struct Subscriptions([BTreeMap<Bytes, TopicSubscribers>; 3]);
 
 /// Matches a glob pattern, with a fast path for the common `prefix*`.
 fn matches(pattern: &[u8], channel: &[u8], budget: &Budget) -> bool {
@@ -102,7 +102,10 @@ impl Subscriptions {
     }
 
     /// Returns the patterns to match `message` against. Sharded messages never match patterns.
-    fn patterns(&self, message: &ChannelMessage) -> impl Iterator<Item = (&Bytes, &Listeners)> {
+    fn patterns(
+        &self,
+        message: &ChannelMessage,
+    ) -> impl Iterator<Item = (&Bytes, &TopicSubscribers)> {
         self.0[TopicKind::Pattern as usize].iter().take_while(|_| !message.is_sharded)
     }
 
@@ -118,7 +121,7 @@ impl Subscriptions {
     pub(super) fn deliver(&self, message: &Arc<QueuedMessage>, node_backlog: &Backlog) -> Work {
         let content = &message.content;
         let mut work = Work::NONE;
-        let mut send = |listeners: &Listeners, pattern| {
+        let mut send = |listeners: &TopicSubscribers, pattern| {
             let already_subscribed =
                 listeners.values().filter(|(_, after)| *after < message.number);
             already_subscribed

@@ -8,12 +8,12 @@ use jeton_server_base::admission::{LimitPolicy, Permit};
 use jeton_wire::resp::Request;
 use tokio::time::Instant;
 
-use super::{CommandResult, Session};
+use super::{CommandResult, RedisConnectionState};
 use crate::command_table::{self, to_lowercase};
 use crate::lua::{Script, sha1};
 use crate::pinned_memory::{argument_bytes, copy_arguments};
 use crate::proposal::{GuardedResult, check_not_stalled};
-use crate::scripts::{Item, Job, shebang};
+use crate::scripts::{Item, ScriptJob, shebang};
 
 /// The commands that run a script.
 pub(super) const EVAL_COMMANDS: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
@@ -34,7 +34,7 @@ fn digest_argument(name: &str, args: &[Bytes]) -> Option<String> {
     args.first().filter(|_| name.starts_with("evalsha")).map(|digest| to_lowercase(digest))
 }
 
-impl Session {
+impl RedisConnectionState {
     /// Returns whether another pipelined script may share one log entry with the scripts in
     /// `commands`. Scripts are batched only if committing an entry takes this node a long round
     /// trip. The connection must also have no open transaction, and must not `WATCH` a key that
@@ -86,7 +86,7 @@ impl Session {
             }
             let Some(permit) = permits.get(index).cloned() else { break };
             let items = vec![Item::Script(script)];
-            jobs.push(Job::new(items, Vec::new(), self.disconnect.clone(), permit));
+            jobs.push(ScriptJob::new(items, Vec::new(), self.disconnect.clone(), permit));
         }
 
         let results =
@@ -204,7 +204,7 @@ impl Session {
         guards: Vec<RedisKeyGuard>,
     ) -> GuardedResult {
         check_not_stalled(&self.server.services()?.node, self.received_at)?;
-        let job = Job::new(items, guards, self.disconnect.clone(), permit.clone());
+        let job = ScriptJob::new(items, guards, self.disconnect.clone(), permit.clone());
         let mut results =
             self.server.scripts.run(self.server.services()?, tenant, self.db, vec![job]).await;
         results.pop().expect("the first job always has a result")

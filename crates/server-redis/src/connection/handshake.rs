@@ -7,7 +7,7 @@ use jeton_wire::resp::Version;
 use tokio::time::Instant;
 
 use super::transaction::{Transaction, WatchedKeys};
-use super::{CommandResult, Session};
+use super::{CommandResult, RedisConnectionState};
 use crate::command_table::{self, REDIS_VERSION, SERVER_COMMANDS, to_lowercase};
 use crate::proposal::COMMAND_TIMEOUT;
 use crate::time::{time_reply, unique_micros};
@@ -23,7 +23,7 @@ pub(crate) fn map(fields: impl IntoIterator<Item = (&'static str, RedisAnswer)>)
     RedisAnswer::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect())
 }
 
-impl Session {
+impl RedisConnectionState {
     /// Handles commands that need no login, or that begin or end a transaction. Returns `None` for
     /// any other command.
     pub(crate) async fn connection_command(

@@ -16,7 +16,7 @@ use jeton_server_base::resources::memory;
 use tokio::time::Instant;
 
 use super::handshake::{map, text};
-use super::{CommandResult, Session};
+use super::{CommandResult, RedisConnectionState};
 use crate::channels::TopicKind;
 use crate::command_table::{REDIS_VERSION, to_lowercase};
 
@@ -69,7 +69,7 @@ pub(super) fn config(subcommand: &str, args: &[Bytes]) -> CommandResult {
     }
 }
 
-impl Session {
+impl RedisConnectionState {
     /// Handles `INFO`. It works without a leader, because client libraries send it when they
     /// connect.
     pub(super) async fn info(&self, tenant: &TenantId, requested: &[Bytes]) -> CommandResult {

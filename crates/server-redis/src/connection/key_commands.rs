@@ -18,7 +18,7 @@ use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::resources::read_pacing::{MeteredRows, PacedReads};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Output, Session};
+use super::{Output, RedisConnectionState};
 use crate::errors::{count_refusal, failure_to_error, refusal_to_error};
 use crate::proposal::{
     COMMAND_TIMEOUT, GuardedResult, METHOD, check_level, check_not_stalled, propose, random,
@@ -65,7 +65,7 @@ impl CommandGroup {
     }
 }
 
-impl Session {
+impl RedisConnectionState {
     /// Adds a command on keys, if it is admitted. Runs the group when it is full.
     pub(crate) async fn add_to_group(
         &mut self,

@@ -6,9 +6,9 @@ use jeton_core::ids::{SubjectId, TenantId};
 use jeton_core::redis::owner::{self, OwnerFinding, OwnerReport, PathContent};
 use jeton_core::reply::RedisAnswer;
 
-use super::Session;
+use super::RedisConnectionState;
 
-impl Session {
+impl RedisConnectionState {
     /// Handles `JETON.OWNER`. The reply is a map with the key's `state`, the `subject` that owns
     /// it, and a `reason` that explains both.
     pub(crate) async fn key_owner(

@@ -12,8 +12,8 @@ use jeton_server_base::admission::LimitPolicy;
 use jeton_wire::resp::{MULTI_KEY_COMMANDS, REQUEST_BYTES_MAX, REQUEST_WORDS_MAX};
 use tokio::time::Instant;
 
-use super::{CommandResult, Output, Session};
-use crate::pinned_memory::Claim;
+use super::{CommandResult, Output, RedisConnectionState};
+use crate::pinned_memory::PinnedMemoryReservation;
 
 /// Maximum keys per part of a split command. A command with more keys is split if its key names or
 /// their values are too large for one request.
@@ -28,7 +28,7 @@ fn fits_a_request(names: &[Bytes]) -> bool {
         && names.iter().map(Bytes::len).sum::<usize>() <= REQUEST_BYTES_MAX
 }
 
-impl Session {
+impl RedisConnectionState {
     pub(super) async fn run_multi_key(
         &mut self,
         spec: &'static RedisCommandSpec,
@@ -46,7 +46,7 @@ impl Session {
         &mut self,
         spec: &'static RedisCommandSpec,
         keys: &[Bytes],
-        memory: &mut Claim,
+        memory: &mut PinnedMemoryReservation,
     ) -> CommandResult {
         if let Some(long) = keys.iter().find(|name| name.len() > KEY_NAME_BYTES_MAX) {
             return Err(RedisError::NameTooLong { bytes: long.len() as u64 });

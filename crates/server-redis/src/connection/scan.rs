@@ -13,7 +13,7 @@ use jeton_server_base::calls::failures;
 use tokio::time::timeout;
 
 use super::key_commands::KeyReader;
-use super::{CommandResult, Session};
+use super::{CommandResult, RedisConnectionState};
 use crate::command_table::to_lowercase;
 use crate::errors::failure_to_error;
 use crate::proposal::{COMMAND_TIMEOUT, random};
@@ -87,7 +87,7 @@ impl KeyScanner<'_> {
     }
 }
 
-impl Session {
+impl RedisConnectionState {
     pub(crate) async fn scan(
         &mut self,
         tenant: &TenantId,

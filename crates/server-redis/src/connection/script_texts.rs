@@ -13,7 +13,7 @@ use jeton_core::redis;
 use jeton_core::reply::RedisAnswer;
 use jeton_server_base::admission::Permit;
 
-use super::{CommandResult, Session};
+use super::{CommandResult, RedisConnectionState};
 use crate::command_table::to_lowercase;
 use crate::lua::{Script, sha1};
 use crate::proposal::level;
@@ -37,7 +37,7 @@ fn into_text(mut replies: Vec<RedisAnswer>) -> Option<Bytes> {
     if let RedisAnswer::Text(text) = replies.pop()? { Some(text) } else { None }
 }
 
-impl Session {
+impl RedisConnectionState {
     /// Looks up a script's source in this node's cache and state.
     pub(super) fn local_source(&self, tenant: &TenantId, digest: &str) -> Option<Bytes> {
         let cached = self.server.scripts.cache.lock().get(tenant, digest);

@@ -9,7 +9,7 @@ use jeton_core::command::RedisError;
 use jeton_core::reply::RedisAnswer;
 
 use super::handshake::{map, text};
-use super::{CommandResult, Session};
+use super::{CommandResult, RedisConnectionState};
 
 /// The master names that `SENTINEL MASTERS` lists. Other subcommands accept any name.
 const MASTER_NAMES: [&str; 2] = ["jeton", "mymaster"];
@@ -61,7 +61,7 @@ impl NodeAddress {
     }
 }
 
-impl Session {
+impl RedisConnectionState {
     /// Returns the addresses of this node and of the other members.
     fn node_addresses(&self) -> Result<(NodeAddress, Vec<NodeAddress>), RedisError> {
         let status = self.server.services_if_serving()?.node.status();

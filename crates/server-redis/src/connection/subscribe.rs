@@ -18,8 +18,8 @@ use tokio::time::{Instant, timeout};
 use tracing::info;
 
 use super::handshake::text;
-use super::{CommandResult, Output, Session};
-use crate::channels::{Delivery, Mailbox, Subscriptions, TopicKind};
+use super::{CommandResult, Output, RedisConnectionState};
+use crate::channels::{Mailbox, MatchedMessage, Subscriptions, TopicKind};
 use crate::command_table::{self, to_lowercase};
 use crate::proposal::COMMAND_TIMEOUT;
 
@@ -35,7 +35,7 @@ pub(super) fn subscription_command(name: &str) -> Option<(TopicKind, bool)> {
     Some((TopicKind::ALL.into_iter().find(|kind| kind.prefix() == prefix)?, prefix == start))
 }
 
-impl Session {
+impl RedisConnectionState {
     /// Restricts the commands of a subscribed RESP 2 connection, whose client can't distinguish
     /// replies from messages. Returns a special reply for `PING`, an error for a forbidden command,
     /// and `None` if the command should run normally.
@@ -185,7 +185,9 @@ impl Session {
         count: usize,
         out: &mut Output,
     ) -> io::Result<()> {
-        for Delivery { message, pattern, .. } in std::iter::from_fn(|| mailbox.pop()).take(count) {
+        for MatchedMessage { message, pattern, .. } in
+            std::iter::from_fn(|| mailbox.pop()).take(count)
+        {
             let message = &message.content;
             let kind = if pattern.is_some() {
                 TopicKind::Pattern

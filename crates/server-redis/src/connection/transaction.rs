@@ -13,9 +13,9 @@ use jeton_core::reply::RedisAnswer;
 use jeton_server_base::admission::Permit;
 use jeton_wire::resp::REQUEST_BYTES_MAX;
 
-use super::{CommandResult, Session};
+use super::{CommandResult, RedisConnectionState};
 use crate::lua::Script;
-use crate::pinned_memory::{Claim, argument_bytes, copy_arguments};
+use crate::pinned_memory::{PinnedMemoryReservation, argument_bytes, copy_arguments};
 use crate::proposal::{GuardedResult, random};
 use crate::scripts::Item;
 
@@ -35,13 +35,13 @@ pub(crate) struct Transaction {
     /// The digests of the queued scripts. Each script's source is charged to `memory` once, because
     /// the transaction keeps it alive even if the cache evicts it.
     digests: HashSet<Arc<str>>,
-    memory: Claim,
+    memory: PinnedMemoryReservation,
     /// Whether a command was refused while it was being queued. If so, `EXEC` runs nothing.
     is_aborted: bool,
 }
 
 impl Transaction {
-    pub(crate) fn new(memory: Claim) -> Self {
+    pub(crate) fn new(memory: PinnedMemoryReservation) -> Self {
         Self { items: Vec::new(), bytes: 0, digests: HashSet::new(), memory, is_aborted: false }
     }
 
@@ -109,7 +109,7 @@ pub(crate) struct WatchedKeys {
     /// For each watched key, its database number, and the condition that detects a change of the
     /// key.
     keys: Vec<(u8, RedisKeyGuard)>,
-    memory: Option<Claim>,
+    memory: Option<PinnedMemoryReservation>,
     /// Whether `EXEC` must fail, because a watched key has changed or a `WATCH` has failed.
     pub(crate) is_changed: bool,
 }
@@ -125,7 +125,7 @@ impl WatchedKeys {
     }
 }
 
-impl Session {
+impl RedisConnectionState {
     pub(crate) async fn watch(&mut self, tenant: &TenantId, names: &[Bytes]) -> CommandResult {
         if names.is_empty() {
             return Err(RedisError::arity("watch"));

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::Session;
+use super::RedisConnectionState;
 use crate::command_table::unsupported_reason;
 
 /// The library names that may appear as metric labels.
@@ -36,7 +36,7 @@ static LAST_LOGGED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new(
 /// Maximum entries in [`LAST_LOGGED`].
 const LOGGED_COMMANDS_MAX: usize = 1_000;
 
-impl Session {
+impl RedisConnectionState {
     /// Records an unsupported command, and returns its error.
     pub(crate) fn refuse_unsupported(&self, name: &str, args: &[Bytes]) -> RedisError {
         let (label, message) = match unsupported_reason(name) {

@@ -18,7 +18,7 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
     let decode_budget = Rc::clone(budget);
 
     let encode = move |lua: &Lua, value: Value| {
-        let mut writer = Writer { json: Vec::new(), budget: &encode_budget };
+        let mut writer = JsonEncoder { json: Vec::new(), budget: &encode_budget };
         writer.write_value(&value, 0)?;
         lua.create_string(writer.json)
     };
@@ -27,7 +27,7 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
     let decode = move |lua: &Lua, text: LuaString| {
         let text = text.as_bytes();
         decode_budget.charge_copy(text.len())?;
-        let mut reader = Reader { lua, budget: &decode_budget, text: &text, offset: 0 };
+        let mut reader = JsonDecoder { lua, budget: &decode_budget, text: &text, offset: 0 };
         let value = reader.parse_value(0)?;
         if reader.rest().is_empty() { Ok(value) } else { Err(reader.syntax_error("the end")) }
     };
@@ -39,14 +39,14 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
 
 /// Parses JSON directly into Lua values, so that they count towards Lua's memory limit. Strings may
 /// contain any bytes, as in Redis, which rules out `serde_json`.
-struct Reader<'a> {
+struct JsonDecoder<'a> {
     lua: &'a Lua,
     budget: &'a ScriptBudget,
     text: &'a [u8],
     offset: usize,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> JsonDecoder<'a> {
     fn syntax_error(&self, description: &str) -> mlua::Error {
         mlua::Error::runtime(format!(
             "invalid JSON: expected {description} at character {}",
@@ -152,12 +152,12 @@ fn unescape(text: &[u8]) -> Option<(char, usize)> {
 
 /// Encodes Lua values as JSON. It charges the budget while writing, because a small table that
 /// references another table many times can produce a huge output.
-struct Writer<'a> {
+struct JsonEncoder<'a> {
     json: Vec<u8>,
     budget: &'a ScriptBudget,
 }
 
-impl Writer<'_> {
+impl JsonEncoder<'_> {
     fn put(&mut self, bytes: &[u8]) -> mlua::Result<()> {
         self.budget.append(&mut self.json, bytes)
     }

@@ -22,7 +22,7 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
         return Err(call.argument_error("MessagePack pack needs input."));
     }
 
-    let mut packer = Packer { bytes: Vec::new(), budget: call.budget };
+    let mut packer = MessagePackEncoder { bytes: Vec::new(), budget: call.budget };
     while call.remaining() > 0 {
         packer.write_value(&call.next_value()?, 0)?;
     }
@@ -31,12 +31,12 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
 
 /// Encodes Lua values as MessagePack. It charges the budget while writing, because a small table
 /// that references another table many times can produce a huge output.
-struct Packer<'a> {
+struct MessagePackEncoder<'a> {
     bytes: Vec<u8>,
     budget: &'a ScriptBudget,
 }
 
-impl Packer<'_> {
+impl MessagePackEncoder<'_> {
     /// Writes a type marker, followed by the lowest `bytes` bytes of `number` in big-endian order.
     fn put(&mut self, marker: u8, number: u64, bytes: usize) -> mlua::Result<()> {
         self.budget.append(&mut self.bytes, &[marker])?;
@@ -134,7 +134,7 @@ fn unpack(
     let rest =
         data.get(offset..).ok_or_else(|| call.argument_error("the offset is beyond the input"))?;
 
-    let mut unpacker = Unpacker { rest, call };
+    let mut unpacker = MessagePackDecoder { rest, call };
     let mut results = MultiValue::new();
     while !unpacker.rest.is_empty() && (is_all || results.len() < count) {
         call.add_result(&mut results, unpacker.read_value(0)?)?;
@@ -149,12 +149,12 @@ fn unpack(
     Ok(results)
 }
 
-struct Unpacker<'a> {
+struct MessagePackDecoder<'a> {
     rest: &'a [u8],
     call: &'a Arguments<'a>,
 }
 
-impl<'a> Unpacker<'a> {
+impl<'a> MessagePackDecoder<'a> {
     fn take(&mut self, bytes: u64) -> mlua::Result<&'a [u8]> {
         let taken = self.rest.split_off(..bytes as usize);
         taken.ok_or_else(|| caller_error(self.call.lua, "Missing bytes in input."))

@@ -23,7 +23,7 @@ const RETHROWN_REGISTRY_KEY: &str = "rethrown";
 /// be any Lua value, and waits in Lua's registry.
 #[derive(Debug, thiserror::Error)]
 #[error("an error of the script")]
-struct Rethrown;
+struct RethrownScriptError;
 
 /// Converts a caught error to the value that the script sees: a Rust error becomes a Lua string or
 /// table. Fails if the script's budget or memory is exhausted.
@@ -48,7 +48,7 @@ pub(super) fn to_script_error(
     let text = error.to_string();
     budget.charge_copy(text.len())?;
 
-    if error.downcast_ref::<Rethrown>().is_some() {
+    if error.downcast_ref::<RethrownScriptError>().is_some() {
         return lua.named_registry_value(RETHROWN_REGISTRY_KEY);
     }
     if let Some(error) = error.downcast_ref::<RedisError>() {
@@ -84,7 +84,7 @@ pub(super) fn catch(
 /// Raises again a value that [`catch`] has caught.
 pub(super) fn rethrow(lua: &Lua, raised: Value) -> mlua::Error {
     let stored = lua.set_named_registry_value(RETHROWN_REGISTRY_KEY, raised);
-    stored.err().unwrap_or_else(|| mlua::Error::external(Rethrown))
+    stored.err().unwrap_or_else(|| mlua::Error::external(RethrownScriptError))
 }
 
 /// Creates an error that names the calling line of the script, as Lua's own errors do.

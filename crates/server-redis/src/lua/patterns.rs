@@ -29,7 +29,7 @@ pub(super) struct Patterns {
 impl Patterns {
     /// Replaces the built-in pattern functions in Lua's `string` table.
     pub(super) fn install(self, lua: &Lua, strings: &Table) -> mlua::Result<()> {
-        type Search = fn(&Patterns, &Lua, &Arguments<'_>) -> mlua::Result<MultiValue>;
+        type Search = fn(&Patterns, &Lua, &PatternArguments<'_>) -> mlua::Result<MultiValue>;
         let functions: [(&str, Search); 4] = [
             ("find", |this, lua, arguments| this.search(lua, arguments, true)),
             ("match", |this, lua, arguments| this.search(lua, arguments, false)),
@@ -40,7 +40,8 @@ impl Patterns {
         let patterns = Rc::new(self);
         for (name, search) in functions {
             let patterns = Rc::clone(&patterns);
-            let call = move |lua: &Lua, values| search(&patterns, lua, &Arguments { lua, values });
+            let call =
+                move |lua: &Lua, values| search(&patterns, lua, &PatternArguments { lua, values });
             strings.set(name, lua.create_function(call)?)?;
         }
 
@@ -49,7 +50,12 @@ impl Patterns {
     }
 
     /// Implements `string.find` if `is_find` is set, and `string.match` otherwise.
-    fn search(&self, lua: &Lua, args: &Arguments<'_>, is_find: bool) -> mlua::Result<MultiValue> {
+    fn search(
+        &self,
+        lua: &Lua,
+        args: &PatternArguments<'_>,
+        is_find: bool,
+    ) -> mlua::Result<MultiValue> {
         let text = args.text(1)?;
         let pattern = args.text(2)?;
         let text = &*text.as_bytes();
@@ -92,7 +98,7 @@ impl Patterns {
         (found.range.start + 1, found.range.end, captures).into_lua_multi(lua)
     }
 
-    fn gmatch(&self, lua: &Lua, args: &Arguments<'_>) -> mlua::Result<MultiValue> {
+    fn gmatch(&self, lua: &Lua, args: &PatternArguments<'_>) -> mlua::Result<MultiValue> {
         // Store the text and the pattern in a Lua closure around the iterator, not in the Rust
         // closure. Rust can hold only a few thousand references to Lua values, and those in a Rust
         // closure are released only when Lua collects garbage.
@@ -116,7 +122,7 @@ impl Patterns {
         self.bind.call((lua.create_function(next)?, text, pattern))
     }
 
-    fn gsub(&self, lua: &Lua, args: &Arguments<'_>) -> mlua::Result<MultiValue> {
+    fn gsub(&self, lua: &Lua, args: &PatternArguments<'_>) -> mlua::Result<MultiValue> {
         let text = args.text(1)?;
         let pattern = args.text(2)?;
         let text = &*text.as_bytes();
@@ -273,12 +279,12 @@ impl<'a> Match<'a> {
 }
 
 /// The arguments of a call, counted from 1 and converted as Lua does it.
-struct Arguments<'a> {
+struct PatternArguments<'a> {
     lua: &'a Lua,
     values: MultiValue,
 }
 
-impl Arguments<'_> {
+impl PatternArguments<'_> {
     fn text(&self, number: usize) -> mlua::Result<LuaString> {
         let value = self.values.get(number - 1).cloned().unwrap_or(Value::Nil);
         self.lua.coerce_string(value)?.ok_or_else(|| self.type_error(number, "string"))

@@ -12,14 +12,14 @@ pub(super) const FUNCTIONS: &[(&str, LibraryFunction)] =
 const INTEGER_BYTES_MAX: usize = 32;
 
 /// A format string parser, with the current byte order and alignment.
-struct Layout<'a> {
+struct FormatParser<'a> {
     rest: &'a [u8],
     is_big_endian: bool,
     alignment: usize,
 }
 
 /// One item of a format string, such as `i4`.
-struct LayoutItem {
+struct FormatItem {
     letter: u8,
     /// The item's size, or 0 if it depends on the value.
     bytes: usize,
@@ -27,7 +27,7 @@ struct LayoutItem {
     padding: usize,
 }
 
-impl<'a> Layout<'a> {
+impl<'a> FormatParser<'a> {
     fn new(format: &'a [u8], call: &Arguments<'_>) -> mlua::Result<Self> {
         call.budget.spend(format.len() * VALUE_STEPS)?;
         Ok(Self { rest: format, is_big_endian: false, alignment: 1 })
@@ -45,7 +45,7 @@ impl<'a> Layout<'a> {
     }
 
     /// Parses the next item, aligned for the data offset `offset`.
-    fn next(&mut self, offset: usize, call: &Arguments<'_>) -> mlua::Result<Option<LayoutItem>> {
+    fn next(&mut self, offset: usize, call: &Arguments<'_>) -> mlua::Result<Option<FormatItem>> {
         while let Some(&letter) = self.rest.split_off_first() {
             let message = || format!("invalid format option '{}'", letter.escape_ascii());
             let invalid_option = || bad_argument(call.lua, 1, &message());
@@ -75,7 +75,7 @@ impl<'a> Layout<'a> {
             let bytes = bytes.ok_or_else(invalid_option)?;
             let unit = if letter == b'c' { 1 } else { bytes.clamp(1, self.alignment) };
             let padding = (unit - (offset & (unit - 1))) & (unit - 1);
-            return Ok(Some(LayoutItem { letter, bytes, padding }));
+            return Ok(Some(FormatItem { letter, bytes, padding }));
         }
         Ok(None)
     }
@@ -92,9 +92,9 @@ impl<'a> Layout<'a> {
 fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     let format = call.next_string()?.as_bytes().to_vec();
     let mut packed = Vec::new();
-    let mut layout = Layout::new(&format, call)?;
+    let mut layout = FormatParser::new(&format, call)?;
 
-    while let Some(LayoutItem { letter, bytes, padding }) = layout.next(packed.len(), call)? {
+    while let Some(FormatItem { letter, bytes, padding }) = layout.next(packed.len(), call)? {
         call.budget.append(&mut packed, &[0; INTEGER_BYTES_MAX][..padding])?;
         let part = match letter {
             b'x' => vec![0],
@@ -128,10 +128,10 @@ fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     let data = data.as_bytes();
 
     let mut results = MultiValue::new();
-    let mut layout = Layout::new(&format, call)?;
+    let mut layout = FormatParser::new(&format, call)?;
     let too_short = || bad_argument(call.lua, 2, "data string too short");
 
-    while let Some(LayoutItem { letter, bytes, padding }) = layout.next(offset, call)? {
+    while let Some(FormatItem { letter, bytes, padding }) = layout.next(offset, call)? {
         let rest = data.get(offset.saturating_add(padding)..).ok_or_else(too_short)?;
         let bytes = match (letter, bytes) {
             (b's', _) => memchr::memchr(0, rest).map_or(usize::MAX, |end| end + 1),
@@ -174,7 +174,7 @@ fn decode_number(letter: u8, little_endian: &[u8]) -> f64 {
 fn size(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     let format = call.next_string()?.as_bytes().to_vec();
     let mut size = 0;
-    let mut layout = Layout::new(&format, call)?;
+    let mut layout = FormatParser::new(&format, call)?;
     while let Some(item) = layout.next(size, call)? {
         if item.bytes == 0 {
             return Err(call.argument_error("the options 's' and 'c0' have no fixed size"));

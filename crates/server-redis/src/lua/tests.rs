@@ -41,7 +41,7 @@ fn run(text: &str) -> String {
 }
 
 #[test]
-fn globals_are_read_only_and_wrappers_match_lua() {
+fn globals_are_read_only_and_sandboxed_functions_behave_like_luas_own() {
     for (text, expected) in [
         ("local t = {} for i = 1, 3 do table.insert(t, 1, i) end return table.concat(t)", "321"),
         ("local t = {1, 2, 3} return table.remove(t, 1) .. table.remove(t) .. #t", "131"),
@@ -126,7 +126,7 @@ fn sparse_table_code() -> String {
 }
 
 #[test]
-fn step_limit_stops_script_despite_pcall() {
+fn script_that_exceeds_the_step_limit_is_stopped_even_if_it_catches_errors() {
     for text in [
         "while true do end".to_owned(),
         "while true do pcall(function() while true do end end) end".to_owned(),
@@ -162,7 +162,7 @@ fn step_limit_stops_script_despite_pcall() {
 }
 
 #[test]
-fn time_limit_stops_slow_instructions_that_cost_few_steps() {
+fn cpu_time_limit_stops_a_script_with_few_but_slow_instructions() {
     for (byte, work) in [
         (0, "if s < s then end"),
         (b'0', "n = s + 1"),
@@ -188,7 +188,7 @@ fn time_limit_stops_slow_instructions_that_cost_few_steps() {
 }
 
 #[test]
-fn byte_limits_stop_script_despite_pcall() {
+fn script_that_exceeds_a_size_limit_is_stopped_even_if_it_catches_errors() {
     let name = "n".repeat(400_000);
     let tracebacks = format!(
         "local t = {{}} function t.{name}() redis.call() end \
@@ -213,7 +213,7 @@ fn byte_limits_stop_script_despite_pcall() {
 }
 
 #[test]
-fn interpreter_shares_budget_and_caches_compiled_scripts() {
+fn scripts_in_one_interpreter_share_a_budget_and_are_compiled_only_once() {
     let budget = Rc::new(ScriptBudget::with_limits(200_000, AMPLE_TIME_LIMIT));
     let interpreter = interpreter(&budget);
 
@@ -232,7 +232,7 @@ fn interpreter_shares_budget_and_caches_compiled_scripts() {
 }
 
 #[test]
-fn budget_can_run_out_at_any_step() {
+fn step_limit_is_reported_wherever_in_a_script_it_is_reached() {
     let text = "local t = cjson.decode('{\"a\": [1, \"b\"]}') \
                 for word in ('a b'):gmatch('%a') do table.insert(t.a, 1, word) end \
                 xpcall(redis.call, tostring) pcall(string.find, 'a', '[') \
@@ -252,7 +252,7 @@ fn budget_can_run_out_at_any_step() {
 }
 
 #[test]
-fn common_patterns_on_largest_values_stay_within_step_limit() {
+fn common_lua_patterns_stay_within_the_step_limit_on_strings_of_the_maximum_size() {
     for (text, expected) in [
         ("#(' ' .. x .. ' '):match('^%s*(.-)%s*$')", "262000"),
         ("#('a' .. blanks .. 'b'):match('^%s*(.-)%s*$')", "262002"),

@@ -24,7 +24,7 @@ use jeton_core::tables::TablesError;
 use jeton_server_base::calls::failures::state_unreadable;
 use jeton_wire::resp::REQUEST_BYTES_MAX;
 
-use super::{Item, Job};
+use super::{Item, ScriptJob};
 use crate::command_table;
 use crate::errors::failure_to_error;
 use crate::lua::{
@@ -49,7 +49,7 @@ const FREE_CPU_TIME: Duration = Duration::from_millis(1);
 /// The result of running several clients' scripts together: their replies, and the writes and
 /// preconditions of the log entry to propose.
 #[derive(Default)]
-pub(super) struct Batch {
+pub(super) struct BatchOutcome {
     /// One result for each job that ran, in order. At least the first job runs, and jobs without a
     /// result go into the next batch.
     pub(super) replies: Vec<GuardedResult>,
@@ -89,10 +89,10 @@ struct BatchState {
     caught_refusals: Vec<RedisError>,
 }
 
-impl Batch {
+impl BatchOutcome {
     /// Runs the scripts and transactions in `jobs` in order against `draft`, an uncommitted copy of
     /// the keys. Stops when a job fails or the batch is full.
-    pub(super) fn run(draft: Draft<'static>, jobs: &[Arc<Job>]) -> Self {
+    pub(super) fn run(draft: Draft<'static>, jobs: &[Arc<ScriptJob>]) -> Self {
         let state = Rc::new(RefCell::new(BatchState::new(draft)));
         let mut batch = Self::default();
         let mut step_count = 0;
@@ -157,7 +157,7 @@ impl Batch {
 /// watches has changed.
 fn run_job(
     state: &Rc<RefCell<BatchState>>,
-    job: &Job,
+    job: &ScriptJob,
     budget: &Rc<ScriptBudget>,
 ) -> mlua::Result<Option<Vec<RedisAnswer>>> {
     if !state.borrow_mut().guards_hold(&job.guards, budget)? {
@@ -379,14 +379,14 @@ mod tests {
         }
     }
 
-    fn run(texts: &[&str]) -> Batch {
+    fn run(texts: &[&str]) -> BatchOutcome {
         let job = |text: &&str| {
             let digest = sha1(text.as_bytes()).into();
             let text = text.to_string().into();
             let items = vec![Item::Script(Script { digest, text, ..Script::default() })];
             let guards = Vec::new();
             let disconnect = Default::default();
-            Arc::new(Job {
+            Arc::new(ScriptJob {
                 items,
                 guards,
                 disconnect,
@@ -396,10 +396,10 @@ mod tests {
             })
         };
         let jobs: Vec<_> = texts.iter().map(job).collect();
-        Batch::run(Draft::new(NoKeys, UnixMs(1), Position::default()), &jobs)
+        BatchOutcome::run(Draft::new(NoKeys, UnixMs(1), Position::default()), &jobs)
     }
 
-    fn exceeded_limits(batch: &Batch) -> Vec<Option<&str>> {
+    fn exceeded_limits(batch: &BatchOutcome) -> Vec<Option<&str>> {
         batch
             .replies
             .iter()
@@ -410,7 +410,7 @@ mod tests {
     const SMALL_SCRIPT: &str = "return redis.call('INCR', 'hits')";
 
     #[test]
-    fn large_job_runs_in_its_own_batch() {
+    fn script_with_large_reads_or_writes_does_not_share_a_batch_with_other_scripts() {
         for large in [
             "redis.call('SET', 'a', ('x'):rep(100000))",
             "redis.call('SETRANGE', 'a', 100000, 'x') redis.call('GETDEL', 'a') \
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn job_over_limit_is_deferred_or_refused_without_its_writes() {
+    fn script_over_a_batch_limit_writes_nothing_and_is_deferred_or_refused() {
         let copies = "redis.call('SETRANGE', 0, 250000, 'x') \
                       for i = 1, 99 do pcall(redis.pcall, 'COPY', 0, i) end";
         let replies = "redis.call('SETRANGE', 0, 250000, 'x') \
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn refusal_returned_by_script_keeps_limit_name() {
+    fn size_limit_error_still_names_its_limit_when_a_script_returns_it() {
         for call in ["call", "pcall"] {
             let batch = run(&[&format!("return redis.{call}('SETRANGE', 'a', 300000, 'x')")]);
             let Ok(Some(replies)) = &batch.replies[0] else { panic!("{call} has no reply") };

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn eviction_spares_tenants_with_small_scripts() {
+    fn full_cache_keeps_the_scripts_of_a_tenant_that_uses_little_space() {
         let mut cache = ScriptCache::default();
         let large = vec![b' '; 100_000];
         cache.put(&tenant(0), &"lock".into(), b"return 1");

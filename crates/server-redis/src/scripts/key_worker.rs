@@ -19,9 +19,9 @@ use jeton_storage::background;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::batch::Batch;
+use super::batch::BatchOutcome;
 use super::threads::ThreadPermit;
-use super::{Job, QueueKey, SCRIPT_WAIT_MAX, Scripts, not_run_error};
+use super::{QueueKey, SCRIPT_WAIT_MAX, ScriptJob, Scripts, not_run_error};
 use crate::channels::Channels;
 use crate::errors::{count_refusal, failure_to_error, refusal_to_error};
 use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, level, propose};
@@ -38,7 +38,7 @@ const TIME_STALENESS_MAX: Duration = Duration::from_secs(2);
 
 /// Loads Redis keys from this node's state into a draft, the uncommitted copy on which scripts
 /// work.
-struct NodeKeys {
+struct LocalKeySource {
     node: Node,
     tenant: TenantId,
     db: u8,
@@ -48,7 +48,7 @@ struct NodeKeys {
     is_torn: Arc<AtomicBool>,
 }
 
-impl KeySource for NodeKeys {
+impl KeySource for LocalKeySource {
     fn find(&self, name: &[u8]) -> Result<Option<FoundKey>, TablesError> {
         let found = self.node.query(|rows, meta| {
             redis::find(rows, self.now.max(meta.clock), &self.tenant, self.db, name)
@@ -100,7 +100,7 @@ impl KeyWorker {
 
     /// Returns the jobs for the next batch, and whether they may be forwarded to the leader. The
     /// jobs stay in the queue until they have results.
-    fn next_jobs(&self) -> Option<(Arc<[Arc<Job>]>, bool)> {
+    fn next_jobs(&self) -> Option<(Arc<[Arc<ScriptJob>]>, bool)> {
         let mut queues = self.scripts.queues.lock();
         let queue = queues.get_mut(&self.queue_key)?;
         let now = Instant::now();
@@ -132,7 +132,7 @@ impl KeyWorker {
     ///   job waits in the queue of its own key.
     async fn run_batch(
         &self,
-        jobs: &Arc<[Arc<Job>]>,
+        jobs: &Arc<[Arc<ScriptJob>]>,
         may_relay: bool,
     ) -> Result<Vec<GuardedResult>, RedisError> {
         let tenant = &self.queue_key.0;
@@ -161,8 +161,9 @@ impl KeyWorker {
             }
 
             let now = now.plus(DurationMs(wait_started.elapsed().as_millis() as u64));
-            let Batch { replies, reply_bytes, guards, steps, caught_refusals, is_torn, .. } =
-                self.run_on_thread(permit, now, Arc::clone(&jobs)).await?;
+            let BatchOutcome {
+                replies, reply_bytes, guards, steps, caught_refusals, is_torn, ..
+            } = self.run_on_thread(permit, now, Arc::clone(&jobs)).await?;
 
             // Without a read barrier, the scripts may have read stale keys. Applying their log
             // entry would detect that, because it checks every key that they read. If they wrote
@@ -233,23 +234,26 @@ impl KeyWorker {
         &self,
         permit: ThreadPermit,
         now: UnixMs,
-        jobs: Arc<[Arc<Job>]>,
-    ) -> Result<Batch, RedisError> {
+        jobs: Arc<[Arc<ScriptJob>]>,
+    ) -> Result<BatchOutcome, RedisError> {
         let (tenant, db, _) = self.queue_key.clone();
         let node = self.services.node.clone();
         let channels = Arc::clone(&self.scripts.channels);
         let level = level(&node);
         let is_torn = Arc::default();
-        let keys = NodeKeys { node, tenant, db, now, channels, is_torn: Arc::clone(&is_torn) };
+        let keys =
+            LocalKeySource { node, tenant, db, now, channels, is_torn: Arc::clone(&is_torn) };
 
         let (sender, receiver) = oneshot::channel();
         let run = move || {
             background::lower_priority();
-            let batch =
-                Batch::run(Draft::new(keys, now, Position::default()).at_level(level), &jobs);
+            let batch = BatchOutcome::run(
+                Draft::new(keys, now, Position::default()).at_level(level),
+                &jobs,
+            );
             permit.release(batch.charged_cpu_time);
             // Ignore a send error: the worker may have timed out.
-            let _ = sender.send(Batch { is_torn: is_torn.load(Ordering::Relaxed), ..batch });
+            let _ = sender.send(BatchOutcome { is_torn: is_torn.load(Ordering::Relaxed), ..batch });
         };
 
         background::start_with_stack("jeton-script", STACK_BYTES, run).map_err(|error| {

@@ -24,7 +24,7 @@ use jeton_server_base::services::Services;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Item, Job, QueueKey, SCRIPT_WAIT_MAX, Scripts};
+use super::{Item, QueueKey, SCRIPT_WAIT_MAX, ScriptJob, Scripts};
 use crate::errors::failure_to_error;
 use crate::lua::DisconnectFlag;
 use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, METHOD, check_not_stalled};
@@ -51,7 +51,7 @@ pub(super) async fn send_to_leader(
     scripts: &Scripts,
     services: &Services,
     (tenant, db, _): &QueueKey,
-    jobs: &[Arc<Job>],
+    jobs: &[Arc<ScriptJob>],
 ) -> Option<Vec<GuardedResult>> {
     let call = Call {
         tenant: tenant.clone(),
@@ -108,9 +108,9 @@ pub(crate) async fn handle_call(
     let permit = services.admission.admit(&requester, Some(tenant.as_str()), action).ok()?;
     let _in_flight = services.track_operations(jobs.len());
 
-    let job = |(items, guards)| Job {
+    let job = |(items, guards)| ScriptJob {
         relay_term,
-        ..Job::new(items, guards, DisconnectFlag::default(), permit.clone())
+        ..ScriptJob::new(items, guards, DisconnectFlag::default(), permit.clone())
     };
     let jobs = jobs.into_iter().map(job).collect();
     let results = scripts.run_or_relay(services, (&tenant, db), jobs, false).await;

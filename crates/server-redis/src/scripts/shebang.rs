@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shebang_flags_are_parsed_and_validated() {
+    fn flags_in_a_scripts_shebang_line_are_parsed_and_validated() {
         for (script, expected) in [
             ("return 1", Ok(("return 1", false))),
             ("#!lua\nreturn 1", Ok(("\nreturn 1", false))),

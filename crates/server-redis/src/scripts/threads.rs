@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_tenant_is_throttled_without_delaying_others() {
+    async fn tenant_with_slow_scripts_is_throttled_without_delaying_other_tenants() {
         let threads = ScriptThreads::default();
         let budget = Duration::from_millis(500);
         let [slow, quick] = ["slow", "quick"].map(|name| TenantId::new(name).unwrap());

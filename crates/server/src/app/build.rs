@@ -9,7 +9,7 @@ use jeton_server_base::audit::{self, Audit};
 use jeton_server_base::connections::accept;
 use jeton_server_base::limits::Limits;
 use jeton_server_base::logins::history::History;
-use jeton_server_base::metrics::{Metrics, Protection};
+use jeton_server_base::metrics::{Metrics, SecurityStatus};
 use jeton_server_base::operations::event_fanout::EventFanout;
 use jeton_server_base::traces::collector::Collector;
 use jeton_server_base::traces::otlp::SpanExporter;
@@ -83,7 +83,7 @@ impl App {
         let keys = node_config.encryption_keys.clone();
         let backups = Backups::new(&config.backup_settings(), &config.data_dir, keys, &metrics)
             .map_err(|(key, problem)| config::ConfigError::Invalid {
-                faults: vec![config::Fault { key, problem }],
+                faults: vec![config::InvalidSetting { key, problem }],
             })?;
 
         // Export these counters with the value 0 from startup on. Prometheus would miss the first
@@ -142,7 +142,7 @@ impl App {
         let monitored = certificates.clone();
         let served_certificates = Box::new(move || monitored.in_use().collect());
         // No other code sets these two values, so neither `set` can fail.
-        let _ = metrics.protection.set(Protection { missing, served_certificates });
+        let _ = metrics.protection.set(SecurityStatus { missing, served_certificates });
         let _ = metrics.settings.set(config.without_secrets());
 
         let limited_counter = Arc::clone(&metrics.limited);
@@ -199,7 +199,7 @@ fn open_audit_log(
     }
 
     let required = config.audit_log_required;
-    let limits = audit::FileLimits {
+    let limits = audit::AuditFileSettings {
         file_bytes: config.audit_log_bytes,
         files: config.audit_log_files,
         encrypt: config.audit_log_encrypted,

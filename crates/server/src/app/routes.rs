@@ -5,9 +5,9 @@ use std::sync::Arc;
 use jeton_server_api::grpc;
 use jeton_server_api::grpc::in_process::LocalService;
 use jeton_server_api::grpc::method_table::MethodTable;
-use jeton_server_api::grpc::pipeline::Pipelines;
+use jeton_server_api::grpc::pipeline::PipelineHandler;
 use jeton_server_api::grpc::routes::GrpcRoutes;
-use jeton_server_api::grpc::watch::Watches;
+use jeton_server_api::grpc::watch::WatchHandler;
 use jeton_server_api::http::{HttpRouter, JsonApi};
 use jeton_server_api::request_memory::{RequestMemory, SMALL_REQUEST_BYTES};
 use jeton_server_base::resources::memory;
@@ -35,7 +35,7 @@ pub(super) fn build_routes(
     let outstanding_max = config.pipeline_outstanding_max;
     let memory_budget = Arc::new(RequestMemory::new(memory::state_budget() / 2, bytes_max));
 
-    let pipelines = Pipelines {
+    let pipelines = PipelineHandler {
         dispatcher: dispatcher.clone(),
         outstanding_max,
         message_bytes_max: bytes_max,
@@ -55,7 +55,7 @@ pub(super) fn build_routes(
         .register(grpc::browse::methods)
         .register(grpc::subjects::methods);
 
-    let watches = WatchServiceServer::new(Watches(services.clone()));
+    let watches = WatchServiceServer::new(WatchHandler(services.clone()));
     let streaming_services = [
         LocalService::named(health),
         pipelines.into_service(),

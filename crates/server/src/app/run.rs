@@ -12,15 +12,15 @@ use jeton_server_api::grpc;
 use jeton_server_api::grpc::in_process::LocalService;
 use jeton_server_base::admission::Admission;
 use jeton_server_base::connections::accept::{self, ClientPort};
-use jeton_server_base::connections::limit::{ConnectionLimit, ConnectionSizes};
+use jeton_server_base::connections::limit::{ConnectionLimit, ConnectionLimitSettings};
 use jeton_server_base::connections::proxies::TrustedProxies;
 use jeton_server_base::http_client::HttpClient;
 use jeton_server_base::logins::counts::LoginCounts;
-use jeton_server_base::metrics::traffic::Traffic;
+use jeton_server_base::metrics::traffic::TrafficHistory;
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::resources::accounts::Account;
 use jeton_server_base::resources::memory;
-use jeton_server_base::resources::threads::Threads;
+use jeton_server_base::resources::threads::BlockingTaskRunner;
 use jeton_server_base::services::Services;
 use jeton_server_oauth::endpoints::{Clients, Endpoints};
 use jeton_server_oauth::signals::Transmitter;
@@ -220,7 +220,7 @@ impl Components {
             read_pacer: Arc::default(),
             feeds: Arc::clone(&self.events.feeds),
             history: self.events.history.clone(),
-            threads: Threads::default(),
+            threads: BlockingTaskRunner::default(),
             closing,
         })
     }
@@ -273,7 +273,7 @@ impl Components {
         tasks.spawn(Arc::clone(&self.events.lock_waiters).run(node.clone()));
         tasks.spawn(PushDelivery::run(transmitter));
         tasks.spawn(LoginCounts::run(node.clone(), Arc::clone(&self.metrics.logins)));
-        tasks.spawn(Traffic::run(Arc::clone(&self.metrics), Arc::clone(&self.clock)));
+        tasks.spawn(TrafficHistory::run(Arc::clone(&self.metrics), Arc::clone(&self.clock)));
 
         if let Some(spans) = self.spans {
             tasks.spawn(spans.run(node.clone()));
@@ -304,7 +304,7 @@ fn connection_limit(config: &Config) -> ConnectionLimit {
     // counts as unidentified until its first request is complete, so that limit must allow a
     // request of the maximum size.
     let first_request_bytes = config.message_bytes_max.saturating_mul(2);
-    ConnectionLimit::new(&ConnectionSizes {
+    ConnectionLimit::new(&ConnectionLimitSettings {
         connections_max,
         excess_max: open_files::excess_connections_max(open_files_max),
         unidentified_bytes_max: first_request_bytes.max(UNIDENTIFIED_BYTES_MAX),

@@ -33,10 +33,10 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::destination::Destination;
-use super::inventory::{Finding, Listing};
+use super::inventory::{BackupCheckResult, BackupVersions};
 use super::keys::BackupKeys;
 use super::name::BackupName;
-use super::offline::{self, BackupDownload, Restore, VerifiedBackup};
+use super::offline::{self, BackupDownload, RestoreOptions, VerifiedBackup};
 use super::steps::{BACKUP_THREAD_NAME, StepRunner};
 use super::{BackupError, to_backup_error};
 
@@ -52,14 +52,14 @@ const TRIAL_SPACE_FACTOR: u64 = 3;
 type ChunkReceiver = mpsc::Receiver<io::Result<Bytes>>;
 
 /// Provides access to the backups that are stored in a folder or a bucket.
-pub(super) struct Archive {
+pub(super) struct BackupStorage {
     destination: Destination,
     data_dir: PathBuf,
     scratch: PathBuf,
     steps: StepRunner,
 }
 
-impl Archive {
+impl BackupStorage {
     pub(super) fn new(destination: Destination, data_dir: &Path, steps: StepRunner) -> Self {
         Self {
             destination,
@@ -69,7 +69,7 @@ impl Archive {
         }
     }
 
-    pub(super) async fn list(&self, cluster: ClusterId) -> Result<Listing, BackupError> {
+    pub(super) async fn list(&self, cluster: ClusterId) -> Result<BackupVersions, BackupError> {
         let files = match &self.destination {
             Destination::Bucket(bucket) => {
                 self.steps.run_bucket_io(0, bucket.list(&BackupName::prefix(cluster))).await?
@@ -99,13 +99,19 @@ impl Archive {
         node: &Node,
         name: BackupName,
         keys: &BackupKeys,
-    ) -> Result<Finding, BackupError> {
+    ) -> Result<BackupCheckResult, BackupError> {
         let (created, finding) = match &self.destination {
             Destination::Folder(folder) => {
                 // `create_backup` verifies the file in its final location, so no second read is
                 // needed.
                 let created = self.create_backup(node, folder, name, keys).await?;
-                (created, Finding::Intact { checked_at: Instant::now(), with_current_key: true })
+                (
+                    created,
+                    BackupCheckResult::Intact {
+                        checked_at: Instant::now(),
+                        with_current_key: true,
+                    },
+                )
             }
             Destination::Bucket(bucket) => {
                 let upload = async {
@@ -140,7 +146,7 @@ impl Archive {
         node: &Node,
         name: BackupName,
         keys: &BackupKeys,
-    ) -> Result<Finding, BackupError> {
+    ) -> Result<BackupCheckResult, BackupError> {
         // The timestamp in a backup's name is chosen before the backup is created. So if the header
         // shows an earlier creation time, the file must be a copy of a different backup.
         let matches_name = move |backup: &VerifiedBackup| {
@@ -154,7 +160,7 @@ impl Archive {
         &self,
         name: BackupName,
         keys: &BackupKeys,
-    ) -> Result<Finding, BackupError> {
+    ) -> Result<BackupCheckResult, BackupError> {
         let name = name.to_string();
         let keys = keys.clone();
         let header = match &self.destination {
@@ -166,7 +172,7 @@ impl Archive {
             }
         };
 
-        let check = move || keys.find_key(&header).err().unwrap_or(Finding::HasKey);
+        let check = move || keys.find_key(&header).err().unwrap_or(BackupCheckResult::HasKey);
         self.steps.run_file_io(Path::new(&name), 0, check).await
     }
 
@@ -179,7 +185,7 @@ impl Archive {
         keys: &BackupKeys,
     ) -> Result<(), BackupError> {
         // The restored node is never started, so its addresses don't matter.
-        let plan = Restore {
+        let plan = RestoreOptions {
             data_dir: self.scratch.join("trial"),
             peer_addr: "localhost:7402".to_owned(),
             client_addr: "localhost:7401".to_owned(),
@@ -250,7 +256,7 @@ impl Archive {
         name: BackupName,
         keys: &BackupKeys,
         is_expected: impl Fn(&VerifiedBackup) -> bool + Send + 'static,
-    ) -> Result<Finding, BackupError> {
+    ) -> Result<BackupCheckResult, BackupError> {
         self.with_scratch(async {
             let (file, bytes) = self.fetch(node, name).await?;
             let header = self.run_on_path(&file, read_header).await?;
@@ -430,7 +436,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_space_is_reserved_only_on_the_same_file_system() {
+    fn backup_leaves_space_for_the_nodes_log_only_if_both_share_a_file_system() {
         let dir = &std::env::temp_dir();
         check_space_with_reserve(dir, 1, dir, 1).unwrap();
 

@@ -11,7 +11,7 @@ use super::name::BackupName;
 
 /// The result of verifying a stored backup.
 #[derive(Debug, Clone)]
-pub(super) enum Finding {
+pub(super) enum BackupCheckResult {
     /// The backup has not been read yet. If an attempt to read it has failed, contains the time of
     /// the last such attempt.
     Unread(Option<Instant>),
@@ -25,7 +25,7 @@ pub(super) enum Finding {
     Intact { checked_at: Instant, with_current_key: bool },
 }
 
-impl Finding {
+impl BackupCheckResult {
     pub(super) fn damaged(reason: String) -> Self {
         Self::Damaged { checked_at: Instant::now(), reason }
     }
@@ -51,7 +51,7 @@ impl Finding {
     }
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for BackupCheckResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unread(_) | Self::HasKey => f.write_str("was not read"),
@@ -64,39 +64,45 @@ impl fmt::Display for Finding {
 }
 
 /// The stored backups, each with a version that changes when the backup is overwritten.
-pub(super) type Listing = BTreeMap<BackupName, String>;
+pub(super) type BackupVersions = BTreeMap<BackupName, String>;
 
 /// The backups that the latest listing returned, each with its verification result.
 #[derive(Default)]
 pub(super) struct Inventory {
-    findings: BTreeMap<BackupName, Finding>,
-    listing: Listing,
+    findings: BTreeMap<BackupName, BackupCheckResult>,
+    listing: BackupVersions,
 }
 
 impl Inventory {
     /// Replaces the set of known backups with `listing`. Backups whose version is unchanged keep
     /// their verification results.
-    pub(super) fn update(&mut self, listing: Listing) {
+    pub(super) fn update(&mut self, listing: BackupVersions) {
         let carry_over = |(name, version): (&BackupName, &String)| {
             let is_same = self.listing.get(name) == Some(version);
-            (*name, self.findings.remove(name).filter(|_| is_same).unwrap_or(Finding::Unread(None)))
+            (
+                *name,
+                self.findings
+                    .remove(name)
+                    .filter(|_| is_same)
+                    .unwrap_or(BackupCheckResult::Unread(None)),
+            )
         };
         self.findings = listing.iter().map(carry_over).collect();
         self.listing = listing;
     }
 
     pub(super) fn forget_findings(&mut self) {
-        self.findings.values_mut().for_each(|finding| *finding = Finding::Unread(None));
+        self.findings.values_mut().for_each(|finding| *finding = BackupCheckResult::Unread(None));
     }
 
-    pub(super) fn record(&mut self, name: BackupName, finding: Finding) {
-        if matches!(finding, Finding::Damaged { .. }) {
+    pub(super) fn record(&mut self, name: BackupName, finding: BackupCheckResult) {
+        if matches!(finding, BackupCheckResult::Damaged { .. }) {
             // Whatever damaged this backup may also have damaged older backups, so discard their
             // verification results.
             let older_findings = self.findings.range_mut(..name).map(|(_, older)| older);
             older_findings
-                .filter(|status| matches!(status, Finding::Intact { .. }))
-                .for_each(|status| *status = Finding::HasKey);
+                .filter(|status| matches!(status, BackupCheckResult::Intact { .. }))
+                .for_each(|status| *status = BackupCheckResult::HasKey);
         }
         self.findings.insert(name, finding);
     }
@@ -105,7 +111,7 @@ impl Inventory {
         self.findings.remove(&name);
     }
 
-    pub(super) fn finding(&self, name: BackupName) -> Option<&Finding> {
+    pub(super) fn finding(&self, name: BackupName) -> Option<&BackupCheckResult> {
         self.findings.get(&name)
     }
 
@@ -117,7 +123,7 @@ impl Inventory {
     /// whose last read failed come last.
     pub(super) fn unread(&self) -> Vec<BackupName> {
         let unread = self.findings.iter().filter_map(|(name, finding)| match finding {
-            Finding::Unread(last_attempt) => Some((*last_attempt, *name)),
+            BackupCheckResult::Unread(last_attempt) => Some((*last_attempt, *name)),
             _ => None,
         });
         BTreeSet::from_iter(unread).into_iter().map(|(_, name)| name).collect()
@@ -125,8 +131,9 @@ impl Inventory {
 
     /// Returns the newest backup that passed verification within `max_age`.
     pub(super) fn newest_verified(&self, max_age: Duration) -> Option<BackupName> {
-        let is_verified =
-            |status: &Finding| matches!(status, Finding::Intact { .. }) && status.is_fresh(max_age);
+        let is_verified = |status: &BackupCheckResult| {
+            matches!(status, BackupCheckResult::Intact { .. }) && status.is_fresh(max_age)
+        };
         self.findings.iter().rfind(|(_, finding)| is_verified(finding)).map(|(name, _)| *name)
     }
 
@@ -139,7 +146,7 @@ impl Inventory {
     pub(super) fn superseded(&self, verified: BackupName, keep: usize) -> Vec<BackupName> {
         let older = self.findings.range(..=verified).rev();
         let mut undamaged =
-            older.filter(|(_, finding)| !matches!(finding, Finding::Damaged { .. }));
+            older.filter(|(_, finding)| !matches!(finding, BackupCheckResult::Damaged { .. }));
         let oldest_kept = keep.checked_sub(1).and_then(|nth| undamaged.nth(nth));
 
         oldest_kept
@@ -151,8 +158,10 @@ impl Inventory {
 
     /// Returns a problem description if there are backups that this node has no key for.
     pub(super) fn missing_keys(&self) -> Option<String> {
-        let mut undecryptable =
-            self.findings.iter().filter(|(_, status)| matches!(status, Finding::NeedsKey(_)));
+        let mut undecryptable = self
+            .findings
+            .iter()
+            .filter(|(_, status)| matches!(status, BackupCheckResult::NeedsKey(_)));
         let count = undecryptable.clone().count();
         let (name, finding) = undecryptable.next_back()?;
         Some(format!("it lacks the key for {count} of the backups: {name} {finding}"))
@@ -166,12 +175,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verification_is_invalidated_by_overwrite_or_age() {
+    fn backup_no_longer_counts_as_verified_once_it_is_overwritten_or_its_check_is_too_old() {
         let name = BackupName::new(ClusterId([7; 16]), UnixMs(0));
         let mut inventory = Inventory::default();
         inventory.update([(name, "first".to_owned())].into());
-        inventory
-            .record(name, Finding::Intact { checked_at: Instant::now(), with_current_key: true });
+        inventory.record(
+            name,
+            BackupCheckResult::Intact { checked_at: Instant::now(), with_current_key: true },
+        );
         assert_eq!(inventory.newest_verified(Duration::ZERO), None);
 
         // The verification stays valid only while the listed version is unchanged.
@@ -182,12 +193,12 @@ mod tests {
     }
 
     #[test]
-    fn damaged_and_newer_backups_do_not_count_towards_retention() {
+    fn backup_keep_counts_neither_damaged_backups_nor_those_newer_than_the_verified_one() {
         let name = |second: u64| BackupName::new(ClusterId([7; 16]), UnixMs(second * 1_000));
         let mut inventory = Inventory::default();
         inventory.update((1..=7).map(|second| (name(second), String::new())).collect());
         for second in [3, 4] {
-            inventory.record(name(second), Finding::damaged(String::new()));
+            inventory.record(name(second), BackupCheckResult::damaged(String::new()));
         }
 
         assert_eq!(inventory.superseded(name(5), 1), [1, 2, 3, 4].map(name));

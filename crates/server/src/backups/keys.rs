@@ -3,10 +3,12 @@
 
 use std::path::Path;
 
-use jeton_storage::encrypted_backup::{KeyId, SealedError, check_passphrase, has_encryption_magic};
+use jeton_storage::encrypted_backup::{
+    EncryptedFileError, KeyId, check_passphrase, has_encryption_magic,
+};
 use tokio::time::Instant;
 
-use super::inventory::Finding;
+use super::inventory::BackupCheckResult;
 use super::offline::{self, OperatorKeys, Passphrase, VerifiedBackup};
 use super::passphrase::TypedPassphrase;
 use super::{BackupError, to_backup_error};
@@ -26,7 +28,7 @@ impl BackupKeys {
 
     /// Finds the key for the backup with this header. Returns `None` if the backup is not
     /// encrypted.
-    pub(super) fn find_key(&self, header: &[u8]) -> Result<Option<&Passphrase>, Finding> {
+    pub(super) fn find_key(&self, header: &[u8]) -> Result<Option<&Passphrase>, BackupCheckResult> {
         if !has_encryption_magic(header) {
             return Ok(None);
         }
@@ -34,12 +36,12 @@ impl BackupKeys {
         for key in self.passphrase.forms().chain(self.node_keys.all().map(AsRef::as_ref)) {
             match check_passphrase(header, key) {
                 Ok(()) => return Ok(Some(key)),
-                Err(SealedError::Passphrase) => {}
-                Err(damage) => return Err(Finding::damaged(to_backup_error(damage))),
+                Err(EncryptedFileError::Passphrase) => {}
+                Err(damage) => return Err(BackupCheckResult::damaged(to_backup_error(damage))),
             }
         }
 
-        Err(Finding::NeedsKey(KeyId::from_header(header)))
+        Err(BackupCheckResult::NeedsKey(KeyId::from_header(header)))
     }
 
     /// Verifies a backup by reading every row. A backup whose content fails the `is_expected` check
@@ -49,19 +51,23 @@ impl BackupKeys {
         file: &Path,
         header: &[u8],
         is_expected: impl Fn(&VerifiedBackup) -> bool,
-    ) -> Result<Finding, BackupError> {
+    ) -> Result<BackupCheckResult, BackupError> {
         let key = match self.find_key(header) {
             Ok(key) => key,
             Err(finding) => return Ok(finding),
         };
 
         match offline::verify(file, key) {
-            Ok(verified) if is_expected(&verified) => Ok(Finding::Intact {
+            Ok(verified) if is_expected(&verified) => Ok(BackupCheckResult::Intact {
                 checked_at: Instant::now(),
                 with_current_key: key == self.current(),
             }),
-            Ok(_) => Ok(Finding::damaged("it has the content of another backup".to_owned())),
-            Err(error) if error.is_permanent() => Ok(Finding::damaged(to_backup_error(error))),
+            Ok(_) => {
+                Ok(BackupCheckResult::damaged("it has the content of another backup".to_owned()))
+            }
+            Err(error) if error.is_permanent() => {
+                Ok(BackupCheckResult::damaged(to_backup_error(error)))
+            }
             Err(error) => Err(to_backup_error(error)),
         }
     }

@@ -4,8 +4,9 @@
 //! This module re-exports them for programs that depend only on the server crate.
 
 pub use jeton_raft::offline::{
-    BackupDownload, BackupPipe, OfflineError, OperatorKeys, Passphrase, RecoveryReport, Restore,
-    RestoreReport, TenantRecords, VerifiedBackup, recover, restore, verify, with_keys,
+    BackupDownload, BackupPipe, OfflineError, OperatorKeys, Passphrase, RecoveryReport,
+    RestoreOptions, RestoreReport, TenantRecords, VerifiedBackup, recover, restore, verify,
+    with_keys,
 };
 
 /// Reads the contents of a node's directory.

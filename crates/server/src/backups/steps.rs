@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn step_times_out_only_if_it_is_slow_for_its_size() {
+    async fn timeout_of_a_backup_transfer_grows_with_its_size() {
         let steps = StepRunner::new(Arc::default());
         let problem = || {
             steps.metrics.backup_troubles.lock().first().map(|trouble| trouble.description.clone())

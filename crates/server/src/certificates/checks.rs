@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn expiry_warning_starts_in_last_tenth_of_lifetime_capped_at_two_weeks() {
+    fn certificate_expiry_warning_starts_at_90_percent_of_lifetime_at_most_two_weeks_ahead() {
         let kind = |days, now: u64| {
             check_expiry("peer_tls", &certificate(days), UnixMs(now * 1_000))
                 .map(|trouble| trouble.kind)

@@ -21,7 +21,7 @@ use crate::port::web_pages;
 /// A validation error in one setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key} {problem}")]
-pub struct Fault {
+pub struct InvalidSetting {
     /// The name of the setting.
     pub key: &'static str,
     /// A description of the error and how to fix it.
@@ -30,11 +30,11 @@ pub struct Fault {
 
 /// Collects validation errors, so that all of them can be reported at once.
 #[derive(Default)]
-pub(super) struct ValidationErrors(Vec<Fault>);
+pub(super) struct ValidationErrors(Vec<InvalidSetting>);
 
 impl ValidationErrors {
     pub(super) fn add(&mut self, key: &'static str, problem: impl Into<String>) {
-        self.0.push(Fault { key, problem: problem.into() });
+        self.0.push(InvalidSetting { key, problem: problem.into() });
     }
 
     fn add_all(&mut self, key: &'static str, problems: impl IntoIterator<Item = String>) {

@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn background_process_of_a_key_command_is_not_awaited() {
+    async fn loading_a_key_does_not_wait_for_background_processes_that_its_command_starts() {
         let dir = tempfile::tempdir().unwrap();
         // This background process keeps stdout open until the directory is removed.
         let agent = format!("while [ -d {} ]; do sleep 0.1; done &", dir.path().display());

@@ -18,7 +18,7 @@ pub struct ConfigReport {
 
 /// The effective value of a setting, and its origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Source {
+pub struct SettingWithOrigin {
     /// The name of the setting.
     pub key: &'static str,
     /// The value as TOML, with secret hashes redacted.
@@ -58,7 +58,7 @@ impl ConfigReport {
 
     /// Returns all settings with their origins, in file order.
     #[must_use]
-    pub fn sources(&self) -> Vec<Source> {
+    pub fn sources(&self) -> Vec<SettingWithOrigin> {
         let effective = self.config.clone().with_timers_set();
         let sources = KEYS.iter().map(|key| {
             let origins = self.assignments.iter().filter(|(name, _)| *name == key.name);
@@ -71,7 +71,7 @@ impl ConfigReport {
                 "gateway_clients" => super::gateway::without_hashes(&self.config.gateway_clients),
                 name => effective.shown(name).unwrap_or_default(),
             };
-            Source { key: key.name, value, origin, overruled }
+            SettingWithOrigin { key: key.name, value, origin, overruled }
         });
         sources.collect()
     }

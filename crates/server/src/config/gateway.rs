@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_entries_are_reported_without_their_values() {
+    fn errors_for_invalid_oauth_client_entries_do_not_reveal_the_configured_values() {
         for (text, expected) in [
             ("[{ id = \"a\", tenant = \"t\", kind = \"app\" }]", "not \"resource_server\""),
             ("[{ id = \"a\", tenant = \"t\", kind = \"resource_server\" }]", "without an audience"),
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_clients_are_refused() {
+    fn oauth_clients_that_cannot_be_told_apart_are_a_configuration_error() {
         let entry = |id: &str, tenant: &str, hash: &str| {
             format!(
                 "{{ id = \"{id}\", tenant = \"{tenant}\", secret_sha256 = \"{hash}\", \

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use jeton_server_base::files::text::{self, TextError};
 
-use super::check::Fault;
+use super::check::InvalidSetting;
 use super::environment::value_problem;
 use super::explain::ConfigReport;
 use super::{Config, KEYS, SettingError};
@@ -73,7 +73,7 @@ pub enum ConfigError {
     #[error("the configuration is invalid: {}", format_faults(faults))]
     Invalid {
         /// All validation errors. Never empty.
-        faults: Vec<Fault>,
+        faults: Vec<InvalidSetting>,
     },
 }
 
@@ -99,8 +99,8 @@ impl fmt::Display for Origin {
     }
 }
 
-fn format_faults(faults: &[Fault]) -> String {
-    faults.iter().map(Fault::to_string).collect::<Vec<_>>().join("; ")
+fn format_faults(faults: &[InvalidSetting]) -> String {
+    faults.iter().map(InvalidSetting::to_string).collect::<Vec<_>>().join("; ")
 }
 
 /// Suggests the closest known key, or else the command that lists all keys.

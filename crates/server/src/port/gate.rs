@@ -28,7 +28,7 @@ use jeton_server_api::grpc::in_process::{LocalService, ResponseFuture};
 use jeton_server_api::http::json::ReceivedAt;
 use jeton_server_base::access::{self, Access, CATCH_UP_TIMEOUT, Caller};
 use jeton_server_base::calls::{deadline, failures};
-use jeton_server_base::connections::limit::{self, ConnectionSlot, Remote};
+use jeton_server_base::connections::limit::{self, ConnectionSlot, RemoteEndpoint};
 use jeton_server_base::connections::proxies::TrustedProxies;
 use jeton_server_base::resources::unread_responses::{self, UnreadResponses};
 use jeton_wire::Failure;
@@ -118,7 +118,7 @@ impl Gate {
 
     /// Returns the remote party that sent the request. This is determined per request, because a
     /// proxy may forward several callers' requests on one connection.
-    fn remote(&self, slot: &ConnectionSlot, headers: &HeaderMap) -> Arc<Remote> {
+    fn remote(&self, slot: &ConnectionSlot, headers: &HeaderMap) -> Arc<RemoteEndpoint> {
         let remote = &slot.remote;
         let caller = remote.is_trusted_proxy.then(|| self.proxies.caller(headers)).flatten();
         caller.map_or_else(|| Arc::clone(remote), |caller| Arc::new(remote.forwarded_for(caller)))

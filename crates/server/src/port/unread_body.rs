@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn refusal_waits_for_the_body_up_to_a_timeout() {
+    async fn response_to_a_refused_request_is_delayed_until_its_body_arrives_or_times_out() {
         for delay in [DISCARD_TIMEOUT / 5, DISCARD_TIMEOUT * 5] {
             let body = StreamBody::new(stream::once(async move {
                 sleep(delay).await;

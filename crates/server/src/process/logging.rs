@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn openraft_noise_is_filtered_unless_requested() {
+    fn repetitive_openraft_log_lines_are_hidden_unless_the_filter_mentions_openraft() {
         for filter in ["info", "", "warn,jeton_raft=debug"] {
             let expanded = expand_filter(filter, OPENRAFT_NOISE_FILTER);
             assert!(expanded.contains("openraft::replication=error"), "{expanded}");

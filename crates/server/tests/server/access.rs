@@ -100,7 +100,7 @@ async fn batch_check_evaluates_each_access_token_separately() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn access_check_honors_the_consistency_level_and_reports_its_age() {
+async fn access_check_uses_the_requested_consistency_and_reports_the_age_of_its_data() {
     let rig = Rig::start().await;
     let position = check(&rig, vec![client_claims()]).await.read.expect("read metadata").position;
     for level in [Level::BoundedMaxAgeMs(60_000), Level::AtLeastPosition(position)] {

@@ -336,7 +336,7 @@ async fn every_endpoint_audits_revocations_and_refused_callers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_endpoint_refuses_while_a_required_audit_log_fails() {
+async fn every_endpoint_refuses_revocations_while_a_required_audit_log_is_unwritable() {
     let (rig, login) = start_node(|config| {
         config.audit_log = "/dev/full".into();
         config.audit_log_required = true;
@@ -441,7 +441,7 @@ async fn every_endpoint_refuses_a_tenant_over_its_rate_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_endpoint_refuses_while_the_node_drains() {
+async fn every_endpoint_refuses_new_calls_during_graceful_shutdown() {
     let (mut rig, login) = start_node(|config| config.drain_ms = 60_000).await;
     let caller = Caller::allowed();
     let mut redis = caller.redis(&rig).await;

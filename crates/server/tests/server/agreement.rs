@@ -205,7 +205,8 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn introspection_and_views_deny_tokens_that_check_access_denies() -> Result<(), Error> {
+async fn tokens_denied_by_the_access_check_are_also_denied_by_introspection_and_views()
+-> Result<(), Error> {
     let signer = Signer::new("1", Algorithm::ES256);
     let (keys, _keys_dir) = write_jwks(&[&signer], None);
     let dir = tempfile::tempdir().expect("a directory");

@@ -138,7 +138,7 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn full_audit_log_blocks_admin_calls_only_if_required() {
+async fn unwritable_audit_log_blocks_admin_calls_only_if_auditing_is_required() {
     for required in [false, true] {
         let dir = tempfile::tempdir().expect("a directory");
         let mut config = config(dir.path());

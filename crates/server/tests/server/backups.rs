@@ -31,7 +31,7 @@ async fn wait_for_metric(rig: &Rig, metric: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_makes_a_backup_restores_it_as_a_trial_and_prunes_old_ones() {
+async fn leader_writes_a_backup_verifies_it_by_a_test_restore_and_deletes_old_backups() {
     // Start the node once to learn the cluster id, which backup names contain.
     let rig = Rig::start().await;
     let cluster = jeton_core::text::hex::encode(&rig.status().await.cluster_id);
@@ -109,7 +109,7 @@ async fn backup_failure_is_reported() {
 }
 
 #[tokio::test]
-async fn blocked_passphrase_read_is_reported_and_backups_recover() {
+async fn hanging_read_of_backup_passphrase_is_reported_and_the_backup_is_retried() {
     let dir = tempfile::tempdir().unwrap();
     let pipe = dir.path().join("passphrase");
     let folder = dir.path().join("backups");

@@ -25,7 +25,7 @@ async fn expect_start_error(config: jeton_server::Config) -> StartError {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn port_in_use_error_names_the_setting() {
+async fn error_for_a_port_in_use_contains_the_name_of_its_setting() {
     let occupying_listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let addr = occupying_listener.local_addr().expect("its address");
 
@@ -50,7 +50,7 @@ async fn port_in_use_error_names_the_setting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn directory_in_use_error_names_the_path() {
+async fn error_for_a_data_directory_in_use_contains_its_path() {
     let rig = Rig::start().await;
     let error = expect_start_error(config(rig.dir.path())).await;
     let message = error_chain(&error);

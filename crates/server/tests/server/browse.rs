@@ -64,7 +64,7 @@ async fn logins_are_listed_newest_first_and_subjects_are_found_by_prefix() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn theft_event_names_its_subject_until_erasure() {
+async fn token_theft_event_shows_its_subject_until_that_subject_is_erased() {
     let rig = Rig::start().await;
     let token = log_in(&rig, "alice", "app").await;
 

@@ -75,7 +75,7 @@ fn environment_overrides_the_file_and_flags_override_both() {
 }
 
 #[test]
-fn unknown_key_error_names_its_origin_and_suggests_a_key() {
+fn error_for_unknown_setting_reports_its_source_and_suggests_a_similar_name() {
     let message = load_error(&layers_with_file("heartbeet_ms = 20"));
     assert!(
         message.contains("unknown key `heartbeet_ms` in the file /etc/jeton.toml"),
@@ -140,7 +140,7 @@ fn an_error_in_the_toml_names_its_line() {
 }
 
 #[test]
-fn unreadable_file_error_names_the_path() {
+fn error_for_an_unreadable_config_file_contains_its_path() {
     let missing = PathBuf::from("/nonexistent/jeton.toml");
     let error = Layers::default().with_file(&missing).expect_err("no such file");
     assert!(error.to_string().contains("/nonexistent/jeton.toml"), "{error}");
@@ -213,7 +213,7 @@ fn valid_three_node_configuration_is_accepted() {
 }
 
 #[test]
-fn join_accepts_one_dns_name_for_all_nodes() {
+fn join_setting_accepts_a_single_dns_name_that_stands_for_all_nodes() {
     for name in ["jeton:7402", "dns+srv://_peer._tcp.jeton"] {
         let text = format!("bootstrap_expect = 3\njoin = [\"{name}\"]\n");
         assert_eq!(layers_with_file(&text).load().expect("valid settings").join, [name]);

@@ -73,7 +73,7 @@ async fn node_at_its_connection_limit_stays_ready_and_reports_the_problem() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_connection_gets_the_next_free_slot() {
+async fn call_beyond_the_connection_limit_is_served_once_another_connection_closes() {
     let rig = start_server(2).await;
     let idle = idle_client(&rig).await;
     let addr = rig.addr;

@@ -175,7 +175,7 @@ async fn reconnecting_client_resumes_after_its_last_event_id() {
 /// Follows the recipe in `docs/reference/http.md`: a read returns a position that covers all
 /// acknowledged writes, and the client waits until the stream reaches it.
 #[tokio::test(flavor = "multi_thread")]
-async fn stream_reaches_the_position_of_an_earlier_read() {
+async fn event_stream_catches_up_to_the_position_that_a_read_returned() {
     let rig = Rig::start().await;
     let mut source = EventSource::open(&rig, "tenant=acme", None).await;
     let revoked = revoke_subject(&rig, "alice", 20).await;
@@ -231,7 +231,7 @@ async fn stream_can_start_with_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unusable_cursor_gets_a_compacted_event_that_clears_the_id() {
+async fn resuming_from_an_expired_or_foreign_cursor_resets_the_clients_last_event_id() {
     let rig = Rig::start().await;
     let mut source = EventSource::open(&rig, "tenant=acme", None).await;
     let id = source.next().await.id.expect("an id");
@@ -278,7 +278,7 @@ async fn unusable_cursor_gets_a_compacted_event_that_clears_the_id() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stale_cursor_in_the_url_is_reported_once() {
+async fn stale_cursor_in_the_url_is_reported_and_then_overridden_by_last_event_id() {
     let rig = Rig::start().await;
     let position = revoke_subject(&rig, "alice", 20).await;
     let query = format!("tenant=acme&from={}.1.1", "09".repeat(16));
@@ -297,7 +297,7 @@ async fn stale_cursor_in_the_url_is_reported_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn temporary_failure_is_sent_as_an_end_event() {
+async fn event_stream_sends_an_end_event_if_the_cluster_has_no_majority() {
     let mut rigs = crate::clusters::start_cluster_with(|config| config).await;
     rigs[0].create_tenant().await;
 

@@ -39,13 +39,13 @@ fn response_file(name: &str) -> PathBuf {
 }
 
 #[test]
-fn every_operation_is_described() {
+fn every_operation_has_a_description_in_the_api_reference() {
     let errors = reference::validation_errors();
     assert!(errors.is_empty(), "\n{}\n", errors.join("\n"));
 }
 
 #[test]
-fn generated_pages_are_up_to_date() {
+fn generated_api_reference_pages_are_up_to_date() {
     let pages = reference::pages(&|name| std::fs::read_to_string(response_file(name)).ok());
     let folder = root().join("docs/reference/operations");
     for (name, page) in &pages {
@@ -68,7 +68,7 @@ fn generated_pages_are_up_to_date() {
 /// Checks that the replies in the API reference are exactly the replies that occur in the state
 /// machine's transcript tests.
 #[test]
-fn transcripts_show_every_reply_of_every_operation() {
+fn every_documented_reply_occurs_in_a_transcript_test_and_vice_versa() {
     let path = root().join("crates/core/tests/shown.txt");
     let shown = std::fs::read_to_string(path).expect("the transcript tests write this file");
     let differences = reference::coverage::coverage_mismatches(&shown);
@@ -76,7 +76,7 @@ fn transcripts_show_every_reply_of_every_operation() {
 }
 
 #[test]
-fn pages_list_replies_in_order_of_precedence() {
+fn api_reference_lists_possible_replies_in_the_order_in_which_they_are_checked() {
     let path = root().join("crates/core/tests/order.txt");
     let order = std::fs::read_to_string(path).expect("the precedence tests write this file");
     let misplaced = reference::coverage::order_mismatches(&order);
@@ -84,7 +84,7 @@ fn pages_list_replies_in_order_of_precedence() {
 }
 
 #[test]
-fn referenced_transcripts_guides_and_operations_exist() {
+fn transcripts_guides_and_operations_linked_from_the_api_reference_exist() {
     let known: Vec<String> =
         reference::operations().into_iter().map(|operation| operation.name).collect();
     for operation in reference::operations() {
@@ -143,7 +143,7 @@ fn client_function_names() -> BTreeSet<String> {
 }
 
 #[test]
-fn referenced_client_functions_exist() {
+fn client_functions_named_in_the_api_reference_exist() {
     let functions = client_function_names();
     let mut count = 0;
     for operation in reference::operations() {

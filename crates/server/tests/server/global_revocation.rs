@@ -62,7 +62,7 @@ fn unique_id() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bearer_key_needs_the_role_even_without_access_control() {
+async fn global_revocation_checks_the_api_keys_role_even_if_access_control_is_off() {
     let rig = start(|_| {}).await;
     let role = admin::Grant { role: admin::Role::AuthServer.into(), tenant: "acme".to_owned() };
     let key_with_role = create_api_identity(&rig, "web", 1, vec![role]).await;
@@ -101,7 +101,7 @@ async fn logout_is_idempotent_and_succeeds_without_sessions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn single_provider_needs_no_setting_and_logs_out_only_its_own_users() {
+async fn sole_identity_provider_can_log_out_only_its_own_users_without_extra_settings() {
     let okta = Signer::new("1", Algorithm::ES256);
     let (keys, _keys_dir) = write_jwks(&[&okta], None);
     let apps = ["okta", "second-app"].map(|id| signing_client(id, &keys[0].file));
@@ -135,7 +135,7 @@ async fn single_provider_needs_no_setting_and_logs_out_only_its_own_users() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn subject_issuers_selects_between_two_providers() {
+async fn with_two_identity_providers_only_the_configured_issuer_can_log_users_out() {
     let [okta, other] = ["1", "2"].map(|id| Signer::new(id, Algorithm::ES256));
     let files = [&okta, &other].map(|signer| write_jwks(&[signer], None));
     let trusted = SubjectIssuer { tenant: "acme".to_owned(), issuer: OKTA.to_owned() };

@@ -28,9 +28,9 @@ const VALID_REQUESTS: [&str; 4] = [
 ];
 
 /// A deterministic linear congruential generator (Knuth's MMIX).
-struct Lcg(u64);
+struct SeededRandom(u64);
 
-impl Lcg {
+impl SeededRandom {
     fn next_below(&mut self, bound: usize) -> usize {
         self.0 =
             self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -39,7 +39,7 @@ impl Lcg {
 }
 
 /// Corrupts a request by changing, removing or duplicating random bytes.
-fn corrupt(request: &str, rng: &mut Lcg) -> Vec<u8> {
+fn corrupt(request: &str, rng: &mut SeededRandom) -> Vec<u8> {
     let mut bytes = request.as_bytes().to_vec();
     for _ in 0..=rng.next_below(4) {
         let offset = rng.next_below(bytes.len());
@@ -63,7 +63,7 @@ fn corrupt(request: &str, rng: &mut Lcg) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_survives_corrupted_requests() {
     let rig = Rig::start().await;
-    let mut rng = Lcg(7);
+    let mut rng = SeededRandom(7);
     let mut responses = 0;
 
     for number in 0..REQUEST_COUNT {

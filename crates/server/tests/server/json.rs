@@ -103,7 +103,7 @@ async fn revocation_over_json_is_visible_over_grpc() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn empty_criterion_revokes_nothing() {
+async fn revocation_with_an_empty_subject_is_rejected_and_revokes_nothing() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
     let request = json!({ "id": "CQkJCQkJCQkJCQkJCQkJCQ==" });
@@ -198,7 +198,7 @@ async fn batched_operations_get_independent_results() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn http2_without_grpc_is_served_on_the_same_connection() {
+async fn one_http2_connection_serves_both_grpc_and_plain_http_requests() {
     let rig = Rig::start().await;
     let mut channel = rig.channel.clone();
     let request = http::Request::get("/livez").body(Body::empty()).expect("a request");

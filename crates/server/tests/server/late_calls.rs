@@ -71,7 +71,7 @@ fn assert_expired(failure: &Failure, grpc_timeout: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn expired_mutation_is_refused_and_changes_nothing() {
+async fn write_that_arrives_after_its_deadline_is_refused_and_changes_nothing() {
     let rig = Rig::start().await;
     let mut http2 = connect(&rig).await;
     let before = rig.status().await;
@@ -118,7 +118,7 @@ async fn expired_mutation_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn expired_call_is_refused_before_its_body_arrives() {
+async fn call_past_its_deadline_is_refused_without_waiting_for_its_body() {
     let rig = Rig::start().await;
     let mut http2 = connect(&rig).await;
     let (pending, _open) =
@@ -128,7 +128,7 @@ async fn expired_call_is_refused_before_its_body_arrives() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn expired_read_is_refused() {
+async fn read_that_arrives_after_its_deadline_is_refused() {
     let rig = Rig::start().await;
     let mut http2 = connect(&rig).await;
     let get =

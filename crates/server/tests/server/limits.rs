@@ -21,7 +21,7 @@ async fn start_with_limits(limits: &str) -> Rig {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rate_limited_caller_can_still_revoke() {
+async fn caller_over_its_rate_limit_can_still_revoke_tokens() {
     let rig = start_with_limits("[{ identity = \"*\", per_second = 3 }]").await;
 
     let started = Instant::now();
@@ -62,7 +62,7 @@ async fn rate_limited_caller_can_still_revoke() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn signal_receivers_count_towards_the_tenant_rate_limit() {
+async fn requests_of_shared_signals_receivers_count_towards_the_tenant_rate_limit() {
     let rig = start_with_limits(&format!("[{{ tenant = \"{TENANT}\", per_second = 1 }}]")).await;
     let get_status = async || {
         let path = format!("/t/{TENANT}/ssf/stream");

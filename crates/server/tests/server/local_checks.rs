@@ -40,7 +40,7 @@ async fn wait_until_local<F: Future>(rig: &Rig, call: impl Fn() -> F) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_active_logins_far_from_expiry_are_checked_locally() {
+async fn node_checks_a_login_from_local_state_only_if_it_is_active_and_far_from_expiry() {
     let rig = start().await;
     call_ok(&rig, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;
     let call = |path, mut body: Value| {
@@ -83,7 +83,7 @@ async fn only_active_logins_far_from_expiry_are_checked_locally() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn introspection_enables_local_checks_for_reference_tokens() {
+async fn introspection_of_reference_token_is_served_from_local_state_if_local_checks_are_on() {
     let rig = start().await;
     let token = "at-3f1c8a52b7d94e60a1c5d2e8";
     call_ok(&rig, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;
@@ -98,7 +98,7 @@ async fn introspection_enables_local_checks_for_reference_tokens() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revocation_applies_but_is_unconfirmed_if_a_member_is_unreachable() {
+async fn revocation_takes_effect_but_is_not_confirmed_while_a_member_is_unreachable() {
     let signer = Signer::new("1", Algorithm::ES256);
     let (rig, _keys) = signed::start(&[&signer]).await;
     call_ok(&rig, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;

@@ -164,7 +164,7 @@ async fn disconnected_waiter_is_skipped_and_a_retry_keeps_its_queue_position() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn grant_to_a_disconnected_waiter_passes_to_the_next_waiter() {
+async fn lock_granted_to_a_disconnected_waiter_is_passed_to_the_next_waiter() {
     let rig = Rig::start().await;
     let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let disconnected = spawn_waiter(&rig, 2, 1).await;
@@ -181,7 +181,7 @@ async fn grant_to_a_disconnected_waiter_passes_to_the_next_waiter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_acquire_does_not_block_its_pipeline() {
+async fn operation_that_waits_for_a_lock_does_not_block_others_in_its_pipeline() {
     let rig = Rig::start().await;
     let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let mut pipeline = Pipeline::open(&rig).await;
@@ -212,7 +212,7 @@ async fn waiting_acquire_does_not_block_its_pipeline() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiters_get_unavailable_on_shutdown() {
+async fn callers_waiting_for_a_lock_get_an_unavailable_error_when_the_node_shuts_down() {
     let mut rig = Rig::start().await;
     expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let waiting = spawn_waiter(&rig, 2, 1).await;
@@ -247,7 +247,7 @@ async fn publish(rig: &Rig, number: u8, fence: u64, release: bool) -> Option<v1:
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn published_result_reaches_all_waiters() {
+async fn result_published_by_lock_holder_reaches_all_waiting_callers() {
     let rig = Rig::start().await;
     // `Grounded` means that there is no result and no holder. `Flying` means that a holder is still
     // working, and `Landed` carries the published result.
@@ -284,7 +284,7 @@ async fn published_result_reaches_all_waiters() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn release_without_a_result_wakes_waiters() {
+async fn callers_waiting_for_a_result_are_woken_if_the_lock_is_released_without_one() {
     let rig = Rig::start().await;
     let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let mut pipeline = Pipeline::open(&rig).await;

@@ -71,7 +71,7 @@ async fn active_login_counts_follow_revocations_and_survive_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reuse_listing_shows_the_app_release_but_no_personal_data() {
+async fn list_of_token_reuses_shows_the_app_version_but_no_personal_data() {
     let rig = Rig::start().await;
     let history = "/v1/SubjectService/GetLoginHistory";
     for (subject, release) in [("alice", "4.1"), ("bob", "4.2")] {

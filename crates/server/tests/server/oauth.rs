@@ -138,7 +138,7 @@ async fn a_client_revokes_its_own_token_and_a_retry_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_clients_token_is_refused_unless_the_client_may_revoke_any() {
+async fn revoking_another_clients_token_is_refused_without_permission_to_revoke_any_token() {
     let rig = start().await;
     let head = rig.family(1).await;
     let form = format!("token={}", token_text(&head));
@@ -442,7 +442,7 @@ async fn store_client(rig: &Rig, version: u64, secrets: &[&str]) -> Result<u64, 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stored_and_configured_clients_can_both_revoke() {
+async fn oauth_clients_from_the_cluster_and_from_the_config_file_can_both_revoke_tokens() {
     let rig = start().await;
     let first = rig.family(1).await;
     let second = rig.family(2).await;

@@ -16,7 +16,7 @@ fn committed_openapi_document_is_up_to_date() {
 }
 
 #[test]
-fn all_refs_resolve_and_all_items_have_descriptions() {
+fn openapi_document_has_no_broken_references_or_missing_descriptions() {
     fn visit(value: &Value, document: &Value, count: &mut usize) {
         if let Some(target) = value.get("$ref").and_then(Value::as_str) {
             let pointer = target.strip_prefix('#').expect("within the document");

@@ -135,7 +135,7 @@ async fn invalid_operation_does_not_fail_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_message_can_mix_consistency_levels() {
+async fn reads_in_one_pipeline_message_can_have_different_consistency_levels() {
     use v1::consistency::Level;
     let rig = Rig::start().await;
     rig.family(1).await;
@@ -153,7 +153,7 @@ async fn one_message_can_mix_consistency_levels() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn read_at_an_unreachable_position_times_out() {
+async fn read_times_out_if_it_waits_for_a_position_that_the_cluster_never_reaches() {
     let rig = Rig::start().await;
     let mut pipeline = Pipeline::open(&rig).await;
     pipeline.send(vec![blocked_read(1, 50), get_family_operation(2, None)]).await;
@@ -170,7 +170,7 @@ async fn read_at_an_unreachable_position_times_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn oversized_message_ends_the_stream_after_pending_responses() {
+async fn oversized_message_closes_the_pipeline_after_pending_responses_are_sent() {
     let rig = Rig::start().await;
     let mut pipeline = Pipeline::open(&rig).await;
     pipeline.send(vec![create_family_operation(1)]).await;

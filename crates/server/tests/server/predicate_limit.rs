@@ -52,7 +52,7 @@ async fn create_families(rig: &Rig) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revocation_waits_for_a_free_predicate_slot_until_its_deadline() {
+async fn revocation_beyond_the_limit_of_active_predicates_waits_up_to_its_deadline() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.revocation_step_rows = 1;

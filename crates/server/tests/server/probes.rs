@@ -86,7 +86,7 @@ pub async fn wait_until_not_ready(rig: &Rig) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn metrics_reflect_operations_and_are_all_documented() {
+async fn metrics_count_executed_operations_and_every_metric_is_documented() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
 

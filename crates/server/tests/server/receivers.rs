@@ -9,9 +9,9 @@ use std::time::Duration;
 use jeton_client::{ApiKey, SeededEntropy};
 use jeton_harness::caller::Call;
 use jeton_harness::pki::Pki;
-use jeton_pki::{Authority, Purpose};
+use jeton_pki::{Authority, CertificatePurpose};
 use jeton_server::config::{ClientKind, Config, GatewayClient, Reach};
-use jeton_server::offline::{self, Restore};
+use jeton_server::offline::{self, RestoreOptions};
 use jeton_tls::{Callers, ClientTls, Dialer, Files, Mode, Oldest, Port};
 use jeton_wire::pb::admin_v1 as admin;
 use jeton_wire::pb::admin_v1::access_service_client::AccessServiceClient;
@@ -405,12 +405,12 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn assertions_that_may_predate_a_restore_are_refused() {
+async fn client_assertions_that_may_have_been_issued_before_a_restore_are_refused() {
     let signer = Signer::new("1", Algorithm::ES256);
     let (rig, keys) = start_with_signer(&signer).await;
     let old_dir = rig.stop().await;
     let [dir, scratch] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-    let restore = Restore {
+    let restore = RestoreOptions {
         data_dir: dir.path().to_owned(),
         peer_addr: "127.0.0.1:0".to_owned(),
         client_addr: "127.0.0.1:0".to_owned(),
@@ -487,7 +487,7 @@ async fn revocation_endpoint_supports_client_assertions_and_cors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn client_assertion_is_validated_and_single_use_across_endpoints() {
+async fn client_assertion_is_validated_and_cannot_be_reused_at_any_endpoint() {
     let signer = Signer::new("1", Algorithm::ES256);
     let (rig, _keys_dir) = start_with_signer(&signer).await;
     let post = async |path: &str, signed: &str| {
@@ -595,7 +595,7 @@ async fn client_authenticates_with_its_tls_certificate() {
         Files { certificate, key, authorities: authorities.clone() }
     };
 
-    let node = issue(Purpose::Node, "127.0.0.1");
+    let node = issue(CertificatePurpose::Node, "127.0.0.1");
     let mut config = with_clients(config(dir.path()));
     config.client_tls = Mode::Prefer;
     config.client_tls_certificate = node.certificate;
@@ -620,8 +620,8 @@ async fn client_authenticates_with_its_tls_certificate() {
         HttpResponse::parse(&response)
     };
 
-    assert_eq!(post(issue(Purpose::Client, "web.acme.example")).await.status, 200);
-    let other = post(issue(Purpose::Client, "api.acme.example")).await;
+    assert_eq!(post(issue(CertificatePurpose::Client, "web.acme.example")).await.status, 200);
+    let other = post(issue(CertificatePurpose::Client, "api.acme.example")).await;
     assert_eq!((other.status, &other.json()["error"]), (401, &json!("invalid_client")));
     let without_certificate = request(rig.addr, "POST", REVOKE, &content, form).await;
     assert_eq!(without_certificate.status, 401, "{without_certificate:?}");

@@ -341,7 +341,7 @@ const SLIDING_WINDOW_SCRIPT: &str = "local t = redis.call('TIME') \
                      redis.call('ZADD', KEYS[1], t[1], t[1] .. '.' .. t[2]) return 1";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn time_is_unique_across_concurrent_rate_limiter_scripts() {
+async fn time_command_returns_a_different_value_to_each_concurrent_script() {
     let rig = Rig::start().await;
     let mut callers = Vec::new();
     for _ in 0..40 {
@@ -365,7 +365,7 @@ const LOCK_SCRIPT: &str = "if redis.call('MSETNX', KEYS[1], ARGV[1]) == 0 then r
                     redis.call('PEXPIRE', KEYS[1], 60000) return redis.status_reply('OK')";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scripts_that_change_nothing_write_no_entry() {
+async fn scripts_that_change_no_data_write_no_raft_log_entry() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
     assert_eq!(redis.execute(&["EVAL", LOCK_SCRIPT, "1", "lock", "me"]).await, "OK");
@@ -482,7 +482,7 @@ async fn with_access_control_the_password_is_an_api_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_read_between_pipelined_writes_keeps_its_order() {
+async fn large_read_in_a_pipeline_sees_the_write_before_it_but_not_the_write_after_it() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
     let large = "x".repeat(200_000);

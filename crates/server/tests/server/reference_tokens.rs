@@ -93,7 +93,7 @@ async fn introspection_of_a_reference_token_returns_the_claims_in_its_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reference_token_is_revoked_by_its_own_client_or_with_its_subject() {
+async fn reference_token_ends_when_its_client_revokes_it_or_its_subject_is_revoked() {
     let rig = start().await;
     store_access_token(&rig, 20, FIRST_TOKEN, alice_claims().to_string().as_bytes()).await;
     store_access_token(&rig, 21, SECOND_TOKEN, alice_claims().to_string().as_bytes()).await;
@@ -211,7 +211,7 @@ async fn resource_server_sees_only_access_tokens_for_its_audience() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn record_without_valid_claims_is_an_inactive_token() {
+async fn reference_token_is_inactive_if_its_record_has_no_valid_claims() {
     let rig = start().await;
     let expired = json!({ "client_id": CLIENT, "exp": 1_700_000_000 }).to_string();
     let without_client = json!({ "sub": "alice" }).to_string();

@@ -131,13 +131,13 @@ impl ReceivedCall {
     }
 }
 
-pub type Calls = Arc<Mutex<Vec<ReceivedCall>>>;
+pub type ReceivedCalls = Arc<Mutex<Vec<ReceivedCall>>>;
 
 /// Starts a receiver that serves calls concurrently. `respond` returns the status for each event,
 /// or `None` to leave the call hanging.
 pub async fn spawn_receiver(
     respond: impl Fn(&Value) -> Option<u16> + Send + Sync + 'static,
-) -> (String, Calls) {
+) -> (String, ReceivedCalls) {
     spawn_slow_receiver(Duration::ZERO, respond).await
 }
 
@@ -145,10 +145,10 @@ pub async fn spawn_receiver(
 async fn spawn_slow_receiver(
     delay: Duration,
     respond: impl Fn(&Value) -> Option<u16> + Send + Sync + 'static,
-) -> (String, Calls) {
+) -> (String, ReceivedCalls) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}/events", listener.local_addr().expect("an address"));
-    let calls = Calls::default();
+    let calls = ReceivedCalls::default();
     let respond = Arc::new(respond);
     let call_log = Arc::clone(&calls);
 
@@ -183,7 +183,7 @@ async fn spawn_slow_receiver(
 }
 
 /// Waits until the received calls satisfy `condition`.
-pub async fn wait_for_calls(calls: &Calls, condition: impl Fn(&[ReceivedCall]) -> bool) {
+pub async fn wait_for_calls(calls: &ReceivedCalls, condition: impl Fn(&[ReceivedCall]) -> bool) {
     let deadline = Instant::now() + TEST_TIMEOUT;
     while !condition(&calls.lock().expect("not poisoned")) {
         assert!(Instant::now() < deadline, "{:?}", calls.lock());
@@ -289,7 +289,7 @@ async fn push_failure_for_one_user_is_reported_and_retried() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_refused_event_of_a_hundred_does_not_block_the_rest() {
+async fn one_event_refused_by_the_receiver_does_not_block_the_other_99() {
     let rig = start().await;
     let refuses = |claims: &Value| claims["sub_id"]["session"]["id"] == "s7";
     let (url, calls) =
@@ -459,7 +459,7 @@ async fn create_stream(rig: &Rig, request: Value) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_receiver_finds_the_transmitter_by_its_issuer() {
+async fn receiver_discovers_the_transmitter_metadata_from_the_issuer_url() {
     let rig = start().await;
     let metadata = get(rig.addr, "/.well-known/ssf-configuration/acme").await.json();
     assert_eq!((&metadata["issuer"], &metadata["spec_version"]), (&json!(ISSUER), &json!("1_0")));
@@ -624,7 +624,7 @@ async fn refused_account_disabled_event_is_not_retried_after_account_enabled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn suspending_one_login_does_not_send_account_disabled() {
+async fn suspending_a_single_login_sends_no_account_disabled_event() {
     let rig = start().await;
     let id = create_stream(&rig, json!({})).await;
     rig.family(1).await;
@@ -668,7 +668,7 @@ async fn revoking_a_device_or_all_users_sends_back_channel_logouts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failed_logout_is_retried_after_later_logouts() {
+async fn failed_back_channel_logout_is_retried_after_newer_logouts_are_delivered() {
     let rig = start().await;
     let sid = |body: &str| {
         claims(body.strip_prefix("logout_token=").expect("a form"))["sid"]
@@ -817,7 +817,7 @@ async fn streams_can_be_created_updated_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn set_stream_changes_only_given_fields_and_refuses_invalid_values() {
+async fn updating_a_stream_changes_only_the_given_fields_and_refuses_invalid_values() {
     let rig = start().await;
     let path = "/admin/v1/SignalService/SetStream";
 
@@ -1062,7 +1062,7 @@ async fn erasure_removes_the_subject_from_an_event_but_keeps_its_jti() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn erasure_does_not_send_account_enabled() {
+async fn erasing_a_subject_sends_no_account_enabled_event() {
     let rig = start().await;
     let id = create_stream(&rig, json!({})).await;
     let suspend = json!({ "tenant": "acme", "what": { "subject": "alice" } });

@@ -137,7 +137,7 @@ async fn revocation_of_a_signed_token_applies_only_to_its_jti_and_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn token_not_signed_by_a_tenant_key_revokes_nothing() {
+async fn revoking_a_jwt_that_no_key_of_the_tenant_signed_has_no_effect() {
     let trusted_signer = Signer::new("1", Algorithm::ES384);
     let forger = Signer::new("1", Algorithm::ES384);
     let unknown_signer = Signer::new("2", Algorithm::ES384);
@@ -198,7 +198,7 @@ async fn token_with_a_trusted_key_but_another_issuer_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revoking_a_jwt_stored_as_a_reference_token_succeeds_despite_its_claims() {
+async fn client_in_the_stored_record_can_revoke_a_jwt_whose_claims_name_another_client() {
     let signer = Signer::new("1", Algorithm::ES384);
     let (rig, _keys) = start(&[&signer]).await;
 

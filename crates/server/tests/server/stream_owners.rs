@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::receivers::{create_api_identity, send_authorized};
 use crate::rig::{Rig, TEST_TIMEOUT, config};
-use crate::signals::{Calls, STREAM_PATH, spawn_receiver, start, wait_for_calls};
+use crate::signals::{ReceivedCalls, STREAM_PATH, spawn_receiver, start, wait_for_calls};
 
 /// A stream id in the format that the node generates when a receiver creates a stream itself.
 const GENERATED_STREAM_ID: &str = "00112233445566778899aabbccddeeff";
@@ -101,7 +101,7 @@ fn released_stream(id: &str, disabled: bool) -> Value {
     json!({ "tenant": "acme", "id": id, "disabled": disabled })
 }
 
-async fn wait_for_push(calls: &Calls, subject: &str) {
+async fn wait_for_push(calls: &ReceivedCalls, subject: &str) {
     wait_for_calls(calls, |calls| calls.iter().any(|call| call.claims["sub_id"]["sub"] == subject))
         .await;
 }
@@ -153,7 +153,7 @@ async fn removing_an_identity_disables_its_streams_unless_an_operator_chose_thei
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn identity_without_its_role_can_poll_only_operator_created_streams() {
+async fn receiver_that_lost_its_role_can_poll_only_streams_that_an_operator_created() {
     let fixture = Fixture::new().await;
     let id = fixture.create_stream_as_siem(json!({})).await;
     fixture.set_stream(json!({ "id": "given", "poll": true, "owner": "siem" })).await;
@@ -172,7 +172,7 @@ async fn identity_without_its_role_can_poll_only_operator_created_streams() {
 /// A stream can have an owner that has lost its role: release 0.2.0 leaves such streams behind, and
 /// so does a crash while the role is being withdrawn.
 #[tokio::test(flavor = "multi_thread")]
-async fn stream_of_an_unauthorized_owner_delivers_nothing_and_is_not_inherited() {
+async fn stream_whose_owner_lost_its_role_delivers_nothing_even_after_the_role_is_restored() {
     let fixture = Fixture::new().await;
     fixture.set_roles("siem", 1, &[]).await;
     let orphaned = fixture
@@ -222,7 +222,7 @@ async fn queued_events_are_not_pushed_after_the_owner_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn oauth_client_streams_pause_on_suspension_and_are_disabled_on_removal() {
+async fn streams_are_paused_if_their_oauth_client_is_suspended_and_disabled_if_it_is_removed() {
     let fixture = Fixture::new().await;
     let (url, calls) = spawn_receiver(|_| Some(202)).await;
     let client = json!({ "tenant": "acme", "id": "apple", "revoke": "OAUTH_REACH_OWN" });

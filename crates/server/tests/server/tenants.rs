@@ -38,7 +38,7 @@ fn version_and_settings(tenant: &admin::Tenant) -> (u64, Option<u64>, Option<u32
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retried_change_is_applied_once_despite_intervening_changes() {
+async fn retried_tenant_update_does_not_overwrite_updates_made_in_between() {
     let rig = Rig::start().await;
     let first = set_tenant(&rig, 1, None, grace_settings(1_000)).await.expect("set");
     assert_eq!(version_and_settings(&first), (2, Some(1_000), Some(16)));

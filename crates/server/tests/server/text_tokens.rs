@@ -29,7 +29,7 @@ async fn rotate(addr: SocketAddr, token: &Value) -> Value {
 /// tenant's key. After a tenant is deleted and created again, the node must use the new key. With
 /// the old key, it would derive a different id than the other nodes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tenant_with_a_reused_name_derives_families_from_its_own_key() {
+async fn recreated_tenant_derives_family_ids_from_its_new_key() {
     let rig = Rig::start().await;
     let login =
         json!({ "subject": "alice", "client": CLIENT, "mint": true, "request": { "id": KEY } });
@@ -47,7 +47,7 @@ async fn a_tenant_with_a_reused_name_derives_families_from_its_own_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retry_returns_the_same_minted_token() {
+async fn retried_request_returns_the_same_server_generated_token() {
     let rig = Rig::start().await;
     for (opaque, request_id, other_request_id) in [
         (false, "AAAAAAAAAAAAAAAAAAAAAA==", "AQAAAAAAAAAAAAAAAAAAAA=="),
@@ -88,7 +88,7 @@ async fn retry_returns_the_same_minted_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn record_supports_partial_updates_and_reads_after_consumption() {
+async fn record_can_be_partly_updated_and_can_still_be_read_after_it_is_consumed() {
     let rig = Rig::start().await;
 
     // Builds a request for the test's record, with the given additional fields.

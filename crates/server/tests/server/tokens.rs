@@ -136,7 +136,7 @@ async fn revoking_an_invalid_token_succeeds_without_side_effects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_newest_token_can_be_touched() {
+async fn receipt_can_be_confirmed_for_the_newest_token_but_not_for_a_spent_token() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
     let second = first.next(&expect_rotated(rotate(&rig, first.rotate(10)).await));

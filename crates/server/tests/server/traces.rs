@@ -43,7 +43,7 @@ async fn start_with_collector() -> (TcpListener, Rig) {
 }
 
 #[tokio::test]
-async fn sampled_call_exports_spans_for_the_call_the_log_write_and_the_apply() {
+async fn sampled_call_exports_spans_for_itself_and_for_writing_and_applying_its_log_entry() {
     let (collector, rig) = start_with_collector().await;
 
     // The collector rejects the first export with 400. The server must still send the second one.

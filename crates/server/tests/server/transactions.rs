@@ -133,7 +133,7 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forged_token_refuses_the_transaction_without_a_log_entry() {
+async fn transaction_with_a_forged_token_is_refused_without_writing_a_log_entry() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
     let before = rig.status().await.commands_applied;

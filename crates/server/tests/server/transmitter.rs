@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::receivers::{create_api_identity, send_authorized};
 use crate::rig::{Rig, config};
 use crate::signals::{
-    Calls, ISSUER, STREAM_PATH, decode_jwt_part, spawn_receiver, start, wait_for_calls,
+    ISSUER, ReceivedCalls, STREAM_PATH, decode_jwt_part, spawn_receiver, start, wait_for_calls,
 };
 use crate::signed::{Signer, write_jwks};
 use crate::web::{HttpResponse, get};
@@ -436,7 +436,7 @@ async fn verification_event_is_delivered_by_push() {
     node.rig.stop().await;
 }
 
-fn first_call_headers(calls: &Calls) -> Vec<String> {
+fn first_call_headers(calls: &ReceivedCalls) -> Vec<String> {
     let calls = calls.lock().expect("not poisoned");
     calls[0].head.lines().map(str::to_owned).collect()
 }

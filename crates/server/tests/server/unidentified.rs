@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_pki::{Authority, Purpose};
+use jeton_pki::{Authority, CertificatePurpose};
 use jeton_server::Config;
 use jeton_tls::{ClientTls, Dialer, Files, IDENTIFY_TIMEOUT, Mode};
 use jeton_wire::pb::admin_v1 as admin;
@@ -176,7 +176,7 @@ async fn authenticated_connections_cannot_exceed_the_connection_limit() {
 }
 
 #[tokio::test]
-async fn only_unauthenticated_connections_are_closed_at_the_deadline() {
+async fn authentication_timeout_closes_only_unauthenticated_connections() {
     const DAY: Duration = Duration::from_secs(86_400);
 
     // Start a node that accepts both TLS and plaintext.
@@ -195,7 +195,7 @@ async fn only_unauthenticated_connections_are_closed_at_the_deadline() {
         Files { certificate: save(name, certificate), key, authorities: authorities.clone() }
     };
     let (rig, key) = start_with_access_control(|config| {
-        let node = issue(Purpose::Node, "127.0.0.1");
+        let node = issue(CertificatePurpose::Node, "127.0.0.1");
         (config.client_tls, config.client_tls_authorities) = (Mode::Prefer, node.authorities);
         (config.client_tls_certificate, config.client_tls_key) = (node.certificate, node.key);
         config.access_operators = vec!["ops.example".to_owned()];
@@ -203,7 +203,8 @@ async fn only_unauthenticated_connections_are_closed_at_the_deadline() {
     .await;
 
     // This connection is authenticated by its client certificate.
-    let tls = Arc::new(ClientTls::new(issue(Purpose::Client, "ops.example"), None).http1());
+    let tls =
+        Arc::new(ClientTls::new(issue(CertificatePurpose::Client, "ops.example"), None).http1());
     let uri = format!("https://{}/", rig.addr).parse().expect("a URL");
     let mut mtls_connection =
         Dialer::servers(tls).call(uri).await.expect("a connection").into_inner();

@@ -109,7 +109,7 @@ fn assert_not_started(status: &tonic::Status) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_node_reports_why_it_is_not_ready_and_refuses_other_calls() {
+async fn node_without_a_cluster_reports_why_it_is_not_ready_and_refuses_other_calls() {
     let node = WaitingNode::start().await;
     assert_eq!(node.health().await, ServingStatus::NotServing);
     let status = node.status().await;

@@ -93,7 +93,7 @@ fn position(event: &v1::RevocationEvent) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_are_pushed_at_once_and_before_a_later_heartbeat_response() {
+async fn watcher_gets_each_event_immediately_and_before_the_next_heartbeat_response() {
     let rig = Rig::start().await;
     let mut watcher = try_watch(&rig, None).await.expect("watching");
     let mut other = try_watch(&rig, None).await.expect("watching");
@@ -119,7 +119,7 @@ async fn events_are_pushed_at_once_and_before_a_later_heartbeat_response() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heartbeat_response_is_marked_incomplete_until_a_predicates_events_are_sent() {
+async fn heartbeat_reports_missing_events_until_all_events_of_a_bulk_revocation_are_sent() {
     let rig = Rig::start().await;
     let mut watcher = try_watch(&rig, None).await.expect("watching");
 
@@ -190,7 +190,7 @@ async fn watch_resumes_from_a_valid_position_and_refuses_invalid_ones() {
 
 /// Starts with a request that is invalid in every way, and fixes one error at a time.
 #[tokio::test(flavor = "multi_thread")]
-async fn watch_start_errors_follow_the_documented_precedence() {
+async fn watch_request_with_several_errors_reports_them_in_the_documented_order() {
     let rig = Rig::start().await;
     let cursor = try_watch(&rig, None).await.expect("watching").started;
     let other_cluster = v1::FeedPosition {
@@ -356,7 +356,7 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_feed_read_serves_a_thousand_watchers() {
+async fn node_reads_a_revocation_once_to_send_it_to_a_thousand_watchers() {
     const WATCHERS: usize = 1_000;
     let rig = Rig::start().await;
     let mut watchers = Vec::new();

@@ -71,7 +71,7 @@ async fn cross_origin_and_dns_rebinding_requests_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn programs_proxies_and_the_console_are_served() {
+async fn origin_check_allows_non_browser_callers_reverse_proxies_and_the_console() {
     let rig = start().await;
     for (line, host, headers) in [
         // Programs other than browsers may use any host name.
@@ -131,7 +131,7 @@ async fn http_body_is_never_executed_as_redis_commands() {
 }
 
 #[test]
-fn web_origins_setting_accepts_only_origins() {
+fn web_origins_setting_rejects_values_that_are_not_valid_origins() {
     for invalid in ["*", "null", "console.example", "https://*.example", "https://a.example/path"] {
         let flags = vec![("web-origins".to_owned(), invalid.to_owned())];
         let error = Layers { flags, ..Layers::default() }.load().expect_err(invalid);

@@ -18,7 +18,7 @@ const SECTOR_BYTES: usize = 512;
 
 /// The data that a simulated crash loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Loss {
+pub enum CrashLoss {
     /// No data is lost, as when only the process is killed. Unsynced changes stay unsynced, so a
     /// later crash may still lose them.
     Nothing,
@@ -41,11 +41,11 @@ struct State {
     epoch: u64,
     inodes: Vec<Inode>,
     /// All paths as the running process sees them, including unsynced changes.
-    names: BTreeMap<PathBuf, Node>,
+    names: BTreeMap<PathBuf, DirectoryEntry>,
     /// The paths that are durable.
-    names_synced: BTreeMap<PathBuf, Node>,
+    names_synced: BTreeMap<PathBuf, DirectoryEntry>,
     /// Directory changes (creations, renames, removals) that are not durable yet, oldest first.
-    names_pending: Vec<NameChange>,
+    names_pending: Vec<DirectoryChange>,
     locks: BTreeSet<PathBuf>,
     syncs: u64,
     /// Number of fsyncs left before they start to fail; `None` if they never fail.
@@ -59,17 +59,17 @@ struct State {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Node {
+enum DirectoryEntry {
     Dir,
     /// A file, with its index in `State::inodes`.
     File(usize),
 }
 
 #[derive(Debug)]
-struct NameChange {
+struct DirectoryChange {
     dir: PathBuf,
     /// The new target of each path, or `None` if it is removed. A rename changes two paths at once.
-    names: Vec<(PathBuf, Option<Node>)>,
+    names: Vec<(PathBuf, Option<DirectoryEntry>)>,
 }
 
 #[derive(Debug, Default)]
@@ -79,11 +79,11 @@ struct Inode {
     /// The bytes that are durable.
     synced: Vec<u8>,
     /// The changes since the last fsync, oldest first.
-    pending: Vec<Change>,
+    pending: Vec<UnsyncedFileChange>,
 }
 
 #[derive(Debug)]
-enum Change {
+enum UnsyncedFileChange {
     Write { at: usize, bytes: Vec<u8> },
     SetLen(usize),
 }
@@ -110,12 +110,12 @@ impl MemDisk {
 
     /// Simulates a crash and a restart. File handles and locks from before the crash become
     /// invalid. Injected faults are cleared, but the size limit stays.
-    pub fn crash(&self, loss: Loss) {
+    pub fn crash(&self, loss: CrashLoss) {
         let state = &mut *self.state.lock();
         match loss {
-            Loss::Nothing => {}
-            Loss::Unsynced => state.lose_unsynced(|| false),
-            Loss::Some(seed) => {
+            CrashLoss::Nothing => {}
+            CrashLoss::Unsynced => state.lose_unsynced(|| false),
+            CrashLoss::Some(seed) => {
                 let mut random = Random(seed);
                 state.lose_unsynced(|| random.flip_coin());
             }
@@ -229,7 +229,7 @@ impl Disk for MemDisk {
 
         self.create_dir_all(parent(dir))?;
         if !self.exists(dir)? {
-            self.state.lock().update_names(vec![(dir.to_owned(), Some(Node::Dir))])?;
+            self.state.lock().update_names(vec![(dir.to_owned(), Some(DirectoryEntry::Dir))])?;
         }
         self.sync_dir(parent(dir))
     }
@@ -260,7 +260,7 @@ impl Disk for MemDisk {
 
         let inode = state.inodes.len();
         state.inodes.push(Inode::default());
-        state.update_names(vec![(path.to_owned(), Some(Node::File(inode)))])?;
+        state.update_names(vec![(path.to_owned(), Some(DirectoryEntry::File(inode)))])?;
         Ok(self.file_handle(inode, state.epoch))
     }
 
@@ -271,7 +271,10 @@ impl Disk for MemDisk {
         }
 
         let inode = state.find_inode(from).ok_or(io::ErrorKind::NotFound)?;
-        state.update_names(vec![(from.to_owned(), None), (to.to_owned(), Some(Node::File(inode)))])
+        state.update_names(vec![
+            (from.to_owned(), None),
+            (to.to_owned(), Some(DirectoryEntry::File(inode))),
+        ])
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -345,9 +348,9 @@ impl State {
         for inode in &mut self.inodes {
             for change in std::mem::take(&mut inode.pending) {
                 match change {
-                    Change::SetLen(len) if survives() => inode.synced.resize(len, 0),
-                    Change::SetLen(_) => {}
-                    Change::Write { at, bytes } => {
+                    UnsyncedFileChange::SetLen(len) if survives() => inode.synced.resize(len, 0),
+                    UnsyncedFileChange::SetLen(_) => {}
+                    UnsyncedFileChange::Write { at, bytes } => {
                         for (at, sector) in sectors(at, &bytes) {
                             if survives() {
                                 write(&mut inode.synced, at, sector);
@@ -362,7 +365,9 @@ impl State {
         // A path is lost if one of its parent directories was lost.
         let names = &self.names_synced;
         let is_reachable = |path: &Path| {
-            path.ancestors().skip(1).all(|dir| is_root(dir) || names.get(dir) == Some(&Node::Dir))
+            path.ancestors()
+                .skip(1)
+                .all(|dir| is_root(dir) || names.get(dir) == Some(&DirectoryEntry::Dir))
         };
         let surviving_names = names.iter().filter(|(path, _)| is_reachable(path));
         self.names = surviving_names.map(|(path, node)| (path.clone(), *node)).collect();
@@ -372,7 +377,7 @@ impl State {
     /// Returns the inode of the file at `path`, if there is one.
     fn find_inode(&self, path: &Path) -> Option<usize> {
         match self.names.get(path) {
-            Some(Node::File(inode)) => Some(*inode),
+            Some(DirectoryEntry::File(inode)) => Some(*inode),
             _ => None,
         }
     }
@@ -395,17 +400,17 @@ impl State {
     }
 
     /// Atomically adds, replaces or removes entries of one directory.
-    fn update_names(&mut self, names: Vec<(PathBuf, Option<Node>)>) -> io::Result<()> {
+    fn update_names(&mut self, names: Vec<(PathBuf, Option<DirectoryEntry>)>) -> io::Result<()> {
         let succeeds = self.count_call()?;
         let dir = names.first().map_or(Path::new(""), |(path, _)| parent(path)).to_owned();
-        let change = NameChange { dir, names };
+        let change = DirectoryChange { dir, names };
         apply_names(&mut self.names, &change);
         self.names_pending.push(change);
         if succeeds { Ok(()) } else { Err(stopped_error()) }
     }
 
     fn check_dir(&self, dir: &Path) -> io::Result<()> {
-        if is_root(dir) || self.names.get(dir) == Some(&Node::Dir) {
+        if is_root(dir) || self.names.get(dir) == Some(&DirectoryEntry::Dir) {
             return Ok(());
         }
         Err(io::Error::new(io::ErrorKind::NotFound, format!("no directory {}", dir.display())))
@@ -413,8 +418,8 @@ impl State {
 
     fn used(&self) -> u64 {
         let files = self.names.values().filter_map(|node| match node {
-            Node::File(inode) => Some(self.inodes[*inode].content.len() as u64),
-            Node::Dir => None,
+            DirectoryEntry::File(inode) => Some(self.inodes[*inode].content.len() as u64),
+            DirectoryEntry::Dir => None,
         });
         files.sum()
     }
@@ -431,15 +436,15 @@ impl MemFile {
         Ok(state)
     }
 
-    fn apply_change(&self, change: Change) -> io::Result<()> {
+    fn apply_change(&self, change: UnsyncedFileChange) -> io::Result<()> {
         let state = &mut *self.state()?;
         let succeeds = state.count_call()?;
 
         let len = state.inodes[self.inode].content.len();
         let added_bytes = match &change {
-            Change::Write { bytes, .. } if state.copies_on_write => bytes.len(),
-            Change::Write { at, bytes } => (at + bytes.len()).saturating_sub(len),
-            Change::SetLen(new) => new.saturating_sub(len),
+            UnsyncedFileChange::Write { bytes, .. } if state.copies_on_write => bytes.len(),
+            UnsyncedFileChange::Write { at, bytes } => (at + bytes.len()).saturating_sub(len),
+            UnsyncedFileChange::SetLen(new) => new.saturating_sub(len),
         };
         if let Some(bytes_max) = state.bytes_max
             && added_bytes > 0
@@ -468,7 +473,7 @@ impl DiskFile for MemFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         // An empty write never extends the file, whatever its offset.
         let at = if bytes.is_empty() { 0 } else { offset as usize };
-        self.apply_change(Change::Write { at, bytes: bytes.to_vec() })
+        self.apply_change(UnsyncedFileChange::Write { at, bytes: bytes.to_vec() })
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -494,17 +499,17 @@ impl DiskFile for MemFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.apply_change(Change::SetLen(len as usize))
+        self.apply_change(UnsyncedFileChange::SetLen(len as usize))
     }
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
         let current_len = self.len()? as usize;
         let missing = (len as usize).saturating_sub(current_len);
-        self.apply_change(Change::Write { at: current_len, bytes: vec![0; missing] })
+        self.apply_change(UnsyncedFileChange::Write { at: current_len, bytes: vec![0; missing] })
     }
 }
 
-fn apply_names(names: &mut BTreeMap<PathBuf, Node>, change: &NameChange) {
+fn apply_names(names: &mut BTreeMap<PathBuf, DirectoryEntry>, change: &DirectoryChange) {
     for (path, node) in &change.names {
         match node {
             Some(node) => names.insert(path.clone(), *node),
@@ -513,10 +518,10 @@ fn apply_names(names: &mut BTreeMap<PathBuf, Node>, change: &NameChange) {
     }
 }
 
-fn apply(content: &mut Vec<u8>, change: &Change) {
+fn apply(content: &mut Vec<u8>, change: &UnsyncedFileChange) {
     match change {
-        Change::Write { at, bytes } => write(content, *at, bytes),
-        Change::SetLen(len) => content.resize(*len, 0),
+        UnsyncedFileChange::Write { at, bytes } => write(content, *at, bytes),
+        UnsyncedFileChange::SetLen(len) => content.resize(*len, 0),
     }
 }
 

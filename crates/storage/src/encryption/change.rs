@@ -15,7 +15,7 @@ use crate::data_dir::{DataDir, KEYS, LOGINS, LOGINS_KEY, LOGINS_REKEYING};
 use crate::encrypted_backup::Passphrase;
 
 /// The progress of migrating a directory's files to the configured encryption.
-pub struct KeyChange {
+pub struct EncryptionMigration {
     dir: Arc<DataDir>,
     operator: OperatorKeys,
     keyring: Arc<Keyring>,
@@ -24,13 +24,13 @@ pub struct KeyChange {
     is_complete: AtomicBool,
 }
 
-impl fmt::Debug for KeyChange {
+impl fmt::Debug for EncryptionMigration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Change").field("outdated", &self.outdated).finish_non_exhaustive()
     }
 }
 
-impl KeyChange {
+impl EncryptionMigration {
     /// Starts to track the migration to the configured encryption, and counts the files that still
     /// need it. `keys_are_final` means that the `KEYS` file needs no further update: it holds a
     /// single data key, and marks the directory as fully encrypted.

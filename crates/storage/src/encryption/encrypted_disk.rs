@@ -26,8 +26,8 @@ use parking_lot::RwLock;
 
 use crate::disk::{Disk, DiskFile, Lock};
 use crate::encryption::{
-    FILE_HEADER_BYTES, FileCipher, FileId, KeyChange, Keyring, SEAL_BYTES, files, finish_header,
-    parse_file_id,
+    EncryptionMigration, FILE_HEADER_BYTES, FileCipher, FileId, Keyring, SEAL_BYTES, files,
+    finish_header, parse_file_id,
 };
 
 const MAGIC: [u8; 8] = *b"JETONCRY";
@@ -40,7 +40,7 @@ const SEALED_CHUNK_BYTES: usize = CHUNK_BYTES + SEAL_BYTES;
 pub struct EncryptedDisk {
     inner: Arc<dyn Disk>,
     keyring: Arc<Keyring>,
-    change: Option<KeyChange>,
+    change: Option<EncryptionMigration>,
 }
 
 impl fmt::Debug for EncryptedDisk {
@@ -56,7 +56,7 @@ impl EncryptedDisk {
         Self { inner, keyring, change: None }
     }
 
-    pub(crate) fn with_change(self, change: KeyChange) -> Self {
+    pub(crate) fn with_change(self, change: EncryptionMigration) -> Self {
         Self { change: Some(change), ..self }
     }
 
@@ -72,7 +72,7 @@ impl EncryptedDisk {
     /// Returns the progress of migrating the directory to the configured encryption. Returns `None`
     /// if this disk migrates nothing, like one from [`open_copies`](super::open_copies).
     #[must_use]
-    pub fn change(&self) -> Option<&KeyChange> {
+    pub fn change(&self) -> Option<&EncryptionMigration> {
         self.change.as_ref()
     }
 
@@ -182,7 +182,7 @@ enum Encoding {
     Empty,
     /// The file is not encrypted.
     Plaintext,
-    Encrypted(Chunks),
+    Encrypted(EncryptedChunks),
 }
 
 impl Encoding {
@@ -217,7 +217,7 @@ impl Encoding {
             rest => rest.saturating_sub(SEAL_BYTES as u64).max(1),
         };
         let len = body_len / sealed_chunk_len * CHUNK_BYTES as u64 + partial_chunk_len;
-        Ok(Self::Encrypted(Chunks {
+        Ok(Self::Encrypted(EncryptedChunks {
             id,
             cipher: keyring.cipher(&id)?,
             len,
@@ -229,7 +229,7 @@ impl Encoding {
 
 /// The chunks of an encrypted file.
 #[derive(Debug)]
-struct Chunks {
+struct EncryptedChunks {
     id: FileId,
     cipher: FileCipher,
     /// Length of the plaintext.
@@ -245,7 +245,7 @@ fn chunk_offset(chunk: u64) -> u64 {
     FILE_HEADER_BYTES as u64 + chunk * SEALED_CHUNK_BYTES as u64
 }
 
-impl Chunks {
+impl EncryptedChunks {
     /// Decrypts the plaintext range `from..to`, which must not be empty.
     fn read(&self, file: &dyn DiskFile, from: u64, to: u64) -> io::Result<Vec<u8>> {
         let chunk_bytes = CHUNK_BYTES as u64;
@@ -352,9 +352,13 @@ impl DiskFile for EncryptedFile {
         let mut encoding = self.encoding.write();
         if let Encoding::Empty = *encoding {
             *encoding = match self.keyring.new_file() {
-                Some((id, cipher)) => {
-                    Encoding::Encrypted(Chunks { id, cipher, len: 0, end: 0, partial_chunk: None })
-                }
+                Some((id, cipher)) => Encoding::Encrypted(EncryptedChunks {
+                    id,
+                    cipher,
+                    len: 0,
+                    end: 0,
+                    partial_chunk: None,
+                }),
                 None => Encoding::Plaintext,
             };
         }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::data_dir::DataDirError;
-use crate::encrypted_backup::SealedError;
+use crate::encrypted_backup::EncryptedFileError;
 
 /// Why the files of a directory can't be decrypted or encrypted.
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +50,7 @@ pub enum EncryptionError {
         /// The file with the data keys.
         file: PathBuf,
         /// The decryption error.
-        source: SealedError,
+        source: EncryptedFileError,
     },
     /// A file is in plaintext, although `KEYS` records that the directory was fully encrypted. The
     /// file may be forged.

@@ -16,7 +16,9 @@ use super::error::{EncryptionError, io_error};
 use super::keyring::DataKey;
 use crate::data_dir::{DataDir, KEYS};
 use crate::disk::{DiskFile as _, tmp_path};
-use crate::encrypted_backup::{Cost, Passphrase, SealedError, SealedFile, SealedWriter};
+use crate::encrypted_backup::{
+    DecryptingReader, EncryptedFileError, EncryptingWriter, Passphrase, ScryptCost,
+};
 
 /// The format version, stored as the first plaintext byte.
 const VERSION: u8 = 1;
@@ -53,19 +55,21 @@ impl KeysFile {
         // Try each configured key in turn.
         let file = dir.disk().open_to_read(&path).map_err(io_error("open", &path))?;
         for key in operator.all() {
-            match SealedFile::open(Arc::clone(&file), key).and_then(|file| Ok(file.read_all()?)) {
+            match DecryptingReader::open(Arc::clone(&file), key)
+                .and_then(|file| Ok(file.read_all()?))
+            {
                 Ok(content) => {
                     let keys = Self::decode(&Zeroizing::new(content));
                     // The file was decrypted and authenticated, so it is not corrupt. If it can't
                     // be decoded, a newer release must have written it.
                     let newer_format_error = || EncryptionError::Damaged {
                         file: path.clone(),
-                        source: SealedError::Newer { version: u16::from(VERSION) + 1 },
+                        source: EncryptedFileError::Newer { version: u16::from(VERSION) + 1 },
                     };
                     return Ok(Some((keys.ok_or_else(newer_format_error)?, key)));
                 }
-                Err(SealedError::Passphrase) => {}
-                Err(SealedError::Io(source)) => return Err(io_error("read", &path)(source)),
+                Err(EncryptedFileError::Passphrase) => {}
+                Err(EncryptedFileError::Io(source)) => return Err(io_error("read", &path)(source)),
                 Err(source) => return Err(EncryptionError::Damaged { file: path, source }),
             }
         }
@@ -93,7 +97,7 @@ impl KeysFile {
         &self,
         dir: &DataDir,
         wrapping_key: &Passphrase,
-        cost: Cost,
+        cost: ScryptCost,
         salt: [u8; 32],
     ) -> Result<(), EncryptionError> {
         let mut content = Zeroizing::new(vec![VERSION]);
@@ -111,7 +115,7 @@ impl KeysFile {
             let tmp = tmp_path(&path);
             let file = disk.open_or_create(&tmp)?;
             file.set_len(0)?;
-            let mut writer = SealedWriter::begin(Arc::clone(&file), wrapping_key, salt, cost)?;
+            let mut writer = EncryptingWriter::begin(Arc::clone(&file), wrapping_key, salt, cost)?;
             writer.write(&content)?;
             writer.finish()?;
             file.sync()?;

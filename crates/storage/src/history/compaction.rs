@@ -24,7 +24,7 @@ const COPY_BATCH_ENTRIES: usize = 1_024;
 
 /// A new database into which compaction copies one day's entries. It replaces the original when it
 /// is complete.
-pub(super) struct DayCopy {
+pub(super) struct CompactionCopy {
     source: DayId,
     db: Database,
     /// All entries before this key have been copied.
@@ -131,7 +131,7 @@ impl History {
                 remove_dir(&self.copy_path(day_id))?;
                 // `true` configures the database for frequent writes.
                 let db = Database::new(self.copy_path(day_id), true, self.timeout);
-                DayCopy { source: day_id, db, cursor: Vec::new(), is_compact: true }
+                CompactionCopy { source: day_id, db, cursor: Vec::new(), is_compact: true }
             }
         };
 
@@ -151,7 +151,7 @@ impl History {
     }
 
     /// Replaces a day's database with its finished copy.
-    fn install_copy(&mut self, mut copy: DayCopy) -> io::Result<()> {
+    fn install_copy(&mut self, mut copy: CompactionCopy) -> io::Result<()> {
         let day = self.path(copy.source);
         let new_path = self.copy_path(copy.source);
         let old_path = day.with_extension("old");
@@ -206,8 +206,9 @@ impl History {
     /// Abandons the running compaction and removes its partial copy, if the database that it was
     /// copying has been removed.
     pub(super) fn abandon_orphaned_copy(&mut self) {
-        let is_gone =
-            |copy: &DayCopy| RealDisk.exists(&self.path(copy.source)).is_ok_and(|exists| !exists);
+        let is_gone = |copy: &CompactionCopy| {
+            RealDisk.exists(&self.path(copy.source)).is_ok_and(|exists| !exists)
+        };
         if self.copy.as_ref().is_some_and(is_gone) {
             self.abandon_copy();
         }

@@ -53,7 +53,7 @@ fn files_are_readable_only_by_their_owner() {
 }
 
 #[test]
-fn expired_days_are_removed() {
+fn history_databases_are_removed_after_their_retention_period() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = open_history(&dir, 2);
     for day in 0..4_u8 {
@@ -120,7 +120,7 @@ fn oldest_days_are_removed_when_disk_space_is_low() {
 }
 
 #[test]
-fn transient_os_error_does_not_remove_a_day() {
+fn transient_os_error_does_not_delete_a_history_database() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = open_history(&dir, 3);
     put(&mut history, NOON, b"a0", b"0").expect("put succeeds");
@@ -140,7 +140,7 @@ fn transient_os_error_does_not_remove_a_day() {
 }
 
 #[test]
-fn rewrite_handles_more_prefixes_than_fit_in_one_batch() {
+fn history_rewrite_covers_all_key_prefixes_even_if_they_need_several_batches() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = open_history(&dir, 2);
     let keys: Vec<_> = (0..=u8::MAX).map(|index| vec![0, index]).collect();
@@ -208,7 +208,7 @@ fn database_that_times_out_is_recreated() {
 
 /// A crash may happen at any step while the history switches to a new day's database.
 #[test]
-fn crash_during_rollover_does_not_affect_other_days() {
+fn crash_while_starting_a_new_days_database_leaves_other_days_intact() {
     for step in 0..3 {
         let dir = tempfile::tempdir().expect("a directory");
         let mut history = open_history(&dir, 2);
@@ -299,7 +299,7 @@ fn history_with_erasure(dir: &TempDir) -> History {
 }
 
 #[test]
-fn compaction_purges_overwritten_values_and_skips_clean_days() {
+fn compaction_removes_overwritten_values_and_skips_databases_that_have_none() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = history_with_erasure(&dir);
 
@@ -318,7 +318,7 @@ fn compaction_purges_overwritten_values_and_skips_clean_days() {
 }
 
 #[test]
-fn writes_and_erasures_during_a_copy_are_not_lost() {
+fn writes_and_erasures_during_a_compaction_are_not_lost() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = history_with_erasure(&dir);
 
@@ -373,7 +373,7 @@ fn interrupted_compaction_keeps_live_entries_and_purges_erased_ones() {
 }
 
 #[test]
-fn day_is_removed_if_the_disk_is_too_full_to_compact_it() {
+fn history_database_is_deleted_if_the_disk_is_too_full_to_compact_it() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = history_with_erasure(&dir);
     history.bytes_to_free = Box::new(|| 1);

@@ -20,8 +20,8 @@ use super::recovery::{self, LogReport};
 use super::segment::{
     ENCRYPTED_RESERVED_BYTES, METADATA_BYTES_MAX, OWNER_BYTES_MAX, RESERVED_BYTES,
 };
-use super::spare::SegmentAllocator;
-use super::writer::{Op, Writer};
+use super::segment_allocator::SegmentAllocator;
+use super::writer::{WriteOperation, Writer};
 use super::{LogOptions, LogState, LogStats, WriteCallback, read_run, record};
 use crate::background;
 use crate::disk::Disk;
@@ -43,7 +43,7 @@ pub struct Shared {
     /// Whether the log runs in a simulation. There is no flusher thread then, and writes schedule
     /// [`Shared::run_once`] instead.
     is_simulated: bool,
-    core: Mutex<Core>,
+    core: Mutex<WriteQueueState>,
     /// Signals that a write was queued, or that the log is closing.
     queued: Condvar,
     /// Signals that a batch was synced, or that the log has failed.
@@ -55,7 +55,7 @@ pub struct Shared {
 
 /// The write queue, and the in-memory view of the log that includes the queued writes.
 #[derive(Default)]
-struct Core {
+struct WriteQueueState {
     /// The log's metadata as callers see it, including the effects of queued writes.
     metadata: LogMetadata,
     cache: Cache,
@@ -78,7 +78,7 @@ struct Core {
 }
 
 struct PendingWrite {
-    op: Op,
+    op: WriteOperation,
     ticket: u64,
     done: Option<WriteCallback>,
 }
@@ -113,12 +113,12 @@ impl Shared {
         );
         writer.rotate_if_outdated()?;
 
-        let core = Core {
+        let core = WriteQueueState {
             cache: Cache::new(recovered.metadata.next),
             metadata: recovered.metadata,
             idle: is_simulated,
             stats: LogStats { remaining_bytes: writer.remaining_bytes(), ..LogStats::default() },
-            ..Core::default()
+            ..WriteQueueState::default()
         };
         let shared = Self {
             dir: dir.to_owned(),
@@ -153,7 +153,7 @@ impl Shared {
     }
 
     /// Queues a write, and makes it visible to readers.
-    pub fn submit(self: &Arc<Self>, op: Op, done: Option<WriteCallback>) {
+    pub fn submit(self: &Arc<Self>, op: WriteOperation, done: Option<WriteCallback>) {
         let mut core = self.core.lock();
         if let Err(error) = core.accept_write(&op, self.entry_bytes_max) {
             drop(core);
@@ -211,7 +211,7 @@ impl Shared {
     }
 
     /// Queues a write, and waits until it is durable.
-    pub fn write(self: &Arc<Self>, op: Op) -> Result<(), LogError> {
+    pub fn write(self: &Arc<Self>, op: WriteOperation) -> Result<(), LogError> {
         let (sender, receiver) = mpsc::channel();
         self.submit(op, Some(Box::new(move |result| drop(sender.send(result)))));
         // A simulated task must not wait for another task, so flush the queue here.
@@ -354,7 +354,7 @@ impl Shared {
 
     /// Runs the flusher thread: writes batches until the log is closed and the queue is empty.
     fn run(&self) {
-        let _guard = StopGuard(self);
+        let _guard = FailWritesOnExit(self);
         self.write_sync_marker();
         let mut has_sync_marker = true;
         loop {
@@ -397,7 +397,7 @@ impl Shared {
             outcome = outcome.and_then(|()| writer.write(&item.op));
         }
         if let Some(committed) = committed {
-            outcome = outcome.and_then(|()| writer.write(&Op::Committed(committed)));
+            outcome = outcome.and_then(|()| writer.write(&WriteOperation::Committed(committed)));
         }
         outcome = outcome.and_then(|()| writer.sync());
 
@@ -466,9 +466,9 @@ impl Shared {
 
 /// Fails all waiting and later writes when the flusher's thread ends, even if a callback panicked.
 /// Otherwise their callers would wait forever.
-struct StopGuard<'a>(&'a Shared);
+struct FailWritesOnExit<'a>(&'a Shared);
 
-impl Drop for StopGuard<'_> {
+impl Drop for FailWritesOnExit<'_> {
     fn drop(&mut self) {
         self.0.spare.stop();
         let mut core = self.0.core.lock();
@@ -481,10 +481,14 @@ impl Drop for StopGuard<'_> {
     }
 }
 
-impl Core {
+impl WriteQueueState {
     /// Validates a write, assigns its sequence number, and applies it to the in-memory metadata and
     /// cache, so that readers see it at once.
-    fn accept_write(&mut self, op: &Op, entry_bytes_max: usize) -> Result<(), LogError> {
+    fn accept_write(
+        &mut self,
+        op: &WriteOperation,
+        entry_bytes_max: usize,
+    ) -> Result<(), LogError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
@@ -493,8 +497,8 @@ impl Core {
         }
 
         let bytes_max = match op {
-            Op::Entries { .. } => entry_bytes_max,
-            Op::Owner(_) => OWNER_BYTES_MAX,
+            WriteOperation::Entries { .. } => entry_bytes_max,
+            WriteOperation::Owner(_) => OWNER_BYTES_MAX,
             _ => METADATA_BYTES_MAX,
         };
         if let Some(bytes) = op.largest_payload().filter(|bytes| *bytes > bytes_max) {
@@ -503,23 +507,25 @@ impl Core {
 
         let ticket = self.ticket + 1;
         match op {
-            Op::Entries { first, entries } => {
+            WriteOperation::Entries { first, entries } => {
                 self.metadata.append(*first, entries.len())?;
                 self.cache.append(*first, entries, ticket);
             }
-            Op::Vote(vote) => self.metadata.vote = Some(vote.clone()),
-            Op::Committed(committed) => self.metadata.committed = Some(committed.clone()),
-            Op::Owner(owner) => self.metadata.owner = Some(owner.clone()),
-            Op::Truncate(index) => {
+            WriteOperation::Vote(vote) => self.metadata.vote = Some(vote.clone()),
+            WriteOperation::Committed(committed) => {
+                self.metadata.committed = Some(committed.clone())
+            }
+            WriteOperation::Owner(owner) => self.metadata.owner = Some(owner.clone()),
+            WriteOperation::Truncate(index) => {
                 self.metadata.truncate(*index);
                 self.cache.truncate(self.metadata.next);
                 self.truncations += 1;
             }
-            Op::Purge(index, log_id) => {
+            WriteOperation::Purge(index, log_id) => {
                 self.metadata.purge(*index, log_id.clone());
                 self.cache.purge(*index);
             }
-            Op::Seal => {}
+            WriteOperation::Seal => {}
         }
 
         self.ticket = ticket;
@@ -548,7 +554,7 @@ impl Core {
     }
 }
 
-impl Op {
+impl WriteOperation {
     fn payloads(&self) -> &[Bytes] {
         match self {
             Self::Entries { entries, .. } => entries,

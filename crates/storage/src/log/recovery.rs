@@ -27,7 +27,7 @@ use super::index::Index;
 use super::log_state::LogMetadata;
 use super::record::{self, Kind};
 use super::segment::{self, FIRST_RECORD_OFFSET, SegmentFile};
-use super::writer::Tail;
+use super::writer::ActiveSegment;
 use crate::disk::Disk;
 
 /// The result of opening a log.
@@ -61,7 +61,7 @@ pub struct TornBatch {
 pub struct RecoveredLog {
     pub index: Index,
     pub metadata: LogMetadata,
-    pub tail: Tail,
+    pub tail: ActiveSegment,
     /// The preallocated next segment and its sequence number, if one exists.
     pub blank: Option<(u64, SegmentFile)>,
     /// Sequence numbers of the segments that are no longer needed, and can be removed.
@@ -97,7 +97,7 @@ pub fn recover(disk: &dyn Disk, dir: &Path, segment_bytes: u64) -> Result<Recove
     }
     disk.sync_dir(dir).map_err(LogError::io("sync", dir))?;
 
-    let mut replay = Replay { dir: dir.to_owned(), ..Replay::default() };
+    let mut replay = SegmentReplay { dir: dir.to_owned(), ..SegmentReplay::default() };
     for sequence in sequences {
         let (file, content) = segment::open(disk, &segment::path(dir, sequence), sequence)?;
         replay.replay_segment(sequence, file, &content)?;
@@ -107,7 +107,7 @@ pub fn recover(disk: &dyn Disk, dir: &Path, segment_bytes: u64) -> Result<Recove
 
 /// The state of recovery while it reads the segments in order.
 #[derive(Default)]
-struct Replay {
+struct SegmentReplay {
     dir: PathBuf,
     index: Index,
     metadata: LogMetadata,
@@ -118,7 +118,7 @@ struct Replay {
     /// The last records read, which may not have been fsynced.
     unsynced: Option<UnsyncedTail>,
     /// The offset and segment at which the log ends; `None` until recovery has reached it.
-    tail: Option<Tail>,
+    tail: Option<ActiveSegment>,
     torn: Option<TornBatch>,
     ends_with_sync_marker: bool,
     blank: Option<(u64, SegmentFile)>,
@@ -142,7 +142,7 @@ enum SegmentEnd {
     At(usize),
 }
 
-impl Replay {
+impl SegmentReplay {
     fn replay_segment(
         &mut self,
         sequence: u64,
@@ -180,7 +180,7 @@ impl Replay {
         if let SegmentEnd::At(offset) = end {
             self.torn = self.classify_tail(sequence, content, offset)?;
             let crc = self.last_crc.unwrap_or(0);
-            self.tail = Some(Tail { sequence, file, bytes: content.len(), offset, crc });
+            self.tail = Some(ActiveSegment { sequence, file, bytes: content.len(), offset, crc });
         }
         Ok(())
     }
@@ -362,7 +362,7 @@ impl Replay {
         unsynced.file.sync().map_err(LogError::sync(&path))
     }
 
-    fn zero_torn_batch(&self, tail: &Tail) -> Result<(), LogError> {
+    fn zero_torn_batch(&self, tail: &ActiveSegment) -> Result<(), LogError> {
         let Some(TornBatch { file: path, offset, bytes }) = &self.torn else { return Ok(()) };
         let mut torn = vec![0; *bytes as usize];
         tail.file.read_exact_at(&mut torn, *offset).map_err(LogError::io("read", path))?;

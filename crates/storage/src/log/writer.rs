@@ -13,14 +13,14 @@ use super::index::Index;
 use super::log_state::LogMetadata;
 use super::record::{self, Kind};
 use super::segment::{self, FIRST_RECORD_OFFSET, SegmentFile};
-use super::spare::SegmentAllocator;
+use super::segment_allocator::SegmentAllocator;
 
 /// The page size of the kernel's page cache.
 const PAGE_BYTES: usize = 4096;
 
 /// One write requested by a caller.
 #[derive(Debug)]
-pub enum Op {
+pub enum WriteOperation {
     Entries { first: u64, entries: Vec<Bytes> },
     Vote(Bytes),
     Committed(Bytes),
@@ -32,7 +32,7 @@ pub enum Op {
 
 /// The segment that is being written, and the offset at which its records end.
 #[derive(Debug)]
-pub struct Tail {
+pub struct ActiveSegment {
     pub sequence: u64,
     pub file: SegmentFile,
     /// Size of the segment file.
@@ -45,7 +45,7 @@ pub struct Tail {
 
 pub struct Writer {
     dir: PathBuf,
-    tail: Tail,
+    tail: ActiveSegment,
     /// Buffered records that will be written at `tail.offset`.
     buffer: Vec<u8>,
     /// Everything below this offset is synced.
@@ -66,7 +66,7 @@ pub struct Writer {
 impl Writer {
     pub fn new(
         dir: PathBuf,
-        tail: Tail,
+        tail: ActiveSegment,
         metadata: LogMetadata,
         index: Arc<Mutex<Index>>,
         spare: Arc<SegmentAllocator>,
@@ -96,9 +96,9 @@ impl Writer {
     }
 
     /// Adds the records of `op` to the buffer. They are durable after [`Writer::sync`].
-    pub fn write(&mut self, op: &Op) -> Result<(), LogError> {
+    pub fn write(&mut self, op: &WriteOperation) -> Result<(), LogError> {
         match op {
-            Op::Entries { first, entries } => {
+            WriteOperation::Entries { first, entries } => {
                 for (index, entry) in (*first..).zip(entries) {
                     let offset = self.append_record(Kind::Entry, index, entry)?;
                     self.metadata.append(index, 1)?;
@@ -107,24 +107,24 @@ impl Writer {
                     offset_index.set_end(self.end() as u32);
                 }
             }
-            Op::Vote(vote) => {
+            WriteOperation::Vote(vote) => {
                 self.append_record(Kind::Vote, 0, vote)?;
                 self.metadata.vote = Some(vote.clone());
             }
-            Op::Committed(committed) => {
+            WriteOperation::Committed(committed) => {
                 self.append_record(Kind::Committed, 0, committed)?;
                 self.metadata.committed = Some(committed.clone());
             }
-            Op::Owner(owner) => {
+            WriteOperation::Owner(owner) => {
                 self.append_record(Kind::Owner, 0, owner)?;
                 self.metadata.owner = Some(owner.clone());
             }
-            Op::Truncate(index) => {
+            WriteOperation::Truncate(index) => {
                 self.append_record(Kind::Truncate, *index, &[])?;
                 self.metadata.truncate(*index);
                 self.index.lock().truncate(self.metadata.next);
             }
-            Op::Purge(index, log_id) => {
+            WriteOperation::Purge(index, log_id) => {
                 self.append_record(Kind::Purge, *index, log_id)?;
                 self.metadata.purge(*index, log_id.clone());
                 self.index.lock().purge(*index);
@@ -132,8 +132,8 @@ impl Writer {
             }
             // Stay in the current segment if the next one has not been preallocated yet. Waiting
             // for it could block all writes for as long as the disk is full.
-            Op::Seal if !self.spare.is_ready() => {}
-            Op::Seal => {
+            WriteOperation::Seal if !self.spare.is_ready() => {}
+            WriteOperation::Seal => {
                 self.rotate()?;
                 self.may_have_obsolete_segments = true;
             }
@@ -283,8 +283,13 @@ impl Writer {
 
         self.index.lock().add_segment(sequence, file.clone(), self.metadata.next);
         let crc = self.tail.crc;
-        self.tail =
-            Tail { sequence, file, bytes: bytes as usize, offset: FIRST_RECORD_OFFSET, crc };
+        self.tail = ActiveSegment {
+            sequence,
+            file,
+            bytes: bytes as usize,
+            offset: FIRST_RECORD_OFFSET,
+            crc,
+        };
         self.synced_to = FIRST_RECORD_OFFSET;
         self.spare.prepare(sequence + 1);
         self.begin_segment();

@@ -22,7 +22,7 @@ use super::base::BaseReader;
 use super::error::StateError;
 use super::files::remove;
 use super::marker::Marker;
-use super::row_file::{Head, Kind, Reader, Writer, disk_error, publish};
+use super::row_file::{FileHeader, Kind, Reader, Writer, disk_error, publish};
 use crate::disk::{Disk, DiskFile};
 
 /// Filters a row for a backup: returns the value to store, or `None` to omit the row.
@@ -92,7 +92,7 @@ pub fn write_backup(
     // Second pass: write the header and the rows.
     let opaque = header(&marker, rows)?;
     let head =
-        Head { marker: Marker { index: marker.index, rows: digest, opaque }, previous: None };
+        FileHeader { marker: Marker { index: marker.index, rows: digest, opaque }, previous: None };
     let mut writer = Writer::create(disk, path, Kind::Backup, &head)?;
     let copy_result =
         for_each_row(copy_reader, base, filter, &mut |key, value| writer.push((key, Some(value))));
@@ -140,7 +140,7 @@ pub fn convert_backup_to_base(
     path: &Path,
     marker: &Marker,
 ) -> Result<(), StateError> {
-    let head = Head { marker: marker.clone(), previous: None };
+    let head = FileHeader { marker: marker.clone(), previous: None };
     let mut writer = Writer::create(disk, path, Kind::Base, &head)?;
     while let Some(page) = reader.next_rows()? {
         for (key, value) in &page {

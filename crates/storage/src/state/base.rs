@@ -21,7 +21,7 @@ use super::frame::{Frame, FrameSummaryBuilder};
 use super::frames::{self, Frames};
 use super::marker::Marker;
 use super::redo::RedoFiles;
-use super::row_file::{BASE_FRAME_BYTES, BaseRow, Head, Kind, Reader, Writer, base_rows};
+use super::row_file::{BASE_FRAME_BYTES, BaseRow, FileHeader, Kind, Reader, Writer, base_rows};
 use crate::disk::{Disk, tmp_path};
 
 /// A base file on this node's disk.
@@ -148,7 +148,7 @@ struct BaseBuilder<'d> {
 
 impl<'d> BaseBuilder<'d> {
     fn new(disk: &'d dyn Disk, path: &Path, marker: &Marker) -> Result<Self, StateError> {
-        let head = Head { marker: marker.clone(), previous: None };
+        let head = FileHeader { marker: marker.clone(), previous: None };
         let writer = Writer::create(disk, path, Kind::Base, &head)?;
         Ok(Self {
             writer,

@@ -29,11 +29,11 @@ use super::base::BaseInfo;
 use super::directory::Directory;
 use super::error::{RowsError, StateError};
 use super::files::{base_path, index_path};
-use super::filter::Filter;
+use super::filter::BloomFilter;
 use super::frame::{Frame, FrameSummary};
 use super::frames::Frames;
 use super::marker::Marker;
-use super::row_file::{FrameLocation, Head, Kind, Reader, Writer, disk_error};
+use super::row_file::{FileHeader, FrameLocation, Kind, Reader, Writer, disk_error};
 use super::{Location, State};
 use crate::disk::check_free_space;
 
@@ -82,9 +82,9 @@ impl State {
 /// Builds the header of the index file for `base`. The header includes the base file's last frame,
 /// which contains a checksum of the whole file. An index file therefore matches only the exact base
 /// file that it was built from.
-fn index_header(base: &Reader) -> Result<Head, StateError> {
+fn index_header(base: &Reader) -> Result<FileHeader, StateError> {
     let marker = Marker { opaque: base.last_frame()?, ..base.head().marker };
-    Ok(Head { marker, previous: None })
+    Ok(FileHeader { marker, previous: None })
 }
 
 fn write(location: &Location, base: &Frames, info: &BaseInfo) -> Result<(), StateError> {
@@ -148,7 +148,8 @@ fn encode(FrameSummary { location, rows, digest, keys }: &FrameSummary) -> Vec<u
 fn decode(mut value: Bytes) -> Option<FrameSummary> {
     // The filter must consist of one or more whole 64-bit words.
     let (words @ [_, ..], []) = value.get(FIXED_BYTES..)?.as_chunks() else { return None };
-    let keys = Filter::from_words(words.iter().map(|word| u64::from_be_bytes(*word)).collect());
+    let keys =
+        BloomFilter::from_words(words.iter().map(|word| u64::from_be_bytes(*word)).collect());
 
     let offset = value.get_u64();
     let stored = value.get_u32() as usize;
@@ -171,7 +172,7 @@ mod tests {
         let hashes: Vec<_> = (0..6).map(|key| hash(&[key])).collect();
         let location = FrameLocation { offset: 1, stored: 2, raw: 3 };
         let summary =
-            FrameSummary { location, rows: 6, digest: 5, keys: Filter::from_hashes(&hashes) };
+            FrameSummary { location, rows: 6, digest: 5, keys: BloomFilter::from_hashes(&hashes) };
         let golden = "\
             00000000000000010000000200000003000000000000000600000000000000000000000000000005\
             8104a0004a000000a808581e08080000";

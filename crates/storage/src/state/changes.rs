@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn nonblocking_entry_fails_beyond_its_row_budget() {
+    fn nonblocking_apply_fails_if_the_entry_reads_too_many_rows() {
         let (state, _) = state_with_rows(StateOptions::default(), 2_000);
         let scan = |changes: &Changes, rows| {
             let found = changes.scan(&row(0).0, &row(u64::MAX).0, rows);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn nonblocking_entry_fails_if_a_row_is_only_on_disk() {
+    fn nonblocking_apply_fails_if_the_entry_reads_a_row_that_is_not_in_memory() {
         let options = StateOptions { memory_bytes: 256 << 10, ..StateOptions::default() };
         let (state, rows) = state_with_rows(options, 8_000);
         state.checkpoint(&|_| Ok(())).unwrap();

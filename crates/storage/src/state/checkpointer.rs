@@ -101,9 +101,9 @@ impl State {
 
 /// Stops the store if the checkpointer thread panics. Otherwise a writer could wait forever for a
 /// checkpoint.
-struct PanicGuard<'s>(&'s State);
+struct StopStoreOnPanic<'s>(&'s State);
 
-impl Drop for PanicGuard<'_> {
+impl Drop for StopStoreOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let error = StateError::Stopped("the checkpointer panicked".to_owned());
@@ -113,7 +113,7 @@ impl Drop for PanicGuard<'_> {
 }
 
 fn run(state: &State, sync_log: &SyncLog, stop: &AtomicBool) {
-    let _guard = PanicGuard(state);
+    let _guard = StopStoreOnPanic(state);
     let gate = &state.inner.gate;
     loop {
         gate.wait_due(IDLE_TIMEOUT);

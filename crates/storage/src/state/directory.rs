@@ -228,7 +228,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_key_belongs_to_the_last_part_that_begins_at_or_before_it(
+        fn lookup_finds_the_last_key_range_that_starts_at_or_before_the_key(
             mut edges in btree_set(key(), 1..60).prop_map(Vec::from_iter).prop_shuffle(),
             queries in vec(key(), 30),
             removed in 0_usize..40,

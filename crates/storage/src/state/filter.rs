@@ -12,7 +12,7 @@ const KEYS_PER_16_WORDS: usize = 85;
 
 /// A Bloom filter of keys, with all bits of a key in one word.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Filter {
+pub(super) struct BloomFilter {
     words: Arc<[u64]>,
 }
 
@@ -21,7 +21,7 @@ pub(super) fn hash(key: &[u8]) -> u64 {
     xxh3_64(key)
 }
 
-impl Filter {
+impl BloomFilter {
     /// Creates a filter of the keys with these hashes.
     pub(super) fn from_hashes(hashes: &[u64]) -> Self {
         let mut words = vec![0; hashes.len() * 16 / KEYS_PER_16_WORDS + 1];
@@ -64,10 +64,10 @@ mod tests {
     #[test]
     fn filter_has_no_false_negatives_and_few_false_positives() {
         let hashes = |from: u64| (from..from + 10_000).map(|key| hash(&key.to_be_bytes()));
-        let filter = Filter::from_hashes(&hashes(0).collect::<Vec<_>>());
+        let filter = BloomFilter::from_hashes(&hashes(0).collect::<Vec<_>>());
         assert!(hashes(0).all(|hash| filter.may_contain(hash)));
         let false_positives = hashes(10_000).filter(|hash| filter.may_contain(*hash)).count();
         assert!(false_positives < 500, "{false_positives} false positives in 10,000 lookups");
-        assert!(!Filter::default().may_contain(7));
+        assert!(!BloomFilter::default().may_contain(7));
     }
 }

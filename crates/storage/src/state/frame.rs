@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{COLD_KINDS, PINNED_END};
 
-use super::filter::{Filter, hash};
+use super::filter::{BloomFilter, hash};
 use super::row_file::{BASE_FRAME_BYTES, FrameLocation};
 
 /// A frame with at most this many rows is never split, however large the rows are.
@@ -26,7 +26,7 @@ pub(super) struct FrameSummary {
     /// The wrapping sum of the digests of the frame's rows.
     pub(super) digest: u128,
     /// A probabilistic filter of the frame's keys. It lets most reads of absent keys skip the disk.
-    pub(super) keys: Filter,
+    pub(super) keys: BloomFilter,
 }
 
 impl FrameSummary {
@@ -69,7 +69,7 @@ impl FrameSummaryBuilder {
     /// Returns `None` if no rows were added.
     pub(super) fn finish(&mut self, location: FrameLocation) -> Option<(Box<[u8]>, FrameSummary)> {
         let rows = self.hashes.len() as u64;
-        let keys = Filter::from_hashes(&self.hashes);
+        let keys = BloomFilter::from_hashes(&self.hashes);
         self.hashes.clear();
         let digest = std::mem::take(&mut self.digest);
         Some((self.first_key.take()?, FrameSummary { location, rows, digest, keys }))
@@ -79,7 +79,7 @@ impl FrameSummaryBuilder {
 /// Whether the in-memory table holds all rows in the key range of one frame (block of rows) of the
 /// base file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Presence {
+pub(super) enum FrameCacheState {
     /// The initial state: the frame has been neither loaded nor evicted. Rows in its key range that
     /// were loaded from the previous base file are still in memory.
     New,
@@ -99,19 +99,19 @@ pub(super) struct Frame {
 
 impl Frame {
     pub(super) fn new(summary: FrameSummary) -> Self {
-        Self { summary, presence: AtomicU8::new(Presence::New as u8) }
+        Self { summary, presence: AtomicU8::new(FrameCacheState::New as u8) }
     }
 
-    pub(super) fn presence(&self) -> Presence {
-        let variants = [Presence::New, Presence::Loaded, Presence::Unloaded];
+    pub(super) fn presence(&self) -> FrameCacheState {
+        let variants = [FrameCacheState::New, FrameCacheState::Loaded, FrameCacheState::Unloaded];
         variants[usize::from(self.presence.load(Ordering::Relaxed))]
     }
 
-    pub(super) fn set_presence(&self, presence: Presence) {
+    pub(super) fn set_presence(&self, presence: FrameCacheState) {
         self.presence.store(presence as u8, Ordering::Relaxed);
     }
 
     pub(super) fn is_loaded(&self) -> bool {
-        self.presence() == Presence::Loaded
+        self.presence() == FrameCacheState::Loaded
     }
 }

@@ -15,17 +15,17 @@ const GAP_TOMBSTONES_MIN: usize = 32;
 
 /// A key range, `from <= key < to`, that is known to contain no rows.
 #[derive(Debug)]
-struct Gap {
+struct EmptyKeyRange {
     from: Bytes,
     to: Bytes,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Gaps {
-    gaps: Vec<Gap>,
+pub(super) struct EmptyKeyRanges {
+    gaps: Vec<EmptyKeyRange>,
 }
 
-impl Gaps {
+impl EmptyKeyRanges {
     /// Returns the key at which a scan of `from..to` may start. This is after `from` if `from` lies
     /// in a range that is known to contain no rows.
     pub(super) fn skip(&self, from: &[u8], to: &[u8]) -> Bytes {
@@ -55,7 +55,10 @@ impl Gaps {
         if self.gaps.len() == GAPS_MAX {
             self.gaps.remove(0);
         }
-        self.gaps.push(Gap { from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) });
+        self.gaps.push(EmptyKeyRange {
+            from: Bytes::copy_from_slice(from),
+            to: Bytes::copy_from_slice(to),
+        });
     }
 
     /// Records that a row was written to `key`. If `key` lies in a range that is remembered as
@@ -75,8 +78,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_is_skipped_until_it_is_written_into() {
-        let mut gaps = Gaps::default();
+    fn scans_skip_a_known_empty_key_range_until_a_row_is_written_into_it() {
+        let mut gaps = EmptyKeyRanges::default();
         gaps.record_gap(b"b", b"m", GAP_TOMBSTONES_MIN);
 
         assert_eq!(gaps.skip(b"b", b"z"), "m");
@@ -96,16 +99,16 @@ mod tests {
     }
 
     #[test]
-    fn adjacent_gaps_are_merged() {
-        let mut gaps = Gaps::default();
+    fn adjacent_empty_key_ranges_are_merged() {
+        let mut gaps = EmptyKeyRanges::default();
         gaps.record_gap(b"b", b"f", GAP_TOMBSTONES_MIN);
         gaps.record_gap(b"f", b"k", GAP_TOMBSTONES_MIN);
         assert_eq!(gaps.skip(b"b", b"z"), "k");
     }
 
     #[test]
-    fn number_of_recorded_gaps_is_bounded() {
-        let mut gaps = Gaps::default();
+    fn only_a_limited_number_of_empty_key_ranges_is_remembered() {
+        let mut gaps = EmptyKeyRanges::default();
         for first in b'a'..=b'y' {
             gaps.record_gap(&[first], &[first, 1], GAP_TOMBSTONES_MIN);
         }

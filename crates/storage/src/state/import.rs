@@ -193,7 +193,7 @@ mod tests {
     use jeton_core::tables::{ReadTables as _, Tables as _};
 
     use super::*;
-    use crate::disk::{Loss, MemDisk};
+    use crate::disk::{CrashLoss, MemDisk};
     use crate::state::recovery::{OpenReport, recover};
     use crate::state::{Location, State, StateOptions};
 
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn import_survives_power_failure_at_every_step() {
+    fn import_of_legacy_sled_rows_survives_a_power_cut_at_every_step() {
         // Each case consists of the base file's log index, the redo file's log index, the rows in
         // sled, and the log index that sled has recorded. In the last case, a crash interrupted
         // checkpoint 3 when only half of its rows had been copied to sled.
@@ -334,7 +334,7 @@ mod tests {
                 let disk = legacy_disk(base, redo);
                 disk.stop_after(calls);
                 let opened = open(&disk, &legacy);
-                disk.crash(Loss::Some(calls));
+                disk.crash(CrashLoss::Some(calls));
 
                 let reopened = open(&disk, &legacy).unwrap();
                 assert_eq!(reopened.applied, Some(marker(3)), "{base:?}, {redo:?}: call {calls}");
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_rows_are_reported_and_the_base_is_used() {
+    fn damaged_legacy_sled_rows_are_reported_and_the_state_opens_from_the_base_file() {
         let mut incomplete = rows(3);
         incomplete.remove(&rows(1).into_keys().next().unwrap());
         let legacy = TestRows { rows: incomplete, marker: Some(marker(3)) };
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_older_than_the_base_are_ignored() {
+    fn legacy_sled_rows_are_ignored_if_the_base_file_is_newer() {
         let legacy = TestRows { rows: rows(1), marker: Some(marker(1)) };
         let disk = legacy_disk(Some(3), None);
         let report = open(&disk, &legacy).unwrap();

@@ -13,9 +13,10 @@ use bytes::Bytes;
 use jeton_core::tables::{EXPIRY_KIND, PINNED_END};
 use parking_lot::Mutex;
 
+use super::change_size::{ChangeSize, ChangeSizeTracker};
 use super::error::RowsError;
 use super::frames::Frames;
-use super::gaps::Gaps;
+use super::gaps::EmptyKeyRanges;
 use super::marker::Marker;
 use super::overlay::Overlay;
 use super::packed::{Row, WriteNumber};
@@ -23,8 +24,7 @@ use super::recovery::LoadedBase;
 use super::redo::{REPLAYED_WRITE, ReplayedChanges};
 use super::rows::{ReadMode, Rows};
 use super::sled_engine::Database;
-use super::tally::{ChangeSize, Tally};
-use super::touched::TouchedKeyCollector;
+use super::written_keys::TouchedKeyCollector;
 
 /// The writes of one log entry, by key. A value of `None` removes the row.
 pub(super) type Writes = BTreeMap<Vec<u8>, Option<Bytes>>;
@@ -48,7 +48,7 @@ pub(super) struct Layers {
     frozen: Option<Arc<FrozenOverlay>>,
     /// The sequence number of the last write that is stored in a redo file.
     checkpointed: WriteNumber,
-    tally: Tally,
+    tally: ChangeSizeTracker,
     pinned: BTreeMap<Bytes, Bytes>,
     pinned_bytes: usize,
     /// The approximate net number of rows added to the expiry index (writes minus removals), since
@@ -57,7 +57,7 @@ pub(super) struct Layers {
     /// The state's log index and digest after the last applied log entry, or `None` if no entry has
     /// been applied.
     marker: Option<Marker>,
-    gaps: Mutex<Gaps>,
+    gaps: Mutex<EmptyKeyRanges>,
     touched: Mutex<TouchedKeyCollector>,
 }
 

@@ -104,7 +104,7 @@ mod tests {
 
     /// Golden bytes: version 1 must stay readable forever.
     #[test]
-    fn version_one_stays_readable() {
+    fn marker_encoded_in_format_version_1_stays_readable() {
         let golden = [
             1, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 4,
             b'm', b'e', b't', b'a',

@@ -21,7 +21,7 @@ pub(super) struct Overlay {
     previous_write: WriteNumber,
     /// The location of each write's encoded row, in the order of the writes. An entry is empty if a
     /// later write has replaced the row.
-    slots: Vec<Slot>,
+    slots: Vec<RowLocation>,
     chunks: Vec<Vec<u8>>,
     spare_chunks: Vec<Vec<u8>>,
     bytes: usize,
@@ -29,7 +29,7 @@ pub(super) struct Overlay {
 
 /// The location of an encoded row in the overlay's chunks.
 #[derive(Clone, Copy, Default)]
-struct Slot {
+struct RowLocation {
     chunk: u32,
     offset: u32,
     bytes: u32,
@@ -80,7 +80,7 @@ impl Overlay {
         self.slots.push(slot);
     }
 
-    fn allocate_slot(&mut self, bytes: usize) -> Slot {
+    fn allocate_slot(&mut self, bytes: usize) -> RowLocation {
         // Use one of the last 16 chunks if it has enough capacity. Otherwise add a chunk: a
         // dedicated one for a large row, or a shared one for a small row.
         let has_capacity =
@@ -97,7 +97,7 @@ impl Overlay {
         let offset = self.chunks[chunk].len();
         self.chunks[chunk].resize(offset + bytes, 0);
         self.bytes += bytes;
-        Slot { chunk: chunk as u32, offset: offset as u32, bytes: bytes as u32 }
+        RowLocation { chunk: chunk as u32, offset: offset as u32, bytes: bytes as u32 }
     }
 
     /// Moves all buffered writes into a new buffer and returns it, so that a checkpoint can write
@@ -120,7 +120,7 @@ impl Overlay {
 
     /// Returns the latest write of each key, in key order.
     pub(super) fn sorted(&self) -> impl Iterator<Item = StoredRow<'_>> {
-        let row = |slot: &Slot| {
+        let row = |slot: &RowLocation| {
             let mut stored = &self.chunks[slot.chunk as usize][slot.offset as usize..];
             take_row(&mut stored).expect("every non-empty slot holds an encoded row")
         };
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn growing_row_uses_a_bounded_multiple_of_its_size() {
+    fn repeatedly_growing_one_row_keeps_buffer_memory_proportional_to_the_row_size() {
         let mut overlay = Overlay::starting_after(7);
         let value = vec![1; 100_000];
         overlay.push((b"b", None), Some(7));

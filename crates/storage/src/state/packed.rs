@@ -93,14 +93,14 @@ impl<'r> Row<'r> {
 /// ascending key order.
 #[derive(Default)]
 pub(super) struct PackedRows {
-    slots: Vec<Slot>,
+    slots: Vec<RowPointer>,
     bytes: Vec<u8>,
     /// The length of the prefix that all keys share.
     prefix_len: usize,
 }
 
 #[derive(Clone, Copy)]
-struct Slot {
+struct RowPointer {
     /// The first four bytes of the row's key suffix, as a big-endian number.
     leading_bytes: u32,
     offset: u32,
@@ -155,7 +155,7 @@ impl PackedRows {
     ///
     /// # Panics
     /// If the key is longer than [`KEY_BYTES_MAX`]; the state machine has no such key.
-    fn write(&mut self, offset: usize, row: &Row<'_>) -> Slot {
+    fn write(&mut self, offset: usize, row: &Row<'_>) -> RowPointer {
         assert!(row.key_len() <= KEY_BYTES_MAX, "a key of {} bytes", row.key_len());
         assert!(row.number >> 48 == 0, "the write counter has overflowed: restart the node");
 
@@ -171,7 +171,10 @@ impl PackedRows {
         output.put_slice(row.value.unwrap_or_default());
 
         let leading_bytes = leading_bytes_as_u32(&self.bytes[offset + HEAD_BYTES..][..suffix_len]);
-        Slot { leading_bytes, offset: u32::try_from(offset).expect("a piece is far below 4 GiB") }
+        RowPointer {
+            leading_bytes,
+            offset: u32::try_from(offset).expect("a piece is far below 4 GiB"),
+        }
     }
 
     /// Inserts or overwrites a row or tombstone in place, and returns the metadata of the replaced
@@ -241,10 +244,10 @@ impl PackedRows {
 
     /// Returns the memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes.capacity() + self.slots.capacity() * size_of::<Slot>()
+        self.bytes.capacity() + self.slots.capacity() * size_of::<RowPointer>()
     }
 
-    fn row(&self, slot: Slot) -> Row<'_> {
+    fn row(&self, slot: RowPointer) -> Row<'_> {
         let mut stored = &self.bytes[slot.offset as usize..];
         let number_and_suffix_len = stored.get_u64_ne();
         let value_len = stored.get_u32_ne();
@@ -328,7 +331,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn piece_matches_a_btree_map_after_random_writes(mut model in rows(), probes in rows()) {
+        fn packed_rows_match_a_btree_map_after_random_writes(mut model in rows(), probes in rows()) {
             let mut packed = pack(&model);
             // Overwrite every third row, then write more rows. Skip writes that don't fit.
             let resized = model.keys().step_by(3).map(|key| (key.clone(), Some(vec![9; 4])));

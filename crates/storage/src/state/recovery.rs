@@ -330,17 +330,17 @@ pub(super) struct LoadedBase {
     pub(super) marker: Option<Marker>,
     /// The row count and digest of the state after applying the redo files. `None` unless all rows
     /// of the base file were read.
-    sums: Option<Sums>,
+    sums: Option<RowCountAndDigest>,
 }
 
 /// The count and the summed digest of a set of rows.
 #[derive(Clone, Copy, Default)]
-struct Sums {
+struct RowCountAndDigest {
     rows: u64,
     digest: u128,
 }
 
-impl Sums {
+impl RowCountAndDigest {
     fn add(&mut self, digest: u128) {
         self.rows += 1;
         self.digest = self.digest.wrapping_add(digest);
@@ -356,7 +356,7 @@ impl LoadedBase {
     ) -> Result<Self, StateError> {
         // Compute the count and digest of the base file's rows, except those that a redo file
         // replaces or removes.
-        let mut sums = Sums::default();
+        let mut sums = RowCountAndDigest::default();
         let mut changed_rows = changes.table.range((&[], None)).peekable();
         let visit_row = |key: &[u8], digest| {
             while changed_rows.next_if(|change| change.cmp_key(key).is_lt()).is_some() {}
@@ -385,7 +385,7 @@ impl LoadedBase {
     fn from_frames(
         base: Frames,
         changes: &ReplayedChanges,
-        sums: Option<Sums>,
+        sums: Option<RowCountAndDigest>,
     ) -> Result<Self, StateError> {
         let mut pinned = BTreeMap::new();
         let frames = base.frames();

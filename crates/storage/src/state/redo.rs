@@ -11,14 +11,14 @@ use std::path::Path;
 
 use bytes::{Buf as _, Bytes};
 
+use super::change_size::ChangeSizeTracker;
 use super::directory::{KeyStart, key_start};
 use super::error::StateError;
 use super::files::{find, redo_path, remove_best_effort};
 use super::layers::FrozenOverlay;
 use super::packed::{Row, WriteNumber};
-use super::row_file::{Head, Kind, Reader, StoredRow, Writer, put_row, row_bytes, take_row};
+use super::row_file::{FileHeader, Kind, Reader, StoredRow, Writer, put_row, row_bytes, take_row};
 use super::sorted::SortedTable;
-use super::tally::Tally;
 use crate::disk::{Disk, tmp_path};
 
 /// The write number given to every write that is replayed from redo files at startup.
@@ -55,14 +55,14 @@ fn write_to(
     previous: Option<u64>,
     frozen: &FrozenOverlay,
 ) -> Result<u64, StateError> {
-    let head = Head { marker: frozen.marker.clone(), previous };
+    let head = FileHeader { marker: frozen.marker.clone(), previous };
     let mut writer = Writer::create(disk, path, Kind::Redo, &head)?;
     frozen.overlay.sorted().try_for_each(|row| writer.push(row))?;
     writer.finish()
 }
 
 /// Reads the header of the redo file for the log index `index`.
-pub(super) fn read_head(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Head, StateError> {
+pub(super) fn read_head(disk: &dyn Disk, dir: &Path, index: u64) -> Result<FileHeader, StateError> {
     let reader = Reader::open(disk, &redo_path(dir, index), Kind::Redo)?;
     Ok(reader.head().clone())
 }
@@ -108,7 +108,7 @@ impl From<UnreadableRedo> for StateError {
 #[derive(Default)]
 pub(super) struct ReplayedChanges {
     pub(super) table: SortedTable,
-    pub(super) tally: Tally,
+    pub(super) tally: ChangeSizeTracker,
 }
 
 /// Reads the redo files with the given log indexes, and merges their changes into one table.
@@ -253,6 +253,6 @@ impl Eq for RedoFile {}
 /// Returns whether the redo file with this header continues the state at the log index `index`: the
 /// file must start at or before `index`, and end after it. A file that starts earlier repeats some
 /// changes. That is harmless, because it contains only the latest change of each key.
-pub(super) fn continues_from(head: &Head, index: Option<u64>) -> bool {
+pub(super) fn continues_from(head: &FileHeader, index: Option<u64>) -> bool {
     head.previous <= index && index < Some(head.marker.index)
 }

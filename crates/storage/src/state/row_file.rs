@@ -97,14 +97,14 @@ impl Kind {
 
 /// The file header, which precedes the rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct FileHeader {
     /// The state's log index and digest after this file's rows have been applied.
     pub(super) marker: Marker,
     /// Log index of the state to which the rows apply. `None` means the empty state.
     pub(super) previous: Option<u64>,
 }
 
-impl Head {
+impl FileHeader {
     fn encode(&self) -> Vec<u8> {
         let mut out = vec![u8::from(self.previous.is_some())];
         out.extend_from_slice(&self.previous.unwrap_or(0).to_be_bytes());
@@ -167,7 +167,7 @@ impl<'d> Writer<'d> {
         disk: &'d dyn Disk,
         path: &Path,
         kind: Kind,
-        head: &Head,
+        head: &FileHeader,
     ) -> Result<Self, StateError> {
         let tmp = tmp_path(path);
         let file = disk.open_or_create(&tmp).map_err(disk_error("create", &tmp))?;
@@ -334,7 +334,7 @@ pub(super) struct Reader {
     len: u64,
     offset: u64,
     hash: Xxh3,
-    head: Head,
+    head: FileHeader,
     /// The location in the file of the frame that was read last.
     location: FrameLocation,
     rows: u64,
@@ -358,8 +358,10 @@ impl Reader {
     ) -> Result<Self, StateError> {
         let len = file.len().map_err(disk_error("read", path))?;
         // A placeholder until the real header has been read below.
-        let head =
-            Head { marker: Marker { index: 0, rows: 0, opaque: Bytes::new() }, previous: None };
+        let head = FileHeader {
+            marker: Marker { index: 0, rows: 0, opaque: Bytes::new() },
+            previous: None,
+        };
 
         let mut reader = Self {
             path: path.to_owned(),
@@ -377,13 +379,13 @@ impl Reader {
 
         reader.check_magic_and_version()?;
         let (frame_kind, payload) = reader.next_frame()?;
-        let head = Head::decode(&payload).filter(|_| frame_kind == HEAD_FRAME);
+        let head = FileHeader::decode(&payload).filter(|_| frame_kind == HEAD_FRAME);
         reader.head =
             head.ok_or_else(|| reader.corruption_error("its header is missing or invalid"))?;
         Ok(reader)
     }
 
-    pub(super) fn head(&self) -> &Head {
+    pub(super) fn head(&self) -> &FileHeader {
         &self.head
     }
 
@@ -522,7 +524,7 @@ impl Reader {
     fn next_frame(&mut self) -> Result<(u8, Bytes), StateError> {
         let offset = self.offset;
         let head = self.read_bytes(FRAME_HEAD_BYTES)?;
-        let head = FrameHead::decode(&head).map_err(|reason| self.corruption_error(reason))?;
+        let head = FrameHeader::decode(&head).map_err(|reason| self.corruption_error(reason))?;
         let stored = self.read_bytes(head.stored)?;
         let payload =
             head.decode_payload(stored).map_err(|reason| self.corruption_error(reason))?;
@@ -556,7 +558,7 @@ impl Reader {
 }
 
 /// The header of a frame.
-struct FrameHead {
+struct FrameHeader {
     kind: u8,
     stored: usize,
     raw: usize,
@@ -565,7 +567,7 @@ struct FrameHead {
     checksummed: [u8; FRAME_HEAD_BYTES - 4],
 }
 
-impl FrameHead {
+impl FrameHeader {
     fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
         let (checksummed, mut crc) =
             bytes.split_first_chunk().ok_or("a frame's header is truncated")?;
@@ -617,7 +619,7 @@ pub(super) fn read_frame(file: &dyn DiskFile, location: FrameLocation) -> Result
 
 /// Verifies the checksum of a frame.
 pub(super) fn check_frame(frame: &Bytes) -> Result<(), RowsError> {
-    let head = FrameHead::decode(frame).map_err(RowsError::Damaged)?;
+    let head = FrameHeader::decode(frame).map_err(RowsError::Damaged)?;
     if frame_crc(&head.checksummed, &frame[FRAME_HEAD_BYTES..]) == head.crc {
         return Ok(());
     }
@@ -626,7 +628,7 @@ pub(super) fn check_frame(frame: &Bytes) -> Result<(), RowsError> {
 
 /// Checks a frame and returns its rows, uncompressed.
 pub(super) fn rows_in_frame(frame: &Bytes) -> Result<Bytes, RowsError> {
-    let head = FrameHead::decode(frame).map_err(RowsError::Damaged)?;
+    let head = FrameHeader::decode(frame).map_err(RowsError::Damaged)?;
     let payload =
         head.decode_payload(frame.slice(FRAME_HEAD_BYTES..)).map_err(RowsError::Damaged)?;
     if head.kind == ROWS_FRAME {

@@ -20,7 +20,7 @@ use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use super::directory::Slot;
 use super::error::RowsError;
 use super::filter::hash;
-use super::frame::{Presence, is_cold};
+use super::frame::{FrameCacheState, is_cold};
 use super::frames::Frames;
 use super::packed::{Row, WriteNumber};
 use super::row_file::{BaseRow, base_rows};
@@ -85,7 +85,7 @@ impl Inner {
 
     fn mark_loaded(&mut self, frame_index: Slot) {
         let frame = &self.base.frames()[frame_index];
-        frame.set_presence(Presence::Loaded);
+        frame.set_presence(FrameCacheState::Loaded);
         self.loaded_bytes += frame.summary.location.raw;
         self.cold_bytes += cold_bytes(&self.base, frame_index);
         self.loaded_frames.push_back(frame_index);
@@ -109,7 +109,7 @@ impl Inner {
 
         let frame_index = self.loaded_frames.pop_front()?;
         let frame = &self.base.frames()[frame_index];
-        frame.set_presence(Presence::Unloaded);
+        frame.set_presence(FrameCacheState::Unloaded);
         self.loaded_bytes -= frame.summary.location.raw;
         self.cold_bytes -= cold_bytes(&self.base, frame_index);
         Some(frame_index)
@@ -316,7 +316,7 @@ impl Rows {
             // Only mark a frame as loaded if it is still `New`. Otherwise another thread may have
             // loaded and evicted it since the base file was replaced, so its rows may no longer be
             // in memory.
-            if base.frames()[frame_index].presence() == Presence::New
+            if base.frames()[frame_index].presence() == FrameCacheState::New
                 && (should_cache(&base, frame_index)
                     || inner.table.take_used_flag(base.span(frame_index)))
             {

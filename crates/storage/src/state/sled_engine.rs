@@ -67,7 +67,7 @@ const AGE_STEPS_MAX: u32 = 86_400;
 /// A node's sled database, if it has one, and the counters that decide when to rebuild it.
 #[derive(Default)]
 pub(super) struct SledEngine {
-    database: Option<(Arc<Database>, Phase)>,
+    database: Option<(Arc<Database>, DatabasePhase)>,
     /// The number of failures since a checkpoint last verified the database's digest. It determines
     /// the backoff.
     failures: u32,
@@ -78,7 +78,7 @@ pub(super) struct SledEngine {
     is_closed: bool,
 }
 
-enum Phase {
+enum DatabasePhase {
     /// Existing rows are being copied into the database, and `next_key` is where copying continues.
     /// Checkpoints already write to the database, but reads don't use it yet.
     Filling { next_key: Vec<u8> },
@@ -102,7 +102,9 @@ impl State {
     pub fn close(&self) {
         let mut engine = self.inner.sled.lock();
         engine.is_closed = true;
-        let Some((database, Phase::Serving { .. })) = engine.database.take() else { return };
+        let Some((database, DatabasePhase::Serving { .. })) = engine.database.take() else {
+            return;
+        };
         self.inner.layers.write().set_sled(None);
 
         let digest = database.digest();
@@ -196,13 +198,13 @@ impl State {
         tracing::info!("copying the rows into sled: reads use the base file meanwhile");
         // The digest of an empty database is 0.
         let database = Arc::new(self.open_database(0)?);
-        engine.database = Some((database, Phase::Filling { next_key: Vec::new() }));
+        engine.database = Some((database, DatabasePhase::Filling { next_key: Vec::new() }));
         Ok(())
     }
 
     /// Copies the next batch of the state's rows into a new sled database that is not complete yet.
     fn fill_batch(&self, engine: &mut SledEngine) -> Result<(), StateError> {
-        let Some((database, Phase::Filling { next_key })) = &mut engine.database else {
+        let Some((database, DatabasePhase::Filling { next_key })) = &mut engine.database else {
             return Ok(());
         };
 
@@ -230,7 +232,7 @@ impl State {
     fn serve_from(&self, engine: &mut SledEngine, database: Arc<Database>) {
         self.inner.layers.write().set_sled(Some(Arc::clone(&database)));
         let exact_from = self.marker().map_or(0, |marker| marker.index);
-        engine.database = Some((database, Phase::Serving { exact_from }));
+        engine.database = Some((database, DatabasePhase::Serving { exact_from }));
         self.update_accounting();
         tracing::info!("sled serves the rows");
     }
@@ -312,7 +314,8 @@ impl SledEngine {
         }
         database.write(batch)?;
 
-        if matches!(phase, Phase::Serving { exact_from } if *exact_from <= frozen.marker.index) {
+        if matches!(phase, DatabasePhase::Serving { exact_from } if *exact_from <= frozen.marker.index)
+        {
             frozen.marker.check(database.digest()).map_err(io::Error::other)?;
             self.failures = 0;
         }

@@ -30,10 +30,10 @@ const MARKER_KEY: &[u8] = b"marker";
 /// One open sled database.
 pub(super) struct SledRows {
     /// `None` only while the `SledRows` is being dropped.
-    trees: Option<Trees>,
+    trees: Option<SledTrees>,
 }
 
-struct Trees {
+struct SledTrees {
     _db: sled::Db,
     rows: sled::Tree,
     chunks: sled::Tree,
@@ -45,7 +45,7 @@ impl SledRows {
     pub(super) fn open(dir: &Path) -> Result<Self, RowsError> {
         catch_panic(|| {
             let db = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).open()?;
-            let trees = Trees {
+            let trees = SledTrees {
                 rows: db.open_tree("rows")?,
                 chunks: db.open_tree("chunks")?,
                 meta: db.open_tree("meta")?,
@@ -55,7 +55,7 @@ impl SledRows {
         })
     }
 
-    fn trees(&self) -> &Trees {
+    fn trees(&self) -> &SledTrees {
         self.trees.as_ref().expect("taken only in drop")
     }
 }

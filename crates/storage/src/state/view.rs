@@ -8,7 +8,7 @@ use super::error::RowsError;
 use super::layers::Layers;
 use super::marker::Marker;
 use super::rows::ReadMode;
-use super::touched::{TouchedKeys, WriteFilter};
+use super::written_keys::{TouchedKeys, WriteFilter};
 
 /// A consistent view of the state after the last fully applied log entry.
 ///

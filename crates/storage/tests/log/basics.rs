@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use jeton_storage::disk::{Disk, Loss, MemDisk, RealDisk};
+use jeton_storage::disk::{CrashLoss, Disk, MemDisk, RealDisk};
 use jeton_storage::log::{LogError, LogOptions, RaftLog};
 
 use super::{
@@ -33,7 +33,7 @@ fn entries_and_metadata_survive_a_restart() {
     assert_eq!((before.0.first, before.0.last), (Some(50), Some(99)));
 
     drop(log);
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     let (log, report) = open(&disk);
     assert_eq!((log.state(), read_all(&log)), before);
     assert_eq!(report.entries, 50);
@@ -189,7 +189,7 @@ fn purge_beyond_the_end_advances_the_next_index() {
 }
 
 #[test]
-fn bytes_since_decreases_as_the_index_increases() {
+fn log_size_measured_from_an_index_is_smaller_for_each_later_index() {
     let (log, _) = open(&MemDisk::new());
     append(&log, 0, &entries(0, 100)).unwrap();
     let bytes: Vec<_> = (0..=100).map(|index| log.bytes_since(index)).collect();
@@ -230,7 +230,7 @@ fn group_commit_calls_callbacks_in_order() {
     assert!(matches!(append(&log, 2000, &entries(2000, 1)), Err(LogError::Closed)));
     assert!(matches!(log.wait_synced(2000), Err(LogError::Absent { index: 2000 })));
 
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     let (log, report) = open(&disk);
     assert_eq!(read_all(&log).len(), 2000);
     assert!(report.marked);

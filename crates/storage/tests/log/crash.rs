@@ -1,6 +1,6 @@
 //! Cuts the power at every disk call of the log, and loses none, some or all of the unsynced data.
 
-use jeton_storage::disk::{Loss, MemDisk};
+use jeton_storage::disk::{CrashLoss, MemDisk};
 use jeton_storage::log::{LogError, LogOptions};
 use proptest::prelude::*;
 
@@ -14,7 +14,7 @@ fn run_and_crash(
     history: &mut History,
     steps: &[Step],
     calls: u64,
-    loss: Loss,
+    loss: CrashLoss,
 ) -> Result<bool, LogError> {
     disk.stop_after(calls);
     if let Ok((log, _)) = open_with(disk, small_options()) {
@@ -33,7 +33,7 @@ fn run_and_crash(
     let (log, report) = open_with(disk, small_options())?;
     history.check_recovered(&log);
     drop(log);
-    if loss == Loss::Nothing && !stopped {
+    if loss == CrashLoss::Nothing && !stopped {
         assert_eq!(report.torn, None);
     }
     Ok(stopped)
@@ -64,8 +64,8 @@ fn all_operations() -> Vec<Step> {
 
 #[test]
 pub fn power_cut_at_every_call_keeps_what_was_acknowledged() {
-    let losses = [Loss::Nothing, Loss::Unsynced];
-    for loss in losses.into_iter().chain((0..scale_iterations(6)).map(Loss::Some)) {
+    let losses = [CrashLoss::Nothing, CrashLoss::Unsynced];
+    for loss in losses.into_iter().chain((0..scale_iterations(6)).map(CrashLoss::Some)) {
         let mut calls = 0;
         loop {
             let disk = MemDisk::new();
@@ -76,8 +76,9 @@ pub fn power_cut_at_every_call_keeps_what_was_acknowledged() {
             // Check that the recovered log is fully usable. First append a batch that needs a new
             // segment, and then run every kind of operation.
             let more = [Step::Append(4, 700)];
-            run_and_crash(&disk, &mut history, &more, 1000, Loss::Unsynced).unwrap();
-            run_and_crash(&disk, &mut history, &all_operations(), 1000, Loss::Unsynced).unwrap();
+            run_and_crash(&disk, &mut history, &more, 1000, CrashLoss::Unsynced).unwrap();
+            run_and_crash(&disk, &mut history, &all_operations(), 1000, CrashLoss::Unsynced)
+                .unwrap();
 
             if !stopped {
                 break;
@@ -104,14 +105,14 @@ pub fn power_cut_while_recovering_from_a_power_cut_loses_nothing_more() {
         // again at each disk call of the recovery.
         disk.stop_after(1);
         assert!(history.step(&log, &Step::Append(5, 400)).is_err());
-        disk.crash(Loss::Some(seed));
+        disk.crash(CrashLoss::Some(seed));
         drop(log);
 
         for calls in 0..8 {
             disk.stop_after(calls);
             let opened = open_with(&disk, options.clone());
             torn_tails += u32::from(opened.is_ok_and(|(_, report)| report.torn.is_some()));
-            disk.crash(Loss::Some(seed + calls));
+            disk.crash(CrashLoss::Some(seed + calls));
         }
 
         history.check_recovered(&open(&disk).0);
@@ -138,9 +139,9 @@ proptest! {
         let mut history = History::default();
         for (steps, calls, seed) in rounds {
             let loss = match seed % 8 {
-                0 => Loss::Nothing,
-                1 => Loss::Unsynced,
-                _ => Loss::Some(seed),
+                0 => CrashLoss::Nothing,
+                1 => CrashLoss::Unsynced,
+                _ => CrashLoss::Some(seed),
             };
             run_and_crash(&disk, &mut history, &steps, calls, loss).unwrap();
         }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use jeton_core::text::hex;
-use jeton_storage::disk::{Disk, Loss, MemDisk};
+use jeton_storage::disk::{CrashLoss, Disk, MemDisk};
 use jeton_storage::log::{LogError, LogOptions, LogState, RaftLog};
 
 use super::{
@@ -81,10 +81,10 @@ fn open_damaged(disk: &MemDisk, file: &PathBuf, bit: u64) -> Option<(RaftLog, bo
 }
 
 #[test]
-fn every_bit_flip_is_refused_or_loses_no_data() {
+fn after_any_bit_flip_the_log_either_refuses_to_open_or_has_all_its_data() {
     let original = MemDisk::new();
     let before = read_contents(&sample_log(&original));
-    original.crash(Loss::Nothing);
+    original.crash(CrashLoss::Nothing);
 
     let mut refused = 0;
     let mut truncated = 0;
@@ -106,14 +106,14 @@ fn every_bit_flip_is_refused_or_loses_no_data() {
 }
 
 #[test]
-fn bit_flip_without_sync_mark_truncates_at_most_the_last_batch() {
+fn bit_flip_loses_at_most_the_last_batch_if_no_record_confirms_its_fsync() {
     let original = MemDisk::new();
     let log = sample_log(&original);
     let before = read_contents(&log);
 
     // Cut the power before a shutdown can write the sync mark, the record which proves that the
     // last batch was fsynced.
-    original.crash(Loss::Unsynced);
+    original.crash(CrashLoss::Unsynced);
     drop(log);
     let report = open(&original.fork()).1;
     assert!(!report.marked && report.torn.is_none());
@@ -148,7 +148,7 @@ fn bit_flip_without_sync_mark_truncates_at_most_the_last_batch() {
 pub fn torn_tail_of_any_length_is_truncated_and_earlier_entries_survive() {
     let original = MemDisk::new();
     drop(sample_log(&original));
-    original.crash(Loss::Unsynced);
+    original.crash(CrashLoss::Unsynced);
     let file = segments(&original).pop().unwrap();
     let start = used_len(&original.content(&file).unwrap());
 
@@ -158,7 +158,7 @@ pub fn torn_tail_of_any_length_is_truncated_and_earlier_entries_survive() {
     append(&log, 28, &entries(28, 4)).unwrap();
     let complete = read_contents(&log);
     drop(log);
-    original.crash(Loss::Unsynced);
+    original.crash(CrashLoss::Unsynced);
     let content = original.content(&file).unwrap();
     let end = used_len(&content);
 
@@ -264,7 +264,7 @@ fn intact_segment_from_another_log_is_detected() {
 }
 
 #[test]
-fn newer_format_is_distinguished_from_damage() {
+fn segment_in_a_newer_format_is_reported_as_newer_and_not_as_corrupt() {
     let disk = MemDisk::new();
     drop(open(&disk));
     disk.damage(&segments(&disk)[0], |bytes| {
@@ -301,7 +301,7 @@ fn corruption_in_an_open_log_fails_the_read() {
 }
 
 #[test]
-fn first_released_format_still_opens() {
+fn log_written_in_the_first_released_format_still_opens() {
     let disk = MemDisk::new();
     disk.create_dir_all(dir()).unwrap();
     let file = disk.create_new(&dir().join("log-0000000000000001")).unwrap();

@@ -3,7 +3,7 @@
 use super::{crash, damage, run_encrypted};
 
 #[test]
-fn power_cuts_lose_nothing_that_was_acknowledged() {
+fn encrypted_log_keeps_all_acknowledged_writes_after_power_cuts() {
     run_encrypted(crash::power_cut_at_every_call_keeps_what_was_acknowledged);
     run_encrypted(crash::power_cut_while_recovering_from_a_power_cut_loses_nothing_more);
 }

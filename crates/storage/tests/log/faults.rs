@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use jeton_storage::disk::{Loss, MemDisk};
+use jeton_storage::disk::{CrashLoss, MemDisk};
 use jeton_storage::log::{LogError, LogOptions};
 
 use super::{
@@ -49,7 +49,7 @@ fn failed_fsync_is_fatal_and_never_retried() {
         log.shutdown();
         assert_eq!(disk.syncs(), syncs);
 
-        disk.crash(Loss::Unsynced);
+        disk.crash(CrashLoss::Unsynced);
         let (log, _) = open(&disk);
         assert_eq!(read_all(&log).len(), 5);
     }
@@ -68,7 +68,7 @@ fn data_recovered_after_a_failed_fsync_is_made_durable() {
         disk.fail_syncs(true);
         wait(|done| log.save_vote("term".into(), done)).unwrap_err();
         drop(log);
-        disk.crash(Loss::Nothing);
+        disk.crash(CrashLoss::Nothing);
 
         // After a restart, fail the fsync of a batch of entries in the same way.
         let (log, _) = open(&disk);
@@ -76,7 +76,7 @@ fn data_recovered_after_a_failed_fsync_is_made_durable() {
         let more = (20..20 + count).map(|index| entry(index, 1, len)).collect::<Vec<_>>();
         append(&log, 20, &more).unwrap_err();
         drop(log);
-        disk.crash(Loss::Nothing);
+        disk.crash(CrashLoss::Nothing);
 
         // Whatever the next start recovers must also survive a power cut.
         let (log, _) = open(&disk);
@@ -85,7 +85,7 @@ fn data_recovered_after_a_failed_fsync_is_made_durable() {
         assert_eq!(state.vote.as_deref(), Some(b"term".as_slice()));
 
         drop(log);
-        disk.crash(Loss::Unsynced);
+        disk.crash(CrashLoss::Unsynced);
         let (log, _) = open(&disk);
         assert_eq!(
             (log.state(), read_all(&log)),
@@ -96,7 +96,7 @@ fn data_recovered_after_a_failed_fsync_is_made_durable() {
 }
 
 #[test]
-fn failed_truncation_of_a_torn_batch_is_repeated_at_next_start() {
+fn next_start_erases_a_torn_batch_again_if_the_first_attempt_failed_to_fsync() {
     let options = LogOptions { segment_bytes: 16 << 10, ..small_options() };
     let mut torn_tails = 0;
     for seed in 0..100 {
@@ -110,12 +110,12 @@ fn failed_truncation_of_a_torn_batch_is_repeated_at_next_start() {
             |version| (3..7).map(|index| entry(index, version, 600)).collect::<Vec<_>>();
         append(&log, 3, &large_batch(1)).unwrap_err();
         drop(log);
-        disk.crash(Loss::Some(seed));
+        disk.crash(CrashLoss::Some(seed));
 
         // The fsync of the intact records succeeds, but the fsync of the truncation fails.
         disk.fail_syncs_after(1);
         torn_tails += u32::from(open_with(&disk, options.clone()).is_err());
-        disk.crash(Loss::Nothing);
+        disk.crash(CrashLoss::Nothing);
 
         let (log, _) = open_with(&disk, options.clone()).unwrap();
         let next = log.state().last.unwrap() + 1;
@@ -123,7 +123,7 @@ fn failed_truncation_of_a_torn_batch_is_repeated_at_next_start() {
         // recovery had not erased the torn batch durably, the batch's other records would directly
         // follow the new entry.
         append(&log, next, &[entry(next, 2, 600)]).unwrap();
-        disk.crash(Loss::Unsynced);
+        disk.crash(CrashLoss::Unsynced);
         drop(log);
 
         let (log, _) = open_with(&disk, options.clone()).unwrap();
@@ -245,7 +245,7 @@ fn full_copy_on_write_disk_blocks_writes() {
     wait_until("the log detects the free space", || !log.stats().full);
     append(&log, 2, &entries(2, 1)).unwrap();
 
-    disk.crash(Loss::Unsynced);
+    disk.crash(CrashLoss::Unsynced);
     drop(log);
     assert_eq!(read_all(&open(&disk).0), (0..3).zip(entries(0, 3)).collect::<Vec<_>>());
 }
@@ -284,7 +284,7 @@ fn failed_write_is_fatal() {
 }
 
 #[test]
-fn unwritten_entries_are_readable_without_a_cache() {
+fn entries_not_yet_written_to_disk_are_readable_even_with_a_cache_size_of_zero() {
     let disk = MemDisk::new();
     let options = LogOptions { cache_bytes: 0, batch_bytes_max: 300, ..threaded_options() };
     let (log, _) = open_with(&disk, options).unwrap();

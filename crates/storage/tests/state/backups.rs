@@ -10,7 +10,7 @@ use jeton_storage::state::{
     BackupReader, BaseReader, StateError, convert_backup_to_base, publish_backup, write_backup,
 };
 
-use super::world::{DIR, Log, World, skip_log_sync};
+use super::world::{DIR, Log, SimulatedMachine, skip_log_sync};
 
 const BACKUP_PATH: &str = "/state/taken";
 type Rows = Vec<(Bytes, Bytes)>;
@@ -22,7 +22,7 @@ fn strip(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
 
 /// Writes a backup of `rows` rows to [`BACKUP_PATH`]. Returns the test environment, and the rows
 /// that the backup must contain.
-fn create_backup(rows: u32, bytes: usize) -> (World, Rows) {
+fn create_backup(rows: u32, bytes: usize) -> (SimulatedMachine, Rows) {
     let mut log = Log::default();
     let row = |index: u32| {
         let key = [b"\x50".as_slice(), &index.to_be_bytes()].concat();
@@ -31,7 +31,7 @@ fn create_backup(rows: u32, bytes: usize) -> (World, Rows) {
     let secret = (b"\x60secret".to_vec(), Some(vec![1]));
     log.push((0..rows).map(row).chain([secret]).collect());
 
-    let world = World::default();
+    let world = SimulatedMachine::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
     state.checkpoint(&skip_log_sync).unwrap();
@@ -52,21 +52,21 @@ fn create_backup(rows: u32, bytes: usize) -> (World, Rows) {
     (world, expected)
 }
 
-fn overwrite_backup(world: &World, content: &[u8]) {
+fn overwrite_backup(world: &SimulatedMachine, content: &[u8]) {
     let file = world.disk.open_or_create(Path::new(BACKUP_PATH)).unwrap();
     file.set_len(0).unwrap();
     file.write_at(content, 0).unwrap();
 }
 
-fn content(world: &World) -> Vec<u8> {
+fn content(world: &SimulatedMachine) -> Vec<u8> {
     world.disk.open(Path::new(BACKUP_PATH)).unwrap().read_all().unwrap()
 }
 
-fn open(world: &World, path: &Path) -> Result<BackupReader, StateError> {
+fn open(world: &SimulatedMachine, path: &Path) -> Result<BackupReader, StateError> {
     BackupReader::from_file(world.disk.open(path).unwrap(), path)
 }
 
-fn read(world: &World) -> Result<Rows, StateError> {
+fn read(world: &SimulatedMachine) -> Result<Rows, StateError> {
     let mut reader = open(world, Path::new(BACKUP_PATH))?;
     let mut rows = Vec::new();
     while let Some(page) = reader.next_rows()? {

@@ -1,10 +1,10 @@
 //! Cuts the power after every disk call, including the calls made during recovery.
 
-use jeton_storage::disk::{Disk, Loss};
+use jeton_storage::disk::{CrashLoss, Disk};
 use jeton_storage::state::{State, StateError};
 use rand::{RngCore, SeedableRng};
 
-use super::world::{Entry, Log, World, scale_iterations, skip_log_sync};
+use super::world::{Entry, Log, SimulatedMachine, scale_iterations, skip_log_sync};
 
 /// The progress and the result of one run of the workload.
 struct WorkloadOutcome {
@@ -16,14 +16,19 @@ struct WorkloadOutcome {
 }
 
 /// Runs two checkpoints, a base build, a checkpoint, a snapshot install and a final checkpoint.
-fn run_workload(world: &World, state: &State, log: &Log, snapshot: &[u8]) -> WorkloadOutcome {
+fn run_workload(
+    world: &SimulatedMachine,
+    state: &State,
+    log: &Log,
+    snapshot: &[u8],
+) -> WorkloadOutcome {
     let mut outcome = WorkloadOutcome { purged: 0, durable: 0, result: Ok(()) };
     outcome.result = run_workload_steps(world, state, log, snapshot, &mut outcome);
     outcome
 }
 
 fn run_workload_steps(
-    world: &World,
+    world: &SimulatedMachine,
     state: &State,
     log: &Log,
     snapshot: &[u8],
@@ -91,16 +96,16 @@ pub fn a_crash_at_any_call_of_the_disk_loses_nothing() {
 pub fn recovered_state_survives_a_later_power_cut() {
     let (log, snapshot) = log_and_snapshot();
     for calls in 0.. {
-        let world = World::default();
+        let world = SimulatedMachine::default();
         let (state, _) = world.open().unwrap();
         world.disk.stop_after(calls);
         let outcome = run_workload(&world, &state, &log, &snapshot);
         drop(state);
 
-        world.disk.crash(Loss::Nothing);
+        world.disk.crash(CrashLoss::Nothing);
         let (_, after_kill) = world.open().unwrap();
 
-        world.disk.crash(Loss::Unsynced);
+        world.disk.crash(CrashLoss::Unsynced);
         let (_, after_power_cut) = world.open().unwrap();
         assert_eq!(after_kill.applied, after_power_cut.applied, "killed at call {calls}");
 
@@ -117,7 +122,7 @@ fn crash_at_each_call(seed: u64, log: &Log, snapshot: &[u8]) -> u32 {
     for calls in 0.. {
         let mut completed = false;
         for recovery_calls in 0.. {
-            let world = World::default();
+            let world = SimulatedMachine::default();
             let (state, _) = world.open().unwrap();
             world.disk.stop_after(calls);
             let outcome = run_workload(&world, &state, log, snapshot);
@@ -178,7 +183,7 @@ fn crash_at_each_call(seed: u64, log: &Log, snapshot: &[u8]) -> u32 {
 #[test]
 fn install_does_not_reread_the_received_base() {
     let (log, snapshot) = log_and_snapshot();
-    let world = World::default();
+    let world = SimulatedMachine::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
 
@@ -196,7 +201,7 @@ fn install_does_not_reread_the_received_base() {
 #[test]
 fn a_failed_sync_stops_the_store() {
     let (log, _) = log_and_snapshot();
-    let world = World::default();
+    let world = SimulatedMachine::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
 
@@ -212,7 +217,7 @@ fn a_failed_sync_stops_the_store() {
 #[test]
 fn the_state_on_disk_is_never_ahead_of_the_log() {
     let (log, _) = log_and_snapshot();
-    let world = World::default();
+    let world = SimulatedMachine::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
 
@@ -230,7 +235,7 @@ fn the_state_on_disk_is_never_ahead_of_the_log() {
 #[test]
 fn checkpoint_and_base_build_recover_from_a_full_disk() {
     let (log, _) = log_and_snapshot();
-    let world = World::default();
+    let world = SimulatedMachine::default();
     let (state, _) = world.open().unwrap();
     log.apply(&state, 1).unwrap();
 
@@ -270,9 +275,9 @@ fn random_rows(rows: u64, seed: u64) -> Entry {
 }
 
 #[test]
-fn base_build_on_a_full_disk_removes_the_older_base() {
+fn older_base_file_is_removed_if_that_makes_the_new_one_fit_on_a_full_disk() {
     let mut log = Log::default();
-    let world = World::default();
+    let world = SimulatedMachine::default();
     let (state, _) = world.open().unwrap();
 
     for seed in 1..=3 {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use jeton_core::tables::ReadTables as _;
 use jeton_storage::state::{BaseReader, Finding, State, StateError};
 
-use super::world::{DIR, Log, World, bit_step, skip_log_sync};
+use super::world::{DIR, Log, SimulatedMachine, bit_step, skip_log_sync};
 
 fn log() -> Log {
     let mut log = Log::default();
@@ -20,8 +20,8 @@ fn log() -> Log {
 }
 
 /// Builds a state with checkpoints at indexes 1 to 4, and bases at the indexes in `bases`.
-fn populated_world(log: &Log, bases: &[u64]) -> (World, State) {
-    let world = World::default();
+fn populated_world(log: &Log, bases: &[u64]) -> (SimulatedMachine, State) {
+    let world = SimulatedMachine::default();
     let (state, _) = world.open().unwrap();
     for index in 1..=4 {
         log.apply(&state, index).unwrap();
@@ -33,13 +33,13 @@ fn populated_world(log: &Log, bases: &[u64]) -> (World, State) {
     (world, state)
 }
 
-fn newest_file(world: &World, name: &str) -> PathBuf {
+fn newest_file(world: &SimulatedMachine, name: &str) -> PathBuf {
     let names = world.files();
     let name = names.iter().rfind(|candidate| candidate.starts_with(name)).unwrap();
     Path::new(DIR).join(name)
 }
 
-fn file_indexes(world: &World, prefix: &str) -> Vec<u64> {
+fn file_indexes(world: &SimulatedMachine, prefix: &str) -> Vec<u64> {
     let names = world.files();
     names.iter().filter_map(|name| name.strip_prefix(prefix)?.parse().ok()).collect()
 }
@@ -93,7 +93,7 @@ pub fn every_bit_flip_in_a_base_is_detected_and_repaired() {
 }
 
 #[test]
-fn damaged_or_missing_redo_file_fails_base_build_until_restart() {
+fn base_build_fails_until_a_restart_if_a_redo_file_is_corrupt_or_missing() {
     let log = log();
     for (index, is_missing) in [(2, true), (4, true), (2, false), (4, false)] {
         let (world, state) = populated_world(&log, &[1]);
@@ -193,7 +193,7 @@ pub fn every_bit_flip_in_a_redo_file_is_detected() {
 }
 
 #[test]
-fn a_damaged_base_is_not_installed() {
+fn corrupt_snapshot_from_another_node_is_not_installed() {
     let log = log();
     let (other, state) = populated_world(&log, &[]);
     log.apply(&state, 5).unwrap();
@@ -243,12 +243,12 @@ fn received_base_that_is_not_newer_than_the_state_is_refused() {
 }
 
 #[test]
-fn installed_base_without_a_fallback_triggers_a_new_base() {
+fn installing_a_snapshot_makes_a_second_base_file_due_as_a_guard_against_corruption() {
     let log = log();
     let (other, state) = populated_world(&log, &[4]);
     let base = other.disk.content(&state.base().unwrap().path).unwrap();
 
-    let world = World::default();
+    let world = SimulatedMachine::default();
     let (state, _) = world.open().unwrap();
     let file = state.incoming_path(4);
     super::model::receive(&world, &base, &file).unwrap();
@@ -275,6 +275,6 @@ fn installed_base_without_a_fallback_triggers_a_new_base() {
     log.assert_matches(&state);
 }
 
-fn base_file(world: &World, base: u64) -> PathBuf {
+fn base_file(world: &SimulatedMachine, base: u64) -> PathBuf {
     newest_file(world, &format!("base-{base:020}"))
 }

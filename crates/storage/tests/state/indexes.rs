@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use jeton_core::tables::ReadTables as _;
 use jeton_storage::state::{OpenReport, State, StateError, StateOptions};
 
-use super::world::{DIR, Log, World, skip_log_sync};
+use super::world::{DIR, Log, SimulatedMachine, skip_log_sync};
 
 fn key(number: u8) -> Vec<u8> {
     vec![0x50, number]
@@ -23,7 +23,7 @@ fn log(filler: u8) -> Log {
     log
 }
 
-fn open(world: &World) -> (State, OpenReport) {
+fn open(world: &SimulatedMachine) -> (State, OpenReport) {
     world.open_with(StateOptions { indexed_bytes_min: Some(0), ..StateOptions::default() }).unwrap()
 }
 
@@ -41,8 +41,8 @@ fn run_workload(state: &State, log: &Log) -> Result<(), StateError> {
     Ok(())
 }
 
-fn populated_world(log: &Log) -> World {
-    let world = World::default();
+fn populated_world(log: &Log) -> SimulatedMachine {
+    let world = SimulatedMachine::default();
     run_workload(&open(&world).0, log).unwrap();
     world
 }
@@ -51,7 +51,7 @@ fn path(kind: &str) -> PathBuf {
     Path::new(DIR).join(format!("{kind}-{:020}{}", 3, if kind == "index" { ".tmp" } else { "" }))
 }
 
-fn file_bits(world: &World, kind: &str) -> u64 {
+fn file_bits(world: &SimulatedMachine, kind: &str) -> u64 {
     world.disk.content(&path(kind)).unwrap().len() as u64 * 8
 }
 
@@ -78,7 +78,7 @@ pub fn startup_uses_the_index_file_and_verifies_the_base_afterwards() {
 pub fn power_cut_at_any_disk_call_loses_at_most_the_index_file() {
     let log = log(1);
     for calls in 0.. {
-        let world = World::default();
+        let world = SimulatedMachine::default();
         let (state, _) = open(&world);
         world.disk.stop_after(calls);
         let result = run_workload(&state, &log);

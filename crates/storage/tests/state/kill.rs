@@ -25,13 +25,13 @@ const INSTALL_ENV_VAR: &str = "JETON_STATE_INSTALL";
 const KEY_COUNT: u64 = 2_000;
 
 /// A deterministic sequence of entries, identical in every process.
-pub struct History {
+pub struct EntryGenerator {
     pub rows: BTreeMap<Vec<u8>, Vec<u8>>,
     pub index: u64,
     digest: u128,
 }
 
-impl History {
+impl EntryGenerator {
     pub fn new() -> Self {
         Self { rows: BTreeMap::new(), index: 0, digest: 0 }
     }
@@ -126,11 +126,11 @@ fn child_process() {
     let applied = report.applied.map_or(0, |marker| marker.index);
     println!("\nopened {applied}");
 
-    let mut history = History::at_index(applied);
+    let mut history = EntryGenerator::at_index(applied);
     if let Some(base) = std::env::var_os(INSTALL_ENV_VAR) {
         let installed = state.install(Path::new(&base)).unwrap();
         println!("installed {}", installed.index);
-        history = History::at_index(installed.index);
+        history = EntryGenerator::at_index(installed.index);
     }
 
     let _checkpointer = Checkpointer::start(
@@ -252,7 +252,7 @@ fn a_killed_process_loses_nothing_that_was_durable() {
 
         previous_applied = applied;
         highest_applied = applied.max(highest_applied);
-        History::at_index(applied).assert_matches(&state);
+        EntryGenerator::at_index(applied).assert_matches(&state);
     }
 
     assert!(highest_applied > 0 && interrupted > 0, "no kill interrupted a file write");
@@ -263,7 +263,7 @@ fn kill_during_install_leaves_the_old_or_the_new_state() {
     // Build the snapshot on another node.
     let other = tempfile::tempdir().unwrap();
     let (state, _) = open(other.path());
-    let mut history = History::new();
+    let mut history = EntryGenerator::new();
     while history.index < 3_000 {
         history.apply_next(&state);
     }
@@ -276,7 +276,7 @@ fn kill_during_install_leaves_the_old_or_the_new_state() {
         // Prepare a node at index 10 that has received the snapshot.
         let dir = tempfile::tempdir().unwrap();
         let (state, _) = open(dir.path());
-        let mut history = History::new();
+        let mut history = EntryGenerator::new();
         while history.index < 10 {
             history.apply_next(&state);
         }
@@ -302,7 +302,7 @@ fn kill_during_install_leaves_the_old_or_the_new_state() {
         } else {
             new_state_count += 1
         }
-        History::at_index(applied).assert_matches(&state);
+        EntryGenerator::at_index(applied).assert_matches(&state);
     }
 
     assert!(
@@ -336,7 +336,7 @@ fn open_intact(dir: &Path, engine: StateEngine) -> State {
 fn conversion_to_and_from_sled_survives_a_kill() {
     let dir = tempfile::tempdir().unwrap();
     let (state, _) = open(dir.path());
-    let mut history = History::new();
+    let mut history = EntryGenerator::new();
     while history.index < 50 {
         history.apply_next(&state);
     }

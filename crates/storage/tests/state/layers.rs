@@ -6,7 +6,7 @@ use bytes::Bytes;
 use jeton_core::tables::{ReadTables, Tables};
 use proptest::prelude::*;
 
-use super::world::{Entry, Log, World, skip_log_sync};
+use super::world::{Entry, Log, SimulatedMachine, skip_log_sync};
 
 fn rows(found: Vec<(Bytes, Bytes)>) -> Vec<(Vec<u8>, Vec<u8>)> {
     found.into_iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
@@ -40,14 +40,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn a_scan_merges_all_layers_in_order(
+    fn scan_merges_checkpointed_buffered_and_uncommitted_rows_in_key_order(
         in_rows in small_entry(60),
         frozen in small_entry(30),
         active in small_entry(30),
         own in small_entry(30),
         scans in proptest::collection::vec((small_key(), small_key(), 0_usize..40), 1..8),
     ) {
-        let world = World::default();
+        let world = SimulatedMachine::default();
         let (state, _) = world.open().unwrap();
         let mut log = Log::default();
 
@@ -106,8 +106,8 @@ proptest! {
 }
 
 #[test]
-fn dropped_changes_are_rolled_back() {
-    let (state, _) = World::default().open().unwrap();
+fn writes_of_an_entry_are_discarded_if_it_is_dropped_without_a_commit() {
+    let (state, _) = SimulatedMachine::default().open().unwrap();
     let mut changes = state.begin().unwrap();
     changes.put(b"\x50a".to_vec(), b"1".to_vec());
     assert_eq!(changes.get(b"\x50a").unwrap().unwrap(), "1");
@@ -118,8 +118,8 @@ fn dropped_changes_are_rolled_back() {
 }
 
 #[test]
-fn scan_skips_leading_removals_but_finds_new_rows_among_them() {
-    let (state, _) = World::default().open().unwrap();
+fn scan_skips_a_range_of_removed_rows_but_finds_rows_written_there_later() {
+    let (state, _) = SimulatedMachine::default().open().unwrap();
     let mut log = Log::default();
     let key = |number: u32| [b"\x60".as_slice(), &number.to_be_bytes()].concat();
     let index = log.push((0..2_000).map(|number| (key(number), Some(vec![1]))).collect());
@@ -147,7 +147,7 @@ fn scan_skips_leading_removals_but_finds_new_rows_among_them() {
 #[test]
 #[should_panic(expected = "one writer")]
 fn second_concurrent_writer_panics() {
-    let (state, _) = World::default().open().unwrap();
+    let (state, _) = SimulatedMachine::default().open().unwrap();
     let _first = state.begin().unwrap();
     let _second = state.begin();
 }

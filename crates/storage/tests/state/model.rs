@@ -6,7 +6,7 @@ use std::path::Path;
 use jeton_storage::state::{OpenReport, State, StateEngine, StateError};
 use proptest::prelude::*;
 
-use super::world::{DIR, Entry, Log, World, skip_log_sync};
+use super::world::{DIR, Entry, Log, SimulatedMachine, skip_log_sync};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -52,7 +52,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// One node under test, and the log that it would replay.
 struct Node {
-    world: World,
+    world: SimulatedMachine,
     log: Log,
     /// The index up to which the log is purged. A state below this index can't be recovered.
     purged: u64,
@@ -60,7 +60,7 @@ struct Node {
 }
 
 impl Node {
-    fn new(world: World) -> Self {
+    fn new(world: SimulatedMachine) -> Self {
         let (state, report) = world.open().unwrap();
         let empty = OpenReport { rows: Some(0), ..OpenReport::default() };
         assert_eq!(report, empty, "a new state must open without findings");
@@ -143,7 +143,7 @@ impl Node {
 
 /// Returns the base file that another node builds after applying the whole log.
 pub fn build_remote_base(log: &Log) -> Vec<u8> {
-    let other = World::default();
+    let other = SimulatedMachine::default();
     let (state, _) = other.open().unwrap();
     log.replay(&state).unwrap();
     state.checkpoint(&skip_log_sync).unwrap();
@@ -152,7 +152,7 @@ pub fn build_remote_base(log: &Log) -> Vec<u8> {
 }
 
 /// Writes a snapshot to `file` without an fsync, as a download from another node may.
-pub fn receive(world: &World, bytes: &[u8], file: &Path) -> std::io::Result<()> {
+pub fn receive(world: &SimulatedMachine, bytes: &[u8], file: &Path) -> std::io::Result<()> {
     let received = world.state_disk().open_or_create(file)?;
     received.set_len(0)?;
     received.write_at(bytes, 0)
@@ -160,7 +160,7 @@ pub fn receive(world: &World, bytes: &[u8], file: &Path) -> std::io::Result<()> 
 
 #[test]
 fn latest_write_wins_across_many_redo_files() {
-    let mut node = Node::new(World::default());
+    let mut node = Node::new(SimulatedMachine::default());
     for number in 0..150_u8 {
         let written = (vec![0x50, number % 100], Some(vec![number; 3_000]));
         node.run(&Step::Entry(vec![written, (vec![0x50, number / 5], None)])).unwrap();
@@ -178,10 +178,10 @@ proptest! {
     /// After any history, the state opens at or after the purged index, and replaying the log
     /// brings it to the last entry.
     #[test]
-    fn state_matches_the_model_after_any_history(
+    fn state_matches_the_model_after_random_writes_checkpoints_and_crashes(
         steps in proptest::collection::vec(step(), 1..40)
     ) {
-        check_history(World::default(), &steps);
+        check_history(SimulatedMachine::default(), &steps);
     }
 }
 
@@ -189,13 +189,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn sled_matches_the_model_after_any_history(steps in proptest::collection::vec(step(), 1..40)) {
+    fn sled_engine_matches_the_model_after_random_writes_checkpoints_and_crashes(steps in proptest::collection::vec(step(), 1..40)) {
         let sled_dir = Some(tempfile::tempdir().unwrap().into());
-        check_history(World { sled_dir, ..World::default() }, &steps);
+        check_history(SimulatedMachine { sled_dir, ..SimulatedMachine::default() }, &steps);
     }
 }
 
-fn check_history(world: World, steps: &[Step]) {
+fn check_history(world: SimulatedMachine, steps: &[Step]) {
     let mut node = Node::new(world);
     let mut pending_crash = None;
     for step in steps {

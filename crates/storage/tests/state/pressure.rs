@@ -7,7 +7,7 @@ use std::sync::mpsc;
 
 use jeton_storage::state::{CHECKPOINT_WRITES, Checkpointer, StateError, StateOptions};
 
-use super::world::{Log, World};
+use super::world::{Log, SimulatedMachine};
 
 const OVERLAY_LIMIT: usize = 64 << 10;
 const VALUE_BYTES: usize = 1_000;
@@ -32,7 +32,7 @@ fn log(entries: u64) -> Log {
 #[test]
 fn writers_block_until_a_checkpoint_frees_memory() {
     const ENTRIES: u64 = 400;
-    let (state, _) = World::default().open_with(options()).unwrap();
+    let (state, _) = SimulatedMachine::default().open_with(options()).unwrap();
     let log = log(ENTRIES);
 
     // Each checkpoint first asks for an fsync of the log, and blocks until the test allows it.
@@ -93,7 +93,7 @@ fn writers_block_until_a_checkpoint_frees_memory() {
 #[test]
 fn repeated_writes_to_few_rows_trigger_a_checkpoint() {
     const ROWS: usize = 1_000;
-    let world = World::default();
+    let world = SimulatedMachine::default();
     let (state, _) = world.open().unwrap();
     let mut log = Log::default();
     for entry in 0..=CHECKPOINT_WRITES / ROWS {
@@ -123,8 +123,8 @@ fn repeated_writes_to_few_rows_trigger_a_checkpoint() {
 }
 
 #[test]
-fn committed_entries_become_visible_on_a_full_disk() {
-    let world = World::default();
+fn committed_entries_are_still_applied_while_the_disk_is_full() {
+    let world = SimulatedMachine::default();
     let (state, _) = world.open_with(options()).unwrap();
     let log = log(400);
     world.disk.limit(Some(0));
@@ -144,8 +144,8 @@ fn committed_entries_become_visible_on_a_full_disk() {
 }
 
 #[test]
-fn a_failed_checkpoint_releases_the_writer_with_an_error() {
-    let (state, _) = World::default().open_with(options()).unwrap();
+fn applying_entries_fails_instead_of_hanging_after_a_checkpoint_fails() {
+    let (state, _) = SimulatedMachine::default().open_with(options()).unwrap();
     let log = log(400);
     let checkpointer = Checkpointer::start(&state, Arc::new(|_| Err("no log".into()))).unwrap();
 
@@ -156,8 +156,8 @@ fn a_failed_checkpoint_releases_the_writer_with_an_error() {
 }
 
 #[test]
-fn a_panicking_checkpoint_releases_the_writer_with_an_error() {
-    let (state, _) = World::default().open_with(options()).unwrap();
+fn applying_entries_fails_instead_of_hanging_after_a_checkpoint_panics() {
+    let (state, _) = SimulatedMachine::default().open_with(options()).unwrap();
     let log = log(400);
     let checkpointer = Checkpointer::start(&state, Arc::new(|_| panic!("on purpose"))).unwrap();
 
@@ -168,7 +168,7 @@ fn a_panicking_checkpoint_releases_the_writer_with_an_error() {
 
 #[test]
 fn inline_checkpointer_runs_on_the_writer_thread() {
-    let world = World::default();
+    let world = SimulatedMachine::default();
     let (state, _) = world.open_with(options()).unwrap();
     let log = log(400);
     let sync_count = Arc::new(AtomicUsize::new(0));
@@ -191,8 +191,8 @@ fn inline_checkpointer_runs_on_the_writer_thread() {
 
     // On a full disk, entries are still applied until the buffered writes reach their memory limit.
     // The next entry then fails with a disk-full error.
-    let (state, _) = World::default().open_with(options()).unwrap();
-    let full_world = World::default();
+    let (state, _) = SimulatedMachine::default().open_with(options()).unwrap();
+    let full_world = SimulatedMachine::default();
     drop(state);
     let (state, _) = full_world.open_with(options()).unwrap();
     full_world.disk.limit(Some(0));

@@ -113,7 +113,7 @@ fn readers_never_see_a_partly_applied_entry() {
 }
 
 #[test]
-fn uncommitted_writes_are_visible_only_to_their_entry() {
+fn uncommitted_writes_are_visible_only_to_the_log_entry_that_made_them() {
     let dir = tempfile::tempdir().unwrap();
     let (state, _) = State::open(Arc::new(RealDisk), dir.path(), StateOptions::default()).unwrap();
     let mut log = Log::default();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables, Tables};
-use jeton_storage::disk::{Disk, Loss, MemDisk};
+use jeton_storage::disk::{CrashLoss, Disk, MemDisk};
 use jeton_storage::encryption::{EncryptedDisk, Keyring};
 use jeton_storage::state::{Marker, OpenReport, State, StateEngine, StateError, StateOptions};
 
@@ -128,14 +128,14 @@ pub fn bit_step() -> usize {
 
 /// A simulated machine, whose disk survives restarts of the state.
 #[derive(Clone, Debug, Default)]
-pub struct World {
+pub struct SimulatedMachine {
     pub disk: MemDisk,
     /// If set, the state uses the sled engine, with sled's files in this real directory. All other
     /// files stay on the simulated disk.
     pub sled_dir: Option<Arc<tempfile::TempDir>>,
 }
 
-impl World {
+impl SimulatedMachine {
     pub fn open(&self) -> Result<(State, OpenReport), StateError> {
         self.open_with(StateOptions::default())
     }
@@ -160,7 +160,7 @@ impl World {
 
     /// Cuts the power. `seed` chooses which unsynced data survives.
     pub fn crash(&self, seed: u64) {
-        self.disk.crash(Loss::Some(seed));
+        self.disk.crash(CrashLoss::Some(seed));
     }
 
     /// Returns the names of the files in the state's directory.

@@ -180,13 +180,13 @@ mod tests {
     }
 
     #[test]
-    fn session_touch_counts_as_possibly_revoking_only_if_it_changes_data() {
+    fn may_revoke_is_true_for_touch_session_only_if_it_changes_session_data() {
         assert!(Operation::from(touch(Some(Bytes::new()))).may_revoke());
         assert!(!Operation::from(touch(None)).may_revoke());
     }
 
     #[test]
-    fn transaction_with_a_revocation_is_classified_as_removal() {
+    fn transaction_containing_a_revocation_ranks_as_a_removal_not_a_pure_revocation() {
         let ending = |otherwise| {
             let transact = Transact { compare: Vec::new(), then: vec![touch(None)], otherwise };
             Operation::Transact(Box::new(transact)).ending()

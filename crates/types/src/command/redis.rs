@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_extracted_from_arguments() {
+    fn redis_key_names_are_extracted_from_a_commands_arguments() {
         let names = |line: &str| {
             let argv: Vec<Bytes> =
                 line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();

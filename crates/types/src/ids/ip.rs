@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn range_contains_only_its_addresses() {
+    fn ip_range_matches_addresses_inside_it_but_no_other_or_malformed_addresses() {
         let office = range("10.0.0.0/8");
         for inside in ["10.0.0.0", "10.255.255.255", "::ffff:10.1.2.3", "10.1.2.3%eth0"] {
             assert!(office.contains(inside), "{inside}");
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_range_is_refused_with_the_reason() {
+    fn parsing_an_invalid_ip_range_returns_a_specific_error() {
         let parse_error = |text: &str| text.parse::<IpRange>().unwrap_err();
         for text in ["", "office", "10.0.0/8", "/8", "10.0.0.0/8/8", "fe80::1%eth0/64"] {
             assert!(
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn range_round_trips_through_text() {
+    fn ip_range_text_is_unchanged_by_parsing_and_formatting() {
         for text in ["10.0.0.0/8", "10.1.2.3/32", "2001:db8::/32", "::/0"] {
             assert_eq!(range(text).to_string(), text);
         }

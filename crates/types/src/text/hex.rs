@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_byte_values_round_trip() {
+    fn hex_encoding_round_trips_every_byte_value() {
         let all: Vec<u8> = (0..=255).collect();
         let text = encode(&all);
         assert!(text.starts_with("000102") && text.ends_with("fdfeff"), "{text}");

@@ -139,7 +139,7 @@ table! { bad_check_access_names_the_field: CheckAccess of samples::check_access(
 }
 
 #[test]
-fn check_access_at_the_token_limit_is_accepted() {
+fn check_access_request_with_the_maximum_number_of_tokens_is_accepted() {
     let request = samples::request(&samples::check_access());
     let Request::CheckAccess(mut r) = request else { panic!("the sample is of another kind") };
     r.tokens = vec![v1::AccessClaims::default(); 256];
@@ -366,7 +366,7 @@ fn invalid_tenant_settings_are_rejected() {
 }
 
 #[test]
-fn violation_message_omits_the_invalid_value() {
+fn validation_error_message_does_not_contain_the_invalid_value() {
     let violation = case!(Rotate, samples::rotate(), |r| {
         token(r).secret_digest = Bytes::from_static(b"planted-secret");
     });

@@ -20,7 +20,7 @@ fn detailed_failure() -> Failure {
 }
 
 #[test]
-fn failure_round_trips_through_status_and_pipeline() {
+fn failure_is_unchanged_when_sent_as_a_grpc_status_or_as_a_pipeline_result() {
     let failure = detailed_failure();
     assert_eq!(Failure::from(Status::from(failure.clone())), failure);
     assert_eq!(Failure::from(v1::Failure::from(failure.clone())), failure);
@@ -47,7 +47,7 @@ fn transport_error_has_an_unknown_outcome() {
 }
 
 #[test]
-fn long_message_is_truncated_only_in_the_header() {
+fn long_error_message_is_truncated_in_the_grpc_header_but_complete_in_the_details() {
     let message = "é".repeat(2_000);
     let status = Status::from(Failure::new(Code::Internal, reason::INTERNAL, message.clone()));
     assert!(status.message().len() <= 1_024);
@@ -62,7 +62,7 @@ fn retry_delays_are_never_rounded_down() {
 }
 
 #[test]
-fn only_transient_and_invalid_refusals_become_failures() {
+fn only_refusals_for_overload_or_invalid_input_are_sent_as_grpc_errors() {
     let rate_limited = Refusal::RateLimited { retry_after: DurationMs(750) };
     let failure = refusal::encode(rate_limited).expect_err("should map to a gRPC error");
     assert_eq!((failure.code, failure.not_executed), (Code::ResourceExhausted, true));

@@ -80,7 +80,7 @@ fn valid_message() -> Vec<u8> {
 }
 
 #[test]
-fn truncated_messages_never_panic() {
+fn decoding_a_truncated_message_never_panics() {
     let message = valid_message();
     for len in 0..message.len() {
         decode_as_server(&message[..len]);
@@ -90,14 +90,14 @@ fn truncated_messages_never_panic() {
 
 proptest! {
     #[test]
-    fn random_bytes_never_panic(bytes in vec(any::<u8>(), 0..512)) {
+    fn decoding_random_bytes_never_panics(bytes in vec(any::<u8>(), 0..512)) {
         decode_as_server(&bytes);
         decode_as_client(&bytes);
         decode_admin_messages(&bytes);
     }
 
     #[test]
-    fn corrupted_messages_never_panic(
+    fn decoding_a_corrupted_message_never_panics(
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 1..8)
     ) {
         let mut bytes = valid_message();
@@ -110,7 +110,7 @@ proptest! {
     }
 
     #[test]
-    fn statuses_with_any_details_never_panic(
+    fn decoding_a_grpc_status_with_arbitrary_details_never_panics(
         details in vec(any::<u8>(), 0..256),
         code in 0..17i32,
     ) {

@@ -116,7 +116,7 @@ fn invalid_lock_request_reports_the_invalid_field() {
 }
 
 #[test]
-fn lock_limits_are_inclusive() {
+fn lock_request_exactly_at_its_limits_is_accepted() {
     let ttl_min = limits::LEASE_TTL_MIN.0;
     let ttl_max = limits::LEASE_TTL_MAX.0;
     assert!(decode_with!(Acquire, |r| r.ttl_ms = ttl_min).is_ok());
@@ -176,7 +176,7 @@ fn lock_write_responses_round_trip() {
 }
 
 #[test]
-fn queued_reply_cannot_be_encoded_as_a_response() {
+fn encoding_a_response_for_a_lock_request_that_is_still_queued_is_an_internal_error() {
     let queued = Done::Queued { asked: Position(3) };
     let failure = arrival::encode_success(Kind::Acquire, queued, None)
         .expect_err("a queued request has no response yet");
@@ -184,7 +184,7 @@ fn queued_reply_cannot_be_encoded_as_a_response() {
 }
 
 #[test]
-fn lock_reads_round_trip_and_debug_omits_the_result() {
+fn lock_read_responses_survive_encoding_and_debug_output_hides_the_published_result() {
     let held = HeldView {
         holder: holder(),
         fence: Fence(4),

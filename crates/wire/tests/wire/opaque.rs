@@ -27,7 +27,7 @@ fn token(r: &mut v1::RotateRequest) -> &mut v1::PresentedToken {
 }
 
 #[test]
-fn opaque_digest_cannot_be_mixed_with_native_fields() {
+fn token_with_both_an_opaque_digest_and_native_token_fields_is_rejected() {
     let decode_with = |mutate: fn(&mut v1::RotateRequest)| {
         decode_mutated(&samples::adopt(), mutate).map_err(|violation| violation.field)
     };
@@ -54,7 +54,7 @@ fn opaque_digest_cannot_be_mixed_with_native_fields() {
 }
 
 #[test]
-fn only_opaque_tokens_allow_adoption_or_an_empty_seal() {
+fn only_opaque_token_rotations_may_allow_extra_successors_or_omit_the_sealed_successor() {
     let decode_with = |sample, mutate: fn(&mut v1::RotateRequest)| {
         decode_mutated(&sample, mutate).map_err(|violation| violation.field)
     };
@@ -103,7 +103,7 @@ fn get_family_requires_either_an_id_or_a_token() {
 }
 
 #[test]
-fn out_of_range_ancestors_max_is_rejected() {
+fn tenant_setting_ancestors_max_is_rejected_if_it_is_out_of_range() {
     let decode_ancestors_max = |ancestors_max| {
         let settings = jeton_wire::pb::admin_v1::TenantSettings {
             ancestors_max: Some(ancestors_max),

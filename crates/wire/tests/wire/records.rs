@@ -273,7 +273,7 @@ fn preconditions(count: usize) -> Vec<v1::Precondition> {
 }
 
 #[test]
-fn record_limits_are_inclusive() {
+fn record_values_exactly_at_their_limits_are_accepted_and_invalid_values_are_rejected() {
     let max = limits::RECORD_VALUE_BYTES_MAX;
     let day = 24 * 60 * 60 * 1_000;
 

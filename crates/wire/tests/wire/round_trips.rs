@@ -16,7 +16,7 @@ use jeton_types::reply::{
     Replayed, Reuse, ReuseClass, RevocationCause, RevocationView, RevokedBy, RevokedWhere, Rotated,
     SweepProgress, TenantView,
 };
-use jeton_wire::answer::{IssuedTokenParts, MacKey, Revocation};
+use jeton_wire::answer::{IssuedTokenParts, MacWithKeyId, Revocation};
 use jeton_wire::operation::{self, Kind, read_mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
@@ -152,7 +152,7 @@ fn every_refusal_round_trips_for_every_operation() {
 }
 
 #[test]
-fn refusal_carries_its_position() {
+fn response_with_a_refusal_contains_the_position_of_the_write_or_read() {
     let at = read_mark(Position(99), Some(DurationMs(3)));
     let refuse =
         |kind| operation::refuse(kind, at, Refusal::NotFound).expect("the refusal should encode");
@@ -186,7 +186,7 @@ fn rotation_responses_round_trip_with_mac_and_seal() {
     let token = IssuedTokenParts {
         family,
         generation: Generation(42),
-        key: Some(MacKey { kid: Kid(3), mac }),
+        key: Some(MacWithKeyId { kid: Kid(3), mac }),
         expires_at: UnixMs(1_000),
         idle_expires_at: UnixMs(900),
     };
@@ -237,7 +237,7 @@ fn family_and_revocation_responses_round_trip() {
     assert!(created.over_soft_quota);
 
     let token = created.token;
-    let key = Some(MacKey { kid: Kid(1), mac });
+    let key = Some(MacWithKeyId { kid: Kid(1), mac });
     let family = FamilyId([9; 16]);
     assert_eq!((token.family, token.generation, token.key), (family, Generation(0), key));
 
@@ -275,7 +275,7 @@ fn family_and_revocation_responses_round_trip() {
 }
 
 #[test]
-fn native_token_without_mac_is_an_internal_error() {
+fn encoding_a_native_token_without_its_mac_is_an_internal_error() {
     let rotated = Rotated {
         family: FamilyId([1; 16]),
         generation: Generation(1),
@@ -318,7 +318,7 @@ pub fn sample_family(dead: Option<Refusal>) -> FamilyView {
 }
 
 #[test]
-fn family_reads_round_trip_with_position_and_age() {
+fn family_read_responses_keep_their_data_position_and_age_when_encoded_and_decoded() {
     let read = read_mark(Position(12), Some(DurationMs(15)));
     for family in [sample_family(None), sample_family(Some(cutoff_refusal()))] {
         let response = validate::encode_response(read, family.clone()).expect("a response");
@@ -350,7 +350,7 @@ fn responses_preserve_stored_control_characters() {
 }
 
 #[test]
-fn access_verdicts_round_trip() {
+fn results_of_access_token_checks_are_unchanged_after_encoding_and_decoding() {
     let denied = |(basis, cause)| {
         Access::Denied(Denied { basis, cause, position: Position(40), at: UnixMs(4) })
     };
@@ -372,7 +372,7 @@ fn access_verdicts_round_trip() {
 }
 
 #[test]
-fn missing_access_verdict_is_an_error() {
+fn check_access_response_without_a_result_for_a_token_fails_to_decode() {
     for verdict in [None, Some(v1::access::Verdict::Active(false))] {
         let read = Some(v1::ReadMark::default());
         let answers = vec![v1::Access { verdict }];

@@ -83,7 +83,7 @@ fn sample_session(dead: Option<Refusal>) -> SessionView {
 }
 
 #[test]
-fn session_reads_round_trip_with_position_and_age() {
+fn session_read_responses_keep_their_data_position_and_age_when_encoded_and_decoded() {
     let read = read_mark(Position(12), Some(DurationMs(15)));
     // Stored attributes must round-trip even if they contain control characters.
     let with_newline =

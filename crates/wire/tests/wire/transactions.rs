@@ -78,7 +78,7 @@ fn every_transaction_operation_round_trips() {
 }
 
 #[test]
-fn presented_tokens_of_a_transaction_exclude_opaque_tokens() {
+fn list_of_tokens_that_a_transaction_presents_contains_only_native_tokens() {
     let CheckedRequest::Write(write) = sample_transaction() else { panic!("expected a write") };
     let presented: Vec<_> = write.presented_tokens().collect();
     assert_eq!(presented.len(), 3, "a rotation, a touch, and the rotation of the other branch");
@@ -88,7 +88,7 @@ fn presented_tokens_of_a_transaction_exclude_opaque_tokens() {
 }
 
 #[test]
-fn violation_has_the_full_field_path() {
+fn validation_error_in_a_transaction_names_the_full_path_of_the_field() {
     use v1::transact_operation::Operation as Op;
     let invalid_field = |mutate: fn(&mut v1::TransactRequest)| {
         let mut request = request();
@@ -158,7 +158,7 @@ fn violation_has_the_full_field_path() {
 }
 
 #[test]
-fn transaction_limits_are_inclusive() {
+fn transaction_exactly_at_its_limits_is_accepted() {
     let max_operations = limits::TRANSACTION_OPERATIONS_MAX;
     let max_comparisons = limits::TRANSACTION_COMPARISONS_MAX;
     let touch = request()
@@ -203,7 +203,7 @@ fn round_trip_response(
 }
 
 #[test]
-fn operation_responses_keep_their_order_and_macs() {
+fn transaction_response_keeps_the_order_of_its_results_and_the_macs_of_its_tokens() {
     let rotated = Rotated {
         family: FamilyId([7; 16]),
         generation: Generation(3),

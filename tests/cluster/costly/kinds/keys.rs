@@ -7,7 +7,7 @@ use anyhow::Result;
 use jeton_core::limits::{KEY_CHOICES_MAX, KEY_NAME_BYTES_MAX, KEY_VALUE_BYTES_MAX};
 use jeton_wire::resp::{REQUEST_BYTES_MAX, REQUEST_WORDS_MAX};
 
-use crate::costly::phase::{Flood, Setup};
+use crate::costly::phase::{RepeatedRequests, Setup};
 use crate::costly::request::{Commands, Request};
 
 /// The maximum number of keys that a connection may watch.
@@ -103,13 +103,13 @@ fn wide_requests(setup: &Setup<'_>, commands: &[(&str, &str)], count_max: usize)
 }
 
 /// Builds repeated `COPY` commands, each of which writes a whole large value.
-pub async fn copy(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn copy(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_text(setup).await?;
     Ok(repeated_requests(setup, &[line("COPY text %%##### REPLACE")]).into())
 }
 
 /// Builds commands that rename large keys or change their expiry, which rewrites their values.
-pub async fn rename(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn rename(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_many(setup).await?;
     let there_and_back = line("RENAME text other").then(&line("RENAME other text"));
     let counts = setup.rng.sizes_up_to(there_and_back.times_max()).into_iter();
@@ -119,7 +119,7 @@ pub async fn rename(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds commands that append or change one byte, which copies the whole large value.
-pub async fn append(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn append(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_many(setup).await?;
     let shorten = line("COPY k00000 text REPLACE").request();
     let commands =
@@ -128,14 +128,14 @@ pub async fn append(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds short `SETRANGE` commands, each of which creates a value of almost the maximum size.
-pub async fn setrange(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn setrange(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let last_offset = setup.rng.near(KEY_VALUE_BYTES_MAX - 1);
     Ok(repeated_requests(setup, &[line(format!("SETRANGE %%##### {last_offset} x"))]).into())
 }
 
 /// Builds commands that compute unions, intersections and differences of maximum-size sets. Most of
 /// the commands also store their result.
-pub async fn combine(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn combine(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_collections(setup).await?;
     let stores =
         ["SUNIONSTORE %%##### set", "SINTERSTORE %%##### set set", "SDIFFSTORE %%##### set no"];
@@ -159,7 +159,7 @@ fn patterns(setup: &Setup<'_>, bytes: usize) -> Vec<String> {
 
 /// Builds scans that match a long pattern against a long member of a collection. The cost is the
 /// product of the two lengths.
-pub async fn match_members(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn match_members(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let member = "a".repeat(setup.rng.near(KEY_VALUE_BYTES_MAX - 32));
     let commands = ["SADD set @", "HSET hash @ v", "ZADD sorted 1 @"];
     setup.store(commands.map(|command| line(command.replace('@', &member)).request())).await?;
@@ -179,7 +179,7 @@ pub async fn match_members(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Builds `KEYS` and `SCAN` commands that match a pattern against thousands of maximum-length key
 /// names.
-pub async fn match_names(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn match_names(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let name = "a".repeat(KEY_NAME_BYTES_MAX - 5);
     setup.run(line(format!("SET {name}##### v")).numbered(setup.rng.scaled(3_000))).await?;
 
@@ -196,7 +196,7 @@ pub async fn match_names(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds commands that scan all keys of a database with many small, large and expired keys.
-pub async fn walk(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn walk(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_collections(setup).await?;
     let rng = &setup.rng;
     setup.run(line("COPY list k#####").numbered(rng.scaled(BULK_COUNT / 2))).await?;
@@ -208,7 +208,7 @@ pub async fn walk(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds reads that rank or search the members of a large collection.
-pub async fn ranks(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn ranks(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_collections(setup).await?;
     let commands = [
         "ZRANK sorted 0001",
@@ -222,7 +222,7 @@ pub async fn ranks(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds updates of large collections. Some, such as `LREM` and `ZUNIONSTORE`, scan all members.
-pub async fn edits(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn edits(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_collections(setup).await?;
     let commands = [
         "ZINCRBY sorted 1 0001",
@@ -240,7 +240,7 @@ pub async fn edits(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds commands that each read the same large value many times.
-pub async fn repeats(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn repeats(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_text(setup).await?;
     let value = setup.rng.text(KEY_VALUE_BYTES_MAX - 32);
     setup.run(Commands::new(["HSET", "hash", "f", value])).await?;
@@ -256,7 +256,7 @@ pub async fn repeats(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds commands that delete or touch many large keys. `DEL` reads each value that it deletes.
-pub async fn delete(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn delete(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_many(setup).await?;
     let commands = [("DEL", "k#####"), ("UNLINK", "k#####"), ("TOUCH", "k#####")];
     let refill = line("COPY text k#####").numbered(setup.rng.scaled(BULK_COUNT)).request();
@@ -265,7 +265,7 @@ pub async fn delete(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Builds transactions that watch many large keys. Each key is read at `WATCH`, and again by every
 /// node at `EXEC`.
-pub async fn watch(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn watch(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_many(setup).await?;
     let requests = setup.rng.sizes_up_to(WATCHED_MAX).into_iter().map(|count| {
         let names = (0..count).map(|index| format!("k{index:05}"));
@@ -277,7 +277,7 @@ pub async fn watch(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Builds Redis writes that return large values. They are expensive because nodes cache the whole
 /// reply to each write, in case the write is retried.
-pub async fn getset(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn getset(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_text(setup).await?;
     let value = setup.rng.text(setup.rng.near(KEY_VALUE_BYTES_MAX));
     let commands = [
@@ -285,12 +285,12 @@ pub async fn getset(setup: &Setup<'_>) -> Result<Flood> {
         line("INCR n").then(&line("GET text")).transaction(),
         line("COPY text other").then(&line("GETDEL other")).times(setup.rng.scaled(50)),
     ];
-    Ok(Flood { requests: commands.map(Commands::request).into(), operations_max: 4_000 })
+    Ok(RepeatedRequests { requests: commands.map(Commands::request).into(), operations_max: 4_000 })
 }
 
 /// Builds writes of many small and large keys that expire together, which the sweep must then
 /// remove.
-pub async fn expiry(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn expiry(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_text(setup).await?;
     let large = line("COPY text k##### REPLACE").then(&line("PEXPIRE k##### 500"));
     let small = line("SET small##### v PX 500").numbered(setup.rng.scaled(20_000));
@@ -299,19 +299,19 @@ pub async fn expiry(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Builds requests that keep writing Redis keys and flushing the database. Meanwhile, the
 /// background sweep has to remove the keys that earlier flushes have deleted.
-pub async fn flush(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn flush(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_many(setup).await?;
     let large = line(format!("SETRANGE k##### {} x", KEY_VALUE_BYTES_MAX - 1));
     let fill = large.numbered(setup.rng.scaled(50)).then(&line("FLUSHDB")).request();
     let commands = [line("FLUSHDB"), line("SET k##### v").then(&line("FLUSHDB"))];
-    Ok(Flood {
+    Ok(RepeatedRequests {
         requests: [repeated_requests(setup, &commands), vec![fill]].concat(),
         operations_max: 200_000,
     })
 }
 
 /// Builds requests with the maximum number of commands or arguments, each for a different key.
-pub async fn long(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn long(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let set = line("SET k##### v EX 600");
     let mut requests = repeated_requests(setup, std::slice::from_ref(&set));
     requests.push(set.numbered(setup.rng.scaled(20_000)).request());
@@ -328,7 +328,7 @@ pub async fn long(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds Redis commands with large replies. The client never reads those replies.
-pub async fn unread(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn unread(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_text(setup).await?;
     let disconnect_after = Duration::from_millis(setup.rng.scaled(2_000) as u64);
     let commands = [line("GET text"), line(format!("MGET{}", " text".repeat(60)))];
@@ -336,7 +336,7 @@ pub async fn unread(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds large `PUBLISH` messages, and subscribers that use an expensive pattern and never read.
-pub async fn publish(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn publish(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let channel = "a".repeat(1_000);
     let text = setup.rng.text(KEY_VALUE_BYTES_MAX);
     let subscribe = line(format!("PSUBSCRIBE a* *{}b", &channel[..500]));

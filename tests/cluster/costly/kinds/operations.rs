@@ -11,8 +11,8 @@ use serde_json::{Map, Value, json};
 
 use crate::costly::COSTLY;
 use crate::costly::api::{self, Call, MESSAGE_BYTES_MAX, PIPELINE_OPERATIONS_MAX as FULL};
-use crate::costly::phase::{Flood, Setup};
-use crate::costly::request::{Protocol, Request, Template, UNIQUE_ID, UNIQUE_TEXT};
+use crate::costly::phase::{RepeatedRequests, Setup};
+use crate::costly::request::{Protocol, Request, RequestTemplate, UNIQUE_ID, UNIQUE_TEXT};
 
 /// A subject with two OAuth clients, each of which has about a thousand maximum-size families. That
 /// is nearly the maximum length of the list of families that a node keeps for checking a cap.
@@ -93,17 +93,17 @@ pub async fn store_logins(setup: &Setup<'_>, count: usize) -> Result<()> {
 
 /// Builds requests that create families and sessions with maximum-size payloads, and with payloads
 /// that are one byte too large.
-pub async fn create(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn create(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let sizes = [setup.rng.near(PAYLOAD_BYTES_MAX), PAYLOAD_BYTES_MAX + 1];
     let calls = sizes.into_iter().flat_map(|bytes| {
         let family = family(setup, setup.subject(), bytes);
         [("CreateFamily", family), ("CreateSession", session(setup, UNIQUE_TEXT, bytes))]
     });
-    Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 4_000 })
+    Ok(RepeatedRequests { requests: setup.calls(FULL, calls)?, operations_max: 4_000 })
 }
 
 /// Builds short requests that read or rewrite a maximum-size family or session.
-pub async fn touch(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn touch(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
     let token = json!({"text": setup.call("CreateFamily", large.clone()).await?["token"]});
     let rotated = json!({"text": setup.call("CreateFamily", large).await?["token"]});
@@ -118,12 +118,12 @@ pub async fn touch(setup: &Setup<'_>) -> Result<Flood> {
         ("GetSession", json!({"session": name})),
         ("TouchSession", json!({"session": name, "proof": {"methods": [UNIQUE_TEXT]}})),
     ];
-    Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
+    Ok(RepeatedRequests { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
 }
 
 /// Builds requests that write and read maximum-size records, or rewrite them by changing their
 /// lifetime.
-pub async fn records(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn records(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_records(setup, 1).await?;
 
     let record_id = json!({"kind": setup.subject(), "key": id(0)});
@@ -133,11 +133,11 @@ pub async fn records(setup: &Setup<'_>) -> Result<Flood> {
         ("UpdateRecord", merge(record_id.clone(), json!({"lifetimeMs": HOUR_MS}))),
         ("GetRecord", record_id),
     ];
-    Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
+    Ok(RepeatedRequests { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
 }
 
 /// Builds writes that return a maximum-size record. Nodes cache their replies for 20 minutes.
-pub async fn replies(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn replies(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_records(setup, 1).await?;
     let record_id = json!({"kind": setup.subject(), "key": id(0), "guesser": id(0)});
     let put = record(setup, &id(1), RECORD_VALUE_BYTES_MAX);
@@ -145,11 +145,11 @@ pub async fn replies(setup: &Setup<'_>) -> Result<Flood> {
     let then = json!([{"deleteRecord": code}, {"putRecord": put}, {"consume": {"record": code}}]);
     let requests =
         setup.calls(128, [("LookUpRecord", record_id), ("Transact", json!({"then": then}))])?;
-    Ok(Flood { requests, operations_max: 500 })
+    Ok(RepeatedRequests { requests, operations_max: 500 })
 }
 
 /// Builds transactions in which every comparison and operation refers to a maximum-size record.
-pub async fn transactions(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn transactions(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let kind = setup.subject();
     store_records(setup, TRANSACTION_OPERATIONS_MAX).await?;
 
@@ -170,7 +170,7 @@ pub async fn transactions(setup: &Setup<'_>) -> Result<Flood> {
     let puts = (0..TRANSACTION_OPERATIONS_MAX).map(|index| record(setup, &id(100 + index), bytes));
     let puts: Vec<_> = puts.map(|put| json!({"putRecord": put})).collect();
     calls.push(("Transact", json!({"then": puts})));
-    Ok(Flood { requests: setup.calls(128, calls)?, operations_max: 50_000 })
+    Ok(RepeatedRequests { requests: setup.calls(128, calls)?, operations_max: 50_000 })
 }
 
 /// Builds requests that create a family with a cap, for a subject that has many families.
@@ -178,7 +178,7 @@ pub async fn transactions(setup: &Setup<'_>) -> Result<Flood> {
 /// To check the cap, the first such request reads all of the subject's families. These requests are
 /// refused, or their transaction aborts after it has evicted families. So nothing is stored, and
 /// every request has to read all families again.
-pub async fn caps(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn caps(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_large_subject(setup).await?;
 
     let capped = |scope: &str, policy: &str| {
@@ -197,13 +197,13 @@ pub async fn caps(setup: &Setup<'_>) -> Result<Flood> {
         ("Transact", json!({"then": [evict, missing]})),
         ("CreateFamily", merge(capped("SCOPE_SUBJECT", "POLICY_EVICT_OLDEST"), small_subject)),
     ];
-    Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 20_000 })
+    Ok(RepeatedRequests { requests: setup.calls(64, calls)?, operations_max: 20_000 })
 }
 
 /// Builds requests that create a family with a cap. The first request revokes a thousand
 /// maximum-size families to meet the cap. Each later request has to check the cap against a list of
 /// the subject's families that has the maximum length.
-pub async fn evictions(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn evictions(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
     setup.repeat(setup.rng.scaled(ROSTER_MEMBERS_MAX), "CreateFamily", large.clone()).await?;
 
@@ -211,12 +211,12 @@ pub async fn evictions(setup: &Setup<'_>) -> Result<Flood> {
     let cap =
         json!({"cap": {"max": max, "scope": "SCOPE_SUBJECT", "policy": "POLICY_EVICT_OLDEST"}});
     let requests = setup.calls(FULL, [("CreateFamily", merge(large, cap))])?;
-    Ok(Flood { requests, operations_max: 1_500 })
+    Ok(RepeatedRequests { requests, operations_max: 1_500 })
 }
 
 /// Builds listings that return maximum-size pages, or whose filters read many large rows and match
 /// none.
-pub async fn listings(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn listings(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_large_subject(setup).await?;
     store_logins(setup, 200).await?;
 
@@ -233,7 +233,7 @@ pub async fn listings(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Builds requests that count families, and dry runs of revocations. Each has to read thousands of
 /// maximum-size families.
-pub async fn counts(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn counts(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_large_subject(setup).await?;
     let calls = [
         ("CountFamilies", json!({"filter": {"subject": LARGE_SUBJECT}})),
@@ -245,7 +245,7 @@ pub async fn counts(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds lookups by an index key that many maximum-size records share.
-pub async fn find(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn find(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let large = record(setup, UNIQUE_ID, setup.rng.near(RECORD_VALUE_BYTES_MAX));
     setup.repeat(setup.rng.scaled(NEWEST_RECORDS_MAX / 2), "PutRecord", large).await?;
 
@@ -255,11 +255,11 @@ pub async fn find(setup: &Setup<'_>) -> Result<Flood> {
     // Send `LookUpRecord` singly rather than in batches, because the nodes cache each of its large
     // replies for retries.
     requests.push(Call::new("LookUpRecord", merge(indexed, json!({"guesser": id(0)})))?.grpc());
-    Ok(Flood { requests, operations_max: 4_000 })
+    Ok(RepeatedRequests { requests, operations_max: 4_000 })
 }
 
 /// Builds requests that each delete many maximum-size records, selected by expiry or by index key.
-pub async fn collect(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn collect(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let kind = setup.subject();
     setup.call("SetRecordKind", json!({"kind": {"kind": kind, "keepExpired": true}})).await?;
     let lasting = record(setup, UNIQUE_ID, RECORD_VALUE_BYTES_MAX);
@@ -276,12 +276,12 @@ pub async fn collect(setup: &Setup<'_>) -> Result<Flood> {
         ("FindRecords", json!({"kind": kind, "indexKey": id(1)})),
         ("Transact", json!({"then": deletions})),
     ];
-    Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 20_000 })
+    Ok(RepeatedRequests { requests: setup.calls(64, calls)?, operations_max: 20_000 })
 }
 
 /// Builds revocations by predicate. For each predicate, the sweep must scan all families of the
 /// tenant, and every read must evaluate the predicate meanwhile.
-pub async fn predicates(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn predicates(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_large_subject(setup).await?;
     let exceptions: Vec<_> = (0..EXCEPTIONS_MAX).map(id).collect();
     let calls = [
@@ -290,7 +290,7 @@ pub async fn predicates(setup: &Setup<'_>) -> Result<Flood> {
         ("RevokeWhere", json!({"subject": LARGE_SUBJECT, "region": UNIQUE_TEXT})),
         ("CountFamilies", json!({"filter": {"subject": LARGE_SUBJECT}})),
     ];
-    Ok(Flood { requests: setup.calls(PREDICATES_MAX, calls)?, operations_max: 20_000 })
+    Ok(RepeatedRequests { requests: setup.calls(PREDICATES_MAX, calls)?, operations_max: 20_000 })
 }
 
 /// Returns an id of the maximum length that is unique to each request.
@@ -301,7 +301,7 @@ fn unique_name(setup: &Setup<'_>) -> String {
 /// Builds revocations with maximum-length names. Nodes give priority to the revocations of all
 /// tenants, so these requests compete directly with the other tenant's revocations, whose latency
 /// the test measures.
-pub async fn revocations(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn revocations(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let name = unique_name(setup);
     let reason = setup.rng.text(REASON_BYTES_MAX);
     let calls = [
@@ -310,12 +310,12 @@ pub async fn revocations(setup: &Setup<'_>) -> Result<Flood> {
         ("RevokeAccessToken", json!({"jti": name, "client": name})),
         ("RequireReauthentication", json!({"subject": name, "reason": reason})),
     ];
-    Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 30_000 })
+    Ok(RepeatedRequests { requests: setup.calls(FULL, calls)?, operations_max: 30_000 })
 }
 
 /// Builds two kinds of requests. The first ends a session that has the maximum number of OAuth
 /// clients. The second revokes all but one of a subject's many large logins.
-pub async fn sessions(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn sessions(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_logins(setup, 2 * ENDED_MAX).await?;
 
     let mut calls = Vec::new();
@@ -330,12 +330,12 @@ pub async fn sessions(setup: &Setup<'_>) -> Result<Flood> {
 
     calls.push(("RevokeWhere", json!({"subject": setup.subject(), "exceptSessions": ["one"]})));
     calls.push(("RequireReauthentication", json!({"subject": setup.subject()})));
-    Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 5_000 })
+    Ok(RepeatedRequests { requests: setup.calls(64, calls)?, operations_max: 5_000 })
 }
 
 /// Builds requests that check access tokens. Each token's family has the maximum number of ancestor
 /// families, all of which are large.
-pub async fn access(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn access(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
     let mut last_family = json!("");
     for _ in 0..setup.rng.scaled(PARENTS_MAX) {
@@ -351,7 +351,7 @@ pub async fn access(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Builds thousands of requests that wait for the same lock until they time out. Also builds
 /// requests that acquire many other locks, whose leases all expire at the same time.
-pub async fn waiters(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn waiters(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let lock = setup.rng.text(ID_BYTES_MAX);
     let name = unique_name(setup);
     let ttl = LEASE_TTL_MIN.0;
@@ -364,12 +364,12 @@ pub async fn waiters(setup: &Setup<'_>) -> Result<Flood> {
         ("GetLock", json!({"lock": lock})),
         ("Renew", json!({"leases": leases})),
     ];
-    Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 40_000 })
+    Ok(RepeatedRequests { requests: setup.calls(FULL, calls)?, operations_max: 40_000 })
 }
 
 /// Publishes a maximum-size result of a single flight, in which a lock's holder shares its result
 /// with waiting callers. Builds requests that fetch that result or publish it again.
-pub async fn flights(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn flights(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let lock = setup.rng.text(ID_BYTES_MAX);
     let lock_fields = json!({"lock": lock, "holder": "first"});
     let granted =
@@ -381,11 +381,11 @@ pub async fn flights(setup: &Setup<'_>) -> Result<Flood> {
     setup.call("Publish", publish.clone()).await?;
 
     let calls = [("Publish", publish), ("Await", json!({"lock": lock, "waitMs": 100}))];
-    Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
+    Ok(RepeatedRequests { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
 }
 
 /// Builds watch requests, each of which fetches a snapshot of all of the tenant's revocations.
-pub async fn watches(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn watches(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     if setup.claim_fixture("revocations") {
         let denial = json!({"jti": unique_name(setup), "client": unique_name(setup)});
         setup.repeat(setup.rng.scaled(20_000), "RevokeAccessToken", denial).await?;
@@ -395,13 +395,13 @@ pub async fn watches(setup: &Setup<'_>) -> Result<Flood> {
     let requests = vec![
         Call::new("SnapshotRevocations", json!({}))?.grpc(),
         Call::new("Watch", json!({"start": {"tenant": COSTLY}}))?.grpc(),
-        Request::http(&events, "", &Template::default()),
+        Request::http(&events, "", &RequestTemplate::default()),
     ];
     Ok(requests.into())
 }
 
 /// Builds exports of a subject's data, which read and serialize many maximum-size rows.
-pub async fn export(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn export(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_large_subject(setup).await?;
     let calls =
         [LARGE_SUBJECT, UNIQUE_TEXT].map(|subject| ("ExportSubject", json!({"subject": subject})));
@@ -409,19 +409,19 @@ pub async fn export(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds erasures of a subject with many large rows, and of subjects without any rows.
-pub async fn erase(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn erase(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_logins(setup, 500).await?;
     let calls =
         [setup.subject(), UNIQUE_TEXT].map(|subject| ("EraseSubject", json!({"subject": subject})));
-    Ok(Flood { requests: setup.calls(1, calls)?, operations_max: 5_000 })
+    Ok(RepeatedRequests { requests: setup.calls(1, calls)?, operations_max: 5_000 })
 }
 
 /// Builds maximum-size gRPC messages that take much more memory after decoding.
-pub async fn messages(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn messages(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let check =
         Call::new("CheckAccess", json!({"tokens": [{"subject": "s", "client": "c"}]}))?.grpc();
     let with_suffix = |extra: Vec<u8>| {
-        let template = Template::join([&check.template, &Template::fixed(extra)]);
+        let template = RequestTemplate::join([&check.template, &RequestTemplate::fixed(extra)]);
         Request { template, ..check.clone() }
     };
 
@@ -431,7 +431,7 @@ pub async fn messages(setup: &Setup<'_>) -> Result<Flood> {
         // of a transaction (field 4).
         requests.push(with_suffix(api::field_header(2, 0).repeat(count)));
         requests.push(with_suffix([api::field_header(99, 2 * count), vec![0; 2 * count]].concat()));
-        let template = Template::fixed(api::field_header(4, 0).repeat(count));
+        let template = RequestTemplate::fixed(api::field_header(4, 0).repeat(count));
         let protocol = Protocol::Grpc(api::method("Transact")?);
         requests.push(Request { protocol, template, operations: 1 });
     }

@@ -6,7 +6,7 @@ use anyhow::Result;
 use jeton_wire::resp::REQUEST_BYTES_MAX;
 
 use super::keys::{sample, store_collections, store_text};
-use crate::costly::phase::{Flood, Setup};
+use crate::costly::phase::{RepeatedRequests, Setup};
 use crate::costly::request::Commands;
 
 fn eval(script: &str, key: &str, n: usize) -> Commands {
@@ -17,7 +17,7 @@ fn eval(script: &str, key: &str, n: usize) -> Commands {
 /// Builds the requests for `scripts`, each of which is a Lua source and the maximum for its
 /// argument `n`. Each script is run with various values of `n`. Further requests are transactions
 /// that repeat a script with one of those values.
-fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> Flood {
+fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> RepeatedRequests {
     let rng = &setup.rng;
     let mut requests = Vec::new();
     for (script, n_max) in sample(setup, scripts) {
@@ -35,7 +35,7 @@ fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> Flood {
 
 /// Builds scripts with CPU-bound loops. One script uses `pcall` to catch the error with which the
 /// node aborts it.
-pub async fn loops(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn loops(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let scripts = [
         ("for i = 1, n do end", 2_000_000_000),
         ("for i = 1, n do pcall(function() for j = 1, n do end end) end", 1_000_000),
@@ -47,7 +47,7 @@ pub async fn loops(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds scripts that allocate much memory, or that copy or compare megabytes in one instruction.
-pub async fn memory(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn memory(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let scripts = [
         ("return #('x'):rep(n)", 2_000_000_000),
         ("local t = {} for i = 1, n do t[i] = {} end", 10_000_000),
@@ -64,7 +64,7 @@ pub async fn memory(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds scripts whose Lua patterns cause heavy backtracking.
-pub async fn patterns(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn patterns(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let scripts = [
         ("return ('a'):rep(n):find('.-b')", 250_000),
         ("local s = ('a'):rep(n) for i = 1, n do s:match('.*.*.*b') end", 10_000),
@@ -77,7 +77,7 @@ pub async fn patterns(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds scripts that pass the same large Lua string to the node as thousands of arguments.
-pub async fn arguments(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn arguments(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let table =
         |bytes| format!("local s, t = ('x'):rep({bytes}), {{}} for i = 1, n do t[i] = s end");
     let large = table(4_000_000);
@@ -91,7 +91,7 @@ pub async fn arguments(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds scripts that call expensive Redis commands in a loop.
-pub async fn calls(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn calls(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_text(setup).await?;
     store_collections(setup).await?;
 
@@ -110,7 +110,7 @@ pub async fn calls(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Builds scripts that encode small Lua values into huge outputs, or decode short inputs into huge
 /// tables.
-pub async fn json(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn json(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let scripts = [
         ("local t = {1} for i = 1, n do t = {t, t} end return #cjson.encode(t)", 60),
         ("local s = '[' .. ('{},'):rep(1e5) .. '1]' for i = 1, n do cjson.decode(s) end", 10_000),
@@ -124,7 +124,7 @@ pub async fn json(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Builds scripts whose results are small in Lua, because they share values, but huge as Redis
 /// replies.
-pub async fn results(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn results(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let scripts = [
         ("local s, t = ('x'):rep(4e6), {} for i = 1, n do t[i] = s end return t", 100_000),
         ("local t = {} for i = 1, n do t[i] = t end return n > 1 and t or 1", 100_000),
@@ -139,7 +139,7 @@ pub async fn results(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds maximum-length scripts, which fill the script cache and are slow to compile.
-pub async fn compile(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn compile(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let mut requests = Vec::new();
     // For each `or` and each `elseif`, Lua's compiler traverses its whole list of pending jumps, so
     // the compile time is quadratic.
@@ -159,7 +159,7 @@ pub async fn compile(setup: &Setup<'_>) -> Result<Flood> {
 }
 
 /// Builds scripts with infinite loops, whose clients disconnect without waiting for the reply.
-pub async fn abandoned(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn abandoned(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let disconnect_after = Duration::from_millis(setup.rng.scaled(500) as u64);
     let endless = || eval("while true do end", setup.rng.text(8), 0);
     let requests = setup.rng.sizes_up_to(endless().times_max()).into_iter().flat_map(|count| {

@@ -16,8 +16,8 @@ use super::keys::sample;
 use super::operations::{family, store_logins};
 use crate::costly::COSTLY;
 use crate::costly::api::{self, Call, DEADLINE_MS, MESSAGE_BYTES_MAX, PIPELINE_OPERATIONS_MAX};
-use crate::costly::phase::{Flood, Setup};
-use crate::costly::request::{Request, Template, UNIQUE_TEXT};
+use crate::costly::phase::{RepeatedRequests, Setup};
+use crate::costly::request::{Request, RequestTemplate, UNIQUE_TEXT};
 
 /// The secret of the OAuth client `web`, which exists only during the run.
 const SECRET: &str = "5b1f0c9a7e3d4826b0c1d2e3f4a5968778695a4b3c2d1e0f";
@@ -78,11 +78,11 @@ async fn store_issuer(setup: &Setup<'_>) -> Result<()> {
 
 fn post(path: &str, headers: &str, body: impl Into<String>) -> Request {
     let headers = format!("{headers}Jeton-Deadline-Ms: {DEADLINE_MS}\r\n");
-    Request::http(&format!("POST /t/{COSTLY}/{path}"), &headers, &Template::new(body.into()))
+    Request::http(&format!("POST /t/{COSTLY}/{path}"), &headers, &RequestTemplate::new(body.into()))
 }
 
 fn get(path: &str, headers: &str) -> Request {
-    Request::http(&format!("GET /t/{COSTLY}/{path}"), headers, &Template::default())
+    Request::http(&format!("GET /t/{COSTLY}/{path}"), headers, &RequestTemplate::default())
 }
 
 fn basic_auth_header() -> String {
@@ -96,7 +96,7 @@ fn form(endpoint: &str, headers: &str, form: String) -> Request {
 
 /// Builds maximum-size JSON bodies that are filled with whitespace, escapes, list items, map
 /// entries or nested arrays.
-pub async fn bodies(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn bodies(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let token = r#""tokens":[{"subject":"s","client":"c"}"#;
     let shapes = [
         ("CheckAccess", token, " ", "]"),
@@ -113,18 +113,18 @@ pub async fn bodies(setup: &Setup<'_>) -> Result<Flood> {
     for (method, first, middle, last) in shapes[..1].iter().chain(sample(setup, &shapes[1..])) {
         for count in setup.rng.sizes_up_to((MESSAGE_BYTES_MAX - 100) / middle.len()) {
             let body = format!(r#"{{"tenant":"{COSTLY}",{first}{}{last}}}"#, middle.repeat(count));
-            requests.push(api::json_request(&api::method(method)?, &Template::fixed(body)));
+            requests.push(api::json_request(&api::method(method)?, &RequestTemplate::fixed(body)));
         }
     }
 
-    let oversized = Template::fixed(" ".repeat(MESSAGE_BYTES_MAX + 1));
+    let oversized = RequestTemplate::fixed(" ".repeat(MESSAGE_BYTES_MAX + 1));
     requests.push(api::json_request(&api::method("CheckAccess")?, &oversized));
     Ok(requests.into())
 }
 
 /// Builds maximum-size introspection and revocation forms. The introspected tokens belong to a
 /// maximum-size family and record, and some requests ask for a signed response.
-pub async fn forms(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn forms(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_issuer(setup).await?;
     let subject = setup.subject();
     let created = setup.call("CreateFamily", family(setup, subject, PAYLOAD_BYTES_MAX)).await?;
@@ -179,7 +179,7 @@ fn jwt(setup: &Setup<'_>, algorithm: &str, subject: &str, bytes: usize) -> Resul
 }
 
 /// Builds requests with maximum-size JWT access tokens and client assertions.
-pub async fn tokens(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn tokens(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_issuer(setup).await?;
     let bytes = setup.rng.near(FORM_BYTES_MAX - 2_400);
     let mut requests = Vec::new();
@@ -202,17 +202,17 @@ pub async fn tokens(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Builds a Global Token Revocation request for a user with many large logins. Only the first
 /// request revokes the logins; its repetitions find them already revoked.
-pub async fn logout(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn logout(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_logins(setup, 500).await?;
     let body = json!({"sub_id": {"format": "opaque", "id": setup.subject()}}).to_string();
     let request =
         post("oauth2/global-token-revocation", &(basic_auth_header() + JSON_HEADER), body);
-    Ok(Flood { requests: vec![request], operations_max: 5_000 })
+    Ok(RepeatedRequests { requests: vec![request], operations_max: 5_000 })
 }
 
 /// Creates the maximum number of streams, and builds polls that fetch large events but never
 /// acknowledge them. The node must sign every event again for every response.
-pub async fn signals(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn signals(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_issuer(setup).await?;
     let rng = &setup.rng;
     let streams = setup.rng.scaled(STREAMS_MAX);
@@ -243,12 +243,12 @@ pub async fn signals(setup: &Setup<'_>) -> Result<Flood> {
         requests.push(post(&format!("ssf/poll/{stream}"), JSON_HEADER, poll.to_string()));
         requests.push(post("ssf/verify", JSON_HEADER, json!({"stream_id": stream}).to_string()));
     }
-    Ok(Flood { requests, operations_max: 2_000 })
+    Ok(RepeatedRequests { requests, operations_max: 2_000 })
 }
 
 /// Builds requests that fetch a status list while its tokens keep changing, so that nodes must keep
 /// rebuilding, compressing and signing it.
-pub async fn status_lists(setup: &Setup<'_>) -> Result<Flood> {
+pub async fn status_lists(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_issuer(setup).await?;
     let track = json!({"claims": {"jti": UNIQUE_TEXT, "client": "web", "subject": UNIQUE_TEXT}});
     setup.repeat(setup.rng.scaled(20_000), "TrackAccessToken", track.clone()).await?;
@@ -258,5 +258,5 @@ pub async fn status_lists(setup: &Setup<'_>) -> Result<Flood> {
     for headers in ["", "Accept-Encoding: gzip\r\n"] {
         requests.extend(vec![get("status-lists/0", headers); setup.rng.scaled(8)]);
     }
-    Ok(Flood { requests, operations_max: 20_000 })
+    Ok(RepeatedRequests { requests, operations_max: 20_000 })
 }

@@ -8,23 +8,26 @@ use anyhow::Result;
 use bytes::Bytes;
 use jeton_core::reply::RedisAnswer;
 
-use super::super::journal::{CopyRecord, Stage, hash};
+use super::super::journal::{CopyRecord, KeyImportStage, hash};
 use super::super::keys::{Key, command};
-use super::super::report::PassCounts;
+use super::super::report::CopyPassCounts;
 use super::super::scan::Page;
-use super::{Change, Copier, CopyState, KnownKey, SHORTEN_TOLERANCE, user_hash, value_hash};
+use super::{
+    ChangedKey, Copier, CopyState, SHORTEN_TOLERANCE, TrackedRedisKey, user_hash, value_hash,
+};
 
 impl Copier<'_> {
     /// Saves a journal entry for each key that is about to be copied for the first time, so that a
     /// crash can't leave a copy that the journal doesn't list.
-    pub(super) async fn record_intents(&mut self, changes: &[Change<'_>]) -> Result<()> {
-        let is_new = |change: &&Change<'_>| {
+    pub(super) async fn record_intents(&mut self, changes: &[ChangedKey<'_>]) -> Result<()> {
+        let is_new = |change: &&ChangedKey<'_>| {
             change.old.state == CopyState::Missing && change.old.last_seen_pass == 0
         };
-        for Change { key, value, subject, old } in changes.iter().filter(is_new) {
+        for ChangedKey { key, value, subject, old } in changes.iter().filter(is_new) {
             let subject_hash = subject.as_ref().map(|user| user_hash(&key.name, user.as_str()));
-            let copy = KnownKey { value: *value, subject_hash, copy_expiry: key.expiry, ..*old };
-            self.journal.record(&key.name, self.copy_record(&copy, Stage::Intended));
+            let copy =
+                TrackedRedisKey { value: *value, subject_hash, copy_expiry: key.expiry, ..*old };
+            self.journal.record(&key.name, self.copy_record(&copy, KeyImportStage::Intended));
         }
 
         if changes.iter().any(|change| is_new(&change)) { self.save().await } else { Ok(()) }
@@ -35,10 +38,10 @@ impl Copier<'_> {
         for Key { name, .. } in &page.keys {
             match self.known_keys.get(name) {
                 Some(key) if key.state == CopyState::Missing => {
-                    self.journal.advance(name, Stage::Intended, Stage::Refused);
+                    self.journal.advance(name, KeyImportStage::Intended, KeyImportStage::Refused);
                 }
                 Some(key) if key.existed_in_cluster && key.state != CopyState::Expired => {
-                    self.journal.record(name, self.copy_record(key, Stage::Copied));
+                    self.journal.record(name, self.copy_record(key, KeyImportStage::Copied));
                 }
                 _ => {}
             }
@@ -50,7 +53,7 @@ impl Copier<'_> {
         self.journal.save().await
     }
 
-    fn copy_record(&self, key: &KnownKey, stage: Stage) -> CopyRecord {
+    fn copy_record(&self, key: &TrackedRedisKey, stage: KeyImportStage) -> CopyRecord {
         let expiry = key.copy_expiry.map(|expiry| self.journal.clock.time_at(expiry));
         CopyRecord {
             stage,
@@ -79,7 +82,7 @@ impl Copier<'_> {
     pub(super) async fn restore_from_journal(
         &mut self,
         page: &Page,
-        counts: &mut PassCounts,
+        counts: &mut CopyPassCounts,
     ) -> Result<()> {
         let unknown_keys = page.keys.iter().filter(|key| !self.known_keys.contains_key(&key.name));
         let mut journaled: Vec<_> = unknown_keys
@@ -134,8 +137,8 @@ impl Copier<'_> {
         shard: usize,
         old: CopyRecord,
         has_copy: bool,
-        counts: &mut PassCounts,
-    ) -> Option<KnownKey> {
+        counts: &mut CopyPassCounts,
+    ) -> Option<TrackedRedisKey> {
         let (value, subject_hash) = key.value.as_ref().map_or((old.value, old.subject), |value| {
             let subject = self.owners.subject(&key.name, value);
             (value_hash(key, value), subject.map(|user| user_hash(&key.name, user.as_str())))
@@ -156,7 +159,7 @@ impl Copier<'_> {
                 .unwrap_or(old)
         });
 
-        let restored = KnownKey {
+        let restored = TrackedRedisKey {
             state: if has_copy { CopyState::Copied } else { CopyState::Foreign },
             value: old.value,
             subject_hash: old.subject,
@@ -172,7 +175,7 @@ impl Copier<'_> {
         // the value seems to have changed.
         if has_copy && has_same_value && subject_hash.is_some() && subject_hash != old.subject {
             counts.uncertain += u64::from(!self.recreates_copies);
-            return Some(KnownKey {
+            return Some(TrackedRedisKey {
                 value: if self.recreates_copies { 0 } else { value },
                 ..restored
             });
@@ -189,18 +192,19 @@ impl Copier<'_> {
         if has_copy {
             counts.uncertain += 1;
             let may_be_logout = old.subject.is_some() && subject_hash.is_none();
-            let unchanged = KnownKey { value, subject_hash, existed_in_cluster: false, ..restored };
+            let unchanged =
+                TrackedRedisKey { value, subject_hash, existed_in_cluster: false, ..restored };
             return Some(if may_be_logout { restored } else { unchanged });
         }
 
         // In all remaining cases, the key's copy no longer exists in the cluster.
-        if self.recreates_copies || old.stage == Stage::Deleted && is_source_trusted {
+        if self.recreates_copies || old.stage == KeyImportStage::Deleted && is_source_trusted {
             return None;
         }
 
         // The key disappeared from the cluster before its expiry time, so it must have been deleted
         // or revoked there.
-        if old.stage == Stage::Copied && has_same_value && !old.has_expired(clock.now()) {
+        if old.stage == KeyImportStage::Copied && has_same_value && !old.has_expired(clock.now()) {
             counts.ended += 1;
             return Some(restored);
         }
@@ -209,7 +213,7 @@ impl Copier<'_> {
         // is undone, copy the key again only if it can't be a session.
         self.may_be_session(subject_hash.or(old.subject)).then(|| {
             counts.uncertain += 1;
-            KnownKey { existed_in_cluster: false, ..restored }
+            TrackedRedisKey { existed_in_cluster: false, ..restored }
         })
     }
 
@@ -218,7 +222,7 @@ impl Copier<'_> {
     pub async fn find_vanished(
         &mut self,
         should_delete: bool,
-        counts: &mut PassCounts,
+        counts: &mut CopyPassCounts,
     ) -> Result<()> {
         counts.vanished = 0;
         let mut cursor = self.journal.has_unseen_keys().then(|| Bytes::from("0"));

@@ -8,7 +8,7 @@ use jeton_client::{Consumed, Consumption, NewRecord, Tenant, digest};
 use tokio::time::Instant;
 
 use super::report::LoadReport;
-use super::{Item, LoadArgs};
+use super::{LoadArgs, OperationTarget};
 use crate::bench::nodes::{self, CLIENT, STEP_TIMEOUT};
 use jeton_cli_base::output::Format;
 use jeton_cli_base::output::exit::Exit;
@@ -81,7 +81,7 @@ struct Record {
     is_consumed: bool,
 }
 
-impl Item for Record {
+impl OperationTarget for Record {
     type CallerState = ();
 
     async fn execute(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {

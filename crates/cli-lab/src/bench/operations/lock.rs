@@ -5,7 +5,7 @@ use clap::Args;
 use jeton_client::{Acquisition, NewLease, Tenant};
 
 use super::report::LoadReport;
-use super::{Item, LoadArgs};
+use super::{LoadArgs, OperationTarget};
 use crate::bench::nodes::{self, STEP_TIMEOUT};
 use jeton_cli_base::output::Format;
 use jeton_cli_base::output::exit::Exit;
@@ -44,7 +44,7 @@ struct Lock {
     name: String,
 }
 
-impl Item for Lock {
+impl OperationTarget for Lock {
     type CallerState = ();
 
     async fn execute(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use jeton_client::{FamilyId, NewFamily, Tenant};
 
 use super::rotate::Family;
-use super::{FamiliesArgs, Item, consume, validate};
+use super::{FamiliesArgs, OperationTarget, consume, validate};
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 use jeton_cli_base::output::Format;
 use jeton_cli_base::output::exit::Exit;
@@ -54,7 +54,7 @@ fn operation_at(sequence: usize) -> Operation {
     }
 }
 
-impl Item for MixedItem {
+impl OperationTarget for MixedItem {
     type CallerState = CreatedItems;
 
     async fn execute(
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mix_has_documented_proportions() {
+    fn mixed_benchmark_runs_operations_in_the_documented_proportions() {
         let count =
             |operation| (0..100).filter(|sequence| operation_at(*sequence) == operation).count();
         assert_eq!(count(Operation::Rotate), 80);

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use jeton_client::{Consistency, Tenant};
 
 use super::rotate::Family;
-use super::{FamiliesArgs, Item};
+use super::{FamiliesArgs, OperationTarget};
 use crate::bench::nodes::STEP_TIMEOUT;
 use jeton_cli_base::output::Format;
 use jeton_cli_base::output::exit::Exit;
@@ -17,7 +17,7 @@ pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
 #[derive(Debug)]
 struct ReadItem(Family);
 
-impl Item for ReadItem {
+impl OperationTarget for ReadItem {
     type CallerState = ();
 
     async fn execute(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {

@@ -12,7 +12,7 @@ use jeton_cli_base::output::{Format, Json, Printout, or_dash};
 /// The result of one step of a benchmark, during which the number of callers and the rate are
 /// fixed.
 #[derive(Debug)]
-pub struct Step {
+pub struct LoadStepResult {
     pub in_flight: u32,
     /// The target rate in operations per second, or `None` if callers send as fast as they can. The
     /// field `figures` contains the achieved rate.
@@ -20,7 +20,7 @@ pub struct Step {
     pub figures: LoadSummary,
 }
 
-impl Step {
+impl LoadStepResult {
     fn printout(&self, operation_name: &str) -> Printout {
         let printout = Printout::default().json("in_flight", self.in_flight);
         printout.json_if("rate", self.rate).and(self.figures.printout(operation_name))
@@ -33,7 +33,7 @@ pub struct LoadReport {
     /// The display name of the operations, such as "rotations".
     pub operation_name: &'static str,
     /// The results of each step; at least one.
-    pub steps: Vec<Step>,
+    pub steps: Vec<LoadStepResult>,
     /// A description of the durability of acknowledged writes, for the report.
     pub durability: String,
     /// The kind and the number of items that the benchmark used, such as `("families", 10_000)`.
@@ -67,7 +67,7 @@ impl LoadReport {
         let headings = ["IN FLIGHT", "ASKED/S", "DONE/S", "P50", "P99", "P99.9", "CPU/1,000"];
         let latency = |micros: u64| format!("{:.1} ms", as_f64(micros) / 1_000.0);
         let table = self.steps.iter().fold(Printout::with_headings(headings), |table, step| {
-            let Step { in_flight, rate, figures } = step;
+            let LoadStepResult { in_flight, rate, figures } = step;
             table.cells([
                 in_flight.to_string(),
                 or_dash(*rate),
@@ -93,7 +93,7 @@ impl LoadReport {
         let unit = 10_f64.powf(max_throughput.log10().floor() - 2.0);
 
         let line = |name, latency: fn(&LoadSummary) -> u64| {
-            let point = |Step { figures, .. }: &Step| {
+            let point = |LoadStepResult { figures, .. }: &LoadStepResult| {
                 let throughput = (figures.ops_per_s / unit).round() * unit;
                 (throughput, as_f64(latency(figures)) / 1_000.0)
             };

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use jeton_client::{Consistency, RefreshToken, RotateContext, Rotation, Tenant};
 use tokio::time::Instant;
 
-use super::{FamiliesArgs, Item};
+use super::{FamiliesArgs, OperationTarget};
 use crate::bench::fill::FillResult;
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 use jeton_cli_base::output::exit::Exit;
@@ -58,7 +58,7 @@ impl Family {
     }
 }
 
-impl Item for Family {
+impl OperationTarget for Family {
     type CallerState = ();
 
     async fn execute(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {

@@ -4,7 +4,7 @@ use anyhow::{Result, bail, ensure};
 use jeton_client::{Check, Tenant, Validation};
 
 use super::rotate::Family;
-use super::{FamiliesArgs, Item};
+use super::{FamiliesArgs, OperationTarget};
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 use jeton_cli_base::output::Format;
 use jeton_cli_base::output::exit::Exit;
@@ -17,7 +17,7 @@ pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
 #[derive(Debug)]
 struct ValidationItem(Family);
 
-impl Item for ValidationItem {
+impl OperationTarget for ValidationItem {
     type CallerState = ();
 
     async fn execute(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {

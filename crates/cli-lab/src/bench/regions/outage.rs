@@ -12,7 +12,7 @@ use jeton_harness::cluster::Cluster;
 use jeton_harness::distances::RoundTrips;
 use tokio::time::{Instant, sleep};
 
-use super::visit::Region;
+use super::visit::RegionClients;
 use super::{WARMUP, make_leader, percentile};
 use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 use crate::bench::report::micros;
@@ -45,7 +45,7 @@ pub async fn measure(
 ) -> Result<OutageResults> {
     let other_regions = (0..trips.regions()).filter(|node| *node != leader);
     let other_regions =
-        other_regions.map(|node| Region::new(cluster, node)).collect::<Result<Vec<_>>>()?;
+        other_regions.map(|node| RegionClients::new(cluster, node)).collect::<Result<Vec<_>>>()?;
     let nodes_to_freeze = leader_region_nodes(trips, cluster.len(), leader);
 
     let mut outages = OutageResults::default();

@@ -36,12 +36,12 @@ const RATE_LIMIT_SCRIPT: &str =
     "local n = redis.call('INCR', KEYS[1]) redis.call('PEXPIRE', KEYS[1], 60000) return n";
 
 /// The clients for one region's node.
-pub struct Region {
+pub struct RegionClients {
     pub tenant: Tenant,
     config: Config,
 }
 
-impl Region {
+impl RegionClients {
     pub fn new(cluster: &Cluster, node: usize) -> Result<Self> {
         let config = cluster.config(vec![cluster.endpoints().swap_remove(node)]);
         Ok(Self { tenant: cluster.client(node)?.tenant(TENANT)?, config })

@@ -153,7 +153,7 @@ pub struct Sample {
 
 /// One caller's families and timed rotations at the end of the run.
 #[derive(Debug)]
-pub struct Rotations {
+pub struct RotationResults {
     /// The caller's families.
     pub families: Vec<Family>,
     /// The caller's successful rotations.
@@ -165,7 +165,7 @@ pub async fn rotate_outside_families(
     tenant: Tenant,
     mut families: Vec<Family>,
     state: Arc<RunState>,
-) -> Result<Rotations> {
+) -> Result<RotationResults> {
     let mut samples = Vec::new();
     for (sequence, number) in (0..families.len()).cycle().enumerate() {
         if state.is_stopped() {
@@ -184,7 +184,7 @@ pub async fn rotate_outside_families(
             family.moved_in |= moves_in;
         }
     }
-    Ok(Rotations { families, samples })
+    Ok(RotationResults { families, samples })
 }
 
 /// Slowly rotates the families inside the revoked range, until the run ends.

@@ -31,7 +31,7 @@ pub struct Timeline {
 
 /// The results of verifying all families after the run.
 #[derive(Debug, Default)]
-pub struct Findings {
+pub struct VerificationResults {
     /// Number of responses that reported a family as revoked.
     pub refused: u64,
     /// The number of families that first used an address in the revoked IP range after the
@@ -46,7 +46,7 @@ pub struct Findings {
     other_errors: u64,
 }
 
-impl Findings {
+impl VerificationResults {
     /// Records the result for a family that must be revoked.
     pub fn record_inside(&mut self, error: Option<String>) {
         self.wrongly_active += u64::from(error.is_some());
@@ -78,7 +78,7 @@ impl Findings {
 }
 
 /// Statistics of the rotations in a time window.
-struct Window {
+struct WindowStats {
     seconds: f64,
     rotations_per_s: f64,
     p50_us: u64,
@@ -88,7 +88,7 @@ struct Window {
     longest_gap_ms: f64,
 }
 
-impl Window {
+impl WindowStats {
     /// Summarises the window from `from` to `to`. `samples` must be sorted by completion time.
     fn new(samples: &[Sample], from: Duration, to: Duration) -> Result<Self> {
         let first = samples.partition_point(|sample| sample.completed_at < from);
@@ -138,17 +138,21 @@ impl Window {
 }
 
 /// Formats the results of a run.
-pub fn printout(result: &RunResult, findings: &Findings, durability: String) -> Result<Printout> {
+pub fn printout(
+    result: &RunResult,
+    findings: &VerificationResults,
+    durability: String,
+) -> Result<Printout> {
     let mut samples = result.samples.clone();
     samples.sort_unstable_by_key(|sample| sample.completed_at);
 
     let Timeline { measurement_start, requested_at, acknowledged_at, swept_at, end } =
         result.timeline;
-    let before = Window::new(&samples, measurement_start, requested_at)?;
+    let before = WindowStats::new(&samples, measurement_start, requested_at)?;
     // The `during` window starts at the revocation request, and ends when the revocation's sweep
     // finishes.
-    let during = Window::new(&samples, requested_at, swept_at)?;
-    let after = Window::new(&samples, swept_at, end)?;
+    let during = WindowStats::new(&samples, requested_at, swept_at)?;
+    let after = WindowStats::new(&samples, swept_at, end)?;
     let during_per_before = rounded_ratio(during.rotations_per_s, before.rotations_per_s);
     let after_per_before = rounded_ratio(after.rotations_per_s, before.rotations_per_s);
 
@@ -161,7 +165,7 @@ pub fn printout(result: &RunResult, findings: &Findings, durability: String) -> 
     let swept_per_s =
         rounded_ratio(as_f64(result.sweep.families), result.sweep_duration.as_secs_f64());
 
-    let Findings { refused, moved_in, wrongly_active, wrongly_revoked, .. } = findings;
+    let VerificationResults { refused, moved_in, wrongly_active, wrongly_revoked, .. } = findings;
     let headings = ["", "SECONDS", "ROTATIONS/S", "P50", "P99", "LONGEST", "GAP"];
     Ok(Printout::with_headings(headings)
         .json("families", families)
@@ -199,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn window_reports_its_samples_and_longest_gap() {
+    fn time_window_reports_only_its_own_rotations_and_the_longest_gap_between_them() {
         let sample = |completed_ms, latency_us| {
             let completed_at = Duration::from_millis(completed_ms);
             let latency = Duration::from_micros(latency_us);
@@ -208,7 +212,8 @@ mod tests {
         let samples = [sample(5, 9), sample(10, 1), sample(20, 3), sample(60, 2), sample(100, 9)];
 
         let window =
-            Window::new(&samples, Duration::from_millis(10), Duration::from_millis(100)).unwrap();
+            WindowStats::new(&samples, Duration::from_millis(10), Duration::from_millis(100))
+                .unwrap();
         assert_eq!(
             serde_json::to_string(&window.printout("before")).unwrap(),
             "{\"seconds\":0.09,\"rotations_per_s\":33.3333,\"p50_us\":2,\"p99_us\":3,\
@@ -218,14 +223,14 @@ mod tests {
         // The time before the window's first rotation, or after its last, also counts as a gap.
         let from = Duration::from_millis(61);
         let to = Duration::from_millis(200);
-        assert_eq!(Window::new(&samples, from, to).unwrap().longest_gap_ms, 100.0);
-        let empty = Window::new(&[], from, to).unwrap();
+        assert_eq!(WindowStats::new(&samples, from, to).unwrap().longest_gap_ms, 100.0);
+        let empty = WindowStats::new(&[], from, to).unwrap();
         assert_eq!((empty.rotations_per_s, empty.longest_gap_ms), (0.0, 139.0));
     }
 
     #[test]
-    fn findings_count_every_error_but_limit_stored_messages() {
-        let mut findings = Findings::default();
+    fn verification_counts_every_error_but_stores_only_the_first_messages() {
+        let mut findings = VerificationResults::default();
         findings.record_inside(None);
         assert!(findings.is_ok());
 

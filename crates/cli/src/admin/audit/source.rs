@@ -16,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::Connection;
-use jeton_cli_base::output::exit::Usage;
+use jeton_cli_base::output::exit::UsageError;
 
 /// The text that precedes a line's MAC.
 const MAC_PREFIX: &[u8] = b",\"jeton.code\":\"";
@@ -77,11 +77,11 @@ impl LogSource {
 
             if number == 1 && COMPRESSION_MAGICS.iter().any(|magic| line.starts_with(magic)) {
                 let message = format!("{self} is compressed: unpack it first");
-                return Err(Usage::error(message));
+                return Err(UsageError::error(message));
             }
             if line.starts_with(SEALED_PREFIX) && matches!(self, Self::File(_)) {
                 let message = format!("{self} is encrypted: leave it out to ask its node");
-                return Err(Usage::error(message));
+                return Err(UsageError::error(message));
             }
 
             if line.is_empty() { Ok(()) } else { on_line(number, line) }

@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn several_faults_are_distinguished() {
+    fn each_of_several_manipulations_of_one_audit_log_is_reported_separately() {
         assert_eq!(
             faults_in("1 x3 4 x 5", 7),
             ["MISSING 2-2", "CHANGED 0:2 3-3", "INSERTED 0:4", "CUT_OFF 6-7"]
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_prefix_is_accepted_if_allowed_or_logged() {
+    fn log_may_lack_its_first_lines_if_option_allows_it_or_node_logged_their_deletion() {
         assert_eq!(faults_with_prefix_option("7 8 9", 9, true), [""; 0]);
         assert_eq!(faults_with_prefix_option("7 9", 9, true), ["MISSING 8-8"]);
 

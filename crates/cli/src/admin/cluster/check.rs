@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn denied_status_is_unknown_rather_than_critical() {
+    fn check_result_is_unknown_instead_of_critical_if_node_denies_access() {
         let evaluate = |denied| {
             let failure = StatusError { reason: "why".to_owned(), denied };
             let (check_status, problems, _) =

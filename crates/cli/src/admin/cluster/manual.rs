@@ -49,7 +49,7 @@ mod tests {
     /// Covers every kind of problem: a test in `jeton-raft` ensures that the manual's table has a
     /// row for each kind.
     #[test]
-    fn problem_pages_match_links_in_manual() {
+    fn each_problem_kind_links_to_the_same_page_as_the_health_reference() {
         let list = include_str!("../../../../../docs/reference/health.md");
         let rows = list.lines().filter(|line| line.contains("| critical |"));
         let rows = rows.chain(list.lines().filter(|line| line.contains("| warning |")));

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn descendants_are_listed_parents_first() {
+    fn descendant_processes_are_listed_with_parents_before_their_children() {
         let lines = [
             (2, "2 (sh) S 1 2 2 0"),
             (3, "3 (a) b) R 2 2 2 0"),

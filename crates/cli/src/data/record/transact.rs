@@ -17,7 +17,7 @@ use super::report::format_value;
 use crate::data::token::opaque::{TokenArgument, mint};
 use jeton_cli_base::input::parse::family_id;
 use jeton_cli_base::input::secret_args::KeyArg;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::refusal::refused;
 use jeton_cli_base::output::{Format, Printout};
 use jeton_cli_base::with;
@@ -286,7 +286,11 @@ impl Operation {
                 (None, Some(position)) => {
                     Step::delete_record_created_at(kind, key.0, Position(position.0))
                 }
-                _ => return Err(Usage::error("delete_record: set version or created, not both")),
+                _ => {
+                    return Err(UsageError::error(
+                        "delete_record: set version or created, not both",
+                    ));
+                }
             },
             Self::DeleteRecords { kind, index_key } => Step::delete_records(kind, index_key.0),
             Self::Consume(consume) => {
@@ -358,7 +362,7 @@ impl Put {
             (false, Some(version)) => record.at_version(version),
             (false, None) => record,
             (true, Some(_)) => {
-                return Err(Usage::error("put_record: set absent or version, not both"));
+                return Err(UsageError::error("put_record: set absent or version, not both"));
             }
         };
 
@@ -556,7 +560,7 @@ pub async fn run(
 ) -> anyhow::Result<Exit> {
     let text = jeton_cli_base::input::secret_args::read_file(&args.file)?;
     let document: Document = serde_json::from_str(&text)
-        .map_err(|error| Usage::error(format!("the document: {error}")))?;
+        .map_err(|error| UsageError::error(format!("the document: {error}")))?;
 
     let has_no_fallback = document.otherwise.is_empty();
     let response = build_transaction(tenant, document)?.send(timeout).await?;

@@ -6,7 +6,7 @@ use jeton_client::{Families, FamilyCount, FamilyPage, FamilyView, Read, Tenant};
 
 use crate::data::family;
 use jeton_cli_base::input::parse::pair;
-use jeton_cli_base::output::exit::Usage;
+use jeton_cli_base::output::exit::UsageError;
 use jeton_cli_base::output::{Printout, duration, or_dash};
 use jeton_cli_base::with;
 
@@ -69,7 +69,7 @@ impl FilterArgs {
                 Some(grant) => Families::of_grant(grant),
                 None => {
                     let problem = "name a user, or give --client, --device, --session or --grant";
-                    return Err(Usage::error(problem));
+                    return Err(UsageError::error(problem));
                 }
             },
         };

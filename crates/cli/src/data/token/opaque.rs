@@ -12,7 +12,7 @@ use jeton_core::token::OPAQUE_BYTES_MIN;
 use super::issued::{issued, superseded_printout};
 use jeton_cli_base::input::secret_args;
 use jeton_cli_base::output::Printout;
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::refusal::refused;
 
 /// The number of random bytes in an opaque token that the CLI generates.
@@ -37,7 +37,7 @@ impl TokenArgument {
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let text = secret_args::bare_token(text);
         let usage_error =
-            |error: &dyn std::fmt::Display| Usage::error(format!("the token: {error}"));
+            |error: &dyn std::fmt::Display| UsageError::error(format!("the token: {error}"));
 
         if text.starts_with(jeton_core::token::PREFIX) {
             return RefreshToken::parse(text)

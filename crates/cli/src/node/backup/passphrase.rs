@@ -8,7 +8,7 @@ use jeton_server::passphrase::{FILE_BYTES_MAX, TypedPassphrase};
 use jeton_server::waiting::Wait;
 
 use super::source::STDIO_PATH;
-use jeton_cli_base::output::exit::Usage;
+use jeton_cli_base::output::exit::UsageError;
 
 /// The option with the backup's passphrase.
 #[derive(Debug, Args)]
@@ -38,10 +38,12 @@ impl PassphraseArgs {
             read(&mut std::io::stdin())?;
         } else {
             let opened = std::fs::OpenOptions::new().read(true).open(path);
-            let mut file = opened.map_err(|error| Usage::error(format!("{context}: {error}")))?;
+            let mut file =
+                opened.map_err(|error| UsageError::error(format!("{context}: {error}")))?;
             read(&mut file)?;
         }
 
-        TypedPassphrase::parse(&bytes).map_err(|error| Usage::error(format!("{context}: {error}")))
+        TypedPassphrase::parse(&bytes)
+            .map_err(|error| UsageError::error(format!("{context}: {error}")))
     }
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 
 use super::passphrase::PassphraseArgs;
-use jeton_cli_base::output::exit::Usage;
+use jeton_cli_base::output::exit::UsageError;
 
 /// The path that denotes standard input or output.
 pub const STDIO_PATH: &str = "-";
@@ -27,7 +27,7 @@ impl BackupSource {
     pub fn open(path: &Path, passphrase_args: &PassphraseArgs) -> anyhow::Result<Self> {
         let is_stdin = path == Path::new(STDIO_PATH);
         if is_stdin && passphrase_args.passphrase_file.as_deref() == Some(path) {
-            return Err(Usage::error(
+            return Err(UsageError::error(
                 "backup and passphrase can't both come from standard input: name a file for one",
             ));
         }

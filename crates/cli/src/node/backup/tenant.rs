@@ -16,7 +16,7 @@ use jeton_server::offline::TenantRecords;
 
 use crate::node::restore_report;
 use jeton_cli_base::output::Printout;
-use jeton_cli_base::output::exit::Usage;
+use jeton_cli_base::output::exit::UsageError;
 
 /// The maximum number of concurrent record writes.
 const RESTORE_CONCURRENCY: usize = 64;
@@ -26,7 +26,7 @@ const REVOKED_HINT: &str = "To return records after jeton revoke --tenant-wide o
 
 /// Which records return.
 #[derive(Debug, Args)]
-pub struct Selection {
+pub struct RecordSelection {
     /// Also give records that exist the value and index keys from the backup.
     #[arg(long)]
     replace: bool,
@@ -44,7 +44,7 @@ pub struct Selection {
 
 /// The outcome of restoring one record.
 #[derive(Clone, Copy, PartialEq)]
-enum Outcome {
+enum RecordRestoreOutcome {
     Restored,
     Replaced,
     AlreadyExists,
@@ -57,7 +57,7 @@ pub async fn restore(
     mut records: TenantRecords,
     admin: &Admin,
     tenant: &Tenant,
-    selection: &Selection,
+    selection: &RecordSelection,
     timeout: Duration,
 ) -> anyhow::Result<Printout> {
     selection.validate_kinds(&records, tenant)?;
@@ -72,7 +72,7 @@ pub async fn restore(
             .any(|(kind, _, logins)| kind.as_str() == name && *logins == Some(true))
     };
     if let Some(requested) = selection.kinds.iter().find(|requested| holds_logins(requested)) {
-        return Err(Usage::error(format!(
+        return Err(UsageError::error(format!(
             "--kind {requested}: this kind is declared to hold logins, which never return"
         )));
     }
@@ -92,7 +92,7 @@ pub async fn restore(
         let mut puts = puts.buffer_unordered(RESTORE_CONCURRENCY);
         while let Some((kind, outcome)) = puts.try_next().await.map_err(with_advice)? {
             counts[outcome as usize] += 1;
-            if outcome == Outcome::Restored {
+            if outcome == RecordRestoreOutcome::Restored {
                 *restored_by_kind.entry(kind).or_default() += 1;
             }
         }
@@ -132,7 +132,7 @@ fn with_advice(error: Error) -> anyhow::Error {
     anyhow::Error::new(error).context(advice)
 }
 
-impl Selection {
+impl RecordSelection {
     fn includes_kind(&self, kind: &str) -> bool {
         self.kinds.is_empty() || self.kinds.iter().any(|requested| requested == kind)
     }
@@ -144,7 +144,7 @@ impl Selection {
         let kinds: Vec<&str> = kinds.map(|(_, kind, _)| kind.as_str()).collect();
         match self.kinds.iter().find(|requested| !kinds.contains(&requested.as_str())) {
             None => Ok(()),
-            Some(requested) => Err(Usage::error(format!(
+            Some(requested) => Err(UsageError::error(format!(
                 "--kind {requested}: the backup has no records of this kind that can return. The \
                  kinds that can: {}",
                 if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") }
@@ -157,18 +157,20 @@ impl Selection {
         tenant: &Tenant,
         record: RestorableRecord,
         timeout: Duration,
-    ) -> Result<Outcome, Error> {
+    ) -> Result<RecordRestoreOutcome, Error> {
         let RestorableRecord { kind, key, value, index, origin } = record;
         if self.dry_run {
             return match tenant.get_record(kind, key, Consistency::Linearizable, timeout).await {
-                Ok(found) if found.value.consumed_at.is_some() => Ok(Outcome::Ended),
-                Ok(_) if self.replace => Ok(Outcome::Replaced),
-                Ok(_) => Ok(Outcome::AlreadyExists),
+                Ok(found) if found.value.consumed_at.is_some() => Ok(RecordRestoreOutcome::Ended),
+                Ok(_) if self.replace => Ok(RecordRestoreOutcome::Replaced),
+                Ok(_) => Ok(RecordRestoreOutcome::AlreadyExists),
                 Err(error @ Error::Refused(Refusal::TenantUnknown)) => Err(error),
                 // A refusal means that the record is missing, revoked or expired. `InvalidArgument`
                 // means that its kind limits failed look-ups, and so allows no plain read. In both
                 // cases, assume that the record would be restored.
-                Err(Error::Refused(_) | Error::InvalidArgument { .. }) => Ok(Outcome::Restored),
+                Err(Error::Refused(_) | Error::InvalidArgument { .. }) => {
+                    Ok(RecordRestoreOutcome::Restored)
+                }
                 Err(error) => Err(error),
             };
         }
@@ -180,22 +182,24 @@ impl Selection {
         let request = if self.revoked { request } else { request.authenticated_at(origin) };
         let request = index.iter().copied().fold(request.create_only(), NewRecord::index_key);
 
-        let mut outcome = tenant.put_record(request, timeout).await.map(|_| Outcome::Restored);
+        let mut outcome =
+            tenant.put_record(request, timeout).await.map(|_| RecordRestoreOutcome::Restored);
         if self.replace && matches!(outcome, Err(Error::Refused(Refusal::AlreadyExists))) {
             // Update the existing record instead of replacing it, so that it keeps any expiry time
             // or roots (such as a subject) that it has gained since the backup.
             let update = RecordUpdate::new(kind, key).value(value).index_keys(index);
-            outcome = tenant.update_record(update, timeout).await.map(|_| Outcome::Replaced);
+            outcome =
+                tenant.update_record(update, timeout).await.map(|_| RecordRestoreOutcome::Replaced);
         }
 
         outcome.or_else(|error| match error {
-            Error::Refused(Refusal::AlreadyExists) => Ok(Outcome::AlreadyExists),
+            Error::Refused(Refusal::AlreadyExists) => Ok(RecordRestoreOutcome::AlreadyExists),
             Error::Refused(
                 Refusal::Already { .. }
                 | Refusal::Revoked(_)
                 | Refusal::NotFound
                 | Refusal::Expired { .. },
-            ) => Ok(Outcome::Ended),
+            ) => Ok(RecordRestoreOutcome::Ended),
             error => Err(error),
         })
     }

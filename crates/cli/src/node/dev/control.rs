@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use jeton_cli_base::output::exit::{Exit, Usage};
+use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Json, Printout};
 use jeton_harness::cluster::Cluster;
 use jeton_server::waiting::run_detached;
@@ -53,7 +53,7 @@ pub(super) async fn run_commands(cluster: &mut Cluster, secret: &str) -> Result<
             ["kill", address] => kill(cluster, address).await?,
             ["restart"] => restart_stopped_nodes(cluster).await?,
             _ => {
-                return Err(Usage::error(format!(
+                return Err(UsageError::error(format!(
                     "unknown command {line:?}: use leader, kill ADDRESS or restart"
                 )));
             }
@@ -75,7 +75,9 @@ async fn kill(cluster: &mut Cluster, address: &str) -> Result<()> {
     let endpoints = cluster.endpoints();
     let Some(index) = endpoints.iter().position(|endpoint| endpoint == address) else {
         let known = endpoints.join(", ");
-        return Err(Usage::error(format!("no node has the address {address}: use one of {known}")));
+        return Err(UsageError::error(format!(
+            "no node has the address {address}: use one of {known}"
+        )));
     };
 
     if cluster.process(index).is_running() {

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn waiting_node_is_reported_ready_after_startup_timeout() {
+    async fn unready_node_is_reported_to_systemd_as_started_after_the_startup_timeout() {
         let (socket, manager) = UnixDatagram::pair().unwrap();
         manager.set_nonblocking(true).unwrap();
         let receive = || {

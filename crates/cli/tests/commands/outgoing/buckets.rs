@@ -8,7 +8,7 @@ use jeton_server::offline;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
-use super::storage::{Fault, MockS3, corrupt};
+use super::storage::{MockS3, S3Fault, corrupt};
 use super::{Node, read_log, wait_until};
 use crate::{TEST_TIMEOUT, code, jeton, json, stderr_text};
 
@@ -48,7 +48,7 @@ fn count_valid_backups(storage: &Mutex<MockS3>, dir: &Path) -> usize {
 /// sets the number of rounds, and `JETON_SEED` seeds the order of the faults.
 #[tokio::test(flavor = "multi_thread")]
 async fn last_valid_backup_survives_faults_and_crashes() {
-    use Fault::*;
+    use S3Fault::*;
     let env_number =
         |name, default| std::env::var(name).map_or(default, |value| value.parse().unwrap());
     let (storage, url) = MockS3::start().await;
@@ -86,22 +86,22 @@ async fn last_valid_backup_survives_faults_and_crashes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failed_backup_warns_and_missing_backups_are_critical() {
+async fn failed_backup_is_a_warning_and_having_no_valid_backup_is_critical() {
     let (storage, url) = MockS3::start().await;
     let dir = tempfile::tempdir().unwrap();
     let node = start_with_backups(dir.path(), &url, 3, AWS_CREDENTIALS).await;
 
-    storage.lock().fault = Some(Fault::HasNoBucket);
+    storage.lock().fault = Some(S3Fault::HasNoBucket);
     node.wait_for_problems(&["backup_failed", "backup_missing"]).await;
     storage.lock().fault = None;
     node.wait_for_problems(&[]).await;
 
-    storage.lock().fault = Some(Fault::StoresStaleObject);
+    storage.lock().fault = Some(S3Fault::StoresStaleObject);
     let report = node.wait_for_problems(&["backup_failed"]).await.to_string();
     assert!(report.contains("the content of another backup"), "{report}");
 
     // Block new uploads and corrupt all stored backups, so that no valid backup remains.
-    storage.lock().fault = Some(Fault::Refuses("PUT"));
+    storage.lock().fault = Some(S3Fault::Refuses("PUT"));
     wait_for_requests(&storage, 1, "PUT ").await;
     storage.lock().objects.values_mut().for_each(|object| *object = corrupt(object.clone()));
     let report = node.wait_for_problems(&["backup_failed", "backup_missing"]).await;
@@ -112,7 +112,7 @@ async fn failed_backup_warns_and_missing_backups_are_critical() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn newest_backup_with_stale_content_is_replaced() {
+async fn node_takes_a_new_backup_if_the_newest_one_has_an_older_backups_content() {
     let (storage, url) = MockS3::start().await;
     let dir = tempfile::tempdir().unwrap();
     let node = start_with_backups(dir.path(), &url, 0, AWS_CREDENTIALS).await;
@@ -140,10 +140,10 @@ async fn newest_backup_with_stale_content_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failed_deletion_is_reported_until_pruning_is_disabled() {
+async fn failure_to_delete_old_backups_is_reported_until_their_deletion_is_turned_off() {
     let (storage, url) = MockS3::start().await;
     let dir = tempfile::tempdir().unwrap();
-    storage.lock().fault = Some(Fault::Refuses("DELETE"));
+    storage.lock().fault = Some(S3Fault::Refuses("DELETE"));
     let node = start_with_backups(dir.path(), &url, 2, AWS_CREDENTIALS).await;
     node.wait_for_problems(&["backup_not_deleted"]).await;
     node.kill().await;
@@ -162,12 +162,12 @@ async fn failed_deletion_is_reported_until_pruning_is_disabled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn old_backups_are_pruned_while_uploads_fail() {
+async fn old_backups_are_deleted_even_while_new_uploads_fail() {
     let (storage, url) = MockS3::start().await;
     let dir = tempfile::tempdir().unwrap();
     let node = start_with_backups(dir.path(), &url, 9, AWS_CREDENTIALS).await;
     wait_for_requests(&storage, 2, "PUT ").await;
-    storage.lock().fault = Some(Fault::Refuses("PUT"));
+    storage.lock().fault = Some(S3Fault::Refuses("PUT"));
     node.wait_for_problems(&["backup_failed"]).await;
     node.kill().await;
 
@@ -177,7 +177,7 @@ async fn old_backups_are_pruned_while_uploads_fail() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn role_and_file_credentials_are_refreshed() {
+async fn node_picks_up_renewed_aws_credentials_from_sts_or_a_credentials_file() {
     let role = "AWS_WEB_IDENTITY_TOKEN_FILE=secret AWS_ROLE_ARN=role AWS_ENDPOINT_URL_STS=URL/sts";
     let file = "AWS_SHARED_CREDENTIALS_FILE=secret AWS_PROFILE=jeton";
     let profiles = "\u{feff}[default]\r\naws_access_key_id=other\r\n[jeton]\r\n\
@@ -229,7 +229,7 @@ async fn a_large_backup_is_uploaded_in_parts_through_the_proxy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn key_rotation_triggers_backup_and_missing_key_is_reported() {
+async fn new_encryption_key_triggers_a_backup_and_a_missing_old_key_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().display();
     let folder = dir.path().join("backups");

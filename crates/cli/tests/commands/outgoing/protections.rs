@@ -24,7 +24,7 @@ pub async fn certificates() -> TempDir {
 }
 
 #[tokio::test]
-async fn revoked_certificate_is_reported_to_caller() {
+async fn caller_with_a_revoked_certificate_gets_an_error_that_names_the_cause() {
     let dir = certificates().await;
     let flags = "--client-tls require --client-tls-certificate node/cert.pem \
                  --client-tls-key node/key.pem --client-tls-authorities node/ca.pem";

@@ -19,7 +19,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::net::TcpListener;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Fault {
+pub enum S3Fault {
     /// The mock verifies an upload's checksum, but then stores the object with one corrupted byte.
     CorruptsUploads,
     TruncatesUploads,
@@ -39,7 +39,7 @@ pub enum Fault {
 #[derive(Default)]
 pub struct MockS3 {
     pub objects: BTreeMap<String, Vec<u8>>,
-    pub fault: Option<Fault>,
+    pub fault: Option<S3Fault>,
     /// The method, the target and the header `Authorization` of each request.
     pub requests: Vec<String>,
     /// The concatenated parts of the multipart upload in progress.
@@ -81,14 +81,14 @@ impl MockS3 {
 
         match (head.method.as_str(), self.fault) {
             _ if head.uri.path() == "/sts" => (200, credentials(query["WebIdentityToken"])),
-            (method, Some(Fault::Refuses(refused))) if refused == method => {
+            (method, Some(S3Fault::Refuses(refused))) if refused == method => {
                 error(403, "AccessDenied")
             }
-            (_, Some(Fault::HasNoBucket)) => error(404, "NoSuchBucket"),
-            (_, Some(Fault::IsBusy)) if self.requests.len() % 2 == 1 => error(503, "SlowDown"),
+            (_, Some(S3Fault::HasNoBucket)) => error(404, "NoSuchBucket"),
+            (_, Some(S3Fault::IsBusy)) if self.requests.len() % 2 == 1 => error(503, "SlowDown"),
             ("GET", _) if key.is_empty() => (200, self.list(&query).into()),
             ("GET", fault) => match self.objects.get(&key).cloned() {
-                Some(object) if fault == Some(Fault::CorruptsDownloads) => (200, corrupt(object)),
+                Some(object) if fault == Some(S3Fault::CorruptsDownloads) => (200, corrupt(object)),
                 Some(object) => (200, object),
                 None => error(404, "NoSuchKey"),
             },
@@ -116,10 +116,10 @@ impl MockS3 {
 
     fn store(&mut self, key: String, object: Vec<u8>) -> (u16, Vec<u8>) {
         let stored = match self.fault {
-            Some(Fault::CorruptsUploads) => Some(corrupt(object)),
-            Some(Fault::TruncatesUploads) => Some(object[..object.len() / 2].to_vec()),
-            Some(Fault::LosesUploads) => None,
-            Some(Fault::StoresStaleObject) => self.objects.values().next().cloned(),
+            Some(S3Fault::CorruptsUploads) => Some(corrupt(object)),
+            Some(S3Fault::TruncatesUploads) => Some(object[..object.len() / 2].to_vec()),
+            Some(S3Fault::LosesUploads) => None,
+            Some(S3Fault::StoresStaleObject) => self.objects.values().next().cloned(),
             _ => Some(object),
         };
         self.objects.extend(stored.map(|object| (key, object)));
@@ -155,7 +155,7 @@ async fn serve(
     let (head, body) = request.into_parts();
     let body = to_bytes(Body::new(body), usize::MAX).await?;
 
-    let is_slow = storage.lock().fault == Some(Fault::Delays);
+    let is_slow = storage.lock().fault == Some(S3Fault::Delays);
     if is_slow {
         tokio::time::sleep(Duration::from_millis(400)).await;
     }

@@ -17,7 +17,7 @@ use super::history::{Action, History, Token, tenant};
 use super::{RevocationIndex, wire_round_trip};
 
 /// The number of times that each comparison outcome has occurred.
-type Coverage = BTreeMap<&'static str, usize>;
+type OutcomeCounts = BTreeMap<&'static str, usize>;
 
 struct Scenario {
     seed: u64,
@@ -231,7 +231,7 @@ fn has_ended(history: &History, family: Option<FamilyId>) -> bool {
         .is_some_and(|id| read::family(&history.tables, now, &tenant(), id).unwrap().dead.is_some())
 }
 
-fn run(seed: u64, coverage: &mut Coverage) {
+fn run(seed: u64, coverage: &mut OutcomeCounts) {
     let access_ttl = DurationMs::from_secs(120);
     let mut scenario = Scenario { seed, draws: 0, history: History::new(), access_ttl };
     let mut suspended = Vec::new();
@@ -278,7 +278,7 @@ fn run(seed: u64, coverage: &mut Coverage) {
 #[test]
 fn fresh_view_accepts_exactly_the_tokens_that_the_cluster_accepts() {
     let seeds = std::env::var("JETON_VIEW_SEEDS").map_or(32, |seeds| seeds.parse().unwrap());
-    let mut coverage = Coverage::new();
+    let mut coverage = OutcomeCounts::new();
     (0..seeds).for_each(|seed| run(seed, &mut coverage));
 
     for situation in ["active", "denied", "incomplete", "revoked, then pruned"] {

@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::ids::{TenantId, UnixMs};
 use crate::rows::keys::{self, kind};
 use crate::signals::stream::{Status, StoredStream};
-use crate::tables::{KeyRange, Pages, RowsResult};
+use crate::tables::{KeyRange, PagedScan, RowsResult};
 
 /// A credential in a backup. It contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,7 +112,7 @@ fn update_rows<R: Serialize + DeserializeOwned>(
     rows: KeyRange,
     change: impl Fn(&mut R),
 ) -> RowsResult<()> {
-    let mut pages = Pages::new(rows, PAGE_ROWS);
+    let mut pages = PagedScan::new(rows, PAGE_ROWS);
     while let Some(page) = pages.next(ctx.tables)? {
         for (key, value) in &page {
             let mut row = decode_row(value)?;

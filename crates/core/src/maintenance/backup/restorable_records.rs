@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{ONE_TIME_KINDS_MAX, Survey};
+use super::{BackupSummary, ONE_TIME_KINDS_MAX};
 use crate::codec::decode_row;
 use crate::ids::{KeyDigest, Position, RecordKind, TenantId};
 use crate::record::RecordRow;
@@ -33,7 +33,7 @@ pub struct RestorableRecord {
     pub origin: Position,
 }
 
-impl Survey {
+impl BackupSummary {
     pub(super) fn add_tenant(&mut self, id: TenantId, tenant: TenantRow) {
         // If the tenant has been restored before, keep the record kinds that the earlier restore
         // treated as single-use. That restore only hid their records, so the backup still contains

@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_shown_with_named_fields() {
+    fn row_keys_are_decoded_into_named_fields() {
         let id = TenantId::new("acme").unwrap();
         let family = keys::family(&id, FamilyId([0xab; 16]));
         let hex = "ab".repeat(16);

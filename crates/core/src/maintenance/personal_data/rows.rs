@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::{Candidate, Remainder, erased_subject, erasure_cutoff_key};
+use super::{Candidate, RowErasureAction, erased_subject, erasure_cutoff_key};
 use crate::codec::{decode_row, encode, read_row};
 use crate::command::Binding;
 use crate::context::Context;
@@ -62,11 +62,11 @@ pub(crate) fn erase_roster(
     ctx: &Context<'_>,
     candidate: Candidate<'_>,
     _: Position,
-) -> RowsResult<Remainder> {
+) -> RowsResult<RowErasureAction> {
     let families =
         keys::family_index(candidate.id, keys::index::SUBJECT, &[candidate.subject.as_str()]);
     let has_no_families = index::scan(ctx.tables, &families, None, 1)?.is_empty();
-    Ok(if has_no_families { Remainder::Nothing } else { Remainder::Unchanged })
+    Ok(if has_no_families { RowErasureAction::Remove } else { RowErasureAction::Unchanged })
 }
 
 pub(crate) fn owns_family(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
@@ -77,13 +77,13 @@ pub(crate) fn erase_family(
     ctx: &mut Context<'_>,
     candidate: Candidate<'_>,
     cutoff: Position,
-) -> RowsResult<Remainder> {
+) -> RowsResult<RowErasureAction> {
     let mut row = FamilyRow::decode(candidate.bytes)?;
     let Some((_, family)) = keys::parse_family(candidate.key) else {
-        return Ok(Remainder::Unchanged);
+        return Ok(RowErasureAction::Unchanged);
     };
     if row.created >= cutoff {
-        return Ok(Remainder::Unchanged);
+        return Ok(RowErasureAction::Unchanged);
     }
 
     index::remove(ctx, candidate.id, family, &row)?;
@@ -100,7 +100,7 @@ pub(crate) fn erase_family(
     row.binding = Binding::default();
     row.attributes = Vec::new();
     row.payload = Bytes::new();
-    Ok(Remainder::Row(row.encode()))
+    Ok(RowErasureAction::Replace(row.encode()))
 }
 
 fn cutoff_revocation(ctx: &Context<'_>, position: Position) -> RevokedBy {
@@ -115,10 +115,10 @@ pub(crate) fn erase_session(
     ctx: &mut Context<'_>,
     candidate: Candidate<'_>,
     cutoff: Position,
-) -> RowsResult<Remainder> {
+) -> RowsResult<RowErasureAction> {
     let mut row: SessionRow = decode_row(candidate.bytes)?;
     if row.created >= cutoff {
-        return Ok(Remainder::Unchanged);
+        return Ok(RowErasureAction::Unchanged);
     }
 
     if let Some(session) = keys::parse_session(candidate.key) {
@@ -132,7 +132,7 @@ pub(crate) fn erase_session(
     row.proof = None;
     row.attributes = Vec::new();
     row.payload = Bytes::new();
-    Ok(Remainder::Row(encode(&row)))
+    Ok(RowErasureAction::Replace(encode(&row)))
 }
 
 /// Whether a record belongs to the subject, or to one of its sessions or families.
@@ -195,18 +195,18 @@ pub(crate) fn erase_record(
     ctx: &mut Context<'_>,
     candidate: Candidate<'_>,
     cutoff: Position,
-) -> RowsResult<Remainder> {
+) -> RowsResult<RowErasureAction> {
     let row: RecordRow = decode_row(candidate.bytes)?;
     let Some((_, kind, name)) = keys::record::parse_record(candidate.key) else {
-        return Ok(Remainder::Unchanged);
+        return Ok(RowErasureAction::Unchanged);
     };
     if row.created >= cutoff {
-        return Ok(Remainder::Unchanged);
+        return Ok(RowErasureAction::Unchanged);
     }
 
     let path = RecordPath { id: candidate.id, kind: &kind, key: &name };
     record::write(ctx, path, Some((candidate.bytes, &row)), None)?;
-    Ok(Remainder::AlreadyRemoved)
+    Ok(RowErasureAction::AlreadyRemoved)
 }
 
 pub(crate) fn owns_redis_key(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
@@ -218,13 +218,13 @@ pub(crate) fn erase_redis_key(
     ctx: &mut Context<'_>,
     candidate: Candidate<'_>,
     cutoff: Position,
-) -> RowsResult<Remainder> {
+) -> RowsResult<RowErasureAction> {
     let owner = KeyHead::decode(ctx.tables, candidate.bytes)?.owner;
     if owner.is_none_or(|owner| owner.since >= cutoff) {
-        return Ok(Remainder::Unchanged);
+        return Ok(RowErasureAction::Unchanged);
     }
     redis::erase(ctx, candidate.key, candidate.bytes)?;
-    Ok(Remainder::AlreadyRemoved)
+    Ok(RowErasureAction::AlreadyRemoved)
 }
 
 pub(crate) fn owns_change(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
@@ -236,14 +236,18 @@ pub(crate) fn erase_changes(
     _: &Context<'_>,
     candidate: Candidate<'_>,
     cutoff: Position,
-) -> RowsResult<Remainder> {
+) -> RowsResult<RowErasureAction> {
     let mut row: FeedRow = decode_row(candidate.bytes)?;
     if keys::feed_position(candidate.key).is_none_or(|position| position >= cutoff) {
-        return Ok(Remainder::Unchanged);
+        return Ok(RowErasureAction::Unchanged);
     }
 
     row.changes.retain(|change| change.subject() != Some(candidate.subject));
-    Ok(if row.changes.is_empty() { Remainder::Nothing } else { Remainder::Row(encode(&row)) })
+    Ok(if row.changes.is_empty() {
+        RowErasureAction::Remove
+    } else {
+        RowErasureAction::Replace(encode(&row))
+    })
 }
 
 /// Returns whether an erasure must remove this entry of the expiry index, which it must in two
@@ -263,8 +267,12 @@ pub(crate) fn is_orphaned_entry(tables: &dyn ReadTables, row: Candidate<'_>) -> 
     }
 }
 
-pub(crate) fn erase_entry(_: &Context<'_>, _: Candidate<'_>, _: Position) -> RowsResult<Remainder> {
-    Ok(Remainder::Nothing)
+pub(crate) fn erase_entry(
+    _: &Context<'_>,
+    _: Candidate<'_>,
+    _: Position,
+) -> RowsResult<RowErasureAction> {
+    Ok(RowErasureAction::Remove)
 }
 
 /// Returns whether this row is a predicate that selects logins by the subject. A predicate's row is

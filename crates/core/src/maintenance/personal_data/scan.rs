@@ -32,12 +32,12 @@ pub(super) struct SubjectScan<'a> {
     progress: SubjectCursor,
     /// The unread rows of the key range or index that is being scanned.
     cursor: Option<RowCursor>,
-    root: Option<PendingRoot>,
+    root: Option<PendingFamilyOrSession>,
 }
 
 /// A family or session whose records are being scanned. The scan returns it only after those
 /// records, because erasing it removes the only link between them and the subject.
-struct PendingRoot {
+struct PendingFamilyOrSession {
     /// The index entry through which the scan found the family or session.
     entry: Bytes,
     row: SubjectRow,
@@ -147,7 +147,10 @@ impl<'a> SubjectScan<'a> {
         match (subject_row, root.filter(|_| matches!(source, RowSource::Index(_)))) {
             (Some(row), Some(name)) => {
                 let records_prefix = keys::subject::entries(self.id, name, kind::RECORD);
-                self.visit_record(tables, PendingRoot { entry: key, row, records_prefix })
+                self.visit_record(
+                    tables,
+                    PendingFamilyOrSession { entry: key, row, records_prefix },
+                )
             }
             (subject_row, _) => {
                 self.progress.after = Some(key.to_vec());
@@ -161,7 +164,7 @@ impl<'a> SubjectScan<'a> {
     fn visit_record(
         &mut self,
         tables: &dyn ReadTables,
-        root: PendingRoot,
+        root: PendingFamilyOrSession,
     ) -> RowsResult<Option<SubjectRow>> {
         let (first, to) = keys::range(root.records_prefix.clone());
         // Use the saved cursor only if it points into the records of this family or session. It may

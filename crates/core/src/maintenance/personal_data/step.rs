@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::budget::Budget;
 use crate::limits;
 use crate::rows::keys::{self, kind};
-use crate::tables::{KeyRange, Pages, ReadTables, RowsResult};
+use crate::tables::{KeyRange, PagedScan, ReadTables, RowsResult};
 
 /// Tracks the rows and bytes that one step has processed, against its limits.
 pub(super) struct StepBudget {
@@ -72,7 +72,7 @@ impl ReadTables for CountedReads<'_> {
 /// Iterates over the rows of a range. Its read-ahead stays below [`limits::SUBJECT_STEP_BYTES`],
 /// even for rows of the maximum size.
 pub(super) struct RowCursor {
-    pages: Pages,
+    pages: PagedScan,
     page: std::vec::IntoIter<(Bytes, Bytes)>,
 }
 
@@ -87,7 +87,7 @@ impl RowCursor {
             _ => 16,
         };
         let from = after.map(keys::successor).unwrap_or_default().max(begin);
-        Self { pages: Pages::new((from, to), page_rows), page: Vec::new().into_iter() }
+        Self { pages: PagedScan::new((from, to), page_rows), page: Vec::new().into_iter() }
     }
 
     pub(super) fn next(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<(Bytes, Bytes)>> {

@@ -94,7 +94,7 @@ mod tests {
     use crate::tables::{MemTables, Tables as _};
 
     #[test]
-    fn dense_and_sparse_ranges_are_fully_listed_in_few_steps() {
+    fn reverse_scan_lists_all_rows_in_few_steps_whether_positions_are_dense_or_sparse() {
         // Three dense ranges with large gaps between them, and 40 rows at a single position.
         let bursts = [0..40, 5_000..5_003, 1 << 40..(1 << 40) + 100];
         let mut positions: Vec<u64> = bursts.into_iter().flatten().chain([77_777; 40]).collect();

@@ -39,13 +39,13 @@ pub(super) struct OwnerCounts {
 #[derive(Default)]
 pub(super) struct ActiveRows {
     shards: Vec<HashTable<(u64, ActiveRow)>>,
-    tally: Tally,
+    tally: CachedCounts,
 }
 
 /// The login counts as of the Unix second `at_s`, and the upcoming expiries that will reduce those
 /// counts before `until_s`.
 #[derive(Default)]
-struct Tally {
+struct CachedCounts {
     at_s: u32,
     until_s: u32,
     owners: Vec<OwnerCounts>,
@@ -132,13 +132,16 @@ impl ActiveRows {
     }
 
     fn rebuild_tally(&mut self, at_s: u32) {
-        self.tally =
-            Tally { at_s, until_s: at_s.saturating_add(RESCAN_INTERVAL_S), ..Tally::default() };
+        self.tally = CachedCounts {
+            at_s,
+            until_s: at_s.saturating_add(RESCAN_INTERVAL_S),
+            ..CachedCounts::default()
+        };
         self.shards.iter().flatten().for_each(|(_, row)| self.tally.add(*row, 1));
     }
 }
 
-impl Tally {
+impl CachedCounts {
     fn add(&mut self, ActiveRow { ends_s, owner }: ActiveRow, delta: i64) {
         let add = |count: &mut u64| *count = count.wrapping_add_signed(delta);
         if self.owners.len() <= owner as usize {
@@ -163,7 +166,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn counts_match_full_scan_when_clock_moves_either_way(
+        fn incremental_counts_equal_a_full_recount_when_the_clock_moves_forward_or_back(
             steps in proptest::collection::vec(
                 (0_u64..8, proptest::option::of((0_u32..12, 0_u32..3)), 0_u32..12),
                 1..40,

@@ -47,10 +47,10 @@ impl PathContent {
 }
 
 /// A format's detector and its parser. The parser returns `None` for malformed input.
-type Format = (fn(&[u8]) -> bool, fn(&[u8], &[&str]) -> Option<PathContent>);
+type FormatParser = (fn(&[u8]) -> bool, fn(&[u8], &[&str]) -> Option<PathContent>);
 
 /// The formats in detection order. PHP sessions come last, because they can start with any name.
-const FORMATS: [Format; 5] = [
+const FORMATS: [FormatParser; 5] = [
     (json::detect, json::read),
     (pickle::detect, pickle::read),
     (msgpack::detect, msgpack::read),
@@ -78,9 +78,9 @@ pub fn read_path(value: &[u8], path: &[&str]) -> PathContent {
 
 /// The input that a parser has not consumed yet.
 #[derive(Clone, Copy)]
-struct Input<'a>(&'a [u8]);
+struct RemainingInput<'a>(&'a [u8]);
 
-impl<'a> Input<'a> {
+impl<'a> RemainingInput<'a> {
     fn byte(&mut self) -> Option<u8> {
         self.0.split_off_first().copied()
     }

@@ -41,7 +41,7 @@ async fn three_nodes_bootstrap_in_any_start_order() {
 }
 
 #[tokio::test]
-async fn three_nodes_bootstrap_when_the_initiator_starts_last() {
+async fn three_nodes_form_a_cluster_when_the_node_with_the_first_address_starts_last() {
     for order in [[1, 2, 0], [2, 1, 0], [2, 0, 1]] {
         assert_bootstrap_in_order(order).await;
     }
@@ -53,7 +53,8 @@ async fn single_node_needs_no_join_list() {
     let disk = MemDisk::new();
     let node = Node::start(&addresses[0], &disk, false).await;
 
-    let formed = expect_formed(node.spawn_bootstrap(Flags { expect: 1, join: vec![] })).await;
+    let formed =
+        expect_formed(node.spawn_bootstrap(BootstrapFlags { expect: 1, join: vec![] })).await;
     assert_eq!(formed.identity.node, 1);
     assert_eq!(formed.first_members.unwrap().len(), 1);
 
@@ -64,7 +65,7 @@ async fn single_node_needs_no_join_list() {
 /// No node writes a cluster id and a node id to its disk until all initial members have responded,
 /// which is step 1 of the bootstrap.
 #[tokio::test]
-async fn no_identity_is_stored_until_all_initial_members_respond() {
+async fn no_node_stores_a_cluster_id_until_all_initial_members_respond() {
     let addresses = free_addresses(3).await;
     let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
     let first = Node::start(&addresses[0], &disks[0], false).await;
@@ -129,7 +130,7 @@ async fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
 /// Once Raft has been initialised, the node that formed the cluster doesn't offer membership to the
 /// other nodes again when it restarts.
 #[tokio::test]
-async fn initiator_of_a_formed_cluster_restarts_as_an_ordinary_member() {
+async fn node_that_formed_the_cluster_restarts_as_an_ordinary_member() {
     let addresses = free_addresses(3).await;
     let identity =
         Identity { cluster: with_members_digest(ClusterId([9; 16]), &addresses), node: 1 };
@@ -140,7 +141,7 @@ async fn initiator_of_a_formed_cluster_restarts_as_an_ordinary_member() {
 }
 
 #[tokio::test]
-async fn node_that_lost_its_disk_during_bootstrap_gets_its_identity_again() {
+async fn node_that_lost_its_disk_during_bootstrap_is_assigned_its_node_id_again() {
     let addresses = free_addresses(2).await;
     let cluster = with_members_digest(ClusterId([9; 16]), &addresses);
     let first =
@@ -157,7 +158,7 @@ async fn node_that_lost_its_disk_during_bootstrap_gets_its_identity_again() {
 /// Nodes that have stored the old id refuse the new one, with an error that contains advice for the
 /// operator.
 #[tokio::test]
-async fn initiator_that_lost_its_disk_is_refused_by_nodes_with_the_old_cluster_id() {
+async fn node_that_loses_its_disk_while_forming_a_cluster_has_its_new_cluster_id_refused() {
     let addresses = free_addresses(2).await;
     let before = Identity { cluster: with_members_digest(ClusterId([9; 16]), &addresses), node: 2 };
     let first = Node::start(&addresses[0], &MemDisk::new(), false).await;
@@ -198,7 +199,7 @@ async fn overlapping_bootstraps_form_at_most_one_cluster() {
 }
 
 #[tokio::test]
-async fn flag_mismatch_error_lists_the_differing_addresses() {
+async fn error_for_different_join_lists_names_the_differing_addresses() {
     let addresses = free_addresses(3).await;
     let first = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let second = Node::start(&addresses[1], &MemDisk::new(), false).await;
@@ -214,7 +215,7 @@ async fn flag_mismatch_error_lists_the_differing_addresses() {
 }
 
 #[tokio::test]
-async fn join_flag_changed_during_bootstrap_is_refused() {
+async fn bootstrap_fails_if_the_join_list_has_changed_since_it_was_interrupted() {
     let addresses = free_addresses(3).await;
     let cluster = with_members_digest(ClusterId([9; 16]), &addresses[..2]);
     let disk = stamped_disk(Identity { cluster, node: 1 });
@@ -225,14 +226,17 @@ async fn join_flag_changed_during_bootstrap_is_refused() {
 }
 
 #[tokio::test]
-async fn inconsistent_flags_are_refused_before_an_identity_is_stored() {
+async fn contradictory_bootstrap_flags_are_refused_before_the_node_stores_any_ids() {
     let addresses = free_addresses(3).await;
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let cases = [
-        (Flags { expect: 2, join: addresses.clone() }, "names 3 different addresses"),
-        (Flags { expect: 2, join: addresses[1..].to_vec() }, "does not name this node's own"),
-        (Flags { expect: 101, join: vec![] }, "at most 100"),
-        (Flags { expect: 3, join: vec![] }, "names 0 different addresses"),
+        (BootstrapFlags { expect: 2, join: addresses.clone() }, "names 3 different addresses"),
+        (
+            BootstrapFlags { expect: 2, join: addresses[1..].to_vec() },
+            "does not name this node's own",
+        ),
+        (BootstrapFlags { expect: 101, join: vec![] }, "at most 100"),
+        (BootstrapFlags { expect: 3, join: vec![] }, "names 0 different addresses"),
     ];
 
     for (flags, message) in cases {
@@ -245,7 +249,7 @@ async fn inconsistent_flags_are_refused_before_an_identity_is_stored() {
 /// The node that formed the cluster has lost its log while the cluster is running. That node must
 /// not initialise Raft a second time.
 #[tokio::test]
-async fn an_initiator_whose_log_is_lost_does_not_form_its_cluster_again() {
+async fn node_that_formed_a_cluster_and_lost_its_log_does_not_form_the_cluster_again() {
     let addresses = free_addresses(2).await;
     let cluster = with_members_digest(ClusterId([9; 16]), &addresses);
     let second =
@@ -283,7 +287,7 @@ async fn bootstrap_resumes_after_a_crash_at_any_disk_operation() {
 
             first.crash(None).await;
             second.crash(Some(second_task)).await;
-            disks.iter().for_each(|disk| disk.crash(jeton_storage::disk::Loss::Unsynced));
+            disks.iter().for_each(|disk| disk.crash(jeton_storage::disk::CrashLoss::Unsynced));
 
             let identity_at_crash = read_stamp(&disks[0]);
             *(if outcome.is_ok() { &mut completed } else { &mut interrupted }) += 1;
@@ -317,7 +321,7 @@ async fn bootstrap_resumes_after_a_crash_at_any_disk_operation() {
 /// If an offer of membership arrives in that interval, the node that forms the cluster must send
 /// the offer again.
 #[tokio::test]
-async fn offer_is_retried_while_the_receiver_is_starting() {
+async fn membership_offer_is_resent_if_the_receiving_node_is_still_starting() {
     let addresses = free_addresses(2).await;
     let first = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let second = Node::start(&addresses[1], &MemDisk::new(), false).await;

@@ -1,9 +1,9 @@
 //! Tests of `cluster init`: all nodes wait, and one of them receives the init request.
 
-use jeton_storage::disk::Loss;
+use jeton_storage::disk::CrashLoss;
 
 use super::*;
-use crate::bootstrap::{InitError, Phase};
+use crate::bootstrap::{InitError, StartupPhase};
 
 type BootstrapTask = JoinHandle<Result<BootstrapOutcome, BootstrapError>>;
 
@@ -13,7 +13,7 @@ async fn start_waiting_node(
     disk: &MemDisk,
 ) -> (Node, Arc<StartProgress>, BootstrapTask) {
     let node = Node::start(address, disk, false).await;
-    let (progress, forming) = node.spawn_bootstrap_with_progress(Flags::default());
+    let (progress, forming) = node.spawn_bootstrap_with_progress(BootstrapFlags::default());
     (node, progress, forming)
 }
 
@@ -66,7 +66,7 @@ async fn any_node_can_form_the_cluster_on_an_init_request() {
 
         // The init call returns only when the node has started, so simulate the start.
         let cluster = *clusters.first().unwrap();
-        progresses[initiator].update(|state| state.phase = Phase::Started(cluster));
+        progresses[initiator].update(|state| state.phase = StartupPhase::Started(cluster));
         assert_eq!(timeout(TEST_TIMEOUT, call).await.unwrap().unwrap().unwrap(), cluster);
     }
 }
@@ -114,7 +114,7 @@ async fn invalid_member_lists_are_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn node_with_bootstrap_expect_refuses_init() {
+async fn node_started_with_the_bootstrap_expect_flag_refuses_cluster_init() {
     let addresses = free_addresses(2).await;
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let (progress, _forming) = node.spawn_bootstrap_with_progress(flags(&addresses));
@@ -144,7 +144,7 @@ async fn init_resumes_or_can_be_retried_after_a_crash_at_any_disk_operation() {
 
         first.crash(None).await;
         second.crash(Some(second_task)).await;
-        disks.iter().for_each(|disk| disk.crash(Loss::Unsynced));
+        disks.iter().for_each(|disk| disk.crash(CrashLoss::Unsynced));
         let identity_at_crash = read_stamp(&disks[0]);
 
         // Restart the node. If it stored its cluster id and node id before the crash, it resumes
@@ -244,7 +244,7 @@ async fn init_with_a_member_of_another_cluster_is_refused_and_writes_nothing() {
 }
 
 #[tokio::test]
-async fn refused_init_does_not_block_a_corrected_member_list() {
+async fn cluster_init_succeeds_with_a_corrected_member_list_after_a_refusal() {
     let addresses = free_addresses(3).await;
     let other = Identity { cluster: ClusterId([5; 16]), node: 7 };
     let foreign = Node::start(&addresses[2], &stamped_disk(other), true).await;
@@ -270,13 +270,13 @@ async fn refused_init_does_not_block_a_corrected_member_list() {
 }
 
 #[tokio::test]
-async fn init_on_a_recovering_node_does_not_report_success() {
-    let progress = StartProgress::new("a:1".to_owned(), Flags::default());
-    progress.update(|state| state.phase = Phase::Recovering);
+async fn cluster_init_fails_on_a_member_that_is_still_replaying_its_log() {
+    let progress = StartProgress::new("a:1".to_owned(), BootstrapFlags::default());
+    progress.update(|state| state.phase = StartupPhase::Recovering);
     let call = spawn_init(&progress, &[], TEST_TIMEOUT);
     wait_until("the init request is pending", || progress.requested_members().is_some()).await;
 
-    progress.update(|state| state.phase = Phase::Started(ClusterId([5; 16])));
+    progress.update(|state| state.phase = StartupPhase::Started(ClusterId([5; 16])));
     let result = timeout(TEST_TIMEOUT, call).await.unwrap().unwrap();
     assert!(matches!(result, Err(InitError::Started)), "{result:?}");
 }

@@ -4,7 +4,7 @@ use jeton_core::level::Level;
 
 use super::*;
 use crate::bootstrap::{FIRST_MEMBERS_MAX, Invitation, JoinError, node_id_at, offer_membership};
-use crate::peer::join_handler::{Offer, OfferRefused, Purpose};
+use crate::peer::join_handler::{Offer, OfferPurpose, OfferRefused};
 
 const CLUSTER: ClusterId = ClusterId([5; 16]);
 
@@ -37,7 +37,7 @@ async fn offer(
 }
 
 #[tokio::test]
-async fn empty_disk_at_a_member_address_is_refused_with_advice() {
+async fn empty_node_at_the_address_of_a_member_fails_to_start_with_advice_for_the_operator() {
     let addresses = free_addresses(3).await;
     let members: Vec<_> = addresses.iter().cloned().enumerate().collect();
     let members: Vec<_> = members.into_iter().map(|(i, a)| (i as NodeId + 1, a)).collect();
@@ -83,7 +83,7 @@ async fn new_node_waits_to_be_added_to_an_existing_cluster() {
 /// The leader crashes after the new node has stored its id, but before it becomes a member. The
 /// retry must reuse that id.
 #[tokio::test]
-async fn interrupted_addition_is_retried_with_the_same_node_id() {
+async fn adding_a_node_again_after_an_interruption_reuses_its_node_id() {
     let addresses = free_addresses(2).await;
     let mut members = vec![(2, addresses[0].clone())];
     let node = Node::start(&addresses[1], &MemDisk::new(), false).await;
@@ -145,7 +145,7 @@ async fn node_cannot_be_added_under_an_address_it_does_not_advertise() {
 
 fn bootstrap_offer(addresses: &[String], node: NodeId, boot_id: u64) -> Offer {
     Offer {
-        purpose: Purpose::Bootstrap { expected: addresses.to_vec() },
+        purpose: OfferPurpose::Bootstrap { expected: addresses.to_vec() },
         identity: Identity { cluster: CLUSTER, node },
         caller: addresses[0].clone(),
         address: addresses[1].clone(),
@@ -156,7 +156,7 @@ fn bootstrap_offer(addresses: &[String], node: NodeId, boot_id: u64) -> Offer {
 /// A node restarts with an empty disk while an offer of cluster membership is on its way to it. The
 /// node must not store the offered cluster id and node id.
 #[tokio::test]
-async fn offer_with_a_stale_boot_id_is_refused() {
+async fn membership_offer_made_before_the_node_restarted_is_refused() {
     let addresses = free_addresses(2).await;
     let node = Node::start(&addresses[1], &MemDisk::new(), false).await;
     let _forming = node.spawn_bootstrap(flags(&addresses));
@@ -170,7 +170,7 @@ async fn offer_with_a_stale_boot_id_is_refused() {
 }
 
 #[tokio::test]
-async fn offer_from_a_non_initiator_or_with_a_wrong_id_is_refused() {
+async fn bootstrap_offer_from_the_wrong_node_or_with_the_wrong_node_id_is_refused() {
     let addresses = free_addresses(2).await;
     let node = Node::start(&addresses[1], &MemDisk::new(), false).await;
     let _forming = node.spawn_bootstrap(flags(&addresses));
@@ -195,7 +195,7 @@ async fn offer_from_a_non_initiator_or_with_a_wrong_id_is_refused() {
 
 /// A node may accept an offer only after it has stored the identity durably.
 #[tokio::test]
-async fn offer_is_refused_when_fsync_fails() {
+async fn node_refuses_a_membership_offer_if_it_cannot_fsync_its_new_ids() {
     let addresses = free_addresses(2).await;
     let members = [(2, addresses[0].clone())];
     let disk = MemDisk::new();
@@ -210,7 +210,7 @@ async fn offer_is_refused_when_fsync_fails() {
     disk.fail_syncs(false);
     let (id, _) = offer(&new_invitation(&members), &addresses[1], 61).await.unwrap();
     node.crash(None).await;
-    disk.crash(jeton_storage::disk::Loss::Unsynced);
+    disk.crash(jeton_storage::disk::CrashLoss::Unsynced);
     assert_eq!(read_stamp(&disk), Some(Identity { cluster: CLUSTER, node: id }));
 }
 

@@ -9,8 +9,8 @@ async fn start_with_resolver(address: &str, resolver: &Arc<FakeResolver>) -> Nod
     Node { resolver: resolver.clone(), ..node }
 }
 
-fn discovery_flags(join: &str) -> Flags {
-    Flags { expect: 3, join: vec![join.to_owned()] }
+fn discovery_flags(join: &str) -> BootstrapFlags {
+    BootstrapFlags { expect: 3, join: vec![join.to_owned()] }
 }
 
 /// The nodes' addresses are added to DNS one at a time.
@@ -41,7 +41,7 @@ async fn discovered_nodes_form_one_cluster_once_all_respond() {
 }
 
 #[tokio::test]
-async fn name_that_resolves_to_too_many_nodes_is_reported() {
+async fn dns_name_that_resolves_to_more_nodes_than_expected_is_reported() {
     let addresses = free_addresses(4).await;
     let resolver = Arc::new(FakeResolver(parking_lot::Mutex::new(addresses.clone())));
     let mut nodes = Vec::new();
@@ -62,12 +62,12 @@ async fn name_that_resolves_to_too_many_nodes_is_reported() {
 /// A cluster has grown from one node to three. Two are down, and the third has lost its disk, but
 /// still has `--bootstrap-expect 1`. It must not form a second cluster.
 #[tokio::test]
-async fn no_cluster_forms_while_extra_discovered_nodes_are_unreachable() {
+async fn no_cluster_forms_while_dns_lists_more_nodes_than_expected_even_if_they_are_down() {
     let addresses = free_addresses(3).await;
     let resolver = Arc::new(FakeResolver(parking_lot::Mutex::new(vec![addresses[1].clone()])));
     let node = start_with_resolver(&addresses[0], &resolver).await;
-    let (progress, forming) =
-        node.spawn_bootstrap_with_progress(Flags { expect: 1, ..discovery_flags(SERVICE) });
+    let (progress, forming) = node
+        .spawn_bootstrap_with_progress(BootstrapFlags { expect: 1, ..discovery_flags(SERVICE) });
     wait_until("the peer is reported missing", || !progress.state().missing.is_empty()).await;
 
     resolver.0.lock().clone_from(&addresses);

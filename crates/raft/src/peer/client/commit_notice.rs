@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn commit_notice_is_delayed_unless_a_request_waits() {
+    async fn commit_index_is_announced_after_a_delay_unless_a_request_waits_for_followers() {
         let mut notice = DelayedNotice::default();
         let waiters = Arc::new(FollowerWaiters::default());
 

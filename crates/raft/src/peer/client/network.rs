@@ -19,7 +19,7 @@ use openraft::{OptionalSend, RaftNetworkV2};
 
 use super::connect::{Lane, PeerCallError};
 use super::known_log::{ConfirmedLogPrefix, last_log_id};
-use super::replicate::{PIPELINE_QUEUE_CAPACITY, Pipeline, check_size};
+use super::replicate::{AppendPipeline, PIPELINE_QUEUE_CAPACITY, check_size};
 use super::throttle::AppendThrottle;
 use super::{Peers, call_with_timeout, send_snapshot};
 use crate::peer::convert::{
@@ -147,7 +147,7 @@ impl PeerNetwork {
         first: &AppendRequest,
         input: S,
         rpc_timeout: Duration,
-    ) -> RpcResult<Pipeline<S>> {
+    ) -> RpcResult<AppendPipeline<S>> {
         let address = &self.address();
         self.peers
             .recipients()
@@ -185,7 +185,7 @@ impl PeerNetwork {
         let responses = responses?;
         let waiters = Arc::clone(&self.peers.waiters);
         let throttle = AppendThrottle::new(Arc::clone(&self.peers.throttled_index));
-        Ok(Pipeline::new(address.clone(), input, requests, responses, waiters, throttle))
+        Ok(AppendPipeline::new(address.clone(), input, requests, responses, waiters, throttle))
     }
 }
 

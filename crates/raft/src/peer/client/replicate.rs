@@ -36,7 +36,7 @@ type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>
 pub(crate) const PIPELINE_QUEUE_CAPACITY: usize = 2;
 
 /// The append pipeline to one peer. It sends requests without waiting for earlier responses.
-pub(crate) struct Pipeline<S> {
+pub(crate) struct AppendPipeline<S> {
     address: String,
     /// The requests from openraft. `None` once openraft has no more requests.
     input: Option<S>,
@@ -52,7 +52,7 @@ pub(crate) struct Pipeline<S> {
     waiters: Arc<FollowerWaiters>,
 }
 
-impl<S> Pipeline<S> {
+impl<S> AppendPipeline<S> {
     /// Creates the pipeline for an open gRPC stream, on which the first request has already been
     /// sent.
     pub(super) fn new(
@@ -81,7 +81,7 @@ impl<S> Pipeline<S> {
     }
 }
 
-impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
+impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> AppendPipeline<S> {
     /// Passes requests to the transport until the transport is full or openraft has none ready.
     fn send_requests(&mut self, cx: &mut Context<'_>) -> Result<(), PeerCallError> {
         while let (Some(input), Some(requests)) = (&mut self.input, &mut self.requests) {
@@ -169,7 +169,7 @@ pub(crate) fn check_size(address: &str, request: &pb::AppendRequest) -> Result<(
     Err(PeerCallError::malformed(address, reason))
 }
 
-impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipeline<S> {
+impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for AppendPipeline<S> {
     type Item = AppendOutcome;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<AppendOutcome>> {

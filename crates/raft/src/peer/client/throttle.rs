@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn follower_is_throttled_while_entries_commit_without_it() {
+    async fn appends_to_a_follower_are_delayed_while_entries_commit_without_that_follower() {
         let shared = ThrottledIndex::default();
         let mut slow = throttle_with_latency(&shared, APPEND_DELAY).await;
         let mut fast = throttle_with_latency(&shared, APPEND_DELAY).await;
@@ -173,7 +173,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn distant_lagging_or_awaited_follower_is_not_throttled() {
+    async fn appends_are_not_delayed_if_the_follower_is_distant_or_lags_or_a_request_waits_for_it()
+    {
         let shared = ThrottledIndex::default();
         assert!(
             !is_delayed_after(

@@ -131,7 +131,7 @@ async fn full_log_rejects_entries_but_accepts_heartbeats() {
 /// A replication session that was dropped must not consume requests that belong to the next
 /// session.
 #[tokio::test]
-async fn dropped_session_consumes_no_further_requests() {
+async fn dropped_replication_stream_takes_no_more_requests_from_openraft() {
     let fixture = TestServer::running(usize::MAX).await;
     let mut network = network(&fixture).await;
     let consumed_count = Arc::new(AtomicUsize::new(0));
@@ -183,7 +183,7 @@ async fn malformed_request_ends_stream_and_later_requests_are_dropped() {
 }
 
 #[tokio::test]
-async fn server_shutdown_ends_open_pipeline_with_unreachable_error() {
+async fn server_shutdown_ends_an_open_append_stream_with_an_unreachable_error() {
     let mut fixture = TestServer::running(usize::MAX).await;
     let mut network = network(&fixture).await;
     let (sender, receiver) = futures::channel::mpsc::unbounded();
@@ -209,7 +209,7 @@ async fn server_shutdown_ends_open_pipeline_with_unreachable_error() {
 /// openraft backs off by delaying the first request of a replication session, so the session must
 /// not connect before that request.
 #[tokio::test]
-async fn a_session_connects_only_when_it_has_something_to_send() {
+async fn replication_stream_does_not_connect_before_it_has_a_request_to_send() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let member = Member {
         peer_addr: listener.local_addr().unwrap().to_string(),
@@ -260,7 +260,7 @@ async fn unresponsive_connection_is_replaced() {
 }
 
 #[tokio::test]
-async fn session_without_requests_ends_without_error() {
+async fn replication_stream_without_requests_ends_without_error() {
     let fixture = TestServer::running(0).await;
     let mut network = network(&fixture).await;
     let responses = network.stream_append(futures::stream::empty(), rpc_option()).await.unwrap();
@@ -268,7 +268,7 @@ async fn session_without_requests_ends_without_error() {
 }
 
 #[tokio::test]
-async fn heartbeat_vote_and_transfer_responses_round_trip() {
+async fn heartbeat_vote_and_leadership_transfer_requests_get_the_peers_responses() {
     let fixture = TestServer::running(0).await;
     let mut network = peers().new_heartbeat_client(SERVER, &fixture.member()).await;
     let heartbeat = AppendEntriesRequest { entries: vec![], ..append(4, 0) };

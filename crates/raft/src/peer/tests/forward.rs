@@ -45,7 +45,7 @@ fn command(tag: u64, bytes: usize) -> Forwarded {
 }
 
 #[tokio::test]
-async fn commands_arrive_in_order_and_all_outcomes_round_trip() {
+async fn forwarded_commands_arrive_in_order_and_every_kind_of_reply_reaches_the_follower() {
     let mut fixture = TestServer::running(0).await;
     let (link, mut events) = open_link(&peers(), &fixture.member());
     link.send(vec![command(1, 10), command(2, 10)]).await.unwrap();
@@ -95,7 +95,7 @@ async fn commands_arrive_in_order_and_all_outcomes_round_trip() {
 }
 
 #[tokio::test]
-async fn replies_are_delivered_after_link_is_dropped() {
+async fn replies_to_forwarded_commands_still_arrive_after_the_sender_is_dropped() {
     let mut fixture = TestServer::running(0).await;
     let (link, mut events) = open_link(&peers(), &fixture.member());
     link.send(vec![command(1, 10)]).await.unwrap();
@@ -148,7 +148,7 @@ async fn connection_failure_reports_that_nothing_was_sent() {
 /// If the leader delays one tenant's large commands, later commands such as revocations must still
 /// reach it.
 #[tokio::test]
-async fn unanswered_commands_dont_block_the_stream() {
+async fn forwarded_commands_awaiting_replies_do_not_block_later_commands() {
     const COMMANDS: u64 = 24;
     let mut fixture = TestServer::running(0).await;
     let (link, _events) = open_link(&peers(), &fixture.member());
@@ -160,7 +160,7 @@ async fn unanswered_commands_dont_block_the_stream() {
 }
 
 #[tokio::test]
-async fn duplicate_tag_breaks_the_stream() {
+async fn forwarding_two_commands_with_the_same_tag_closes_the_stream() {
     let mut fixture = TestServer::running(0).await;
     let (link, mut events) = open_link(&peers(), &fixture.member());
     link.send(vec![command(1, 10)]).await.unwrap();

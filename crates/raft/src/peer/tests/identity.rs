@@ -116,7 +116,7 @@ async fn starting_node_rejects_rpcs_until_it_runs() {
 }
 
 #[tokio::test]
-async fn read_index_and_report_responses_round_trip() {
+async fn read_index_relayed_read_and_health_report_rpcs_return_the_peers_responses() {
     let fixture = TestServer::running(0).await;
     let peers = peers();
     let member = fixture.member();

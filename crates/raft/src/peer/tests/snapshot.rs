@@ -92,7 +92,7 @@ async fn snapshot_is_acknowledged_only_after_log_fsync() {
 /// file with different bytes than the sender's file, so the installed file shows where each byte
 /// came from.
 #[tokio::test]
-async fn transfer_resumes_at_received_offset() {
+async fn snapshot_transfer_resumes_after_the_bytes_that_the_receiver_already_has() {
     const RECEIVED_BYTES: usize = 5 * 1024 * 1024 + 3;
     let fixture = TestServer::running(0).await;
     let disk = MemDisk::new();
@@ -116,7 +116,7 @@ async fn transfer_resumes_at_received_offset() {
 
 /// A sender disconnects midway. The next transfer resumes at the received offset.
 #[tokio::test]
-async fn interrupted_transfer_keeps_received_data() {
+async fn receiver_keeps_partial_snapshot_when_the_sender_disconnects() {
     let fixture = TestServer::running(0).await;
     let peers = peers();
     let disk = MemDisk::new();
@@ -185,7 +185,7 @@ async fn snapshot_exceeding_free_space_is_refused_and_partial_file_removed() {
 /// The file can't be kept for a retry: after a failed fsync, a second fsync would report success
 /// even though data may be lost.
 #[tokio::test]
-async fn failed_fsync_discards_partial_file() {
+async fn receiver_deletes_incoming_snapshot_if_its_fsync_fails() {
     let fixture = TestServer::running(0).await;
     let sender = MemDisk::new();
     let disk = &fixture.handler.disk;
@@ -198,9 +198,9 @@ async fn failed_fsync_discards_partial_file() {
 
 /// The fsync of a large file may take longer than the sender's stall timeout.
 #[tokio::test]
-async fn receiver_sends_keepalives_during_fsync() {
+async fn snapshot_receiver_sends_keepalives_while_it_fsyncs_the_file() {
     // Hold back the final fsync until the test runs it.
-    let (deferred, mut syncs) = mpsc::unbounded_channel::<background::Work>();
+    let (deferred, mut syncs) = mpsc::unbounded_channel::<background::BackgroundTask>();
     background::simulate(move |name, work| match name {
         "base-sync" => deferred.send(work).unwrap(),
         _ => work(),
@@ -248,7 +248,7 @@ async fn snapshot_that_fails_verification_is_deleted_and_not_installed() {
 }
 
 #[tokio::test]
-async fn invalid_message_sequence_aborts_transfer() {
+async fn snapshot_transfer_is_aborted_by_an_invalid_sequence_of_messages() {
     let fixture = TestServer::running(0).await;
     let peers = peers();
     let (snapshot, _) = write_base_file(&MemDisk::new());
@@ -304,7 +304,7 @@ async fn last_error(mut responses: tonic::Streaming<pb::SnapshotResponse>) -> to
 }
 
 #[tokio::test]
-async fn a_cancelled_transfer_ends_at_once() {
+async fn sending_a_snapshot_fails_at_once_when_it_is_cancelled() {
     let fixture = TestServer::running(0).await;
     let disk = MemDisk::new();
     let (snapshot, _) = write_base_file(&disk);

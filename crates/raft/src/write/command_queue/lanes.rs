@@ -33,7 +33,7 @@ fn should_shed(pending: &PendingCommand, now: Instant) -> bool {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Class {
+enum CommandClass {
     Urgent,
     Ordinary,
     Costly,
@@ -41,7 +41,7 @@ enum Class {
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct LaneKey {
-    class: Class,
+    class: CommandClass,
     /// Whether this lane (one caller's FIFO queue) holds revocations. This keeps costly revocations
     /// from queuing behind the caller's other costly commands.
     is_urgent: bool,
@@ -94,9 +94,9 @@ impl Lanes {
     fn lane_key(&self, pending: &PendingCommand) -> LaneKey {
         let is_urgent = is_urgent(&pending.command);
         let class = match self.pacer.estimate(pending) {
-            Some(_) => Class::Costly,
-            None if is_urgent => Class::Urgent,
-            None => Class::Ordinary,
+            Some(_) => CommandClass::Costly,
+            None if is_urgent => CommandClass::Urgent,
+            None => CommandClass::Ordinary,
         };
         let origin = pending.origin;
         let caller = pending.caller;
@@ -145,7 +145,7 @@ impl Lanes {
     }
 
     /// Returns the command that is next in line in the priority class `class`, without removing it.
-    fn peek(&self, class: Class) -> Option<&PendingCommand> {
+    fn peek(&self, class: CommandClass) -> Option<&PendingCommand> {
         self.lanes.get(self.round_robin[class as usize].front()?)?.commands.front()
     }
 
@@ -153,7 +153,7 @@ impl Lanes {
     /// the command. The next per-caller queue then has its turn.
     fn pop_if(
         &mut self,
-        class: Class,
+        class: CommandClass,
         is_wanted: impl FnOnce(&PendingCommand) -> bool,
     ) -> Option<PendingCommand> {
         let round_robin = &mut self.round_robin[class as usize];
@@ -177,7 +177,7 @@ impl Lanes {
     /// commands, then costly commands. Ignores the tenants' rate limits for costly work.
     pub(super) fn take(&mut self, commands_max: usize, bytes_max: usize) -> Vec<PendingCommand> {
         let mut batch = BatchBuilder::default();
-        for class in [Class::Urgent, Class::Ordinary, Class::Costly] {
+        for class in [CommandClass::Urgent, CommandClass::Ordinary, CommandClass::Costly] {
             while let Some(pending) =
                 self.pop_if(class, |next| batch.has_capacity(next, commands_max, bytes_max))
             {
@@ -199,18 +199,20 @@ impl Lanes {
         let mut batch = BatchBuilder { commands, bytes: 0 };
 
         // Decide how many revocations, ordinary commands and costly commands the batch may hold.
-        let has_costly = !self.round_robin[Class::Costly as usize].is_empty();
+        let has_costly = !self.round_robin[CommandClass::Costly as usize].is_empty();
         let mut slots = BATCH_COMMANDS_MAX - if has_costly { COSTLY_SLOTS } else { 0 };
         let mut urgent_slots = slots;
         if self.pacer.is_shared(now) {
             slots = slots.min(speed.shared_batch_commands());
             // Reserve an eighth of the slots for ordinary commands, so that one tenant's flood of
             // revocations can't block other tenants' logins.
-            let has_ordinary = !self.round_robin[Class::Ordinary as usize].is_empty();
+            let has_ordinary = !self.round_robin[CommandClass::Ordinary as usize].is_empty();
             urgent_slots = slots - if has_ordinary { slots / 8 } else { 0 };
         }
 
-        for (class, slots) in [(Class::Urgent, urgent_slots), (Class::Ordinary, slots)] {
+        for (class, slots) in
+            [(CommandClass::Urgent, urgent_slots), (CommandClass::Ordinary, slots)]
+        {
             while let Some(pending) =
                 self.pop_if(class, |next| batch.has_capacity(next, slots, BATCH_BYTES_MAX))
             {
@@ -223,7 +225,7 @@ impl Lanes {
             }
         }
 
-        let shed = if self.round_robin[Class::Costly as usize].is_empty() {
+        let shed = if self.round_robin[CommandClass::Costly as usize].is_empty() {
             Vec::new()
         } else {
             self.add_costly(&mut batch, now, is_state_backlogged())
@@ -243,14 +245,15 @@ impl Lanes {
         let mut shed = Vec::new();
         let mut work = Work::NONE;
         let mut skipped_lanes = 0;
-        let class_index = Class::Costly as usize;
+        let class_index = CommandClass::Costly as usize;
 
-        while let Some(next) = self.peek(Class::Costly) {
+        while let Some(next) = self.peek(CommandClass::Costly) {
             let must_wait = work >= Work::STEP
                 || self.pacer.is_throttled(next, now)
                 || is_state_backlogged && !is_urgent(&next.command);
             if must_wait {
-                if let Some(late) = self.pop_if(Class::Costly, |next| should_shed(next, now)) {
+                if let Some(late) = self.pop_if(CommandClass::Costly, |next| should_shed(next, now))
+                {
                     shed.push(late);
                     skipped_lanes = 0;
                     continue;
@@ -270,7 +273,7 @@ impl Lanes {
             let bytes_max = if work == Work::NONE { usize::MAX } else { BATCH_BYTES_MAX };
             let fits =
                 |next: &PendingCommand| batch.has_capacity(next, BATCH_COMMANDS_MAX, bytes_max);
-            let Some(mut pending) = self.pop_if(Class::Costly, fits) else { break };
+            let Some(mut pending) = self.pop_if(CommandClass::Costly, fits) else { break };
 
             self.pacer.prepay(&mut pending, now);
             work += pending.prepaid_work.max(Work::rows(1));

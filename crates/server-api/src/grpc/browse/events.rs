@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use jeton_core::ids::FamilyId;
-use jeton_core::read::browse::{self, NewestEndings, ignore_not_found};
+use jeton_core::read::browse::{self, RevocationListing, ignore_not_found};
 use jeton_core::text::hex;
 use jeton_core::{personal_data, read};
 use jeton_server_base::logins::history::EVENTS_MAX;
@@ -28,7 +28,7 @@ pub(super) async fn list_events(
     let (endings, next_page_token) = match call.request.kind() {
         EventKind::Theft => return list_thefts(&reader, page_token).await,
         EventKind::Revocation => {
-            let mut scan = NewestEndings::new(tenant, reader.page_cursor(page_token)?);
+            let mut scan = RevocationListing::new(tenant, reader.page_cursor(page_token)?);
             reader.fill_page(|rows| scan.step(rows, reader.now, tenant)).await?
         }
         EventKind::Suspension => {

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use jeton_core::error::Error;
 use jeton_core::ids::UnixMs;
-use jeton_core::read::browse::{Ending, EndingTarget, WebSession, ignore_not_found};
+use jeton_core::read::browse::{
+    AffectedLogins, RevocationOrSuspension, WebSession, ignore_not_found,
+};
 use jeton_core::read::{self, FamilyView};
 use jeton_core::reply::{Refusal, RevocationCause, RevokedBy, SessionView};
 use jeton_server_base::resources::read_pacing::MeteredRows;
@@ -162,10 +164,12 @@ pub(super) fn with_login(event: EventSummary, login: &FamilyView) -> EventSummar
     EventSummary { subject, client, family: login.family.to_string(), ..event }
 }
 
-pub(super) fn summarize_ending(Ending { by, target }: Ending) -> EventSummary {
+pub(super) fn summarize_ending(
+    RevocationOrSuspension { by, target }: RevocationOrSuspension,
+) -> EventSummary {
     let (criteria, exceptions) = match target {
-        EndingTarget::Login(login) => return with_login(summarize_revocation(&by, None), &login),
-        EndingTarget::Matching(matching, exceptions) => (matching, exceptions),
+        AffectedLogins::Login(login) => return with_login(summarize_revocation(&by, None), &login),
+        AffectedLogins::Matching(matching, exceptions) => (matching, exceptions),
     };
 
     let details = [

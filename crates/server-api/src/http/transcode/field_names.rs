@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn field_names_are_converted_and_quoted_values_are_not() {
+    fn error_message_gets_json_field_names_but_keeps_quoted_values_unchanged() {
         for (text, renamed) in [
             ("family_id: has 3 bytes", "familyId: has 3 bytes"),
             ("operations[2].touch.token.family_id", "operations[2].touch.token.familyId"),

@@ -19,7 +19,7 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use super::{Field, Kind, MessageSchema, TABLES};
+use super::{Field, FieldType, MessageSchema, TABLES};
 
 /// Error messages that contain no request data, and are safe to return.
 const DUPLICATE_MEMBER: &str = "a member appears twice";
@@ -67,7 +67,8 @@ pub(in super::super) fn parse(
     let mut bytes = Vec::with_capacity(json.len());
     let mut reader = serde_json::Deserializer::from_slice(json);
 
-    let parse_result = Message { schema, out: &mut bytes, state: &state }.deserialize(&mut reader);
+    let parse_result =
+        MessageVisitor { schema, out: &mut bytes, state: &state }.deserialize(&mut reader);
     let present_fields = parse_result
         .and_then(|present_fields| reader.end().map(|()| present_fields))
         .map_err(|error| {
@@ -146,13 +147,13 @@ fn write_length_prefixed<T, E>(
 }
 
 /// Visitor that encodes a JSON object as a message, and returns the set of present fields.
-struct Message<'a> {
+struct MessageVisitor<'a> {
     schema: &'a MessageSchema,
     out: &'a mut Vec<u8>,
     state: &'a ParseState,
 }
 
-impl<'de> DeserializeSeed<'de> for Message<'_> {
+impl<'de> DeserializeSeed<'de> for MessageVisitor<'_> {
     type Value = u128;
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<u128, D::Error> {
@@ -160,7 +161,7 @@ impl<'de> DeserializeSeed<'de> for Message<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Message<'_> {
+impl<'de> Visitor<'de> for MessageVisitor<'_> {
     type Value = u128;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -185,7 +186,7 @@ impl<'de> Visitor<'de> for Message<'_> {
             seen_fields |= 1 << index;
 
             let field = &schema.fields[index];
-            if !members.next_value_seed(Value { field, is_element: false, out, state })? {
+            if !members.next_value_seed(ValueVisitor { field, is_element: false, out, state })? {
                 continue;
             }
             present_fields |= 1 << index;
@@ -227,7 +228,7 @@ fn field_index<E: Error>(
 
 /// A serde visitor that encodes one JSON value as a protobuf field or list element. Its result is
 /// `false` if the value is `null`.
-struct Value<'a> {
+struct ValueVisitor<'a> {
     field: &'a Field,
     /// Whether the value is an element of a list. An element can't be `null` or another list.
     is_element: bool,
@@ -235,7 +236,7 @@ struct Value<'a> {
     state: &'a ParseState,
 }
 
-impl Value<'_> {
+impl ValueVisitor<'_> {
     fn is_list(&self) -> bool {
         self.field.repeated && !self.is_element
     }
@@ -260,10 +261,10 @@ impl Value<'_> {
     fn write_integer<E: Error>(self, value: i128) -> Result<bool, E> {
         let fits = match self.field.kind {
             _ if self.is_list() => false,
-            Kind::Uint32 => u32::try_from(value).is_ok(),
-            Kind::Uint64 => u64::try_from(value).is_ok(),
-            Kind::Int32 | Kind::Enum(_) => i32::try_from(value).is_ok(),
-            Kind::Sint64 => match i64::try_from(value) {
+            FieldType::Uint32 => u32::try_from(value).is_ok(),
+            FieldType::Uint64 => u64::try_from(value).is_ok(),
+            FieldType::Int32 | FieldType::Enum(_) => i32::try_from(value).is_ok(),
+            FieldType::Sint64 => match i64::try_from(value) {
                 // `sint64` uses zigzag encoding, which maps 0, -1, 1, -2, … to 0, 1, 2, 3, …
                 Ok(value) => return self.write_varint(((value << 1) ^ (value >> 63)) as u64),
                 Err(_) => false,
@@ -276,7 +277,7 @@ impl Value<'_> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Value<'_> {
+impl<'de> DeserializeSeed<'de> for ValueVisitor<'_> {
     type Value = bool;
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<bool, D::Error> {
@@ -284,7 +285,7 @@ impl<'de> DeserializeSeed<'de> for Value<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Value<'_> {
+impl<'de> Visitor<'de> for ValueVisitor<'_> {
     type Value = bool;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -297,7 +298,7 @@ impl<'de> Visitor<'de> for Value<'_> {
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<bool, E> {
         match self.field.kind {
-            Kind::Bool if !self.is_list() => self.write_varint(value.into()),
+            FieldType::Bool if !self.is_list() => self.write_varint(value.into()),
             _ => Err(Self::type_error()),
         }
     }
@@ -316,7 +317,7 @@ impl<'de> Visitor<'de> for Value<'_> {
         // Refuse values of 2^64 and above, so that the `as` cast below can't saturate.
         let is_integer = value.fract() == 0.0 && value.abs() < 18_446_744_073_709_551_616.0;
         match self.field.kind {
-            Kind::Enum(_) => Err(Self::type_error()),
+            FieldType::Enum(_) => Err(Self::type_error()),
             _ if is_integer => self.write_integer(value as i128),
             _ => Err(Self::type_error()),
         }
@@ -328,19 +329,21 @@ impl<'de> Visitor<'de> for Value<'_> {
         }
 
         match &self.field.kind {
-            Kind::Text => Ok(self.write_bytes(text.as_bytes())),
-            Kind::Bytes => decode_base64(text)
+            FieldType::Text => Ok(self.write_bytes(text.as_bytes())),
+            FieldType::Bytes => decode_base64(text)
                 .map(|decoded| self.write_bytes(&decoded))
                 .ok_or_else(Self::type_error),
-            Kind::Uint32 | Kind::Uint64 | Kind::Sint64 | Kind::Int32 => text
+            FieldType::Uint32 | FieldType::Uint64 | FieldType::Sint64 | FieldType::Int32 => text
                 .parse()
                 .map_err(|_| Self::type_error())
                 .and_then(|number| self.write_integer(number)),
-            Kind::Enum(variants) => match variants.numbers.get(text) {
+            FieldType::Enum(variants) => match variants.numbers.get(text) {
                 Some(number) => self.write_integer((*number).into()),
                 None => Err(Self::type_error()),
             },
-            Kind::Bool | Kind::Message(_) | Kind::StringMap => Err(Self::type_error()),
+            FieldType::Bool | FieldType::Message(_) | FieldType::StringMap => {
+                Err(Self::type_error())
+            }
         }
     }
 
@@ -350,7 +353,10 @@ impl<'de> Visitor<'de> for Value<'_> {
         }
 
         let Self { field, out, state, .. } = self;
-        while elements.next_element_seed(Value { field, is_element: true, out, state })?.is_some() {
+        while elements
+            .next_element_seed(ValueVisitor { field, is_element: true, out, state })?
+            .is_some()
+        {
             state.count_element()?;
         }
         Ok(true)
@@ -361,12 +367,12 @@ impl<'de> Visitor<'de> for Value<'_> {
         let Self { field, out, state, .. } = self;
         match field.kind {
             _ if is_list => Err(Self::type_error()),
-            Kind::StringMap => parse_string_map(members, field.number, out, state),
-            Kind::Message(index) => {
+            FieldType::StringMap => parse_string_map(members, field.number, out, state),
+            FieldType::Message(index) => {
                 encode_key(field.number, WireType::LengthDelimited, out);
                 let schema = &TABLES.schemas[index];
                 write_length_prefixed(out, |out| {
-                    Message { schema, out, state }.visit_map(members)
+                    MessageVisitor { schema, out, state }.visit_map(members)
                 })?;
                 Ok(true)
             }

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use prost::DecodeError;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-use super::{Field, Kind, MessageSchema, TABLES};
+use super::{Field, FieldType, MessageSchema, TABLES};
 
 /// The bytes are not a message of the expected schema.
 #[derive(Debug)]
@@ -91,7 +91,7 @@ fn print_field(
     values: &[(usize, RawValue<'_>)],
     json: &mut Vec<u8>,
 ) -> Result<(), MalformedMessage> {
-    if matches!(field.kind, Kind::StringMap) {
+    if matches!(field.kind, FieldType::StringMap) {
         return print_string_map(values, json);
     }
     if !field.repeated {
@@ -102,7 +102,8 @@ fn print_field(
     json.push(b'[');
     for (_, raw) in values {
         match (&field.kind, *raw) {
-            (Kind::Text | Kind::Bytes | Kind::Message(_), _) | (_, RawValue::Number(_)) => {
+            (FieldType::Text | FieldType::Bytes | FieldType::Message(_), _)
+            | (_, RawValue::Number(_)) => {
                 write_separator(json, b'[');
                 print_value(&field.kind, Some(*raw), json)?;
             }
@@ -121,7 +122,7 @@ fn print_field(
 }
 
 fn print_value(
-    kind: &Kind,
+    kind: &FieldType,
     raw: Option<RawValue<'_>>,
     json: &mut Vec<u8>,
 ) -> Result<(), MalformedMessage> {
@@ -132,20 +133,20 @@ fn print_value(
     };
 
     match kind {
-        Kind::Bool => json.extend_from_slice(if number == 0 { b"false" } else { b"true" }),
-        Kind::Uint32 => write(json, &(number as u32)),
-        Kind::Int32 => write(json, &(number as i32)),
+        FieldType::Bool => json.extend_from_slice(if number == 0 { b"false" } else { b"true" }),
+        FieldType::Uint32 => write(json, &(number as u32)),
+        FieldType::Int32 => write(json, &(number as i32)),
         // 64-bit integers are printed as strings, because not all JSON parsers support such
         // numbers.
-        Kind::Uint64 => write_quoted(json, &number),
+        FieldType::Uint64 => write_quoted(json, &number),
         // Reverse the zigzag encoding.
-        Kind::Sint64 => write_quoted(json, &((number >> 1) as i64 ^ -((number & 1) as i64))),
-        Kind::Enum(variants) => match variants.names.get(&(number as i32)) {
+        FieldType::Sint64 => write_quoted(json, &((number >> 1) as i64 ^ -((number & 1) as i64))),
+        FieldType::Enum(variants) => match variants.names.get(&(number as i32)) {
             Some(name) => json.extend_from_slice(name.as_bytes()),
             None => write(json, &(number as i32)),
         },
-        Kind::Text => write(json, str::from_utf8(bytes).map_err(|_| MalformedMessage)?),
-        Kind::Bytes => {
+        FieldType::Text => write(json, str::from_utf8(bytes).map_err(|_| MalformedMessage)?),
+        FieldType::Bytes => {
             json.push(b'"');
             let start = json.len();
             // Base64 needs four characters for every three bytes.
@@ -154,8 +155,8 @@ fn print_value(
             json.truncate(start + written.map_err(|_| MalformedMessage)?);
             json.push(b'"');
         }
-        Kind::Message(index) => print(&TABLES.schemas[*index], bytes, json)?,
-        Kind::StringMap => return Err(MalformedMessage),
+        FieldType::Message(index) => print(&TABLES.schemas[*index], bytes, json)?,
+        FieldType::StringMap => return Err(MalformedMessage),
     }
     Ok(())
 }

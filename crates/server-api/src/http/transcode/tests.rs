@@ -97,7 +97,7 @@ fn print_with_reflection(message: &DynamicMessage) -> Vec<u8> {
 }
 
 #[test]
-fn parsing_and_printing_match_prost_reflect() {
+fn json_conversion_in_both_directions_agrees_with_the_prost_reflect_crate() {
     let mut rng = TestRng(7);
     for descriptor in
         API.all_messages().filter(|message| message.full_name().starts_with(API_PREFIX))
@@ -127,7 +127,7 @@ fn parsing_and_printing_match_prost_reflect() {
 }
 
 #[test]
-fn length_prefix_grows_with_message_size() {
+fn nested_message_is_encoded_correctly_when_its_length_needs_several_bytes() {
     // These lengths are near the sizes at which a varint needs another byte.
     for len in [0, 0x7b, 0x7c, 0x7d, 0x3ffa, 0x4000, 0x20_0000] {
         let json = json!({ "touch": { "tenant": "x".repeat(len) } }).to_string();

@@ -6,22 +6,22 @@ use std::collections::BTreeSet;
 const BUCKETS: u16 = 4_096;
 /// The storage key prefix of blocks whose events are in order of arrival, and not yet sorted into
 /// buckets by subject.
-pub(super) const UNSORTED_PREFIX: Prefix = [0xff; 2];
+pub(super) const UNSORTED_PREFIX: BlockKeyPrefix = [0xff; 2];
 const HASH_BYTES: usize = 16;
 
 /// The prefix of the storage key of a block of events: the number of the bucket that its subjects
 /// hash to, or [`UNSORTED_PREFIX`].
-pub(super) type Prefix = [u8; 2];
+pub(super) type BlockKeyPrefix = [u8; 2];
 /// The keyed hash of an event's tenant and subject.
 pub(super) type SubjectHash = [u8; HASH_BYTES];
 
 /// Returns the key prefixes of all blocks that may contain events of these subjects.
 pub(super) fn prefixes<'a>(hashes: impl Iterator<Item = &'a SubjectHash>) -> Vec<Vec<u8>> {
-    let unique: BTreeSet<Prefix> = hashes.map(bucket).chain([UNSORTED_PREFIX]).collect();
+    let unique: BTreeSet<BlockKeyPrefix> = hashes.map(bucket).chain([UNSORTED_PREFIX]).collect();
     unique.into_iter().map(Vec::from).collect()
 }
 
-pub(super) fn bucket(hash: &SubjectHash) -> Prefix {
+pub(super) fn bucket(hash: &SubjectHash) -> BlockKeyPrefix {
     (u16::from_be_bytes([hash[0], hash[1]]) % BUCKETS).to_be_bytes()
 }
 

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_pass_applies_all_pending_erasures() {
+    fn events_of_several_erased_subjects_are_removed_in_one_pass_over_the_history() {
         let dir = tempfile::tempdir().expect("a directory");
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let secrets = HistoryKeys::create(&disk, dir.path()).expect("a key");

@@ -12,7 +12,7 @@ use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::login_event::Kind;
 use prost::Message as _;
 
-use super::block::{Prefix, SubjectHash, UNSORTED_PREFIX, append, bucket, events};
+use super::block::{BlockKeyPrefix, SubjectHash, UNSORTED_PREFIX, append, bucket, events};
 use super::secrets::HistoryKeys;
 
 /// The interval at which recent login events are rewritten in buckets by subject. They are
@@ -25,7 +25,7 @@ const BLOCK_BYTES: usize = 4_096;
 /// Buffers events, and writes them as encrypted blocks.
 pub(super) struct BlockWriter {
     unsorted: Vec<u8>,
-    buckets: BTreeMap<Prefix, Vec<u8>>,
+    buckets: BTreeMap<BlockKeyPrefix, Vec<u8>>,
     /// The number of events in `buckets`.
     buffered_events: usize,
     /// The storage keys of the blocks that were written in order of arrival. These blocks are
@@ -137,7 +137,7 @@ impl BlockWriter {
     fn seal_blocks(
         &mut self,
         secrets: &HistoryKeys,
-        prefix: Prefix,
+        prefix: BlockKeyPrefix,
         encoded: &[u8],
         now: UnixMs,
         entries: &mut Vec<Entry>,

@@ -15,7 +15,7 @@ use jeton_wire::query::Query;
 use jeton_wire::session::get_session;
 
 use super::rows::{ReadError, RowReader};
-use super::{PendingRead, Reader, queries};
+use super::{PendingRead, ReadExecutor, queries};
 use crate::operations::response_queue::ResponseQueue;
 
 /// Returns whether a request may be served as a local check, that is, without a read barrier.
@@ -30,7 +30,7 @@ pub(crate) fn may_be_check(request: &Request) -> bool {
     consistency.is_none_or(|consistency| consistency.level.is_none())
 }
 
-impl Reader {
+impl ReadExecutor {
     /// Serves a read locally if that is allowed. Returns whether it was served.
     pub(super) async fn check_locally(&self, pending: &PendingRead, queue: &ResponseQueue) -> bool {
         let kind = match &pending.read.query {

@@ -44,12 +44,12 @@ use crate::resources::random::random;
 
 /// A presented token and, for a native token, its MAC. Queries verify the MAC first, so that a
 /// caller without a genuine token can't learn which families exist.
-type Token<'a> = (&'a Presented, Option<&'a Mac>);
+type TokenWithMac<'a> = (&'a Presented, Option<&'a Mac>);
 
 pub(super) fn validate(
     rows: &RowReader<'_>,
     keys: &MacKeys,
-    token: Token<'_>,
+    token: TokenWithMac<'_>,
     client: Option<&ClientId>,
     binding: &Binding,
 ) -> ReadResult {
@@ -71,7 +71,7 @@ pub(super) fn family(rows: &RowReader<'_>, family: FamilyId) -> ReadResult {
 pub(super) fn family_by_token(
     rows: &RowReader<'_>,
     keys: &MacKeys,
-    token: Token<'_>,
+    token: TokenWithMac<'_>,
 ) -> ReadResult {
     verify_token(rows, keys, token)?;
     let family =
@@ -84,7 +84,7 @@ pub(super) fn family_by_token(
 fn verify_token(
     rows: &RowReader<'_>,
     keys: &MacKeys,
-    presented: Token<'_>,
+    presented: TokenWithMac<'_>,
 ) -> Result<(), ReadError> {
     let (token, mac) = presented;
     match keys.verify(rows.tenant, token, mac)? {

@@ -11,7 +11,7 @@ use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::{operation, pipeline};
 use tokio::time::Instant;
 
-use super::{PendingRead, Reader};
+use super::{PendingRead, ReadExecutor};
 use crate::calls::failures;
 use crate::operations::response_queue::ResponseQueue;
 use crate::resources::unread_responses;
@@ -31,7 +31,7 @@ pub fn decode_request(read: Bytes) -> Option<v1::Operation> {
     matches!(decoded, Ok(CheckedRequest::Read(_))).then_some(operation)
 }
 
-impl Reader {
+impl ReadExecutor {
     /// Relays a read to the leader, and falls back to serving it locally.
     pub(super) async fn relay(&self, mut pending: PendingRead, queue: &Arc<ResponseQueue>) {
         let mut permit = None;

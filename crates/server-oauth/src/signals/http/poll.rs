@@ -15,7 +15,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Map, Value, json};
 use tokio::time::{Instant, timeout_at};
 
-use super::receiver::{HttpResult, Receiver, json_response, not_found, parse_body};
+use super::receiver::{HttpResult, ReceiverRequest, json_response, not_found, parse_body};
 use crate::signals::outbox::{Outbox, PendingEvent, ReadLimit};
 use crate::signals::report_refusal::{RefusalCause, record_refusal};
 
@@ -42,7 +42,7 @@ struct PollRequest {
 
 /// Handles `POST …/ssf/poll/{stream}`: records the receiver's acknowledgements and errors, waits
 /// for events if necessary, and returns them signed.
-pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
+pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
     let request: PollRequest = parse_body(&receiver.body)?;
     let (id, stored) = receiver.find_stream(receiver.path.get("stream").map(String::as_str))?;
     if stored.stream.delivery != Delivery::Poll {
@@ -129,7 +129,7 @@ pub(super) async fn poll(mut receiver: Receiver) -> HttpResult {
     if is_long_poll && has_deliverable(&outbox) {
         // Authorize the caller again, because it may have lost its access during the wait.
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        let Receiver { credentials, tenant, .. } = &receiver;
+        let ReceiverRequest { credentials, tenant, .. } = &receiver;
         let identity = credentials.identify(&transmitter, tenant, deadline).await?;
         credentials.admit(services, &identity, tenant, LimitPolicy::Never, deadline).await?;
         receiver.name = identity.owner(services)?;

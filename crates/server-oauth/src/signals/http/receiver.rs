@@ -25,7 +25,7 @@ use serde_json::{Map, Value};
 use tokio::time::Instant;
 
 use crate::signals::Transmitter;
-use crate::signals::receiver_auth::Credentials;
+use crate::signals::receiver_auth::ReceiverCredentials;
 
 /// Maximum size of a request body, in bytes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -37,9 +37,9 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(25);
 pub(super) type HttpResult = Result<Response, Problem>;
 
 /// An authorized request from a receiver, with everything that its handler needs.
-pub(super) struct Receiver {
+pub(super) struct ReceiverRequest {
     pub(super) transmitter: Arc<Transmitter>,
-    pub(super) credentials: Credentials,
+    pub(super) credentials: ReceiverCredentials,
     pub(super) permit: Permit,
     /// The cluster's time when the request was read.
     pub(super) now: UnixMs,
@@ -56,7 +56,7 @@ pub(super) struct Receiver {
     pub(super) body: Vec<u8>,
 }
 
-impl Receiver {
+impl ReceiverRequest {
     /// Checks the caller's permission and reads its request.
     pub(super) async fn from_request(
         transmitter: Arc<Transmitter>,
@@ -77,7 +77,7 @@ impl Receiver {
         let uri_path = parts.uri.path();
         let is_read_only = uri_path.contains("/ssf/poll/") || uri_path.ends_with("/ssf/verify");
         let changes_streams = parts.method != Method::GET && !is_read_only;
-        let credentials = Credentials { caller, headers: parts.headers, changes_streams };
+        let credentials = ReceiverCredentials { caller, headers: parts.headers, changes_streams };
         let mut identity = credentials.identify(&transmitter, &tenant, deadline).await?;
         credentials.admit(services, &identity, &tenant, LimitPolicy::Always, deadline).await?;
 

@@ -21,7 +21,7 @@ use jeton_wire::Violation;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::receiver::{HttpResult, Receiver, json_response, parse_body};
+use super::receiver::{HttpResult, ReceiverRequest, json_response, parse_body};
 use crate::signals::events::{self, VERIFICATION};
 
 pub(super) const PUSH_METHOD: &str = "urn:ietf:rfc:8935";
@@ -62,7 +62,7 @@ fn single_audience(aud: &Value) -> Option<&str> {
     }
 }
 
-impl Receiver {
+impl ReceiverRequest {
     /// Validates the `aud` that a caller requests for a new stream. It must differ from other
     /// receivers' audiences. Otherwise the caller could forward the signed events that it gets to
     /// another receiver, which would accept them.
@@ -223,7 +223,7 @@ fn parse_event_types(events: Vec<String>) -> Result<Vec<Arc<str>>, Violation> {
 }
 
 /// Creates a stream: `POST …/ssf/stream`.
-pub(super) async fn create(receiver: Receiver) -> HttpResult {
+pub(super) async fn create(receiver: ReceiverRequest) -> HttpResult {
     let request: StreamRequest = parse_body(&receiver.body)?;
     let id = hex::encode(&random::<{ Stream::RANDOM_ID_BYTES }>()?);
     let id = StreamId::new(&id).map_err(|error| not_created(&error))?;
@@ -259,7 +259,7 @@ pub(super) async fn create(receiver: Receiver) -> HttpResult {
 
 /// Returns the stream with the given `stream_id`, or else all of the receiver's streams: `GET
 /// …/ssf/stream`.
-pub(super) async fn read(receiver: Receiver) -> HttpResult {
+pub(super) async fn read(receiver: ReceiverRequest) -> HttpResult {
     if let Some(id) = receiver.query.get("stream_id") {
         let (id, stored) = receiver.find_stream(Some(id))?;
         return Ok(json_response(&receiver.configuration(&id, &stored.stream)));
@@ -275,7 +275,7 @@ pub(super) async fn read(receiver: Receiver) -> HttpResult {
 
 /// Updates a stream. `PATCH …/ssf/stream` changes only the fields in the request. `PUT` sets
 /// `replace_all`, which also resets omitted fields to their defaults.
-pub(super) async fn change(receiver: Receiver, replace_all: bool) -> HttpResult {
+pub(super) async fn change(receiver: ReceiverRequest, replace_all: bool) -> HttpResult {
     let request: StreamRequest = parse_body(&receiver.body)?;
     let (id, stored) = receiver.find_stream(request.stream_id.as_deref())?;
     let StoredStream { mut stream, version } = stored;
@@ -321,7 +321,7 @@ pub(super) async fn change(receiver: Receiver, replace_all: bool) -> HttpResult 
 }
 
 /// Deletes a stream: `DELETE …/ssf/stream`.
-pub(super) async fn delete(receiver: Receiver) -> HttpResult {
+pub(super) async fn delete(receiver: ReceiverRequest) -> HttpResult {
     let (id, stored) = receiver.find_stream(receiver.query.get("stream_id"))?;
     receiver.store_stream(&id, None, stored.version).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -336,13 +336,13 @@ fn status_response(id: &StreamId, stream: &Stream) -> Response {
 }
 
 /// Returns whether a stream is enabled, paused or disabled: `GET …/ssf/status`.
-pub(super) async fn read_status(receiver: Receiver) -> HttpResult {
+pub(super) async fn read_status(receiver: ReceiverRequest) -> HttpResult {
     let (id, stored) = receiver.find_stream(receiver.query.get("stream_id"))?;
     Ok(status_response(&id, &stored.stream))
 }
 
 /// Enables, pauses or disables a stream: `POST …/ssf/status`.
-pub(super) async fn set_status(receiver: Receiver) -> HttpResult {
+pub(super) async fn set_status(receiver: ReceiverRequest) -> HttpResult {
     #[derive(Deserialize)]
     struct StatusRequest {
         stream_id: Option<String>,
@@ -364,7 +364,7 @@ pub(super) async fn set_status(receiver: Receiver) -> HttpResult {
 
 /// Sends a verification event through the stream: `POST …/ssf/verify`. A disabled stream doesn't
 /// get the event.
-pub(super) async fn verify(receiver: Receiver) -> HttpResult {
+pub(super) async fn verify(receiver: ReceiverRequest) -> HttpResult {
     #[derive(Deserialize)]
     struct VerificationRequest {
         stream_id: Option<String>,

@@ -24,18 +24,18 @@ pub(super) const INVALID_BUCKET_MESSAGE: &str =
     "names no bucket: write s3://bucket/folder, gs://bucket/folder or az://container/folder";
 
 /// Alternative sets of environment variables, each sufficient to authenticate.
-type Credentials = &'static [&'static [&'static str]];
+type CredentialVariableSets = &'static [&'static [&'static str]];
 
-const AMAZON_CREDENTIALS: Credentials = &[
+const AMAZON_CREDENTIALS: CredentialVariableSets = &[
     &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
     &["AWS_SHARED_CREDENTIALS_FILE"],
     &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
     &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
     &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
 ];
-const GOOGLE_CREDENTIALS: Credentials =
+const GOOGLE_CREDENTIALS: CredentialVariableSets =
     &[&["GOOGLE_APPLICATION_CREDENTIALS"], &["GOOGLE_SERVICE_ACCOUNT_KEY"]];
-const AZURE_CREDENTIALS: Credentials = &[
+const AZURE_CREDENTIALS: CredentialVariableSets = &[
     &["AZURE_STORAGE_ACCOUNT_KEY"],
     &["AZURE_STORAGE_SAS_TOKEN"],
     &["AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_FEDERATED_TOKEN_FILE"],
@@ -179,7 +179,7 @@ impl Environment {
 
     fn require_credentials(
         &self,
-        credentials: Credentials,
+        credentials: CredentialVariableSets,
         settings: &BackupSettings,
     ) -> Result<(), InvalidSetting> {
         if settings.machine_role || credentials.iter().any(|names| self.has_all(names)) {

@@ -60,10 +60,11 @@ pub(super) async fn handle(
         slot.remote.mark_identified();
     } else {
         let remote = Arc::clone(&slot.remote);
-        request = request.map(|body| ObservedBody::wrap(body, move || remote.mark_identified()));
+        request =
+            request.map(|body| BodyWithEndCallback::wrap(body, move || remote.mark_identified()));
     }
 
-    let stream = (request.version() >= Version::HTTP_2).then(|| OpenStream::new(probation));
+    let stream = (request.version() >= Version::HTTP_2).then(|| StreamMemoryGuard::new(probation));
     // Beyond the connection limit, most calls must wait for a free slot.
     let is_admitted = slot.allows(request.uri().path())
         || slot
@@ -93,7 +94,7 @@ pub(super) async fn handle(
         let hold_stream = move || {
             let _guard = &stream;
         };
-        return Ok(response.map(|body| ObservedBody::wrap(body, hold_stream)));
+        return Ok(response.map(|body| BodyWithEndCallback::wrap(body, hold_stream)));
     }
 
     if probation.age() >= KEEP_ALIVE_AGE_MAX || probation.received() >= KEEP_ALIVE_BYTES_MAX {
@@ -104,34 +105,34 @@ pub(super) async fn handle(
 
 /// A guard that counts one HTTP/2 stream towards its connection's memory limit, until the guard is
 /// dropped.
-struct OpenStream(Arc<Probation>);
+struct StreamMemoryGuard(Arc<Probation>);
 
-impl OpenStream {
+impl StreamMemoryGuard {
     fn new(probation: &Arc<Probation>) -> Self {
         probation.charge_memory(STREAM_BYTES);
         Self(Arc::clone(probation))
     }
 }
 
-impl Drop for OpenStream {
+impl Drop for StreamMemoryGuard {
     fn drop(&mut self) {
         self.0.release_memory(STREAM_BYTES);
     }
 }
 
 /// A body that runs a callback after its last byte has been read.
-struct ObservedBody {
+struct BodyWithEndCallback {
     body: Body,
     on_end: Box<dyn Fn() + Send>,
 }
 
-impl ObservedBody {
+impl BodyWithEndCallback {
     fn wrap(body: Body, on_end: impl Fn() + Send + 'static) -> Body {
         Body::new(Self { body, on_end: Box::new(on_end) })
     }
 }
 
-impl http_body::Body for ObservedBody {
+impl http_body::Body for BodyWithEndCallback {
     type Data = Bytes;
     type Error = Status;
 

@@ -28,7 +28,7 @@ async fn refusal_count(rig: &Rig, tenant: &str, limit: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_that_copies_too_much_is_refused_but_a_pipeline_goes_through() {
+async fn many_copy_commands_exceed_the_budget_in_a_transaction_but_not_in_a_pipeline() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
     assert_eq!(redis.execute(&["SET", "template", &"x".repeat(250_000)]).await, "OK");
@@ -51,7 +51,7 @@ async fn a_transaction_that_copies_too_much_is_refused_but_a_pipeline_goes_throu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn expensive_patterns_are_refused_by_every_matching_command() {
+async fn every_command_that_takes_a_pattern_refuses_patterns_that_are_too_expensive() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
     let member = "a".repeat(250_000);
@@ -76,7 +76,7 @@ async fn expensive_patterns_are_refused_by_every_matching_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_beyond_the_entry_budget_are_deferred_and_applied_once() {
+async fn commands_that_exceed_a_log_entrys_budget_are_applied_later_and_exactly_once() {
     let rig = Rig::start().await;
     let mut connections = Vec::new();
     for _ in 0..40 {
@@ -108,7 +108,7 @@ async fn commands_beyond_the_entry_budget_are_deferred_and_applied_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn oversized_requests_are_counted_by_tenant_and_limit_for_every_protocol() {
+async fn metrics_count_oversized_requests_of_every_protocol_by_tenant_and_exceeded_limit() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
 

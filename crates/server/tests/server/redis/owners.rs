@@ -81,7 +81,7 @@ async fn sessions_of_a_revoked_user_end_and_cannot_be_written_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_late_save_does_not_undo_the_apps_logout_even_in_the_same_pipeline() {
+async fn saving_a_session_after_its_logout_does_not_restore_it_even_in_the_same_pipeline() {
     let (rig, mut redis) = start(&["prefix=s: names=unique id"]).await;
 
     // An application logs out by deleting the session, or by removing the user from it.
@@ -113,7 +113,7 @@ async fn a_late_save_does_not_undo_the_apps_logout_even_in_the_same_pipeline() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_writes_of_a_suspended_user_are_refused() {
+async fn writes_of_a_suspended_users_sessions_are_refused_while_other_writes_succeed() {
     const REFUSED: &str = "-ERR a value names a user who is suspended";
     let (rig, mut redis) = start(&["id"]).await;
     let what = Some(v1::Suspendable { root: Some(v1::suspendable::Root::Subject("alice".into())) });

@@ -119,7 +119,7 @@ async fn queued_slow_scripts_time_out_and_do_not_delay_other_tenants() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn disconnect_lets_quick_scripts_finish_and_aborts_a_slow_script() {
+async fn after_a_client_disconnects_its_quick_scripts_finish_and_its_slow_script_is_aborted() {
     let rig = Rig::start().await;
     let mut observer = Redis::log_in(&rig).await;
     observer.assert_replies(&[("MSET a 1 b 1 c 1 d 1", "OK")]).await;
@@ -172,7 +172,7 @@ async fn tenants_do_not_share_scripts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn memory_pinned_by_connections_is_limited_per_tenant() {
+async fn memory_that_open_redis_connections_hold_is_limited_per_tenant() {
     let rig = start_with_two_tenants().await;
     let mut acme = Redis::log_in(&rig).await;
 

@@ -98,7 +98,7 @@ impl Model {
 }
 
 #[test]
-fn uncached_rows_are_read_within_the_memory_limit() {
+fn memory_stays_bounded_while_reading_more_rows_than_fit_in_the_cache() {
     let mut model = Model::new(256 << 10);
     model.fill(WARM_KIND, Some(250));
 
@@ -111,7 +111,7 @@ fn uncached_rows_are_read_within_the_memory_limit() {
 }
 
 #[test]
-fn reading_each_cold_row_once_does_not_fill_the_memory() {
+fn reading_all_rows_of_a_rarely_read_kind_caches_only_a_limited_amount() {
     let mut model = Model::new(1 << 30);
     model.fill(COLD_KIND, Some(250));
 
@@ -122,7 +122,7 @@ fn reading_each_cold_row_once_does_not_fill_the_memory() {
 }
 
 #[test]
-fn large_values_evict_small_rows_even_if_recently_used() {
+fn reading_large_rows_keeps_memory_bounded_even_if_all_cached_rows_were_recently_used() {
     const LARGE_KIND: u8 = 0x43;
     let mut model = Model::new(1 << 20);
     model.write((0..8).map(|number| (key(LARGE_KIND, number), Some(400 << 10))));
@@ -137,7 +137,7 @@ fn large_values_evict_small_rows_even_if_recently_used() {
 }
 
 #[test]
-fn space_reserved_for_next_base_includes_rows_removed_after_checkpoint() {
+fn disk_space_for_the_next_base_file_counts_a_row_removed_after_the_checkpoint_began() {
     let mut model = Model::new(1 << 30);
     model.write([(key(WARM_KIND, 0), Some(100_000))].into_iter());
 
@@ -153,7 +153,7 @@ fn space_reserved_for_next_base_includes_rows_removed_after_checkpoint() {
 }
 
 #[test]
-fn new_base_evicts_only_cold_rows_and_removals() {
+fn building_a_base_file_evicts_only_tombstones_and_rarely_read_rows_from_memory() {
     let mut model = Model::new(1 << 30);
     model.fill(COLD_KIND, Some(250));
     assert!(model.count_cached_rows(COLD_KIND) < 200);

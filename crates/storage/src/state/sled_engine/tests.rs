@@ -100,7 +100,7 @@ impl Node {
 const MANY_ROWS: u16 = 2_600;
 
 #[test]
-fn writes_during_a_conversion_reach_sled_and_a_clean_restart_rebuilds_nothing() {
+fn rows_written_while_switching_to_sled_are_kept_and_a_clean_restart_reuses_sled() {
     let mut node = Node::new(Native, MANY_ROWS);
     node.restart(Sled);
 
@@ -127,7 +127,7 @@ fn writes_during_a_conversion_reach_sled_and_a_clean_restart_rebuilds_nothing() 
 }
 
 #[test]
-fn conversion_survives_a_crash_after_each_step_in_both_directions() {
+fn switching_between_sled_and_the_native_engine_survives_a_crash_after_each_step() {
     let mut node = Node::new(Native, MANY_ROWS);
     for steps in 0..3 {
         for engine in [Sled, Native] {
@@ -142,7 +142,7 @@ fn conversion_survives_a_crash_after_each_step_in_both_directions() {
 }
 
 #[test]
-fn half_removed_database_is_discarded() {
+fn partly_deleted_sled_database_is_discarded() {
     for engine in [Sled, Native] {
         for name in ["db", "conf"] {
             let mut node = Node::new(Sled, 50);
@@ -154,7 +154,7 @@ fn half_removed_database_is_discarded() {
 }
 
 #[test]
-fn damaged_files_are_reported_and_rebuilt() {
+fn sled_database_is_reported_as_rebuilt_if_any_of_its_files_is_corrupt() {
     let mut node = Node::new(Sled, 50);
     for (name, engine) in [("db", Sled), ("conf", Sled), (seal::SEAL_FILE, Sled), ("db", Native)] {
         node.state.close();
@@ -168,7 +168,7 @@ fn damaged_files_are_reported_and_rebuilt() {
 }
 
 #[test]
-fn sealed_database_of_an_older_state_is_not_used() {
+fn cleanly_closed_sled_database_is_not_reused_if_the_state_has_changed_since() {
     let mut node = Node::new(Sled, 50);
     node.state.close();
     node.write(0..9, None);
@@ -179,7 +179,7 @@ fn sealed_database_of_an_older_state_is_not_used() {
 }
 
 #[test]
-fn corrupt_row_is_detected_at_the_next_start() {
+fn corrupt_row_in_sled_makes_the_next_start_rebuild_the_database() {
     let mut node = Node::new(Sled, 50);
     node.corrupt_row_in_sled();
     node.state.close();
@@ -188,7 +188,7 @@ fn corrupt_row_is_detected_at_the_next_start() {
 }
 
 #[test]
-fn reading_a_corrupt_sled_row_causes_a_digest_mismatch() {
+fn updating_a_row_that_is_corrupt_in_sled_makes_the_next_base_build_fail() {
     let mut nodes = [Sled, Native].map(|engine| Node::new(engine, 50));
     assert_eq!(nodes[0].state.marker(), nodes[1].state.marker());
 
@@ -203,7 +203,7 @@ fn reading_a_corrupt_sled_row_causes_a_digest_mismatch() {
 }
 
 #[test]
-fn checkpoint_discards_a_database_whose_digest_mismatches() {
+fn checkpoint_discards_the_sled_database_if_its_digest_differs_from_the_state() {
     let mut node = Node::new(Sled, 50);
     node.write(7..8, None);
     node.corrupt_row_in_sled();
@@ -218,7 +218,7 @@ fn checkpoint_discards_a_database_whose_digest_mismatches() {
 }
 
 #[test]
-fn reads_and_writes_continue_after_a_panic_or_a_full_disk() {
+fn reads_and_writes_continue_after_sled_panics_or_reports_a_full_disk() {
     let faults: [fn(&sled::Db) -> sled::Result<()>; 2] =
         [|_| panic!("planted"), |_| Err(sled::Error::Io(io::ErrorKind::StorageFull.into()))];
     for fault in faults {
@@ -237,7 +237,7 @@ fn reads_and_writes_continue_after_a_panic_or_a_full_disk() {
 }
 
 #[test]
-fn erased_data_is_purged_from_sled_files_on_request_or_after_a_day() {
+fn erased_data_leaves_the_sled_files_when_a_purge_is_requested_or_after_a_day() {
     const NAME: &[u8] = b"alice@example.com";
     let mut node = Node::new(Sled, 50);
     let path = node.state.sled_dir().join("db");
@@ -294,7 +294,7 @@ fn child_process() {
 }
 
 #[test]
-fn database_is_rebuilt_after_the_kernel_refuses_a_write() {
+fn sled_database_is_rebuilt_after_a_write_exceeds_the_file_size_limit() {
     // Limit the child's file size. With SIGXFSZ ignored, a write beyond the limit returns an error
     // instead of killing the process.
     let output = std::process::Command::new("sh")

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use super::{Input, PathContent};
+use super::{PathContent, RemainingInput};
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -37,7 +37,7 @@ pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PathContent> {
 /// Returns the value of the last field called `name`, or `Some(None)` if there is no such field.
 /// Returns `None` unless `object` is exactly one JSON object.
 fn find_field<'a>(object: &'a [u8], name: &str) -> Option<Option<&'a [u8]>> {
-    let mut input = Input(object.strip_prefix(b"{")?.strip_suffix(b"}")?.trim_ascii());
+    let mut input = RemainingInput(object.strip_prefix(b"{")?.strip_suffix(b"}")?.trim_ascii());
     let mut found = None;
     while !input.0.is_empty() {
         let key = skip_value(&mut input).filter(|key| key.starts_with(b"\""))?;
@@ -60,7 +60,7 @@ fn find_field<'a>(object: &'a [u8], name: &str) -> Option<Option<&'a [u8]>> {
 }
 
 /// Consumes one value and the surrounding whitespace, and returns the value.
-fn skip_value<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
+fn skip_value<'a>(input: &mut RemainingInput<'a>) -> Option<&'a [u8]> {
     input.0 = input.0.trim_ascii_start();
     let start = *input;
     let mut depth = 0_usize;
@@ -86,7 +86,7 @@ fn skip_value<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
 }
 
 /// Consumes a string through its closing quote. The opening quote must already be consumed.
-fn skip_string(input: &mut Input<'_>) -> Option<()> {
+fn skip_string(input: &mut RemainingInput<'_>) -> Option<()> {
     loop {
         match input.byte()? {
             b'"' => return Some(()),

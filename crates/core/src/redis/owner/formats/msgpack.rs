@@ -1,6 +1,6 @@
 //! Reads a field path in msgpack, as written by Flask-Session.
 
-use super::{Input, PathContent, decode_integer};
+use super::{PathContent, RemainingInput, decode_integer};
 
 /// The header of a value. A collection's elements follow its header.
 enum ValueHeader<'a> {
@@ -22,7 +22,7 @@ pub(super) fn detect(value: &[u8]) -> bool {
 /// Returns the content of a msgpack map at `path`, or `None` if the value is malformed.
 pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
     for name in path {
-        let mut input = Input(value);
+        let mut input = RemainingInput(value);
         let ValueHeader::Map(fields) = read_header(&mut input)? else {
             return Some(PathContent::Nothing);
         };
@@ -31,7 +31,7 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
         for _ in 0..fields {
             let key = skip_value(&mut input)?;
             let field = skip_value(&mut input)?;
-            let key_header = read_header(&mut Input(key))?;
+            let key_header = read_header(&mut RemainingInput(key))?;
             if matches!(key_header, ValueHeader::Text(key) if key == name.as_bytes()) {
                 found = Some(field);
             }
@@ -45,7 +45,7 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
         value = found;
     }
 
-    Some(match read_header(&mut Input(value))? {
+    Some(match read_header(&mut RemainingInput(value))? {
         ValueHeader::Nothing => PathContent::Nothing,
         ValueHeader::Text(text) => PathContent::from_text(text),
         ValueHeader::Number(number) => PathContent::from_number(number),
@@ -54,7 +54,7 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
 }
 
 /// Consumes one value, and returns its bytes.
-fn skip_value<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
+fn skip_value<'a>(input: &mut RemainingInput<'a>) -> Option<&'a [u8]> {
     let start = *input;
     let mut remaining = 1_usize;
     while remaining > 0 {
@@ -68,7 +68,7 @@ fn skip_value<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
     Some(input.consumed_since(start))
 }
 
-fn read_header<'a>(input: &mut Input<'a>) -> Option<ValueHeader<'a>> {
+fn read_header<'a>(input: &mut RemainingInput<'a>) -> Option<ValueHeader<'a>> {
     let tag = input.byte()?;
     // The size variants of a msgpack type, such as uint 8 to uint 64, have consecutive tags.
     // `smallest` is the tag of the narrowest variant, whose integer is `bytes` bytes wide. Each

@@ -3,10 +3,10 @@
 //! A path may continue into a string that contains a serialized array or object, which is how
 //! Symfony stores its token.
 
-use super::{Input, PathContent};
+use super::{PathContent, RemainingInput};
 
 /// The beginning of a value, or the end of a collection.
-enum Token<'a> {
+enum PhpToken<'a> {
     Nothing,
     Text(&'a [u8]),
     /// An integer, in digits.
@@ -22,13 +22,13 @@ enum Token<'a> {
 }
 
 pub(super) fn detect(value: &[u8]) -> bool {
-    matches!(read_token(&mut Input(value)), Some(Token::Array | Token::Object))
+    matches!(read_token(&mut RemainingInput(value)), Some(PhpToken::Array | PhpToken::Object))
 }
 
 /// Detects PHP's session format. The first name must be plausible, or a `|` in user input could
 /// make another format look like a session.
 pub(super) fn detect_session(value: &[u8]) -> bool {
-    let mut input = Input(value);
+    let mut input = RemainingInput(value);
     let is_in_name = |character: char| !character.is_control() && !"\"{".contains(character);
     let name = input.take_until(b'|').and_then(|name| str::from_utf8(name).ok());
     name.is_some_and(|name| name.chars().all(is_in_name)) && read_token(&mut input).is_some()
@@ -36,15 +36,15 @@ pub(super) fn detect_session(value: &[u8]) -> bool {
 
 /// Returns the string's content if `value` consists of one serialized PHP string, or else `None`.
 pub(super) fn unwrap_string(value: &[u8]) -> Option<&[u8]> {
-    let mut input = Input(value);
-    let Token::Text(text) = read_token(&mut input)? else { return None };
+    let mut input = RemainingInput(value);
+    let PhpToken::Text(text) = read_token(&mut input)? else { return None };
     input.0.is_empty().then_some(text)
 }
 
 /// Returns the content of a PHP session at `path`, or `None` if the session is malformed.
 pub(super) fn read_session(value: &[u8], path: &[&str]) -> Option<PathContent> {
     let (name, path) = path.split_first()?;
-    let mut input = Input(value);
+    let mut input = RemainingInput(value);
     let mut found = None;
     while !input.0.is_empty() {
         let key = input.take_until(b'|')?;
@@ -61,46 +61,49 @@ pub(super) fn read_session(value: &[u8], path: &[&str]) -> Option<PathContent> {
 pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
     for name in path {
         // Descend into a string or custom object that contains a serialized array or object.
-        if let Token::Text(inner) | Token::Custom(inner) = read_token(&mut Input(value))?
+        if let PhpToken::Text(inner) | PhpToken::Custom(inner) =
+            read_token(&mut RemainingInput(value))?
             && detect(inner)
         {
             value = inner;
         }
 
-        let mut input = Input(value);
+        let mut input = RemainingInput(value);
         let found = match read_token(&mut input)? {
-            Token::Array => find_field(input, name, |key| key)?,
-            Token::Object => find_field(input, name, without_class)?,
-            Token::Custom(_) | Token::Other => return Some(PathContent::NoId),
+            PhpToken::Array => find_field(input, name, |key| key)?,
+            PhpToken::Object => find_field(input, name, without_class)?,
+            PhpToken::Custom(_) | PhpToken::Other => return Some(PathContent::NoId),
             _ => None,
         };
         let Some(found) = found else { return Some(PathContent::Nothing) };
         value = found;
     }
 
-    Some(match read_token(&mut Input(value))? {
-        Token::Nothing => PathContent::Nothing,
-        Token::Text(text) | Token::Number(text) => PathContent::from_text(text),
+    Some(match read_token(&mut RemainingInput(value))? {
+        PhpToken::Nothing => PathContent::Nothing,
+        PhpToken::Text(text) | PhpToken::Number(text) => PathContent::from_text(text),
         _ => PathContent::NoId,
     })
 }
 
 /// Strips the class prefix, enclosed in zero bytes, from a private or protected property's name.
 fn without_class(property: &[u8]) -> &[u8] {
-    let mut input = Input(property);
+    let mut input = RemainingInput(property);
     input.expect(b"\0").and_then(|()| input.take_until(0)).map_or(property, |_| input.0)
 }
 
 /// Returns the value of the last field called `name`, or `Some(None)` if there is no such field.
 /// Returns `None` unless `input` is exactly the fields and closing brace of an array or object.
 fn find_field<'a>(
-    mut input: Input<'a>,
+    mut input: RemainingInput<'a>,
     name: &str,
     field_name: fn(&[u8]) -> &[u8],
 ) -> Option<Option<&'a [u8]>> {
     let mut found = None;
     while input.0 != b"}" {
-        let (Token::Text(key) | Token::Number(key)) = read_token(&mut input)? else { return None };
+        let (PhpToken::Text(key) | PhpToken::Number(key)) = read_token(&mut input)? else {
+            return None;
+        };
         let value = skip_value(&mut input)?;
         if field_name(key) == name.as_bytes() {
             found = Some(value);
@@ -110,13 +113,13 @@ fn find_field<'a>(
 }
 
 /// Consumes one value, and returns its bytes.
-fn skip_value<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
+fn skip_value<'a>(input: &mut RemainingInput<'a>) -> Option<&'a [u8]> {
     let start = *input;
     let mut depth = 0_usize;
     loop {
         match read_token(input)? {
-            Token::Array | Token::Object => depth += 1,
-            Token::End => depth = depth.checked_sub(1)?,
+            PhpToken::Array | PhpToken::Object => depth += 1,
+            PhpToken::End => depth = depth.checked_sub(1)?,
             _ => {}
         }
         if depth == 0 {
@@ -125,46 +128,46 @@ fn skip_value<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
     }
 }
 
-fn read_token<'a>(input: &mut Input<'a>) -> Option<Token<'a>> {
+fn read_token<'a>(input: &mut RemainingInput<'a>) -> Option<PhpToken<'a>> {
     let tag = input.byte()?;
     match tag {
-        b'}' => return Some(Token::End),
-        b'N' => return input.expect(b";").map(|()| Token::Nothing),
+        b'}' => return Some(PhpToken::End),
+        b'N' => return input.expect(b";").map(|()| PhpToken::Nothing),
         _ => input.expect(b":")?,
     }
 
     Some(match tag {
-        b'i' => Token::Number(input.take_until(b';')?),
+        b'i' => PhpToken::Number(input.take_until(b';')?),
         // `b:0;` is `false`, which means that no user is logged in.
-        b'b' if input.expect(b"0;").is_some() => Token::Nothing,
-        b'b' | b'd' | b'r' | b'R' => input.take_until(b';').map(|_| Token::Other)?,
-        b's' => Token::Text(read_length_prefixed(input, b"\"", b"\";")?),
-        b'E' => read_length_prefixed(input, b"\"", b"\";").map(|_| Token::Other)?,
-        b'a' => open_collection(input).map(|()| Token::Array)?,
+        b'b' if input.expect(b"0;").is_some() => PhpToken::Nothing,
+        b'b' | b'd' | b'r' | b'R' => input.take_until(b';').map(|_| PhpToken::Other)?,
+        b's' => PhpToken::Text(read_length_prefixed(input, b"\"", b"\";")?),
+        b'E' => read_length_prefixed(input, b"\"", b"\";").map(|_| PhpToken::Other)?,
+        b'a' => open_collection(input).map(|()| PhpToken::Array)?,
         b'O' => read_length_prefixed(input, b"\"", b"\":")
             .and_then(|_| open_collection(input))
-            .map(|()| Token::Object)?,
+            .map(|()| PhpToken::Object)?,
         b'C' => {
             // Skip the class name.
             read_length_prefixed(input, b"\"", b"\":")?;
-            Token::Custom(read_length_prefixed(input, b"{", b"}")?)
+            PhpToken::Custom(read_length_prefixed(input, b"{", b"}")?)
         }
         _ => return None,
     })
 }
 
-fn read_length(input: &mut Input<'_>) -> Option<usize> {
+fn read_length(input: &mut RemainingInput<'_>) -> Option<usize> {
     str::from_utf8(input.take_until(b':')?).ok()?.parse().ok()
 }
 
 /// Consumes a collection's field count and opening brace.
-fn open_collection(input: &mut Input<'_>) -> Option<()> {
+fn open_collection(input: &mut RemainingInput<'_>) -> Option<()> {
     read_length(input).and_then(|_| input.expect(b"{"))
 }
 
 /// Reads a length-prefixed byte string between two delimiters.
 fn read_length_prefixed<'a>(
-    input: &mut Input<'a>,
+    input: &mut RemainingInput<'a>,
     before: &[u8],
     after: &[u8],
 ) -> Option<&'a [u8]> {

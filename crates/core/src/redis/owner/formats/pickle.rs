@@ -4,11 +4,11 @@
 //! the memo. It executes no Python code, and keeps only the dictionary entries whose keys occur in
 //! the path.
 
-use super::{Input, PathContent, decode_integer};
+use super::{PathContent, RemainingInput, decode_integer};
 
 /// An item on the stack or in the memo, reduced to what the path lookup needs.
 #[derive(Clone, Copy)]
-enum Item<'a> {
+enum PickleItem<'a> {
     Nothing,
     Text(&'a [u8]),
     /// An integer: its bytes, the least significant first, and whether it is signed.
@@ -23,12 +23,12 @@ enum Item<'a> {
 #[derive(Default)]
 struct PickleMachine<'a> {
     path: &'a [&'a str],
-    stack: Vec<Item<'a>>,
+    stack: Vec<PickleItem<'a>>,
     /// The height of the stack at each `MARK` opcode that has not been popped yet.
     marks: Vec<usize>,
-    memo: Vec<Item<'a>>,
+    memo: Vec<PickleItem<'a>>,
     /// The dictionary entries as (dictionary id, key, value), in the order in which they were set.
-    entries: Vec<(usize, &'a [u8], Item<'a>)>,
+    entries: Vec<(usize, &'a [u8], PickleItem<'a>)>,
 }
 
 const STOP: u8 = b'.';
@@ -39,7 +39,7 @@ pub(super) fn detect(value: &[u8]) -> bool {
 }
 
 pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PathContent> {
-    let mut input = Input(value);
+    let mut input = RemainingInput(value);
     let mut machine = PickleMachine { path, ..PickleMachine::default() };
     loop {
         match input.byte()? {
@@ -62,24 +62,26 @@ impl<'a> PickleMachine<'a> {
                     .map(|entry| entry.2)
             };
             item = match item {
-                Item::Dict(dict) => find_entry(dict).unwrap_or(Item::Nothing),
-                Item::Object(object) => find_entry(object).unwrap_or(Item::Other),
-                Item::Other => Item::Other,
-                Item::Nothing | Item::Text(_) | Item::Number(..) => Item::Nothing,
+                PickleItem::Dict(dict) => find_entry(dict).unwrap_or(PickleItem::Nothing),
+                PickleItem::Object(object) => find_entry(object).unwrap_or(PickleItem::Other),
+                PickleItem::Other => PickleItem::Other,
+                PickleItem::Nothing | PickleItem::Text(_) | PickleItem::Number(..) => {
+                    PickleItem::Nothing
+                }
             };
         }
 
         Some(match item {
-            Item::Nothing => PathContent::Nothing,
-            Item::Text(text) => PathContent::from_text(text),
-            Item::Number(bytes, is_signed) => decode_integer(bytes.iter().rev(), is_signed)
+            PickleItem::Nothing => PathContent::Nothing,
+            PickleItem::Text(text) => PathContent::from_text(text),
+            PickleItem::Number(bytes, is_signed) => decode_integer(bytes.iter().rev(), is_signed)
                 .map_or(PathContent::NoId, PathContent::from_number),
-            Item::Dict(_) | Item::Object(_) | Item::Other => PathContent::NoId,
+            PickleItem::Dict(_) | PickleItem::Object(_) | PickleItem::Other => PathContent::NoId,
         })
     }
 
     /// Interprets one opcode. The comments use the names from Python's `pickletools`.
-    fn step(&mut self, opcode: u8, input: &mut Input<'a>) -> Option<()> {
+    fn step(&mut self, opcode: u8, input: &mut RemainingInput<'a>) -> Option<()> {
         // The remaining input length is unique to each instruction, so it serves as an id.
         let id = input.0.len();
         let item = match opcode {
@@ -100,13 +102,13 @@ impl<'a> PickleMachine<'a> {
             b'h' => *self.memo.get(read_length(input, 1)?)?, // BINGET
             b'j' => *self.memo.get(read_length(input, 4)?)?, // LONG_BINGET
             b'2' => *self.stack.last()?,              // DUP
-            b'}' => Item::Dict(id),                   // EMPTY_DICT
-            b'R' | 0x81 => self.pop(2).map(|()| Item::Object(id))?, // REDUCE, NEWOBJ
-            0x92 => self.pop(3).map(|()| Item::Object(id))?, // NEWOBJ_EX
-            0x85 | b'Q' => self.pop(1).map(|()| Item::Other)?, // TUPLE1, BINPERSID
-            0x86 | 0x93 => self.pop(2).map(|()| Item::Other)?, // TUPLE2, STACK_GLOBAL
-            0x87 => self.pop(3).map(|()| Item::Other)?, // TUPLE3
-            b't' | b'l' | b'o' | 0x91 => self.pop_mark().map(|()| Item::Other)?, // TUPLE and others
+            b'}' => PickleItem::Dict(id),             // EMPTY_DICT
+            b'R' | 0x81 => self.pop(2).map(|()| PickleItem::Object(id))?, // REDUCE, NEWOBJ
+            0x92 => self.pop(3).map(|()| PickleItem::Object(id))?, // NEWOBJ_EX
+            0x85 | b'Q' => self.pop(1).map(|()| PickleItem::Other)?, // TUPLE1, BINPERSID
+            0x86 | 0x93 => self.pop(2).map(|()| PickleItem::Other)?, // TUPLE2, STACK_GLOBAL
+            0x87 => self.pop(3).map(|()| PickleItem::Other)?, // TUPLE3
+            b't' | b'l' | b'o' | 0x91 => self.pop_mark().map(|()| PickleItem::Other)?, // TUPLE and others
             _ => read_constant(opcode, input)?,
         };
 
@@ -128,9 +130,9 @@ impl<'a> PickleMachine<'a> {
     /// object directly below them.
     fn set_items(&mut self, height: usize) -> Option<()> {
         let (below, pairs) = self.stack.split_at_checked(height)?;
-        if let Item::Dict(dict) | Item::Object(dict) = *below.last()? {
+        if let PickleItem::Dict(dict) | PickleItem::Object(dict) = *below.last()? {
             for pair in pairs.chunks_exact(2) {
-                if let Item::Text(key) = pair[0]
+                if let PickleItem::Text(key) = pair[0]
                     && self.path.iter().any(|name| name.as_bytes() == key)
                 {
                     self.entries.push((dict, key, pair[1]));
@@ -147,42 +149,42 @@ impl<'a> PickleMachine<'a> {
         if index > self.memo.len() + 1 {
             return None;
         }
-        self.memo.resize(self.memo.len().max(index + 1), Item::Other);
+        self.memo.resize(self.memo.len().max(index + 1), PickleItem::Other);
         self.memo[index] = *self.stack.last()?;
         Some(())
     }
 }
 
 /// Interprets an opcode that pushes an item without reading the stack.
-fn read_constant<'a>(opcode: u8, input: &mut Input<'a>) -> Option<Item<'a>> {
+fn read_constant<'a>(opcode: u8, input: &mut RemainingInput<'a>) -> Option<PickleItem<'a>> {
     Some(match opcode {
-        b'N' | 0x89 => Item::Nothing,                    // NONE, NEWFALSE
-        0x88 | b']' | b')' | 0x8f | 0x97 => Item::Other, // NEWTRUE, EMPTY_LIST … NEXT_BUFFER
-        0x8c | b'C' | b'U' => Item::Text(read_prefixed(input, 1)?), // SHORT_BINUNICODE and others
+        b'N' | 0x89 => PickleItem::Nothing, // NONE, NEWFALSE
+        0x88 | b']' | b')' | 0x8f | 0x97 => PickleItem::Other, // NEWTRUE, EMPTY_LIST … NEXT_BUFFER
+        0x8c | b'C' | b'U' => PickleItem::Text(read_prefixed(input, 1)?), // SHORT_BINUNICODE and others
         // BINUNICODE, BINBYTES, BINSTRING
-        b'X' | b'B' | b'T' => Item::Text(read_prefixed(input, 4)?),
+        b'X' | b'B' | b'T' => PickleItem::Text(read_prefixed(input, 4)?),
         // BINUNICODE8, BINBYTES8, BYTEARRAY8
-        0x8d | 0x8e | 0x96 => Item::Text(read_prefixed(input, 8)?),
-        b'K' => Item::Number(input.take(1)?, false), // BININT1
-        b'M' => Item::Number(input.take(2)?, false), // BININT2
-        b'J' => Item::Number(input.take(4)?, true),  // BININT
-        0x8a => Item::Number(read_prefixed(input, 1)?, true), // LONG1
-        0x8b => Item::Number(read_prefixed(input, 4)?, true), // LONG4
-        b'I' => Item::Text(input.take_until(b'\n')?), // INT
-        b'G' => input.take(8).map(|_| Item::Other)?, // BINFLOAT
-        0x82..=0x84 => input.take(1 << (opcode - 0x82)).map(|_| Item::Other)?, // EXT1, EXT2, EXT4
+        0x8d | 0x8e | 0x96 => PickleItem::Text(read_prefixed(input, 8)?),
+        b'K' => PickleItem::Number(input.take(1)?, false), // BININT1
+        b'M' => PickleItem::Number(input.take(2)?, false), // BININT2
+        b'J' => PickleItem::Number(input.take(4)?, true),  // BININT
+        0x8a => PickleItem::Number(read_prefixed(input, 1)?, true), // LONG1
+        0x8b => PickleItem::Number(read_prefixed(input, 4)?, true), // LONG4
+        b'I' => PickleItem::Text(input.take_until(b'\n')?), // INT
+        b'G' => input.take(8).map(|_| PickleItem::Other)?, // BINFLOAT
+        0x82..=0x84 => input.take(1 << (opcode - 0x82)).map(|_| PickleItem::Other)?, // EXT1, EXT2, EXT4
         // GLOBAL
-        b'c' => input.take_until(b'\n').and(input.take_until(b'\n')).map(|_| Item::Other)?,
+        b'c' => input.take_until(b'\n').and(input.take_until(b'\n')).map(|_| PickleItem::Other)?,
         _ => return None,
     })
 }
 
-fn read_length(input: &mut Input<'_>, bytes: usize) -> Option<usize> {
+fn read_length(input: &mut RemainingInput<'_>, bytes: usize) -> Option<usize> {
     usize::try_from(decode_integer(input.take(bytes)?.iter().rev(), false)?).ok()
 }
 
 /// Reads a byte string with a length prefix of `length_bytes` bytes.
-fn read_prefixed<'a>(input: &mut Input<'a>, length_bytes: usize) -> Option<&'a [u8]> {
+fn read_prefixed<'a>(input: &mut RemainingInput<'a>, length_bytes: usize) -> Option<&'a [u8]> {
     let bytes = read_length(input, length_bytes)?;
     input.take(bytes)
 }

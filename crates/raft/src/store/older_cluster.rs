@@ -24,13 +24,13 @@ use crate::types::trouble::{Trouble, TroubleKind};
 
 /// Records whether this node refuses all calls because an older cluster exists at the same
 /// addresses as its own cluster.
-pub(crate) struct YieldState {
+pub(crate) struct OlderClusterState {
     dir: Arc<DataDir>,
     older_cluster: OnceLock<ClusterId>,
     is_stored: AtomicBool,
 }
 
-impl YieldState {
+impl OlderClusterState {
     /// Reads the older cluster's id from the `YIELDED` file. Removes the file if that id is in
     /// `accepted`, the clusters that the operator allows to coexist with this one.
     pub(crate) fn open(dir: &Arc<DataDir>, accepted: &[ClusterId]) -> io::Result<Self> {
@@ -106,18 +106,21 @@ mod tests {
     use std::path::Path;
 
     use jeton_storage::data_dir::ExpectedOwner;
-    use jeton_storage::disk::{Loss, MemDisk};
+    use jeton_storage::disk::{CrashLoss, MemDisk};
 
     use super::*;
 
     const OLDER: ClusterId = ClusterId([7; 16]);
 
-    fn reopen_after_power_cut(disk: &MemDisk, accepted: &[ClusterId]) -> io::Result<YieldState> {
-        disk.crash(Loss::Unsynced);
+    fn reopen_after_power_cut(
+        disk: &MemDisk,
+        accepted: &[ClusterId],
+    ) -> io::Result<OlderClusterState> {
+        disk.crash(CrashLoss::Unsynced);
         let dir = DataDir::open(Arc::new(disk.clone()), Path::new("/d"), ExpectedOwner::default());
         let dir = Arc::new(dir.unwrap());
         dir.stamp(ClusterId([9; 16]), 1).unwrap();
-        YieldState::open(&dir, accepted)
+        OlderClusterState::open(&dir, accepted)
     }
 
     /// Returns a disk with a `YIELDED` file, which was written at the second attempt.
@@ -144,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn damaged_file_fails_startup() {
+    async fn startup_fails_if_the_file_that_names_the_older_cluster_is_damaged() {
         let disk = disk_with_yielded_file().await;
         disk.damage(Path::new("/d/YIELDED"), Vec::clear);
         let error = reopen_after_power_cut(&disk, &[]).err().unwrap();

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// The times matter because other nodes may not have applied a recent change yet. After a restart
 /// or a snapshot install, the times are unknown, so both changes count as having just happened.
 #[derive(Default)]
-pub(crate) struct AppliedChecks {
+pub(crate) struct LocalCheckState {
     pub(crate) setting: LocalCheckSetting,
     /// When this node last applied an entry that changed the setting for local checks.
     pub(crate) changed_at: Option<Instant>,

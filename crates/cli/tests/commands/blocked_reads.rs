@@ -44,7 +44,7 @@ async fn assert_waits_for(dir: &Path, args: &str, last_arg: &str, source: &str) 
 }
 
 #[tokio::test]
-async fn blocked_key_source_is_logged_and_does_not_prevent_shutdown() {
+async fn process_blocked_on_reading_a_key_logs_the_cause_and_can_still_be_stopped() {
     let dir = tempfile::tempdir().expect("a directory");
     // Reading a named pipe that has no writer blocks forever.
     let status = Command::new("mkfifo").arg(dir.path().join("pipe")).status().await;

@@ -110,7 +110,7 @@ async fn pasted_tokens_may_have_quotes_a_bearer_prefix_or_a_newline() {
 }
 
 #[tokio::test]
-async fn quoted_or_misspelled_variables_are_reported() {
+async fn environment_variables_with_quoted_values_or_misspelt_names_are_reported() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     let variables = [("JETON_ENDPOINTS", endpoints.as_str())];
@@ -160,7 +160,7 @@ async fn time_flags_accept_seconds_milliseconds_and_rfc_3339() {
 }
 
 #[tokio::test]
-async fn keys_are_read_from_stdin_and_control_characters_are_escaped() {
+async fn record_keys_can_come_from_stdin_and_output_escapes_control_characters() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default", &endpoints).await;
@@ -195,7 +195,7 @@ async fn keys_are_read_from_stdin_and_control_characters_are_escaped() {
 }
 
 #[tokio::test]
-async fn backup_can_be_piped_and_passphrase_encoding_is_ignored() {
+async fn backup_can_be_piped_and_its_passphrase_file_may_be_utf8_or_utf16() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create acme", &endpoints).await;
@@ -286,7 +286,7 @@ async fn command_exits_quietly_on_a_closed_pipe() {
 }
 
 #[tokio::test]
-async fn missing_tenant_is_reported() {
+async fn commands_report_that_their_tenant_does_not_exist() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     for (args, tenant) in [("revoke --subject alice", "default"), ("tenant get acme", "acme")] {

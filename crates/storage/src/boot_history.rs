@@ -146,7 +146,7 @@ mod tests {
 
     use super::*;
     use crate::data_dir::ExpectedOwner;
-    use crate::disk::{Loss, MemDisk};
+    use crate::disk::{CrashLoss, MemDisk};
 
     fn open(disk: &MemDisk) -> DataDir {
         DataDir::open(Arc::new(disk.clone()), Path::new("/data"), ExpectedOwner::default()).unwrap()
@@ -165,12 +165,12 @@ mod tests {
             history.peers.insert(2, peer);
             history.write(&dir).unwrap();
             drop(dir);
-            disk.crash(Loss::Unsynced);
+            disk.crash(CrashLoss::Unsynced);
         }
     }
 
     #[test]
-    fn full_disk_keeps_the_previous_boot_id() {
+    fn node_keeps_its_previous_boot_id_if_the_disk_is_too_full_to_store_a_new_one() {
         let disk = MemDisk::new();
         let dir = open(&disk);
         let first = BootHistory::record_boot(&dir, 1).unwrap();
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn stopped_node_cannot_write_to_a_released_directory() {
+    fn stopped_node_cannot_write_to_its_data_directory_after_unlocking_it() {
         let disk = MemDisk::new();
         let released_dir = open(&disk);
         let mut stale_history = BootHistory::record_boot(&released_dir, 1).unwrap();

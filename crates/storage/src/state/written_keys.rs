@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn reader_gets_selected_keys_or_an_incomplete_flag() {
+    fn reader_gets_all_written_keys_that_match_its_filter_or_learns_that_some_are_missing() {
         let mut touched = TouchedKeyCollector::default();
         let take = |touched: &mut TouchedKeyCollector| {
             touched.take(|key, _| (key[0] == b'a').then_some(7))

@@ -32,18 +32,18 @@ impl ChangeSize {
 /// Tracks the size of the changes since the base file. It counts each checkpoint separately, so
 /// that it can drop the checkpoints that a new base file includes.
 #[derive(Default)]
-pub(super) struct Tally {
+pub(super) struct ChangeSizeTracker {
     /// The sequence number of the last write that the base file contains.
     last_base_write: WriteNumber,
     /// The checkpoints since the base file, oldest first, including one that is being written.
-    closed: VecDeque<Checkpoint>,
+    closed: VecDeque<CheckpointSize>,
     /// The size of the writes that belong to no checkpoint yet.
     open: ChangeSize,
 }
 
 /// Tracks how much memory the rows that one checkpoint wrote still take. A row stops counting when
 /// a later write replaces it.
-struct Checkpoint {
+struct CheckpointSize {
     /// The sequence number of the last write that this checkpoint contains.
     last: WriteNumber,
     /// The current size.
@@ -55,7 +55,7 @@ struct Checkpoint {
     written: ChangeSize,
 }
 
-impl Tally {
+impl ChangeSizeTracker {
     /// Adds the size of a write to the total. If the write replaces a row that is newer than the
     /// base file, subtracts the old row's size from the checkpoint that wrote it.
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>, replaced: Option<ReplacedRow>) {
@@ -75,7 +75,7 @@ impl Tally {
     pub(super) fn record_freeze(&mut self, last: WriteNumber) {
         self.closed.iter_mut().for_each(|checkpoint| checkpoint.frozen = checkpoint.now);
         let now = std::mem::take(&mut self.open);
-        self.closed.push_back(Checkpoint {
+        self.closed.push_back(CheckpointSize {
             last,
             now,
             frozen: now,

@@ -20,16 +20,16 @@ const CHANGES_MAX: usize = 16;
 
 /// A revocation or a suspension.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Ending {
+pub struct RevocationOrSuspension {
     /// The time, cause and reason of the revocation or suspension.
     pub by: RevokedBy,
     /// The affected logins.
-    pub target: EndingTarget,
+    pub target: AffectedLogins,
 }
 
 /// The target of a revocation or a suspension.
 #[derive(Debug, Clone, PartialEq)]
-pub enum EndingTarget {
+pub enum AffectedLogins {
     /// One login.
     Login(Box<FamilyView>),
     /// All logins that match the criteria, apart from the listed exceptions. This variant is also
@@ -38,17 +38,17 @@ pub enum EndingTarget {
     Matching(Box<Criteria>, Except),
 }
 
-impl Ending {
+impl RevocationOrSuspension {
     fn new(by: RevokedBy, matching: Criteria) -> Self {
-        Self { by, target: EndingTarget::Matching(Box::new(matching), Except::default()) }
+        Self { by, target: AffectedLogins::Matching(Box::new(matching), Except::default()) }
     }
 }
 
 /// Lists the revocations that the feed still has, the newest first.
 #[derive(Debug)]
-pub struct NewestEndings(ReverseScan);
+pub struct RevocationListing(ReverseScan);
 
-impl NewestEndings {
+impl RevocationListing {
     /// Lists the revocations before the position `before`.
     #[must_use]
     pub fn new(id: &TenantId, before: Position) -> Self {
@@ -67,7 +67,7 @@ impl NewestEndings {
         tables: &dyn ReadTables,
         now: UnixMs,
         id: &TenantId,
-    ) -> Result<(Vec<Ending>, Option<Position>), Error> {
+    ) -> Result<(Vec<RevocationOrSuspension>, Option<Position>), Error> {
         let mut endings = Vec::new();
         for (position, key, value) in self.0.step(tables)? {
             if key[0] != kind::FEED {
@@ -90,10 +90,13 @@ fn load_ending(
     id: &TenantId,
     position: Position,
     cause: RevocationCause,
-) -> Result<Option<Ending>, Error> {
+) -> Result<Option<RevocationOrSuspension>, Error> {
     Ok(ignore_not_found(read::revocation(tables, now, id, position))?.map(|view| {
         let by = RevokedBy { cause, position, at: view.at, reason: view.reason };
-        Ending { by, target: EndingTarget::Matching(Box::new(view.matching), view.kept) }
+        RevocationOrSuspension {
+            by,
+            target: AffectedLogins::Matching(Box::new(view.matching), view.kept),
+        }
     }))
 }
 
@@ -103,7 +106,7 @@ fn ending_from_change(
     id: &TenantId,
     (position, at): (Position, UnixMs),
     change: Change,
-) -> Result<Option<Ending>, Error> {
+) -> Result<Option<RevocationOrSuspension>, Error> {
     // List a login only if the command at this position is what revoked it. This excludes the feed
     // entries that a sweep writes for logins which an earlier revocation has already ended.
     let revoked_at_position = |refusal: &Option<Refusal>| match refusal {
@@ -119,7 +122,7 @@ fn ending_from_change(
         | Change::Suspended { what: Suspendable::Family(family) } => {
             ignore_not_found(read::past_family(tables, now, id, family))?.and_then(|login| {
                 let by = revoked_at_position(&login.dead)?;
-                Some(Ending { by, target: EndingTarget::Login(Box::new(login)) })
+                Some(RevocationOrSuspension { by, target: AffectedLogins::Login(Box::new(login)) })
             })
         }
         Change::SessionEnded { session } => {
@@ -127,17 +130,23 @@ fn ending_from_change(
                 let subject = Some(view.subject);
                 let session = Some(session);
                 let matching = Criteria { subject, session, device: view.device, ..no_criteria };
-                Some(Ending::new(revoked_at_position(&view.dead)?, matching))
+                Some(RevocationOrSuspension::new(revoked_at_position(&view.dead)?, matching))
             })
         }
         Change::Cutoff { .. } => load_ending(tables, now, id, position, RevocationCause::Cutoff)?,
         Change::Reauthentication { subject } => {
             let matching = Criteria { subject: Some(subject), ..no_criteria };
-            Some(Ending::new(revocation_with_cause(RevocationCause::Reauthentication), matching))
+            Some(RevocationOrSuspension::new(
+                revocation_with_cause(RevocationCause::Reauthentication),
+                matching,
+            ))
         }
         Change::AccessTokenRevoked { client, .. } => {
             let matching = Criteria { client: Some(client), ..no_criteria };
-            Some(Ending::new(revocation_with_cause(RevocationCause::AccessToken), matching))
+            Some(RevocationOrSuspension::new(
+                revocation_with_cause(RevocationCause::AccessToken),
+                matching,
+            ))
         }
         _ => None,
     })
@@ -153,7 +162,7 @@ pub fn suspensions(
     id: &TenantId,
     cursor: &[u8],
     rows_max: usize,
-) -> Result<(Vec<Ending>, Option<Vec<u8>>), Error> {
+) -> Result<(Vec<RevocationOrSuspension>, Option<Vec<u8>>), Error> {
     let (first, to) = keys::tenant_range(kind::SUSPENSION, id);
     let rows = tables.scan(&[&first, cursor].concat(), &to, rows_max + 1)?;
 
@@ -167,7 +176,7 @@ pub fn suspensions(
             Some(Suspendable::Client(client)) => matching.client = Some(client),
             _ => {}
         }
-        endings.push(Ending::new(decode_row::<Suspended>(row)?.by(), matching));
+        endings.push(RevocationOrSuspension::new(decode_row::<Suspended>(row)?.by(), matching));
     }
 
     // If the scan found a row beyond this page, that row's key without the tenant's prefix is the

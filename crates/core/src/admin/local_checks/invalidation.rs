@@ -11,7 +11,7 @@ use crate::planted::Fault;
 use crate::reply::{CodeRefusal, Done, Refusal, Reply, TransactionRun};
 
 /// A callback that returns whether nodes check the records of a kind locally.
-type IsLocal<'a> = &'a dyn Fn(&RecordKind) -> bool;
+type IsKindCheckedLocally<'a> = &'a dyn Fn(&RecordKind) -> bool;
 
 /// If `reply` reports that a token or session was invalidated, returns the position of that
 /// invalidation. After the reply, a node must have applied that position before it checks tokens
@@ -20,7 +20,7 @@ type IsLocal<'a> = &'a dyn Fn(&RecordKind) -> bool;
 pub fn invalidation_position(
     operation: &Operation,
     reply: &Reply,
-    is_local: IsLocal<'_>,
+    is_local: IsKindCheckedLocally<'_>,
 ) -> Option<Position> {
     let invalidates = match operation.classify().1 {
         LocalImpact::Never => false,
@@ -40,7 +40,7 @@ pub fn invalidation_position(
 fn position_from_reply(
     operation: &Operation,
     reply: &Reply,
-    is_local: IsLocal<'_>,
+    is_local: IsKindCheckedLocally<'_>,
 ) -> Option<Position> {
     let outcome = reply.outcome.as_ref();
     let consume_invalidates = |code: &Consume| {
@@ -79,7 +79,7 @@ fn position_from_reply(
 fn position_from_transaction(
     transact: &Transact,
     reply: &Reply,
-    is_local: IsLocal<'_>,
+    is_local: IsKindCheckedLocally<'_>,
 ) -> Option<Position> {
     let Ok(Done::Transacted(done)) = &reply.outcome else { return None };
     let part_position = |(part, reply): (&Part, &Reply)| {
