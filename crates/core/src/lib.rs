@@ -41,7 +41,7 @@ pub mod error;
 pub mod codec;
 mod rows;
 
-// The core rules, which share one layer because they depend on each other.
+// The rules that depend on each other.
 mod context;
 mod family;
 mod record;
@@ -50,7 +50,7 @@ mod revocation;
 mod session;
 mod tenant;
 
-// The rules that depend on the core rules above.
+// The rules that build on the layer above.
 mod admin;
 mod lock;
 pub mod redis;
