@@ -759,8 +759,8 @@ fn write_for_a_revoked_or_suspended_user_fails_without_affecting_other_commands(
 
 #[test]
 fn parsing_a_session_to_find_its_user_counts_against_the_request_budget() {
-    // Each of the 40 `redis_subjects` rules parses the stored value separately. For a value of 250
-    // kB, that work exceeds the request's budget.
+    // Each of the 40 `redis_subjects` rules parses the stored value separately. That work exceeds
+    // the request's budget for a value of 250 kB.
     let mut app = App::new(&["id"; 40]);
     assert_eq!(app.replies("SET a 1 ; SET s x*250000"), ["OK"]);
     assert_eq!(app.replies("SET s x*250000"), [RedisError::TooCostly.to_string()]);

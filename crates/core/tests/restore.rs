@@ -215,9 +215,9 @@ fn one_time_proof_that_may_predate_the_restore_is_refused_as_a_replay() {
     let recorded_expiry = time_after(&world, 700_000);
     assert_eq!(world.present_proof(2, 0, recorded_expiry), Ok(Done::Fresh));
 
-    // A one-time proof is valid for at most ten minutes. If it expires within ten minutes of the
-    // restore, the old cluster may have accepted it after the backup, so the restored cluster
-    // refuses it as a replay.
+    // This test's restore assumes that one-time proofs are valid for at most ten minutes. If a
+    // proof expires within ten minutes of the restore, the old cluster may have accepted it after
+    // the backup, so the restored cluster refuses it as a replay.
     let mut restored = world.restore(false);
     let early_expiry = time_after(&restored, 600_000);
     let late_expiry = time_after(&restored, 600_001);

@@ -307,8 +307,9 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
             return Ok(Some(value));
         }
 
-        // This field was added by a newer release, and is not stored in place. Read it from the
-        // trailer after the value if it is there, and otherwise use its default value.
+        // This field is not stored in place: either a newer release added it, or form 3 omitted it
+        // because it has its default value. Read it from the trailer after the value if it is
+        // there, and otherwise use its default value.
         let trailer = reader.trailer.take();
         let trailer_input = trailer
             .filter(|_| added_field.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX));

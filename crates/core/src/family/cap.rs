@@ -90,8 +90,8 @@ pub(crate) fn plan_evictions(
     command: &CreateFamily,
 ) -> Result<EvictionPlan, Error> {
     let mut plan = EvictionPlan::default();
-    // Caps keep one list of families per subject, and one per subject and client. Both lists must
-    // include the new family, whichever scope its own cap has.
+    // Caps keep one list of families per subject, and one per subject and client. Each list that
+    // exists must include the new family, whichever scope its own cap has.
     for scope in [CapScope::Subject, CapScope::SubjectClient] {
         let cap = command.cap.filter(|cap| cap.scope == scope);
         let (roster_index, index, names) = index_key_parts(command, scope);

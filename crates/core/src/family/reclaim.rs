@@ -17,8 +17,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     let mut row = FamilyRow::decode(bytes)?;
     let (id, family) = keys::parse_family(key).expect("the sweep passes only family keys");
 
-    // Keep the family's row for as long as its access tokens may be valid, even if the family has
-    // ended. The sealed refresh token is no longer needed, so remove it.
+    // Access tokens may outlive an ended family. If they still need the family's row, keep the row,
+    // but remove the sealed refresh token.
     if let Some(retained_until) =
         outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())?
     {

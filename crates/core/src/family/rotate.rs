@@ -91,8 +91,8 @@ impl RotationInputs {
 /// The outcome of evaluating a presented token by the rotation table in docs/reference/tokens.md.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum RotationDecision {
-    /// The request is invalid, or the family is unknown, revoked or expired (rows 1 to 3 of the
-    /// rotation table).
+    /// The request is invalid, or the family is unknown, revoked, suspended or expired (rows 1 to 3
+    /// of the rotation table).
     Refused(Refusal),
     /// The token belongs to another client (row 4 of the rotation table).
     ClientMismatch,
@@ -133,8 +133,8 @@ pub(crate) fn apply_table(
     let command = presentation.command;
     let presented_at = presentation.presented_at();
 
-    // Rows 1 to 3 of the rotation table: the family is revoked, has expired, or ended so long ago
-    // that it counts as unknown.
+    // Rows 1 to 3 of the rotation table: the family is revoked or suspended, has expired, or ended
+    // so long ago that it counts as unknown.
     if let Some(refusal) = case.loaded.liveness(presentation.now, presented_at).refusal() {
         return RotationDecision::Refused(refusal);
     }

@@ -216,7 +216,7 @@ impl ClockCorrection {
     }
 
     /// Corrects a Redis key's expiry, and the time of its next sweep visit, after a clock jump. An
-    /// absolute expiry that the client supplied is preserved.
+    /// absolute expiry that the client supplied is preserved, unless it has already passed.
     pub(crate) fn correct_redis_key(
         &self,
         _: &dyn ReadTables,

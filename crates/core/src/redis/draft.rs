@@ -627,9 +627,9 @@ impl<'a> Draft<'a> {
             let Some(cached) = self.cached_keys.get_mut(name) else { continue };
             let Some(key) = cached.key.as_mut().filter(|_| cached.is_changed) else { continue };
 
-            // Keep the position since which the user has owned the key, if the key still exists or
-            // was only just revoked. A request that saves a revoked session again then can't make
-            // the session newer than its cutoff.
+            // Keep the position since which the user has owned the key, if the user is unchanged,
+            // and the key still exists or was only just revoked. A request that saves a revoked
+            // session again then can't make the session newer than its cutoff.
             let continued_owner = cached.owner.as_ref().filter(|(owner, state)| {
                 let is_same_session = match state {
                     KeyState::Exists => true,

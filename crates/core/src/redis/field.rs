@@ -22,7 +22,7 @@ enum FieldChange {
     Keep,
     Persist,
     ExpireAt(KeyEnd, Position),
-    /// Delete the field. This is also used if the field's new expiry is already in the past.
+    /// Delete the field, because its new expiry has already passed.
     Delete,
 }
 

@@ -27,8 +27,8 @@ pub(crate) struct Flush {
     swept: Option<Bytes>,
 }
 
-/// Returns the position of a `FLUSHDB` whose keys the sweep has not all removed yet, or zero if
-/// there is none. Keys that were last changed before this position count as deleted.
+/// Returns the position of a `FLUSHDB` or `FLUSHALL` whose keys the sweep has not all removed yet,
+/// or zero if there is none. Keys that were last changed before this position count as deleted.
 pub(super) fn position(tables: &dyn ReadTables, id: &TenantId, db: u8) -> RowsResult<Position> {
     let flush: Option<Flush> = read_row(tables, &keys::redis::flush(id, db))?;
     Ok(flush.map_or(Position::default(), |flush| flush.position))

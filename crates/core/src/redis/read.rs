@@ -25,8 +25,8 @@ use crate::tenant::{Tenant, TenantRows};
 pub(super) struct DatabaseRows<'a> {
     pub(super) rows: TenantRows<'a>,
     pub(super) db: u8,
-    /// The position of a `FLUSHDB` whose keys the sweep has not all removed yet, or zero. Keys that
-    /// were last changed before this position count as deleted.
+    /// The position of a `FLUSHDB` or `FLUSHALL` whose keys the sweep has not all removed yet, or
+    /// zero. Keys that were last changed before this position count as deleted.
     flushed: Position,
 }
 

@@ -26,9 +26,10 @@ impl RevocationFacts for TenantRows<'_> {
 
     fn family(&self, family: FamilyId) -> RowsResult<Option<Mark>> {
         let Some(row) = self.tables.get(&keys::family(self.id(), family))? else {
-            // The family has no row, but a deny-list entry may exist for it. The sweep stores one
-            // when it removes a revoked family. So does the replay of an authorization code whose
-            // family was never created.
+            // The family has no row, but a deny-list entry may exist for it. The sweep stores such
+            // an entry when it removes a revoked family whose access tokens may still be valid. The
+            // replay of an authorization code may also have denied the family before it was
+            // created.
             let key = keys::denied_root(self.id(), Root::Family(family));
             if let Some(denied) = denial::in_force(*self, &key)? {
                 return Ok(Some(denied.mark(RevocationCause::Family)));

@@ -18,7 +18,7 @@ use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 use crate::{family, limits, session};
 
-/// Returns whether the tenant has any Shared Signals stream.
+/// Returns whether the tenant has any Shared Signals or back-channel logout stream.
 pub(crate) fn has_streams(ctx: &Context<'_>, id: &TenantId) -> RowsResult<bool> {
     let (from, to) = keys::tenant_range(kind::STREAM, id);
     Ok(ctx.level >= Level::OF_SIGNALS && !ctx.tables.scan(&from, &to, 1)?.is_empty())

@@ -79,7 +79,8 @@ pub(crate) struct MatchedFields<'a> {
     pub(crate) ip: Option<&'a str>,
     pub(crate) attributes: &'a [(Arc<str>, Arc<str>)],
     pub(crate) created_at: UnixMs,
-    /// The position at which the login's IP address or attributes were last written.
+    /// The position of the last write that may have changed these fields, such as an update or a
+    /// rotation.
     pub(crate) written: Position,
 }
 

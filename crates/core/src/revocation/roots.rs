@@ -36,7 +36,7 @@ pub(crate) struct Roots<'a> {
     pub(crate) subject: Option<&'a SubjectId>,
     pub(crate) client: Option<&'a ClientId>,
     pub(crate) device: Option<&'a DeviceId>,
-    /// The session to which the family or record is bound.
+    /// The session to which the family or record is bound. For a session, this is its own id.
     pub(crate) session: Option<&'a SessionId>,
     /// For a record: the family that created it, or for which it was created. For a family: its
     /// parent in a token exchange.

@@ -177,8 +177,8 @@ impl Spared {
         };
 
         // Ids can be reused, so compare creation positions, too. A family or session is itself
-        // exempt only if it has the recorded creation position. It, or a record, is exempt through
-        // a root only if that root already existed when it was created.
+        // exempt only if it has the recorded creation position. A family or record is exempt
+        // through a root only if it is not older than that root.
         let is_same_login = |created| created == roots.created;
         let existed_at_creation = |created: Position| created <= roots.created;
         match roots.owner {

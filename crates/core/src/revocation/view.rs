@@ -94,7 +94,8 @@ pub struct DueSweep {
     /// The predicate's tenant.
     pub tenant: TenantId,
     /// The position of the predicate to sweep next, which is the tenant's oldest active predicate.
-    /// Zero if the pending work is instead a scan that adds ended logins to the revocation feed.
+    /// Zero if the tenant has no active predicate, but has an unfinished scan that adds ended
+    /// logins to the revocation feed.
     pub revocation: Position,
     /// Whether the tenant has at least [`limits::PREDICATES_HIGH_WATERMARK`] active predicates,
     /// which is close to the maximum. At the maximum, new predicates are refused until a sweep

@@ -107,8 +107,8 @@ pub fn has_missed_events(
     }
 
     // The stream lags by more than the feed's guaranteed retention. Assume that it has missed
-    // events, unless `FeedStart` proves that the sweep has only removed entries which the stream
-    // had received.
+    // events, unless `FeedStart` proves that the stream had received every entry that the sweep has
+    // removed.
     let start = FeedStart::load(tables, tenant)?;
     Ok(level::in_force(tables)? < Level::OF_COMPLETE_FEED
         || feed::is_undone(progress.at, now)

@@ -104,8 +104,9 @@ impl World {
             if family.0 == step.tenant {
                 let access = self.access(step.tenant, model.claims(Some(family.1)));
                 let family_view = read::family(&self.tables, self.now, &tenant, family.1);
-                // A revocation with position 0 stands for the expiry of the family. Unlike an
-                // explicit revocation, an expiry leaves the family's access tokens valid.
+                // A revocation with position 0 stands for the expiry of the family's session or
+                // parent. Unlike an explicit revocation, an expiry leaves the family's access
+                // tokens valid.
                 let is_explicit_revocation = |by: &RevokedBy| by.position != Position(0);
                 let is_revoked_or_suspended = matches!(family_view.map(|view| view.dead),
                     Ok(Some(Refusal::Revoked(by) | Refusal::Suspended(by)))

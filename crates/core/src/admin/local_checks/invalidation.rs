@@ -54,7 +54,7 @@ fn position_from_reply(
     let invalidates = match operation {
         Operation::Rotate(_) => match outcome {
             // An earlier attempt of this request may have revoked the family because of token
-            // reuse. So delay this reply, too, until all nodes have seen the revocation.
+            // reuse. So delay this reply, too, until all nodes have applied the revocation.
             Err(Refusal::Revoked(by)) => return Some(by.position),
             Err(Refusal::Reused(reuse)) => reuse.revoked,
             _ => false,

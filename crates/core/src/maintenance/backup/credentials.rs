@@ -43,7 +43,7 @@ pub enum CredentialKind {
     Certificate(Arc<str>),
     /// An OAuth client's secret, identified by its number.
     ClientSecret(u32),
-    /// A Shared Signals stream that is not disabled.
+    /// A Shared Signals or back-channel logout stream that is not disabled.
     Stream,
 }
 

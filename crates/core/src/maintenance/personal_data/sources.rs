@@ -88,7 +88,7 @@ pub(super) fn unindexed(
 }
 
 /// Returns the indexes and key ranges in which to search for a subject's rows, when the index by
-/// subject is available. The records of a family or session are found later, through that family or
+/// subject is available. The records of a family or session are found through that family or
 /// session.
 pub(super) fn indexed(id: &TenantId, subject: &SubjectId, is_erasure: bool) -> Vec<RowSource> {
     let name = subject.as_str();

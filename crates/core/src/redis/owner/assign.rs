@@ -240,7 +240,8 @@ impl OwnerAssignment<'_> {
     }
 
     /// Checks whether the user of a session that `JETON.ADOPT` imports was revoked after the
-    /// session began. Returns `true` if not, or if the key is not being imported.
+    /// session began. Returns `true` if not, or if the key is not being imported or already had
+    /// this owner.
     ///
     /// If the user was revoked and the session is already stored without an owner, returns `false`,
     /// and the caller deletes the session. For any other revoked session, refuses the write.

@@ -290,8 +290,8 @@ pub(in crate::redis) fn write_tombstone_if_ended(
     let Some(tenant) = ctx.tenant(&id)? else { return Ok(()) };
     let name = head.name(name);
 
-    // If `FLUSHDB` deleted the session, don't block later writes to its key name, because the same
-    // sessions may be imported again.
+    // If `FLUSHDB` or `FLUSHALL` deleted the session, don't block later writes to its key name,
+    // because the same sessions may be imported again.
     let closes_name = head.owner.as_ref().is_some_and(|owner| owner.closes_name)
         && !flush::is_flushed(ctx.tables, key, head)?;
 

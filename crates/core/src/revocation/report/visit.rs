@@ -115,8 +115,8 @@ fn report_session_to_views(
         ctx.write(key, &row)?;
     }
 
-    // Pass `true` so that only views get this change. A separate scan notifies stream receivers
-    // that the session has ended.
+    // Pass `true` so that stream receivers get no event for this change. A separate scan notifies
+    // stream receivers that the session has ended.
     push_change(ctx, &tenant.id, Change::SessionEnded { session }, true)
 }
 
