@@ -152,8 +152,8 @@ async fn strict_tenant_rejects_conflicting_criteria_and_timestamps_in_seconds() 
     let ann = || Cut::of_subject("ann");
     let conflicting = ann().attribute("role", "admin").attribute("role", "owner");
 
-    // The strict form of the tenant rejects contradictory criteria, and a timestamp in seconds
-    // instead of milliseconds. The ordinary form accepts the same requests.
+    // The handle that `strict()` returns rejects contradictory criteria, and a timestamp in seconds
+    // instead of milliseconds. The ordinary tenant handle accepts the same requests.
     for criteria in [ann().subject("bob"), conflicting, ann().created_before(seconds)] {
         let strict = tenant.strict().revoke_where(criteria.clone(), CALL_TIMEOUT).await;
         assert!(matches!(strict, Err(Error::InvalidArgument { .. })), "{criteria:?}: {strict:?}");

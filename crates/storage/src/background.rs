@@ -97,9 +97,9 @@ pub fn lower_priority() {
 
 /// Lets other threads run. Long tasks call this after about every 0.1 ms of work.
 ///
-/// On a [low-priority](lower_priority) thread, every few calls sleep briefly. Otherwise the
-/// operating system could let that thread occupy a core for milliseconds. On threads with normal
-/// priority, this function never sleeps.
+/// On a [low-priority](lower_priority) thread, this function sleeps briefly once every few calls.
+/// Otherwise the operating system could let that thread occupy a core for milliseconds. On threads
+/// with normal priority, this function never sleeps.
 pub(crate) fn maybe_yield() {
     STEPS_SINCE_YIELD.set(STEPS_SINCE_YIELD.get().map(|steps| (steps + 1) % STEPS_PER_YIELD));
     if STEPS_SINCE_YIELD.get() == Some(0) {

@@ -136,8 +136,8 @@ pub fn open(
         );
     }
 
-    // Update the `KEYS` file. Generate a new data key if the operator's key has changed. An empty
-    // directory counts as fully encrypted from the start.
+    // Update the `KEYS` file. Generate a new data key if there is none yet, or if the operator's
+    // key has changed. An empty directory counts as fully encrypted from the start.
     let is_empty =
         stored.is_none() && plaintext_file.is_none() && files::data_subdirs(dir)?.is_empty();
     let needs_new_key = stored.as_ref().is_none_or(|(_, key)| !Arc::ptr_eq(key, wrapping_key));

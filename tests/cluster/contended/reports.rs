@@ -204,7 +204,7 @@ impl LockHistory {
     /// two callers held the lock at once.
     ///
     /// Returns the shortest time, in nanoseconds, from a holder treating its lease as expired to
-    /// the next acquisition. Returns `None` if no lease expired.
+    /// the next acquisition. Returns `None` if no acquisition followed an expired lease.
     pub fn check_holds(&self) -> Result<Option<u128>> {
         let mut min_margin = None;
         for ((fence, granted_at), (next_fence, next_at)) in

@@ -156,8 +156,8 @@ impl AccessKind {
         matches!(self, Self::ApiKey | Self::ClientSecret | Self::Stream)
     }
 
-    /// Returns whether this kind of access has no limited lifetime, as a user's logins have. That
-    /// is true of credentials, long-lived records, and the ability to log in again.
+    /// Returns whether this kind of access lasts indefinitely by default, unlike a user's logins.
+    /// The permanent kinds are credentials, long-lived records, and the ability to log in again.
     fn is_permanent(self) -> bool {
         self.is_credential() || matches!(self, Self::LastingRecord | Self::NewLogin)
     }

@@ -150,7 +150,7 @@ pub fn create(
 
     let result = create_file().map_err(LogError::io("prepare", &tmp));
     if matches!(&result, Err(error) if error.is_full()) {
-        // Creating the segment failed, so remove the temporary file to free its disk space. If the
+        // The disk is full, so remove the temporary file to free its space for other files. If the
         // removal fails too, the next attempt overwrites the file.
         let _ = disk.remove(&tmp);
     }

@@ -80,8 +80,8 @@ impl State {
 }
 
 /// Builds the header of the index file for `base`. The header includes the base file's last frame,
-/// which contains a checksum of the whole file. An index file therefore matches only the exact base
-/// file that it was built from.
+/// which contains a checksum of all preceding bytes. An index file therefore matches only the exact
+/// base file that it was built from.
 fn index_header(base: &Reader) -> Result<FileHeader, StateError> {
     let marker = Marker { opaque: base.last_frame()?, ..base.head().marker };
     Ok(FileHeader { marker, previous: None })

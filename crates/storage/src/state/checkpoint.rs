@@ -39,7 +39,7 @@ const REDO_BYTES_RANGE: (usize, usize) = (256 << 20, 768 << 20);
 const REDO_BYTES_DIVISOR: usize = 8;
 /// The memory that is budgeted for each redo file, because building a base file keeps one frame of
 /// every redo file in memory. The state's memory limit divided by this size is the number of redo
-/// files at which a new base file is due.
+/// files at which a new base file is due, with a minimum of 32 files.
 const MEMORY_PER_REDO_FILE: usize = 1 << 20;
 
 impl State {
@@ -164,9 +164,10 @@ impl State {
         Ok(self.base().filter(|_| is_built))
     }
 
-    /// Checks that the next base file fits on the disk. If necessary, makes it fit by deleting the
-    /// previous base file and its redo files, which are only kept in case of corruption. Without a
-    /// new base file, the node could delete no other files, and the disk would stay full.
+    /// Checks that the next base file fits on the disk. If it doesn't fit, deletes the previous
+    /// base file and its redo files, but only if that frees enough space. Those files are only kept
+    /// in case of corruption. Without a new base file, the node could delete no other files, and
+    /// the disk would stay full.
     fn ensure_free_space(&self) -> Result<(), StateError> {
         let disk = self.inner.location.disk.as_ref();
         let dir = self.inner.location.dir.as_path();

@@ -55,8 +55,8 @@ pub enum Finding {
         /// A description of the damage.
         reason: String,
     },
-    /// The base file is newer than the sled database of an early release. Either that release
-    /// crashed while it installed a snapshot, or sled lost its most recent writes.
+    /// The base file is newer than the sled database of an early release. Either that release was
+    /// interrupted while it installed a snapshot, or sled lost its most recent writes.
     BaseAhead {
         /// The log index of the base file.
         base: u64,

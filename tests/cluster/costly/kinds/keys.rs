@@ -22,7 +22,8 @@ fn line(line: impl AsRef<str>) -> Commands {
 }
 
 /// Stores a Redis string of almost the maximum size under the key `text`. The string can still grow
-/// by 10,000 bytes, which is enough for the longest transaction of one-byte `APPEND` commands.
+/// by at least 10,000 bytes, which is enough for the longest transaction of one-byte `APPEND`
+/// commands.
 pub async fn store_text(setup: &Setup<'_>) -> Result<()> {
     let value = setup.rng.text(setup.rng.near(KEY_VALUE_BYTES_MAX - 10_000));
     setup.run(Commands::new(["SET", "text", value])).await

@@ -175,9 +175,9 @@ pub async fn transactions(setup: &Setup<'_>) -> Result<RepeatedRequests> {
 
 /// Builds requests that create a family with a cap, for a subject that has many families.
 ///
-/// To check the cap, the first such request reads all of the subject's families. These requests are
-/// refused, or their transaction aborts after it has evicted families. So nothing is stored, and
-/// every request has to read all families again.
+/// To check the cap, the first such request reads all of the subject's families. If that request is
+/// refused, or its transaction aborts after evicting families, the next request has to read all
+/// families again. One further request succeeds, because it uses a subject with few families.
 pub async fn caps(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_large_subject(setup).await?;
 
@@ -200,9 +200,9 @@ pub async fn caps(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     Ok(RepeatedRequests { requests: setup.calls(64, calls)?, operations_max: 20_000 })
 }
 
-/// Builds requests that create a family with a cap. The first request revokes a thousand
-/// maximum-size families to meet the cap. Each later request has to check the cap against a list of
-/// the subject's families that has the maximum length.
+/// Builds requests that create a family with a cap. The first request revokes most of the subject's
+/// thousand maximum-size families to meet the cap. Each later request finds the subject at its cap,
+/// and has to check the list of the subject's families.
 pub async fn evictions(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
     setup.repeat(setup.rng.scaled(ROSTER_MEMBERS_MAX), "CreateFamily", large.clone()).await?;
@@ -313,8 +313,9 @@ pub async fn revocations(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     Ok(RepeatedRequests { requests: setup.calls(FULL, calls)?, operations_max: 30_000 })
 }
 
-/// Builds two kinds of requests. The first ends a session that has the maximum number of OAuth
-/// clients. The second revokes all but one of a subject's many large logins.
+/// Builds requests that end a session with the maximum number of OAuth clients, or list those
+/// clients. Other requests revoke a subject's many large logins with `exceptSessions` set, or
+/// require that subject to authenticate again.
 pub async fn sessions(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_logins(setup, 2 * ENDED_MAX).await?;
 
