@@ -107,9 +107,9 @@ impl Mark {
 /// For a token without a family, this describes the roots of its session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lineage {
-    /// It is unknown whether a root of the token's family or session is revoked, because that
-    /// family or session is not available. This is the case in a resource server's view, for
-    /// example.
+    /// It is unknown whether a root of the token's family or session is revoked. Either that family
+    /// or session is not available, as in a resource server's view, or one of its roots has
+    /// expired.
     Unknown,
     /// None of the roots of the token's family or session has been revoked since that login began.
     Active,

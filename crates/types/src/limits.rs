@@ -75,8 +75,8 @@ pub const ANCESTORS_MAX: u32 = 65_536;
 /// opaque token concurrently, the family can accept the later callers' successors as aliases of the
 /// first successor.
 pub const ALIASES_MAX: u16 = 128;
-/// The sweep deletes the stored opaque tokens of an ended family in batches. This is the maximum
-/// number of generations in one batch.
+/// The sweep deletes the token digests of an ended family of opaque tokens in batches. This is the
+/// maximum number of generations in one batch.
 pub const ANCESTORS_RECLAIMED: usize = 250;
 /// The highest allowed cap on a subject's active families. Creating a family normally evicts at
 /// most this many families. Only the subject's first creation with a cap may evict more, up to

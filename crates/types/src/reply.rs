@@ -42,8 +42,8 @@ pub use transact::{Transacted, TransactionRun};
 /// The state machine's reply to one command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Reply {
-    /// The position of the command. The cached reply to a retry has the position of the first
-    /// attempt.
+    /// The position of the command. The cached reply to a retry has the position of the attempt
+    /// that was applied first.
     pub position: Position,
     /// The state machine's time when it applied the command.
     pub at: UnixMs,

@@ -48,7 +48,8 @@ pub enum Query {
     Flight(FlightQuery),
     /// The holder of a lock.
     Lock(LockName),
-    /// The number of logins that a revocation would match. This is the revocation's dry run.
+    /// The numbers of families, sessions, records and Redis keys that a revocation would match.
+    /// This is the revocation's dry run.
     Matching(Box<RevokeWhere>),
     /// The state of a revocation.
     Revocation(Position),

@@ -60,7 +60,7 @@ setters!(self: IssuerChange {
     pub fn endpoints(endpoints: &str) => self.0.endpoints = endpoints.to_owned();
 
     /// Rotates the signing key. `ahead` is how long the new public key is published before the
-    /// issuer starts signing with the new key.
+    /// issuer starts signing with the new key: 1 h if it is `None`, and at most 7 days.
     pub fn new_key(ahead: Option<Duration>) => {
         self.0.new_key = true;
         self.0.publish_ahead_ms = ahead.map(|ahead| ahead.as_millis() as u64);

@@ -200,8 +200,8 @@ impl Watcher {
     }
 
     /// Returns the next notice. Unlike [`Self::try_next`], this returns [`Notice::Fresh`] even
-    /// while the cluster is still writing the events of a large revocation. The caller must check
-    /// `is_incomplete` to detect that case.
+    /// while a sweep has yet to write the events of a revocation that is already in force. The
+    /// caller must check `is_incomplete` to detect that case.
     pub(crate) async fn receive(&mut self) -> Result<Notice, Error> {
         loop {
             let result = match self.stream {

@@ -87,8 +87,8 @@ impl Level {
     pub const OF_SUBJECT_INDEX: Self = Self::RELEASE_0_3;
     /// From this level on, a suspended subject stays suspended when its personal data is erased.
     pub const OF_LASTING_SUSPENSIONS: Self = Self::RELEASE_0_3;
-    /// From this level on, if a consumed authorization code is presented again before a family has
-    /// been created from it, that family can no longer be created.
+    /// From this level on, if a consumed authorization code is presented again with
+    /// `revoke_on_replay` before its family has been created, that family can no longer be created.
     pub const OF_REPLAYED_CODES: Self = Self::RELEASE_0_3;
     /// From this level on, the revocation feed reports a login's revocation even if the login had
     /// already ended indirectly, for example through a cutoff of its device. The report is needed
@@ -105,8 +105,9 @@ impl Level {
     /// From this level on, when a new cutoff replaces an older cutoff with the same criteria, the
     /// older cutoff is kept in a separate row.
     pub const OF_REPLACED_CUTOFFS: Self = Self::RELEASE_0_3;
-    /// From this level on, a revocation's list of exceptions can't spare a login that an earlier
-    /// cutoff has already revoked, or a login with a revoked ancestor family.
+    /// From this level on, a revocation's list of exceptions can't spare a family if the revocation
+    /// revokes one of the family's ancestors. Nor can it spare a family that predates the replaced
+    /// cutoff, unless that cutoff spared the family too.
     pub const OF_STRICT_EXCEPTIONS: Self = Self::RELEASE_0_3;
     /// From this level on, a record that belongs to a session but names no subject is suspended
     /// whenever that session is suspended, for example through the session's subject.

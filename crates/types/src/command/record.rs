@@ -44,7 +44,8 @@ pub enum OnExpiry {
     /// Reads don't return expired records.
     #[default]
     Hide,
-    /// Reads return expired records, marked as expired, until `CollectExpired` deletes them.
+    /// Reads return expired records, marked as expired, until `CollectExpired` deletes them. A
+    /// record with roots is kept for at most [`crate::limits::RECORD_KEPT_MAX`] after it expires.
     Keep,
 }
 

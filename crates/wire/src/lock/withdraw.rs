@@ -1,6 +1,6 @@
 //! Converts the messages of `Withdraw`, which cancels the `Acquire` with a given request id. A
 //! client always cancels the `Acquire` with all its retries. Only nodes set the command's `asked`
-//! field, which restricts the cancellation to one attempt.
+//! field, with which the `Acquire` is cancelled only if it has not been retried in the meantime.
 
 use jeton_types::command::Withdraw;
 use jeton_types::reply::Done;

@@ -66,8 +66,8 @@ pub fn encode_grant(header: Header<'_>, revoke: &RevokeGrant) -> v1::RevokeWhere
     }
 }
 
-/// Builds the request for a dry run, which counts the logins that the revocation would match
-/// without revoking them.
+/// Builds the request for a dry run, which counts the families, sessions, records and Redis keys
+/// that the revocation would match, without revoking them.
 #[must_use]
 pub fn encode_dry_run(tenant: &TenantId, revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
     v1::RevokeWhereRequest { tenant: tenant.to_wire(), dry_run: true, ..encode_selection(revoke) }

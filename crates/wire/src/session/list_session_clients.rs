@@ -1,4 +1,5 @@
-//! `ListSessionClients`: lists the OAuth clients that have had a family bound to a given session.
+//! `ListSessionClients`: lists the OAuth clients that have had a family bound to a given session,
+//! or that `TouchSession` has added to the session.
 
 use jeton_types::ids::{ClientId, SessionId, TenantId};
 use jeton_types::reply::Page as Rows;

@@ -76,8 +76,8 @@ pub enum RedisError {
         limits::KEY_READ_BYTES_MAX
     )]
     TooMuch,
-    /// Any other error, with its message. Only node code outside the state machine returns this
-    /// variant, so it is never stored as a cached reply.
+    /// Any other error, with its message. Most come from parsing a command, but the state machine
+    /// also returns this variant, for a `JETON.ADOPT` whose time is in the future.
     #[error("{0}")]
     Said(Arc<str>),
     /// The command needs more work than its budget.
@@ -102,8 +102,9 @@ pub enum RedisError {
          see `jeton resume`, or `redis_subjects` if the key is no session"
     )]
     OwnerSuspended,
-    /// A command that writes only if the key is absent, such as `SETNX`, tried to recreate a web
-    /// session whose user was revoked.
+    /// A write would recreate a web session whose user was revoked, and can't be dropped silently.
+    /// Examples are `JETON.ADOPT`, and commands that write only if the key is absent, such as
+    /// `SETNX`.
     #[error(
         "ERR this key has ended with its user, and can't be created again yet, so nothing was \
          changed: use another name, or see `redis_subjects` if the key is no session"

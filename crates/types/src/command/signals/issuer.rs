@@ -20,7 +20,7 @@ impl_redacted!(Hidden);
 pub struct SigningKey {
     /// The key id (`kid`), by which receivers look up the key.
     pub id: Arc<str>,
-    /// The private key: RSA, as in PKCS #1 (DER).
+    /// The private key, DER-encoded: PKCS #1 for RS256, and PKCS #8 for all other algorithms.
     pub private: Hidden,
     /// When the issuer starts signing with this key. The public key is already published before
     /// that time.
