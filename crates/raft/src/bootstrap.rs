@@ -179,7 +179,7 @@ pub async fn bootstrap_node(
     progress: &Arc<StartProgress>,
 ) -> Result<BootstrapOutcome, BootstrapError> {
     // A node that is already a member ignores the bootstrap flags, which may contain outdated
-    // addresses. Such a node must never report `Phase::Waiting`: operators are advised that they
+    // addresses. Such a node must never report the phase `Waiting`: operators are advised that they
     // may empty the data directory of a waiting node, which would destroy this member's data.
     if let Some(identity) = join_handler.identity().filter(|_| join_handler.is_formed()) {
         progress.update(|state| {

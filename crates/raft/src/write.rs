@@ -218,8 +218,8 @@ impl Writes {
     }
 
     /// Delivers the leader's result for a forwarded command. Unlike [`Self::reply`], it doesn't
-    /// delay a revocation's reply until all members have applied the revocation, because the leader
-    /// has already waited for that.
+    /// delay a revocation's reply until the local checks of all nodes see the revocation, because
+    /// the leader has already waited for that.
     fn relay_reply(&self, pending: PendingCommand, result: Result<Reply, ProposeError>) {
         self.release_duplicates(&pending, result.is_ok());
         pending.reply(result);

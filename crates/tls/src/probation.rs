@@ -295,7 +295,7 @@ impl Probation {
         self.change(|connection| connection.bytes = connection.bytes.saturating_sub(bytes));
     }
 
-    /// Returns the number of bytes that the caller sent before it identified itself.
+    /// Returns the number of bytes that the caller has sent while it was unidentified.
     #[must_use]
     pub fn received(&self) -> usize {
         self.received_bytes.load(Ordering::Relaxed)

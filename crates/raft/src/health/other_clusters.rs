@@ -10,7 +10,7 @@
 //!
 //! A younger cluster that was neither restored nor recovered counts as an accidental *duplicate*,
 //! unless it has logins and the older cluster has none. A duplicate refuses all calls, and each of
-//! its nodes stores that decision on disk ([`crate::store::yielded`]).
+//! its nodes stores that decision on disk ([`crate::store::older_cluster`]).
 //!
 //! A cluster never yields to a cluster without a majority, nor merely because the other cluster
 //! lists it in `--join`. A cluster with tenants doesn't yield to an empty one. Clusters that can't

@@ -250,8 +250,8 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
 
     let refused = status.writes_refused.map(Problem::WritesRefused);
 
-    // Report at most one problem for each other member. Being unreachable takes precedence over
-    // replication lag and clock skew.
+    // Report only one of three problems for each other member. The order of precedence is:
+    // unreachable, replication lag, clock skew.
     let voters = || status.members.iter().filter(|member| member.voter);
     let reachable = voters().filter(|member| member.health.silent_ms.is_none());
     let has_majority = reachable.count() * 2 > voters().count();

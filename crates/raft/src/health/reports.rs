@@ -202,8 +202,8 @@ impl HealthMonitor {
         self.space.record_reports(&disk_full_by_node, &configs);
         self.replica.progress().levels.reported.notify_one();
 
-        // The cluster's clock advances only when the leader takes a timestamp. Take one now, so
-        // that the clock also runs while there are no writes.
+        // The leader adjusts the cluster's clock only when it takes a timestamp, and the clock
+        // stops a minute after its last adjustment. So take a timestamp even without traffic.
         self.replica.leader_timestamp(now);
 
         let median = self.replica.stamps().median(&configs);

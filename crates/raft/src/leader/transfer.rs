@@ -91,8 +91,9 @@ impl LeaderTransfer {
     }
 
     /// Returns the best voter to take over the leadership, among those that respond within two
-    /// heartbeat intervals. Prefers voters with free disk space, then those that rank best by
-    /// priority and latency, then those with the smallest replication lag.
+    /// heartbeat intervals. Prefers voters with free disk space, then those that lag by at most
+    /// [`SUCCESSOR_LAG_MAX`] entries, then those that rank best by priority and latency, then those
+    /// with the smallest replication lag.
     ///
     /// A voter qualifies only if its clock is correct. If this node's disk is full, the voter must
     /// also have free space. Neither condition applies if this node is shutting down: a leader with

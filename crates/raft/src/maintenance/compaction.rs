@@ -39,11 +39,12 @@ const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// takes more than half of the available disk space. A member that needs older entries receives the
 /// base file as a snapshot.
 const RETAINED_LOG_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-/// The size that the log written since the last base file should not exceed. It is limited because
-/// a new member has to replay all entries after the base file.
+/// Target maximum for the size of the log written since the last base file. The size matters
+/// because a new member has to replay all entries after the base file.
 const REPLAYED_LOG_BYTES: u64 = 512 * 1024 * 1024;
-/// Limits how often a very large base file is rewritten. Log growth makes a new base file due only
-/// once the log has grown by at least the size of the current base file divided by this number.
+/// Limits how often a very large base file is rewritten. Unless the disk is full, log growth makes
+/// a new base file due only once the log has grown by at least the size of the current base file
+/// divided by this number.
 const REPLAYED_LOG_DIVISOR: u64 = 8;
 /// Base files below this size are written quickly, so a member doesn't wait for the [`BasePermit`].
 const PERMIT_BYTES_MIN: u64 = 16 * 1024 * 1024;

@@ -160,7 +160,8 @@ pub enum EntryContent {
 pub struct CommandInfo {
     /// The command's id, operation, tenant and size.
     pub summary: CommandSummary,
-    /// Whether the command is among those that the node is configured never to apply.
+    /// Whether the node skips the command: either an operator has listed its id, or the log already
+    /// contains a no-op in its place.
     pub is_skipped: bool,
     /// The target of the revocation as JSON, if the command is a revocation.
     pub revoked: Option<String>,

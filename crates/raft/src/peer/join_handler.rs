@@ -348,8 +348,8 @@ impl JoinHandler {
             }
         }
 
-        // The sender only has to be among the initial members, and need not be the first. Without
-        // bootstrap flags, the operator chooses which of them forms the cluster.
+        // The sender must be among the initial members. Without bootstrap flags it need not be the
+        // first, because the operator chooses which member forms the cluster.
         if !expected.is_sorted_by(|a, b| a < b) || !expected.contains(&offer.caller) {
             return Err(OfferRefused::NotListed(offer.caller.clone()));
         }

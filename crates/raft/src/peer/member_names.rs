@@ -110,8 +110,8 @@ impl MemberNames {
         self.port.as_ref().map(|port| port.certificate().names)
     }
 
-    /// Checks that this node's TLS certificate contains the name that the cluster has stored for
-    /// this node.
+    /// If TLS is required, checks that this node's certificate contains the name that the cluster
+    /// has stored for this node.
     pub(crate) fn check_own_name(&self) -> Result<(), String> {
         self.port.as_ref().map_or(Ok(()), |port| port.check_name().map_err(|why| why.to_string()))
     }

@@ -22,8 +22,8 @@ use jeton_storage::data_dir::{DataDir, YIELDED};
 use crate::host::worker;
 use crate::types::trouble::{Trouble, TroubleKind};
 
-/// Records whether this node refuses all calls because an older cluster exists at the same
-/// addresses as its own cluster.
+/// Records whether this node refuses all calls because its cluster is an accidental duplicate of an
+/// older cluster, which a member has detected at an address in `--join`.
 pub(crate) struct OlderClusterState {
     dir: Arc<DataDir>,
     older_cluster: OnceLock<ClusterId>,
@@ -63,8 +63,8 @@ impl OlderClusterState {
         self.older_cluster.get().copied()
     }
 
-    /// Records that the older cluster `older` exists at this cluster's addresses, so that this node
-    /// refuses all calls. The record is only in memory until [`Self::store`] is called.
+    /// Records that this cluster is an accidental duplicate of the cluster `older`, so that this
+    /// node refuses all calls. The record is only in memory until [`Self::store`] is called.
     pub(crate) fn yield_to(&self, older: ClusterId) {
         self.older_cluster.get_or_init(|| older);
     }
@@ -87,8 +87,8 @@ impl OlderClusterState {
         }
     }
 
-    /// Returns a problem report for operators if this node refuses all calls because it has
-    /// detected an older cluster at the same addresses.
+    /// Returns a problem report for operators if this node refuses all calls because its cluster is
+    /// an accidental duplicate of an older cluster.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         let older = self.older_cluster()?;
         let description =

@@ -55,8 +55,8 @@ struct PendingForwards {
 
 impl PendingForwards {
     /// Delivers a reply that this follower has computed itself, without waiting for the leader's
-    /// reply. Does nothing for a revocation that may only be acknowledged once all members have
-    /// applied it. The leader waits for the members, so the leader's reply is used then.
+    /// reply. Does nothing for a revocation that may only be acknowledged once the local checks of
+    /// all nodes see it. The leader waits for the members, so the leader's reply is used then.
     fn reply_early(&self, tag: u64, reply: Reply) {
         let Some(writes) = self.writes.upgrade() else { return };
         let can_reply_early = |queued: &PendingCommand| {

@@ -25,9 +25,9 @@ impl Writes {
         self.login_refusal_reason.lock().take().is_some()
     }
 
-    /// Restricts a command if an older cluster exists at this cluster's addresses. If the command
-    /// is a login, fails it and returns `None`. For any other command, returns the sink for its
-    /// reply. The sink for a logout replaces the reply with an error.
+    /// Restricts a command if a member has detected an older cluster at an address in `--join`. If
+    /// the command is a login, fails it and returns `None`. For any other command, returns the sink
+    /// for its reply. The sink for a logout replaces the reply with an error.
     pub(super) fn check_older_cluster(
         &self,
         command: &Command,

@@ -48,7 +48,7 @@ impl LocalChecks {
         self.position_to_await(|is_local| invalidation_position(operation, reply, is_local))
     }
 
-    /// Waits until no node can check a token against a state older than `position`. Call this
+    /// Waits until no node can serve a local check from a state older than `position`. Call this
     /// before reporting that there was nothing left to revoke, because an earlier revocation may
     /// not have reached all nodes yet.
     pub async fn wait_for_revocation(&self, position: Position) {
@@ -57,8 +57,8 @@ impl LocalChecks {
         }
     }
 
-    /// Returns the position that all members must apply before a revocation is acknowledged, or
-    /// `None` if no wait is needed.
+    /// Returns the position that the local checks of all nodes must see before a revocation is
+    /// acknowledged, or `None` if no wait is needed.
     ///
     /// The closure `revocation_position` must return the revocation's position if the revocation
     /// affects anything that nodes check locally. Its argument reports whether a given record kind
@@ -88,8 +88,8 @@ impl LocalChecks {
             .filter(|position| *position > *self.visible_position.borrow())
     }
 
-    /// Waits until no node can check a token against a state older than `position`. This node must
-    /// already have applied `position`.
+    /// Waits until no node can serve a local check from a state older than `position`. This node
+    /// must already have applied `position`.
     pub(crate) async fn wait(&self, position: Position) {
         advance_position(&self.awaited_position, position);
         let mut visible = self.visible_position.subscribe();
