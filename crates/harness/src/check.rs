@@ -44,8 +44,7 @@ const PRINTED_ROTATIONS_MAX: usize = 24;
 pub enum Rule {
     /// An acknowledged write is missing or has no effect.
     Lost,
-    /// A token got two different successors, or two callers were both answered as the first to
-    /// rotate it.
+    /// A token got two different successors, or two callers both got `Rotated` for that token.
     DoubleSuccessor,
     /// A login was revoked, although no revocation or token reuse justified it.
     FalseRevocation,

@@ -149,7 +149,7 @@ pub enum Target {
     Family(FamilyKey),
     /// One family, identified in the request by one of its tokens.
     Token(FamilyKey),
-    /// All families that match every given criterion.
+    /// All families and authorization codes that match every given criterion.
     Where {
         /// Only this tenant.
         tenant: TenantId,

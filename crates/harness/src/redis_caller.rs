@@ -54,7 +54,7 @@ pub(crate) struct RedisCaller<'c> {
     tenant: &'c str,
     journal: &'c RedisCommandLog,
     /// A counter that increases with each connection attempt. The counter modulo the number of
-    /// nodes is the index of the next node to try.
+    /// nodes is the index of the node for that attempt.
     connect_attempts: usize,
     connection: Option<RedisConnection>,
 }

@@ -210,8 +210,8 @@ impl<'a> Login<'a> {
             }
 
             sleep(Duration::from_millis(self.rng.random_range(0..WORK_MS_MAX))).await;
-            // The last request, and half of the other requests, save the session only after the
-            // logout has finished. Such a save must not restore an ended login.
+            // The last request, and about half of the other requests, save the session only after
+            // the logout has finished. Such a save must not restore an ended login.
             if request == REQUESTS_PER_LOGIN || self.rng.random_bool(0.5) {
                 logout_done.wait_for(|is_over| *is_over).await?;
             }

@@ -90,8 +90,8 @@ fn fit_columns(headings: &[&str], lines: &[&Vec<String>], max_width: usize) -> V
     visible
 }
 
-/// Returns a cell's style. Only cells that hold a state or a result are coloured, because other
-/// cells may contain a word such as `ACTIVE` by chance.
+/// Returns a cell's style. Only cells that hold a state or a result are styled, because other cells
+/// may contain a word such as `ACTIVE` by chance.
 fn cell_style(label: &str, cell: &str) -> Style {
     match (label, cell.to_ascii_lowercase().as_str()) {
         ("result", _) => STRONG,

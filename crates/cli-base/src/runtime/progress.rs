@@ -31,13 +31,13 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Creates a progress tracker for `parts` units of work, none of which is completed yet.
+    /// Creates a progress tracker for a job with this number of parts, none of them completed.
     pub fn new(parts: u32, deadline: Option<Instant>) -> Self {
         Self { parts, claimed: AtomicU32::new(0), done: AtomicU32::new(0), deadline }
     }
 
-    /// Returns the index of the next unit of work. Returns `None` if all units have been handed
-    /// out, or the deadline has passed.
+    /// Claims the next part of the job, and returns its index. Returns `None` if all parts are
+    /// claimed, or the deadline has passed.
     pub fn claim_next(&self) -> Option<u32> {
         if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return None;
@@ -46,7 +46,7 @@ impl Progress {
         self.claimed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()
     }
 
-    /// Records that one unit of the work has been completed.
+    /// Records that one part of the job has been completed.
     pub fn complete_part(&self) {
         self.done.fetch_add(1, Ordering::Relaxed);
     }

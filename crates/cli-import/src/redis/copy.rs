@@ -56,7 +56,7 @@ const BATCH_SIZE: usize = 200;
 /// The state of a key's copy in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CopyState {
-    /// The key has not been copied to the cluster yet.
+    /// The key has to be copied: it has no copy yet, or its expired copy must be recreated.
     Missing,
     Copied,
     /// The key's state in the cluster doesn't come from the import. Either the key existed in the

@@ -9,7 +9,8 @@ use jeton_cli_base::output::Printout;
 #[derive(Default, Clone, PartialEq, Eq)]
 pub struct CopyPassCounts {
     pub copied: u64,
-    /// The number of keys that were not copied because the tenant already had them.
+    /// The number of keys that were not written because the tenant already had them, or because
+    /// they had already ended in the cluster.
     pub existing: u64,
     /// Keys whose lifetime was extended.
     pub extended: u64,

@@ -167,8 +167,8 @@ impl RedisServer {
             "Redis at {endpoint} is loading its data: wait for that"
         );
 
-        // After losing its primary, a Redis replica still reports the link as up for 60 s. The
-        // primary sends a heartbeat every 10 s, so treat 25 s of silence as a broken link.
+        // After losing its primary, a Redis replica may report the link as up for another 60 s.
+        // The primary sends a heartbeat every 10 s, so treat 25 s of silence as a broken link.
         let is_linked = info.text("master_link_status") == "up"
             && info.number("master_last_io_seconds_ago").is_none_or(|seconds| seconds < 25);
         ensure!(

@@ -119,8 +119,8 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
         clusters.push(SizedCluster::start_and_fill(&args, *families).await?);
     }
 
-    // Measure each cluster size once per round, so that other load on the machine affects all sizes
-    // equally.
+    // Measure each number of families once per round, so that other load on the machine affects all
+    // sizes equally.
     for round in 1..=args.turns {
         for index in 0..clusters.len() {
             wait_until_idle(&clusters).await;

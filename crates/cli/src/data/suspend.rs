@@ -197,8 +197,8 @@ pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow:
     let timeout = args.connection.timeout;
     let position = tenant.require_reauthentication(&args.subject, reason, timeout).await?;
 
-    // Requiring reauthentication may not revoke logins that aren't bound to a session, so report
-    // how many of the user's logins are still active.
+    // Requiring reauthentication doesn't revoke a family that has neither a session nor a time of
+    // authentication, so report how many of the user's logins are still active.
     let count_result = tenant.count_all_matching(&Cut::of_subject(&args.subject), timeout).await;
     let remaining_note = match count_result {
         Ok(remaining) if matches_nothing(&remaining) => {

@@ -32,8 +32,8 @@ use passphrase::PassphraseArgs;
 use source::{BackupSource, STDIO_PATH};
 use tenant::RecordSelection;
 
-/// The sentence with which an operator acknowledges the risk of `--keep`. That flag stops a restore
-/// from revoking a tenant's logins.
+/// The sentence that an operator must pass to `--keep` to acknowledge the risk. That flag stops a
+/// restore from revoking a tenant's logins.
 const RISK_ACKNOWLEDGEMENT: &str =
     "I accept that what was revoked or used after this backup may come alive";
 

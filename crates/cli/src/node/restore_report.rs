@@ -44,8 +44,8 @@ impl CredentialArgs {
 }
 
 /// Returns a note that the restored cluster temporarily refuses DPoP proofs and client assertions
-/// as replays. The restored cluster can't know which JWTs the old cluster accepted after the
-/// backup, so it refuses every JWT that might have been accepted.
+/// as replays. The restored cluster can't know which proofs and assertions the old cluster accepted
+/// after the backup, so it refuses all that might have been accepted.
 pub fn refused_proofs_note(proof_lifetime: DurationMs) -> String {
     format!(
         "\nClient assertions and DPoP proofs that are issued within the next minute are refused as \

@@ -62,8 +62,8 @@ async fn tampering_with_an_audit_log_is_detected_even_after_its_node_was_killed(
         json(&format!("tenant create {name}"), &endpoints[1]).await;
     }
 
-    // Node 1 has recorded these calls in its audit log. Search and verify that log while connecting
-    // only to the endpoints of nodes 0 and 2.
+    // The second node has recorded these calls in its audit log. Search and verify that log while
+    // connecting only to the endpoints of the other two nodes.
     let other_endpoints = [endpoints[0].clone(), endpoints[2].clone()].join(",");
     let search_output =
         jeton("audit search --action CreateTenant --tenant two", &other_endpoints).await;

@@ -389,8 +389,8 @@ async fn server_and_offline_commands_reject_plaintext_files_in_an_encrypted_dire
         let output = jeton(&format!("{args} {key}"), "").await;
         let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), stderr_text(&output));
         assert!(code(&output) == 0 && text.contains("is not encrypted"), "{args}: {text}");
-        // Remove the output directory. Ignore errors, because of the commands in this loop only
-        // `recover` and `backup restore` create it.
+        // Remove the output directory. Ignore errors, because only `recover` and `backup restore`
+        // create it.
         let _ = std::fs::remove_dir_all(format!("{home}/made"));
     }
 }

@@ -38,7 +38,7 @@ const RECORD_KIND: &str = "guarded";
 /// Time between checks whether the lock is still held.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Repeatedly acquires a lock, holds it and gives it up, until the workload stops.
+/// Runs `CONTENDERS` concurrent callers that compete for the locks, until the workload stops.
 pub(crate) async fn run(workload: Arc<Workload>) {
     let contenders = (0..CONTENDERS).map(|number| contend(&workload, number));
     join_all(contenders).await;

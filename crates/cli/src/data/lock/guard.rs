@@ -53,8 +53,8 @@ fn current_exe_command() -> Result<Command> {
 }
 
 /// Returns how long the user's command may take to exit after SIGTERM if the lock's lease can't be
-/// renewed. The command must be gone before the lease expires, and by then part of the TTL may
-/// already have passed.
+/// renewed. The command must be gone before the lease expires, and part of the TTL may already have
+/// passed when SIGTERM is sent.
 pub fn shutdown_timeout(kill_after: Duration, ttl: Duration) -> Duration {
     kill_after.min(ttl / 3)
 }
@@ -254,8 +254,8 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
                     "SIGTERM" if holder_exited => Some(delays.without_holder),
                     "SIGTERM" => None,
                     "SIGUSR1" => Some(delays.without_holder),
-                    // Other signals come from the terminal, which also sends them to the user's
-                    // command, so don't forward them.
+                    // Don't forward other signals. If a signal comes from the terminal, the user's
+                    // command has received it too.
                     _ => continue,
                 };
                 terminated = true;
