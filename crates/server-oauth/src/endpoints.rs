@@ -278,9 +278,9 @@ async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> Auth
     }
 }
 
-/// Records the outcome of authenticating a client, and returns `result` unchanged. A failure is
-/// written to the audit log, and its response is delayed. A success marks the connection's caller
-/// as identified, unless the client is a public client.
+/// Records the outcome of authenticating a client, and returns `result` unchanged. An
+/// `invalid_client` error is written to the audit log, and repeated ones are delayed. A success
+/// marks the connection's caller as identified, unless the client is a public client.
 async fn record_authentication(
     incoming: UnauthenticatedRequest<'_>,
     result: AuthResult,

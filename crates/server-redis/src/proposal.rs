@@ -21,8 +21,8 @@ use crate::session_subjects::SessionSubjects;
 pub(crate) const METHOD: &str = "/redis";
 /// Timeout for one command.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay before retrying a command that could not be proposed because a new cluster has not
-/// agreed on its level yet.
+/// The delay before retrying a command that could not be proposed because the cluster's level is
+/// too low, as in a new cluster that has not agreed on its level yet.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The replies of Redis commands that ran together. `Ok(None)` means that no command ran, because a

@@ -157,8 +157,7 @@ impl EventLog {
 
 /// Logs a warning if a spent token was accepted within its grace from a device or address other
 /// than the family's. That covers replays, and adoptions, in which the caller's own successor
-/// becomes valid too. Such a reply changes no replicated state, so only the responding node logs
-/// it.
+/// becomes valid too. The warning is derived from the reply, so only the responding node logs it.
 pub(crate) fn log_replay_from_elsewhere(tenant: &TenantId, reply: &Reply) {
     let (rotated, origin_match, adopted) = match &reply.outcome {
         Ok(Done::Replayed(replay)) => (&replay.rotated, replay.origin_match, false),

@@ -130,7 +130,7 @@ impl ClientPort {
             Err(error) => {
                 warn!(%error, "a connection could not be accepted");
                 // `accept` usually fails for lack of file descriptors, so try to free one by
-                // closing an old connection.
+                // closing the oldest connection whose caller is not identified.
                 self.limit.open.evict_oldest();
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 None

@@ -109,8 +109,8 @@ impl RemoteEndpoint {
         }
     }
 
-    /// Records that the caller has authenticated. If one of the `connections_max` permits is free,
-    /// the connection takes it.
+    /// Records that the caller is identified: it has authenticated or, without access control, has
+    /// sent a request. If one of the `connections_max` permits is free, the connection takes it.
     pub fn mark_identified(&self) {
         if let Some(claim) = self.claim.as_ref().filter(|claim| !claim.probation.has_passed()) {
             claim.is_identified.store(true, Ordering::Relaxed);
@@ -145,7 +145,7 @@ struct PermitClaim {
     connections_max: usize,
     permits: Arc<Semaphore>,
     probation: Arc<Probation>,
-    /// Whether the connection's caller has authenticated.
+    /// Whether the caller has authenticated or, without access control, has sent a request.
     is_identified: AtomicBool,
     permit: Mutex<Option<OwnedSemaphorePermit>>,
 }
@@ -227,7 +227,7 @@ impl ConnectionSlot {
     }
 
     /// Returns whether this connection holds one of the `connections_max` permits. If its caller
-    /// hasn't authenticated yet, returns whether a permit is free.
+    /// isn't identified yet, returns whether a permit is free.
     pub fn is_within_limit(&self) -> bool {
         if self.claim.is_identified.load(Ordering::Relaxed) {
             // Try again to take one of the `connections_max` permits, in case another connection
@@ -244,7 +244,7 @@ impl ConnectionSlot {
     }
 
     /// Waits until one of the `connections_max` permits is free. The connection keeps the permit
-    /// only if its caller has authenticated. Returns `false` if no permit became free before
+    /// only if its caller is identified. Returns `false` if no permit became free before
     /// `deadline`.
     pub async fn wait_for_permit(&self, deadline: Instant) -> bool {
         let permit = timeout_at(deadline, Arc::clone(&self.claim.permits).acquire_owned()).await;

@@ -41,7 +41,7 @@ pub(crate) enum Followup {
     Mac(IssuedSecret),
     /// The MACs of all tokens that a transaction issues.
     Macs(Arc<TransactionParts>),
-    /// The response to a `RevokeWhere` needs the number of revoked logins. The value also allows a
+    /// The response to a `RevokeWhere` needs the number of revoked items. The value also allows a
     /// retry if the revocation was refused because too many sweeps are pending.
     Count(Arc<PendingRevokeWhere>),
 }

@@ -168,8 +168,8 @@ impl QueueState {
         Some(pending)
     }
 
-    /// Removes and returns the operations whose deadline has passed. Does nothing until the next
-    /// periodic scan for such operations is due.
+    /// Removes and returns the operations whose deadline passed more than [`DEADLINE_GRACE`] ago.
+    /// Does nothing until the next periodic scan for such operations is due.
     fn take_overdue(&mut self, now: Instant) -> Vec<PendingOperation> {
         if now < *self.next_scan_at.get_or_insert(now + OVERDUE_SCAN_INTERVAL) {
             return Vec::new();

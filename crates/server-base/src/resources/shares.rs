@@ -15,7 +15,7 @@ pub struct PerOwnerSemaphores<Owner> {
 }
 
 impl<Owner: Ord + Clone> PerOwnerSemaphores<Owner> {
-    /// Creates the semaphores, which give each owner `share_size` permits.
+    /// Allows each owner `share_size` permits. An owner's semaphore is created on first use.
     pub fn new(share_size: u32) -> Self {
         Self { share_size, by_owner: Mutex::default() }
     }

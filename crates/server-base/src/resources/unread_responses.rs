@@ -76,8 +76,8 @@ pub struct UnreadResponses {
 
 struct BufferedResponses {
     count: usize,
-    /// When the caller last received response bytes. Until it has received any, this is when the
-    /// first response became ready.
+    /// When the caller last received response bytes. It is also reset when a response becomes ready
+    /// while no other response is unread, so that idle time doesn't count as a stall.
     last_read_at: Instant,
 }
 

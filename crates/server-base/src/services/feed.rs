@@ -141,8 +141,8 @@ impl Feed {
     }
 
     /// Returns the feed entries after the position `after`, or the reason why there are none.
-    /// `cursor_time` is the cluster's time at `after`. First refreshes the shared cache of entries
-    /// if it doesn't reach `min_position` yet.
+    /// `cursor_time` is the cluster's time at `after`. First refreshes the shared cache if the feed
+    /// has new entries, or if the cache doesn't reach `min_position` yet.
     pub fn next(
         &self,
         node: &Node,

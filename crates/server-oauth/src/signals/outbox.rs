@@ -43,10 +43,10 @@ const SKIPPED_ENTRIES_MAX: usize = 512;
 /// The time that a receiver gets to fetch the events that are still available, after it was
 /// notified that it has missed older events. If it takes longer, it gets that notice again.
 const GAP_CATCH_UP_WINDOW: DurationMs = DurationMs::from_secs(60 * 60);
-/// How long an event that the receiver refuses is retried: two hours less than the revocation feed
-/// retains it. Retries are at most an hour apart, so the event is given up before it leaves the
-/// feed. If it left the feed while still pending, the receiver would count as having missed events,
-/// and would be asked to revoke all older sessions.
+/// How long a refused event is retried if the receiver accepts later events: two hours less than
+/// the revocation feed retains it. Retries are at most an hour apart, so the event is given up
+/// before it leaves the feed. If it left the feed while still pending, the receiver would count as
+/// having missed events, and would be asked to revoke all older sessions.
 const REFUSED_RETRY_WINDOW: DurationMs = DurationMs(FEED_RETENTION.0 - 2 * 60 * 60 * 1_000);
 
 /// An event that a stream has yet to receive.
@@ -133,8 +133,8 @@ pub(crate) struct Outbox {
     scanned_to: ReadProgress,
     /// The number of feed entries scanned.
     entries_read: usize,
-    /// The number of revocation feed entries that were scanned before the first undelivered event
-    /// was found.
+    /// The number of revocation feed entries that were read in scans that began while no
+    /// undelivered event had been found.
     skipped_entries: usize,
     /// Whether events have expired from the revocation feed before they were delivered to this
     /// stream.

@@ -116,8 +116,9 @@ pub(crate) struct WatchedKeys {
 
 impl WatchedKeys {
     /// Returns the conditions that detect the creation of watched keys that didn't exist at
-    /// `WATCH`. Every command between `WATCH` and `MULTI` must check them. Otherwise such a key
-    /// could be created, read by this client, and deleted again, and `EXEC` would not notice.
+    /// `WATCH`. Key commands and scripts between `WATCH` and `MULTI` must check them. Otherwise
+    /// such a key could be created, read by this client, and deleted again, and `EXEC` would not
+    /// notice.
     pub(crate) fn absent_key_guards(&self, db: u8) -> Vec<RedisKeyGuard> {
         let keys =
             self.keys.iter().filter(|(key_db, guard)| *key_db == db && guard.changed.is_none());

@@ -76,7 +76,8 @@ struct BatchState {
     written_bytes: usize,
     /// The total size of the replies to the write commands in `steps`, in bytes.
     reply_bytes: usize,
-    /// Whether the batch has reached a limit on its work or on the size of its log entry.
+    /// Whether the batch has reached a limit on its work, on the size of its commands' replies, or
+    /// on the size of its log entry.
     is_full: bool,
     read_only: bool,
     /// The result of the current script's first `TIME` call, in microseconds. Later calls return

@@ -19,8 +19,9 @@ use tokio::time::{Instant, sleep_until};
 const SCRIPT_THREADS_MAX: usize = 4;
 /// Maximum threads per tenant.
 const THREADS_PER_TENANT_MAX: usize = 2;
-/// Over time, a tenant's scripts may use `1 / CPU_SHARE_DIVISOR` of one core. Each second of CPU
-/// time adds this many seconds to the tenant's "debt", and each second of real time repays one.
+/// Over time, a tenant's slow scripts may use `1 / CPU_SHARE_DIVISOR` of one core. Each second of
+/// charged CPU time adds this many seconds to the tenant's "debt", and each second of real time
+/// repays one.
 const CPU_SHARE_DIVISOR: u32 = 3;
 /// A tenant's scripts are delayed once its CPU debt exceeds this value. The debt grows
 /// [`CPU_SHARE_DIVISOR`] times as fast as the CPU time used, so a tenant can use one second of CPU

@@ -224,8 +224,8 @@ async fn reference_token_is_inactive_if_its_record_has_no_valid_claims() {
         assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &format!("token={text}")).await);
     }
 
-    // The node looks up reference tokens only for clients that may introspect, which `ops` may not.
-    // So a revocation request by `ops` doesn't find the reference token, and leaves it active.
+    // The node looks up reference tokens only for clients that have an `access_token_kind`, and
+    // `ops` has none. So a revocation request by `ops` leaves the reference token active.
     store_access_token(&rig, 40, FIRST_TOKEN, alice_claims().to_string().as_bytes()).await;
     assert_revocation_ok(&post(&rig, REVOKE, OPS_AUTH, &format!("token={FIRST_TOKEN}")).await);
     let form = format!("token={FIRST_TOKEN}");

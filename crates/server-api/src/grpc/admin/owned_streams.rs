@@ -89,8 +89,8 @@ async fn release_matching<Q: UnaryRequest>(
     }
 }
 
-/// Clears the owner of a Shared Signals stream. Also disables the stream if it may deliver events
-/// only while its owner has access.
+/// Clears the owner of a Shared Signals stream. Also disables the stream if the owner, rather than
+/// an operator, created it or changed its push URL.
 async fn release_stream<Q: UnaryRequest>(
     call: &Call<Q>,
     ((tenant, id), StoredStream { stream, version }): NamedStream,

@@ -118,8 +118,8 @@ fn horizon_for(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> Result<Option<U
 }
 
 /// Checks access tokens against the recorded revocations. `horizon` is the earliest issue time that
-/// a token of this cluster can have. Older tokens are denied too, because the cluster can't know
-/// whether they were revoked.
+/// a token of this cluster can have. An older token with a position claim (`jpos`) is denied too,
+/// because the cluster can't know whether it was revoked.
 fn check_tokens(
     rows: &RowReader<'_>,
     tables: &dyn ReadTables,

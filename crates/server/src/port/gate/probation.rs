@@ -76,9 +76,9 @@ pub(super) async fn handle(
         port::refuse(&request, failures::no_connection_left())
     };
 
-    // A successful response also marks the caller as identified, because the body of a streaming
-    // request may never end. The HTTP status alone doesn't show success: a gRPC refusal has status
-    // 200, and `grpc-status` in its headers.
+    // Without access control, a successful response also marks the caller as identified, because
+    // the body of a streaming request may never end. The HTTP status alone doesn't show success: a
+    // gRPC refusal has status 200, and `grpc-status` in its headers.
     let is_refused = response.headers().contains_key(Status::GRPC_STATUS);
     if is_open_to_all && response.status().is_success() && !is_refused {
         slot.remote.mark_identified();
