@@ -29,8 +29,9 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Closes all connections, so that pending calls fail. First waits for any token refresh that a
-   * vault, a guard or `refreshOnce` has started, because the new tokens would otherwise be lost.
+   * Closes all connections, so that pending calls fail. The method returns at once, but the
+   * connections stay open for any token refresh that a vault, a guard or `refreshOnce` has started,
+   * because the new tokens would otherwise be lost.
    */
   close(): void {
     void this[Symbol.asyncDispose]();

@@ -75,7 +75,7 @@ export class Tenant {
    *
    * - the refusals `TENANT_UNKNOWN`, `NAME_REUSED` and `STALE_REQUEST`, which are not the user's fault;
    * - a filter or root that is explicitly set to `null` or `undefined`;
-   * - a single flight whose secret has less than 16 bytes.
+   * - a `singleFlight` secret that is shorter than 16 bytes.
    */
   strict(): Tenant {
     return (this.#strict ??= new Tenant(this.#scope.caller, this.#keeper, this.name, true));

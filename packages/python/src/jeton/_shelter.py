@@ -100,7 +100,7 @@ def defer_sigterm() -> None:
 def _terminate(number: int, _: object) -> None:
     """Handles SIGTERM: terminates the process once no `Shelter` is running any work.
 
-    A second SIGTERM terminates the process immediately.
+    Waits for at most `SHUTDOWN_TIMEOUT`. A second SIGTERM terminates the process immediately.
     """
     global _is_terminating
     if _unfinished and not _is_terminating:

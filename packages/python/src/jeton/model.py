@@ -538,7 +538,7 @@ class Cutoff:
     position: int
     """The revocation's log position, which you can pass to `get_revocation`.
 
-    The revocation applies to all matching logins that began before this position.
+    The revocation applies to everything that matches its criteria and began before this position.
     """
     matched: Matched | None
     """How many items the revocation matched.
@@ -608,10 +608,13 @@ class Claims:
     """The claims of an access token that are checked for revocation.
 
     Pass all claims that the token has, because an omitted claim matches no revocation. With
-    `position`, the check knows exactly whether the token was issued before a revocation. Without
-    `position`, it compares `issued_at` with the revocation's time, and may also deny a token that
-    was issued shortly afterwards. `family` and `position` may be strings, as in the token. Raises
-    `InvalidRequest` for a malformed claim.
+    `position`, a check knows exactly whether the token was issued before a revocation. Without
+    `position`, a view compares `issued_at` with the revocation's time, and may also deny a token
+    that was issued shortly afterwards. A check by the cluster is also exact with `family` instead
+    of `position`.
+
+    `family` and `position` may be strings, as in the token. Raises `InvalidRequest` for a malformed
+    claim.
     """
 
     subject: str = ""

@@ -84,7 +84,7 @@ _OWNED_ENTRY_LIFETIME = 400 * 86_400.0
 _UPSTREAM_DELAY_MAX = 3_600.0
 """The assumed maximum delay of an upstream response, in seconds."""
 _TRANSIENT_REFUSALS = RefusalCode.SUSPENDED, RefusalCode.LIMIT_REACHED, RefusalCode.STALE_REQUEST
-"""Temporary refusals of a write. The vault keeps the refreshed tokens in memory, and retries.
+"""Temporary refusals, after which the vault keeps refreshed tokens in memory to save later.
 
 Dropping the refreshed tokens would leave only the stored refresh token, which is already spent.
 """
@@ -294,7 +294,7 @@ class Vault:
             )
             await self._write_marker(_time_left(deadline))
         finally:
-            # The entry has been written, so ignore a timeout while releasing the lock.
+            # Ignore a timeout while releasing the lock, so that it cannot fail a successful write.
             with suppress(DeadlineExceeded):
                 shelter = self._tenant._core.state.shelter
                 await shelter.run(partial(give_back, lease), _time_left(deadline))

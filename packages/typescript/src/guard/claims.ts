@@ -34,7 +34,7 @@ export function accessOf(claims: Claims, options: GuardOptions): AccessClaims {
 
   // A token without a log position (`jpos`) is compared with revocations by its issue time. A token
   // with an issue time in the future would look newer than a revocation that should apply to it.
-  // For such a token, tolerate only the default clock skew, and ignore `clockToleranceMs`.
+  // So without `jpos`, tolerate only the default clock skew, and ignore `clockToleranceMs`.
   const aheadMs = position === undefined ? SKEW_MS : Math.max(SKEW_MS, clockToleranceMs ?? 0);
   if (issuedMs < 0 || issuedMs > Date.now() + aheadMs) {
     throw new Error("the claim iat is not a time in the past");

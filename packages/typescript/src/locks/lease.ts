@@ -10,9 +10,9 @@
  *
  * The holder counts from the moment when it *sent* the granted request, by its own monotonic clock,
  * and subtracts ε = 2 % for its clock, and as much for the leader's. The cluster starts counting
- * later, so the lease expires for the holder first. After a pause or suspension, a process finds
- * that its deadline has passed: check {@link Lease.isHeld} just before each critical step, and send
- * the fence with each request to the protected resource.
+ * later, and counts no faster, so the lease expires for the holder first. After a pause or
+ * suspension, a process finds that its deadline has passed: check {@link Lease.isHeld} just before
+ * each critical step, and send the fence with each request to the protected resource.
  */
 
 import { now, sleep, within } from "../clock.js";

@@ -1,6 +1,6 @@
 /**
  * Revocations and suspensions. Each takes effect atomically at its log position, regardless of how
- * many logins it matches.
+ * many objects it matches.
  */
 
 import { blankFields, isEmpty, UNIX_MS_MIN, validated } from "../arguments.js";

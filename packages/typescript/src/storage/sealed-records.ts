@@ -3,8 +3,9 @@
  * that the cluster never sees.
  *
  * During a secret rotation, a value is stored under either the new or the old secret. Each write
- * encrypts the value with the first secret in the writing process's list. Index keys are hashed
- * with every secret, so a single read by index key finds the value.
+ * encrypts the value with the first secret in the writing process's list, and deletes the copies
+ * under the other secrets. Index keys are hashed with every secret, so a single read by index key
+ * finds the value.
  */
 
 import { JetonError } from "../error.js";

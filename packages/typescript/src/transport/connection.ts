@@ -40,7 +40,7 @@ export class StreamEnd extends Error {
 
 /** The normal end of a stream, with status OK. */
 const DONE = new StreamEnd("the node ended the stream");
-/** The result of a stream that the client ended because its timeout had passed. */
+/** The error of a call whose caller stopped waiting before the stream ended. */
 export const TIMED_OUT = new StreamEnd("no answer in time");
 
 /** A decoder for one protobuf message type. The generated code implements this interface. */

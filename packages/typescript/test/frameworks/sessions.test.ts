@@ -665,8 +665,8 @@ class FakePreviousStore {
 }
 
 /**
- * The operations with which a test request loads and saves a session in the store being
- * migrated from.
+ * Loads and saves a session through a Jeton adapter. The session is initially in the previous
+ * store.
  */
 interface MigrationActions {
   readonly load: () => Promise<unknown>;

@@ -1,11 +1,12 @@
 """The retry policy: which failures are retried, with what backoff, and the final error.
 
-* A request that was never sent, or is reported as `not_executed`, had no effect. * Broken
-connections, timeouts, overload, `UNAVAILABLE` and `CANCELLED` are retried with the same request ID.
-The outcome of such an attempt is unknown, unless the request was never sent or is reported as
-`not_executed`. * A call that exceeds a family's rate limit for rotations is retried only if an
-earlier attempt had an unknown outcome. * Other failures are final. `INTERNAL` makes the outcome
-unknown.
+* A request that was never sent, or is reported as `not_executed`, had no effect.
+* Broken connections, timeouts, overload, `UNAVAILABLE` and `CANCELLED` are retried with the same
+  request ID. The outcome of such an attempt is unknown, unless the request was never sent or is
+  reported as `not_executed`.
+* A call that exceeds a family's rate limit for rotations is retried only if an earlier attempt had
+  an unknown outcome.
+* Other failures are final. `INTERNAL` makes the outcome unknown.
 
 Once an attempt's outcome is unknown, later failed attempts cannot change that. Only a response
 shows whether the operation took effect.
