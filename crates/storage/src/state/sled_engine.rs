@@ -137,7 +137,8 @@ impl State {
             }
             Ok(None) => {}
             Err(error) => {
-                report.findings.push(Finding::RowsDamaged { reason: format!("sled: {error}") });
+                let reason = format!("sled: {}: {error}", dir.display());
+                report.findings.push(Finding::RowsDamaged { reason });
                 report.rebuilt = true;
             }
         }
