@@ -408,6 +408,11 @@ fn with_unique_key_names_any_logout_blocks_saving_the_session_for_an_hour() {
             assert_eq!(app.run("SET s @alice").late, 1, "{logout}");
             assert_eq!(app.run("SET s {} ; SET s3 @alice").late, 0, "{logout}");
             app.advance_and_sweep(DurationMs(limits::KEY_LOGGED_OUT.0 / 2));
+            if logout.contains("@bob") {
+                // The name is free again, but the tombstone still records the switch of users.
+                assert_eq!(app.run("SET s @alice").late, 0, "{logout}");
+                app.advance_and_sweep(limits::KEY_ENDED_UNIQUE);
+            }
             assert_eq!(app.rows("redis_ended"), [], "{logout}");
         }
     }
@@ -461,8 +466,8 @@ fn a_user_who_is_revoked_while_impersonating_others_cannot_switch_back() {
         assert_eq!(app.run("SET s @alice").late, 1);
         assert_eq!(app.owner("s"), "user11");
 
-        app.run(r#"MSET s {"id":"user0"} new @alice"#);
-        assert_eq!([app.owner("s"), app.owner("new")], ["user0", "alice"]);
+        app.run(r#"MSET s {"id":"user0"} s2 @alice"#);
+        assert_eq!([app.owner("s"), app.owner("s2")], ["user0", "alice"]);
     }
 }
 

@@ -743,6 +743,7 @@ const TESTED_ELSEWHERE: &[&str] = &[
 /// Limits on internal work, time or space, which never cause a refusal.
 const INTERNAL_LIMITS: &[&str] = &[
     "RING_LEN",
+    "KEY_SHORT_NAME_BYTES",
     "SWEEP_ROWS_MAX",
     "ROW_BYTES_MAX",
     "ANCESTORS_RECLAIMED",
