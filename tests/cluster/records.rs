@@ -33,8 +33,8 @@ fn valid_consumption(code: &str) -> Consumption {
     Consumption::new(CODE, digest(code)).precondition("client", CLIENT)
 }
 
-/// Consumes one code from `callers` concurrent callers, and kills the leader meanwhile if `kill` is
-/// set. Returns the request ids of the callers that succeeded.
+/// Consumes one code from `callers` concurrent callers, and kills the leader meanwhile if
+/// `kills_leader` is set. Returns the request ids of the callers that succeeded.
 async fn consume_concurrently(
     world: &mut TestWorld,
     code: &str,

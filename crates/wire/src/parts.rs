@@ -41,10 +41,10 @@ pub(crate) fn is_within_limit(package: &str, name: &str, request: &[u8]) -> bool
 }
 
 /// Counts the list and map entries of an encoded message, and subtracts each entry's weight from
-/// the allowance in `remaining`.
+/// the allowance in `remaining_entries`.
 ///
 /// Returns `None` if the message is malformed or the allowance is exceeded. To distinguish the two
-/// cases, `remaining` is set to `None` only if the allowance is exceeded.
+/// cases, `remaining_entries` is set to `None` only if the allowance is exceeded.
 fn count_parts(
     message_index: usize,
     mut bytes: &[u8],

@@ -39,8 +39,8 @@ struct PhaseSchedule<'a> {
 }
 
 impl PhaseSchedule<'_> {
-    /// Returns whether the test should run another phase. If `round` has no phases left and the
-    /// test continues, plans the next round of phases.
+    /// Returns whether the test should run another phase. If `remaining_phases` has no phases left
+    /// and the test continues, plans the next round of phases.
     fn has_next(&mut self) -> bool {
         let is_single_round = self.options.duration.is_zero();
         if self.round.is_empty() && !(is_single_round && self.rounds > 0) {

@@ -65,8 +65,8 @@ async fn status(callers: &Callers, node: usize) -> Result<ClusterStatus> {
     Ok(callers.clients[node - 1].admin().status(CALL_TIMEOUT).await?)
 }
 
-/// Waits until a node other than `isolated` leads in a term after `term`. Returns that node and its
-/// status.
+/// Waits until a node other than `isolated_node` leads in a term after `term`. Returns that node
+/// and its status.
 async fn wait_for_leader_after(
     callers: &Callers,
     isolated: usize,
