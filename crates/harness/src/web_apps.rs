@@ -65,8 +65,8 @@ impl WebApp<'_> {
         let user = format!("visitor-{run_id}");
         let journal = RedisCommandLog::default();
 
-        // A second user, `neighbour`, gets the same kinds of logins as `user`. The neighbour is
-        // never logged out, so all of the neighbour's logins must stay active.
+        // A second user, `other_user`, gets the same kinds of logins as `user`. That user is never
+        // logged out, so all of the neighbour's logins must stay active.
         let neighbour = format!("{user}-neighbour");
         let mut kinds = vec![LoginKind::WebSession, LoginKind::WebSession, LoginKind::Family];
         kinds.extend(self.redis_nodes.map(|_| LoginKind::RedisSession));

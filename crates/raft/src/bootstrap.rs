@@ -190,8 +190,8 @@ pub async fn bootstrap_node(
 
     let first_members = first_members(&progress.flags, &join_handler.member().peer_addr)?;
     let uses_discovery = progress.flags.uses_discovery();
-    // With DNS discovery, the initial members are not known yet. So set `expect` to 0, which makes
-    // the node wait in the same way as it waits for `cluster init`.
+    // With DNS discovery, the initial members are not known yet. So set `expected_member_count` to
+    // 0, which makes the node wait in the same way as it waits for `cluster init`.
     let expect = if uses_discovery { 0 } else { progress.flags.expect };
     join_handler.set_expected_members(expect, first_members.clone());
 

@@ -370,8 +370,8 @@ impl Node {
     pub fn times(&self, position: Position) -> Option<EntryTimes> {
         let progress = self.inner.parts.replica.progress();
         let base = progress.base.load(Ordering::Acquire);
-        // The high bits of a position are the entry's log index plus `base`, a fixed offset of this
-        // cluster. Subtract the offset to get the log index.
+        // The high bits of a position are the entry's log index plus `position_base`, a fixed
+        // offset of this cluster. Subtract the offset to get the log index.
         let index = (position.0 >> Position::PLACE_BITS).checked_sub(base)?;
         progress.timeline.as_ref()?.get(index)
     }

@@ -68,7 +68,7 @@ fn next_due(replica: &Replica, tenant_cursor: &mut Option<TenantId>) -> Result<D
     Ok(due)
 }
 
-/// Proposes one step of the revocation sweep that `due` identifies. If no sweep is due or the
+/// Proposes one step of the revocation sweep that `due_sweep` identifies. If no sweep is due or the
 /// proposal fails, returns `Done` with the delay after which the caller should look for work again.
 async fn sweep_step(
     replica: &Replica,

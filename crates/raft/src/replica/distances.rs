@@ -51,7 +51,7 @@ pub(crate) struct PipelineWindow {
     /// The maximum number of requests in flight. For remote members, it is high enough to send one
     /// request per `interval` until the first response arrives.
     pub(crate) capacity: usize,
-    /// The minimum time between two requests once `unpaced` requests are in flight.
+    /// The minimum time between two requests once `unpaced_requests_max` requests are in flight.
     pub(crate) interval: Duration,
 }
 

@@ -121,7 +121,7 @@ impl Replica {
         }
 
         // Read the end of the log before the applied index. An entry is in the log before it is
-        // committed, so `last` covers everything that was committed before this call.
+        // committed, so `last_index` covers everything that was committed before this call.
         let last = self.log.state().last?;
         let index = self.applied_index();
         let membership = Arc::clone(&self.progress.membership.lock());

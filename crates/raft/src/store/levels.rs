@@ -26,7 +26,7 @@ impl Default for Levels {
 }
 
 impl Levels {
-    /// Creates the level tracker of a node whose release supports levels up to `known`.
+    /// Creates the level tracker of a node whose release supports levels up to the given level.
     pub(crate) fn new(known: Level) -> Self {
         Self {
             known,

@@ -204,7 +204,8 @@ struct Queue {
     lanes: Lanes,
     /// For each pending rotation, the group of duplicates that wait for its result.
     groups: HashMap<RotationKey, Vec<PendingCommand>>,
-    /// Total number of duplicate rotations in `groups`. `grouped_bytes` is their total size.
+    /// Total number of duplicate rotations in `duplicate_rotations`. `grouped_bytes` is their total
+    /// size.
     grouped_count: usize,
     grouped_bytes: usize,
     /// No waiting command has an earlier deadline than this. Until this time, the queue need not be

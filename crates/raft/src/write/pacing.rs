@@ -224,7 +224,7 @@ impl Pacer {
     }
 
     /// Counts a command's estimated work against its tenant's rate limit, just before the command
-    /// is proposed. [`Self::settle`] later replaces the estimate with the actual work.
+    /// is proposed. [`Self::charge_actual_work`] later replaces the estimate with the actual work.
     pub(crate) fn prepay(&mut self, pending: &mut PendingCommand, now: Instant) {
         pending.prepaid_work = self.estimate(pending).unwrap_or_default();
         if let Some(debt) = self.debt_mut(&pending.command, now) {
