@@ -105,8 +105,8 @@ impl OperatorKeys {
 pub type SeedSource<'d> = &'d dyn Fn() -> io::Result<[u8; 32]>;
 
 /// Returns the disk through which the log and the state must access `dir`. If the configured keys
-/// in `operator` differ from the directory's current encryption, this also starts to encrypt the
-/// directory, to rotate its keys, or to decrypt it.
+/// in `operator_keys` differ from the directory's current encryption, this also starts to encrypt
+/// the directory, to rotate its keys, or to decrypt it.
 ///
 /// # Errors
 /// Returns an [`EncryptionError`] whose message describes the remedy.

@@ -212,7 +212,7 @@ struct Inner {
     gate: Gate,
     sled: Mutex<SledEngine>,
     /// This lock is held while a base file is built or installed. Always acquire it before
-    /// `durable`.
+    /// `durable_marker`.
     building: Mutex<()>,
     /// Set while a base from another node is being installed. It aborts a running base build, whose
     /// result would be obsolete.
@@ -226,7 +226,8 @@ struct Inner {
     /// The log index and digest of the state on disk. A checkpoint or an install holds this lock
     /// for its whole duration.
     durable: Mutex<Option<Marker>>,
-    /// A copy of the log index in `durable`, which can be read without waiting for a checkpoint.
+    /// A copy of the log index in `durable_marker`, which can be read without waiting for a
+    /// checkpoint.
     checkpointed: AtomicU64,
     /// Bytes that other writers must leave free on the disk for the next base.
     reserved_disk_bytes: Arc<AtomicU64>,

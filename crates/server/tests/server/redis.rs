@@ -49,7 +49,7 @@ impl Redis {
     }
 
     async fn read_reply(&mut self) -> String {
-        // `remaining` counts the unread elements of each open array.
+        // `unread_element_counts` counts the unread elements of each open array.
         let mut rendered = String::new();
         let mut remaining = vec![1_usize];
         loop {

@@ -1,9 +1,9 @@
 //! Caches the newest log entries in memory, up to a size limit. Entries that are not durable yet
 //! are always kept, even beyond the limit.
 //!
-//! The cache holds every entry from `first` to the end of the log, so earlier entries are synced
-//! and on disk. Each entry carries its write's sequence number (its *ticket*), which shows whether
-//! the entry is synced.
+//! The cache holds every entry from `first_index` to the end of the log, so earlier entries are
+//! synced and on disk. Each entry carries its write's sequence number (its *ticket*), which shows
+//! whether the entry is synced.
 
 use std::collections::VecDeque;
 
@@ -73,7 +73,7 @@ impl Cache {
         self.entries.get(offset).map(|(ticket, _)| *ticket)
     }
 
-    /// Iterates over the entries starting at index `from`, which must not be below `first`.
+    /// Iterates over the entries starting at index `from`, which must not be below `first_index`.
     pub fn from(&self, from: u64) -> impl Iterator<Item = &Bytes> {
         let skip = (from - self.first) as usize;
         self.entries.range(skip.min(self.entries.len())..).map(|(_, entry)| entry)

@@ -59,8 +59,8 @@ impl BackupReader {
     }
 }
 
-/// Writes the rows of the base file `base`, filtered by `filter`, to a backup at `path`. `header`
-/// builds the backup's header from the base's metadata and the row count.
+/// Writes the rows of the base file `base`, filtered by `filter`, to a backup at `path`.
+/// `build_header` builds the backup's header from the base's metadata and the row count.
 ///
 /// Returns the open file and its length. The file is already unlinked, so its space is freed when
 /// the last handle is dropped.

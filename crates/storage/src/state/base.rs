@@ -97,8 +97,9 @@ pub(super) fn read_info(disk: &dyn Disk, path: &Path) -> Result<BaseInfo, StateE
     Ok(BaseInfo::from_reader(&Reader::open(disk, path, Kind::Base)?))
 }
 
-/// Writes a new base file for the state at `marker`, by merging the base `older` with `changes`.
-/// Calls `should_continue` before each frame, and returns `None` if that aborts the build.
+/// Writes a new base file for the state at `marker`, by merging the base `previous_base` with
+/// `changes`. Calls `should_continue` before each frame, and returns `None` if that aborts the
+/// build.
 pub(super) fn write(
     disk: &dyn Disk,
     dir: &Path,

@@ -245,7 +245,7 @@ impl State {
     /// Returns `false` if there is no checkpoint, or if an install has aborted the build.
     fn build(&self) -> Result<bool, StateError> {
         self.ensure_free_space()?;
-        // Hold `durable`, so that no checkpoint completes while these values are read.
+        // Hold `durable_marker`, so that no checkpoint completes while these values are read.
         let (marker, checkpointed, rows) = {
             let durable = self.inner.durable.lock();
             let Some(marker) = durable.clone() else { return Ok(false) };

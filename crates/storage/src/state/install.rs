@@ -81,7 +81,8 @@ impl State {
         file: &Path,
         load: impl FnOnce() -> Result<LoadedBase, StateError>,
     ) -> Result<Marker, StateError> {
-        // The `installing` flag makes a running build of a base file stop and release its lock.
+        // The `is_installing_base` flag makes a running build of a base file stop and release its
+        // lock.
         self.inner.installing.store(true, Ordering::Release);
         let _building = self.inner.building.lock();
         self.inner.installing.store(false, Ordering::Release);

@@ -41,7 +41,8 @@ pub(super) struct FrozenOverlay {
 /// atomically.
 pub(super) struct Layers {
     rows: Arc<Rows>,
-    /// The database of the sled engine, if it serves reads. It has all writes up to `checkpointed`.
+    /// The database of the sled engine, if it serves reads. It has all writes up to
+    /// `last_checkpointed_write`.
     sled: Option<Arc<Database>>,
     /// Recent writes that are in the log, but not in any redo file yet.
     active: Overlay,

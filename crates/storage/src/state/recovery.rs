@@ -281,7 +281,7 @@ impl Recovery<'_> {
         }
 
         // Remove all index files, except the one that was used to open the base file. An index file
-        // was used if and only if `sums` is `None`.
+        // was used if and only if `count_and_digest` is `None`.
         let used_index_file = opened_base.filter(|_| loaded.sums.is_none());
         for index in
             self.state_files.indexes.iter().filter(|index| Some(**index) != used_index_file)

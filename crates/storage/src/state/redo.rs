@@ -32,7 +32,7 @@ pub(super) fn estimate_bytes(frozen: &FrozenOverlay) -> u64 {
     (frozen.overlay.row_bytes() + frozen.marker.opaque.len() + OVERHEAD_BYTES) as u64
 }
 
-/// Writes a frozen overlay to a redo file, and fsyncs it. `previous` is the log index of the
+/// Writes a frozen overlay to a redo file, and fsyncs it. `previous_index` is the log index of the
 /// previous checkpoint. Returns the file's size in bytes.
 pub(super) fn write(
     disk: &dyn Disk,

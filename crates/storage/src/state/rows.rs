@@ -99,8 +99,8 @@ impl Inner {
     /// Chooses the next cached frame to evict, and marks it as unloaded. Prefers frames that were
     /// not used recently. The caller must still remove that frame's rows from the in-memory table.
     fn unload_next(&mut self) -> Option<Slot> {
-        // Give recently used frames a second chance: clear their `used` flag, and move them to the
-        // back of the eviction queue.
+        // Give recently used frames a second chance: clear their `was_recently_read` flag, and move
+        // them to the back of the eviction queue.
         let is_used =
             |frame_index: &&Slot| self.table.take_used_flag(self.base.span(**frame_index));
         let skipped =
@@ -156,7 +156,8 @@ impl Rows {
         RwLockReadGuard::map(self.0.read(), |inner| &inner.table)
     }
 
-    /// Changes the memory limit. The next [`Rows::reserve`] unloads frames that no longer fit.
+    /// Changes the memory limit. The next [`Rows::reserve_memory`] unloads frames that no longer
+    /// fit.
     pub(super) fn set_memory(&self, bytes: usize) {
         self.0.write().memory_bytes = bytes;
     }

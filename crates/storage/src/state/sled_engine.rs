@@ -16,7 +16,7 @@
 //! | remove the seal, fsync, open sled | no seal, or a complete one | verifies a sealed one |
 //! | remove the database | some files, but no seal | removes them |
 //!
-//! Lock order: `building`, `durable`, `sled`, `layers`.
+//! Lock order: `base_build_lock`, `durable_marker`, `sled`, `layers`.
 
 mod database;
 mod reads;

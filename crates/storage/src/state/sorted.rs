@@ -127,8 +127,8 @@ impl SortedTable {
         rows.take_while(move |row| row.is_before(span.1))
     }
 
-    /// Returns whether a leaf page in the key range `span` was read recently, and clears the `used`
-    /// flags of the pages that it checks.
+    /// Returns whether a leaf page in the key range `span` was read recently, and clears the
+    /// `was_recently_read` flags of the pages that it checks.
     pub(super) fn take_used_flag(&self, span: Span<'_>) -> bool {
         let is_used = |index: &Slot| self.parts[*index].used.swap(false, Ordering::Relaxed);
         self.overlapping_parts(span).take(TRIM_STEP_LIMITS.0).filter(is_used).count() > 0
