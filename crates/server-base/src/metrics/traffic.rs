@@ -127,7 +127,7 @@ fn percentile(cumulative_counts: &[u64], quantile: f64) -> u32 {
     let Some(total) = cumulative_counts.last().filter(|total| **total > 0) else { return 0 };
     let rank = *total as f64 * quantile;
 
-    // `lower` and `upper` are pairs of a bucket's bound and its cumulative count.
+    // `lower_bucket` and `upper_bucket` are pairs of a bucket's bound and its cumulative count.
     let mut lower = (0.0, 0.0);
     for ((bound, _), calls) in
         DurationHistogram::default().cumulative_counts().zip(cumulative_counts)

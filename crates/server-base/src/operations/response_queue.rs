@@ -143,8 +143,8 @@ impl QueueState {
         self.weight + self.replies.len() + self.done.len() + self.delayed.len()
     }
 
-    /// Moves each delayed result whose delay has elapsed to `done`, the list of results that are
-    /// ready to be sent.
+    /// Moves each delayed result whose delay has elapsed to `finished_results`, the list of results
+    /// that are ready to be sent.
     fn release_due(&mut self, now: Instant) {
         while let Some((_, result)) = self.delayed.pop_front_if(|(due, _)| *due <= now) {
             self.done.push(result);
@@ -315,7 +315,7 @@ impl ResponseQueue {
     }
 
     /// Queues the response to an operation that was never registered as pending with
-    /// [`Self::open`].
+    /// [`Self::register_operation`].
     pub(crate) fn respond(&self, tag: u64, result: Result<Response, Failure>) {
         self.inner.lock().done.push(operation_result(tag, result));
         self.ready.notify_one();

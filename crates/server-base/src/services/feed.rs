@@ -114,8 +114,8 @@ impl Feeds {
         }
     }
 
-    /// Wakes the watchers of the tenants that [`Self::touch`] has recorded. Call this once readers
-    /// can see the new feed entries.
+    /// Wakes the watchers of the tenants that [`Self::mark_tenant_changed`] has recorded. Call this
+    /// once readers can see the new feed entries.
     pub(crate) fn wake_touched(&self) {
         let touched = std::mem::take(&mut *self.touched.lock());
         touched.iter().for_each(|tenant| self.wake(tenant));

@@ -89,8 +89,8 @@ pub(crate) fn generate_key(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, S
     Ok(Zeroizing::new(generated.map_err(generation_error)?.as_ref().to_vec()))
 }
 
-/// Parses a PEM private key in any common format, and returns it in the stored form. `requested`
-/// selects the signing algorithm; by default it follows from the key.
+/// Parses a PEM private key in any common format, and returns it in the stored form.
+/// `requested_algorithm` selects the signing algorithm; by default it follows from the key.
 pub(crate) fn from_pem(
     text: &str,
     requested: Option<Algorithm>,
@@ -179,8 +179,8 @@ fn pkcs8_to_stored_form(
     }
 }
 
-/// Checks the size of a PKCS #1 RSA key, and converts it to the stored form. `declared` is the
-/// algorithm that the key file specifies.
+/// Checks the size of a PKCS #1 RSA key, and converts it to the stored form. `declared_algorithm`
+/// is the algorithm that the key file specifies.
 fn rsa_to_stored_form(
     key: &[u8],
     declared: Algorithm,
@@ -298,7 +298,7 @@ pub(crate) fn key_set(issuer: &Issuer, now: UnixMs) -> Result<Value, SigningErro
     Ok(json!({ "keys": keys }))
 }
 
-/// Signs `claims` as a JWT with the issuer's current key. `kind` becomes the header's `typ`.
+/// Signs `claims` as a JWT with the issuer's current key. `token_type` becomes the header's `typ`.
 pub(crate) fn sign(
     issuer: &Issuer,
     now: UnixMs,

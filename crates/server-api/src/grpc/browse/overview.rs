@@ -32,9 +32,9 @@ pub(super) async fn get_viewer(
     let is_allowed =
         |path, tenant: Option<&TenantId>| access.check(path, &call.caller, tenant).is_ok();
 
-    // Collect the tenants in which the caller has a role. `granted` is `None` if the caller has no
-    // identity, or has a role for the whole cluster. Only in those two cases is the list of all
-    // tenants read from the state.
+    // Collect the tenants in which the caller has a role. `granted_tenants` is `None` if the caller
+    // has no identity, or has a role for the whole cluster. Only in those two cases is the list of
+    // all tenants read from the state.
     let granted = identity
         .as_ref()
         .and_then(|viewer| viewer.grants.iter().map(|grant| grant.tenant.clone()).collect());
