@@ -28,9 +28,9 @@ use crate::tables::RowsResult;
 
 pub(crate) use crate::rows::keys::subject::NameDigest;
 
-/// Updates the index entries of the row with the key `target`. `before` and `after` are the names
-/// under which the row is listed before and after the change, without duplicates. `before` is empty
-/// for a new row, and `after` is empty for a removed row.
+/// Updates the index entries of the row with the key `target`. `old_names` and `new_names` are the
+/// names under which the row is listed before and after the change, without duplicates. `old_names`
+/// is empty for a new row, and `new_names` is empty for a removed row.
 pub(crate) fn update(
     ctx: &mut Context<'_>,
     target: &[u8],

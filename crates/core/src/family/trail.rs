@@ -75,9 +75,9 @@ fn newest_evicted(row: &FamilyRow) -> Option<u64> {
     row.head.generation.0.checked_sub(limits::RING_LEN as u64 + 1)
 }
 
-/// Records the request of `evicted` in the family's trail, so that a late retry is still
-/// recognized. `evicted` is the rotation that was just dropped from the list of recently spent
-/// tokens in `row`.
+/// Records the request that rotated `evicted_token` in the family's trail, so that a late retry is
+/// still recognized. `evicted_token` was just dropped from the list of recently spent tokens in
+/// `row`.
 ///
 /// If that rotation is too old to be retried, clears the trail in `row` instead.
 pub(super) fn extend(

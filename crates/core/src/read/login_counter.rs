@@ -37,7 +37,7 @@ use crate::{limits, session};
 use active_rows::{ActiveRow, ActiveRows};
 
 /// The number of OAuth clients without any family that the login counter tolerates. Above this
-/// number, it removes such clients from its `owners` map.
+/// number, it removes such clients from its `owner_indexes` map.
 const IDLE_OWNERS_MAX: usize = 10_000;
 /// The value of a write hint which means that the row's new expiry is unknown, so the counter must
 /// read the row again.
@@ -212,7 +212,7 @@ impl LoginCounter {
     }
 
     /// Stops counting for the OAuth clients that have no family, and renumbers the remaining
-    /// entries of `owners` without gaps.
+    /// entries of `owner_indexes` without gaps.
     fn prune_idle_owners(&mut self, totals: &[u64]) {
         let mut new_indexes = vec![0; totals.len()];
         let mut next = 0;
