@@ -92,7 +92,8 @@ pub(crate) struct OutboxCursor {
 pub(crate) struct ReadLimit {
     /// Maximum number of events, not counting those that the receiver has refused.
     pub(crate) items: usize,
-    /// The number of refused events that await a retry. They are read in addition to `items`.
+    /// The number of refused events that await a retry. They are read in addition to
+    /// `new_events_max`.
     pub(crate) refused: usize,
     /// Maximum number of feed entries to scan.
     pub(crate) entries: usize,

@@ -343,7 +343,7 @@ pub(super) fn remove_scratch(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Checks that `dir` has space for `bytes`. If the data directory is on the same file system,
-/// another `needed` bytes must remain free for it.
+/// another `needed_bytes` must remain free for it.
 fn check_space_with_reserve(
     dir: &Path,
     bytes: u64,

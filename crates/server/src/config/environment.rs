@@ -30,7 +30,7 @@ pub fn value_problem(value: &str) -> Option<&'static str> {
 }
 
 /// Returns an error message for each unknown name in `names` that resembles a known variable. Known
-/// variables are the node's settings and the names in `others`.
+/// variables are the node's settings and the names in `other_variables`.
 #[must_use]
 pub fn misspelled_variable_errors<'n>(
     names: impl IntoIterator<Item = &'n str>,

@@ -60,7 +60,7 @@ async fn discard(mut body: Body) {
 }
 
 /// A wrapper around a request body. If the handler drops the body before reading all of it, the
-/// wrapper sends the body to the channel `owner`, so that the rest can be drained.
+/// wrapper sends the body through `return_sender`, so that the rest can be drained.
 struct ReclaimableBody {
     body: Body,
     owner: Option<oneshot::Sender<Body>>,
