@@ -223,7 +223,7 @@ pub(crate) fn is_rotation_before_jump(
     ))
 }
 
-/// Stores the reply to a request, so that a retry gets the same reply. `old` is the expired row
+/// Stores the reply to a request, so that a retry gets the same reply. `old_row` is the expired row
 /// that [`find_reply`] found under the same request id, if any.
 pub(crate) fn store_reply(
     ctx: &mut Context<'_>,

@@ -178,7 +178,7 @@ proptest! {
                 swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
 
                 // Apply a no-op in place of the sweep, so that later writes get the same positions
-                // in `swept` and `unswept`.
+                // in `swept_world` and `unswept_world`.
                 unswept.maintain(Operation::DigestAt);
             }
             prop_assert_eq!(swept.step(step), unswept.step(step), "step {:?}", step);
@@ -198,7 +198,7 @@ proptest! {
                 swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
 
                 // Apply a no-op in place of the sweep, so that later writes get the same positions
-                // in `swept` and `unswept`.
+                // in `swept_world` and `unswept_world`.
                 unswept.maintain(Operation::DigestAt);
             }
             let swept_replies = swept.step(step);

@@ -52,8 +52,8 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], counts: &m
     let compare = transactional.comparisons(compared);
     let parts = transactional.parts(parts);
 
-    // Building the comparisons can change the test model. Build them in `standalone` too, and
-    // discard the result, so that its model stays equal to that of `transactional`.
+    // Building the comparisons can change the test model. Build them in `standalone_world` too, and
+    // discard the result, so that its model stays equal to that of `transactional_world`.
     let _ = (standalone.comparisons(compared), standalone.parts(&[]));
     if parts.is_empty() {
         return;

@@ -36,7 +36,7 @@ pub(crate) fn last_end(mark: Option<&RevokedBy>, ended_at: UnixMs) -> UnixMs {
 /// Returns the time until which an ended login must be kept beyond its normal retention, because
 /// its access tokens may still be valid. Returns `None` if the normal retention is enough.
 ///
-/// `mark` is the revocation stored in the login's own row. If that revocation came after
+/// `revoked_by` is the revocation stored in the login's own row. If that revocation came after
 /// `ended_at`, the login is kept as long as views remember the revocation, so that no new login
 /// gets the same id.
 pub(crate) fn retained_until(

@@ -217,7 +217,8 @@ pub(crate) fn check_code(
 }
 
 /// Returns the revocation of a predicate for which `applies` returns `true`. Searches all active
-/// predicates, and then the finished ones from position `first` on. Fails if the budget runs out.
+/// predicates, and then the finished ones from position `first_position` on. Fails if the budget
+/// runs out.
 fn find(
     rows: TenantRows<'_>,
     first: Position,

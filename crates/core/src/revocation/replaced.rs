@@ -50,8 +50,8 @@ pub(super) fn save(
     Ok(Some(series))
 }
 
-/// Returns the cutoff that was written at `position`. Searches `newest`, and the archived cutoffs
-/// that `newest` has replaced.
+/// Returns the cutoff that was written at `position`. Searches `newest_cutoff`, and the archived
+/// cutoffs that `newest_cutoff` has replaced.
 pub(super) fn find_at(
     tables: &dyn ReadTables,
     id: &TenantId,
@@ -67,12 +67,12 @@ pub(super) fn find_at(
     Ok(read_row::<ReplacedCutoff>(tables, &key)?.map(|row| row.cutoff))
 }
 
-/// Returns the earliest cutoff that revoked the login with these roots, among `newest` and the
-/// cutoffs that it replaced. `newest` must revoke the login. `compared` is the login's origin, or
-/// the position of its authentication.
+/// Returns the earliest cutoff that revoked the login with these roots, among `newest_cutoff` and
+/// the cutoffs that it replaced. `newest_cutoff` must revoke the login. `login_position` is the
+/// login's origin, or the position of its authentication.
 ///
-/// The result is the first cutoff after `compared` that did not spare the login. No cutoff spares a
-/// login that an earlier cutoff revoked, so a binary search finds it.
+/// The result is the first cutoff after `login_position` that did not spare the login. No cutoff
+/// spares a login that an earlier cutoff revoked, so a binary search finds it.
 pub(super) fn first_to_revoke(
     tables: &dyn ReadTables,
     id: &TenantId,

@@ -150,8 +150,8 @@ pub(crate) fn parse_target(kind: u8, name: &str) -> Option<Suspendable> {
     }
 }
 
-/// Suspends a family, or resumes it if `suspended` is `None`. Fails with the corresponding refusal
-/// if the family is unknown, revoked or expired.
+/// Suspends a family, or resumes it if `new_suspension` is `None`. Fails with the corresponding
+/// refusal if the family is unknown, revoked or expired.
 fn set_family_suspension(
     ctx: &mut Context<'_>,
     tenant: &Tenant,

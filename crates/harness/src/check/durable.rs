@@ -42,8 +42,8 @@ fn newest_acknowledged(trace: &FamilyTrace<'_>) -> Generation {
     successors.map(|successor| successor.generation).max().unwrap_or(Generation(0))
 }
 
-/// Compares a node's current generation, `head`, with the newest acknowledged one. Returns the
-/// violated rule and a description, if any.
+/// Compares a node's current generation, `node_generation`, with the newest acknowledged one.
+/// Returns the violated rule and a description, if any.
 fn check_head(
     node: &str,
     head: Generation,

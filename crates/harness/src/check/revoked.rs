@@ -88,8 +88,8 @@ fn check_refusals(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
 }
 
 /// Returns whether any recorded call can have revoked the family with `cause` at `position`.
-/// `refused` is the call whose refusal reported the revocation, if any. A call that started after
-/// `refused` had returned can't be the cause.
+/// `refused_call` is the call whose refusal reported the revocation, if any. A call that started
+/// after `refused_call` had returned can't be the cause.
 fn has_cause_in_history(
     trace: &FamilyTrace<'_>,
     cause: RevocationCause,

@@ -207,9 +207,9 @@ fn report_suspension(
     Ok(())
 }
 
-/// Returns whether `report` must list a login whose earliest revocation is `end`. Returns `false`
-/// if `end` is the revocation stored in the login's own row (`row_revocation`), because that
-/// revocation has already produced an event.
+/// Returns whether `report` must list a login whose earliest revocation is `revoked_by`. Returns
+/// `false` if `revoked_by` is the revocation stored in the login's own row (`row_revocation`),
+/// because that revocation has already produced an event.
 fn should_report(
     report: &PendingReport,
     end: Option<RevokedBy>,
