@@ -15,9 +15,9 @@ use super::progress::Progress;
 /// nodes batch more commands into each log entry, which raises throughput.
 pub const BULK_CALLERS: u32 = 4_096;
 
-/// Calls `run_part` for each index in `0..parts` from `callers` concurrent tasks, and prints the
-/// progress. No call starts after `deadline`. Returns the results in no particular order, or the
-/// first error.
+/// Calls `run_part` for each index in `0..item_count` from `caller_count` concurrent tasks, and
+/// prints the progress. No call starts after `deadline`. Returns the results in no particular
+/// order, or the first error.
 pub async fn run_all<T, F>(
     label: &str,
     parts: u32,

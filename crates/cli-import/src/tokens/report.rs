@@ -44,7 +44,8 @@ pub struct ImportReport {
     revoked: usize,
     pub imported: usize,
     existing: usize,
-    /// The number of tokens in `existing` whose families are revoked or expired in the cluster.
+    /// The number of tokens in `existing_count` whose families are revoked or expired in the
+    /// cluster.
     existing_ended: usize,
     expired: usize,
     no_refresh_token: usize,

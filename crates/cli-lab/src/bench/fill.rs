@@ -39,7 +39,8 @@ pub fn default_family(number: u32) -> NewFamily {
     NewFamily::new(format!("user-{number}"), CLIENT).device("bench")
 }
 
-/// Creates `families` families with `callers` concurrent callers. Stops early at `deadline`.
+/// Creates `family_count` families with `caller_count` concurrent callers. Stops early at
+/// `deadline`.
 pub async fn create_families(
     tenants: &[Tenant],
     families: u32,

@@ -174,8 +174,8 @@ impl Schedule {
     }
 }
 
-/// Runs the callers for `warmup`, and then measures them for `time`. They send `rate` requests per
-/// second, or as many as they can if `rate` is `None`. Returns the callers, so that they can be
+/// Runs the callers for `warmup`, and then measures them for `duration`. They send `rate` requests
+/// per second, or as many as they can if `rate` is `None`. Returns the callers, so that they can be
 /// reused, and the measurement.
 pub async fn measure<W: Workload>(
     nodes: &impl Nodes,

@@ -140,7 +140,7 @@ pub(super) async fn make_leader(cluster: &Cluster, node: usize) -> Result<()> {
     }
 }
 
-/// Simulates users for `time`. Returns the sorted latencies of each kind of call.
+/// Simulates users for `duration`. Returns the sorted latencies of each kind of call.
 async fn simulate_users(
     region: &RegionClients,
     rate: u32,

@@ -70,9 +70,9 @@ where
     Ok(result?)
 }
 
-/// Adds a new API key or client secret to `owner`, the printout of its identity or OAuth client.
-/// The new key is the last of `keys`. The printout shows either the key's `text`, which can't be
-/// retrieved later, or the path of the `file` that contains the key.
+/// Adds a new API key or client secret to `owner_printout`, the printout of its identity or OAuth
+/// client. The new key is the last of `keys`. The printout shows either the key's `text`, which
+/// can't be retrieved later, or the path of the `file` that contains the key.
 pub fn add_new_key(
     owner: Printout,
     keys: &[HeldKey],

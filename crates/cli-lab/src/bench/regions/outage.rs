@@ -35,8 +35,8 @@ pub fn leader_region_nodes(trips: &RoundTrips, nodes: usize, leader: usize) -> V
     (leader..nodes).step_by(trips.regions()).collect()
 }
 
-/// Freezes the leader's region `times` times. During each outage, times one read and one write from
-/// every other region, both through the client library and through the Redis protocol.
+/// Freezes the leader's region `repetitions` times. During each outage, times one read and one
+/// write from every other region, both through the client library and through the Redis protocol.
 pub async fn measure(
     cluster: &mut Cluster,
     trips: &RoundTrips,

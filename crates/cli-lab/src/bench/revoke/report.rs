@@ -149,8 +149,8 @@ pub fn printout(
     let Timeline { measurement_start, requested_at, acknowledged_at, swept_at, end } =
         result.timeline;
     let before = WindowStats::new(&samples, measurement_start, requested_at)?;
-    // The `during` window starts at the revocation request, and ends when the revocation's sweep
-    // finishes.
+    // The `stats_during_sweep` window starts at the revocation request, and ends when the
+    // revocation's sweep finishes.
     let during = WindowStats::new(&samples, requested_at, swept_at)?;
     let after = WindowStats::new(&samples, swept_at, end)?;
     let during_per_before = rounded_ratio(during.rotations_per_s, before.rotations_per_s);

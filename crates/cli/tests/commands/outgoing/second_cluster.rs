@@ -44,8 +44,8 @@ async fn newer_cluster_stops_serving_after_discovering_older_cluster() {
 #[tokio::test]
 async fn newer_cluster_with_logins_serves_reads_until_older_cluster_has_logins() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    // Start two separate clusters of one node each. `stray` is the older cluster and stays without
-    // logins for now. `real` is the newer cluster and gets logins.
+    // Start two separate clusters of one node each. `stray_node` is the older cluster and stays
+    // without logins for now. `production_node` is the newer cluster and gets logins.
     let stray = Node::start(dirs[0].path(), "", "").await;
     let real = Node::start(dirs[1].path(), "", "").await;
     for node in [&stray, &real] {
