@@ -46,7 +46,7 @@ fn repeated_field_layouts(descriptors: &[prost_types::FileDescriptorProto]) -> V
     const REPEATED: i32 = 3;
     const TEXT_MESSAGE_OR_BYTES: [i32; 3] = [9, 11, 12];
 
-    let mut pending: Vec<_> = descriptors
+    let mut pending_messages: Vec<_> = descriptors
         .iter()
         .flat_map(|file| {
             let package = file.package().to_owned();
@@ -58,17 +58,17 @@ fn repeated_field_layouts(descriptors: &[prost_types::FileDescriptorProto]) -> V
 
     // Collect the fields of all messages, including nested message types.
     let mut layouts = Vec::new();
-    while let Some((name, message)) = pending.pop() {
-        pending.extend(
+    while let Some((name, message)) = pending_messages.pop() {
+        pending_messages.extend(
             message.nested_type.iter().map(|nested| (format!("{name}.{}", nested.name()), nested)),
         );
         let fields = message.field.iter().map(|field| {
             let kind = field.r#type.unwrap_or_default();
             let is_repeated =
                 field.label == Some(REPEATED) && TEXT_MESSAGE_OR_BYTES.contains(&kind);
-            let nested =
+            let nested_type_name =
                 field.type_name.as_ref().map(|name| name.trim_start_matches('.').to_owned());
-            (field.number(), is_repeated, nested)
+            (field.number(), is_repeated, nested_type_name)
         });
         layouts.push((name, fields.collect::<Vec<_>>()));
     }

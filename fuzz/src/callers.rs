@@ -40,9 +40,9 @@ pub fn fuzz_request(input: &[u8]) -> bool {
         }
     }
 
-    let accepted = reads + commands.len() > 0;
+    let is_accepted = reads + commands.len() > 0;
     state_machine::propose(commands);
-    accepted
+    is_accepted
 }
 
 /// Transcodes a JSON request to protobuf, and passes it to [`fuzz_request`].

@@ -82,11 +82,11 @@ pub fn fuzz_backup(input: &[u8]) -> bool {
     let Ok(mut reader) = BackupReader::from_file(file, Path::new("backup")) else { return false };
     let Ok(header) = Header::decode(&reader.marker().opaque) else { return false };
 
-    let mut survey = BackupSummary::default();
+    let mut backup_summary = BackupSummary::default();
     let mut tables = MemTables::new();
     while let Ok(Some(page)) = reader.next_rows() {
         for (key, value) in page {
-            if survey.add(&key, &value).is_err() {
+            if backup_summary.add(&key, &value).is_err() {
                 return false;
             }
             tables.put(key.into(), value.into());
@@ -101,5 +101,5 @@ pub fn fuzz_backup(input: &[u8]) -> bool {
         keep: BTreeSet::new(),
         revokes_credentials: true,
     };
-    backup::restore(&mut tables, &header, &survey, &plan).is_ok()
+    backup::restore(&mut tables, &header, &backup_summary, &plan).is_ok()
 }

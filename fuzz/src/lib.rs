@@ -73,11 +73,15 @@ impl FuzzTarget {
     /// # Panics
     /// Panics if decoding exceeds the memory limit, or if the decoder panics.
     pub fn run(&self, input: &[u8]) -> bool {
-        let mut accepted = false;
-        let peak = allocation_counter::measure(|| accepted = (self.decode)(input)).bytes_max;
+        let mut is_accepted = false;
+        let peak_bytes =
+            allocation_counter::measure(|| is_accepted = (self.decode)(input)).bytes_max;
         let limit = MEMORY_BASE_BYTES + MEMORY_PER_INPUT_BYTE * input.len() as u64;
         let len = input.len();
-        assert!(peak <= limit, "decoding {len} bytes used {peak} bytes; the limit is {limit}");
-        accepted
+        assert!(
+            peak_bytes <= limit,
+            "decoding {len} bytes used {peak_bytes} bytes; the limit is {limit}"
+        );
+        is_accepted
     }
 }

@@ -38,15 +38,15 @@ pub fn read_golden_file(name: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
 
 /// Extracts the files of a tar archive whose paths contain `pattern`.
 fn extract_files(archive: &str, pattern: &str) -> Vec<Vec<u8>> {
-    let tar = |options: &[&str]| {
+    let run_tar = |options: &[&str]| {
         let output =
             Command::new("tar").args(options).arg("-f").arg(path_in_crates(archive)).output();
         output.expect("tar runs").stdout
     };
 
-    let listing = String::from_utf8(tar(&["-tz"])).expect("file names should be UTF-8");
+    let listing = String::from_utf8(run_tar(&["-tz"])).expect("file names should be UTF-8");
     let files = listing.lines().filter(|name| name.contains(pattern));
-    files.map(|name| tar(&["-xzO", name])).collect()
+    files.map(|name| run_tar(&["-xzO", name])).collect()
 }
 
 pub fn tokens() -> Vec<Vec<u8>> {
@@ -159,14 +159,14 @@ pub fn segments() -> Vec<Vec<u8>> {
 
 fn base_files() -> Vec<Vec<u8>> {
     let commits = ["029ef9d", "3c318f5", "8f23ef3"];
-    let base =
+    let extract_base_files =
         |commit| extract_files(&format!("storage/tests/kept/state-{commit}.tar.gz"), "state/base-");
-    commits.into_iter().flat_map(base).collect()
+    commits.into_iter().flat_map(extract_base_files).collect()
 }
 
 pub fn states() -> Vec<Vec<u8>> {
-    let redo = extract_files("storage/tests/kept/state-3c318f5.tar.gz", "state/redo-");
-    base_files().into_iter().chain(redo).collect()
+    let redo_files = extract_files("storage/tests/kept/state-3c318f5.tar.gz", "state/redo-");
+    base_files().into_iter().chain(redo_files).collect()
 }
 
 pub fn backups() -> Vec<Vec<u8>> {
@@ -181,9 +181,14 @@ pub fn backups() -> Vec<Vec<u8>> {
         };
 
         let from = Path::new("/node/base");
-        let to = Path::new("/node/backup");
-        let written = write_backup(disk.as_ref(), from, to, &backup::strip, &encode_header);
-        written.expect("the base file should be valid").0.read_all().expect("it was just written")
+        let backup_path = Path::new("/node/backup");
+        let write_result =
+            write_backup(disk.as_ref(), from, backup_path, &backup::strip, &encode_header);
+        write_result
+            .expect("the base file should be valid")
+            .0
+            .read_all()
+            .expect("it was just written")
     };
 
     base_files().into_iter().map(create_backup).collect()

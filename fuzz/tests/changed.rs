@@ -62,8 +62,12 @@ fn run_mutated_inputs(name: &str) {
 
     // At least half of the target's sample inputs must be valid, so that their mutations get past
     // the decoder's first checks.
-    let accepted = seeds.iter().filter(|seed| run(seed)).count();
-    assert!(2 * accepted >= seeds.len(), "only {accepted} of {} seeds are valid", seeds.len());
+    let accepted_count = seeds.iter().filter(|seed| run(seed)).count();
+    assert!(
+        2 * accepted_count >= seeds.len(),
+        "only {accepted_count} of {} seeds are valid",
+        seeds.len()
+    );
 
     let mut rng = StdRng::seed_from_u64(7);
     for _ in 0..MUTATIONS_PER_TARGET {

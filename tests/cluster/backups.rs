@@ -88,9 +88,9 @@ async fn restore_does_not_revive_tokens_that_were_revoked_after_the_backup() -> 
     let load = RotationLoad::start(&world, 8).await?;
     load.wait_for_rotations(200).await?;
     let follower = (world.cluster.leader(CALL_TIMEOUT).await? + 1) % 3;
-    let created = back_up(&world.cluster.endpoints()[follower], &backup).await?;
+    let backup_report = back_up(&world.cluster.endpoints()[follower], &backup).await?;
     load.wait_for_rotations(100).await?;
-    println!("{created}");
+    println!("{backup_report}");
 
     let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&backup)?.permissions());
     ensure!(mode & 0o077 == 0, "other users can access the backup: {mode:o}");
@@ -101,76 +101,97 @@ async fn restore_does_not_revive_tokens_that_were_revoked_after_the_backup() -> 
     let second_backup = jeton(&args);
     ensure!(second_backup.await?.status.code() == Some(2), "a backup was overwritten");
 
-    let verified = json(&["backup", "verify", path_str(&backup)]).await?;
-    ensure!(verified["result"] == "WHOLE" && verified["digest"] == created["digest"], "{verified}");
-    ensure!(verified["tenants"] == serde_json::json!([TENANT, KEPT_TENANT]), "{verified}");
-    ensure!(verified["kinds"].get("reply").is_none(), "the backup contains replies: {verified}");
+    let verify_report = json(&["backup", "verify", path_str(&backup)]).await?;
+    ensure!(
+        verify_report["result"] == "WHOLE" && verify_report["digest"] == backup_report["digest"],
+        "{verify_report}"
+    );
+    ensure!(
+        verify_report["tenants"] == serde_json::json!([TENANT, KEPT_TENANT]),
+        "{verify_report}"
+    );
+    ensure!(
+        verify_report["kinds"].get("reply").is_none(),
+        "the backup contains replies: {verify_report}"
+    );
 
     // These writes are acknowledged, but are not in the backup.
     let rotated = rotate(&tenant, &families[0]).await?;
     tenant.revoke_where(jeton_client::Cut::of_subject("alice"), CALL_TIMEOUT).await?;
     ensure!(matches!(consume(&tenant, "used after").await?, Consumed::First { .. }));
-    let seen = tenant.seen_once("dpop", CLIENT, "jti", expires_at, CALL_TIMEOUT).await?;
-    ensure!(seen == Seen::Fresh, "{seen:?}");
+    let replay_check = tenant.seen_once("dpop", CLIENT, "jti", expires_at, CALL_TIMEOUT).await?;
+    ensure!(replay_check == Seen::Fresh, "{replay_check:?}");
     let family_after_backup =
         kept_tenant.create_family(NewFamily::new("carol", CLIENT), CALL_TIMEOUT).await?;
     println!("{} rotations", load.stop().await?);
 
     // The restored node refuses all of Alice's tokens, although she was logged out only after the
     // backup was taken.
-    let keep = format!("{KEPT_TENANT}={KEEP_CONFIRMATION}");
+    let keep_argument = format!("{KEPT_TENANT}={KEEP_CONFIRMATION}");
     let mut restored_node =
-        restore(&backup, &folder.path().join("new"), &["--keep", &keep]).await?;
-    let restored = restored_node.client.tenant(TENANT)?;
+        restore(&backup, &folder.path().join("new"), &["--keep", &keep_argument]).await?;
+    let restored_tenant = restored_node.client.tenant(TENANT)?;
     for issued in families.iter().chain([&rotated]) {
-        let refused = validate(&restored, issued).await?;
+        let validation = validate(&restored_tenant, issued).await?;
         let is_ended = matches!(
-            refused,
+            validation,
             Validation::Refused(
                 Refusal::Revoked(_) | Refusal::NotFound | Refusal::Integrity { .. }
             )
         );
-        ensure!(is_ended, "{refused:?}");
-        let refused = restored.rotate(&issued.token, rotate_context(), CALL_TIMEOUT).await?;
-        ensure!(matches!(refused, Rotation::Refused(_)), "{refused:?}");
+        ensure!(is_ended, "{validation:?}");
+        let rotation =
+            restored_tenant.rotate(&issued.token, rotate_context(), CALL_TIMEOUT).await?;
+        ensure!(matches!(rotation, Rotation::Refused(_)), "{rotation:?}");
     }
 
     // An authorization code that was consumed before the backup is still reported as used. The
     // restore has removed the codes that were unused at the time of the backup.
-    let before = consume(&restored, "used before").await?;
-    ensure!(matches!(before, Consumed::Refused(Refusal::Already { .. })), "{before:?}");
+    let used_code_result = consume(&restored_tenant, "used before").await?;
+    ensure!(
+        matches!(used_code_result, Consumed::Refused(Refusal::Already { .. })),
+        "{used_code_result:?}"
+    );
     for code in ["used after", "never used"] {
-        let gone = consume(&restored, code).await?;
-        ensure!(matches!(gone, Consumed::Refused(Refusal::NotFound)), "{code}: {gone:?}");
+        let consume_result = consume(&restored_tenant, code).await?;
+        ensure!(
+            matches!(consume_result, Consumed::Refused(Refusal::NotFound)),
+            "{code}: {consume_result:?}"
+        );
     }
 
     let consistency = jeton_client::Consistency::Linearizable;
     // Records that are not single-use survive the restore.
-    restored.get_record("consent", digest("alice"), consistency, CALL_TIMEOUT).await?;
+    restored_tenant.get_record("consent", digest("alice"), consistency, CALL_TIMEOUT).await?;
 
     // A DPoP proof that was first presented after the backup was taken must still be reported as a
     // replay by the restored cluster.
-    let seen = restored.seen_once("dpop", CLIENT, "jti", expires_at, CALL_TIMEOUT).await?;
-    ensure!(seen == Seen::Replay, "{seen:?}");
+    let replay_check =
+        restored_tenant.seen_once("dpop", CLIENT, "jti", expires_at, CALL_TIMEOUT).await?;
+    ensure!(replay_check == Seen::Replay, "{replay_check:?}");
 
-    let new_fence = acquire_fence(&restored, "job").await?;
+    let new_fence = acquire_fence(&restored_tenant, "job").await?;
     ensure!(new_fence > old_fence, "{new_fence:?} is not above {old_fence:?}");
 
     // The tenant that was restored with `--keep` still has the logins from before the backup.
     let kept_tenant = restored_node.client.tenant(KEPT_TENANT)?;
     ensure!(matches!(validate(&kept_tenant, &kept_family).await?, Validation::Active(_)));
     rotate(&kept_tenant, &kept_family).await?;
-    let unknown = validate(&kept_tenant, &family_after_backup).await?;
-    ensure!(matches!(unknown, Validation::Refused(_)), "a newer family exists: {unknown:?}");
+    let later_family_validation = validate(&kept_tenant, &family_after_backup).await?;
+    ensure!(
+        matches!(later_family_validation, Validation::Refused(_)),
+        "a newer family exists: {later_family_validation:?}"
+    );
 
     // New families are active, and survive a restart.
-    let new_family = restored.create_family(NewFamily::new("alice", CLIENT), CALL_TIMEOUT).await?;
-    let new_family = rotate(&restored, &new_family).await?;
+    let new_family =
+        restored_tenant.create_family(NewFamily::new("alice", CLIENT), CALL_TIMEOUT).await?;
+    let new_family = rotate(&restored_tenant, &new_family).await?;
     restored_node.process.stop(CALL_TIMEOUT).await?;
     restored_node.process.restart()?;
     let client = connect_when_ready(&restored_node.endpoint).await?;
-    let restored = client.tenant(TENANT)?;
-    ensure!(matches!(validate(&restored, &new_family).await?, Validation::Active(_)));
+    let restored_tenant = client.tenant(TENANT)?;
+    ensure!(matches!(validate(&restored_tenant, &new_family).await?, Validation::Active(_)));
 
     // Empty nodes can join, but a node of the old cluster can't.
     let endpoint = free_port()?;
@@ -184,8 +205,8 @@ async fn restore_does_not_revive_tokens_that_were_revoked_after_the_backup() -> 
         ensure!(Instant::now() < deadline, "{error}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let joined = connect_when_ready(&endpoint).await?.tenant(TENANT)?;
-    ensure!(matches!(validate(&joined, &new_family).await?, Validation::Active(_)));
+    let tenant_on_new_node = connect_when_ready(&endpoint).await?.tenant(TENANT)?;
+    ensure!(matches!(validate(&tenant_on_new_node, &new_family).await?, Validation::Active(_)));
 
     let old_peer_address = world.cluster.peer_address(0);
     let error = client.admin().add_member(&old_peer_address, false, CALL_TIMEOUT).await;
@@ -207,23 +228,28 @@ async fn corrupt_backup_and_unfinished_restore_are_refused() -> Result<()> {
     let bytes = std::fs::read(&backup)?;
 
     // At several offsets, flip a bit or truncate the file. Both `verify` and `restore` must fail.
-    let damaged = folder.path().join("damaged");
+    let corrupt_path = folder.path().join("damaged");
     let data = folder.path().join("data");
     let step = bytes.len() / 5;
     for offset in (0..bytes.len()).step_by(step.max(1)) {
-        let mut flipped = bytes.clone();
-        flipped[offset] ^= 1;
-        for content in [&flipped[..], &bytes[..offset]] {
-            std::fs::write(&damaged, content)?;
-            let verified = jeton(&["backup", "verify", path_str(&damaged)]).await?;
-            let stderr = String::from_utf8_lossy(&verified.stderr).into_owned();
-            ensure!(verified.status.code() == Some(1), "byte {offset}: {stderr}");
+        let mut corrupt_bytes = bytes.clone();
+        corrupt_bytes[offset] ^= 1;
+        for content in [&corrupt_bytes[..], &bytes[..offset]] {
+            std::fs::write(&corrupt_path, content)?;
+            let verify_output = jeton(&["backup", "verify", path_str(&corrupt_path)]).await?;
+            let stderr = String::from_utf8_lossy(&verify_output.stderr).into_owned();
+            ensure!(verify_output.status.code() == Some(1), "byte {offset}: {stderr}");
             ensure!(stderr.contains("byte"), "{stderr}");
 
-            let restored =
-                jeton(&["backup", "restore", path_str(&damaged), "--data-dir", path_str(&data)])
-                    .await?;
-            ensure!(restored.status.code() == Some(1), "a corrupt backup was restored");
+            let restore_output = jeton(&[
+                "backup",
+                "restore",
+                path_str(&corrupt_path),
+                "--data-dir",
+                path_str(&data),
+            ])
+            .await?;
+            ensure!(restore_output.status.code() == Some(1), "a corrupt backup was restored");
             ensure!(!data.exists(), "the failed restore created the data directory");
         }
     }
@@ -243,9 +269,9 @@ async fn corrupt_backup_and_unfinished_restore_are_refused() -> Result<()> {
         "--peer-listen",
         &peer,
     ];
-    let started = jeton(&server).await?;
-    ensure!(!started.status.success(), "the node started on an unfinished restore");
-    let message = stderr(started);
+    let server_output = jeton(&server).await?;
+    ensure!(!server_output.status.success(), "the node started on an unfinished restore");
+    let message = stderr(server_output);
     ensure!(message.contains("unfinished restore"), "{message}");
 
     // Another restore is refused, too, until the directory is removed.
@@ -285,51 +311,58 @@ async fn encrypted_backup_is_restored_only_with_its_passphrase() -> Result<()> {
     let failed_backup =
         jeton(&[&create[..], &passphrase_flags(&empty_passphrase)].concat()).await?;
     ensure!(failed_backup.status.code() == Some(2), "an empty passphrase was accepted");
-    let created = json(&[&create[..], &passphrase_flags(&right_passphrase)].concat()).await?;
-    ensure!(created["encrypted"] == true && created["result"] == "CREATED", "{created}");
+    let backup_report = json(&[&create[..], &passphrase_flags(&right_passphrase)].concat()).await?;
+    ensure!(
+        backup_report["encrypted"] == true && backup_report["result"] == "CREATED",
+        "{backup_report}"
+    );
     back_up(&endpoints[0], &unencrypted).await?;
 
     // Check that the backup is encrypted by searching for the magic bytes of the plaintext format.
     // Searching for a subject would prove nothing, because rows are compressed even without
     // encryption.
     let bytes = std::fs::read(&backup)?;
-    let plain = std::fs::read(&unencrypted)?;
-    ensure!(bytes.len() as u64 == created["bytes"].as_u64().unwrap_or(0), "{created}");
-    ensure!(bytes.starts_with(b"jetonenc") && plain.starts_with(b"jetonbak"));
-    ensure!(!bytes.windows(8).any(|part| part == &plain[..8]), "the file contains plaintext");
+    let unencrypted_bytes = std::fs::read(&unencrypted)?;
+    ensure!(bytes.len() as u64 == backup_report["bytes"].as_u64().unwrap_or(0), "{backup_report}");
+    ensure!(bytes.starts_with(b"jetonenc") && unencrypted_bytes.starts_with(b"jetonbak"));
+    ensure!(
+        !bytes.windows(8).any(|part| part == &unencrypted_bytes[..8]),
+        "the file contains plaintext"
+    );
 
     // The folder holds the three passphrases and the two backups, and no temporary file.
     let files: Vec<_> = std::fs::read_dir(folder.path())?.collect::<Result<_, _>>()?;
     ensure!(files.len() == 5, "unexpected files were written: {files:?}");
 
-    let verify = |path| ["backup", "verify", path_str(path)];
-    let verified =
-        json(&[&verify(&backup)[..], &passphrase_flags(&right_passphrase)].concat()).await?;
+    let verify_args = |path| ["backup", "verify", path_str(path)];
+    let verify_report =
+        json(&[&verify_args(&backup)[..], &passphrase_flags(&right_passphrase)].concat()).await?;
     ensure!(
-        verified["digest"] == created["digest"] && verified["rows"] == created["rows"],
-        "{verified}"
+        verify_report["digest"] == backup_report["digest"]
+            && verify_report["rows"] == backup_report["rows"],
+        "{verify_report}"
     );
 
     // `verify` and `restore` fail if the passphrase doesn't match or the file is corrupt.
-    let damaged = folder.path().join("damaged");
-    let mut flipped = bytes.clone();
-    flipped[bytes.len() / 2] ^= 1;
-    std::fs::write(&damaged, &flipped)?;
-    let truncated = folder.path().join("cut");
-    std::fs::write(&truncated, &bytes[..bytes.len() - 100])?;
+    let corrupt_path = folder.path().join("damaged");
+    let mut corrupt_bytes = bytes.clone();
+    corrupt_bytes[bytes.len() / 2] ^= 1;
+    std::fs::write(&corrupt_path, &corrupt_bytes)?;
+    let truncated_path = folder.path().join("cut");
+    std::fs::write(&truncated_path, &bytes[..bytes.len() - 100])?;
     let data = folder.path().join("data");
 
     for (file, passphrase, code, message) in [
         (&backup, None, 2, "--passphrase-file"),
         (&backup, Some(&wrong_passphrase), 1, "the passphrase is wrong"),
         (&unencrypted, Some(&right_passphrase), 1, "is not encrypted"),
-        (&damaged, Some(&right_passphrase), 1, "are damaged, cut off or altered"),
-        (&truncated, Some(&right_passphrase), 1, "are damaged, cut off or altered"),
+        (&corrupt_path, Some(&right_passphrase), 1, "are damaged, cut off or altered"),
+        (&truncated_path, Some(&right_passphrase), 1, "are damaged, cut off or altered"),
     ] {
         let passphrase = passphrase.map(|path| passphrase_flags(path));
         let passphrase = passphrase.as_ref().map_or(&[][..], |flags| &flags[..]);
         let restore = ["backup", "restore", path_str(file), "--data-dir", path_str(&data)];
-        for command in [&verify(file)[..], &restore] {
+        for command in [&verify_args(file)[..], &restore] {
             let output = jeton(&[command, passphrase].concat()).await?;
             let stderr = String::from_utf8_lossy(&output.stderr);
             ensure!(output.status.code() == Some(code), "{command:?}: {stderr}");
@@ -339,11 +372,12 @@ async fn encrypted_backup_is_restored_only_with_its_passphrase() -> Result<()> {
     }
 
     // With the right passphrase, the restore succeeds.
-    let keep = format!("{TENANT}={KEEP_CONFIRMATION}");
-    let extra_flags = [&["--keep", &keep][..], &passphrase_flags(&right_passphrase)].concat();
+    let keep_argument = format!("{TENANT}={KEEP_CONFIRMATION}");
+    let extra_flags =
+        [&["--keep", &keep_argument][..], &passphrase_flags(&right_passphrase)].concat();
     let mut restored_node = restore(&backup, &folder.path().join("new"), &extra_flags).await?;
-    let restored = restored_node.client.tenant(TENANT)?;
-    ensure!(matches!(validate(&restored, &alice).await?, Validation::Active(_)));
+    let restored_tenant = restored_node.client.tenant(TENANT)?;
+    ensure!(matches!(validate(&restored_tenant, &alice).await?, Validation::Active(_)));
     restored_node.process.stop(CALL_TIMEOUT).await?;
     world.cluster.stop_all(CALL_TIMEOUT).await
 }

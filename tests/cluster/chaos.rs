@@ -31,8 +31,8 @@ async fn guarantees_hold_under_kills_partitions_and_power_cuts() -> Result<()> {
     ensure!(report["objects"].as_u64() > Some(5), "too few histories were checked");
 
     for fault in FAULTS {
-        let happened = report["faults"][fault]["times"].as_u64() > Some(0);
-        ensure!(happened || report["left_out"][fault].is_string(), "{fault} never happened");
+        let was_injected = report["faults"][fault]["times"].as_u64() > Some(0);
+        ensure!(was_injected || report["left_out"][fault].is_string(), "{fault} never happened");
     }
 
     ensure!(std::fs::read_dir(folder.path())?.next().is_none(), "files are left behind");

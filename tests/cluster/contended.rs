@@ -105,14 +105,14 @@ impl LockTest {
         })
     }
 
-    fn grants(&self) -> u64 {
+    fn grant_count(&self) -> u64 {
         self.histories.iter().map(LockHistory::grants).sum()
     }
 
     /// Returns whether the locks have been acquired at least `grants_min` times, and enough faults
     /// of each kind have been injected.
     fn is_complete(&self, grants_min: u64) -> bool {
-        self.grants() >= grants_min
+        self.grant_count() >= grants_min
             && self.faults.leaders_killed >= KILLS_MIN
             && self.faults.holders_paused >= PAUSES_MIN
             && self.faults.clocks_set >= CLOCK_FAULTS_MIN
@@ -146,8 +146,8 @@ impl LockTest {
             self.record_report(report)?;
         }
 
-        let target = self.grants() + count;
-        while self.grants() < target {
+        let target = self.grant_count() + count;
+        while self.grant_count() < target {
             let report = timeout(CALL_TIMEOUT * 2, self.reports.recv()).await;
             self.record_report(
                 report.context("no report for a minute")?.context("all holders have exited")?,
@@ -198,8 +198,8 @@ impl LockTest {
         let holder = &self.holders[random_below(&self.rng, PROCESSES as u64)? as usize];
         // Pause the holder for between half and twice the lease's TTL, so that its leases sometimes
         // expire during the pause.
-        let twentieths = 10 + random_below(&self.rng, 31)? as u32;
-        holder.pause(LEASE_TTL / 20 * twentieths).await?;
+        let pause_in_ttl_twentieths = 10 + random_below(&self.rng, 31)? as u32;
+        holder.pause(LEASE_TTL / 20 * pause_in_ttl_twentieths).await?;
         self.faults.holders_paused += 1;
         Ok(())
     }
@@ -296,7 +296,7 @@ impl LockTest {
     }
 
     fn print_summary(&self, min_margin: Option<u128>) {
-        println!("{} grants, {:?}", self.grants(), self.faults);
+        println!("{} grants, {:?}", self.grant_count(), self.faults);
         println!(
             "{} leases ran out; the holder's own deadline came first by {} ms or more",
             self.sum(|history| history.ran_out),

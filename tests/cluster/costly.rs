@@ -59,7 +59,7 @@ struct Options {
 impl Options {
     /// Returns whether this is the short version of the test, which runs in the ordinary test
     /// suite, rather than the long soak test.
-    fn is_slice(&self) -> bool {
+    fn is_short_run(&self) -> bool {
         self.phase_duration.is_zero()
     }
 }

@@ -24,12 +24,13 @@ const LOGIN_GROUPS: [(&str, usize, Duration); 3] = [
 async fn expect_counts(node: &Client, families: usize, sessions: usize) -> Result<()> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
-        let counted = node.admin().get_tenant(TENANT, CALL_TIMEOUT).await?.logins;
-        let counted = counted.map(|logins| (logins.families as usize, logins.sessions as usize));
-        if counted == Some((families, sessions)) {
+        let login_counts = node.admin().get_tenant(TENANT, CALL_TIMEOUT).await?.logins;
+        let login_counts =
+            login_counts.map(|logins| (logins.families as usize, logins.sessions as usize));
+        if login_counts == Some((families, sessions)) {
             break;
         }
-        ensure!(Instant::now() < deadline, "{counted:?}, not {families} and {sessions}");
+        ensure!(Instant::now() < deadline, "{login_counts:?}, not {families} and {sessions}");
         sleep(Duration::from_millis(50)).await;
     }
 
@@ -51,9 +52,9 @@ async fn counters_of_active_logins_stay_correct_after_node_kills_a_restore_and_e
     for (subject, count, idle) in LOGIN_GROUPS {
         tenant.create_session(NewSession::new(subject, subject), CALL_TIMEOUT).await?;
         let login = || NewFamily::new(subject, CLIENT).idle(idle);
-        let created =
+        let creation_results =
             join_all((0..count).map(|_| tenant.create_family(login(), CALL_TIMEOUT))).await;
-        created.into_iter().collect::<Result<Vec<_>, _>>()?;
+        creation_results.into_iter().collect::<Result<Vec<_>, _>>()?;
     }
 
     for node in 0..world.cluster.len() {
@@ -74,8 +75,9 @@ async fn counters_of_active_logins_stay_correct_after_node_kills_a_restore_and_e
     let backup = folder.path().join("b");
     back_up(&world.cluster.endpoints()[0], &backup).await?;
     world.cluster.stop_all(CALL_TIMEOUT).await?;
-    let keep = format!("{TENANT}={KEEP_CONFIRMATION}");
-    let mut restored = restore(&backup, &folder.path().join("new"), &["--keep", &keep]).await?;
+    let keep_argument = format!("{TENANT}={KEEP_CONFIRMATION}");
+    let mut restored =
+        restore(&backup, &folder.path().join("new"), &["--keep", &keep_argument]).await?;
     expect_counts(&restored.client, 20, 2).await?;
     restored.process.stop(CALL_TIMEOUT).await?;
     Ok(())

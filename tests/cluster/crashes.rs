@@ -29,9 +29,10 @@ async fn restarted_node_catches_up_and_serves_current_data() -> Result<()> {
         // After its restart, the node must know the new tokens.
         world.cluster.restart(node)?;
         world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
-        let restarted = world.tenant_on(node)?;
+        let tenant_on_restarted_node = world.tenant_on(node)?;
         for token in &tokens {
-            let response = restarted.validate(token, Check::new(), CALL_TIMEOUT).await?;
+            let response =
+                tenant_on_restarted_node.validate(token, Check::new(), CALL_TIMEOUT).await?;
             let Validation::Active(read) = response else {
                 anyhow::bail!("node {node} returned {response:?} for an active token");
             };

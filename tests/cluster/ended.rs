@@ -89,20 +89,19 @@ async fn upgrade_keeps_records_that_an_older_release_restored() -> Result<()> {
 }
 
 #[tokio::test]
-async fn login_revoked_during_a_clock_jump_stays_revoked_and_exempt_login_is_active_afterwards()
--> Result<()> {
+async fn undoing_a_clock_jump_keeps_revocations_and_their_exceptions() -> Result<()> {
     let mut node = Node::new(binary()?).await?;
     let admin = node.client().admin();
     let secret = OauthSecret::random(&OsEntropy)?;
     admin.create_tenant(TENANT, SettingsChange::new(), CALL_TIMEOUT).await?;
-    let mut support = OauthClient::new(TENANT, "support");
-    support.revoke = OauthReach::Any;
-    admin.set_oauth_client(&support, Some((secret.hash(), None)), CALL_TIMEOUT).await?;
+    let mut support_client = OauthClient::new(TENANT, "support");
+    support_client.revoke = OauthReach::Any;
+    admin.set_oauth_client(&support_client, Some((secret.hash(), None)), CALL_TIMEOUT).await?;
 
     let tenant = node.client().tenant(TENANT)?;
     let new_family = |subject| NewFamily::new(subject, "web").lifetime(user::DAY);
-    let revoked = tenant.create_family(new_family("alice"), CALL_TIMEOUT).await?;
-    let excepted = tenant.create_family(new_family("bob"), CALL_TIMEOUT).await?;
+    let revoked_login = tenant.create_family(new_family("alice"), CALL_TIMEOUT).await?;
+    let exempt_login = tenant.create_family(new_family("bob"), CALL_TIMEOUT).await?;
 
     // After this clock jump, both families appear to have expired.
     node.clock_offset = user::DAY * 5;
@@ -112,9 +111,9 @@ async fn login_revoked_during_a_clock_jump_stays_revoked_and_exempt_login_is_act
     // Revoke Bob's logins, but list his family as an exception. Revoke Alice's token through the
     // OAuth revocation endpoint.
     tenant
-        .revoke_where(Cut::of_subject("bob").except_family(excepted.family), CALL_TIMEOUT)
+        .revoke_where(Cut::of_subject("bob").except_family(exempt_login.family), CALL_TIMEOUT)
         .await?;
-    let text = revoked.token.expose();
+    let text = revoked_login.token.expose();
     let token = text.expose();
     let secret = secret.reveal();
     let form = format!("token={token}&client_id=support&client_secret={secret}");
@@ -123,8 +122,8 @@ async fn login_revoked_during_a_clock_jump_stays_revoked_and_exempt_login_is_act
     // Undoing the clock jump makes the family that had only expired active again. The revoked
     // family stays revoked.
     node.client().admin().set_clock_back(CALL_TIMEOUT).await?;
-    assert!(!user::is_active(&tenant, &revoked.token).await?);
-    assert!(user::is_active(&tenant, &excepted.token).await?);
+    assert!(!user::is_active(&tenant, &revoked_login.token).await?);
+    assert!(user::is_active(&tenant, &exempt_login.token).await?);
     Ok(())
 }
 

@@ -43,7 +43,7 @@ fn spawn_cap_watchers(
     subject: &str,
     stop: &Arc<AtomicBool>,
 ) -> Vec<CapCheckTask> {
-    let watcher = |tenant: &Tenant| {
+    let spawn_watcher = |tenant: &Tenant| {
         let tenant = tenant.clone();
         let stop = Arc::clone(stop);
         let families = Families::of_subject(subject);
@@ -57,7 +57,7 @@ fn spawn_cap_watchers(
             Ok(polls)
         })
     };
-    tenants.iter().map(watcher).collect()
+    tenants.iter().map(spawn_watcher).collect()
 }
 
 type CapCheckTask = tokio::task::JoinHandle<Result<usize, jeton_client::Error>>;
@@ -76,68 +76,76 @@ async fn active_families_never_exceed_the_cap_during_a_thousand_concurrent_login
     }
 
     // A login is *unseen* if it was created, but its caller never received its id.
-    let mut created = Vec::new();
-    let mut unseen = 0;
+    let mut created_families = Vec::new();
+    let mut unseen_login_count = 0;
     for response in responses {
         match response {
-            Ok(issued) => created.push(issued),
+            Ok(issued) => created_families.push(issued),
             // If a call is retried after an election, the cap may already have evicted the family
             // that its first attempt created. The caller then never learns the family's id.
-            Err(error) if matches!(error.refusal(), Some(Refusal::Revoked(_))) => unseen += 1,
+            Err(error) if matches!(error.refusal(), Some(Refusal::Revoked(_))) => {
+                unseen_login_count += 1
+            }
             Err(error) => return Err(error.into()),
         }
     }
-    created.sort_by_key(|issued: &Issued| issued.position);
-    let seen: BTreeSet<FamilyId> = created.iter().map(|issued| issued.family).collect();
+    created_families.sort_by_key(|issued: &Issued| issued.position);
+    let seen_family_ids: BTreeSet<FamilyId> =
+        created_families.iter().map(|issued| issued.family).collect();
 
     // Replay the logins in the order of their positions, and track which families should be active.
     // Once the cap of three is reached, each login evicts the oldest active family. `None` stands
     // for a family that was created, but whose id no caller received.
-    let mut active: VecDeque<Option<FamilyId>> = VecDeque::new();
+    let mut active_families: VecDeque<Option<FamilyId>> = VecDeque::new();
     // Whether the replay may overlook logins whose family id no caller received. If all active
     // families are of that kind, further such logins can evict them without any caller noticing.
     let mut may_miss_unseen = false;
-    for issued in &created {
-        let evicted: Vec<_> = issued
+    for issued in &created_families {
+        let evicted_families: Vec<_> = issued
             .evicted
             .iter()
-            .map(|family| Some(*family).filter(|family| seen.contains(family)))
+            .map(|family| Some(*family).filter(|family| seen_family_ids.contains(family)))
             .collect();
 
         // If this login evicted a different family than expected, another login must have come
         // before it, whose caller never received the family's id. Insert such logins until the
         // evictions match.
         loop {
-            let full = active.len() == FAMILY_CAP as usize;
-            let expected: Vec<_> = active.front().filter(|_| full).copied().into_iter().collect();
-            active.drain(..expected.len());
-            if evicted == expected {
+            let is_at_cap = active_families.len() == FAMILY_CAP as usize;
+            let expected: Vec<_> =
+                active_families.front().filter(|_| is_at_cap).copied().into_iter().collect();
+            active_families.drain(..expected.len());
+            if evicted_families == expected {
                 break;
             }
 
-            assert!(unseen > 0, "{evicted:?} instead of {expected:?}");
-            unseen -= 1;
-            active.push_back(None);
-            may_miss_unseen |=
-                active.iter().flatten().count() == 0 && active.len() == FAMILY_CAP as usize;
+            assert!(unseen_login_count > 0, "{evicted_families:?} instead of {expected:?}");
+            unseen_login_count -= 1;
+            active_families.push_back(None);
+            may_miss_unseen |= active_families.iter().flatten().count() == 0
+                && active_families.len() == FAMILY_CAP as usize;
         }
-        active.push_back(Some(issued.family));
+        active_families.push_back(Some(issued.family));
     }
-    assert!(unseen == 0 || may_miss_unseen, "{unseen} unseen logins evicted nothing");
+    assert!(
+        unseen_login_count == 0 || may_miss_unseen,
+        "{unseen_login_count} unseen logins evicted nothing"
+    );
 
     // Every node must list exactly those families that the replay above has left active.
-    let active: Vec<FamilyId> = active.into_iter().flatten().collect();
+    let active_families: Vec<FamilyId> = active_families.into_iter().flatten().collect();
     for tenant in &tenants {
         let page = tenant.list_families(&Families::of_subject("alice"), None, CALL_TIMEOUT).await?;
-        let listed: Vec<FamilyId> = page.value.families.iter().map(|view| view.family).collect();
-        assert_eq!(listed, active, "the newest three, in the order of creation");
+        let listed_families: Vec<FamilyId> =
+            page.value.families.iter().map(|view| view.family).collect();
+        assert_eq!(listed_families, active_families, "the newest three, in the order of creation");
     }
 
     // Validate a sample of all tokens, and the three newest.
-    for issued in created.iter().step_by(37).chain(created.iter().rev().take(3)) {
+    for issued in created_families.iter().step_by(37).chain(created_families.iter().rev().take(3)) {
         let validation = tenants[0].validate(&issued.token, Check::new(), CALL_TIMEOUT).await?;
         let is_active = matches!(validation, Validation::Active(_));
-        assert_eq!(is_active, active.contains(&issued.family), "{validation:?}");
+        assert_eq!(is_active, active_families.contains(&issued.family), "{validation:?}");
     }
     Ok(())
 }
@@ -148,20 +156,20 @@ async fn cap_with_the_deny_policy_accepts_logins_up_to_its_limit_and_refuses_the
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
 
-    let mut admitted = Vec::new();
+    let mut accepted_logins = Vec::new();
     for response in log_in_concurrently(&tenants, "bob", CapPolicy::Deny).await {
         match response {
-            Ok(issued) => admitted.push(issued),
+            Ok(issued) => accepted_logins.push(issued),
             Err(error) => match error.refusal() {
                 Some(Refusal::CapReached { max }) => assert_eq!(*max, FAMILY_CAP),
                 _ => return Err(error.into()),
             },
         }
     }
-    assert_eq!(admitted.len(), FAMILY_CAP as usize);
+    assert_eq!(accepted_logins.len(), FAMILY_CAP as usize);
 
     // After one family is revoked, the cap admits exactly one new family.
-    tenants[1].revoke_family(admitted[0].family, None, CALL_TIMEOUT).await?;
+    tenants[1].revoke_family(accepted_logins[0].family, None, CALL_TIMEOUT).await?;
     tenants[2].create_family(capped_family("bob", CapPolicy::Deny), CALL_TIMEOUT).await?;
     let Err(cap_error) =
         tenants[0].create_family(capped_family("bob", CapPolicy::Deny), CALL_TIMEOUT).await
@@ -177,16 +185,17 @@ async fn cap_with_the_deny_policy_accepts_logins_up_to_its_limit_and_refuses_the
 
 /// Reads all pages of a listing, and counts how often each family appears.
 async fn count_listed(tenant: &Tenant, families: &Families) -> Result<BTreeMap<FamilyId, usize>> {
-    let mut page = None::<String>;
+    let mut page_token = None::<String>;
     let mut occurrences = BTreeMap::new();
     loop {
-        let listing = tenant.list_families(families, page.as_deref(), CALL_TIMEOUT).await?.value;
+        let listing =
+            tenant.list_families(families, page_token.as_deref(), CALL_TIMEOUT).await?.value;
         for view in listing.families {
             assert!(view.payload.is_empty());
             *occurrences.entry(view.family).or_insert(0) += 1;
         }
-        page = listing.next;
-        if page.is_none() {
+        page_token = listing.next;
+        if page_token.is_none() {
             return Ok(occurrences);
         }
     }
@@ -197,23 +206,23 @@ async fn listing_returns_each_existing_family_once_while_others_are_created_and_
 -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
-    let stable = world.create_families("carol", 200).await?;
-    let ids: BTreeSet<FamilyId> = stable.iter().map(|issued| issued.family).collect();
+    let stable_families = world.create_families("carol", 200).await?;
+    let ids: BTreeSet<FamilyId> = stable_families.iter().map(|issued| issued.family).collect();
 
     // Create, rotate and revoke families while other callers page through the listing.
     let stop = Arc::new(AtomicBool::new(false));
     let tenant = tenants[0].clone();
     let stopped = Arc::clone(&stop);
-    let mut token = stable[100].token.clone();
+    let mut token = stable_families[100].token.clone();
     let churn = tokio::spawn(async move {
         while !stopped.load(Ordering::SeqCst) {
-            let temporary =
+            let temporary_family =
                 tenant.create_family(NewFamily::new("carol", CLIENT), CALL_TIMEOUT).await?;
             match tenant.rotate(&token, rotate_context(), CALL_TIMEOUT).await? {
                 jeton_client::Rotation::Rotated(issued) => token = issued.token,
                 other => panic!("{other:?}"),
             }
-            tenant.revoke_family(temporary.family, None, CALL_TIMEOUT).await?;
+            tenant.revoke_family(temporary_family.family, None, CALL_TIMEOUT).await?;
         }
         Ok::<_, jeton_client::Error>(())
     });

@@ -19,11 +19,14 @@ fn output_text(output: &Output) -> String {
 
 #[test]
 fn config_reference_matches_the_default_config() -> Result<()> {
-    let printed = output_text(&jeton(&["config", "default"])?);
+    let printed_config = output_text(&jeton(&["config", "default"])?);
     let file =
         std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/jeton.toml");
-    let documented = std::fs::read_to_string(file)?;
-    assert_eq!(documented, printed, "run `jeton config default > docs/reference/jeton.toml`");
+    let documented_config = std::fs::read_to_string(file)?;
+    assert_eq!(
+        documented_config, printed_config,
+        "run `jeton config default > docs/reference/jeton.toml`"
+    );
     Ok(())
 }
 

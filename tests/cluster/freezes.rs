@@ -23,14 +23,15 @@ async fn frozen_leader_serves_no_stale_reads_after_resuming() -> Result<()> {
         let families = world.create_families(&subject, 10).await?;
         load.wait_for_rotations(100).await?;
 
-        let frozen = world.cluster.leader(CALL_TIMEOUT).await?;
-        let tenant = world.tenant_on(frozen)?;
+        let frozen_leader = world.cluster.leader(CALL_TIMEOUT).await?;
+        let tenant = world.tenant_on(frozen_leader)?;
         // Establish the connection before the freeze.
-        let before = tenant.validate(&families[0].token, Check::new(), CALL_TIMEOUT).await?;
-        ensure!(matches!(before, Validation::Active(_)), "{before:?}");
+        let initial_validation =
+            tenant.validate(&families[0].token, Check::new(), CALL_TIMEOUT).await?;
+        ensure!(matches!(initial_validation, Validation::Active(_)), "{initial_validation:?}");
 
-        world.cluster.process(frozen).freeze()?;
-        let via_other_node = world.tenant_on((frozen + 1) % 3)?;
+        world.cluster.process(frozen_leader).freeze()?;
+        let via_other_node = world.tenant_on((frozen_leader + 1) % 3)?;
         // The revocation succeeds only after the other nodes have elected a new leader. The frozen
         // node knows about neither the election nor the revocation.
         let cutoff_position =
@@ -48,7 +49,7 @@ async fn frozen_leader_serves_no_stale_reads_after_resuming() -> Result<()> {
 
         // Keep the node frozen until the reads are in its socket buffer.
         tokio::time::sleep(Duration::from_millis(200)).await;
-        world.cluster.process(frozen).thaw()?;
+        world.cluster.process(frozen_leader).thaw()?;
 
         for read in join_all(reads).await {
             match read?? {
@@ -75,20 +76,21 @@ async fn a_follower_that_was_frozen_catches_up_before_it_reads() -> Result<()> {
     for round in 0..3 {
         let subject = format!("mallory-{round}");
         let families = world.create_families(&subject, 10).await?;
-        let frozen = (world.cluster.leader(CALL_TIMEOUT).await? + 1) % 3;
-        let tenant = world.tenant_on(frozen)?;
-        let before = tenant.validate(&families[0].token, Check::new(), CALL_TIMEOUT).await?;
-        ensure!(matches!(before, Validation::Active(_)), "{before:?}");
+        let frozen_follower = (world.cluster.leader(CALL_TIMEOUT).await? + 1) % 3;
+        let tenant = world.tenant_on(frozen_follower)?;
+        let initial_validation =
+            tenant.validate(&families[0].token, Check::new(), CALL_TIMEOUT).await?;
+        ensure!(matches!(initial_validation, Validation::Active(_)), "{initial_validation:?}");
 
         // Freeze the follower, so that it misses many writes and the revocation.
-        world.cluster.process(frozen).freeze()?;
-        let via_other_node = world.tenant_on((frozen + 1) % 3)?;
+        world.cluster.process(frozen_follower).freeze()?;
+        let via_other_node = world.tenant_on((frozen_follower + 1) % 3)?;
         load.wait_for_rotations(500).await?;
         let cutoff_position =
             via_other_node.revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT).await?;
-        let term = world.cluster.status((frozen + 1) % 3).await?.term;
+        let term = world.cluster.status((frozen_follower + 1) % 3).await?.term;
 
-        world.cluster.process(frozen).thaw()?;
+        world.cluster.process(frozen_follower).thaw()?;
         let reads = families
             .iter()
             .map(|family| tenant.validate(&family.token, Check::new(), CALL_TIMEOUT));
@@ -105,7 +107,7 @@ async fn a_follower_that_was_frozen_catches_up_before_it_reads() -> Result<()> {
 
         // The resumed follower must not force an election.
         load.wait_for_rotations(500).await?;
-        let new_term = world.cluster.status(frozen).await?.term;
+        let new_term = world.cluster.status(frozen_follower).await?.term;
         ensure!(new_term == term, "the follower raised the term from {term} to {new_term}");
     }
 

@@ -68,8 +68,7 @@ async fn waiters_keep_their_queue_position_across_failovers() -> Result<()> {
 }
 
 #[tokio::test]
-async fn waiting_caller_gets_the_shared_result_even_if_the_work_exceeds_the_workers_timeout()
--> Result<()> {
+async fn single_flight_waiter_gets_the_result_of_slow_work() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let first_tenant = world.tenant_on(0)?;
     let second_tenant = world.tenant_on(1)?;
@@ -102,8 +101,7 @@ async fn waiting_caller_gets_the_shared_result_even_if_the_work_exceeds_the_work
 }
 
 #[tokio::test]
-async fn hundred_concurrent_single_flight_callers_run_the_work_once_and_share_its_result()
--> Result<()> {
+async fn concurrent_single_flight_callers_share_one_execution() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
     let executions = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
@@ -140,8 +138,8 @@ async fn hundred_concurrent_single_flight_callers_run_the_work_once_and_share_it
 
     // No caller is computing a result, and no result newer than `stale_fence` exists. The node
     // reports this case as `Grounded`.
-    let awaited =
+    let wait_result =
         tenants[1].await_result("flight", stale_fence, Duration::ZERO, CALL_TIMEOUT).await?;
-    ensure!(awaited == Awaited::Grounded, "{awaited:?}");
+    ensure!(wait_result == Awaited::Grounded, "{wait_result:?}");
     Ok(())
 }

@@ -113,8 +113,8 @@ async fn membership_changes_sent_to_a_follower_reach_the_leader() -> Result<()> 
     // A client that may call only one follower can't follow that follower's redirect to the leader.
     // So the call has no effect, and its error names the leader.
     let (leader, _) = leader_status(&world).await?;
-    let pinned = world.cluster.client((leader + 1) % 3)?.admin();
-    let error = pinned.transfer_leader(None, Duration::from_secs(1)).await.unwrap_err();
+    let follower_admin = world.cluster.client((leader + 1) % 3)?.admin();
+    let error = follower_admin.transfer_leader(None, Duration::from_secs(1)).await.unwrap_err();
     ensure!(!error.outcome_unknown(), "{error}");
     ensure!(error.to_string().contains(&world.cluster.endpoints()[leader]), "{error}");
     world.cluster.stop_all(CALL_TIMEOUT).await
@@ -150,7 +150,7 @@ async fn removed_leader_steps_down_and_triggers_no_elections() -> Result<()> {
 
     // Remove the leader, and then revoke through a remaining member.
     let (leader, status) = leader_status(&world).await?;
-    let removed = world.tenant_on(leader)?;
+    let tenant_on_removed_node = world.tenant_on(leader)?;
     world.cluster.client(leader)?.admin().remove_member(status.node_id, CALL_TIMEOUT).await?;
     let cutoff_position = world
         .tenant_on((leader + 1) % 4)?
@@ -163,7 +163,9 @@ async fn removed_leader_steps_down_and_triggers_no_elections() -> Result<()> {
     ensure!(after.members.iter().all(|m| m.node_id != status.node_id), "{:?}", after.members);
 
     // The removed node may fail or time out, but must not serve a stale read.
-    let read = removed.validate(&families[0].token, Check::new(), Duration::from_secs(2)).await;
+    let read = tenant_on_removed_node
+        .validate(&families[0].token, Check::new(), Duration::from_secs(2))
+        .await;
     match read {
         Ok(Validation::Active(_)) => bail!("a removed node served a stale read"),
         Ok(Validation::Refused(Refusal::Revoked(by))) => ensure!(by.position == cutoff_position),

@@ -47,10 +47,10 @@ async fn rotate_all(
 
 #[derive(Default)]
 struct RotationCounts {
-    rotated: usize,
-    adopted: usize,
-    replayed: BTreeSet<String>,
-    superseded: usize,
+    rotated_count: usize,
+    adopted_count: usize,
+    replayed_tokens: BTreeSet<String>,
+    superseded_count: usize,
     /// The token that each caller received.
     received_tokens: Vec<OpaqueToken>,
 }
@@ -61,20 +61,20 @@ fn count_outcomes(responses: Vec<OpaqueRotation>, generation: u64) -> Result<Rot
     for response in responses {
         let issued = match response {
             OpaqueRotation::Rotated(issued) => {
-                counts.rotated += 1;
+                counts.rotated_count += 1;
                 issued
             }
             OpaqueRotation::Adopted(issued) => {
-                counts.adopted += 1;
+                counts.adopted_count += 1;
                 issued
             }
             OpaqueRotation::Replayed(issued) => {
-                counts.replayed.insert(issued.token.expose().to_owned());
+                counts.replayed_tokens.insert(issued.token.expose().to_owned());
                 issued
             }
             OpaqueRotation::Superseded { head, .. } => {
                 assert_eq!(head, Generation(generation));
-                counts.superseded += 1;
+                counts.superseded_count += 1;
                 continue;
             }
             OpaqueRotation::Refused(refusal) => bail!("a rotation was refused: {refusal:?}"),
@@ -101,9 +101,9 @@ async fn concurrent_refreshes_with_different_successors_advance_the_family_by_on
     let tokens = vec![first.clone(); CALLERS];
     let first_round =
         count_outcomes(rotate_all(&tenants, &tokens, || rotate_context().adopt()).await?, 1)?;
-    assert_eq!(first_round.rotated, 1, "exactly one rotation");
-    assert_eq!(first_round.adopted, usize::from(ALIASES_MAX), "aliases reach their limit");
-    assert_eq!(first_round.replayed.len(), 1, "all replays return the same successor");
+    assert_eq!(first_round.rotated_count, 1, "exactly one rotation");
+    assert_eq!(first_round.adopted_count, usize::from(ALIASES_MAX), "aliases reach their limit");
+    assert_eq!(first_round.replayed_tokens.len(), 1, "all replays return the same successor");
     assert_eq!(first_round.received_tokens.len(), CALLERS, "everyone has a token");
 
     // The token that each caller received must be valid, even on a different node than the one that
@@ -116,8 +116,11 @@ async fn concurrent_refreshes_with_different_successors_advance_the_family_by_on
         assert!(matches!(check?, Validation::Active(_)));
     }
 
-    let spent = tenants[1].validate(&first, Check::new(), CALL_TIMEOUT).await?;
-    assert!(matches!(spent, Validation::Refused(Refusal::Spent { head: Generation(1) })));
+    let spent_token_validation = tenants[1].validate(&first, Check::new(), CALL_TIMEOUT).await?;
+    assert!(matches!(
+        spent_token_validation,
+        Validation::Refused(Refusal::Spent { head: Generation(1) })
+    ));
 
     // Every caller now presents the token that it received in the first round. These tokens differ,
     // but all belong to the same generation of the family, so again only one call rotates.
@@ -125,9 +128,9 @@ async fn concurrent_refreshes_with_different_successors_advance_the_family_by_on
         rotate_all(&tenants, &first_round.received_tokens, || rotate_context().adopt()).await?,
         2,
     )?;
-    assert_eq!(second_round.rotated, 1, "exactly one rotation");
-    assert_eq!(second_round.adopted, usize::from(ALIASES_MAX));
-    assert!(second_round.replayed.len() <= 1, "replays returned different successors");
+    assert_eq!(second_round.rotated_count, 1, "exactly one rotation");
+    assert_eq!(second_round.adopted_count, usize::from(ALIASES_MAX));
+    assert!(second_round.replayed_tokens.len() <= 1, "replays returned different successors");
 
     let view =
         tenants[2].get_family_of(&first, Consistency::Linearizable, CALL_TIMEOUT).await?.value;
@@ -137,8 +140,7 @@ async fn concurrent_refreshes_with_different_successors_advance_the_family_by_on
 }
 
 #[tokio::test]
-async fn concurrent_refreshes_of_an_opaque_token_get_one_successor_and_later_reuse_is_detected()
--> Result<()> {
+async fn concurrent_refreshes_of_an_opaque_token_get_one_successor() -> Result<()> {
     let world = TestWorld::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
@@ -155,30 +157,34 @@ async fn concurrent_refreshes_of_an_opaque_token_get_one_successor_and_later_reu
 
     // These callers don't ask for their own successors to be accepted as additional tokens. So all
     // of them get the same successor, and only a few commands are written to the log.
-    let before = world.applied_commands(leader).await?;
+    let commands_before = world.applied_commands(leader).await?;
     let tokens = vec![first.clone(); CALLERS];
     let first_round = count_outcomes(rotate_all(&tenants, &tokens, rotate_context).await?, 1)?;
-    assert_eq!((first_round.rotated, first_round.adopted, first_round.superseded), (1, 0, 0));
-    assert_eq!(first_round.replayed.len(), 1, "one successor for all");
+    assert_eq!(
+        (first_round.rotated_count, first_round.adopted_count, first_round.superseded_count),
+        (1, 0, 0)
+    );
+    assert_eq!(first_round.replayed_tokens.len(), 1, "one successor for all");
     let received_tokens: BTreeSet<&str> =
         first_round.received_tokens.iter().map(OpaqueToken::expose).collect();
     assert_eq!(received_tokens.len(), 1);
-    let commands = world.applied_commands(leader).await? - before;
+    let commands = world.applied_commands(leader).await? - commands_before;
     assert!(commands <= 5, "{commands} commands entered the log for one rotation");
 
     // Every node handles calls with an unknown token without writing to the log.
-    let before = world.applied_commands(leader).await?;
+    let commands_before = world.applied_commands(leader).await?;
     for tenant in &tenants {
-        let forged = new_token();
-        let response =
-            tenant.rotate_opaque(&forged, &new_token(), rotate_context(), CALL_TIMEOUT).await?;
+        let forged_token = new_token();
+        let response = tenant
+            .rotate_opaque(&forged_token, &new_token(), rotate_context(), CALL_TIMEOUT)
+            .await?;
         assert_eq!(response, OpaqueRotation::Refused(Refusal::NotFound));
-        let touched = tenant.touch(&forged, CALL_TIMEOUT).await.map(drop);
-        let error = touched.expect_err("the token was never issued");
+        let touch_result = tenant.touch(&forged_token, CALL_TIMEOUT).await.map(drop);
+        let error = touch_result.expect_err("the token was never issued");
         assert_eq!(error.refusal(), Some(&Refusal::NotFound));
-        tenant.revoke_token(&forged, CLIENT, CALL_TIMEOUT).await?;
+        tenant.revoke_token(&forged_token, CLIENT, CALL_TIMEOUT).await?;
     }
-    assert_eq!(world.applied_commands(leader).await?, before);
+    assert_eq!(world.applied_commands(leader).await?, commands_before);
 
     // Set the grace to zero, so that presenting the spent first token is a reuse. The request
     // carries no presentation time, so the node evaluates it at the current time.

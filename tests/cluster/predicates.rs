@@ -28,17 +28,17 @@ async fn create_families_in_network(
     network: &str,
 ) -> Result<Vec<Issued>> {
     let tenant = world.tenant()?;
-    let mut created = Vec::new();
+    let mut created_families = Vec::new();
     for batch in 0..FAMILIES / 1_000 {
         let calls = (0..1_000).map(|n| {
             let ip = format!("{network}.{batch}.{}", n % 250 + 1);
             tenant.create_family(NewFamily::new(subject, CLIENT).ip(&ip), CALL_TIMEOUT)
         });
         for issued in join_all(calls).await {
-            created.push(issued?);
+            created_families.push(issued?);
         }
     }
-    Ok(created)
+    Ok(created_families)
 }
 
 async fn sweep_progress(tenant: &Tenant, revocation: Position) -> Result<SweepProgress> {
@@ -61,8 +61,8 @@ async fn revocation_by_ip_range_is_unaffected_by_later_address_changes_and_a_fai
 {
     // Use small sweep steps, so that the sweep is still running when the leader is killed.
     let mut world = TestWorld::new(&["--revocation-step-rows", STEP_ROWS]).await?;
-    let office = create_families_in_network(&world, "clerk", "10.1").await?;
-    let home = create_families_in_network(&world, "clerk", "192.168").await?;
+    let office_families = create_families_in_network(&world, "clerk", "10.1").await?;
+    let home_families = create_families_in_network(&world, "clerk", "192.168").await?;
 
     let office_predicate = || Cut::of_whole_tenant().ip("10.0.0.0/8").reason("breach");
     let tenant = world.tenant()?;
@@ -75,7 +75,7 @@ async fn revocation_by_ip_range_is_unaffected_by_later_address_changes_and_a_fai
     // Right after the revocation, rotate some of the office network's families from a home IP
     // address, and some home families from an office address. Whether a family is revoked must
     // depend only on the address that it had at the time of the revocation.
-    let moved_out = office[..200].iter().map(async |family| {
+    let moved_out = office_families[..200].iter().map(async |family| {
         tenant.rotate(&family.token, rotate_context().ip("192.168.9.9"), CALL_TIMEOUT).await
     });
     for moved_out in join_all(moved_out).await {
@@ -85,11 +85,11 @@ async fn revocation_by_ip_range_is_unaffected_by_later_address_changes_and_a_fai
         }
     }
 
-    let moved = home[..200].iter().map(async |family| {
+    let rotations_from_office = home_families[..200].iter().map(async |family| {
         tenant.rotate(&family.token, rotate_context().ip("10.1.9.9"), CALL_TIMEOUT).await
     });
     let mut moved_in = Vec::new();
-    for moved in join_all(moved).await {
+    for moved in join_all(rotations_from_office).await {
         match moved? {
             Rotation::Rotated(issued) | Rotation::Replayed(issued) => moved_in.push(issued),
             other => bail!("a home family did not rotate: {other:?}"),
@@ -118,9 +118,12 @@ async fn revocation_by_ip_range_is_unaffected_by_later_address_changes_and_a_fai
     let mut sweep = at_failover;
     while sweep.done_at.is_none() {
         ensure!(Instant::now() < deadline, "the sweep has stopped: {sweep:?}");
-        let before = sweep;
+        let previous_progress = sweep;
         sweep = sweep_progress(&survivor, position).await?;
-        ensure!(sweep.looked >= before.looked, "the sweep lost progress: {before:?}, {sweep:?}");
+        ensure!(
+            sweep.looked >= previous_progress.looked,
+            "the sweep lost progress: {previous_progress:?}, {sweep:?}"
+        );
     }
     ensure!(sweep.families == FAMILIES as u64 && sweep.looked >= rows, "{sweep:?}");
 
@@ -133,14 +136,14 @@ async fn revocation_by_ip_range_is_unaffected_by_later_address_changes_and_a_fai
         let check = async |family: &Issued| {
             tenant.validate(&family.token, Check::new(), CALL_TIMEOUT).await
         };
-        for response in join_all(office.iter().map(check)).await {
+        for response in join_all(office_families.iter().map(check)).await {
             match response? {
                 Validation::Refused(refusal) => expect_revoked_at(&refusal, position)?,
                 other => bail!("an office family is {other:?}"),
             }
         }
 
-        for response in join_all(home[200..].iter().chain(&moved_in).map(check)).await {
+        for response in join_all(home_families[200..].iter().chain(&moved_in).map(check)).await {
             let response = response?;
             ensure!(matches!(response, Validation::Active(_)), "a home family is {response:?}");
         }
@@ -153,19 +156,19 @@ async fn waiting_for_all_nodes_to_apply_a_revocation_reports_a_frozen_node_as_la
 {
     let mut world = TestWorld::new(&[]).await?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
-    let frozen = (leader + 1) % 3;
-    let queried = (leader + 2) % 3;
-    let tenant = world.tenant_on(queried)?;
-    let admin = world.cluster.client(queried)?.admin();
+    let frozen_node = (leader + 1) % 3;
+    let queried_node = (leader + 2) % 3;
+    let tenant = world.tenant_on(queried_node)?;
+    let admin = world.cluster.client(queried_node)?.admin();
 
     let first_revocation = tenant.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
     ensure!(admin.wait_for_all(first_revocation, CALL_TIMEOUT).await?.is_none(), "a node lags");
 
-    let id = world.cluster.status(frozen).await?.node_id;
-    world.cluster.process(frozen).freeze()?;
+    let id = world.cluster.status(frozen_node).await?.node_id;
+    world.cluster.process(frozen_node).freeze()?;
     let second_revocation = tenant.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
     let pending = admin.wait_for_all(second_revocation, FROZEN_NODE_TIMEOUT).await?;
-    world.cluster.process(frozen).thaw()?;
+    world.cluster.process(frozen_node).thaw()?;
 
     let Some(pending) = pending else { bail!("the frozen node is not reported as pending") };
     let nodes: Vec<u64> = pending.nodes.iter().map(|(node, _)| *node).collect();

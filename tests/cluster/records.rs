@@ -39,7 +39,7 @@ async fn consume_concurrently(
     world: &mut TestWorld,
     code: &str,
     callers: usize,
-    kill: bool,
+    kills_leader: bool,
 ) -> Result<Vec<RequestId>> {
     let tenants = tenants(world)?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
@@ -63,7 +63,7 @@ async fn consume_concurrently(
         .collect();
 
     barrier.wait().await;
-    if kill {
+    if kills_leader {
         world.cluster.kill(leader).await?;
     }
 
@@ -79,7 +79,7 @@ async fn consume_concurrently(
         }
     }
 
-    if kill {
+    if kills_leader {
         world.cluster.restart(leader)?;
         world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     }
@@ -95,8 +95,12 @@ async fn code_is_consumed_once_despite_concurrency_and_leader_kills() -> Result<
 
         // A request from the wrong client doesn't consume the code.
         let wrong_client = Consumption::new(CODE, digest(&code)).precondition("client", "evil");
-        let refused = world.tenant()?.consume(wrong_client.clone(), CALL_TIMEOUT).await?;
-        ensure!(refused == Consumed::Refused(Refusal::PreconditionFailed), "{refused:?}");
+        let wrong_client_result =
+            world.tenant()?.consume(wrong_client.clone(), CALL_TIMEOUT).await?;
+        ensure!(
+            wrong_client_result == Consumed::Refused(Refusal::PreconditionFailed),
+            "{wrong_client_result:?}"
+        );
 
         let winners = consume_concurrently(&mut world, &code, callers, kill).await?;
         ensure!(winners.len() == 1, "{} of {callers} callers consumed the code", winners.len());
@@ -113,8 +117,11 @@ async fn code_is_consumed_once_despite_concurrency_and_leader_kills() -> Result<
 
         // A request from the wrong OAuth client gets the same refusal as it did before the code was
         // consumed. So that client can't find out that the code was used.
-        let refused = world.tenant()?.consume(wrong_client, CALL_TIMEOUT).await?;
-        ensure!(refused == Consumed::Refused(Refusal::PreconditionFailed), "{refused:?}");
+        let wrong_client_result = world.tenant()?.consume(wrong_client, CALL_TIMEOUT).await?;
+        ensure!(
+            wrong_client_result == Consumed::Refused(Refusal::PreconditionFailed),
+            "{wrong_client_result:?}"
+        );
     }
     Ok(())
 }
@@ -172,21 +179,24 @@ async fn code_creates_one_family_which_is_revoked_if_the_code_is_replayed() -> R
         async move { tenant.create_family(new, CALL_TIMEOUT).await }
     });
 
-    let mut created = Vec::new();
+    let mut created_families = Vec::new();
     for response in join_all(calls).await {
         match response {
-            Ok(issued) => created.push(issued),
+            Ok(issued) => created_families.push(issued),
             Err(Error::Refused(Refusal::Code(_))) => {}
             Err(other) => return Err(other.into()),
         }
     }
-    ensure!(created.len() == 1, "{} families of one code", created.len());
+    ensure!(created_families.len() == 1, "{} families of one code", created_families.len());
 
-    let family = created[0].family;
+    let family = created_families[0].family;
     let new =
         NewFamily::new("alice", CLIENT).code(valid_consumption("redeemed").revoke_on_replay());
-    let refused = tenants[1].create_family(new, CALL_TIMEOUT).await;
-    ensure!(matches!(refused, Err(Error::Refused(Refusal::Code(_)))), "{refused:?}");
+    let creation_result = tenants[1].create_family(new, CALL_TIMEOUT).await;
+    ensure!(
+        matches!(creation_result, Err(Error::Refused(Refusal::Code(_)))),
+        "{creation_result:?}"
+    );
     let view = tenants[2].get_family(family, Consistency::Linearizable, CALL_TIMEOUT).await?;
     ensure!(matches!(view.value.dead, Some(Refusal::Revoked(_))), "{:?}", view.value.dead);
     Ok(())
@@ -208,11 +218,15 @@ async fn dpop_proof_is_accepted_once_and_indexed_records_are_listed_once() -> Re
         let tenant = tenants[nth % tenants.len()].clone();
         async move { tenant.seen_once("dpop", CLIENT, "jti-1", expires_at, CALL_TIMEOUT).await }
     });
-    let seen = join_all(calls).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-    ensure!(seen.iter().filter(|seen| **seen == Seen::Fresh).count() == 1, "{seen:?}");
+    let replay_checks = join_all(calls).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    ensure!(
+        replay_checks.iter().filter(|seen| **seen == Seen::Fresh).count() == 1,
+        "{replay_checks:?}"
+    );
 
-    let past = tenants[0].seen_once("dpop", CLIENT, "jti-2", UnixMs(1), CALL_TIMEOUT).await?;
-    ensure!(past == Seen::Expired, "{past:?}");
+    let expired_proof_result =
+        tenants[0].seen_once("dpop", CLIENT, "jti-2", UnixMs(1), CALL_TIMEOUT).await?;
+    ensure!(expired_proof_result == Seen::Expired, "{expired_proof_result:?}");
 
     // Store 50 records under one index key, and list them in pages of 7 from changing nodes.
     let puts = (0..50).map(|nth| {
@@ -222,27 +236,32 @@ async fn dpop_proof_is_accepted_once_and_indexed_records_are_listed_once() -> Re
     });
     join_all(puts).await.into_iter().collect::<Result<Vec<_>, _>>()?;
 
-    let mut page = None;
-    let mut listed = 0;
+    let mut page_token = None;
+    let mut listed_count = 0;
     loop {
-        let tenant = &tenants[listed % tenants.len()];
+        let tenant = &tenants[listed_count % tenants.len()];
         let key = digest("alice");
-        let found = tenant.find_records("consent", key, page.as_deref(), 7, CALL_TIMEOUT).await?;
-        listed += found.value.records.len();
-        page = found.value.next;
-        if page.is_none() {
+        let listing =
+            tenant.find_records("consent", key, page_token.as_deref(), 7, CALL_TIMEOUT).await?;
+        listed_count += listing.value.records.len();
+        page_token = listing.value.next;
+        if page_token.is_none() {
             break;
         }
     }
-    ensure!(listed == 50, "{listed} records were listed instead of 50");
+    ensure!(listed_count == 50, "{listed_count} records were listed instead of 50");
 
     // Deleting by the index key immediately hides the records from listings and from reads.
     let position = tenants[0].delete_records("consent", digest("alice"), CALL_TIMEOUT).await?;
-    let found = tenants[1].find_records("consent", digest("alice"), None, 7, CALL_TIMEOUT).await?;
-    ensure!(found.value.records.is_empty() && found.position >= position, "still listed");
+    let listing =
+        tenants[1].find_records("consent", digest("alice"), None, 7, CALL_TIMEOUT).await?;
+    ensure!(listing.value.records.is_empty() && listing.position >= position, "still listed");
     let tenant = tenants.first().context("there are nodes")?;
-    let gone =
+    let deleted_record_read =
         tenant.get_record("consent", digest("consent 1"), Consistency::Linearizable, CALL_TIMEOUT);
-    ensure!(matches!(gone.await, Err(Error::Refused(Refusal::NotFound))), "still readable");
+    ensure!(
+        matches!(deleted_record_read.await, Err(Error::Refused(Refusal::NotFound))),
+        "still readable"
+    );
     Ok(())
 }

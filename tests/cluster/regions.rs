@@ -47,8 +47,7 @@ async fn increment(connection: &mut RedisConnection, keys: &[&str]) -> Result<Ve
 }
 
 #[tokio::test]
-async fn redis_scripts_on_one_key_each_run_once_in_the_order_their_connection_sent_them()
--> Result<()> {
+async fn redis_scripts_run_once_and_in_the_order_sent() -> Result<()> {
     let world = start_multi_region(&[]).await?;
 
     let callers = (0..6).map(async |caller| {
@@ -69,9 +68,9 @@ async fn redis_scripts_on_one_key_each_run_once_in_the_order_their_connection_se
     });
 
     // Six callers made ten increments each, and every value must have been returned once.
-    let mut all = try_join_all(callers).await?.concat();
-    all.sort_unstable();
-    ensure!(all == (1..=60).collect::<Vec<_>>(), "{all:?}");
+    let mut all_counts = try_join_all(callers).await?.concat();
+    all_counts.sort_unstable();
+    ensure!(all_counts == (1..=60).collect::<Vec<_>>(), "{all_counts:?}");
     Ok(())
 }
 
@@ -82,17 +81,19 @@ async fn pipelined_scripts_share_log_entries_and_fail_independently() -> Result<
     let mut connection = connect_redis(&world, (leader + 1) % 3).await?;
     let keys: Vec<String> = (0..40).map(|key| key.to_string()).collect();
 
-    let before = world.applied_commands(leader).await?;
+    let commands_before = world.applied_commands(leader).await?;
     let counts =
         increment(&mut connection, &keys.iter().map(String::as_str).collect::<Vec<_>>()).await?;
-    let commands = world.applied_commands(leader).await? - before;
+    let commands = world.applied_commands(leader).await? - commands_before;
     ensure!(counts == [1; 40] && commands < 30, "{counts:?} in {commands} commands");
 
     // A failing script must not affect its neighbours in the pipeline.
     let count = vec!["EVAL", INCREMENT_SCRIPT, "1", "0"];
-    let unknown = vec!["EVALSHA", "nothing", "0"];
-    let broken = vec!["EVAL", "error('no')", "0"];
-    let replies = connection.ask(&[count.clone(), unknown, count.clone(), broken, count]).await?;
+    let unknown_script = vec!["EVALSHA", "nothing", "0"];
+    let failing_script = vec!["EVAL", "error('no')", "0"];
+    let replies = connection
+        .ask(&[count.clone(), unknown_script, count.clone(), failing_script, count])
+        .await?;
     use RedisAnswer::{Error, Int};
     ensure!(matches!(replies[..], [Int(2), Error(_), Int(3), Error(_), Int(4)]), "{replies:?}");
     Ok(())
@@ -121,14 +122,14 @@ async fn script_queued_at_a_frozen_leader_does_not_run_after_later_commands() ->
 
     // Run scripts on the same key from all nodes at once. After such conflicts, the followers
     // forward scripts for this key to the leader instead of running them locally.
-    let contend = (0..3).map(async |node| {
+    let competing_callers = (0..3).map(async |node| {
         let mut connection = connect_redis(&world, node).await?;
         for _ in 0..8 {
             increment(&mut connection, &["shared"]).await?;
         }
         anyhow::Ok(connection)
     });
-    let mut connection = try_join_all(contend).await?.swap_remove((leader + 1) % 3);
+    let mut connection = try_join_all(competing_callers).await?.swap_remove((leader + 1) % 3);
 
     world.cluster.process(leader).freeze()?;
     // The follower forwards this script to the frozen leader. The script then either runs once a

@@ -117,9 +117,9 @@ pub async fn restore_at(
         "--client-address",
         &endpoint,
     ];
-    let restored = json(&[&args, extra_flags].concat()).await?;
-    ensure!(restored["result"] == "RESTORED", "{restored}");
-    ensure!(restored["new_cluster"] != restored["cluster"], "{restored}");
+    let restore_report = json(&[&args, extra_flags].concat()).await?;
+    ensure!(restore_report["result"] == "RESTORED", "{restore_report}");
+    ensure!(restore_report["new_cluster"] != restore_report["cluster"], "{restore_report}");
 
     let process = start_node(&data, &endpoint, &peer, &home.join("log"))?;
     let client = connect_when_ready(&endpoint).await?;

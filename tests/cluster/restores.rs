@@ -24,11 +24,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The logins that a tenant has at the time of the backup.
 struct LoginFixture {
-    european: Vec<Issued>,
-    american: Vec<Issued>,
-    bound: Issued,
-    unbound: Issued,
-    suspended: Issued,
+    eu_families: Vec<Issued>,
+    us_families: Vec<Issued>,
+    family_with_session: Issued,
+    family_without_session: Issued,
+    suspended_family: Issued,
     revocation: Position,
 }
 
@@ -40,7 +40,7 @@ fn in_region(subject: &str, region: &str) -> NewFamily {
     NewFamily::new(subject, CLIENT).attribute("region", region)
 }
 
-fn mallory() -> Suspendable {
+fn suspended_subject() -> Suspendable {
     Suspendable::Subject(SubjectId::new("mallory").expect("a subject"))
 }
 
@@ -52,18 +52,26 @@ async fn create_logins(tenant: &Tenant) -> Result<LoginFixture> {
             (0..FAMILIES_PER_REGION).map(|_| create_family(tenant, in_region("alice", region)));
         futures::future::join_all(calls).await.into_iter().collect::<Result<Vec<_>>>()
     };
-    let european = create_in_region("eu").await?;
-    let american = create_in_region("us").await?;
+    let eu_families = create_in_region("eu").await?;
+    let us_families = create_in_region("us").await?;
 
     tenant.create_session(NewSession::new("sid", "bob"), CALL_TIMEOUT).await?;
-    let bound = create_family(tenant, NewFamily::new("bob", CLIENT).session("sid")).await?;
-    let unbound = create_family(tenant, NewFamily::new("bob", CLIENT)).await?;
-    let suspended = create_family(tenant, NewFamily::new("mallory", CLIENT)).await?;
-    tenant.suspend(mallory(), Some("fraud"), CALL_TIMEOUT).await?;
+    let family_with_session =
+        create_family(tenant, NewFamily::new("bob", CLIENT).session("sid")).await?;
+    let family_without_session = create_family(tenant, NewFamily::new("bob", CLIENT)).await?;
+    let suspended_family = create_family(tenant, NewFamily::new("mallory", CLIENT)).await?;
+    tenant.suspend(suspended_subject(), Some("fraud"), CALL_TIMEOUT).await?;
 
-    let cut = Cut::of_whole_tenant().region("eu").reason("breach");
-    let revocation = tenant.revoke_matching(cut, CALL_TIMEOUT).await?.revocation;
-    Ok(LoginFixture { european, american, bound, unbound, suspended, revocation })
+    let eu_criteria = Cut::of_whole_tenant().region("eu").reason("breach");
+    let revocation = tenant.revoke_matching(eu_criteria, CALL_TIMEOUT).await?.revocation;
+    Ok(LoginFixture {
+        eu_families,
+        us_families,
+        family_with_session,
+        family_without_session,
+        suspended_family,
+        revocation,
+    })
 }
 
 async fn validate(tenant: &Tenant, issued: &Issued) -> Result<Validation> {
@@ -116,9 +124,9 @@ async fn stop_and_restore(
     backup: &Path,
     home: &Path,
 ) -> Result<RestoredNode> {
-    let keep = format!("{KEPT_TENANT}={KEEP_CONFIRMATION}");
+    let keep_argument = format!("{KEPT_TENANT}={KEEP_CONFIRMATION}");
     world.cluster.stop_all(CALL_TIMEOUT).await?;
-    restore(backup, home, &["--keep", &keep]).await
+    restore(backup, home, &["--keep", &keep_argument]).await
 }
 
 #[tokio::test]
@@ -131,50 +139,55 @@ async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> 
 
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("b");
-    let created = back_up(&world.cluster.endpoints()[0], &backup).await?;
-    println!("predicates under way: {}", created["kinds"]["predicate"]);
+    let backup_report = back_up(&world.cluster.endpoints()[0], &backup).await?;
+    println!("predicates under way: {}", backup_report["kinds"]["predicate"]);
     let mut node = stop_and_restore(&mut world, &backup, &folder.path().join("new")).await?;
 
     // In the tenant that was restored with `--keep`, every login is in the same state as at the
     // time of the backup.
     let tenant = node.client.tenant(KEPT_TENANT)?;
     let logins = &kept_logins;
-    for family in [&logins.european[0], &logins.european[FAMILIES_PER_REGION - 1]] {
+    for family in [&logins.eu_families[0], &logins.eu_families[FAMILIES_PER_REGION - 1]] {
         expect_refused(&tenant, family, RevocationCause::Predicate).await?;
     }
     for family in [
-        &logins.american[0],
-        &logins.american[FAMILIES_PER_REGION - 1],
-        &logins.bound,
-        &logins.unbound,
+        &logins.us_families[0],
+        &logins.us_families[FAMILIES_PER_REGION - 1],
+        &logins.family_with_session,
+        &logins.family_without_session,
     ] {
         expect_active(&tenant, family).await?;
     }
-    expect_refused(&tenant, &logins.suspended, RevocationCause::Suspension).await?;
+    expect_refused(&tenant, &logins.suspended_family, RevocationCause::Suspension).await?;
 
     // The restored node resumes the revocation's sweep from the point that it had reached in the
     // backup. The sweep must not revoke families that are created after the revocation.
-    let late = create_family(&tenant, in_region("alice", "eu")).await?;
+    let family_after_revocation = create_family(&tenant, in_region("alice", "eu")).await?;
     ensure!(wait_for_sweep(&tenant, logins.revocation).await? == FAMILIES_PER_REGION as u64);
-    expect_active(&tenant, &late).await?;
-    expect_refused(&tenant, &logins.european[1], RevocationCause::Predicate).await?;
-    expect_active(&tenant, &logins.american[1]).await?;
+    expect_active(&tenant, &family_after_revocation).await?;
+    expect_refused(&tenant, &logins.eu_families[1], RevocationCause::Predicate).await?;
+    expect_active(&tenant, &logins.us_families[1]).await?;
 
     // After the restore, the suspended user can be resumed, and ending the session still revokes
     // the family that is bound to it.
-    tenant.resume(mallory(), CALL_TIMEOUT).await?;
-    expect_active(&tenant, &logins.suspended).await?;
+    tenant.resume(suspended_subject(), CALL_TIMEOUT).await?;
+    expect_active(&tenant, &logins.suspended_family).await?;
     let session = tenant.get_session("sid", Consistency::Linearizable, CALL_TIMEOUT).await?;
     ensure!(session.value.clients == 1, "{:?}", session.value);
     tenant.end_session("sid", None, CALL_TIMEOUT).await?;
-    expect_refused(&tenant, &logins.bound, RevocationCause::Session).await?;
-    expect_active(&tenant, &logins.unbound).await?;
+    expect_refused(&tenant, &logins.family_with_session, RevocationCause::Session).await?;
+    expect_active(&tenant, &logins.family_without_session).await?;
 
     // In the tenant that was restored without `--keep`, the restore has revoked every login,
     // whatever its state in the backup.
     let tenant = node.client.tenant(TENANT)?;
     let logins = &default_logins;
-    for issued in [&logins.european[0], &logins.american[0], &logins.bound, &logins.unbound] {
+    for issued in [
+        &logins.eu_families[0],
+        &logins.us_families[0],
+        &logins.family_with_session,
+        &logins.family_without_session,
+    ] {
         match validate(&tenant, issued).await? {
             Validation::Refused(Refusal::Revoked(by)) => {
                 ensure!(by.cause != RevocationCause::Suspension, "{by:?}");
@@ -186,17 +199,20 @@ async fn revocations_suspensions_and_bindings_survive_a_restore() -> Result<()> 
     let session = tenant.get_session("sid", Consistency::Linearizable, CALL_TIMEOUT).await;
     let has_ended = session.as_ref().is_ok_and(|session| session.value.dead.is_some());
     ensure!(has_ended, "the restored session has not ended: {session:?}");
-    let bind = NewFamily::new("bob", CLIENT).session("sid");
-    let error = tenant.create_family(bind, CALL_TIMEOUT).await.err();
+    let session_bound_family = NewFamily::new("bob", CLIENT).session("sid");
+    let error = tenant.create_family(session_bound_family, CALL_TIMEOUT).await.err();
     ensure!(matches!(error, Some(Error::Refused(Refusal::SessionDead { .. }))), "{error:?}");
 
     // The user is still suspended after the restore. Resuming the user permits new logins, but the
     // logins that the restore has revoked stay revoked.
     let suspended_login = NewFamily::new("mallory", CLIENT);
-    let refused = tenant.create_family(suspended_login, CALL_TIMEOUT).await.err();
-    ensure!(matches!(refused, Some(Error::Refused(Refusal::Suspended { .. }))), "{refused:?}");
-    tenant.resume(mallory(), CALL_TIMEOUT).await?;
-    let validation = validate(&tenant, &logins.suspended).await?;
+    let login_error = tenant.create_family(suspended_login, CALL_TIMEOUT).await.err();
+    ensure!(
+        matches!(login_error, Some(Error::Refused(Refusal::Suspended { .. }))),
+        "{login_error:?}"
+    );
+    tenant.resume(suspended_subject(), CALL_TIMEOUT).await?;
+    let validation = validate(&tenant, &logins.suspended_family).await?;
     ensure!(matches!(validation, Validation::Refused(Refusal::Revoked(_))), "{validation:?}");
     for subject in ["mallory", "alice"] {
         expect_active(&tenant, &create_family(&tenant, in_region(subject, "eu")).await?).await?;
@@ -227,7 +243,7 @@ async fn watcher_and_view_reload_from_a_snapshot_after_a_restore() -> Result<()>
 
     let old_login = create_family(&tenant, NewFamily::new("alice", CLIENT)).await?;
     let kept_login = create_family(&kept_tenant, NewFamily::new("alice", CLIENT)).await?;
-    let revoked = create_family(&kept_tenant, NewFamily::new("dora", CLIENT)).await?;
+    let revoked_family = create_family(&kept_tenant, NewFamily::new("dora", CLIENT)).await?;
     let cutoff_position = kept_tenant.revoke_where(Cut::of_subject("dora"), CALL_TIMEOUT).await?;
     view.fresh(old_login.position, CALL_TIMEOUT).await?;
     kept_view.fresh(cutoff_position, CALL_TIMEOUT).await?;
@@ -247,10 +263,10 @@ async fn watcher_and_view_reload_from_a_snapshot_after_a_restore() -> Result<()>
     back_up(&endpoint, &backup).await?;
     world.cluster.stop_all(CALL_TIMEOUT).await?;
 
-    let keep = format!("{KEPT_TENANT}={KEEP_CONFIRMATION}");
+    let keep_argument = format!("{KEPT_TENANT}={KEEP_CONFIRMATION}");
     let home = folder.path().join("new");
     // Reuse an endpoint of the old cluster, so that the existing clients reconnect.
-    let mut node = restore_at(&endpoint, &backup, &home, &["--keep", &keep]).await?;
+    let mut node = restore_at(&endpoint, &backup, &home, &["--keep", &keep_argument]).await?;
 
     // The watcher's cursor is invalid in the new cluster, so the node sends a snapshot.
     let deadline = Instant::now() + STARTUP_TIMEOUT;
@@ -274,8 +290,8 @@ async fn watcher_and_view_reload_from_a_snapshot_after_a_restore() -> Result<()>
     ensure!(has_tenant_cutoff, "the snapshot lacks the restore's cutoff: {entries:?}");
 
     // The view, which has been stale since the old cluster stopped, reloads as well.
-    let restored = node.client.tenant(TENANT)?;
-    let new_login = create_family(&restored, NewFamily::new("alice", CLIENT)).await?;
+    let restored_tenant = node.client.tenant(TENANT)?;
+    let new_login = create_family(&restored_tenant, NewFamily::new("alice", CLIENT)).await?;
     view.fresh(new_login.position, STARTUP_TIMEOUT).await?;
     for old_claims in [claims, Claims { family: Some(old_login.family), ..claims }] {
         let verdict = view.check(&old_claims);
@@ -286,10 +302,10 @@ async fn watcher_and_view_reload_from_a_snapshot_after_a_restore() -> Result<()>
 
     // In the tenant that was restored with `--keep`, the revocations from before the backup still
     // apply, and all other logins stay active.
-    let restored = node.client.tenant(KEPT_TENANT)?;
-    let new_login = create_family(&restored, NewFamily::new("erin", CLIENT)).await?;
+    let restored_tenant = node.client.tenant(KEPT_TENANT)?;
+    let new_login = create_family(&restored_tenant, NewFamily::new("erin", CLIENT)).await?;
     kept_view.fresh(new_login.position, STARTUP_TIMEOUT).await?;
-    let verdict = kept_view.check(&token_claims("dora", revoked.position));
+    let verdict = kept_view.check(&token_claims("dora", revoked_family.position));
     ensure!(matches!(verdict, Verdict::Denied(_)), "{verdict:?}");
     ensure!(kept_view.check(&token_claims("alice", kept_login.position)).allows());
     node.process.stop(CALL_TIMEOUT).await?;

@@ -19,12 +19,12 @@ async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let tenant = world.tenant_on(leader)?;
     let families = world.create_families("mallory", FAMILIES).await?;
-    let other = world.create_families("trudy", 1).await?.remove(0);
+    let other_users_family = world.create_families("trudy", 1).await?.remove(0);
 
     // Wait until the leader is idle. On a busy machine, the client may have retried logins, and
     // queued duplicates would distort the command count.
     let deadline = Instant::now() + CALL_TIMEOUT;
-    let before = loop {
+    let commands_before = loop {
         assert!(Instant::now() < deadline, "the leader never became idle");
         let applied = world.applied_commands(leader).await?;
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -37,11 +37,12 @@ async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
     let cutoff_position =
         tenant.revoke_where(Cut::of_subject("mallory").reason("stolen"), CALL_TIMEOUT).await?;
     let revocation_time = started.elapsed();
-    let commands = world.applied_commands(leader).await? - before;
+    let commands = world.applied_commands(leader).await? - commands_before;
     assert_eq!(commands, 1, "a revocation is one command");
 
     let started = Instant::now();
-    let Rotation::Rotated(_) = tenant.rotate(&other.token, rotate_context(), CALL_TIMEOUT).await?
+    let Rotation::Rotated(_) =
+        tenant.rotate(&other_users_family.token, rotate_context(), CALL_TIMEOUT).await?
     else {
         bail!("another subject's family did not rotate");
     };
@@ -149,21 +150,29 @@ async fn strict_tenant_rejects_conflicting_criteria_and_timestamps_in_seconds() 
     let world = TestWorld::new(&[]).await?;
     let tenant = world.tenant_on(0)?;
     let seconds = UnixMs(1_800_000_000);
-    let ann = || Cut::of_subject("ann");
-    let conflicting = ann().attribute("role", "admin").attribute("role", "owner");
+    let criteria_for_ann = || Cut::of_subject("ann");
+    let conflicting_criteria =
+        criteria_for_ann().attribute("role", "admin").attribute("role", "owner");
 
     // The handle that `strict()` returns rejects contradictory criteria, and a timestamp in seconds
     // instead of milliseconds. The ordinary tenant handle accepts the same requests.
-    for criteria in [ann().subject("bob"), conflicting, ann().created_before(seconds)] {
-        let strict = tenant.strict().revoke_where(criteria.clone(), CALL_TIMEOUT).await;
-        assert!(matches!(strict, Err(Error::InvalidArgument { .. })), "{criteria:?}: {strict:?}");
+    for criteria in [
+        criteria_for_ann().subject("bob"),
+        conflicting_criteria,
+        criteria_for_ann().created_before(seconds),
+    ] {
+        let strict_result = tenant.strict().revoke_where(criteria.clone(), CALL_TIMEOUT).await;
+        assert!(
+            matches!(strict_result, Err(Error::InvalidArgument { .. })),
+            "{criteria:?}: {strict_result:?}"
+        );
         tenant.revoke_where(criteria, CALL_TIMEOUT).await?;
     }
 
     // Repeating a criterion with the same value is not a conflict.
-    tenant.strict().revoke_where(ann().subject("ann"), CALL_TIMEOUT).await?;
-    let strict =
+    tenant.strict().revoke_where(criteria_for_ann().subject("ann"), CALL_TIMEOUT).await?;
+    let strict_result =
         tenant.strict().revoke_access_token("a", CLIENT, Some(seconds), CALL_TIMEOUT).await;
-    assert!(matches!(strict, Err(Error::InvalidArgument { .. })), "{strict:?}");
+    assert!(matches!(strict_result, Err(Error::InvalidArgument { .. })), "{strict_result:?}");
     Ok(())
 }

@@ -43,12 +43,12 @@ const SECRET_OFFSET: usize = 1 + 2 + 4 + 16 + 8;
 
 /// Returns a search pattern for each form in which a token could leak.
 fn leak_patterns(token: &RefreshToken) -> Vec<Vec<u8>> {
-    let exposed = token.expose();
-    let text = exposed.expose().as_bytes();
+    let token_text = token.expose();
+    let text = token_text.expose().as_bytes();
     // Skip the prefix `jrt_`.
     let body = &text[4..];
-    let raw = decode_base64url(body);
-    let secret = &raw[SECRET_OFFSET..SECRET_OFFSET + 32];
+    let token_bytes = decode_base64url(body);
+    let secret = &token_bytes[SECRET_OFFSET..SECRET_OFFSET + 32];
     let hex = jeton_core::text::hex::encode(secret);
 
     // Also search for parts of the secret, because half a secret is a leak, too. Characters 44..80
@@ -74,16 +74,16 @@ fn decode_base64url(text: &[u8]) -> Vec<u8> {
 }
 
 fn list_files(dir: &Path) -> Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
+    let mut file_paths = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
-            found.extend(list_files(&path)?);
+            file_paths.extend(list_files(&path)?);
         } else {
-            found.push(path);
+            file_paths.push(path);
         }
     }
-    Ok(found)
+    Ok(file_paths)
 }
 
 /// Search patterns indexed by their first four bytes, so that one pass over a file finds them all.
@@ -133,8 +133,8 @@ async fn store_secrets(world: &TestWorld, tenant: &Tenant) -> Result<()> {
     let consumed = tenant.consume(Consumption::new("code", digest(CODES[0])), CALL_TIMEOUT).await?;
     let Consumed::First { record, .. } = consumed else { anyhow::bail!("the code was refused") };
     let secret = RecordSecret::new(CODES[0]);
-    let opened = tenant.open_value(&kind, digest(CODES[0]), &record.value, &secret)?;
-    ensure!(opened[..] == *SEALED_PLAINTEXTS[0].as_bytes(), "the decrypted value differs");
+    let decrypted_value = tenant.open_value(&kind, digest(CODES[0]), &record.value, &secret)?;
+    ensure!(decrypted_value[..] == *SEALED_PLAINTEXTS[0].as_bytes(), "the decrypted value differs");
     Ok(())
 }
 
@@ -166,8 +166,8 @@ async fn data_files_and_logs_contain_no_secrets() -> Result<()> {
 
     // The OAuth endpoints receive complete tokens and the client secret.
     for (path, token) in [("introspect", &tokens[1]), ("revoke", &tokens[20])] {
-        let exposed = token.expose();
-        let response = post_token(&world, path, exposed.expose()).await?;
+        let token_text = token.expose();
+        let response = post_token(&world, path, token_text.expose()).await?;
         ensure!(response.starts_with("HTTP/1.1 200"), "{path}: {response}");
         ensure!(!response.contains("jrt_"), "{path} repeats the token");
     }

@@ -19,11 +19,11 @@ async fn create_bound_families(
     session: &str,
     subject: &str,
 ) -> Result<Vec<Issued>> {
-    let created = (0..BOUND_FAMILIES).map(|n| {
+    let creations = (0..BOUND_FAMILIES).map(|n| {
         let new = NewFamily::new(subject, CLIENT).session(session);
         tenants[n % tenants.len()].create_family(new, CALL_TIMEOUT)
     });
-    join_all(created).await.into_iter().map(|created| Ok(created?)).collect()
+    join_all(creations).await.into_iter().map(|created| Ok(created?)).collect()
 }
 
 fn revocation_cause(validation: &Validation) -> Option<RevocationCause> {
@@ -43,8 +43,8 @@ async fn no_call_on_a_session_succeeds_after_it_has_ended() -> Result<()> {
         let new = NewSession::new(session.as_str(), subject.as_str());
         tenants[round % 3].create_session(new, CALL_TIMEOUT).await?;
         let families = create_bound_families(&tenants, &session, &subject).await?;
-        let unbound = NewFamily::new(subject.as_str(), CLIENT);
-        let unbound = tenants[0].create_family(unbound, CALL_TIMEOUT).await?;
+        let unbound_family = NewFamily::new(subject.as_str(), CLIENT);
+        let unbound_family = tenants[0].create_family(unbound_family, CALL_TIMEOUT).await?;
 
         // End the session while all nodes rotate its families, bind new ones to it, and touch it.
         let rotations = families.iter().enumerate().map(|(n, family)| {
@@ -112,7 +112,8 @@ async fn no_call_on_a_session_succeeds_after_it_has_ended() -> Result<()> {
         // bound to the session stay active.
         let clients: Vec<_> = ended.clients.iter().map(|client| client.as_str()).collect();
         assert!(clients.contains(&CLIENT) && ended.next.is_none(), "{clients:?}");
-        let rotated = tenants[1].rotate(&unbound.token, rotate_context(), CALL_TIMEOUT).await?;
+        let rotated =
+            tenants[1].rotate(&unbound_family.token, rotate_context(), CALL_TIMEOUT).await?;
         assert!(
             matches!(rotated, Rotation::Rotated(_)),
             "an unbound family ended with the session: {rotated:?}"
@@ -129,10 +130,10 @@ async fn ending_a_session_with_many_families_is_one_command() -> Result<()> {
     tenants[0].create_session(NewSession::new("sid", "alice"), CALL_TIMEOUT).await?;
     create_bound_families(&tenants, "sid", "alice").await?;
 
-    let before = world.applied_commands(leader).await?;
+    let commands_before = world.applied_commands(leader).await?;
     let ended = tenants[leader].end_session("sid", None, CALL_TIMEOUT).await?;
     assert_eq!(
-        world.applied_commands(leader).await? - before,
+        world.applied_commands(leader).await? - commands_before,
         1,
         "the end of a session is one command"
     );

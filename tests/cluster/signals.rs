@@ -26,7 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The event ids that one receiver got, in order of first arrival, and each event's session.
 #[derive(Default)]
 struct ReceivedEvents {
-    order: Vec<String>,
+    arrival_order: Vec<String>,
     sessions: BTreeMap<String, String>,
     duplicates: usize,
 }
@@ -51,13 +51,13 @@ impl ReceivedEvents {
                 ensure!(before == session, "{jti} names both {before} and {session}");
                 self.duplicates += 1;
             }
-            None => self.order.push(jti.clone()),
+            None => self.arrival_order.push(jti.clone()),
         }
         Ok(jti)
     }
 
     fn session_ids(&self) -> Vec<&str> {
-        self.order.iter().map(|jti| &*self.sessions[jti]).collect()
+        self.arrival_order.iter().map(|jti| &*self.sessions[jti]).collect()
     }
 }
 
@@ -118,7 +118,7 @@ async fn poll(
             event_ids.truncate(event_ids.len().div_ceil(2));
         }
         pending_acks = event_ids;
-        if received.order.len() >= *expected_count.borrow() && sets.is_empty() {
+        if received.arrival_order.len() >= *expected_count.borrow() && sets.is_empty() {
             return Ok(received);
         }
     }
@@ -147,16 +147,16 @@ async fn serve_pushes(listener: TcpListener, received: Arc<Mutex<ReceivedEvents>
 
 /// Creates and ends sessions one at a time until `stop` is set. Returns their ids in order.
 async fn sign_out(tenant: Tenant, stop: watch::Receiver<bool>) -> Result<Vec<String>> {
-    let mut ended = Vec::new();
+    let mut ended_sessions = Vec::new();
     while !*stop.borrow() {
-        let session = format!("sid-{}", ended.len());
+        let session = format!("sid-{}", ended_sessions.len());
         tenant.create_session(NewSession::new(&*session, "alice"), CALL_TIMEOUT).await?;
         let signed_in = SessionChange::none().client(ClientId::new(CLIENT)?);
         tenant.touch_session(&*session, signed_in, CALL_TIMEOUT).await?;
         tenant.end_session(&*session, None, CALL_TIMEOUT).await?;
-        ended.push(session);
+        ended_sessions.push(session);
     }
-    Ok(ended)
+    Ok(ended_sessions)
 }
 
 #[tokio::test]
@@ -172,8 +172,8 @@ async fn receivers_get_every_logout_in_order_despite_leader_kills() -> Result<()
     admin.set_issuer(TENANT, &change, CALL_TIMEOUT).await?;
 
     // Create three streams: one that is polled, one for pushed events and one for logout tokens.
-    let created = post(&nodes[0], &format!("/t/{TENANT}/ssf/stream"), &json!({})).await?;
-    let url = created["delivery"]["endpoint_url"].as_str().context("no poll URL")?;
+    let created_stream = post(&nodes[0], &format!("/t/{TENANT}/ssf/stream"), &json!({})).await?;
+    let url = created_stream["delivery"]["endpoint_url"].as_str().context("no poll URL")?;
     let path = url.split_once(&*nodes[0]).context("the URL names another host")?.1.to_owned();
 
     let mut push_receivers = Vec::new();
@@ -209,17 +209,23 @@ async fn receivers_get_every_logout_in_order_despite_leader_kills() -> Result<()
     }
 
     stop.send_replace(true);
-    let ended = timeout(CALL_TIMEOUT, logout_task).await???;
-    ensure!(ended.len() > 20, "only {} logouts", ended.len());
-    expected_count.send_replace(ended.len());
+    let ended_sessions = timeout(CALL_TIMEOUT, logout_task).await???;
+    ensure!(ended_sessions.len() > 20, "only {} logouts", ended_sessions.len());
+    expected_count.send_replace(ended_sessions.len());
 
-    let polled = timeout(STARTUP_TIMEOUT, poll_task).await???;
-    ensure!(polled.session_ids() == ended, "polled {:?} of {ended:?}", polled.session_ids());
-    println!("{} logouts; polled, {} duplicates", ended.len(), polled.duplicates);
+    let polled_events = timeout(STARTUP_TIMEOUT, poll_task).await???;
+    ensure!(
+        polled_events.session_ids() == ended_sessions,
+        "polled {:?} of {ended_sessions:?}",
+        polled_events.session_ids()
+    );
+    println!("{} logouts; polled, {} duplicates", ended_sessions.len(), polled_events.duplicates);
 
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     for (id, received, server) in push_receivers {
-        while received.lock().expect("the lock is not poisoned").order.len() < ended.len() {
+        while received.lock().expect("the lock is not poisoned").arrival_order.len()
+            < ended_sessions.len()
+        {
             ensure!(!server.is_finished(), "{id}: {:?}", server.await);
             ensure!(Instant::now() < deadline, "{id} did not receive all");
             sleep(RETRY_DELAY).await;
@@ -228,10 +234,10 @@ async fn receivers_get_every_logout_in_order_despite_leader_kills() -> Result<()
         let mut received = received.lock().expect("the lock is not poisoned");
         // These events may arrive out of order, because a slow delivery doesn't block later
         // deliveries. Sorting the event ids gives the order in which the events occurred.
-        received.order.sort_unstable();
+        received.arrival_order.sort_unstable();
         ensure!(
-            received.session_ids() == ended,
-            "{id} received {:?} of {ended:?}",
+            received.session_ids() == ended_sessions,
+            "{id} received {:?} of {ended_sessions:?}",
             received.session_ids()
         );
         println!("{id} was called, {} duplicates", received.duplicates);

@@ -64,13 +64,12 @@ async fn connect_redis(cluster: &Cluster, node: usize) -> Result<RedisConnection
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
-async fn cluster_crashed_by_a_transaction_recovers_by_skipping_it_as_the_manual_describes()
--> Result<()> {
-    let released = released::binary("0.2.0")?;
+async fn documented_steps_skip_a_command_that_crashes_the_cluster() -> Result<()> {
+    let released_binary = released::binary("0.2.0")?;
     let home = tempfile::tempdir()?;
     let dir = home.path();
     shell(dir, "command -v prlimit").await.context("this test needs prlimit of util-linux")?;
-    let old_launcher = write_capped_launcher(&released, dir.join("old"))?;
+    let old_launcher = write_capped_launcher(&released_binary, dir.join("old"))?;
     let new_launcher = write_capped_launcher(&binary()?, dir.join("new"))?;
 
     let settings = dir.join("jeton.toml");
@@ -83,8 +82,8 @@ async fn cluster_crashed_by_a_transaction_recovers_by_skipping_it_as_the_manual_
     let mut world =
         TestWorld::start(ClusterSpec { flags, ..ClusterSpec::small(old_launcher, 3) }).await?;
 
-    let active = world.create_families("alice", 1).await?.remove(0);
-    let revoked = world.create_families("mallory", 1).await?.remove(0);
+    let active_family = world.create_families("alice", 1).await?.remove(0);
+    let revoked_family = world.create_families("mallory", 1).await?.remove(0);
     world.tenant()?.revoke_where(Cut::of_subject("mallory"), CALL_TIMEOUT).await?;
 
     let mut app = connect_redis(&world.cluster, world.cluster.leader(CALL_TIMEOUT).await?).await?;
@@ -136,9 +135,9 @@ async fn cluster_crashed_by_a_transaction_recovers_by_skipping_it_as_the_manual_
 
     // Run the manual's commands once, because all nodes share one settings file. `systemctl` is a
     // stub, because the test restarts the nodes itself.
-    let skip = manual_shell_block("sed")?.replace(EXAMPLE_COMMAND_ID, id);
-    let skip = skip.replace("/etc/jeton.toml", &settings.display().to_string());
-    shell(dir, &format!("systemctl() {{ :; }}\n{skip}")).await?;
+    let skip_script = manual_shell_block("sed")?.replace(EXAMPLE_COMMAND_ID, id);
+    let skip_script = skip_script.replace("/etc/jeton.toml", &settings.display().to_string());
+    shell(dir, &format!("systemctl() {{ :; }}\n{skip_script}")).await?;
     (0..3).try_for_each(|node| cluster.restart(node))?;
     cluster.wait_ready(STARTUP_TIMEOUT).await?;
     wait_for_latest_level(cluster).await?;
@@ -163,10 +162,10 @@ async fn cluster_crashed_by_a_transaction_recovers_by_skipping_it_as_the_manual_
     let index = id.split('-').next().unwrap_or_default();
     let inspect = manual_shell_block("jeton inspect")?.replace("4711", index);
     let inspect = inspect.replace("/var/lib/jeton", &cluster.data_dir(0).display().to_string());
-    let listed = shell(dir, &format!("{inspect} --encryption-keys {keys}")).await?;
+    let inspect_output = shell(dir, &format!("{inspect} --encryption-keys {keys}")).await?;
     ensure!(
-        listed.lines().any(|line| line.starts_with(id) && line.ends_with("skipped")),
-        "{listed}"
+        inspect_output.lines().any(|line| line.starts_with(id) && line.ends_with("skipped")),
+        "{inspect_output}"
     );
 
     (0..3).try_for_each(|node| cluster.restart(node))?;
@@ -176,13 +175,13 @@ async fn cluster_crashed_by_a_transaction_recovers_by_skipping_it_as_the_manual_
     // that the transaction would have created.
     for node in 0..3 {
         let tenant = world.tenant_on(node)?;
-        for (family, is_active) in [(&active, true), (&revoked, false)] {
+        for (family, is_active) in [(&active_family, true), (&revoked_family, false)] {
             let read = tenant.validate(&family.token, Check::new(), CALL_TIMEOUT).await?;
             ensure!(matches!(read, Validation::Active(_)) == is_active, "node {node}: {read:?}");
         }
         let exists = [args(&["EXISTS", "template"]), args(&["EXISTS", "0", "8999"])];
-        let found = connect_redis(&world.cluster, node).await?.ask(&exists).await?;
-        ensure!(found == [RedisAnswer::Int(1), RedisAnswer::Int(0)], "{found:?}");
+        let exists_replies = connect_redis(&world.cluster, node).await?.ask(&exists).await?;
+        ensure!(exists_replies == [RedisAnswer::Int(1), RedisAnswer::Int(0)], "{exists_replies:?}");
     }
 
     // Wait until all nodes report the same digest for a position after a new write.

@@ -60,13 +60,13 @@ fn spawn_stampede(
 /// Waits for all callers. Returns the number of callers whose refresh was a rotation rather than a
 /// replay, the distinct successor tokens as text, and the successor that the last caller received.
 async fn join_callers(callers: Callers) -> Result<(usize, BTreeSet<String>, RefreshToken)> {
-    let mut rotated = 0;
+    let mut rotation_count = 0;
     let mut successors = BTreeSet::new();
     let mut token = None;
     for caller in callers {
         let issued = match caller.await?? {
             Rotation::Rotated(issued) => {
-                rotated += 1;
+                rotation_count += 1;
                 issued
             }
             Rotation::Replayed(issued) => issued,
@@ -76,22 +76,21 @@ async fn join_callers(callers: Callers) -> Result<(usize, BTreeSet<String>, Refr
         token = Some(issued.token);
     }
 
-    Ok((rotated, successors, token.context("nobody called")?))
+    Ok((rotation_count, successors, token.context("nobody called")?))
 }
 
 #[tokio::test]
-async fn concurrent_refreshes_of_one_token_cause_one_rotation_and_at_most_five_log_commands()
--> Result<()> {
+async fn concurrent_refreshes_of_one_token_cause_one_rotation() -> Result<()> {
     let world = TestWorld::new(NO_MAINTENANCE_FLAGS).await?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let family = world.create_families("alice", 1).await?.remove(0);
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
 
-    let before = world.applied_commands(leader).await?;
+    let commands_before = world.applied_commands(leader).await?;
     let responses = Arc::new(ResponseCounter::default());
     let callers = spawn_stampede(&tenants, &family.token, &responses);
     let (rotated, successors, _) = join_callers(callers).await?;
-    let commands = world.applied_commands(leader).await? - before;
+    let commands = world.applied_commands(leader).await? - commands_before;
 
     assert_eq!(rotated, 1, "exactly one rotation");
     assert_eq!(successors.len(), 1, "one successor for all");

@@ -30,8 +30,10 @@ fn manual_code_blocks() -> Result<Vec<String>> {
     let page = std::fs::read_to_string(page)?;
     let section = page.split("\n## ").find(|section| section.starts_with("Three nodes with TLS"));
     let section = section.context("the page has no such section")?;
-    let fenced = section.split("\n```").skip(1).step_by(2);
-    Ok(fenced.map(|block| block.split_once('\n').map_or("", |(_, text)| text).to_owned()).collect())
+    let code_blocks = section.split("\n```").skip(1).step_by(2);
+    Ok(code_blocks
+        .map(|block| block.split_once('\n').map_or("", |(_, text)| text).to_owned())
+        .collect())
 }
 
 /// Runs a Bash script in `dir`, and returns its stdout.
@@ -42,10 +44,10 @@ pub async fn shell(dir: &Path, lines: &str) -> Result<String> {
     let output = bash.arg("-c").arg(script).current_dir(dir).stdin(Stdio::null()).output().await?;
 
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let printed = text(&output.stdout);
+    let stdout = text(&output.stdout);
     let errors = text(&output.stderr);
-    ensure!(output.status.success(), "{lines}\n{printed}{errors}");
-    Ok(printed)
+    ensure!(output.status.success(), "{lines}\n{stdout}{errors}");
+    Ok(stdout)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,9 +105,9 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
         sleep(POLL_INTERVAL).await;
     }
 
-    let printed = shell(dir.path(), &localize(&format!("{operator}\n{caller}"))).await?;
-    let token = printed.split_whitespace().find(|word| word.starts_with("jrt_"));
-    let token = token.with_context(|| format!("no token: {printed}"))?.to_owned();
+    let shell_output = shell(dir.path(), &localize(&format!("{operator}\n{caller}"))).await?;
+    let token = shell_output.split_whitespace().find(|word| word.starts_with("jrt_"));
+    let token = token.with_context(|| format!("no token: {shell_output}"))?.to_owned();
 
     let key = std::fs::read_to_string(dir.path().join("web.key"))?;
     // The cluster must refuse a caller that has no credentials, presents an unknown API key,
@@ -120,8 +122,8 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
         ("true", "that needs the role auth-server"),
     ] {
         let lines = format!("{exports}{env_setup}\njeton token count --tenant acme --client web");
-        let refused = shell(dir.path(), &localize(&lines)).await.expect_err(env_setup);
-        assert!(format!("{refused:#}").contains(message), "{env_setup}: {refused:#}");
+        let access_error = shell(dir.path(), &localize(&lines)).await.expect_err(env_setup);
+        assert!(format!("{access_error:#}").contains(message), "{env_setup}: {access_error:#}");
     }
 
     // No secret may appear in the metrics, the logs or the nodes' command lines.
@@ -152,19 +154,19 @@ async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
 /// Background callers that rotate tokens continuously.
 struct TlsRotationLoad {
     stop: Arc<AtomicBool>,
-    rotated: Arc<AtomicU64>,
+    rotation_count: Arc<AtomicU64>,
     callers: Vec<JoinHandle<Result<()>>>,
 }
 
 impl TlsRotationLoad {
     async fn start(config: Config, callers: usize) -> Result<Self> {
         let stop = Arc::<AtomicBool>::default();
-        let rotated = Arc::<AtomicU64>::default();
+        let rotation_count = Arc::<AtomicU64>::default();
         let client = Client::connect(config).await?;
 
         let callers = (0..callers).map(|caller| {
             let stop = Arc::clone(&stop);
-            let rotated = Arc::clone(&rotated);
+            let rotation_count = Arc::clone(&rotation_count);
             let tenant = client.tenant(TENANT);
             tokio::spawn(async move {
                 let tenant = tenant?;
@@ -175,19 +177,19 @@ impl TlsRotationLoad {
                         Rotation::Rotated(issued) => token = issued.token,
                         other => bail!("{other:?}"),
                     }
-                    rotated.fetch_add(1, Ordering::Relaxed);
+                    rotation_count.fetch_add(1, Ordering::Relaxed);
                 }
                 Ok(())
             })
         });
-        Ok(Self { callers: callers.collect(), stop, rotated })
+        Ok(Self { callers: callers.collect(), stop, rotation_count })
     }
 
     /// Waits for 20 more rotations, and stops the callers. Fails if any call failed.
     async fn finish(self) -> Result<()> {
-        let before = self.rotated.load(Ordering::Relaxed);
+        let rotations_before = self.rotation_count.load(Ordering::Relaxed);
         let deadline = Instant::now() + CALL_TIMEOUT;
-        while self.rotated.load(Ordering::Relaxed) < before + 20 {
+        while self.rotation_count.load(Ordering::Relaxed) < rotations_before + 20 {
             ensure!(Instant::now() < deadline, "the callers make no progress");
             sleep(POLL_INTERVAL).await;
         }
@@ -303,11 +305,11 @@ async fn no_call_fails_while_tls_and_access_control_are_enabled_and_the_ca_is_re
     // Step 4: renew the certificate. Then rotate the CA: trust both CAs, switch to a certificate
     // from the new CA, and stop trusting the old one.
     let (new_ca, _) = Authority::new("second", DAY)?;
-    let both = format!("{}{}", old_ca.certificate(), new_ca.certificate());
+    let ca_bundle = format!("{}{}", old_ca.certificate(), new_ca.certificate());
     files.issue_certificate(&old_ca)?;
     reload_all(&mut world)?;
 
-    files.write("ca.pem", &both)?;
+    files.write("ca.pem", &ca_bundle)?;
     reload_all(&mut world)?;
     sleep(Duration::from_secs(1)).await;
 

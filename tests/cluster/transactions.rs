@@ -45,8 +45,8 @@ fn consent(value: &str) -> NewRecord {
 }
 
 fn created_family(response: &Transacted) -> Result<Issued> {
-    let performed = response.outcome.as_ref().ok().context("the transaction was aborted")?;
-    let issued = performed.iter().find_map(|step| match step {
+    let step_results = response.outcome.as_ref().ok().context("the transaction was aborted")?;
+    let issued = step_results.iter().find_map(|step| match step {
         Performed::FamilyCreated(issued) => Some((**issued).clone()),
         _ => None,
     });
@@ -91,8 +91,8 @@ async fn code_exchange_is_atomic() -> Result<()> {
 
     // The consent already exists, so a second exchange fails at that step and is rolled back.
     put_code(&tenants[0], "second").await?;
-    let aborted = exchange(&tenants[1], "second").await?;
-    let Err(stopped) = &aborted.outcome else { bail!("{aborted:?}") };
+    let aborted_exchange = exchange(&tenants[1], "second").await?;
+    let Err(stopped) = &aborted_exchange.outcome else { bail!("{aborted_exchange:?}") };
     ensure!(stopped.operation == 2, "{stopped:?}");
     ensure!(stopped.why == StoppedBy::Refused(Refusal::AlreadyExists), "{stopped:?}");
     ensure!(read_record(&tenants[2], "code", "second").await? == Some(("grant".into(), 1)));
@@ -111,8 +111,8 @@ async fn code_exchange_is_atomic() -> Result<()> {
         .send(CALL_TIMEOUT)
         .await?;
     ensure!(response.unmet == Some(0), "{response:?}");
-    let performed = vec![Performed::RecordPut { version: 2 }, Performed::Touched];
-    ensure!(response.outcome == Ok(performed), "{response:?}");
+    let expected_results = vec![Performed::RecordPut { version: 2 }, Performed::Touched];
+    ensure!(response.outcome == Ok(expected_results), "{response:?}");
     Ok(())
 }
 
@@ -182,15 +182,15 @@ async fn concurrent_transactions_that_rotate_one_token_all_commit_with_the_same_
     world.cluster.kill(leader).await?;
 
     let mut successors = Vec::new();
-    let mut rotated = 0;
+    let mut rotation_count = 0;
     for call in calls {
         let response = call.await??;
-        let Ok(performed) = response.outcome else { bail!("{response:?}") };
-        ensure!(performed[0] == Performed::RecordPut { version: 1 }, "{performed:?}");
-        let Performed::Rotated(rotation) = &performed[1] else { bail!("{performed:?}") };
+        let Ok(step_results) = response.outcome else { bail!("{response:?}") };
+        ensure!(step_results[0] == Performed::RecordPut { version: 1 }, "{step_results:?}");
+        let Performed::Rotated(rotation) = &step_results[1] else { bail!("{step_results:?}") };
         match &**rotation {
             Rotation::Rotated(issued) => {
-                rotated += 1;
+                rotation_count += 1;
                 successors.push(issued.token.clone());
             }
             Rotation::Replayed(issued) => successors.push(issued.token.clone()),
@@ -198,7 +198,7 @@ async fn concurrent_transactions_that_rotate_one_token_all_commit_with_the_same_
         }
     }
 
-    ensure!(rotated == 1, "{rotated} have rotated");
+    ensure!(rotation_count == 1, "{rotation_count} have rotated");
     ensure!(successors.iter().all(|token| *token == successors[0]), "the successors differ");
 
     world.cluster.restart(leader)?;
@@ -220,12 +220,15 @@ async fn request_id_applies_to_the_whole_transaction() -> Result<()> {
         tenants[nth].transact().then(put).request_id(RequestId([7; 16])).send(CALL_TIMEOUT)
     };
 
-    let first = send(0, "one").await?;
-    ensure!(send(1, "one").await? == first, "the retry got a different response");
+    let first_response = send(0, "one").await?;
+    ensure!(send(1, "one").await? == first_response, "the retry got a different response");
 
     // A different transaction with the same request id is refused.
-    let other = send(2, "two").await;
-    ensure!(matches!(other, Err(Error::Refused(Refusal::NameReused))), "{other:?}");
+    let conflicting_response = send(2, "two").await;
+    ensure!(
+        matches!(conflicting_response, Err(Error::Refused(Refusal::NameReused))),
+        "{conflicting_response:?}"
+    );
 
     // Only the transaction as a whole may have a request id. A step that has its own request id is
     // rejected.
@@ -267,28 +270,31 @@ async fn record_protected_by_a_lock_refuses_writes_with_an_outdated_fence() -> R
     let tenants = tenants(&world)?;
     let ttl = Duration::from_millis(500);
 
-    let first = acquire_and_abandon(&tenants[0], ttl).await?;
-    ensure!(write(&tenants[0], first.fence).await?.is_some(), "the holder can't write");
+    let first_lease = acquire_and_abandon(&tenants[0], ttl).await?;
+    ensure!(write(&tenants[0], first_lease.fence).await?.is_some(), "the holder can't write");
 
     // The second caller waits until the first lease has expired.
-    let second = acquire_and_abandon(&tenants[1], MINUTE).await?;
-    ensure!(second.fence > first.fence, "the fence did not increase");
-    ensure!(write(&tenants[0], first.fence).await?.is_none(), "a stale fence was accepted");
-    ensure!(write(&tenants[1], second.fence).await? == Some(2), "the new holder can't write");
+    let second_lease = acquire_and_abandon(&tenants[1], MINUTE).await?;
+    ensure!(second_lease.fence > first_lease.fence, "the fence did not increase");
+    ensure!(write(&tenants[0], first_lease.fence).await?.is_none(), "a stale fence was accepted");
+    ensure!(write(&tenants[1], second_lease.fence).await? == Some(2), "the new holder can't write");
     for tenant in &tenants {
-        ensure!(write(tenant, first.fence).await?.is_none(), "a node accepted a stale fence");
+        ensure!(write(tenant, first_lease.fence).await?.is_none(), "a node accepted a stale fence");
     }
 
     // A failover neither revives an expired lease nor ends a valid one.
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     world.cluster.kill(leader).await?;
-    ensure!(write(&tenants[2], first.fence).await?.is_none(), "the expired lease is valid again");
-    ensure!(write(&tenants[2], second.fence).await? == Some(3), "the valid lease was lost");
+    ensure!(
+        write(&tenants[2], first_lease.fence).await?.is_none(),
+        "the expired lease is valid again"
+    );
+    ensure!(write(&tenants[2], second_lease.fence).await? == Some(3), "the valid lease was lost");
 
     world.cluster.restart(leader)?;
     world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
-    let last = read_record(&tenants[0], "plan", "p").await?;
-    ensure!(last == Some((second.fence.0.to_string(), 3)), "{last:?}");
+    let final_record = read_record(&tenants[0], "plan", "p").await?;
+    ensure!(final_record == Some((second_lease.fence.0.to_string(), 3)), "{final_record:?}");
     Ok(())
 }
 
@@ -306,19 +312,19 @@ async fn former_lock_holder_never_overwrites_the_record_written_by_a_later_holde
     let holders = (0..HOLDERS).map(|nth| {
         let tenant = tenants[nth % tenants.len()].clone();
         tokio::spawn(async move {
-            let mut written = Vec::new();
-            let mut late = 0;
+            let mut accepted_writes = Vec::new();
+            let mut late_write_count = 0;
             for round in 0..ROUNDS {
                 let lease = acquire_and_abandon(&tenant, ttl).await?;
                 // Sleep for between zero and twice the lease's TTL.
                 let delay_tenths = (nth * 7 + round * 11) % 20;
                 tokio::time::sleep(ttl / 10 * delay_tenths as u32).await;
                 match write(&tenant, lease.fence).await? {
-                    Some(version) => written.push((version, lease.fence)),
-                    None => late += 1,
+                    Some(version) => accepted_writes.push((version, lease.fence)),
+                    None => late_write_count += 1,
                 }
             }
-            anyhow::Ok((written, late))
+            anyhow::Ok((accepted_writes, late_write_count))
         })
     });
     let holders: Vec<_> = holders.collect();
@@ -331,10 +337,10 @@ async fn former_lock_holder_never_overwrites_the_record_written_by_a_later_holde
     }
 
     let mut history = BTreeMap::new();
-    let mut late = 0;
+    let mut late_write_count = 0;
     for holder in join_all(holders).await {
         let (written, late_writes) = holder??;
-        late += late_writes;
+        late_write_count += late_writes;
         for (version, fence) in written {
             ensure!(history.insert(version, fence).is_none(), "version {version} was made twice");
         }
@@ -342,6 +348,10 @@ async fn former_lock_holder_never_overwrites_the_record_written_by_a_later_holde
 
     let fences: Vec<Fence> = history.into_values().collect();
     ensure!(fences.is_sorted(), "a stale fence was accepted: {fences:?}");
-    ensure!(fences.len() > HOLDERS && late > HOLDERS, "{} written, {late} late", fences.len());
+    ensure!(
+        fences.len() > HOLDERS && late_write_count > HOLDERS,
+        "{} written, {late_write_count} late",
+        fences.len()
+    );
     Ok(())
 }

@@ -85,9 +85,9 @@ const FENCED_MESSAGES: [&str; 2] =
 fn expect_no_fenced_node(cluster: &mut Cluster) -> Result<()> {
     for node in 0..cluster.len() {
         let log = std::fs::read_to_string(cluster.process(node).log())?;
-        let fenced =
+        let fencing_log_line =
             log.lines().find(|line| FENCED_MESSAGES.iter().any(|message| line.contains(message)));
-        ensure!(fenced.is_none(), "{}: {fenced:?}", cluster.name(node));
+        ensure!(fencing_log_line.is_none(), "{}: {fencing_log_line:?}", cluster.name(node));
     }
     Ok(())
 }
@@ -96,8 +96,8 @@ fn expect_no_fenced_node(cluster: &mut Cluster) -> Result<()> {
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn reads_continue_when_a_member_fails_during_an_upgrade() -> Result<()> {
-    let released = released::binary(released::OLDEST)?;
-    let mut cluster = Cluster::start(spec(&released))?;
+    let released_binary = released::binary(released::OLDEST)?;
+    let mut cluster = Cluster::start(spec(&released_binary))?;
     cluster.wait_ready(STARTUP_TIMEOUT).await?;
 
     // Leave only two nodes running: a leader on the new release, and a follower on the old release.
@@ -152,17 +152,18 @@ async fn upgrade_under_load(version: &str) -> Result<()> {
 
         // Provoke a refusal whose error message is stored in the replicated state. If the old and
         // the new release worded that message differently, the nodes' states would diverge.
-        let mismatched = NewFamily::new("bob", "web").session("alices");
-        let refused = world.tenant()?.create_family(mismatched, CALL_TIMEOUT).await.is_err();
-        ensure!(refused, "bob's family was bound to alice's session");
+        let family_with_wrong_session = NewFamily::new("bob", "web").session("alices");
+        let is_refused =
+            world.tenant()?.create_family(family_with_wrong_session, CALL_TIMEOUT).await.is_err();
+        ensure!(is_refused, "bob's family was bound to alice's session");
 
         // The cluster can use the issue time of a DPoP proof only once its level has risen. Until
         // then, an upgraded node must nevertheless accept requests that contain an issue time.
         let tenant = world.tenant_on(node)?;
         let long_ago = jeton_client::UnixMs(1);
-        let seen =
+        let replay_check =
             tenant.seen_once_issued("dpop", "web", "1", long_ago, long_ago, CALL_TIMEOUT).await?;
-        ensure!(seen == jeton_client::Seen::Expired, "{seen:?}");
+        ensure!(replay_check == jeton_client::Seen::Expired, "{replay_check:?}");
 
         load.wait_for_rotations(200).await?;
         wait_all_healthy(&world.cluster).await.context("in the middle of the upgrade")?;
@@ -209,9 +210,9 @@ async fn the_latest_release_is_upgraded_node_by_node_and_nothing_is_lost() -> Re
 
 /// Upgrades from a release whose highest level is `old_level`, and rolls one node back midway.
 async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> {
-    let released = released::binary(version)?;
+    let released_binary = released::binary(version)?;
     let new_binary = binary()?;
-    let mut cluster = Cluster::start(spec(&released))?;
+    let mut cluster = Cluster::start(spec(&released_binary))?;
     cluster.wait_ready(STARTUP_TIMEOUT).await?;
 
     let plan = Plan { seed: 21, users: 100, families: 600, callers: 24, ..Plan::default() };
@@ -232,7 +233,7 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
 
         // A node can be rolled back to the old release as long as the cluster's level has not
         // risen.
-        restart_with(cluster, second, &released).await?;
+        restart_with(cluster, second, &released_binary).await?;
         wait_for_rotations(&recorder, 200).await?;
 
         restart_with(cluster, second, &new_binary).await?;
@@ -248,8 +249,8 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
         let deadline = Instant::now() + Duration::from_secs(4);
         while Instant::now() < deadline {
             let levels = levels(cluster).await.unwrap_or_default();
-            let risen = levels.iter().any(|level| *level > old_level.0);
-            ensure!(!risen, "the level rose although an old node remains: {levels:?}");
+            let has_level_risen = levels.iter().any(|level| *level > old_level.0);
+            ensure!(!has_level_risen, "the level rose although an old node remains: {levels:?}");
             tokio::time::sleep(POLL_INTERVAL).await;
         }
 
@@ -299,11 +300,10 @@ async fn expect_active(world: &TestWorld, node: usize, family: &Issued) -> Resul
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
-async fn old_and_new_nodes_accept_each_others_base_files_and_a_raised_level_prevents_rollback()
--> Result<()> {
-    let released = released::binary(released::OLDEST)?;
+async fn old_and_new_releases_accept_each_others_base_files() -> Result<()> {
+    let released_binary = released::binary(released::OLDEST)?;
     let new_binary = binary()?;
-    let mut world = TestWorld::start(spec(&released)).await?;
+    let mut world = TestWorld::start(spec(&released_binary)).await?;
     let load = RotationLoad::start(&world, 8).await?;
     let families = world.create_families("mallory", 500).await?;
     let Rotation::Rotated(head) =
@@ -344,7 +344,7 @@ async fn old_and_new_nodes_accept_each_others_base_files_and_a_raised_level_prev
     // entry that raised the level.
     write_base_files(&world.cluster).await?;
     world.cluster.stop(2, CALL_TIMEOUT).await?;
-    world.cluster.upgrade(2, &released)?;
+    world.cluster.upgrade(2, &released_binary)?;
     let exit_status = world.cluster.process(2).wait_for_exit(CALL_TIMEOUT).await?;
     let message = world.cluster.process(2).log_tail(5);
     println!("the old release reports: {message}");
@@ -357,12 +357,12 @@ async fn old_and_new_nodes_accept_each_others_base_files_and_a_raised_level_prev
     world.cluster.wait_node_ready(2, Instant::now() + STARTUP_TIMEOUT).await?;
 
     // A new node with the old release can't join anymore, either.
-    world.cluster.set_binary_for_new_nodes(&released);
+    world.cluster.set_binary_for_new_nodes(&released_binary);
     let rejected_node = world.cluster.grow()?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let address = world.cluster.peer_address(rejected_node);
     let deadline = Instant::now() + CALL_TIMEOUT;
-    let refused = loop {
+    let join_error = loop {
         let admin = world.cluster.client(leader)?.admin();
         let error = admin.add_member(&address, false, CALL_TIMEOUT).await.err();
         let message = error.context("a node joined that can't read what the cluster writes")?;
@@ -372,8 +372,8 @@ async fn old_and_new_nodes_accept_each_others_base_files_and_a_raised_level_prev
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    println!("the leader reports: {refused}");
-    ensure!(refused.contains("start it with the release that the members run"), "{refused}");
+    println!("the leader reports: {join_error}");
+    ensure!(join_error.contains("start it with the release that the members run"), "{join_error}");
     world.cluster.kill(rejected_node).await?;
 
     println!("{} rotations", load.stop().await?);

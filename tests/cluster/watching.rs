@@ -39,12 +39,12 @@ async fn watch_until(
     events_per_connection: usize,
     mut final_position: watch::Receiver<Option<Position>>,
 ) -> Result<Vec<(Position, String)>> {
-    let mut received: Vec<(Position, String)> = Vec::new();
+    let mut received_revocations: Vec<(Position, String)> = Vec::new();
     let mut watcher = tenant.watch(Begin::At(from), HEARTBEAT_INTERVAL, IDLE_TIMEOUT);
     loop {
         let last = *final_position.borrow_and_update();
-        if last.is_some() && received.last().map(|(position, _)| *position) >= last {
-            return Ok(received);
+        if last.is_some() && received_revocations.last().map(|(position, _)| *position) >= last {
+            return Ok(received_revocations);
         }
 
         let notice = tokio::select! {
@@ -57,14 +57,14 @@ async fn watch_until(
                     let Change::Cutoff { subject: Some(subject), .. } = change else {
                         bail!("unexpected change: {change:?}");
                     };
-                    received.push((entry.position, subject.to_string()));
+                    received_revocations.push((entry.position, subject.to_string()));
                 }
             }
             Notice::Fresh { .. } => {}
             Notice::Snapshot { .. } => bail!("got a snapshot although the cursor is recent"),
         }
 
-        if received.len() % events_per_connection == events_per_connection - 1 {
+        if received_revocations.len() % events_per_connection == events_per_connection - 1 {
             let cursor = watcher.place().unwrap_or(from);
             watcher = tenant.watch(Begin::At(cursor), HEARTBEAT_INTERVAL, IDLE_TIMEOUT);
         }
@@ -104,17 +104,17 @@ async fn watcher_gets_every_revocation_once_and_in_order_despite_restarts() -> R
     }
 
     stop.send_replace(true);
-    let revoked = timeout(CALL_TIMEOUT, revocation_task).await???;
-    ensure!(revoked.len() > 50, "only {} revocations", revoked.len());
-    final_position_sender.send_replace(revoked.last().map(|(position, _)| *position));
+    let sent_revocations = timeout(CALL_TIMEOUT, revocation_task).await???;
+    ensure!(sent_revocations.len() > 50, "only {} revocations", sent_revocations.len());
+    final_position_sender.send_replace(sent_revocations.last().map(|(position, _)| *position));
 
     for watcher in watchers {
-        let received = timeout(CALL_TIMEOUT, watcher).await???;
+        let received_revocations = timeout(CALL_TIMEOUT, watcher).await???;
         ensure!(
-            received == revoked,
+            received_revocations == sent_revocations,
             "received {} of {}, or in another order",
-            received.len(),
-            revoked.len()
+            received_revocations.len(),
+            sent_revocations.len()
         );
     }
     world.cluster.stop_all(CALL_TIMEOUT).await
@@ -133,7 +133,7 @@ async fn view_denies_a_token_soon_after_its_revocation() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
     let tenant = world.tenant()?;
     let view = tenant.view(ViewOptions::default())?;
-    let mut slowest = Duration::ZERO;
+    let mut max_delay = Duration::ZERO;
     for round in 0..5 {
         let subject = format!("user-{round}");
         let family = world.create_families(&subject, 1).await?.remove(0);
@@ -153,17 +153,17 @@ async fn view_denies_a_token_soon_after_its_revocation() -> Result<()> {
             family_claims
         };
 
-        let committed = Instant::now();
+        let committed_at = Instant::now();
         while !matches!(view.check(&revoked), Verdict::Denied(_)) {
-            ensure!(committed.elapsed() < CALL_TIMEOUT, "still active");
+            ensure!(committed_at.elapsed() < CALL_TIMEOUT, "still active");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        slowest = slowest.max(committed.elapsed());
+        max_delay = max_delay.max(committed_at.elapsed());
     }
 
     // A view should deny a token within one second of its revocation. The test only prints the
     // delay, because a busy machine may exceed that target.
-    println!("a view denied within {slowest:?} of the response to the revocation");
+    println!("a view denied within {max_delay:?} of the response to the revocation");
     world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
@@ -197,8 +197,11 @@ async fn view_reports_stale_while_the_cluster_has_no_quorum_and_recovers_afterwa
         bail!("{:?}", view.check(&claims));
     };
     tokio::time::sleep(Duration::from_millis(200)).await;
-    let later = view.staleness();
-    ensure!(later >= Some(first + Duration::from_millis(200)), "{first:?}, then {later:?}");
+    let later_staleness = view.staleness();
+    ensure!(
+        later_staleness >= Some(first + Duration::from_millis(200)),
+        "{first:?}, then {later_staleness:?}"
+    );
 
     for node in [leader, (leader + 1) % 3] {
         world.cluster.process(node).thaw()?;

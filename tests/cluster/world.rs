@@ -84,16 +84,16 @@ impl TestWorld {
     /// Creates `count` families for `subject`.
     pub async fn create_families(&self, subject: &str, count: usize) -> Result<Vec<Issued>> {
         let tenant = self.tenant()?;
-        let mut created = Vec::with_capacity(count);
-        while created.len() < count {
-            let batch_size = (count - created.len()).min(2_000);
+        let mut created_families = Vec::with_capacity(count);
+        while created_families.len() < count {
+            let batch_size = (count - created_families.len()).min(2_000);
             let calls = (0..batch_size)
                 .map(|_| tenant.create_family(NewFamily::new(subject, CLIENT), CALL_TIMEOUT));
             for issued in join_all(calls).await {
-                created.push(issued?);
+                created_families.push(issued?);
             }
         }
-        Ok(created)
+        Ok(created_families)
     }
 
     /// Returns the number of commands that the leader has applied since it started.

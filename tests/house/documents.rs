@@ -37,13 +37,13 @@ fn code_spans(text: &str) -> Vec<String> {
 /// Returns a heading's link anchor: lower case, with hyphens for spaces.
 fn anchor(heading: &str) -> String {
     let heading = heading.trim_start_matches('#').trim().to_lowercase();
-    let allowed = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-    allowed.map(|c| if c == ' ' { '-' } else { c }).collect()
+    let anchor_chars = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+    anchor_chars.map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
 #[test]
 fn paths_in_the_documents_exist() {
-    let mut checked = 0;
+    let mut checked_count = 0;
     let root = super::root();
     let mut documents: Vec<_> = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"]
         .iter()
@@ -67,17 +67,17 @@ fn paths_in_the_documents_exist() {
                 "{} names `{name}`, which does not exist",
                 super::relative_path(&document)
             );
-            checked += 1;
+            checked_count += 1;
         }
     }
 
-    assert!(checked >= 20, "only {checked} paths found: has the notation changed?");
+    assert!(checked_count >= 20, "only {checked_count} paths found: has the notation changed?");
 }
 
 /// Each "How to add" section of `extending.md` ends with an example identifier and a list of files.
 /// Checks that each of those files contains the identifier.
 #[test]
-fn each_example_identifier_in_the_extension_guide_appears_in_the_files_listed_for_it() {
+fn examples_in_the_extension_guide_exist_in_the_code() {
     let root = super::root();
     let text = std::fs::read_to_string(root.join("docs/contributors/extending.md"))
         .expect("a readable document");
@@ -110,7 +110,7 @@ fn documentation_links_resolve() {
     let root = super::root();
     let read = |path: &Path| std::fs::read_to_string(path).expect("a readable document");
     let mut anchors = BTreeMap::new();
-    let mut checked = 0;
+    let mut checked_count = 0;
 
     for document in super::files(&root, "md") {
         let text = read(&document);
@@ -131,18 +131,21 @@ fn documentation_links_resolve() {
             if heading.is_empty() || target.extension().is_none_or(|kind| kind != "md") {
                 continue;
             }
-            let known: &Vec<String> = anchors.entry(target).or_insert_with_key(|target| {
+            let known_anchors: &Vec<String> = anchors.entry(target).or_insert_with_key(|target| {
                 prose(&read(target)).filter(|line| line.starts_with('#')).map(anchor).collect()
             });
             assert!(
-                known.iter().any(|known| known == heading),
+                known_anchors.iter().any(|known| known == heading),
                 "{display_name} links to {link}, but that page has no such heading"
             );
-            checked += 1;
+            checked_count += 1;
         }
     }
 
-    assert!(checked >= 50, "only {checked} headings are linked: has the notation changed?");
+    assert!(
+        checked_count >= 50,
+        "only {checked_count} headings are linked: has the notation changed?"
+    );
 }
 
 /// The paths below `docs/` that released binaries and packages mention in messages, help texts and
@@ -157,9 +160,11 @@ fn pages_referenced_from_code_exist() {
         super::files(&root.join("crates"), "rs").iter().map(|path| read(path)).collect();
     let is_path_char = |c: char| c.is_ascii_alphanumeric() || "/-_.#".contains(c);
     let words = sources.split(|c| !is_path_char(c)).map(|word| word.trim_end_matches('.'));
-    let current = words.filter_map(|word| word.strip_prefix("docs/"));
+    let referenced_pages = words.filter_map(|word| word.strip_prefix("docs/"));
 
-    for address in current.filter(|path| path.contains(".md")).chain(RELEASED_DOC_PATHS.lines()) {
+    for address in
+        referenced_pages.filter(|path| path.contains(".md")).chain(RELEASED_DOC_PATHS.lines())
+    {
         let (page, heading) = address.split_once('#').unwrap_or((address, ""));
         let page = root.join("docs").join(page);
         assert!(page.exists(), "the code refers to docs/{address}, which does not exist");
@@ -238,11 +243,13 @@ fn documentation_contains_no_vague_words() {
 
         for line in prose(&text).filter(is_text) {
             // Remove inline code spans.
-            let plain: String = line.split('`').step_by(2).collect();
-            let vague =
-                plain.split(|c: char| !c.is_alphabetic()).find(|word| VAGUE_WORDS.contains(word));
+            let text_without_code: String = line.split('`').step_by(2).collect();
+            let vague_word = text_without_code
+                .split(|c: char| !c.is_alphabetic())
+                .find(|word| VAGUE_WORDS.contains(word));
             violations.extend(
-                vague.map(|word| format!("{}: \"{word}\": {line}", super::relative_path(&path))),
+                vague_word
+                    .map(|word| format!("{}: \"{word}\": {line}", super::relative_path(&path))),
             );
         }
     }

@@ -125,14 +125,14 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     packages
         .iter()
         .map(|package| {
-            let used = package["dependencies"]
+            let dependency_names = package["dependencies"]
                 .as_array()
                 .expect("dependencies")
                 .iter()
                 .filter(|dependency| dependency["kind"].is_null())
                 .filter_map(|dependency| dependency["name"].as_str().map(str::to_owned))
                 .collect();
-            (package["name"].as_str().expect("a name").to_owned(), used)
+            (package["name"].as_str().expect("a name").to_owned(), dependency_names)
         })
         .collect()
 }
@@ -194,18 +194,21 @@ const PROPOSERS: [&str; 2] =
     ["crates/server-base/src/admission/permit.rs", "crates/server-base/src/audit.rs"];
 
 #[test]
-fn only_admission_control_and_the_audit_log_propose_commands_in_the_server() {
-    let mut found = Vec::new();
+fn only_allowed_server_modules_propose_commands() {
+    let mut proposing_files = Vec::new();
     for path in super::files(&super::root().join("crates"), "rs") {
         let text = std::fs::read_to_string(&path).expect("source is text");
         let name = super::relative_path(&path);
         let code = text.replace(char::is_whitespace, "");
         let calls = ["node.submit(", "node.propose(", "Node::submit", "Node::propose"];
         if name.starts_with("crates/server") && calls.iter().any(|call| code.contains(call)) {
-            found.push(name);
+            proposing_files.push(name);
         }
     }
 
-    found.sort();
-    assert_eq!(found, PROPOSERS, "get a Permit from Admission::admit, and propose with that");
+    proposing_files.sort();
+    assert_eq!(
+        proposing_files, PROPOSERS,
+        "get a Permit from Admission::admit, and propose with that"
+    );
 }

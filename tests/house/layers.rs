@@ -124,14 +124,15 @@ fn module_path(file: &str) -> Vec<&str> {
 fn collect_imports<'a>(name: &str, sources: &'a Sources) -> Imports<'a> {
     let library = production_tokens(&sources["lib.rs"]);
     let modules = submodules(&library);
-    let mut owners = re_exports(&library, &modules);
-    owners.extend(modules.iter().chain(&["*"]).map(|module| (*module, *module)));
+    let mut module_by_name = re_exports(&library, &modules);
+    module_by_name.extend(modules.iter().chain(&["*"]).map(|module| (*module, *module)));
 
     let mut imports = Imports::new();
     let mut pending: Vec<Vec<&str>> = modules.iter().map(|module| vec![*module]).collect();
     while let Some(path) = pending.pop() {
-        let found = sources.iter().find(|(file, _)| module_path(file) == path);
-        let (file, text) = found.unwrap_or_else(|| panic!("{name} has no file for {path:?}"));
+        let module_source = sources.iter().find(|(file, _)| module_path(file) == path);
+        let (file, text) =
+            module_source.unwrap_or_else(|| panic!("{name} has no file for {path:?}"));
         let code = production_tokens(text);
         pending.extend(submodules(&code).iter().map(|child| [&path[..], &[*child]].concat()));
 
@@ -139,10 +140,12 @@ fn collect_imports<'a>(name: &str, sources: &'a Sources) -> Imports<'a> {
             continue;
         }
 
-        let used = imports.entry(path[0]).or_default();
-        for owner in names_from_root(&code, path.len()).iter().filter_map(|name| owners.get(name)) {
+        let imported_modules = imports.entry(path[0]).or_default();
+        for owner in
+            names_from_root(&code, path.len()).iter().filter_map(|name| module_by_name.get(name))
+        {
             if *owner != path[0] {
-                used.entry(owner).or_insert(file);
+                imported_modules.entry(owner).or_insert(file);
             }
         }
     }
@@ -156,7 +159,7 @@ fn submodules<'a>(code: &[&'a str]) -> Vec<&'a str> {
 
 /// Maps each name that `lib.rs` re-exports to its module.
 fn re_exports<'a>(library: &[&'a str], modules: &[&'a str]) -> BTreeMap<&'a str, &'a str> {
-    let mut owners = BTreeMap::new();
+    let mut module_by_name = BTreeMap::new();
     for statement in library.split(|token| *token == "use").skip(1) {
         let end = statement.iter().position(|token| *token == ";").unwrap_or(0);
         let Some(module) = statement[..end].iter().find(|token| modules.contains(token)) else {
@@ -166,10 +169,10 @@ fn re_exports<'a>(library: &[&'a str], modules: &[&'a str]) -> BTreeMap<&'a str,
         if statement[0] == *module || ["crate", "self"].contains(&statement[0]) {
             // A re-exported name is the last word before a comma, a closing brace or the semicolon.
             let names = statement[..=end].windows(2).filter(|w| [",", "}", ";"].contains(&w[1]));
-            owners.extend(names.filter(|w| is_word(w[0])).map(|w| (w[0], *module)));
+            module_by_name.extend(names.filter(|w| is_word(w[0])).map(|w| (w[0], *module)));
         }
     }
-    owners
+    module_by_name
 }
 
 /// Returns the names that a file imports from the crate root, through `crate::` or `super::`.
@@ -239,17 +242,17 @@ fn shortest_cycle(imports: &Imports<'_>, start: &str) -> Option<String> {
 fn production_tokens(text: &str) -> Vec<&str> {
     let all = tokens(text);
     let mut rest = &all[..];
-    let mut retained = Vec::new();
+    let mut retained_tokens = Vec::new();
     while let [token, after @ ..] = rest {
         rest = match rest.strip_prefix(&["#", "[", "cfg", "(", "test", ")", "]"]) {
             Some(marked) => &marked[item_length(marked)..],
             None => {
-                retained.push(*token);
+                retained_tokens.push(*token);
                 after
             }
         };
     }
-    retained
+    retained_tokens
 }
 
 /// Returns the number of tokens in the item, statement or field at the beginning of `code`.
@@ -281,8 +284,8 @@ fn tokens(mut text: &str) -> Vec<&str> {
             continue;
         }
 
-        let word = text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len());
-        let length = if text.starts_with("::") { 2 } else { word.max(first.len_utf8()) };
+        let word_len = text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len());
+        let length = if text.starts_with("::") { 2 } else { word_len.max(first.len_utf8()) };
         tokens.extend((!first.is_whitespace()).then_some(&text[..length]));
         text = &text[length..];
     }
@@ -362,7 +365,7 @@ fn comments_strings_and_test_code_are_not_imports() {
 }
 
 #[test]
-fn import_cycle_is_reported_except_in_the_marked_layer_of_the_core_crate() {
+fn import_cycle_is_reported_unless_explicitly_allowed() {
     let files = [("a.rs", "use crate::b::B;"), ("b.rs", "use super::a::A;")];
     assert_eq!(example_violations("x", &files), ["a cycle: a.rs uses b, b.rs uses a"]);
     assert_eq!(example_violations("core", &files), [""; 0]);

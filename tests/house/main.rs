@@ -19,7 +19,7 @@ fn root() -> PathBuf {
 /// Returns the sorted files below `dir` with `extension`. Skips hidden folders, build output and
 /// installed packages.
 fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+    let mut matching_files = Vec::new();
     let mut folders = vec![dir.to_path_buf()];
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(&folder).expect("a readable folder") {
@@ -30,13 +30,13 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
                     folders.push(path);
                 }
             } else if path.extension().is_some_and(|e| e == extension) {
-                found.push(path);
+                matching_files.push(path);
             }
         }
     }
 
-    found.sort();
-    found
+    matching_files.sort();
+    matching_files
 }
 
 /// Formats a path relative to the project root.

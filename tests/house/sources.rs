@@ -59,8 +59,10 @@ fn every_field_of_the_api_is_described() {
     let mut violations = Vec::new();
     // Only the public API is checked. The peer protocol is internal, so its fields need no
     // comments.
-    let public = ["proto/jeton/v1", "proto/jeton/admin/v1"];
-    for path in public.iter().flat_map(|dir| super::files(&super::root().join(dir), "proto")) {
+    let public_api_dirs = ["proto/jeton/v1", "proto/jeton/admin/v1"];
+    for path in
+        public_api_dirs.iter().flat_map(|dir| super::files(&super::root().join(dir), "proto"))
+    {
         let text = std::fs::read_to_string(&path).expect("proto is text");
         let mut follows_comment = false;
         for (number, line) in text.lines().map(str::trim).enumerate() {
@@ -88,16 +90,17 @@ fn every_field_of_the_api_is_described() {
 /// `#[serde(rename)]`. Otherwise, renaming the type would change its stored form without a compile
 /// error.
 #[test]
-fn each_type_name_known_to_the_codec_has_exactly_one_serde_rename() {
+fn type_names_used_by_the_codec_are_pinned_with_serde_rename() {
     let core = super::root().join("crates/core/src");
     let read = |path: &std::path::Path| std::fs::read_to_string(path).expect("source is text");
 
     // Extract the type names from the codec's tables.
-    let since = read(&core.join("codec/since.rs"));
-    let old = read(&core.join("codec/old.rs"));
-    let structures = since.lines().filter(|line| line.contains(": OF_") && !line.contains("cfg"));
+    let since_rs_source = read(&core.join("codec/since.rs"));
+    let old_rs_source = read(&core.join("codec/old.rs"));
+    let structures =
+        since_rs_source.lines().filter(|line| line.contains(": OF_") && !line.contains("cfg"));
     let structures = structures.filter_map(|line| line.split('"').nth(1));
-    let enumerations = old.lines().filter(|line| line.contains("\" => Doubled"));
+    let enumerations = old_rs_source.lines().filter(|line| line.contains("\" => Doubled"));
     let enumerations = enumerations.filter_map(|line| line.split('"').nth(1));
     let names: Vec<&str> = structures.chain(enumerations).collect();
     assert!(names.len() >= 20, "only {names:?}: has the notation changed?");
@@ -106,7 +109,11 @@ fn each_type_name_known_to_the_codec_has_exactly_one_serde_rename() {
     let files = folders.iter().flat_map(|folder| super::files(folder, "rs"));
     let source: String = files.map(|path| read(&path)).collect();
     for name in names {
-        let pin = format!("#[serde(rename = \"{name}\")]");
-        assert_eq!(source.matches(&pin).count(), 1, "exactly one type needs {pin}");
+        let rename_attribute = format!("#[serde(rename = \"{name}\")]");
+        assert_eq!(
+            source.matches(&rename_attribute).count(),
+            1,
+            "exactly one type needs {rename_attribute}"
+        );
     }
 }

@@ -84,8 +84,8 @@ impl Callers {
 
     /// Returns the initial voters that have not been removed.
     pub fn initial_voters(&self) -> Vec<usize> {
-        let removed = self.control.removed.borrow();
-        (1..=self.cluster.voters).filter(|node| !removed.contains(node)).collect()
+        let removed_nodes = self.control.removed.borrow();
+        (1..=self.cluster.voters).filter(|node| !removed_nodes.contains(node)).collect()
     }
 
     /// Runs all workloads and invariant checks of this seed.
@@ -122,8 +122,8 @@ impl Callers {
         invariants::delayed_requests::verify(self).await?;
         invariants::latency::verify(self).await?;
         invariants::acknowledged::verify(self).await?;
-        let is_long = self.cluster.operations_min > 0;
-        if is_long && self.leader_status().await?.1.level >= Level::OF_INTERRUPTED_GRACE.0 {
+        let is_long_run = self.cluster.operations_min > 0;
+        if is_long_run && self.leader_status().await?.1.level >= Level::OF_INTERRUPTED_GRACE.0 {
             invariants::outages::verify(self).await?;
         }
         invariants::replicas::verify(self).await
@@ -142,12 +142,13 @@ impl Callers {
             // time out. `tenants[0]` may call any node, and each other `tenants[n]` calls only node
             // `n`.
             let voters = self.initial_voters();
-            let serving = std::iter::once(0).chain(voters.iter().copied());
-            let serving: Vec<Tenant> = serving.map(|node| tenants[node].clone()).collect();
+            let serving_nodes = std::iter::once(0).chain(voters.iter().copied());
+            let serving_tenants: Vec<Tenant> =
+                serving_nodes.map(|node| tenants[node].clone()).collect();
             self.control.nodes_in_use.borrow_mut().insert(kind, voters.into_iter().collect());
 
             let object = (round * OBJECT_KINDS + kind) as u64;
-            let setup = Setup { tenants: &serving, max_delay: CALL_DELAY_MAX };
+            let setup = Setup { tenants: &serving_tenants, max_delay: CALL_DELAY_MAX };
             let calls = exercise_object(kind, setup, object).await;
             self.control.nodes_in_use.borrow_mut().remove(&kind);
             self.control
@@ -186,10 +187,10 @@ impl Callers {
             }
 
             statuses.retain(|status| status.not_ready.is_none());
-            let newest = statuses
+            let newest_status = statuses
                 .into_iter()
                 .max_by_key(|status| (status.term, status.leader_id, status.position));
-            if let Some(status) = newest
+            if let Some(status) = newest_status
                 && let Some(leader) = status.members.iter().find(|member| member.leader)
                 && let Some(node) = self.node_number(&leader.peer_address)
             {
@@ -212,14 +213,15 @@ impl Callers {
             return Ok(());
         }
 
-        let spare = self.cluster.voters + 1;
-        let address = peer_address(spare).to_string();
+        let spare_node = self.cluster.voters + 1;
+        let address = peer_address(spare_node).to_string();
         let deadline = now() + CALL_TIMEOUT * 4;
         let id = loop {
             ensure!(now() < deadline, "the node is not added");
             let (_, status) = self.leader_status().await?;
-            let known = status.members.iter().find(|member| member.peer_address == address);
-            match known {
+            let existing_member =
+                status.members.iter().find(|member| member.peer_address == address);
+            match existing_member {
                 Some(member) if member.voter => break member.node_id,
                 Some(_) => sleep(Duration::from_millis(50)).await,
                 // Add the node as a voter. Ignore errors, because the next status shows whether the
@@ -237,15 +239,21 @@ impl Callers {
         // Remove one of the followers that were initial members, as soon as no workload sends calls
         // to that node.
         let (_, status) = self.leader_status().await?;
-        let leaving = status.members.iter().find(|member| !member.leader && member.node_id != id);
-        let leaving = leaving.context("there is no follower to remove")?;
-        self.control.drain(self.node_number(&leaving.peer_address).context("unknown node")?).await;
+        let member_to_remove =
+            status.members.iter().find(|member| !member.leader && member.node_id != id);
+        let member_to_remove = member_to_remove.context("there is no follower to remove")?;
+        self.control
+            .drain(self.node_number(&member_to_remove.peer_address).context("unknown node")?)
+            .await;
         loop {
             ensure!(now() < deadline, "the member is not removed");
-            let _ =
-                self.cluster_client.admin().remove_member(leaving.node_id, CALL_TIMEOUT / 10).await;
+            let _ = self
+                .cluster_client
+                .admin()
+                .remove_member(member_to_remove.node_id, CALL_TIMEOUT / 10)
+                .await;
             let (_, status) = self.leader_status().await?;
-            if status.members.iter().all(|member| member.node_id != leaving.node_id) {
+            if status.members.iter().all(|member| member.node_id != member_to_remove.node_id) {
                 self.control.member_changes.set(2);
                 return Ok(());
             }

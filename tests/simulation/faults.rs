@@ -117,13 +117,13 @@ pub struct FaultInjector {
     recovery_window: Duration,
     /// The time at which fault injection next pauses, so that the cluster can recover.
     next_recovery_at: Duration,
-    scheduled: Vec<(Duration, ScheduledAction)>,
+    scheduled_actions: Vec<(Duration, ScheduledAction)>,
     blocked_links: Vec<BlockedLink>,
     /// The number of faults injected so far.
-    injected: u64,
+    injected_count: u64,
     /// The kinds of faults that are still to be injected before the list of all faults is shuffled
     /// and used again.
-    round: Vec<FaultKind>,
+    remaining_fault_kinds: Vec<FaultKind>,
     is_disabled: bool,
     /// Whether nodes are also frozen at random, and not only on request.
     pub has_random_freezes: bool,
@@ -141,14 +141,14 @@ impl FaultInjector {
         starts_at: Duration,
         timing: Timing,
     ) -> Self {
-        let scheduled = Vec::new();
+        let scheduled_actions = Vec::new();
         let blocked_links = Vec::new();
-        let round = Vec::new();
+        let remaining_fault_kinds = Vec::new();
         let counts = FaultCounts::default();
         let recovery_window = liveness::recovery_timeout(timing);
         let next_recovery_at = starts_at + CALL_TIMEOUT - recovery_window - FAULT_DURATION_MAX;
         let next_fault_at = starts_at;
-        let injected = 0;
+        let injected_count = 0;
         let is_disabled = false;
         let has_random_freezes = false;
         Self {
@@ -157,10 +157,10 @@ impl FaultInjector {
             next_fault_at,
             recovery_window,
             next_recovery_at,
-            scheduled,
+            scheduled_actions,
             blocked_links,
-            injected,
-            round,
+            injected_count,
+            remaining_fault_kinds,
             is_disabled,
             has_random_freezes,
             counts,
@@ -176,8 +176,8 @@ impl FaultInjector {
     /// Runs the scheduled actions that are due, and injects the next requested or random fault.
     pub fn step(&mut self, sim: &mut Sim<'_>) -> Result<()> {
         self.restart_stopped_nodes(sim)?;
-        while let Some(index) = self.scheduled.iter().position(|(due, _)| *due <= now()) {
-            let (_, action) = self.scheduled.remove(index);
+        while let Some(index) = self.scheduled_actions.iter().position(|(due, _)| *due <= now()) {
+            let (_, action) = self.scheduled_actions.remove(index);
             self.run_action(sim, action);
         }
 
@@ -187,7 +187,7 @@ impl FaultInjector {
             // `CALL_TIMEOUT`. The pause is counted from the time at which all current faults have
             // ended.
             None if now() >= self.next_recovery_at => {
-                if self.scheduled.is_empty() {
+                if self.scheduled_actions.is_empty() {
                     self.record_event(format_args!("a majority can recover"));
                     self.next_fault_at = now() + self.recovery_window;
                     self.next_recovery_at = self.next_fault_at + CALL_TIMEOUT
@@ -196,17 +196,17 @@ impl FaultInjector {
                 }
             }
             None => {
-                self.injected += 1;
-                with_independent_rng(self.injected, || self.inject_fault(sim));
+                self.injected_count += 1;
+                with_independent_rng(self.injected_count, || self.inject_fault(sim));
             }
             Some(FaultRequest::HealAll) => {
                 self.is_disabled = true;
-                for (_, action) in std::mem::take(&mut self.scheduled) {
+                for (_, action) in std::mem::take(&mut self.scheduled_actions) {
                     self.run_action(sim, action);
                 }
                 // Run the scheduled actions a second time, because each crash in the loop above has
                 // scheduled a restart.
-                for (_, action) in std::mem::take(&mut self.scheduled) {
+                for (_, action) in std::mem::take(&mut self.scheduled_actions) {
                     self.run_action(sim, action);
                 }
 
@@ -239,7 +239,7 @@ impl FaultInjector {
         for node in 1..=self.machines.len() {
             if Some(node) != spared && !self.machine(node).is_down.get() {
                 self.crash_with_loss(sim, node, CrashLoss::Unsynced);
-                self.scheduled.push((ends_at, ScheduledAction::Start(node)));
+                self.scheduled_actions.push((ends_at, ScheduledAction::Start(node)));
             }
         }
     }
@@ -267,7 +267,7 @@ impl FaultInjector {
             ensure!(may_stop, "node {number} stopped at {} ms: {reason:?}", now().as_millis());
 
             machine.is_down.set(true);
-            self.scheduled
+            self.scheduled_actions
                 .push((now() + Duration::from_millis(200), ScheduledAction::Start(number)));
         }
         Ok(())
@@ -278,22 +278,22 @@ impl FaultInjector {
     }
 
     fn next_kind(&mut self) -> FaultKind {
-        if self.round.is_empty() {
-            self.round.extend(FAULT_ROUND);
-            choose(|rng| self.round.shuffle(rng));
+        if self.remaining_fault_kinds.is_empty() {
+            self.remaining_fault_kinds.extend(FAULT_ROUND);
+            choose(|rng| self.remaining_fault_kinds.shuffle(rng));
         }
-        self.round.pop().expect("an empty round was refilled above")
+        self.remaining_fault_kinds.pop().expect("an empty round was refilled above")
     }
 
     /// Picks a running node at random, with a bias towards the leader.
     fn pick_victim(&self, running_nodes: &[usize]) -> Option<usize> {
         let prefers_leader = chance(60);
-        let any = choose(|rng| running_nodes.choose(rng).copied());
+        let random_node = choose(|rng| running_nodes.choose(rng).copied());
         self.control
             .leader
             .get()
             .filter(|leader| prefers_leader && running_nodes.contains(leader))
-            .or(any)
+            .or(random_node)
     }
 
     fn inject_fault(&mut self, sim: &mut Sim<'_>) {
@@ -314,7 +314,7 @@ impl FaultInjector {
                 machine.disk.stop_after(choose(|rng| rng.random_range(0..40)));
                 machine.may_stop.set(true);
                 self.record_event(format_args!("the disk of node {node} stops soon"));
-                self.scheduled
+                self.scheduled_actions
                     .push((now() + random_duration(50..400), ScheduledAction::Crash(node)));
             }
             FaultKind::PowerFailure => {
@@ -323,18 +323,19 @@ impl FaultInjector {
             }
             FaultKind::Partition => {
                 self.heal_partitions(sim);
-                self.scheduled.retain(|(_, action)| *action != ScheduledAction::HealPartition);
+                self.scheduled_actions
+                    .retain(|(_, action)| *action != ScheduledAction::HealPartition);
                 let links = self.pick_partition(node);
                 self.block_links(sim, links);
                 self.counts.partitions += 1;
-                self.scheduled.push((ends_at, ScheduledAction::HealPartition));
+                self.scheduled_actions.push((ends_at, ScheduledAction::HealPartition));
             }
             FaultKind::SlowSyncs => {
                 let delay_ms = choose(|rng| *[20, 100, 600, 1_500].choose(rng).unwrap_or(&20));
                 self.record_event(format_args!("syncs of node {node} take up to {delay_ms} ms"));
                 self.machine(node).set_fsync_delay(delay_ms);
                 self.counts.disks += 1;
-                self.scheduled.push((ends_at, ScheduledAction::RepairDisk(node)));
+                self.scheduled_actions.push((ends_at, ScheduledAction::RepairDisk(node)));
             }
             FaultKind::FailingSyncs => {
                 self.record_event(format_args!("syncs of node {node} fail"));
@@ -342,7 +343,7 @@ impl FaultInjector {
                 machine.disk.fail_syncs(true);
                 machine.may_stop.set(true);
                 self.counts.disks += 1;
-                self.scheduled.push((ends_at, ScheduledAction::RepairDisk(node)));
+                self.scheduled_actions.push((ends_at, ScheduledAction::RepairDisk(node)));
             }
             FaultKind::FullDisk => {
                 let machine = self.machine(node);
@@ -353,22 +354,25 @@ impl FaultInjector {
                     "the disk of node {node} has {free_bytes} bytes left"
                 ));
                 self.counts.disks += 1;
-                self.scheduled.push((ends_at, ScheduledAction::RepairDisk(node)));
+                self.scheduled_actions.push((ends_at, ScheduledAction::RepairDisk(node)));
             }
             FaultKind::Clock => {
-                let ahead = choose(|rng| {
+                let clock_skew_ms = choose(|rng| {
                     let bound = *CLOCK_SKEW_BOUNDS_MS.choose(rng).unwrap_or(&0);
                     rng.random_range(-bound..bound)
                 });
                 self.machines.iter().for_each(|machine| machine.set_clock(0));
-                self.scheduled.retain(|(_, action)| !matches!(action, ScheduledAction::Clock(..)));
-                self.scheduled
-                    .push((now() + CLOCK_REPORT_TTL, ScheduledAction::Clock(node, ahead)));
+                self.scheduled_actions
+                    .retain(|(_, action)| !matches!(action, ScheduledAction::Clock(..)));
+                self.scheduled_actions
+                    .push((now() + CLOCK_REPORT_TTL, ScheduledAction::Clock(node, clock_skew_ms)));
             }
         }
 
-        let is_any_frozen =
-            self.scheduled.iter().any(|(_, action)| matches!(action, ScheduledAction::Unfreeze(_)));
+        let is_any_frozen = self
+            .scheduled_actions
+            .iter()
+            .any(|(_, action)| matches!(action, ScheduledAction::Unfreeze(_)));
         if self.has_random_freezes && !is_any_frozen && chance(FREEZE_PERCENT) {
             self.freeze(sim, node, ends_at);
         }
@@ -379,7 +383,7 @@ impl FaultInjector {
         self.record_event(format_args!("node {node} stands still"));
         self.machine(node).set_frozen(true);
         self.other_hosts(node).for_each(|other| sim.hold(address(node), address(other)));
-        self.scheduled.push((ends_at, ScheduledAction::Unfreeze(node)));
+        self.scheduled_actions.push((ends_at, ScheduledAction::Unfreeze(node)));
     }
 
     fn other_hosts(&self, node: usize) -> impl Iterator<Item = usize> {
@@ -467,7 +471,7 @@ impl FaultInjector {
         } else {
             random_duration(FAULT_DURATION_MS)
         };
-        self.scheduled.push((now() + delay, ScheduledAction::Start(node)));
+        self.scheduled_actions.push((now() + delay, ScheduledAction::Start(node)));
     }
 
     fn crash_with_loss(&mut self, sim: &mut Sim<'_>, node: usize, loss: CrashLoss) {

@@ -99,13 +99,13 @@ fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let has_flag = |arg: &str| args.iter().any(|given| given == arg);
     let mut names: Vec<&String> = Vec::new();
-    let mut skipped: Vec<&String> = Vec::new();
+    let mut skip_filters: Vec<&String> = Vec::new();
     let mut remaining = args.iter();
     while let Some(arg) = remaining.next() {
         match arg.as_str() {
             // These flags take a value.
             "--format" | "--color" | "--test-threads" => drop(remaining.next()),
-            "--skip" => skipped.extend(remaining.next()),
+            "--skip" => skip_filters.extend(remaining.next()),
             flag if flag.starts_with('-') => {}
             _ => names.push(arg),
         }
@@ -115,7 +115,7 @@ fn main() -> Result<()> {
     let is_selected = |test: &Test| {
         let name = test.to_string();
         let is_match = |part: &&String| if exact { name == **part } else { name.contains(*part) };
-        (names.is_empty() || names.iter().any(is_match)) && !skipped.iter().any(is_match)
+        (names.is_empty() || names.iter().any(is_match)) && !skip_filters.iter().any(is_match)
     };
 
     let mut tests = tests()?;
@@ -168,7 +168,7 @@ fn tests() -> Result<Vec<Test>> {
     let older_regressions =
         &regressions[..regressions.len().saturating_sub(RECENT_REGRESSION_COUNT)];
 
-    let planted = Fault::ALL.iter().map(|fault| Test {
+    let planted_bug_tests = Fault::ALL.iter().map(|fault| Test {
         check: PassCondition::Planted(*fault),
         is_scheduled: LIKELY_SEEDS.iter().any(|(slow, _)| slow == fault),
     });
@@ -179,7 +179,7 @@ fn tests() -> Result<Vec<Test>> {
         check: PassCondition::Seed { seed, repeat: index < REPEATED_SEED_COUNT },
         is_scheduled: older_regressions.contains(&seed),
     });
-    Ok(planted.chain(seeds).collect())
+    Ok(planted_bug_tests.chain(seeds).collect())
 }
 
 impl fmt::Display for Test {

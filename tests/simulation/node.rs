@@ -135,8 +135,8 @@ impl Machine {
     /// Freezes or unfreezes the node's clocks. When unfrozen, they jump to the current simulated
     /// time.
     pub fn set_frozen(&self, is_frozen: bool) {
-        let since = is_frozen.then(|| self.clock.now());
-        *self.clock.frozen_since.lock() = since;
+        let frozen_since = is_frozen.then(|| self.clock.now());
+        *self.clock.frozen_since.lock() = frozen_since;
     }
 
     pub fn is_frozen(&self) -> bool {

@@ -45,13 +45,13 @@ impl RegionRoundTrips {
     /// Sets the latency of every simulated network link. A link between the callers' host and a
     /// node gets no fixed latency, only a small random delay.
     pub fn set_latencies(self, sim: &Sim<'_>, nodes: usize) {
-        let set = |a, b, round_trip: Duration| {
+        let set_round_trip = |a, b, round_trip: Duration| {
             sim.set_link_latency(address(a), address(b), round_trip / 2);
             sim.set_link_max_message_latency(address(a), address(b), round_trip / 2 + JITTER);
         };
         for a in 1..=nodes {
-            set(a, CALLERS_HOST, Duration::ZERO);
-            (1..a).for_each(|b| set(a, b, self.round_trip(a, b)));
+            set_round_trip(a, CALLERS_HOST, Duration::ZERO);
+            (1..a).for_each(|b| set_round_trip(a, b, self.round_trip(a, b)));
         }
     }
 }

@@ -70,8 +70,8 @@ pub fn run(seed: u64, planted: Option<Fault>) -> Result<Report> {
 
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
-    let simulated = thread.spawn(move || simulate(seed))?.join();
-    simulated.map_err(|_| anyhow!("seed {seed} panicked"))?
+    let simulation_result = thread.spawn(move || simulate(seed))?.join();
+    simulation_result.map_err(|_| anyhow!("seed {seed} panicked"))?
 }
 
 fn simulate(seed: u64) -> Result<Report> {
@@ -116,9 +116,9 @@ fn simulate(seed: u64) -> Result<Report> {
     // Add one host per node, and one for all callers.
     let nodes = cluster.voters + usize::from(cluster.changes_members);
     let machines = (1..=nodes).map(|number| {
-        let is_old = number <= cluster.voters && chance(old_percent);
+        let has_old_level = number <= cluster.voters && chance(old_percent);
         let drift_percent = if cluster.local_checks && chance(70) { 5 } else { 0 };
-        Machine::new(number, if is_old { old_level } else { Level::KNOWN }, drift_percent)
+        Machine::new(number, if has_old_level { old_level } else { Level::KNOWN }, drift_percent)
     });
     let machines: Vec<_> = machines.collect();
     for machine in &machines {
@@ -148,8 +148,8 @@ fn simulate(seed: u64) -> Result<Report> {
     }
 
     let FaultCounts { crashes, partitions, .. } = faults.counts;
-    let is_long = (FIRST_LONG_SEED..FIRST_LOCAL_CHECKS_SEED).contains(&seed);
-    ensure!(!is_long || crashes > 0 && partitions > 0, "too few faults were injected");
+    let is_long_run = (FIRST_LONG_SEED..FIRST_LOCAL_CHECKS_SEED).contains(&seed);
+    ensure!(!is_long_run || crashes > 0 && partitions > 0, "too few faults were injected");
     Ok(Report {
         seed,
         elapsed: now(),

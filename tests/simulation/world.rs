@@ -46,10 +46,10 @@ pub fn choose<T>(choice: impl FnOnce(&mut StdRng) -> T) -> T {
 /// on `nth`. So the random values in `choices` don't change when other code draws more or fewer
 /// random numbers.
 pub fn with_independent_rng(nth: u64, choices: impl FnOnce()) {
-    let independent = StdRng::seed_from_u64(SEED.get() ^ ((nth + 1) << 32));
-    let previous = RNG.replace(independent);
+    let independent_rng = StdRng::seed_from_u64(SEED.get() ^ ((nth + 1) << 32));
+    let previous_rng = RNG.replace(independent_rng);
     choices();
-    RNG.set(previous);
+    RNG.set(previous_rng);
 }
 
 /// Returns true with a probability of `percent` percent.

@@ -149,7 +149,8 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
     let follows_changes = !redis.once && !redis.dry_run;
     let mut source = RedisSource::connect(address, &connect_options, follows_changes).await?;
     let outage_timeout = if follows_changes { timeout.max(OUTAGE_TIMEOUT) } else { timeout };
-    let owners = KeyOwnerResolver::fetch(&mut target, tenant.clone(), outage_timeout).await?;
+    let owner_resolver =
+        KeyOwnerResolver::fetch(&mut target, tenant.clone(), outage_timeout).await?;
     target.outage_timeout = outage_timeout;
 
     let database_notes = source.other_databases.iter().map(|(db, keys)| {
@@ -158,12 +159,15 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
     let notes: Vec<String> = database_notes.collect();
 
     let (printout, is_success) = if redis.dry_run {
-        let mut overview = DryRunSummary::default();
+        let mut dry_run_summary = DryRunSummary::default();
         let mut scan = Scan::new(redis.key_filter());
         while let Some(page) = scan.next_page(&mut source).await? {
-            page.keys.iter().for_each(|key| overview.add(key, &owners));
+            page.keys.iter().for_each(|key| dry_run_summary.add(key, &owner_resolver));
         }
-        (overview.printout(!owners.rules.is_empty(), notes), overview.is_success())
+        (
+            dry_run_summary.printout(!owner_resolver.rules.is_empty(), notes),
+            dry_run_summary.is_success(),
+        )
     } else {
         let mut journal =
             Journal::load(tenant, db, &source_address, target.clock().await?, outage_timeout)
@@ -179,7 +183,7 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
             journal.clear().await?;
         }
 
-        let mut copier = Copier::new(source, target, owners, journal, clock, &redis);
+        let mut copier = Copier::new(source, target, owner_resolver, journal, clock, &redis);
         let copy_result = copy(&mut copier, &redis, &notes, format).await;
 
         // Save the journal even if copying failed. Ignore an error from saving, so that it doesn't

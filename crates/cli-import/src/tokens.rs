@@ -128,18 +128,19 @@ fn parse_lifetime(text: &str) -> Result<Duration, String> {
 }
 
 fn parse_idle(text: &str) -> Result<Duration, String> {
-    let idle = duration::parse(text)?;
-    if (1..=FAMILY_LIFETIME_MAX.0).contains(&millis(idle)) {
-        Ok(idle)
+    let idle_lifetime = duration::parse(text)?;
+    if (1..=FAMILY_LIFETIME_MAX.0).contains(&millis(idle_lifetime)) {
+        Ok(idle_lifetime)
     } else {
         Err("write a duration above 0 and of at most 400d".to_owned())
     }
 }
 
 fn parse_column(text: &str) -> Result<(Field, String), String> {
-    let parts = text.split_once('=').filter(|(_, column)| !column.trim().is_empty());
-    let parsed = parts.and_then(|(field, column)| Some((Field::parse(field)?, column.to_owned())));
-    parsed.ok_or_else(|| {
+    let field_and_column = text.split_once('=').filter(|(_, column)| !column.trim().is_empty());
+    let column_mapping = field_and_column
+        .and_then(|(field, column)| Some((Field::parse(field)?, column.to_owned())));
+    column_mapping.ok_or_else(|| {
         format!("write FIELD=COLUMN, with one of these fields: {}", Field::list_names())
     })
 }

@@ -109,10 +109,10 @@ async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
     // `--isolated` names the network namespace in which the command ran before it re-executed
     // itself. The process is isolated only if its current namespace is a different one.
     let namespace = std::fs::read_link(NETWORK_NAMESPACE_PATH).ok();
-    let isolated =
+    let is_isolated =
         args.isolated.is_some_and(|former| namespace.is_some_and(|current| current != former));
-    if !isolated && rustix::process::geteuid().is_root() {
-        isolate()?;
+    if !is_isolated && rustix::process::geteuid().is_root() {
+        isolate_network()?;
     }
 
     let resolve_program = |path: PathBuf| {
@@ -134,13 +134,13 @@ async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
         } else {
             args.faults.into_iter().chain(upgrade).collect()
         },
-        isolated,
+        isolated: is_isolated,
         keep: args.keep,
         settings: args.settings,
     };
 
-    let view = Mutex::new(ProgressDisplay::new());
-    let run = chaos::run(&plan, |message| view.lock().print_event(message));
+    let progress_display = Mutex::new(ProgressDisplay::new());
+    let run = chaos::run(&plan, |message| progress_display.lock().print_event(message));
     let result = unless_interrupted(with_timer_bar("attacking", plan.duration, run)).await;
     let report = result.with_context(|| format!("the run failed (--seed {seed})"))?;
 
@@ -153,21 +153,21 @@ async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
 
 /// Replaces this process with a copy of itself in new network and mount namespaces, and then never
 /// returns. Returns `Ok` if namespaces are unavailable, so that the run continues without them.
-fn isolate() -> anyhow::Result<()> {
+fn isolate_network() -> anyhow::Result<()> {
     const NAMESPACES: [&str; 3] = ["--net", "--mount", "--"];
-    let unshare = || {
+    let unshare_command = || {
         let mut command = Command::new("unshare");
         command.args(NAMESPACES);
         command
     };
 
     // First check with a harmless command that `unshare` and `ip` work here.
-    match unshare().args(["ip", "link", "set", "lo", "up"]).output() {
+    match unshare_command().args(["ip", "link", "set", "lo", "up"]).output() {
         Ok(trial) if trial.status.success() => {
             let program = std::env::current_exe().context("can't find this program")?;
             let arguments = std::env::args_os().skip(1);
             let original_namespace = std::fs::read_link(NETWORK_NAMESPACE_PATH)?;
-            let mut reexec = unshare();
+            let mut reexec = unshare_command();
             reexec.arg(program).args(arguments).arg("--isolated").arg(original_namespace);
             Err(reexec.exec().into())
         }
@@ -183,13 +183,13 @@ fn printout(report: &Report, plan: &Plan) -> Printout {
         .field("operations", *operations)
         .labelled("objects", "histories judged", *objects);
 
-    let mut injected = Printout::default();
+    let mut injected_faults = Printout::default();
     for (fault, FaultCount { times, on_all_nodes }) in faults {
         let suffix = match on_all_nodes {
             0 => String::new(),
             count => format!(", {count} on all nodes at once"),
         };
-        injected = injected.row(fault.name(), format!("{times} ×{suffix}")).json(
+        injected_faults = injected_faults.row(fault.name(), format!("{times} ×{suffix}")).json(
             fault.name(),
             Printout::default().json("times", *times).json("on_all_nodes", *on_all_nodes),
         );
@@ -200,7 +200,7 @@ fn printout(report: &Report, plan: &Plan) -> Printout {
         skipped_part =
             skipped_part.labelled(fault.name(), fault.name(), format!("left out: {reason}"));
     }
-    printout = printout.part("faults", injected).part("left_out", skipped_part);
+    printout = printout.part("faults", injected_faults).part("left_out", skipped_part);
 
     if let Some((gap, preceding_fault)) = report.longest_gap {
         let gap = millis(gap);

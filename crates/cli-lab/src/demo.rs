@@ -93,9 +93,9 @@ pub fn run(args: DemoArgs, format: Format) -> CommandFuture<'static> {
 
 async fn demonstrate(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
     let seed = args.seed.map_or_else(random_seed, Ok)?;
-    let view = Arc::new(Mutex::new(ProgressDisplay::new()));
-    let result = unless_interrupted(run_drill(&args, seed, &view)).await;
-    view.lock().finish();
+    let progress_display = Arc::new(Mutex::new(ProgressDisplay::new()));
+    let result = unless_interrupted(run_drill(&args, seed, &progress_display)).await;
+    progress_display.lock().finish();
     let drill = result.with_context(|| format!("the demo failed (--seed {seed})"))?;
 
     let ok = is_ok(&drill);
@@ -116,7 +116,7 @@ async fn demonstrate(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
 async fn run_drill(
     args: &DemoArgs,
     seed: u64,
-    view: &Arc<Mutex<ProgressDisplay>>,
+    progress_display: &Arc<Mutex<ProgressDisplay>>,
 ) -> anyhow::Result<Drill> {
     let binary = std::env::current_exe().context("can't find this program")?;
     let settings = args.settings.clone();
@@ -127,20 +127,25 @@ async fn run_drill(
     }
 
     if cfg!(debug_assertions) {
-        view.lock()
+        progress_display
+            .lock()
             .print_event("this build is not optimized; for speed: cargo run --release -- demo");
     }
-    view.lock().print_event(&format!("three nodes start, data in {}", cluster.dir().display()));
+    progress_display
+        .lock()
+        .print_event(&format!("three nodes start, data in {}", cluster.dir().display()));
     cluster.wait_ready(READY_TIMEOUT).await?;
     let leader = cluster.leader(READY_TIMEOUT).await?;
-    view.lock().print_event(&format!("the cluster is formed, {} leads", cluster.name(leader)));
+    progress_display
+        .lock()
+        .print_event(&format!("the cluster is formed, {} leads", cluster.name(leader)));
 
     let recorder = Recorder::default();
-    let names = (0..cluster.len()).map(|node| cluster.name(node).to_owned()).collect();
+    let node_names = (0..cluster.len()).map(|node| cluster.name(node).to_owned()).collect();
     let view_task = tokio::spawn(update_view(
-        Arc::clone(view),
+        Arc::clone(progress_display),
         recorder.clone(),
-        names,
+        node_names,
         cluster.pinned_clients()?,
     ));
 
@@ -154,33 +159,33 @@ async fn run_drill(
         ..Plan::default()
     };
     let drill = Drill::run(plan, &mut cluster, recorder, |event| {
-        view.lock().print_event(&describe(&event))
+        progress_display.lock().print_event(&describe(&event))
     })
     .await;
 
     view_task.abort();
-    view.lock().finish();
+    progress_display.lock().finish();
 
     let drill = drill?;
     cluster.stop_all(Duration::from_secs(20)).await?;
     if args.keep {
-        view.lock().print_event(&format!("kept: {}", cluster.dir().display()));
+        progress_display.lock().print_event(&format!("kept: {}", cluster.dir().display()));
     }
     Ok(drill)
 }
 
 /// Polls the nodes' status and updates the progress display, until the task is aborted.
 async fn update_view(
-    view: Arc<Mutex<ProgressDisplay>>,
+    progress_display: Arc<Mutex<ProgressDisplay>>,
     recorder: Recorder,
-    names: Vec<String>,
+    node_names: Vec<String>,
     clients: Vec<Client>,
 ) {
-    let mut tick = tokio::time::interval(view.lock().update_interval());
+    let mut tick = tokio::time::interval(progress_display.lock().update_interval());
     loop {
         tick.tick().await;
         let statuses = futures::future::join_all(clients.iter().map(fetch_status)).await;
-        let nodes: Vec<NodeLine> = names
+        let nodes: Vec<NodeLine> = node_names
             .iter()
             .zip(statuses)
             .map(|(name, status)| match status {
@@ -196,7 +201,7 @@ async fn update_view(
                 Err(_) => NodeLine { name: name.clone(), role: "down", applied: None },
             })
             .collect();
-        view.lock().update(recorder.totals(), &nodes);
+        progress_display.lock().update(recorder.totals(), &nodes);
     }
 }
 

@@ -190,7 +190,7 @@ mod tests {
     /// must exist.
     #[test]
     fn commands_in_api_reference_exist() {
-        let mut checked = 0;
+        let mut checked_count = 0;
         let folder =
             concat!(env!("CARGO_MANIFEST_DIR"), "/../server/examples/reference/operations");
 
@@ -222,11 +222,11 @@ mod tests {
                 }
 
                 assert!(!command.is_subcommand_required_set(), "{line} lacks a subcommand");
-                checked += 1;
+                checked_count += 1;
             }
         }
 
-        assert!(checked > 40, "the reference names {checked} commands only");
+        assert!(checked_count > 40, "the reference names {checked_count} commands only");
     }
 
     #[test]
@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn revoke_check_suspend_and_resume_reject_missing_or_conflicting_flags() {
+    fn missing_or_conflicting_target_flags_are_rejected() {
         assert!(parse("jeton revoke --jti abc").is_err(), "--jti requires --client");
         assert!(parse("jeton revoke --jti abc --client web --subject alice").is_err());
         assert!(parse("jeton check").is_err());
@@ -395,8 +395,8 @@ mod tests {
     #[test]
     fn invalid_arguments_exit_with_usage_code() {
         for line in ["jeton nonsense", "jeton demo --seconds x", "jeton cluster remove"] {
-            let usage = i32::from(exit::Exit::Usage.code());
-            assert_eq!(parse(line).unwrap_err().exit_code(), usage, "{line}");
+            let usage_exit_code = i32::from(exit::Exit::Usage.code());
+            assert_eq!(parse(line).unwrap_err().exit_code(), usage_exit_code, "{line}");
         }
     }
 }

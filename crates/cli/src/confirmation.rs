@@ -159,7 +159,7 @@ async fn revocation_warning(args: &RevokeArgs) -> Result<Option<String>> {
 
 async fn node_removal_warning(connection: &Connection, node: u64) -> Result<String> {
     let status = connect::client(connection).await?.admin().status(connection.timeout).await?;
-    let Some(removed) = status.members.iter().find(|member| member.node_id == node) else {
+    let Some(member_to_remove) = status.members.iter().find(|member| member.node_id == node) else {
         return Ok(format!("jeton status lists no node {node}. A removal can't be undone."));
     };
 
@@ -173,7 +173,7 @@ async fn node_removal_warning(connection: &Connection, node: u64) -> Result<Stri
     Ok(format!(
         "This removes node {node} at {} from its cluster. With {} left, {fault_tolerance}. \
          It can't be undone.",
-        removed.client_address,
+        member_to_remove.client_address,
         format_count(remaining_voters as u64, "voter")
     ))
 }
@@ -211,9 +211,9 @@ fn templated_warning(mut matches: &ArgMatches) -> Option<String> {
 
     // Splitting the warning at its braces yields literal text at the even indexes, and the names of
     // arguments at the odd indexes.
-    let parts = warning.split(['{', '}']).enumerate();
-    let parts =
-        parts.map(|(index, part)| if index % 2 == 0 { Some(part.to_owned()) } else { value(part) });
+    let template_segments = warning.split(['{', '}']).enumerate();
+    let parts = template_segments
+        .map(|(index, part)| if index % 2 == 0 { Some(part.to_owned()) } else { value(part) });
     Some(parts.collect::<Option<String>>()? + " It can't be undone.")
 }
 
@@ -223,7 +223,7 @@ mod tests {
     use crate::args::help;
 
     #[test]
-    fn each_placeholder_in_a_confirmation_warning_names_an_argument_of_its_command() {
+    fn confirmation_placeholders_name_existing_arguments() {
         let mut root = help::command();
         root.build();
         for (path, warning) in WARNINGS {

@@ -88,8 +88,8 @@ pub fn main() -> ExitCode {
     // printed.
     let parse = |command| arguments.parser(command).try_get_matches_from(&arguments.words);
     let matches = parse(definition).or_else(|_| parse(args::help::command()));
-    let parsed = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
-    let (cli, matches) = match parsed {
+    let parse_result = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
+    let (cli, matches) = match parse_result {
         Ok(parsed) => parsed,
         Err(mut error) if error.use_stderr() => {
             args::help::add_advice(&mut error, arguments.command(&root));
@@ -138,10 +138,10 @@ async fn confirm_and_run(
     // the user types.
     let reads_input = std::env::args_os().any(|arg| arg == "-");
     let label = cli.command.spinner_label();
-    let work = Box::pin(run(cli, warnings));
+    let command_future = Box::pin(run(cli, warnings));
     match label.filter(|_| !reads_input) {
-        Some(label) => progress::with_spinner(label, work).await,
-        None => work.await,
+        Some(label) => progress::with_spinner(label, command_future).await,
+        None => command_future.await,
     }
 }
 

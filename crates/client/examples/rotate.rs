@@ -28,12 +28,16 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let tenant = client.tenant("example")?.strict();
 
     let new = NewFamily::new("alice", "web").device("laptop").attribute("region", "eu");
-    let first = tenant.create_family(new, CALL_TIMEOUT).await?;
-    println!("family {} was created at position {}", first.family, first.position);
+    let first_issued_token = tenant.create_family(new, CALL_TIMEOUT).await?;
+    println!(
+        "family {} was created at position {}",
+        first_issued_token.family, first_issued_token.position
+    );
 
     // Three callers present the same token concurrently. Only one of them rotates it, and all three
     // receive the same successor.
-    let rotate = || tenant.rotate(&first.token, RotateContext::new("web"), CALL_TIMEOUT);
+    let rotate =
+        || tenant.rotate(&first_issued_token.token, RotateContext::new("web"), CALL_TIMEOUT);
     let (one, two, three) = tokio::try_join!(rotate(), rotate(), rotate())?;
     let mut successors = Vec::new();
     for rotation in [one, two, three] {
@@ -60,8 +64,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         Validation::Refused(refusal) => return Err(format!("not valid: {refusal:?}").into()),
     }
 
-    let revoked = tenant.revoke_token(newest_token, "web", CALL_TIMEOUT).await?;
-    println!("revoked at position {}", revoked.position);
+    let revoke_response = tenant.revoke_token(newest_token, "web", CALL_TIMEOUT).await?;
+    println!("revoked at position {}", revoke_response.position);
     match tenant.rotate(newest_token, RotateContext::new("web"), CALL_TIMEOUT).await? {
         Rotation::Refused(Refusal::Revoked(revocation))
             if revocation.cause == RevocationCause::Token =>
@@ -71,7 +75,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         other => return Err(format!("not expected: {other:?}").into()),
     }
 
-    let family = tenant.get_family(first.family, Consistency::Linearizable, CALL_TIMEOUT).await?;
+    let family = tenant
+        .get_family(first_issued_token.family, Consistency::Linearizable, CALL_TIMEOUT)
+        .await?;
     if family.value.dead.is_none() {
         return Err("the family is still active".into());
     }

@@ -25,7 +25,7 @@ const PROCESSES: usize = 4;
 /// A simulated remote authorization server that rotates refresh tokens.
 #[derive(Default)]
 struct Upstream {
-    refreshes: AtomicUsize,
+    refresh_count: AtomicUsize,
 }
 
 impl Upstream {
@@ -33,7 +33,7 @@ impl Upstream {
     async fn refresh(&self, refresh_token: &str) -> std::io::Result<String> {
         // Simulate network latency.
         tokio::time::sleep(Duration::from_millis(50)).await;
-        match self.refreshes.fetch_add(1, Ordering::SeqCst) {
+        match self.refresh_count.fetch_add(1, Ordering::SeqCst) {
             0 => Ok(format!("the access token after {refresh_token}")),
             _ => Err(std::io::Error::other("invalid_grant: this refresh token is spent")),
         }
@@ -67,9 +67,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // Without coordination, every request refreshes, and all but the first fail.
     let upstream = Upstream::default();
-    let uncoordinated = join_all((0..REQUESTS).map(|_| upstream.refresh(refresh_token))).await;
-    let failed = uncoordinated.iter().filter(|refreshed| refreshed.is_err()).count();
-    println!("uncoordinated: {REQUESTS} refreshes upstream, {failed} users are signed out");
+    let uncoordinated_results =
+        join_all((0..REQUESTS).map(|_| upstream.refresh(refresh_token))).await;
+    let failure_count = uncoordinated_results.iter().filter(|refreshed| refreshed.is_err()).count();
+    println!("uncoordinated: {REQUESTS} refreshes upstream, {failure_count} users are signed out");
 
     // With `single_flight`, only one request refreshes the token, and the other requests receive
     // its result.
@@ -88,17 +89,23 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         })
     });
 
-    let mut own = 0;
-    let mut shared = 0;
+    let mut own_result_count = 0;
+    let mut shared_result_count = 0;
     for request in join_all(requests).await {
-        let landed = request??;
+        let single_flight_result = request??;
         let expected = format!("the access token after {refresh_token}");
-        assert_eq!(&landed.result[..], expected.as_bytes(), "all requests get one result");
-        if landed.shared { shared += 1 } else { own += 1 }
+        assert_eq!(
+            &single_flight_result.result[..],
+            expected.as_bytes(),
+            "all requests get one result"
+        );
+        if single_flight_result.shared { shared_result_count += 1 } else { own_result_count += 1 }
     }
 
-    let refreshes = upstream.refreshes.load(Ordering::SeqCst);
-    println!("single flight: {refreshes} refresh upstream, {own} did it, {shared} got its result");
-    assert_eq!((refreshes, own, shared), (1, 1, REQUESTS - 1));
+    let refreshes = upstream.refresh_count.load(Ordering::SeqCst);
+    println!(
+        "single flight: {refreshes} refresh upstream, {own_result_count} did it, {shared_result_count} got its result"
+    );
+    assert_eq!((refreshes, own_result_count, shared_result_count), (1, 1, REQUESTS - 1));
     Ok(())
 }

@@ -255,9 +255,9 @@ impl Admin {
         deadline: impl Into<Deadline>,
     ) -> Result<Checkpoint, Error> {
         let request = pb::CheckpointRequest { base };
-        let written = self.call(RetryPolicy::Never, deadline, request).await?;
-        let base_index = (written.base_index != 0).then_some(written.base_index);
-        Ok(Checkpoint { index: written.checkpoint_index, base_index })
+        let write_response = self.call(RetryPolicy::Never, deadline, request).await?;
+        let base_index = (write_response.base_index != 0).then_some(write_response.base_index);
+        Ok(Checkpoint { index: write_response.checkpoint_index, base_index })
     }
 
     /// Sends a read-only request to any node.
@@ -297,8 +297,8 @@ impl Admin {
         deadline: impl Into<Deadline>,
         build: impl Fn(AttemptTiming) -> M + Send + Sync + 'a,
     ) -> CallFuture<'a, M::Response> {
-        let build = Box::new(move |timing| build(timing).encode_to_vec().into());
-        self.send::<M>(Target::Any, policy, deadline.into(), build)
+        let build_encoded_request = Box::new(move |timing| build(timing).encode_to_vec().into());
+        self.send::<M>(Target::Any, policy, deadline.into(), build_encoded_request)
     }
 
     fn send<'a, M: UnaryRequest>(
@@ -324,7 +324,7 @@ impl Admin {
     ) -> Result<T, Error> {
         let config = self.client.config();
         let mut reason = "no endpoint was given".to_owned();
-        let mut denied = None;
+        let mut access_denial = None;
 
         for uri in &config.endpoints {
             let attempt = async {
@@ -341,7 +341,8 @@ impl Admin {
                 // The node may deny the call only because it has not yet applied a recent change to
                 // the caller's identity. Remember the denial, and try the next node.
                 Ok(Ok(Err(failure))) if is_denied(&failure) => {
-                    denied = Some(Error::Denied { message: format!("{uri}: {}", failure.message) });
+                    access_denial =
+                        Some(Error::Denied { message: format!("{uri}: {}", failure.message) });
                 }
                 Ok(Ok(Err(failure))) => reason = format!("{uri}: {}", failure.message),
                 Ok(Err(message)) => reason = format!("{uri}: {message}"),
@@ -349,7 +350,7 @@ impl Admin {
             }
         }
 
-        Err(denied.unwrap_or(Error::Unavailable { why: reason }))
+        Err(access_denial.unwrap_or(Error::Unavailable { why: reason }))
     }
 }
 
@@ -362,10 +363,10 @@ fn encode_once(request: &impl UnaryRequest) -> RequestEncoder<'static> {
 /// Waits up to `silence_max` for the next message of a stream. Returns `None` when the stream has
 /// ended.
 async fn next_part<T>(parts: &mut Streaming<T>, silence_max: Duration) -> Result<Option<T>, Error> {
-    let unavailable = |reason: &str| Error::Unavailable { why: reason.to_owned() };
+    let unavailable_error = |reason: &str| Error::Unavailable { why: reason.to_owned() };
     let part = timeout(silence_max, parts.message()).await;
-    let part = part.map_err(|_| unavailable("the node stopped responding"))?;
-    part.map_err(|status| unavailable(&Failure::from(&status).message))
+    let part = part.map_err(|_| unavailable_error("the node stopped responding"))?;
+    part.map_err(|status| unavailable_error(&Failure::from(&status).message))
 }
 
 pub(crate) fn is_denied(failure: &Failure) -> bool {

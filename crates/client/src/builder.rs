@@ -21,7 +21,7 @@ impl Validator {
 
     /// Returns the id, or a placeholder if it is invalid. A placeholder is never sent, because
     /// [`Self::finish`] fails.
-    pub(crate) fn required<T>(&mut self, field: &str, id: impl IntoId<T>) -> T
+    pub(crate) fn validate_required_id<T>(&mut self, field: &str, id: impl IntoId<T>) -> T
     where
         &'static str: IntoId<T>,
     {

@@ -120,12 +120,12 @@ impl Client {
 
     /// Generates a request id for a mutation.
     pub(crate) fn new_request_id(&self) -> Result<RequestId, Error> {
-        self.random().map(RequestId)
+        self.random_bytes().map(RequestId)
     }
 
     /// Returns random bytes for values that are not secret. For secrets, use [`Self::fill_random`],
     /// which leaves no copy of the bytes in memory.
-    pub(crate) fn random<const N: usize>(&self) -> Result<[u8; N], Error> {
+    pub(crate) fn random_bytes<const N: usize>(&self) -> Result<[u8; N], Error> {
         let mut bytes = [0; N];
         self.fill_random(&mut bytes)?;
         Ok(bytes)
@@ -143,11 +143,12 @@ impl Client {
         encode: RequestEncoder<'a>,
     ) -> CallFuture<'a, Bytes> {
         Box::pin(async move {
-            let attempt = |node: Arc<Node>, attempt: Attempt| {
-                let timing = attempt.timing();
+            let run_attempt = |node: Arc<Node>, run_attempt: Attempt| {
+                let timing = run_attempt.timing();
                 let message = encode(timing);
                 async move {
-                    unary::call_raw(&node.channel, path, message, timing.remaining, attempt).await
+                    unary::call_raw(&node.channel, path, message, timing.remaining, run_attempt)
+                        .await
                 }
             };
 
@@ -157,7 +158,7 @@ impl Client {
             } else {
                 self.config().attempt_timeout
             };
-            self.call_with_retries(target, policy, attempt_timeout, deadline, attempt).await
+            self.call_with_retries(target, policy, attempt_timeout, deadline, run_attempt).await
         })
     }
 

@@ -94,11 +94,11 @@ impl Config {
         I: IntoIterator<Item = S>,
         S: Into<String>,
     {
-        let split =
+        let split_addresses =
             |text: String| Vec::from_iter(text.split(',').map(|address| address.trim().to_owned()));
 
         Self {
-            endpoints: endpoints.into_iter().map(Into::into).flat_map(split).collect(),
+            endpoints: endpoints.into_iter().map(Into::into).flat_map(split_addresses).collect(),
             connect_timeout: Duration::from_secs(1),
             attempt_timeout: Duration::from_secs(3),
             keep_alive: Duration::from_secs(1),

@@ -70,13 +70,13 @@ mod tests {
 
     #[test]
     fn the_same_seed_gives_the_same_bytes() {
-        let draw = |seed| {
+        let bytes_from_seed = |seed| {
             let mut bytes = [0; 32];
             SeededEntropy::new(seed).fill(&mut bytes).unwrap();
             bytes
         };
-        assert_eq!(draw(7), draw(7));
-        assert_ne!(draw(7), draw(8));
+        assert_eq!(bytes_from_seed(7), bytes_from_seed(7));
+        assert_ne!(bytes_from_seed(7), bytes_from_seed(8));
     }
 
     #[test]

@@ -44,13 +44,13 @@ impl RedisConnection {
     /// # Errors
     /// Fails if the address is invalid or unreachable, or a file of `tls` can't be used.
     pub async fn connect(address: &str, tls: Option<Tls>) -> io::Result<Self> {
-        let dial = match tls {
+        let dialer = match tls {
             Some(tls) => Dialer::servers(tls.build().map_err(io::Error::other)?),
             None => Dialer::plain(),
         };
         let address =
             endpoint_uri(address).and_then(|uri| uri.parse::<Uri>().map_err(|e| e.to_string()));
-        Self::open(dial, address.map_err(invalid_input)?).await
+        Self::open(dialer, address.map_err(invalid_input)?).await
     }
 
     /// Connects to the first node that responds, and authenticates to access the Redis keys of
@@ -65,9 +65,9 @@ impl RedisConnection {
         let mut last_error = invalid_input("no endpoint was given");
         for endpoint in &config.endpoints {
             let address = endpoint.parse::<Uri>().map_err(invalid_input)?;
-            let dial = select_dialer(&address, &config, key.is_some()).map_err(invalid_input)?;
-            let opened = timeout(config.connect_timeout, Self::open(dial, address)).await;
-            let mut connection = match opened.map_err(io::Error::from).flatten() {
+            let dialer = select_dialer(&address, &config, key.is_some()).map_err(invalid_input)?;
+            let connect_result = timeout(config.connect_timeout, Self::open(dialer, address)).await;
+            let mut connection = match connect_result.map_err(io::Error::from).flatten() {
                 Ok(connection) => connection,
                 Err(error) => {
                     last_error = io::Error::new(error.kind(), format!("{endpoint}: {error}"));
@@ -148,13 +148,13 @@ fn read_reply(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<Red
         // The first character is the reply's type. A negative length means nil.
         let line = String::from_utf8_lossy(&line);
         let (kind, rest) = line.trim_end().split_at_checked(1).ok_or_else(protocol_error)?;
-        let number = || rest.parse::<i64>().map_err(|_| protocol_error());
+        let parse_integer = || rest.parse::<i64>().map_err(|_| protocol_error());
         Ok(match kind {
             "+" if rest == "OK" => RedisAnswer::Ok,
             "+" => RedisAnswer::Word(rest.into()),
             "-" => RedisError::new(rest).into(),
-            ":" => RedisAnswer::Int(number()?),
-            "$" => match usize::try_from(number()?) {
+            ":" => RedisAnswer::Int(parse_integer()?),
+            "$" => match usize::try_from(parse_integer()?) {
                 Err(_) => RedisAnswer::Nil,
                 Ok(len) if len <= TEXT_BYTES_MAX => {
                     // Also read the CRLF that follows the string.
@@ -165,7 +165,7 @@ fn read_reply(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<Red
                 }
                 Ok(_) => return Err(protocol_error()),
             },
-            "*" => match usize::try_from(number()?) {
+            "*" => match usize::try_from(parse_integer()?) {
                 Err(_) => RedisAnswer::NilList,
                 Ok(count) if depth < DEPTH_MAX => {
                     let mut replies = Vec::new();

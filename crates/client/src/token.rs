@@ -160,7 +160,7 @@ mod tests {
 
     use super::*;
 
-    fn issued(secret: [u8; 32]) -> Issued {
+    fn issued_token_with_secret(secret: [u8; 32]) -> Issued {
         let metadata = answer::IssuedTokenParts {
             family: FamilyId([5; 16]),
             generation: Generation(3),
@@ -174,24 +174,28 @@ mod tests {
 
     #[test]
     fn token_round_trips_through_its_text() {
-        let issued = issued([6; 32]);
-        let text = issued.token.expose();
+        let issued_token = issued_token_with_secret([6; 32]);
+        let text = issued_token.token.expose();
         let parsed: RefreshToken = text.expose().parse().unwrap();
-        assert_eq!(parsed, issued.token);
+        assert_eq!(parsed, issued_token.token);
         assert_eq!(parsed.family(), FamilyId([5; 16]));
         assert_eq!(parsed.generation(), Generation(3));
     }
 
     #[test]
     fn tokens_with_different_secrets_are_not_equal() {
-        assert_ne!(issued([6; 32]).token, issued([7; 32]).token);
+        assert_ne!(
+            issued_token_with_secret([6; 32]).token,
+            issued_token_with_secret([7; 32]).token
+        );
     }
 
     #[test]
     fn debug_output_does_not_leak_the_token() {
-        let issued = issued([6; 32]);
-        let output = format!("{issued:?} {:?} {:?}", issued.token, issued.token.expose());
-        let text = issued.token.expose();
+        let issued_token = issued_token_with_secret([6; 32]);
+        let output =
+            format!("{issued_token:?} {:?} {:?}", issued_token.token, issued_token.token.expose());
+        let text = issued_token.token.expose();
         assert!(!output.contains("jrt_"));
 
         // These characters encode part of the secret. No six consecutive ones may appear in the
@@ -202,7 +206,7 @@ mod tests {
 
     #[test]
     fn parse_error_does_not_leak_the_input() {
-        let text = issued([6; 32]).token.expose();
+        let text = issued_token_with_secret([6; 32]).token.expose();
         let truncated = &text.expose()[..90];
         let error = RefreshToken::parse(truncated).unwrap_err().to_string();
         assert!(!error.contains(&truncated[4..10]));

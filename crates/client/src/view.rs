@@ -104,7 +104,7 @@ pub struct RevocationView {
 }
 
 struct SharedViewState {
-    marks: ArcSwap<RevocationIndex>,
+    revocation_index: ArcSwap<RevocationIndex>,
     clock: fn() -> Duration,
     /// The send time of the latest acknowledged heartbeat, in nanoseconds on `clock`. One is added
     /// to the time, so that 0 can mean that no heartbeat has been acknowledged.
@@ -116,9 +116,9 @@ struct SharedViewState {
 }
 
 impl SharedViewState {
-    fn replace(&self, marks: Option<RevocationIndex>) {
+    fn replace_index(&self, marks: Option<RevocationIndex>) {
         if let Some(marks) = marks {
-            self.marks.store(Arc::new(marks));
+            self.revocation_index.store(Arc::new(marks));
         }
     }
 
@@ -136,17 +136,17 @@ impl Tenant {
     /// # Errors
     /// [`Error::Entropy`] if no random key can be generated.
     pub fn view(&self, options: ViewOptions) -> Result<RevocationView, Error> {
-        let seed = u64::from_le_bytes(self.client.random()?);
+        let seed = u64::from_le_bytes(self.client.random_bytes()?);
         let shared = Arc::new(SharedViewState {
-            marks: ArcSwap::from_pointee(RevocationIndex::new(seed)),
+            revocation_index: ArcSwap::from_pointee(RevocationIndex::new(seed)),
             clock: self.client.config().clock,
             confirmed_at_ns: AtomicU64::new(0),
             received_position: watch::Sender::new(Position(0)),
             errors: broadcast::Sender::new(16),
         });
 
-        let updates = run_updates(self.clone(), Arc::clone(&shared), options, seed);
-        let task = tokio::spawn(updates).abort_handle();
+        let update_loop = run_updates(self.clone(), Arc::clone(&shared), options, seed);
+        let task = tokio::spawn(update_loop).abort_handle();
         Ok(RevocationView { shared, tenant: self.strict(), options, task })
     }
 }
@@ -169,16 +169,21 @@ async fn run_updates(
     loop {
         let position = match watcher.receive().await {
             Ok(Notice::Snapshot { entries, place }) => {
-                shared.marks.store(Arc::new(RevocationIndex::from_snapshot(seed, &entries)));
+                shared
+                    .revocation_index
+                    .store(Arc::new(RevocationIndex::from_snapshot(seed, &entries)));
                 place.position
             }
             Ok(Notice::Changed(entry)) => {
-                let grown = shared.marks.load().apply(&entry);
-                shared.replace(grown);
+                let enlarged_index = shared.revocation_index.load().apply(&entry);
+                shared.replace_index(enlarged_index);
                 entry.position
             }
             Ok(Notice::Fresh { place, .. }) => {
-                shared.marks.load().set_horizon(watcher.horizon, watcher.formed_at);
+                shared
+                    .revocation_index
+                    .load()
+                    .set_horizon(watcher.history_start, watcher.formed_at);
                 // While a sweep still has events to write, the view lacks revocations and is not
                 // fresh.
                 if !watcher.is_incomplete {
@@ -189,8 +194,8 @@ async fn run_updates(
 
                 if Instant::now() >= prune_at {
                     prune_at = Instant::now() + PRUNE_INTERVAL;
-                    let pruned = shared.marks.load().prune(place.at);
-                    shared.replace(pruned);
+                    let pruned_index = shared.revocation_index.load().prune(place.at);
+                    shared.replace_index(pruned_index);
                 }
                 place.position
             }
@@ -219,8 +224,8 @@ impl RevocationView {
         // out of date. With this order, the pause counts towards the view's age, so the check
         // returns `Stale` even if the view has caught up in the meantime.
         let confirmed_at = self.shared.confirmed_at();
-        let marks = self.shared.marks.load();
-        let Ok(access) = access::check_claims(&**marks, claims);
+        let revocation_index = self.shared.revocation_index.load();
+        let Ok(access) = access::check_claims(&**revocation_index, claims);
         if let Access::Denied(denied) = access {
             return Verdict::Denied(denied);
         }
@@ -230,7 +235,10 @@ impl RevocationView {
         // it has a `jti` but no client to look the `jti` up with.
         let ids = [claims.jti, claims.subject, claims.client, claims.device, claims.session];
         let lacks_client = claims.jti.is_some() && claims.client.is_none();
-        if lacks_client || !marks.covers(claims) || !ids.into_iter().flatten().all(is_valid_id) {
+        if lacks_client
+            || !revocation_index.covers(claims)
+            || !ids.into_iter().flatten().all(is_valid_id)
+        {
             return Verdict::Stale(self.staleness());
         }
 
@@ -259,8 +267,9 @@ impl RevocationView {
         }
 
         let tokens = [*claims];
-        let read = self.tenant.check_access(&tokens, Consistency::Linearizable, deadline).await?;
-        Ok(match read.value.first() {
+        let check_response =
+            self.tenant.check_access(&tokens, Consistency::Linearizable, deadline).await?;
+        Ok(match check_response.value.first() {
             Some(Access::Active) => Verdict::Active,
             Some(Access::Denied(denied)) => Verdict::Denied(*denied),
             None => verdict,
@@ -283,13 +292,13 @@ impl RevocationView {
     /// Returns the number of revocations in the view.
     #[must_use]
     pub fn len(&self) -> u64 {
-        self.shared.marks.load().len()
+        self.shared.revocation_index.load().len()
     }
 
     /// Returns the memory that the view's revocations use, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.shared.marks.load().bytes()
+        self.shared.revocation_index.load().bytes()
     }
 
     /// Returns whether the view contains no revocation.
@@ -308,13 +317,14 @@ impl RevocationView {
         position: Position,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
-        let mut received = self.shared.received_position.subscribe();
+        let mut position_receiver = self.shared.received_position.subscribe();
         let mut errors = self.shared.errors.subscribe();
 
         let is_fresh = |received: &Position| {
             // After a new snapshot, the view can't accept tokens until a heartbeat response has
             // reported the start of the retained history.
-            let knows_history_start = self.shared.marks.load().covers(&Claims::default());
+            let knows_history_start =
+                self.shared.revocation_index.load().covers(&Claims::default());
             let age = self.staleness().filter(|_| knows_history_start);
             *received >= position && age.is_some_and(|age| age <= self.options.max_staleness)
         };
@@ -322,7 +332,7 @@ impl RevocationView {
         tokio::select! {
             biased;
             // The sender lives in `self.shared`, so it can't be closed here.
-            _ = received.wait_for(is_fresh) => Ok(()),
+            _ = position_receiver.wait_for(is_fresh) => Ok(()),
             Ok(error) = errors.recv() => Err(error),
             () = tokio::time::sleep_until(deadline.into().at()) => Err(Error::DeadlineExceeded {
                 outcome_unknown: false,

@@ -121,8 +121,8 @@ impl Context<'_> {
 
         // Don't charge this read to the command's budget. Replicas may have cached different
         // tenants, but must all compute the same cost.
-        let loaded = unmetered(self.tables, |tables| Tenant::load(tables, id))?;
-        let Some(tenant) = loaded else { return Ok(None) };
+        let loaded_tenant = unmetered(self.tables, |tables| Tenant::load(tables, id))?;
+        let Some(tenant) = loaded_tenant else { return Ok(None) };
         let tenant = Arc::new(tenant);
         self.tenants.insert(id.clone(), Arc::clone(&tenant));
         Ok(Some(tenant))
@@ -132,11 +132,18 @@ impl Context<'_> {
     pub(crate) fn event(&mut self, tenant: &TenantId, family: Option<FamilyId>, kind: EventKind) {
         let position = self.position;
         let at = self.now;
-        let erases = self.is_erasure;
+        let is_erasure = self.is_erasure;
 
         self.changes
             .extend(Change::from_event(family, &kind).map(|change| (tenant.clone(), change)));
-        self.replies.event(Event { position, at, tenant: tenant.clone(), family, kind, erases });
+        self.replies.event(Event {
+            position,
+            at,
+            tenant: tenant.clone(),
+            family,
+            kind,
+            erases: is_erasure,
+        });
     }
 
     /// Converts a rule's outcome to a reply. The rule's writes persist even if it refused the

@@ -59,8 +59,8 @@ impl LoadedFamily {
 
 /// Whether a family exists and has not ended. A suspended family has not ended.
 pub(crate) fn is_open(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<bool> {
-    let loaded = load(rows, family)?.map(LoadedFamily::without_suspension);
-    Ok(loaded.is_some_and(|loaded| loaded.liveness(rows.now, rows.now) == Liveness::Active))
+    let loaded_family = load(rows, family)?.map(LoadedFamily::without_suspension);
+    Ok(loaded_family.is_some_and(|loaded| loaded.liveness(rows.now, rows.now) == Liveness::Active))
 }
 
 /// Decodes a family's row. If an active predicate matches, the family counts as revoked even before
@@ -89,9 +89,11 @@ pub(crate) fn load(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<
         return Ok(None);
     }
 
-    let direct_revocation = row.dead.clone().or(row.suspended.clone().map(Suspended::by));
-    let revoked = roots::earliest(direct_revocation, roots::revoked_by(rows, &row.roots(family))?);
-    Ok(Some(LoadedFamily { key, bytes, row, revoked }))
+    let direct_revocation =
+        row.dead.clone().or(row.suspended.clone().map(Suspended::into_revoked_by));
+    let earliest_revocation =
+        roots::earliest(direct_revocation, roots::revoked_by(rows, &row.roots(family))?);
+    Ok(Some(LoadedFamily { key, bytes, row, revoked: earliest_revocation }))
 }
 
 /// Returns the earliest revocation of a family or of one of its roots, including its parents. An

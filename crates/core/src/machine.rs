@@ -138,9 +138,9 @@ impl Machine {
         self.meta.clock = ctx.now;
 
         let has_budgets = level >= Level::OF_BUDGETS;
-        let mut spent = Work::NONE;
+        let mut work_spent = Work::NONE;
         for (offset, command) in entry.commands.iter().enumerate() {
-            if has_budgets && spent > Work::ENTRY {
+            if has_budgets && work_spent > Work::ENTRY {
                 break;
             }
 
@@ -160,7 +160,7 @@ impl Machine {
                 Reply { position, at, outcome: Err(refusal) }
             };
 
-            spent += budget.spent();
+            work_spent += budget.spent();
             if replies.wants_replies() {
                 replies.reply(offset, reply);
                 if budget.spent() > Work::ORDINARY {
@@ -269,8 +269,8 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
 
     // A restore loses the reply cache. A request that was first sent before the restore may already
     // have been applied, so applying it now could repeat its effect.
-    let restored = tenant.as_ref().and_then(|tenant| tenant.restored.as_ref());
-    if restored.is_some_and(|restored| ctx.now.minus(request_name.age) < restored.at) {
+    let last_restore = tenant.as_ref().and_then(|tenant| tenant.restored.as_ref());
+    if last_restore.is_some_and(|restored| ctx.now.minus(request_name.age) < restored.at) {
         return Ok(ctx.reply(Err(Refusal::StaleRequest)));
     }
 

@@ -132,16 +132,24 @@ pub fn past_family(
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let loaded = family::load(loaded_tenant.rows(tables, now), family)?.ok_or(Refusal::NotFound)?;
 
-    let absolute = loaded.row.expires_at;
-    let idle = loaded.row.idle_expires_at;
-    let revoked = loaded.revoked.clone().filter(|by| by.is_permanent() && by.at <= idle);
+    let absolute_expiry = loaded.row.expires_at;
+    let idle_expiry = loaded.row.idle_expires_at;
+    let revocation_before_expiry =
+        loaded.revoked.clone().filter(|by| by.is_permanent() && by.at <= idle_expiry);
     let view = family::view(family, loaded, now);
 
     // For a family whose retention period has passed, the result would report `NotFound`. Report
     // the revocation or expiry that ended the family instead.
-    let actual_cause = || revoked.map_or(Refusal::Expired { absolute, idle }, Refusal::Revoked);
-    let dead = view.dead.map(|dead| if dead == Refusal::NotFound { actual_cause() } else { dead });
-    Ok(FamilyView { dead, ..view })
+    let actual_cause = || {
+        revocation_before_expiry.map_or(
+            Refusal::Expired { absolute: absolute_expiry, idle: idle_expiry },
+            Refusal::Revoked,
+        )
+    };
+    let refusal = view
+        .dead
+        .map(|refusal| if refusal == Refusal::NotFound { actual_cause() } else { refusal });
+    Ok(FamilyView { dead: refusal, ..view })
 }
 
 /// Returns the subject of a session, as long as its row exists.
@@ -188,8 +196,8 @@ pub fn client_by_token(
     let loaded_tenant = Tenant::require(tables, tenant)?;
     // Look the token up as if the time were zero. No family's retention period has passed at that
     // time, so the lookup finds every family that is still stored.
-    let found = opaque::resolve(loaded_tenant.rows(tables, UnixMs(0)), token)?;
-    Ok(found.ok_or(Refusal::NotFound)?.1.row.client)
+    let token_lookup = opaque::resolve(loaded_tenant.rows(tables, UnixMs(0)), token)?;
+    Ok(token_lookup.ok_or(Refusal::NotFound)?.1.row.client)
 }
 
 /// Returns whether an opaque token with this digest may exist. There are no false negatives. A
@@ -235,11 +243,13 @@ pub fn validate(
         return Err(Refusal::BindingMismatch.into());
     }
 
-    let head = row.head.generation;
+    let newest_generation = row.head.generation;
     match row.locate(&token) {
         ChainLocation::Head => Ok(family::view(token.family, loaded, now)),
-        ChainLocation::Foreign => Err(Refusal::Integrity { head }.into()),
-        ChainLocation::Ring(_) | ChainLocation::Older => Err(Refusal::Spent { head }.into()),
+        ChainLocation::Foreign => Err(Refusal::Integrity { head: newest_generation }.into()),
+        ChainLocation::Ring(_) | ChainLocation::Older => {
+            Err(Refusal::Spent { head: newest_generation }.into())
+        }
     }
 }
 
@@ -502,9 +512,9 @@ pub fn try_rotation(
         return Ok(RotationDryRun::Settled(new_reply(Err(Refusal::TenantUnknown))));
     };
 
-    let presentation = RotationRequest { command: rotate, request, now };
+    let rotation_request = RotationRequest { command: rotate, request, now };
     let rows = tenant.rows(tables, now);
-    let (case, decision) = rotate::decide(rows, &presentation)?;
+    let (case, decision) = rotate::decide(rows, &rotation_request)?;
 
     if matches!(decision, RotationDecision::Reuse(_)) {
         return Ok(RotationDryRun::Reuse);

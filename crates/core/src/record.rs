@@ -53,7 +53,7 @@ pub(crate) struct LoadedRecord {
     is_bulk_deleted: bool,
     /// The suspension of one of the record's roots. `None` if no root is suspended, or if any root
     /// is revoked.
-    suspended: Option<RevokedBy>,
+    suspension: Option<RevokedBy>,
     /// Whether the record's retention has ended.
     is_past_retention: bool,
     /// Whether the record was restored from a backup. It may have been consumed after the backup
@@ -69,14 +69,14 @@ impl LoadedRecord {
     }
 
     /// Returns the row if the record exists, even if a suspension hides it.
-    pub(crate) fn existing(&self, now: UnixMs) -> Option<&RecordRow> {
+    pub(crate) fn existing_row(&self, now: UnixMs) -> Option<&RecordRow> {
         let is_hidden_by_expiry = self.row.is_expired(now) && !self.row.keep;
         Some(&self.row).filter(|_| !self.is_gone && !self.is_past_retention && !is_hidden_by_expiry)
     }
 
     /// Returns the row if it is visible to reads.
-    pub(crate) fn visible(&self, now: UnixMs) -> Option<&RecordRow> {
-        self.existing(now).filter(|_| self.suspended.is_none())
+    pub(crate) fn visible_row(&self, now: UnixMs) -> Option<&RecordRow> {
+        self.existing_row(now).filter(|_| self.suspension.is_none())
     }
 
     /// Returns whether the record is neither deleted nor expired. This does not check whether one
@@ -93,14 +93,14 @@ impl LoadedRecord {
     }
 
     /// Returns the suspension that hides the record, if any.
-    pub(crate) fn suspended(&self, now: UnixMs) -> Option<&RevokedBy> {
-        self.existing(now).and(self.suspended.as_ref())
+    pub(crate) fn active_suspension(&self, now: UnixMs) -> Option<&RevokedBy> {
+        self.existing_row(now).and(self.suspension.as_ref())
     }
 
     /// Returns the row if the record can be consumed. The caller must still check its expiry.
-    pub(crate) fn unspent(&self) -> Option<&RecordRow> {
+    pub(crate) fn unspent_row(&self) -> Option<&RecordRow> {
         let is_available = !self.is_gone && !self.is_past_retention && !self.may_be_consumed;
-        let is_present = is_available && self.suspended.is_none();
+        let is_present = is_available && self.suspension.is_none();
         Some(&self.row).filter(|row| is_present && row.consumed_at.is_none())
     }
 }
@@ -127,22 +127,22 @@ pub(crate) fn load(
     let root_revocation = roots::revoked_by(rows, &logins::stored_roots(rows, kind, &row)?)?;
     let is_revoked = root_revocation.as_ref().is_some_and(RevokedBy::is_permanent);
 
-    let restored = tenant.restored.as_ref();
-    let is_restored_one_time = restored
+    let last_restore = tenant.restored.as_ref();
+    let is_restored_one_time = last_restore
         .is_some_and(|restored| restored.revokes(row.created) && restored.is_one_time(kind));
     let ended_by_restore = row.consumed_at.is_none()
         && (is_restored_one_time || logins::is_ended_by_restore(rows, kind, &row)?);
 
     let is_bulk_deleted = delete::is_bulk_deleted(tables, id, kind, &row.index)?;
     let is_gone = is_revoked || ended_by_restore || row.deleted || is_bulk_deleted;
-    let may_be_consumed = restored.is_some_and(|restored| restored.revokes(row.rooted));
-    let suspended = root_revocation.filter(|_| !is_revoked);
+    let may_be_consumed = last_restore.is_some_and(|restored| restored.revokes(row.rooted));
+    let suspension = root_revocation.filter(|_| !is_revoked);
     Ok(Some(LoadedRecord {
         bytes,
         row,
         is_gone,
         is_bulk_deleted,
-        suspended,
+        suspension,
         is_past_retention,
         may_be_consumed,
     }))
@@ -192,9 +192,9 @@ pub(crate) fn write(
 
     let row_key = keys::record(id, kind, key);
     if old.map(|(_, row)| (&row.roots, row.family)) != new.map(|row| (&row.roots, row.family)) {
-        let before = old.map_or_else(Vec::new, |(_, row)| row.subject_index_names());
-        let after = new.map_or_else(Vec::new, RecordRow::subject_index_names);
-        subject_index::update(ctx, &row_key, &before, &after)?;
+        let old_index_names = old.map_or_else(Vec::new, |(_, row)| row.subject_index_names());
+        let new_index_names = new.map_or_else(Vec::new, RecordRow::subject_index_names);
+        subject_index::update(ctx, &row_key, &old_index_names, &new_index_names)?;
     }
 
     match (old, new) {

@@ -17,9 +17,9 @@ pub fn set_build_commit(commit: &'static str) {
 pub fn name() -> &'static str {
     static NAME: OnceLock<String> = OnceLock::new();
     NAME.get_or_init(|| {
-        let number = env!("CARGO_PKG_VERSION");
+        let version = env!("CARGO_PKG_VERSION");
         let commit = BUILD_COMMIT.get().filter(|commit| !commit.is_empty());
-        commit.map_or_else(|| number.to_owned(), |commit| format!("{number}+{commit}"))
+        commit.map_or_else(|| version.to_owned(), |commit| format!("{version}+{commit}"))
     })
 }
 

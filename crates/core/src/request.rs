@@ -123,14 +123,14 @@ impl Remembered {
     /// Returns when the stored reply expires. If it only appears expired because the clock has
     /// jumped forward, returns the extended deadline.
     fn ends_at(&self, ctx: &Context<'_>) -> RowsResult<UnixMs> {
-        let end = self.expires_at();
-        if ctx.now < end || ctx.level < Level::OF_DOUBTED_JUMPS {
-            return Ok(end);
+        let expires_at = self.expires_at();
+        if ctx.now < expires_at || ctx.level < Level::OF_DOUBTED_JUMPS {
+            return Ok(expires_at);
         }
 
-        let extended =
+        let extended_deadline =
             Jump::last(ctx.tables)?.and_then(|jump| jump.reply_retention_deadline(self.reply.at));
-        Ok(extended.map_or(end, |extended| extended.max(end)))
+        Ok(extended_deadline.map_or(expires_at, |extended| extended.max(expires_at)))
     }
 }
 
@@ -170,31 +170,31 @@ pub(crate) enum ReplyLookup {
 pub(crate) fn find_reply(
     ctx: &mut Context<'_>,
     id: &TenantId,
-    name: RequestName,
+    request_name: RequestName,
     request_digest: u128,
 ) -> RowsResult<ReplyLookup> {
-    let Some(row) = ctx.tables.get(&keys::reply(id, name.id))? else {
+    let Some(row) = ctx.tables.get(&keys::reply(id, request_name.id))? else {
         return Ok(ReplyLookup::Missing(None));
     };
 
-    let stored: Remembered = decode_row(&row)?;
-    if ctx.now >= stored.ends_at(ctx)? || Fault::ForgottenReply.is_planted() {
+    let stored_reply: Remembered = decode_row(&row)?;
+    if ctx.now >= stored_reply.ends_at(ctx)? || Fault::ForgottenReply.is_planted() {
         return Ok(ReplyLookup::Missing(Some(row)));
     }
-    if stored.request != request_digest {
+    if stored_reply.request != request_digest {
         return Ok(ReplyLookup::Reply(ctx.reply(Err(Refusal::NameReused))));
     }
 
     // A retry must not report success for a login that has been revoked since the first attempt.
-    if let (false, Some(tenant)) = (stored.alive.is_empty(), ctx.tenant(id)?) {
-        for alive in &stored.alive {
+    if let (false, Some(tenant)) = (stored_reply.alive.is_empty(), ctx.tenant(id)?) {
+        for alive in &stored_reply.alive {
             if let Some(by) = alive.revoked_by(ctx.tenant_rows(&tenant))? {
                 return Ok(ReplyLookup::Reply(ctx.reply(Err(Refusal::Revoked(by)))));
             }
         }
     }
 
-    Ok(ReplyLookup::Reply(stored.reply))
+    Ok(ReplyLookup::Reply(stored_reply.reply))
 }
 
 /// Returns whether a rotation that looks like token reuse may in fact be a harmless retry. This
@@ -211,14 +211,18 @@ pub(crate) fn is_rotation_before_jump(
         return Ok(false);
     }
 
-    let jump = Jump::last(ctx.tables)?.filter(|jump| jump.span() >= limits::REQUEST_TTL);
-    if jump.and_then(|jump| jump.reply_retention_deadline(ctx.now.minus(request.age))).is_none() {
+    let clock_jump =
+        Jump::last(ctx.tables)?.filter(|clock_jump| clock_jump.span() >= limits::REQUEST_TTL);
+    if clock_jump
+        .and_then(|jump| jump.reply_retention_deadline(ctx.now.minus(request.age)))
+        .is_none()
+    {
         return Ok(false);
     }
 
-    let presentation = RotationRequest { command, request, now: ctx.now };
+    let rotation_request = RotationRequest { command, request, now: ctx.now };
     Ok(matches!(
-        rotate::decide(ctx.tenant_rows(tenant), &presentation)?.1,
+        rotate::decide(ctx.tenant_rows(tenant), &rotation_request)?.1,
         RotationDecision::Reuse(_)
     ))
 }
@@ -228,16 +232,16 @@ pub(crate) fn is_rotation_before_jump(
 pub(crate) fn store_reply(
     ctx: &mut Context<'_>,
     id: &TenantId,
-    name: RequestName,
+    request_name: RequestName,
     request: u128,
     operation: &Operation,
     reply: &Reply,
-    old: Option<&Bytes>,
+    old_row: Option<&Bytes>,
 ) -> RowsResult<()> {
     let alive = reported_alive(ctx, id, operation, reply)?;
-    let remembered = Remembered { request, alive, reply: reply.clone(), kept_until: UnixMs(0) };
-    let key = keys::reply(id, name.id);
-    expiry::put(ctx, key, old, &remembered, remembered.expires_at())
+    let stored_reply = Remembered { request, alive, reply: reply.clone(), kept_until: UnixMs(0) };
+    let key = keys::reply(id, request_name.id);
+    expiry::put(ctx, key, old_row, &stored_reply, stored_reply.expires_at())
 }
 
 /// Returns the families, sessions and records that `reply` reports as active.
@@ -256,15 +260,17 @@ fn reported_alive(
         return Ok(Vec::new());
     };
 
-    let parts = command.branch(transaction.unmet.is_none()).iter().zip(replies);
-    let mut reported = Vec::new();
-    for alive in parts.filter_map(|(part, reply)| Alive::reported_by_part(part, reply)) {
+    let operations_with_replies = command.branch(transaction.unmet.is_none()).iter().zip(replies);
+    let mut still_active_items = Vec::new();
+    for alive in
+        operations_with_replies.filter_map(|(part, reply)| Alive::reported_by_part(part, reply))
+    {
         // Omit a login or record that a later operation of the same transaction revoked.
         if alive.revoked_by(ctx.tenant_rows(&tenant))?.is_none() {
-            reported.push(alive);
+            still_active_items.push(alive);
         }
     }
-    Ok(reported)
+    Ok(still_active_items)
 }
 
 /// Returns the encoded row with the stored reply for a request id, even if the reply has expired.
@@ -282,8 +288,8 @@ pub(crate) fn stored_reply(
     id: &TenantId,
     request: RequestId,
 ) -> RowsResult<Option<Reply>> {
-    let remembered: Option<Remembered> = read_row(tables, &keys::reply(id, request))?;
-    Ok(remembered.map(|row| row.reply))
+    let stored_reply: Option<Remembered> = read_row(tables, &keys::reply(id, request))?;
+    Ok(stored_reply.map(|row| row.reply))
 }
 
 /// Replaces the stored reply of a waiting `Acquire` once the lock is granted.
@@ -294,7 +300,7 @@ pub(crate) fn replace_reply(
     reply: &Reply,
 ) -> RowsResult<()> {
     let key = keys::reply(id, request);
-    let remembered: Option<Remembered> = read_row(ctx.tables, &key)?;
-    let Some(remembered) = remembered else { return Ok(()) };
-    ctx.write(key, &Remembered { reply: reply.clone(), ..remembered })
+    let stored_reply: Option<Remembered> = read_row(ctx.tables, &key)?;
+    let Some(stored_reply) = stored_reply else { return Ok(()) };
+    ctx.write(key, &Remembered { reply: reply.clone(), ..stored_reply })
 }

@@ -118,13 +118,16 @@ fn put(
     reason: Option<&Arc<str>>,
     spared: Spared,
 ) -> RowsResult<()> {
-    let old: Option<Cutoff> = read_row(ctx.tables, &key)?;
+    let old_cutoff: Option<Cutoff> = read_row(ctx.tables, &key)?;
     let position = ctx.position;
     let at = ctx.now;
     let reason = reason.cloned();
-    assert!(old.as_ref().is_none_or(|old| old.position < position), "cutoffs only move forward");
+    assert!(
+        old_cutoff.as_ref().is_none_or(|old| old.position < position),
+        "cutoffs only move forward"
+    );
 
-    let series = old.map_or(Ok(None), |old| replaced::save(ctx, tenant, old))?;
+    let series = old_cutoff.map_or(Ok(None), |old| replaced::save(ctx, tenant, old))?;
     let cutoff = Cutoff { position, at, reason, spared, series };
     expiry::write(ctx, key, &cutoff, cutoff.ends_at())
 }
@@ -140,8 +143,8 @@ pub(crate) fn cutoff_mark(
 ) -> RowsResult<Option<Mark>> {
     let Some(cutoff) = read_row::<Cutoff>(rows.tables, key)? else { return Ok(None) };
     let mark = Mark { cause, position: cutoff.position, at: cutoff.at };
-    let applies = cutoff.is_in_force(rows)? && !cutoff.spared.spares_claims(claims);
-    Ok(applies.then_some(mark))
+    let cutoff_applies = cutoff.is_in_force(rows)? && !cutoff.spared.spares_claims(claims);
+    Ok(cutoff_applies.then_some(mark))
 }
 
 /// Returns the position and time of a subject's newest revocation, unless it had exceptions.
@@ -173,10 +176,10 @@ pub(crate) fn names_session_or_subject(
 
     // Look for a cutoff that has the position of `revoked_by`, and that names the subject or the
     // session.
-    let names = ids::cutoff_keys(roots.subject, None, roots.device, roots.session);
+    let root_names = ids::cutoff_keys(roots.subject, None, roots.device, roots.session);
     for mask in (0..MASK_COUNT).filter(|mask| mask & (SUBJECT | SESSION) != 0) {
-        let Some(names) = masked(names, mask) else { continue };
-        if let Some(newest) = read_row(rows.tables, &keys::cutoff(rows.id(), mask, names))?
+        let Some(masked_names) = masked(root_names, mask) else { continue };
+        if let Some(newest) = read_row(rows.tables, &keys::cutoff(rows.id(), mask, masked_names))?
             && replaced::find_at(rows.tables, rows.id(), newest, revoked_by.position)?.is_some()
         {
             return Ok(true);
@@ -196,33 +199,34 @@ pub(crate) fn find_cutoff(
     let id = &tenant.id;
 
     // `check_cutoff` tests one cutoff row, and keeps the earliest cutoff that revokes the login.
-    let mut earliest: Option<(RevocationCause, Cutoff)> = None;
+    let mut earliest_cutoff: Option<(RevocationCause, Cutoff)> = None;
     let mut check_cutoff = |key: &[u8], login_position: Position, cause| {
         let Some(cutoff) = read_row::<Cutoff>(tables, key)? else { return Ok(()) };
         // Tests can enable a deliberate bug here, to prove that they detect it: the cutoff then
         // misses the logins from the 8 log entries before it.
         let fault_margin =
             if Fault::LenientCutoff.is_planted() { 8 << Position::PLACE_BITS } else { 0 };
-        let revokes = login_position.0 + fault_margin < cutoff.position.0
+        let revokes_login = login_position.0 + fault_margin < cutoff.position.0
             && cutoff.is_in_force(rows)?
             && !cutoff.spared.spares(roots);
-        if !revokes {
+        if !revokes_login {
             return Ok(());
         }
 
         let cutoff = replaced::first_to_revoke(tables, id, cutoff, login_position, roots)?;
-        if earliest.as_ref().is_none_or(|(_, earliest)| cutoff.position < earliest.position) {
-            earliest = Some((cause, cutoff));
+        if earliest_cutoff.as_ref().is_none_or(|(_, earliest)| cutoff.position < earliest.position)
+        {
+            earliest_cutoff = Some((cause, cutoff));
         }
         Ok::<_, TablesError>(())
     };
 
     // Check each combination of names for which the tenant has ever had a cutoff.
-    let names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
+    let root_names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
     for mask in (0..MASK_COUNT).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0) {
-        let Some(names) = masked(names, mask) else { continue };
+        let Some(masked_names) = masked(root_names, mask) else { continue };
         let Some(origin) = roots.origin_for(mask) else { continue };
-        check_cutoff(&keys::cutoff(id, mask, names), origin, RevocationCause::Cutoff)?;
+        check_cutoff(&keys::cutoff(id, mask, masked_names), origin, RevocationCause::Cutoff)?;
     }
 
     if let Some(grant) = roots.grant {
@@ -237,12 +241,16 @@ pub(crate) fn find_cutoff(
         check_cutoff(&key, authenticated_at, RevocationCause::Reauthentication)?;
     }
 
-    let cutoff_revocation = earliest.map(|(cause, Cutoff { position, at, reason, .. })| {
+    let cutoff_revocation = earliest_cutoff.map(|(cause, Cutoff { position, at, reason, .. })| {
         RevokedBy { cause, position, at, reason }
     });
-    let restored = tenant.restored.as_ref().filter(|_| roots.is_revoked_by_restore);
-    let restored = restored.filter(|restored| restored.revokes(roots.origin));
-    Ok(crate::revocation::roots::earliest(cutoff_revocation, restored.map(Restored::to_revocation)))
+    let last_restore = tenant.restored.as_ref().filter(|_| roots.is_revoked_by_restore);
+    let revoking_restore =
+        last_restore.filter(|revoking_restore| revoking_restore.revokes(roots.origin));
+    Ok(crate::revocation::roots::earliest(
+        cutoff_revocation,
+        revoking_restore.map(Restored::to_revocation),
+    ))
 }
 
 /// Returns a cutoff, or the restore of a backup, that revokes a login which is being imported from
@@ -255,16 +263,18 @@ pub(crate) fn find_cutoff_since(
 ) -> RowsResult<Option<RevokedBy>> {
     let id = rows.id();
     let tenant = rows.tenant;
-    let names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
+    let root_names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
     let masks = (0..MASK_COUNT).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0);
-    let cutoff_keys = masks.filter_map(|mask| Some(keys::cutoff(id, mask, masked(names, mask)?)));
+    let cutoff_keys =
+        masks.filter_map(|mask| Some(keys::cutoff(id, mask, masked(root_names, mask)?)));
     let cutoff_keys = cutoff_keys.chain(roots.grant.map(|grant| keys::grant_cut(id, grant)));
-    let reauthentication =
+    let reauthentication_key =
         roots.subject.map(|subject| keys::reauthentication(id, subject.as_str()));
-    let reauthentication = reauthentication.map(|key| (key, RevocationCause::Reauthentication));
+    let reauthentication_key_and_cause =
+        reauthentication_key.map(|key| (key, RevocationCause::Reauthentication));
 
     for (key, cause) in
-        cutoff_keys.map(|key| (key, RevocationCause::Cutoff)).chain(reauthentication)
+        cutoff_keys.map(|key| (key, RevocationCause::Cutoff)).chain(reauthentication_key_and_cause)
     {
         if let Some(Cutoff { position, at, reason, .. }) = read_row(rows.tables, &key)?
             && issued_at <= at
@@ -275,9 +285,9 @@ pub(crate) fn find_cutoff_since(
 
     // A restore loses the revocations made after the backup. Any of them may have covered this
     // login, so treat it as revoked unless the operator chose to keep logins.
-    let restored =
+    let revoking_restore =
         tenant.restored.as_ref().filter(|restore| !restore.kept && issued_at <= restore.at);
-    Ok(restored.map(Restored::to_revocation))
+    Ok(revoking_restore.map(Restored::to_revocation))
 }
 
 /// Refuses criteria whose `created_before` is in the future.
@@ -291,8 +301,8 @@ fn check_created_before(matching: &Criteria, now: UnixMs) -> Result<(), Refusal>
 
 /// Returns the mask of a cutoff: one bit for each of the four names that is set.
 fn cutoff_mask(names: [Option<&str>; 4]) -> u8 {
-    let named = names.iter().zip([SUBJECT, CLIENT, DEVICE, SESSION]);
-    named.filter(|(name, _)| name.is_some()).map(|(_, bit)| bit).sum()
+    let names_with_mask_bits = names.iter().zip([SUBJECT, CLIENT, DEVICE, SESSION]);
+    names_with_mask_bits.filter(|(name, _)| name.is_some()).map(|(_, bit)| bit).sum()
 }
 
 /// Applies `RevokeWhere`. Writes a cutoff if the criteria consist only of subject, client, device
@@ -349,13 +359,13 @@ fn write_cutoff(
     spared: Spared,
 ) -> RowsResult<()> {
     let id = &tenant.id;
-    let names = command.matching.keys();
+    let root_names = command.matching.keys();
     let except = spared.to_except();
-    let mask = cutoff_mask(names);
+    let mask = cutoff_mask(root_names);
     let has_exceptions = except != Except::default();
 
     let listing = ended::prepare_listing(ctx, tenant, &command.matching, has_exceptions)?;
-    put(ctx, tenant, keys::cutoff(id, mask, names), command.reason.as_ref(), spared)?;
+    put(ctx, tenant, keys::cutoff(id, mask, root_names), command.reason.as_ref(), spared)?;
 
     // Record this cutoff's mask (which kinds of roots it names) in the tenant's row. Checking a
     // login only looks up cutoffs whose masks are recorded there.

@@ -84,16 +84,16 @@ pub(crate) fn load(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<Opti
 
     // Don't use `roots::revoked_by`. The roots include this session, so that cutoffs can match its
     // id, and that function would load the session again.
-    let cutoff = revocation::find_cutoff(rows, &row.roots(session))?;
-    let suspended = suspension::suspended_by(rows, Some(row.subject.as_str()), None)?;
-    let revoked = roots::earliest(roots::earliest(row.dead.clone(), cutoff), suspended);
+    let revoking_cutoff = revocation::find_cutoff(rows, &row.roots(session))?;
+    let suspended_by = suspension::suspended_by(rows, Some(row.subject.as_str()), None)?;
+    let revoked = roots::earliest(roots::earliest(row.dead.clone(), revoking_cutoff), suspended_by);
     Ok(Some(LoadedSession { key, bytes, row, revoked }))
 }
 
 /// Returns whether a session exists and has not ended. A suspended session has not ended.
 pub(crate) fn is_live(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<bool> {
-    let loaded = load(rows, session)?;
-    Ok(loaded.is_some_and(|loaded| loaded.ended(rows.now).is_none()))
+    let loaded_session = load(rows, session)?;
+    Ok(loaded_session.is_some_and(|loaded| loaded.ended(rows.now).is_none()))
 }
 
 /// Returns a session's earliest revocation, even if the session is past its retention. Ignores
@@ -122,8 +122,8 @@ pub(crate) fn permanent_revocation(
 /// period after it ended, and has its row removed once no token can depend on it.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let mut row: SessionRow = decode_row(bytes)?;
-    let names = keys::parse_tenant(key).zip(keys::parse_session(key));
-    let (id, session) = names.expect("the key is a session's row key");
+    let tenant_and_session = keys::parse_tenant(key).zip(keys::parse_session(key));
+    let (id, session) = tenant_and_session.expect("the key is a session's row key");
 
     if let Some(until) = outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())? {
         index::extend_retention(ctx, index::subject_entry_key(&id, &row.subject, &session), until)?;
@@ -148,8 +148,8 @@ pub(crate) fn ended(
     session: &SessionId,
     bound_at: Position,
 ) -> RowsResult<Option<RevokedBy>> {
-    let loaded = load(rows, session)?;
-    Ok(match loaded.filter(|loaded| loaded.row.created <= bound_at) {
+    let loaded_session = load(rows, session)?;
+    Ok(match loaded_session.filter(|loaded| loaded.row.created <= bound_at) {
         Some(loaded) => loaded.ended(rows.now),
         None => Some(expiry_revocation(UnixMs::default())),
     })
@@ -171,8 +171,8 @@ pub(crate) fn revoked_by(
     rows: TenantRows<'_>,
     session: &SessionId,
 ) -> RowsResult<Option<RevokedBy>> {
-    let loaded = load(rows, session)?;
-    Ok(loaded.and_then(|loaded| loaded.revoked))
+    let loaded_session = load(rows, session)?;
+    Ok(loaded_session.and_then(|loaded| loaded.revoked))
 }
 
 /// Loads a session for binding a family or record of `subject`. Refuses an ended session.
@@ -184,18 +184,19 @@ pub(crate) fn load_for_binding(
     session: &SessionId,
     subject: &SubjectId,
 ) -> Result<LoadedSession, Error> {
-    let loaded = load(rows, session)?;
-    let known = loaded.filter(|loaded| loaded.liveness(rows.now) != Liveness::Gone);
-    let loaded = known.ok_or(Refusal::SessionDead { by: None })?;
-    if let Some(by) = loaded.ended(rows.now) {
+    let loaded_session = load(rows, session)?;
+    let retained_session =
+        loaded_session.filter(|loaded| loaded.liveness(rows.now) != Liveness::Gone);
+    let loaded_session = retained_session.ok_or(Refusal::SessionDead { by: None })?;
+    if let Some(by) = loaded_session.ended(rows.now) {
         return Err(Refusal::SessionDead { by: Some(by) }.into());
     }
 
-    if loaded.row.subject != *subject {
+    if loaded_session.row.subject != *subject {
         // Don't reword this text: it is stored in the replicated state, and nodes of earlier
         // releases must produce the same bytes.
         let problem = "is another subject's: bind to a session of the family's own subject";
         return Err(Refusal::invalid("session", problem).into());
     }
-    Ok(loaded)
+    Ok(loaded_session)
 }

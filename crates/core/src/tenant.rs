@@ -194,7 +194,7 @@ impl Tenant {
     pub(crate) fn decode(tables: &dyn ReadTables, id: &TenantId, row: &[u8]) -> RowsResult<Self> {
         let row: TenantRow = decode_row(row)?;
         let active_predicates =
-            if row.predicates > 0 { predicate::active(tables, id)? } else { Vec::new() };
+            if row.predicates > 0 { predicate::load_active(tables, id)? } else { Vec::new() };
         assert_eq!(
             active_predicates.len(),
             usize::from(row.predicates),
@@ -376,9 +376,9 @@ pub(crate) fn mark_compromised(
     tenant: &Tenant,
     command: &MarkKeyCompromised,
 ) -> Outcome {
-    let stored: TenantKeysRow =
+    let stored_keys: TenantKeysRow =
         read_row(ctx.tables, &keys::tenant_keys(&tenant.id))?.unwrap_or_default();
-    if stored.keys.iter().all(|key| key.kid != command.kid) {
+    if stored_keys.keys.iter().all(|key| key.kid != command.kid) {
         return Err(Refusal::NotFound.into());
     }
 

@@ -39,16 +39,17 @@ use crate::{limits, record, session};
 pub(crate) fn transact(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    name: RequestName,
+    request_name: RequestName,
     command: &Transact,
 ) -> Outcome {
     command.check()?;
-    let unmet = compare::first_unmet(ctx, tenant, name, &command.compare)?;
+    let unmet = compare::first_unmet(ctx, tenant, request_name, &command.compare)?;
     let conditions_met = unmet.is_none();
-    let parts = command.branch(conditions_met);
+    let branch_operations = command.branch(conditions_met);
 
-    let (run_result, draft) =
-        overlay::draft(ctx, |draft_ctx| run_operations(draft_ctx, tenant, name, parts))?;
+    let (run_result, draft) = overlay::run_on_overlay(ctx, |draft_ctx| {
+        run_operations(draft_ctx, tenant, request_name, branch_operations)
+    })?;
     match &run_result {
         TransactionRun::Through(replies) => {
             let reply_bytes_max = if ctx.level >= Level::OF_GRANTS {
@@ -69,7 +70,7 @@ pub(crate) fn transact(
             // same request id.
             match &answer.outcome {
                 Err(Refusal::Invalid { field, problem }) => {
-                    return Err(parts[index]
+                    return Err(branch_operations[index]
                         .violation(conditions_met, index, field, problem)
                         .into());
                 }
@@ -80,9 +81,9 @@ pub(crate) fn transact(
             // Discard the transaction's changes. Then run the refused operation alone, so that the
             // side effects of its refusal are kept, such as revoking a family after token reuse.
             drop(draft);
-            let part = &parts[index];
-            let (isolated_reply, draft) = overlay::draft(ctx, |draft_ctx| {
-                Ok(apply_operation(draft_ctx, tenant, name, part)?)
+            let part = &branch_operations[index];
+            let (isolated_reply, draft) = overlay::run_on_overlay(ctx, |draft_ctx| {
+                Ok(apply_operation(draft_ctx, tenant, request_name, part)?)
             })?;
             if isolated_reply == **answer {
                 draft.commit(ctx);
@@ -97,7 +98,7 @@ pub(crate) fn transact(
 fn run_operations(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    name: RequestName,
+    request_name: RequestName,
     parts: &[Part],
 ) -> Result<TransactionRun, Error> {
     let mut replies = Vec::with_capacity(parts.len());
@@ -107,13 +108,13 @@ fn run_operations(
             && ctx.level >= Level::OF_SUSPENDED_TOMBSTONES
             && stores_tombstone(parts, operation as usize);
 
-        let presented = match part {
+        let presented_token = match part {
             Part::Rotate(command) => opaque::resolve(ctx.tenant_rows(tenant), &command.token)?,
             _ => None,
         };
         // A transaction may rotate each family only once. Validation can't check that for an opaque
         // token, whose family is only known after the lookup above.
-        let reply = match presented {
+        let reply = match presented_token {
             Some((token, _)) if !rotated_families.insert(token.family) => {
                 ctx.reply(Err(Refusal::invalid("token", ROTATED_TWICE)))
             }
@@ -122,9 +123,9 @@ fn run_operations(
                 // any.
                 let mut unsuspended_tenant = tenant.clone();
                 unsuspended_tenant.row.suspensions = 0;
-                apply_operation(ctx, &unsuspended_tenant, name, part)?
+                apply_operation(ctx, &unsuspended_tenant, request_name, part)?
             }
-            _ => apply_operation(ctx, tenant, name, part)?,
+            _ => apply_operation(ctx, tenant, request_name, part)?,
         };
 
         if matches!(reply.outcome, Err(_) | Ok(Done::Superseded { .. })) {
@@ -143,13 +144,13 @@ fn run_operations(
 /// because it only leaves a tombstone. The tombstone prevents a request that is still running from
 /// saving the record again.
 fn stores_tombstone(parts: &[Part], index: usize) -> bool {
-    let is_pair = |first: usize| match &parts[first..] {
+    let is_tombstone_write_at = |first: usize| match &parts[first..] {
         [Part::PutRecord(put), Part::Consume(consume), ..] => {
             put.value.is_empty() && put.kind == consume.kind && put.key == consume.key
         }
         _ => false,
     };
-    is_pair(index) || index.checked_sub(1).is_some_and(is_pair)
+    is_tombstone_write_at(index) || index.checked_sub(1).is_some_and(is_tombstone_write_at)
 }
 
 /// Applies one operation. This dispatch is separate from the state machine's, because transactions
@@ -157,7 +158,7 @@ fn stores_tombstone(parts: &[Part], index: usize) -> bool {
 fn apply_operation(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    name: RequestName,
+    request_name: RequestName,
     part: &Part,
 ) -> RowsResult<Reply> {
     let outcome = match part {
@@ -168,9 +169,9 @@ fn apply_operation(
         Part::Consume(command) => record::consume::consume(ctx, tenant, command),
         Part::SeenOnce(command) => record::seen::seen_once(ctx, tenant, command),
         Part::CreateFamily(command) => create::create(ctx, tenant, command),
-        Part::Rotate(command) => return rotate::rotate(ctx, tenant, name, command),
-        Part::Touch(command) => touch::touch(ctx, tenant, name, command),
-        Part::UpdateFamily(command) => update::update(ctx, tenant, name, command),
+        Part::Rotate(command) => return rotate::rotate(ctx, tenant, request_name, command),
+        Part::Touch(command) => touch::touch(ctx, tenant, request_name, command),
+        Part::UpdateFamily(command) => update::update(ctx, tenant, request_name, command),
         Part::RevokeFamily(command) => revoke::revoke_family(ctx, tenant, command),
         Part::CreateSession(command) => session::create::create(ctx, tenant, command),
         Part::TouchSession(command) => session::touch::touch(ctx, tenant, command),

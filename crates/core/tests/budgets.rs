@@ -56,17 +56,17 @@ fn apply(state: &mut State, operations: Vec<Operation>) -> EntryReport {
     state.index += 1;
     let index = LogIndex(state.index);
 
-    let mut restarted = Machine::restore(state.machine.meta());
+    let mut restarted_machine = Machine::restore(state.machine.meta());
     let mut restarted_tables = state.tables.clone();
     let mut report = EntryReport::default();
     let mut restarted_report = EntryReport::default();
 
     state.machine.apply(&mut state.tables, index, &entry, &mut report).unwrap();
-    restarted.apply(&mut restarted_tables, index, &entry, &mut restarted_report).unwrap();
+    restarted_machine.apply(&mut restarted_tables, index, &entry, &mut restarted_report).unwrap();
 
     assert_eq!(
         (report.work, state.machine.meta().digest()),
-        (restarted_report.work, restarted.meta().digest())
+        (restarted_report.work, restarted_machine.meta().digest())
     );
     report
 }
@@ -74,9 +74,13 @@ fn apply(state: &mut State, operations: Vec<Operation>) -> EntryReport {
 /// Applies one command, and returns its outcome. Asserts that its work exceeds its budget by at
 /// most [`Work::STEP`].
 fn apply_within_budget(state: &mut State, operation: Operation) -> Result<Done, Refusal> {
-    let max = operation.budget();
+    let work_limit = operation.budget();
     let mut report = apply(state, vec![operation]);
-    assert!(report.work <= max + Work::STEP, "{:?} exceeds the budget {max:?}", report.work);
+    assert!(
+        report.work <= work_limit + Work::STEP,
+        "{:?} exceeds the budget {work_limit:?}",
+        report.work
+    );
     report.outcomes.remove(0)
 }
 
@@ -232,26 +236,28 @@ fn commands_have_no_work_limit_until_the_cluster_level_enables_budgets() {
     state.execute(transaction(parse_commands(1, |_| "SET text x*250000".to_owned()))).unwrap();
 
     // Each transaction writes 10 MB, which would exceed the budget at a newer level.
-    let copies = transaction(parse_commands(40, |index| format!("COPY text {index} REPLACE")));
-    let report = apply(&mut state, vec![copies.clone(), copies]);
+    let copy_transaction =
+        transaction(parse_commands(40, |index| format!("COPY text {index} REPLACE")));
+    let report = apply(&mut state, vec![copy_transaction.clone(), copy_transaction]);
     assert!(report.outcomes.len() == 2 && report.outcomes.iter().all(Result::is_ok));
 }
 
 #[test]
-fn budget_of_one_log_entry_allows_few_large_writes_but_a_full_batch_of_logins() {
+fn log_entry_budget_limits_large_writes_but_not_logins() {
     let mut state = state_with_budgets();
 
     // Only the first few of these large writes are applied.
-    let write = |index| transaction(parse_commands(1, |_| format!("SETRANGE k{index} 250000 x")));
-    let report = apply(&mut state, (0..1_000).map(write).collect());
-    let applied = report.outcomes.len();
-    assert!((2..20).contains(&applied), "{applied}");
+    let build_large_write =
+        |index| transaction(parse_commands(1, |_| format!("SETRANGE k{index} 250000 x")));
+    let report = apply(&mut state, (0..1_000).map(build_large_write).collect());
+    let applied_count = report.outcomes.len();
+    assert!((2..20).contains(&applied_count), "{applied_count}");
 
-    let exists = |index: usize| {
+    let key_exists = |index: usize| {
         let name = format!("k{index}");
         redis::find(&state.tables, state.now, &acme(), 0, name.as_bytes()).unwrap().is_some()
     };
-    assert!(exists(applied - 1) && !exists(applied));
+    assert!(key_exists(applied_count - 1) && !key_exists(applied_count));
 
     // Ordinary logins are so cheap that a full batch is applied, and no work is reported.
     let logins = (0..limits::BATCH_COMMANDS_MAX as u64).map(|index| {
@@ -281,9 +287,11 @@ fn state_with_large_families() -> State {
 }
 
 fn count_active_families(state: &State) -> u64 {
-    let view = |index| read::family(&state.tables, state.now, &acme(), FamilyId(number(index)));
-    (0..LARGE_FAMILIES).filter(|index| view(*index).is_ok_and(|found| found.dead.is_none())).count()
-        as u64
+    let read_family =
+        |index| read::family(&state.tables, state.now, &acme(), FamilyId(number(index)));
+    (0..LARGE_FAMILIES)
+        .filter(|index| read_family(*index).is_ok_and(|found| found.dead.is_none()))
+        .count() as u64
 }
 
 /// Applies a sweep command repeatedly until it reports no more work. Returns how often it ran.
@@ -299,7 +307,7 @@ fn run_to_completion(state: &mut State, step: &Operation) -> usize {
 }
 
 #[test]
-fn new_family_is_refused_and_evicts_nothing_if_enforcing_its_cap_exceeds_the_budget() {
+fn login_is_refused_if_evicting_old_families_exceeds_the_budget() {
     let mut state = state_with_large_families();
     // A cap of 1 would have to evict all of the existing families.
     let cap = FamilyCap { max: 1, scope: CapScope::Subject, policy: CapPolicy::EvictOldest };
@@ -356,14 +364,14 @@ fn listing_and_counting_families_completes_even_with_a_budget_of_zero_per_step()
     let query = FamilyQuery { subject: subject.clone(), ..FamilyQuery::default() };
 
     // With a budget of zero, each call still makes progress, by at most one family.
-    let mut listed = 0;
+    let mut listed_count = 0;
     let mut after = None;
     loop {
         let budget = Budget::new(Work::NONE);
         let rows = Metered::new(&state.tables, &budget);
         let page = read::families(&rows, state.now, &acme(), &query, after, 32).unwrap();
         assert!(page.families.len() <= 1);
-        (listed, after) = (listed + page.families.len() as u64, page.next);
+        (listed_count, after) = (listed_count + page.families.len() as u64, page.next);
         if after.is_none() {
             break;
         }
@@ -377,7 +385,7 @@ fn listing_and_counting_families_completes_even_with_a_budget_of_zero_per_step()
         counter.count_more(&Metered::new(&state.tables, &budget), state.now, &acme(), 32).unwrap()
     });
     let count = count_steps.by_ref().take(1_000).flatten().next().unwrap();
-    assert_eq!((listed, count.families, count.exact), (LARGE_FAMILIES, LARGE_FAMILIES, true));
+    assert_eq!((listed_count, count.families, count.exact), (LARGE_FAMILIES, LARGE_FAMILIES, true));
 }
 
 const LARGE_RECORDS: u64 = 600;
@@ -423,8 +431,8 @@ fn reading_or_updating_many_large_records_is_refused_but_deleting_them_succeeds(
     // Finding the newest record would have to read all records with the index key.
     let budget = Budget::new(Work::COMMAND);
     let rows = Metered::new(&state.tables, &budget);
-    let newest = read::newest_record(&rows, state.now, &acme(), &kind(), &key(0));
-    assert_eq!(newest.unwrap_err().refusal().unwrap(), too_costly().unwrap_err());
+    let newest_record = read::newest_record(&rows, state.now, &acme(), &kind(), &key(0));
+    assert_eq!(newest_record.unwrap_err().refusal().unwrap(), too_costly().unwrap_err());
 
     // A transaction that rewrites many large records is refused, and changes none of them.
     let update = |index| {
@@ -437,8 +445,8 @@ fn reading_or_updating_many_large_records_is_refused_but_deleting_them_succeeds(
         apply_within_budget(&mut state, Operation::Transact(update_all.into())),
         too_costly()
     );
-    let first = read::record(&state.tables, state.now, &acme(), &kind(), &key(0)).unwrap();
-    assert_eq!(first.version, 1);
+    let first_record = read::record(&state.tables, state.now, &acme(), &kind(), &key(0)).unwrap();
+    assert_eq!(first_record.version, 1);
 
     // A bulk deletion succeeds, because the sweep removes the records in several steps.
     state.execute(DeleteRecords { kind: kind(), index: key(0) }.into()).unwrap();
@@ -447,7 +455,7 @@ fn reading_or_updating_many_large_records_is_refused_but_deleting_them_succeeds(
 }
 
 #[test]
-fn watching_a_large_list_is_cheap_and_flushing_large_keys_takes_several_sweep_steps() {
+fn large_redis_keys_can_be_watched_and_flushed_within_budget() {
     let mut state = state_with_large_keys();
     for part in 0..20 {
         assert_succeeds(

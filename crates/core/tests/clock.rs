@@ -96,8 +96,8 @@ fn rows_after_scripts(
     last_command: &str,
 ) -> BTreeMap<Bytes, Bytes> {
     let mut story = Story::over(Memory::default());
-    let parts = [BEFORE_JUMP, extra_before, jump, DURING_JUMP, extra_during, last_command];
-    for line in parts.into_iter().flat_map(str::lines) {
+    let scripts = [BEFORE_JUMP, extra_before, jump, DURING_JUMP, extra_during, last_command];
+    for line in scripts.into_iter().flat_map(str::lines) {
         if !line.is_empty() {
             story.execute(line);
         }
@@ -134,7 +134,7 @@ fn assert_jump_leaves_no_trace(extra_scripts: [&str; 2]) {
 /// Below level 13, setting the clock back moves the entries of some records in the expiry index.
 /// After an upgrade, the sweep must still remove such a record, and only once it has expired.
 #[test]
-fn record_is_swept_on_time_even_if_an_older_release_moved_its_expiry_index_entry() {
+fn record_rescheduled_by_an_older_release_is_swept_on_time() {
     let mut story = Story::over(Memory::default());
     let mut run_and_count_records = |lines: &str| {
         for line in lines.split(", ") {

@@ -86,19 +86,19 @@ const HASH_FIELD_TEMPLATES: &[&str] = &[
 /// Replaces the placeholders of a template with pseudo-random numbers derived from `seed`.
 fn expand_template(template: &str, mut seed: u64) -> String {
     let (start, repeated) = template.split_once('|').unwrap_or((template, ""));
-    let letter = |letter| {
+    let expand_placeholder = |expand_placeholder| {
         // Advance a linear congruential generator, whose high bits are the most random.
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let number = (seed >> 33) as i64;
-        match letter {
+        match expand_placeholder {
             '#' => (number % 400).to_string(),
             '%' => (number % 400 - 200).to_string(),
             '?' => (number % 2).to_string(),
-            _ => String::from(letter),
+            _ => String::from(expand_placeholder),
         }
     };
 
-    start.chars().chain(repeated.repeat(200).chars()).map(letter).collect()
+    start.chars().chain(repeated.repeat(200).chars()).map(expand_placeholder).collect()
 }
 
 fn state_at_level(level: Level) -> State {
@@ -119,8 +119,8 @@ fn run(state: &mut State, lines: &str) -> Vec<RedisAnswer> {
 
 /// Runs sweep steps until nothing is left to remove.
 fn sweep(state: &mut State) {
-    let step = || Operation::Sweep(Sweep { rows_max: 20 });
-    while matches!(state.execute(step()), Ok(Done::Swept { more: true, .. })) {}
+    let build_sweep = || Operation::Sweep(Sweep { rows_max: 20 });
+    while matches!(state.execute(build_sweep()), Ok(Done::Swept { more: true, .. })) {}
 }
 
 /// Returns the keys and values of all Redis rows in hexadecimal.
@@ -179,7 +179,7 @@ proptest! {
 }
 
 #[test]
-fn full_set_can_grow_after_upgrade_to_paging_and_small_reads_stay_within_budget() {
+fn full_redis_set_can_grow_after_an_upgrade() {
     let mut state = state_at_level(Level::OF_KEYS);
     let member = " #-padded-to-a-long-identifier";
     let sadd_command = |part: usize| {

@@ -48,7 +48,7 @@ pub fn create_personal_data(state: &mut State, name: &str, first_id: u64) {
     let cap = FamilyCap { max: 9, scope: CapScope::Subject, policy: CapPolicy::Deny };
     let attributes = vec![(Arc::from("mail"), text("mail"))];
 
-    let login = |number: u64, session: Option<SessionId>| {
+    let build_login = |number: u64, session: Option<SessionId>| {
         family(|new| {
             new.family = FamilyId(fixture::number(number));
             (new.subject, new.device, new.cap) = (subject(name), device.clone(), Some(cap));
@@ -72,8 +72,8 @@ pub fn create_personal_data(state: &mut State, name: &str, first_id: u64) {
             authenticated_at: None,
             proof: None,
         })),
-        login(first_id, Some(session.clone())),
-        login(first_id + 1, None),
+        build_login(first_id, Some(session.clone())),
+        build_login(first_id + 1, None),
         record(0, RecordRoots { subject: owner.clone(), ..RecordRoots::default() }),
         record(1, RecordRoots { session: Some(session), ..RecordRoots::default() }),
         record(
@@ -171,11 +171,11 @@ fn erasure_leaves_only_the_documented_rows() {
         create_personal_data(&mut state, "alice", 1);
         create_personal_data(&mut state, "bobby", 100);
 
-        let alice = count_rows_containing(&state, "alice");
-        let bobby = count_rows_containing(&state, "bobby");
-        assert_eq!(alice, bobby);
+        let alice_row_counts = count_rows_containing(&state, "alice");
+        let bobby_row_counts = count_rows_containing(&state, "bobby");
+        assert_eq!(alice_row_counts, bobby_row_counts);
         for kind in ["family", "session", "record", "cutoff", "suspension", "reauthentication"] {
-            assert!(alice.contains_key(kind), "{kind}: {alice:?}");
+            assert!(alice_row_counts.contains_key(kind), "{kind}: {alice_row_counts:?}");
         }
 
         let rows = count_exported_rows(&state, "alice");
@@ -192,7 +192,11 @@ fn erasure_leaves_only_the_documented_rows() {
             logged_in = logged_in || state.execute(new_login()).is_ok();
         }
         assert!(logged_in);
-        assert_eq!(count_rows_containing(&state, "bobby"), bobby, "bobby's rows changed");
+        assert_eq!(
+            count_rows_containing(&state, "bobby"),
+            bobby_row_counts,
+            "bobby's rows changed"
+        );
         assert_eq!(
             count_rows_containing(&state, "alice")["family"],
             1,
@@ -201,15 +205,25 @@ fn erasure_leaves_only_the_documented_rows() {
 
         // A second erasure removes the new login, too.
         erase_all(&mut state, "alice", rows_max);
-        let remaining = count_rows_containing(&state, "alice");
+        let remaining_row_counts = count_rows_containing(&state, "alice");
         let allowed_kinds = ["cutoff", "erased", "expiry", "feed", "reply"];
-        assert!(remaining.keys().all(|kind| allowed_kinds.contains(kind)), "{remaining:?}");
-        assert_eq!(
-            (remaining["cutoff"], remaining["erased"], remaining["feed"]),
-            (1, 1, 1),
-            "{remaining:?}"
+        assert!(
+            remaining_row_counts.keys().all(|kind| allowed_kinds.contains(kind)),
+            "{remaining_row_counts:?}"
         );
-        assert_eq!(remaining["expiry"], 1, "the cleanup should be scheduled: {remaining:?}");
+        assert_eq!(
+            (
+                remaining_row_counts["cutoff"],
+                remaining_row_counts["erased"],
+                remaining_row_counts["feed"]
+            ),
+            (1, 1, 1),
+            "{remaining_row_counts:?}"
+        );
+        assert_eq!(
+            remaining_row_counts["expiry"], 1,
+            "the cleanup should be scheduled: {remaining_row_counts:?}"
+        );
 
         // Alice logs in again with the same cap on her families. No row left by the erasure may
         // prevent that login.
@@ -279,7 +293,7 @@ fn interrupted_erasure_keeps_logins_revoked() {
 }
 
 #[test]
-fn cutoff_written_after_an_erasure_is_not_removed_with_the_erased_data() {
+fn erasure_does_not_remove_a_later_revocation() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     erase_all(&mut state, "alice", 1_000);
@@ -319,8 +333,9 @@ fn each_page_of_a_personal_data_export_fits_in_a_response_despite_large_records(
     assert_eq!(count, 20);
 
     erase_all(&mut state, "alice", 1_000);
-    let remaining = state.tables.rows().filter(|(key, _)| inspect::kind_name(key) == "record");
-    assert_eq!(remaining.count(), 0);
+    let remaining_records =
+        state.tables.rows().filter(|(key, _)| inspect::kind_name(key) == "record");
+    assert_eq!(remaining_records.count(), 0);
 }
 
 /// Logins that a subject creates while it is being erased expire and are swept like any others.
@@ -372,9 +387,10 @@ fn first_erasure_step_revokes_existing_logins() {
     assert_eq!(done, Done::Revoked { already: true }, "revoked by the first step");
 
     // A step with a cursor is refused for a subject whose erasure never started.
-    let unknown = SubjectId::new("carol").unwrap();
+    let unknown_subject = SubjectId::new("carol").unwrap();
     let cursor = Some(SubjectCursor::default());
-    let step = EraseSubject { tenant: acme(), subject: unknown, place: cursor, rows_max: 9 };
+    let step =
+        EraseSubject { tenant: acme(), subject: unknown_subject, place: cursor, rows_max: 9 };
     assert!(state.execute(Operation::EraseSubject(Box::new(step))).is_err(), "no erasure started");
 }
 
@@ -384,8 +400,9 @@ fn erased_subjects_are_listed_in_pages() {
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     ["ann", "ben", "eve"].into_iter().for_each(|name| erase_all(&mut state, name, 1_000));
 
-    let first = list_erasures(&state.tables, None, 2).unwrap();
-    let second = list_erasures(&state.tables, first.last(), 2).unwrap();
-    let names: Vec<_> = first.iter().chain(&second).map(|((_, name), _)| name.as_str()).collect();
-    assert_eq!((first.len(), names), (2, vec!["ann", "ben", "eve"]));
+    let first_page = list_erasures(&state.tables, None, 2).unwrap();
+    let second_page = list_erasures(&state.tables, first_page.last(), 2).unwrap();
+    let names: Vec<_> =
+        first_page.iter().chain(&second_page).map(|((_, name), _)| name.as_str()).collect();
+    assert_eq!((first_page.len(), names), (2, vec!["ann", "ben", "eve"]));
 }

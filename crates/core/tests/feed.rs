@@ -35,8 +35,8 @@ fn add_stream(state: &mut State) -> StreamId {
         redirected: false,
     };
 
-    let set = SetStream { tenant: acme(), id: id.clone(), stream: Some(stream), version: 0 };
-    state.execute(Operation::SetStream(Box::new(set))).unwrap();
+    let set_stream = SetStream { tenant: acme(), id: id.clone(), stream: Some(stream), version: 0 };
+    state.execute(Operation::SetStream(Box::new(set_stream))).unwrap();
     id
 }
 
@@ -159,7 +159,7 @@ fn repeated_revocations_report_each_ended_session_exactly_once() {
 }
 
 #[test]
-fn device_revocation_ends_a_pre_upgrade_session_whether_or_not_it_is_indexed() {
+fn device_revocation_ends_sessions_created_before_an_upgrade() {
     for is_indexed in [false, true] {
         let mut state = State::new();
         state.execute(Operation::RaiseLevel(Level::RELEASE_0_3)).unwrap();
@@ -251,7 +251,7 @@ fn events_are_retained_for_a_week_for_an_offline_receiver() {
 /// The horizon describes the oldest access tokens that a view can check. A longer token lifetime
 /// must not move it back, because the feed has already removed older events.
 #[test]
-fn raising_the_access_ttl_does_not_let_views_check_tokens_whose_events_are_gone() {
+fn raising_the_access_ttl_does_not_extend_the_revocation_history_backwards() {
     let mut state = upgraded_state();
     revoke(&mut state, alice_criteria());
     let revocation_position = state.machine.meta().position;
@@ -261,9 +261,9 @@ fn raising_the_access_ttl_does_not_let_views_check_tokens_whose_events_are_gone(
     advance_hours(&mut state, 25);
     assert_eq!(changes(&state), []);
 
-    let mut raise = SetTenant { version: None, changes: Default::default() };
-    raise.changes.access_ttl_max = Some(DurationMs::from_secs(7 * 24 * 3_600));
-    state.execute(Operation::SetTenant(raise)).unwrap();
+    let mut raise_access_ttl = SetTenant { version: None, changes: Default::default() };
+    raise_access_ttl.changes.access_ttl_max = Some(DurationMs::from_secs(7 * 24 * 3_600));
+    state.execute(Operation::SetTenant(raise_access_ttl)).unwrap();
 
     // The expected time includes the five seconds that are allowed for clock skew.
     let mut cursor = HorizonCursor::default();

@@ -78,7 +78,7 @@ fn token(generation: u64) -> PresentedToken {
     }
 }
 
-fn create() -> CreateFamily {
+fn sample_create_family() -> CreateFamily {
     CreateFamily {
         device: Some(DeviceId::new("phone").unwrap()),
         binding: Binding { jkt: Some(Arc::from("thumbprint")), x5t_s256: None },
@@ -101,7 +101,7 @@ fn create() -> CreateFamily {
     }
 }
 
-fn rotate(generation: u64) -> Rotate {
+fn sample_rotate(generation: u64) -> Rotate {
     Rotate {
         token: token(generation).into(),
         successor: token(generation + 1).digest,
@@ -113,7 +113,7 @@ fn rotate(generation: u64) -> Rotate {
     }
 }
 
-fn acquire(holder: &str, wait: u64) -> Acquire {
+fn sample_acquire(holder: &str, wait: u64) -> Acquire {
     Acquire {
         lock: LockName::new("refresh").unwrap(),
         holder: HolderId::new(holder).unwrap(),
@@ -124,17 +124,17 @@ fn acquire(holder: &str, wait: u64) -> Acquire {
 
 /// Returns the lease that the holder `a` gets if its `Acquire` is the log entry `index`.
 fn lease(index: u64) -> LeaseName {
-    let Acquire { lock, holder, .. } = acquire("a", 0);
+    let Acquire { lock, holder, .. } = sample_acquire("a", 0);
     LeaseName { lock, holder, fence: Position::new(0, LogIndex(index), 0).into() }
 }
 
-fn publish(index: u64) -> Publish {
+fn sample_publish(index: u64) -> Publish {
     let sealed = Bytes::from_static(b"sealed result");
     Publish { lease: lease(index), sealed, ttl: DurationMs(30_000), release: false }
 }
 
-fn withdraw() -> Withdraw {
-    let lock = acquire("a", 0).lock;
+fn sample_withdraw() -> Withdraw {
+    let lock = sample_acquire("a", 0).lock;
     Withdraw { lock, acquire: RequestId([9; 16]), asked: Some(Position(4_096)) }
 }
 
@@ -151,7 +151,7 @@ fn put_record(lifetime: Option<DurationMs>) -> PutRecord {
             ..RecordRoots::default()
         },
         family: None,
-        preconditions: consume().preconditions,
+        preconditions: sample_consume().preconditions,
         authenticated_at: None,
         ends_at: None,
         idle: None,
@@ -160,7 +160,7 @@ fn put_record(lifetime: Option<DurationMs>) -> PutRecord {
     }
 }
 
-fn consume() -> Consume {
+fn sample_consume() -> Consume {
     let digest = KeyDigest([0xc2; 16]);
     Consume {
         kind: RecordKind::new("code").unwrap(),
@@ -175,7 +175,7 @@ fn consume() -> Consume {
 
 /// Returns the record operations, ordered by their encoding tags.
 fn record_operations() -> Vec<(&'static str, Operation)> {
-    let Consume { kind, key, .. } = consume();
+    let Consume { kind, key, .. } = sample_consume();
     let guesser = KeyDigest([0xc3; 16]);
     let attempts =
         AttemptLimits { misses_per_guesser: 3, misses_per_tenant: 100, window: DurationMs(60_000) };
@@ -183,20 +183,20 @@ fn record_operations() -> Vec<(&'static str, Operation)> {
     let by = RecordName::Index(KeyDigest([0xc1; 16]));
     let issuer = IssuerId::new("https://client.example").unwrap();
     let expires_at = TIMESTAMP.plus(DurationMs(60_000));
-    let set = SetRecordKind { kind: kind.clone(), settings, logins: None };
+    let set_record_kind = SetRecordKind { kind: kind.clone(), settings, logins: None };
     let look_up = LookUpRecord { kind: kind.clone(), by, guesser };
     let delete = DeleteRecord { kind: kind.clone(), key, version: Some(1), created: None };
     let delete_by_index = DeleteRecords { kind: kind.clone(), index: KeyDigest([0xc1; 16]) };
     let collect = CollectExpired { kind: kind.clone(), before: TIMESTAMP, rows_max: 10 };
 
     vec![
-        ("set record kind", Operation::SetRecordKind(set)),
+        ("set record kind", Operation::SetRecordKind(set_record_kind)),
         ("put record", Operation::PutRecord(Box::new(put_record(Some(DurationMs::from_secs(60)))))),
         ("look up record", Operation::LookUpRecord(look_up)),
         ("delete record", Operation::DeleteRecord(delete)),
         ("delete records", Operation::DeleteRecords(delete_by_index)),
         ("collect expired", Operation::CollectExpired(collect)),
-        ("consume", Operation::Consume(Box::new(consume()))),
+        ("consume", Operation::Consume(Box::new(sample_consume()))),
         (
             "seen once",
             Operation::SeenOnce(SeenOnce { kind, issuer, key, expires_at, issued_at: None }),
@@ -217,13 +217,13 @@ const ROLES: &[Role] =
 fn set_identity(roles: &[Role]) -> SetIdentity {
     let key =
         ApiKey { number: 1, hash: KeyHash([7; 32]), made_at: TIMESTAMP, ends_at: Some(TIMESTAMP) };
-    let grant = |role: Role| Grant { role, tenant: role.is_of_tenants().then(acme) };
+    let grant_for_role = |role: Role| Grant { role, tenant: role.is_of_tenants().then(acme) };
     SetIdentity {
         name: IdentityName::new("web").unwrap(),
         identity: Some(Identity {
             certificates: vec![Arc::from("web.example")],
             keys: vec![key],
-            grants: roles.iter().copied().map(grant).collect(),
+            grants: roles.iter().copied().map(grant_for_role).collect(),
         }),
         version: 0,
     }
@@ -272,7 +272,8 @@ fn operations() -> Vec<(&'static str, Operation)> {
     let what = Suspendable::Client(ClientId::new("tv").unwrap());
     let suspend = Suspend { what, reason: Some(Arc::from("abuse")) };
     let family = FamilyId([0xfc; 16]);
-    let bound_family = CreateFamily { family, session: Some(session.clone()), ..create() };
+    let bound_family =
+        CreateFamily { family, session: Some(session.clone()), ..sample_create_family() };
 
     let mut operations = vec![
         ("create tenant", Operation::CreateTenant(tenant)),
@@ -282,8 +283,8 @@ fn operations() -> Vec<(&'static str, Operation)> {
             Operation::RotateTenantKey(RotateTenantKey { key: KeyMaterial([8; 32]) }),
         ),
         ("mark key compromised", Operation::MarkKeyCompromised(MarkKeyCompromised { kid: Kid(1) })),
-        ("create family", Operation::CreateFamily(Box::new(create()))),
-        ("rotate", Operation::Rotate(Box::new(rotate(0)))),
+        ("create family", Operation::CreateFamily(Box::new(sample_create_family()))),
+        ("rotate", Operation::Rotate(Box::new(sample_rotate(0)))),
         ("touch", Operation::Touch(Touch { token: token(1).into() })),
         ("update family", Operation::UpdateFamily(Box::new(update))),
         ("revoke family", Operation::RevokeFamily(revoke)),
@@ -292,11 +293,11 @@ fn operations() -> Vec<(&'static str, Operation)> {
         ("sweep", Operation::Sweep(Sweep { rows_max: 10 })),
         ("digest", Operation::DigestAt),
         ("require reauthentication", Operation::RequireReauthentication(reauthenticate)),
-        ("acquire", Operation::Acquire(acquire("a", 0))),
+        ("acquire", Operation::Acquire(sample_acquire("a", 0))),
         ("renew", Operation::Renew(Renew { leases: vec![lease(1)] })),
         ("release", Operation::Release(Release { lease: lease(1) })),
-        ("publish", Operation::Publish(publish(1))),
-        ("withdraw", Operation::Withdraw(withdraw())),
+        ("publish", Operation::Publish(sample_publish(1))),
+        ("withdraw", Operation::Withdraw(sample_withdraw())),
         ("expire leases", Operation::ExpireLeases(Sweep { rows_max: 10 })),
         ("create session", Operation::CreateSession(Box::new(create_session()))),
         ("touch session", Operation::TouchSession(Box::new(touch_session))),
@@ -307,7 +308,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
     ];
     operations.extend(record_operations());
     operations.push(("revoke access token", Operation::RevokeAccessToken(revoke_access_token())));
-    operations.push(("transact", Operation::Transact(Box::new(transact()))));
+    operations.push(("transact", Operation::Transact(Box::new(sample_transaction()))));
     operations.push(("set clock back", Operation::SetClockBack(SetClockBack { to: TIMESTAMP })));
     operations.push(("set identity", Operation::SetIdentity(Box::new(set_identity(ROLES)))));
     let name_member = NameMember { member: 1, name: Some(Arc::from("node1.example")) };
@@ -327,8 +328,8 @@ fn extended_operations() -> Vec<(&'static str, Operation)> {
         grant: grant(),
         parent: Some(FamilyId([0xfa; 16])),
         cap: None,
-        code: Some(Box::new(Consume { keep_value: true, guesser: None, ..consume() })),
-        ..create()
+        code: Some(Box::new(Consume { keep_value: true, guesser: None, ..sample_consume() })),
+        ..sample_create_family()
     };
     let proof = Proof {
         methods: vec![Arc::from("pwd"), Arc::from("otp")],
@@ -350,7 +351,7 @@ fn extended_operations() -> Vec<(&'static str, Operation)> {
     put.roots.grant = grant();
     put.ends_at = Some(TIMESTAMP.plus(DurationMs::from_secs(3_600)));
     put.idle = Some(DurationMs::from_secs(60));
-    let derived = PutRecord {
+    let put_derived_record = PutRecord {
         key: KeyDigest([0xc4; 16]),
         made_from: Some(example_record_key()),
         preconditions: Vec::new(),
@@ -366,12 +367,12 @@ fn extended_operations() -> Vec<(&'static str, Operation)> {
         index: Some(vec![KeyDigest([0xc1; 16])]),
         created: None,
     };
-    let consume = Consume { guesser: None, family: None, keep_value: true, ..consume() };
+    let consume = Consume { guesser: None, family: None, keep_value: true, ..sample_consume() };
     let revoke = RevokeGrant { grant: grant().unwrap(), reason: Some(Arc::from("why")) };
 
     vec![
         ("put record whole", put.into()),
-        ("put record from another", derived.into()),
+        ("put record from another", put_derived_record.into()),
         ("update record", Operation::UpdateRecord(Box::new(update))),
         ("create family whole", create.into()),
         ("consume whole", consume.into()),
@@ -383,7 +384,7 @@ fn extended_operations() -> Vec<(&'static str, Operation)> {
 
 /// Returns the kind and key of the record that `put_record` stores.
 fn example_record_key() -> RecordKey {
-    let Consume { kind, key, .. } = consume();
+    let Consume { kind, key, .. } = sample_consume();
     RecordKey { kind, key }
 }
 
@@ -424,7 +425,7 @@ fn encodings_of_operations_with_fields_added_after_release_are_stable() {
     let setup = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_GRANTS),
-        Operation::CreateFamily(Box::new(CreateFamily { cap: None, ..create() })),
+        Operation::CreateFamily(Box::new(CreateFamily { cap: None, ..sample_create_family() })),
     ];
     let mut replies = ReplyCollector(Vec::new());
     let steps = setup.into_iter().chain(operations.into_iter().map(|(_, operation)| operation));
@@ -434,8 +435,8 @@ fn encodings_of_operations_with_fields_added_after_release_are_stable() {
     }
 
     // Creating the family already consumed the code, so the second use is refused.
-    let refused: Vec<_> = replies.0.iter().filter(|reply| reply.outcome.is_err()).collect();
-    assert!(matches!(refused[..], [Reply { outcome: Err(Refusal::Already { .. }), .. }]));
+    let refused_replies: Vec<_> = replies.0.iter().filter(|reply| reply.outcome.is_err()).collect();
+    assert!(matches!(refused_replies[..], [Reply { outcome: Err(Refusal::Already { .. }), .. }]));
 
     let is_relevant = |key: &[u8]| {
         matches!(inspect::kind_name(key), "record" | "family" | "session" | "grant_cut" | "denied")
@@ -457,11 +458,11 @@ fn encodings_of_operations_with_fields_added_after_release_are_stable() {
 }
 
 /// Returns a transaction with every comparison and every operation that it may contain.
-fn transact() -> Transact {
-    let Consume { kind, key, .. } = consume();
-    let others = record_operations().into_iter().map(|(_, operation)| operation);
+fn sample_transaction() -> Transact {
+    let Consume { kind, key, .. } = sample_consume();
+    let record_commands = record_operations().into_iter().map(|(_, operation)| operation);
     let session = create_session();
-    let mut then: Vec<_> = others.filter_map(|other| Part::try_from(other).ok()).collect();
+    let mut then: Vec<_> = record_commands.filter_map(|other| Part::try_from(other).ok()).collect();
 
     let touch = TouchSession {
         session: session.session.clone(),
@@ -481,8 +482,8 @@ fn transact() -> Transact {
     let end = EndSession { session: session.session.clone(), reason: None };
 
     then.extend([
-        Part::CreateFamily(Box::new(create())),
-        Part::Rotate(Box::new(rotate(0))),
+        Part::CreateFamily(Box::new(sample_create_family())),
+        Part::Rotate(Box::new(sample_rotate(0))),
         Part::Touch(Touch { token: token(1).into() }),
         Part::UpdateFamily(Box::new(update)),
         Part::RevokeFamily(RevokeFamily { family: FamilyId([0xfa; 16]), reason: None }),
@@ -520,8 +521,9 @@ fn create_session() -> CreateSession {
 
 /// Wraps `operation` in a log entry for the tenant `acme`, with a fixed timestamp.
 pub fn entry(request_number: usize, operation: Operation) -> Entry {
-    let name = RequestName { id: RequestId([request_number as u8; 16]), age: DurationMs(5) };
-    let command = Command { tenant: Some(acme()), request: Some(name), operation };
+    let request_name =
+        RequestName { id: RequestId([request_number as u8; 16]), age: DurationMs(5) };
+    let command = Command { tenant: Some(acme()), request: Some(request_name), operation };
     Entry { stamp: TIMESTAMP, lease_advance: DurationMs(2), commands: vec![Arc::new(command)] }
 }
 
@@ -555,7 +557,7 @@ fn populated_state() -> (Machine, MemTables) {
     let mut replies = ReplyCollector(Vec::new());
     for (step, operation_index) in order.into_iter().enumerate() {
         let next_operation = match operation_index {
-            5 => Operation::Rotate(Box::new(rotate(step as u64 - 4))),
+            5 => Operation::Rotate(Box::new(sample_rotate(step as u64 - 4))),
             other => operations().swap_remove(other).1,
         };
         let index = LogIndex(step as u64 + 1);
@@ -565,9 +567,9 @@ fn populated_state() -> (Machine, MemTables) {
     // Add a held lock with a waiter and a result, and a revoked access token.
     let next_index = order.len() as u64 + 1;
     let extra_operations = [
-        Operation::Acquire(acquire("a", 0)),
-        Operation::Acquire(acquire("b", 60_000)),
-        Operation::Publish(publish(next_index)),
+        Operation::Acquire(sample_acquire("a", 0)),
+        Operation::Acquire(sample_acquire("b", 60_000)),
+        Operation::Publish(sample_publish(next_index)),
         Operation::RevokeAccessToken(revoke_access_token()),
     ];
     for (offset, operation) in (0..).zip(extra_operations) {
@@ -582,11 +584,13 @@ fn populated_state() -> (Machine, MemTables) {
     let records = [0, 1, 2, 7, 4].map(|at| records[at].1.clone());
     for (offset, what) in (0..).zip(records) {
         let index = LogIndex(next_index + 10 + offset as u64);
-        let mut what = what;
-        if let Operation::LookUpRecord(operation) = &mut what {
+        let mut record_operation = what;
+        if let Operation::LookUpRecord(operation) = &mut record_operation {
             operation.by = RecordName::Key(KeyDigest([0; 16]));
         }
-        machine.apply(&mut tables, index, &entry(50 + offset, what), &mut replies).unwrap();
+        machine
+            .apply(&mut tables, index, &entry(50 + offset, record_operation), &mut replies)
+            .unwrap();
     }
 
     (machine, tables)
@@ -596,9 +600,9 @@ fn populated_state() -> (Machine, MemTables) {
 fn command_reports_its_encoded_size() {
     for (name, operation) in operations() {
         let with_command = entry(0, operation);
-        let empty = Entry { commands: Vec::new(), ..with_command.clone() };
+        let empty_entry = Entry { commands: Vec::new(), ..with_command.clone() };
         let command_bytes =
-            codec::encode_entry(&with_command).len() - codec::encode_entry(&empty).len();
+            codec::encode_entry(&with_command).len() - codec::encode_entry(&empty_entry).len();
         assert_eq!(
             codec::CommandRequirements::new(&with_command.commands[0]).bytes,
             command_bytes,
@@ -632,8 +636,8 @@ fn row_encodings_are_stable_and_decode() {
     assert_eq!((view.generation, view.version), (Generation(6), 2));
 
     let mut replies = ReplyCollector(Vec::new());
-    let next = entry(99, Operation::Rotate(Box::new(rotate(6))));
-    Machine::restore(&meta).apply(&mut tables, LogIndex(100), &next, &mut replies).unwrap();
+    let next_entry = entry(99, Operation::Rotate(Box::new(sample_rotate(6))));
+    Machine::restore(&meta).apply(&mut tables, LogIndex(100), &next_entry, &mut replies).unwrap();
     assert!(matches!(&replies.0[0].outcome, Ok(Done::Rotated(_))));
 }
 
@@ -700,8 +704,8 @@ fn identity_and_member_name_encodings_are_stable() {
     golden_lines.iter().for_each(|(key, value)| {
         tables.put(hex::decode(key).unwrap(), hex::decode(value).unwrap())
     });
-    let stored = identities(&tables).unwrap();
-    assert_eq!(Some(&stored[0].1.identity), set_identity(ROLES).identity.as_ref());
+    let stored_identities = identities(&tables).unwrap();
+    assert_eq!(Some(&stored_identities[0].1.identity), set_identity(ROLES).identity.as_ref());
     assert_eq!(change_count(&tables).unwrap(), 1);
     assert_eq!(member_names(&tables).unwrap()[&1], Arc::from("node1.example"));
 }
@@ -712,8 +716,9 @@ fn audit_log_progress_encoding_is_stable() {
     let mut tables = MemTables::new();
     let key = KeyMaterial([0xa5; 32]);
     let code = Mac([0xc0; 16]);
-    let note = NoteAudit { node: 2, key: key.clone(), sequence: 300, code };
-    let steps = [Operation::RaiseLevel(Level::OF_AUDIT), Operation::NoteAudit(note.clone())];
+    let audit_progress = NoteAudit { node: 2, key: key.clone(), sequence: 300, code };
+    let steps =
+        [Operation::RaiseLevel(Level::OF_AUDIT), Operation::NoteAudit(audit_progress.clone())];
     let entries = steps.map(|operation| entry(0, operation));
 
     for (index, entry) in (1..).zip(&entries) {
@@ -754,7 +759,7 @@ fn oauth_client_encoding_is_stable() {
     };
     let secret =
         ApiKey { number: 1, hash: KeyHash([7; 32]), made_at: TIMESTAMP, ends_at: Some(TIMESTAMP) };
-    let set = SetOauthClient {
+    let set_client = SetOauthClient {
         tenant: acme(),
         id: ClientId::new("api").unwrap(),
         client: Some(OauthClient {
@@ -770,7 +775,7 @@ fn oauth_client_encoding_is_stable() {
     let steps = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_OAUTH_CLIENTS),
-        Operation::SetOauthClient(Box::new(set.clone())),
+        Operation::SetOauthClient(Box::new(set_client.clone())),
     ];
     let entries = steps.map(|operation| entry(0, operation));
     for (index, entry) in (1..).zip(&entries) {
@@ -791,8 +796,9 @@ fn oauth_client_encoding_is_stable() {
     golden_lines[1..].iter().for_each(|(key, value)| {
         tables.put(hex::decode(key).unwrap(), hex::decode(value).unwrap())
     });
-    let stored = oauth_client::get(&tables, &set.tenant, &set.id).unwrap().unwrap();
-    assert_eq!((Some(stored.client), stored.version), (set.client, 1));
+    let stored_client =
+        oauth_client::get(&tables, &set_client.tenant, &set_client.id).unwrap().unwrap();
+    assert_eq!((Some(stored_client.client), stored_client.version), (set_client.client, 1));
     assert_eq!(oauth_client::page(&tables, None, None).unwrap().len(), 1);
 }
 
@@ -850,13 +856,14 @@ fn issuer_and_stream_encodings_are_stable() {
         details: "{}".into(),
     };
     let tenant_id = acme;
-    let set = SetStream { tenant: tenant_id(), id: id.clone(), stream: Some(stream), version: 0 };
+    let set_stream =
+        SetStream { tenant: tenant_id(), id: id.clone(), stream: Some(stream), version: 0 };
 
     let steps = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_SIGNALS),
         Operation::SetIssuer(Box::new(SetIssuer { tenant: tenant_id(), issuer, version: 0 })),
-        Operation::SetStream(Box::new(set)),
+        Operation::SetStream(Box::new(set_stream)),
         Operation::AcknowledgeEvents(Box::new(AcknowledgeEvents {
             tenant: tenant_id(),
             id,
@@ -874,9 +881,10 @@ fn issuer_and_stream_encodings_are_stable() {
             .unwrap();
     }
 
-    let name = |entry: &Entry| entry.commands[0].operation.name().to_owned();
+    let operation_name = |entry: &Entry| entry.commands[0].operation.name().to_owned();
     let bytes = |entry: &Entry| hex::encode(&codec::encode_entry(entry));
-    let mut lines: Vec<_> = entries[2..].iter().map(|entry| (name(entry), bytes(entry))).collect();
+    let mut lines: Vec<_> =
+        entries[2..].iter().map(|entry| (operation_name(entry), bytes(entry))).collect();
     let kinds = ["issuer", "stream", "heard", "tracked", "feed"];
     let rows = tables.rows().filter(|(key, _)| kinds.contains(&inspect::kind_name(key)));
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
@@ -902,7 +910,7 @@ fn issuer_and_stream_encodings_are_stable() {
 /// Covers the kinds of rows that the golden files of the tests above don't contain. To cover a new
 /// kind, add operations that write such a row to `steps`, and its name to `kinds`.
 #[test]
-fn encodings_of_row_kinds_without_their_own_golden_test_are_stable() {
+fn miscellaneous_row_encodings_are_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -925,7 +933,7 @@ fn encodings_of_row_kinds_without_their_own_golden_test_are_stable() {
     let steps = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_OAUTH_CLIENTS),
-        CreateFamily { opaque: true, ..create() }.into(),
+        CreateFamily { opaque: true, ..sample_create_family() }.into(),
         revoke("10.0.0.0/8"),
         Operation::SweepRevocation(sweep.clone()),
         Operation::SweepRevocation(sweep),
@@ -1028,12 +1036,12 @@ fn stored_requests_of_old_rotations_have_a_stable_encoding_and_expire() {
     };
     apply(&mut tables, 0, Operation::CreateTenant(tenant));
     apply(&mut tables, 0, Operation::RaiseLevel(Level::OF_BUDGETS));
-    apply(&mut tables, 0, CreateFamily { lifetime: None, ..create() }.into());
+    apply(&mut tables, 0, CreateFamily { lifetime: None, ..sample_create_family() }.into());
 
     // A family's trail stores the requests of old rotations, to recognize their retries. Rotate
     // often enough that the trail overflows from the family's row into a separate row.
     for generation in 0..22 {
-        apply(&mut tables, generation, Operation::Rotate(Box::new(rotate(generation))));
+        apply(&mut tables, generation, Operation::Rotate(Box::new(sample_rotate(generation))));
     }
 
     let golden_lines = golden("trails-1.txt", &rows(&tables));
@@ -1044,11 +1052,11 @@ fn stored_requests_of_old_rotations_have_a_stable_encoding_and_expire() {
         apply(&mut tables, minutes * 60, Operation::Sweep(Sweep { rows_max: 100 }));
     }
 
-    let remaining = rows(&tables);
-    assert_eq!(remaining.len(), 1, "the page has expired");
-    let payload = hex::encode(&create().payload);
+    let remaining_rows = rows(&tables);
+    assert_eq!(remaining_rows.len(), 1, "the page has expired");
+    let payload = hex::encode(&sample_create_family().payload);
     assert!(
-        remaining[0].1.ends_with(&payload) && !golden_lines[0].1.ends_with(&payload),
+        remaining_rows[0].1.ends_with(&payload) && !golden_lines[0].1.ends_with(&payload),
         "the sweep should remove the trail that follows the payload in the family's row"
     );
 }
@@ -1130,8 +1138,8 @@ fn cutoff_of_a_subject_revoked_more_than_once_has_a_stable_encoding() {
         Operation::RevokeWhere(Box::new(revoke))
     };
 
-    let raise = Operation::RaiseLevel(Level::OF_BUDGETS);
-    let steps = [Operation::CreateTenant(tenant), raise, revoke("first"), revoke("second")];
+    let raise_level = Operation::RaiseLevel(Level::OF_BUDGETS);
+    let steps = [Operation::CreateTenant(tenant), raise_level, revoke("first"), revoke("second")];
     let mut replies = ReplyCollector(Vec::new());
     for (step, operation) in steps.into_iter().enumerate() {
         let index = LogIndex(step as u64 + 1);
@@ -1235,7 +1243,7 @@ fn status_list_indices_are_evenly_spread_and_stable() {
 
 #[test]
 fn every_row_kind_has_a_golden_example_that_decodes() {
-    let mut missing: Vec<&str> = inspect::kinds().collect();
+    let mut missing_kinds: Vec<&str> = inspect::kinds().collect();
     for file in std::fs::read_dir(path("")).unwrap() {
         let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
         for (key, value) in text.lines().filter_map(|line| line.split_once(' ')) {
@@ -1243,11 +1251,11 @@ fn every_row_kind_has_a_golden_example_that_decodes() {
             let (Some(key), Some(value)) = (hex::decode(key), hex::decode(value)) else { continue };
             let json = inspect::json(&key, &value.into());
             assert!(!json.contains("damaged"), "{json}");
-            missing.retain(|kind| *kind != inspect::kind_name(&key));
+            missing_kinds.retain(|kind| *kind != inspect::kind_name(&key));
         }
     }
 
-    assert!(missing.is_empty(), "no golden file has a row of these kinds: {missing:?}");
+    assert!(missing_kinds.is_empty(), "no golden file has a row of these kinds: {missing_kinds:?}");
 }
 
 #[test]
@@ -1286,10 +1294,10 @@ fn encodings_of_service_interruptions_and_the_grace_setting_are_stable() {
 fn clock_jump_encoding_is_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
-    let raise = entry(0, Operation::RaiseLevel(Level::OF_CLOCK));
+    let raise_level_entry = entry(0, Operation::RaiseLevel(Level::OF_CLOCK));
     let mut entry_after_jump = entry(1, Operation::DigestAt);
     entry_after_jump.stamp = entry_after_jump.stamp.plus(DurationMs::from_secs(3_600));
-    for (index, entry) in (1..).zip([raise, entry_after_jump]) {
+    for (index, entry) in (1..).zip([raise_level_entry, entry_after_jump]) {
         machine
             .apply(&mut tables, LogIndex(index), &entry, &mut ReplyCollector(Vec::new()))
             .unwrap();
@@ -1340,19 +1348,23 @@ fn only_canonical_token_text_is_accepted() {
     assert!(matches!(NativeToken::parse(&format!("{text}=")), Err(TokenError::Length { .. })));
 
     // The first character after the prefix encodes part of the format version.
-    let newer = text.replacen("jrt_A", "jrt_B", 1);
-    assert!(matches!(NativeToken::parse(&newer), Err(TokenError::Version { .. })));
+    let newer_version_text = text.replacen("jrt_A", "jrt_B", 1);
+    assert!(matches!(NativeToken::parse(&newer_version_text), Err(TokenError::Version { .. })));
 
     // A token has 79 bytes, so its last base64 character carries two data bits and four padding
     // bits. The padding must be zero, which leaves four valid characters, including the original
     // one.
     let last_offset = text.len() - 1;
-    let others =
+    let candidate_characters =
         ('A'..='Z').chain('a'..='z').chain('0'..='9').chain(['-', '_', '+', '/', '.', 'é']);
-    let others = others.filter(|other| !text.ends_with(*other));
-    let accepted = others
+    let other_characters = candidate_characters.filter(|other| !text.ends_with(*other));
+    let accepted_characters = other_characters
         .filter(|other| NativeToken::parse(&format!("{}{other}", &text[..last_offset])).is_ok());
-    assert_eq!(accepted.count(), 3, "only three other characters have zero padding bits");
+    assert_eq!(
+        accepted_characters.count(),
+        3,
+        "only three other characters have zero padding bits"
+    );
 }
 
 #[test]
@@ -1361,12 +1373,12 @@ fn debug_output_hides_secrets() {
     let text = golden_lines.lines().last().unwrap().rsplit_once(' ').unwrap().1;
     let token = NativeToken::parse(text).unwrap();
     let (presented, mac) = token.presented();
-    let printed =
+    let debug_output =
         format!("{token:?} {:?} {presented:?} {mac:?} {:?}", token.format(), KeyMaterial([7; 32]));
 
     // Search for the token's text, its secret in decimal and hexadecimal, and the key.
     for secret in [&text[4..20], "94, 94", "5e5e", "7, 7"] {
-        assert!(!printed.contains(secret), "{printed}");
+        assert!(!debug_output.contains(secret), "{debug_output}");
     }
 }
 
@@ -1419,10 +1431,13 @@ fn malformed_bytes_fail_to_decode_with_a_specific_error() {
     let valid_bytes = codec::encode_entry(&entry(1, Operation::DigestAt));
     assert!(matches!(codec::decode_entry(&[]), Err(DecodeError::Empty)));
     assert!(matches!(codec::decode_entry(&[4, 0]), Err(DecodeError::Format { found: 4 })));
-    let longer = [&valid_bytes[..], &[0]].concat();
-    assert!(matches!(codec::decode_entry(&longer), Err(DecodeError::Trailing { excess: 1 })));
-    let shorter = &valid_bytes[..valid_bytes.len() - 1];
-    assert!(matches!(codec::decode_entry(shorter), Err(DecodeError::Malformed(_))));
+    let with_trailing_byte = [&valid_bytes[..], &[0]].concat();
+    assert!(matches!(
+        codec::decode_entry(&with_trailing_byte),
+        Err(DecodeError::Trailing { excess: 1 })
+    ));
+    let truncated_bytes = &valid_bytes[..valid_bytes.len() - 1];
+    assert!(matches!(codec::decode_entry(truncated_bytes), Err(DecodeError::Malformed(_))));
     let max = valid_bytes.len() - 1;
     assert!(matches!(codec::decode::<Entry>(&valid_bytes, max), Err(DecodeError::TooLarge { .. })));
 

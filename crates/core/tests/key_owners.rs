@@ -78,14 +78,15 @@ impl App {
     }
 
     /// Runs `lines` and returns the formatted reply of each executed command.
-    fn replies(&mut self, lines: &str) -> Vec<String> {
+    fn run_and_format_replies(&mut self, lines: &str) -> Vec<String> {
         self.run(lines).answers.unwrap().iter().map(format_reply).collect()
     }
 
     /// Returns the key's owner, `nobody` if the key has no owner, or `gone` if it doesn't exist.
     fn owner(&self, name: &str) -> String {
-        let found = redis::find(&self.state.tables, self.state.now, &acme(), 0, name.as_bytes());
-        match found.unwrap().as_ref().and_then(|found| found.key()) {
+        let found_key =
+            redis::find(&self.state.tables, self.state.now, &acme(), 0, name.as_bytes());
+        match found_key.unwrap().as_ref().and_then(|found| found.key()) {
             Some(key) => {
                 key.owner.as_ref().map_or("nobody".into(), |owner| owner.subject.to_string())
             }
@@ -118,12 +119,12 @@ impl App {
     /// Backs up the state and restores it, which revokes the logins of all users.
     fn restore(&mut self) {
         let State { machine, tables, index, now, .. } = &mut self.state;
-        let mut survey = BackupSummary::default();
+        let mut backup_summary = BackupSummary::default();
         let mut copy = MemTables::new();
         let now = *now;
         for (key, value) in tables.rows() {
             if let Some(value) = backup::strip(key, value).unwrap() {
-                survey.add(key, &value).unwrap();
+                backup_summary.add(key, &value).unwrap();
                 copy.put(key.to_vec(), value.to_vec());
             }
         }
@@ -131,7 +132,8 @@ impl App {
         let cluster = ClusterId([1; 16]);
         let meta = machine.meta().clone();
         let release = "test".into();
-        let header = Header { cluster, node: 1, meta, made_at: now, rows: survey.rows, release };
+        let header =
+            Header { cluster, node: 1, meta, made_at: now, rows: backup_summary.rows, release };
         let base = now.0 * 1_000;
         let keep = Default::default();
         let plan = Plan {
@@ -142,7 +144,7 @@ impl App {
             keep,
             revokes_credentials: false,
         };
-        let meta = backup::restore(&mut copy, &header, &survey, &plan).unwrap();
+        let meta = backup::restore(&mut copy, &header, &backup_summary, &plan).unwrap();
         (*machine, *tables, *index) = (Machine::restore(&meta), copy, 2);
 
         // Advance the clock beyond the time of the restore. A request dated exactly at the restore
@@ -173,9 +175,10 @@ impl App {
     /// Counts what a revocation matches. Returns the number of records, the number of Redis keys,
     /// and whether both numbers are exact.
     fn count(&self, matching: Criteria, scope: MatchScope) -> (u64, u64, bool) {
-        let mut scan = MatchCounter::new(matching, scope);
+        let mut match_counter = MatchCounter::new(matching, scope);
         loop {
-            let count = scan.count_more(&self.state.tables, self.state.now, &acme(), 3).unwrap();
+            let count =
+                match_counter.count_more(&self.state.tables, self.state.now, &acme(), 3).unwrap();
             if let Some(count) = count {
                 return (count.records, count.redis_keys, count.others_exact);
             }
@@ -212,7 +215,7 @@ fn redis_key_belongs_to_the_user_named_in_its_value_after_the_last_write() {
 }
 
 #[test]
-fn key_overwritten_with_unparsable_value_keeps_its_owner_and_counts_as_unreadable() {
+fn redis_key_keeps_its_owner_when_overwritten_with_an_unparsable_value() {
     for (login, overwrite) in [
         ("SET s @alice", "SET s compressed"),
         ("SET s @alice", r#"MSET s {"id":"bob""#),
@@ -243,18 +246,18 @@ fn logout_removes_only_keys_owned_solely_by_the_user() {
     // If the `redis_subjects` rule has no key prefix, some Redis keys get no owner and so survive a
     // revocation: keys that are named like denylists or locks, lists, sets, and hashes that name
     // several users.
-    let surviving = ["jwt:blacklist:1", "denylist_1", "lock:order:1", "all", "list", "set"];
+    let surviving_keys = ["jwt:blacklist:1", "denylist_1", "lock:order:1", "all", "list", "set"];
     app.run("MSET jwt:blacklist:1 @alice denylist_1 @alice lock:order:1 @alice");
     app.run("MSET jwtBlacklist:1 @alice revokedTokens:1 @alice userLock:1 @alice a:xDenyA @alice");
     app.run("HSET all 1 @alice ; RPUSH list @alice ; SADD set @alice");
     app.run("HSET all 2 @bob ; MSET smart-lock:sess:1 @alice clock @alice ; HSET h any @alice");
 
     app.revoke();
-    assert_eq!(surviving.map(|name| app.owner(name)), ["nobody"; 6]);
+    assert_eq!(surviving_keys.map(|name| app.owner(name)), ["nobody"; 6]);
     let camel_case = ["jwtBlacklist:1", "revokedTokens:1", "userLock:1"];
     assert_eq!(camel_case.map(|name| app.owner(name)), ["nobody"; 3]);
-    let gone = ["smart-lock:sess:1", "clock", "h", "a:xDenyA"];
-    assert_eq!(gone.map(|name| app.owner(name)), ["gone"; 4]);
+    let removed_keys = ["smart-lock:sess:1", "clock", "h", "a:xDenyA"];
+    assert_eq!(removed_keys.map(|name| app.owner(name)), ["gone"; 4]);
 
     // If the `redis_subjects` rules have key prefixes, only the rules determine which keys are
     // sessions. Even a key that is named like a lock can then be a session.
@@ -307,7 +310,7 @@ fn saving_a_revoked_session_is_ignored_even_after_other_commands_on_its_key() {
 }
 
 #[test]
-fn saving_a_deleted_session_is_ignored_if_its_user_was_revoked_after_the_deletion() {
+fn deleted_session_cannot_be_written_back_after_its_user_is_revoked() {
     let terminations: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
     for logout in ["DEL s", "SET s {}", "SET s @bob", "RENAME s t", "FLUSHDB"] {
         for (entries, end_session) in [PLAIN_RULES, PREFIX_RULES].into_iter().zip(terminations) {
@@ -605,7 +608,7 @@ fn with_unique_key_names_a_revoked_session_cannot_switch_back_to_its_previous_us
 }
 
 #[test]
-fn with_unique_key_names_a_revoked_key_stays_blocked_even_if_named_after_its_user() {
+fn revoked_unique_key_named_after_its_user_stays_blocked() {
     let mut app = App::new(UNIQUE_NAME_RULES);
     app.run("SET s:alice:7f3a @alice");
     app.revoke();
@@ -625,14 +628,17 @@ fn adopt_command_gives_an_existing_key_its_owner_and_applies_past_revocations() 
     app.run(&format!("JETON.ADOPT s2 {}", app.state.now.0 + 1));
 
     // A time that is mistakenly given in microseconds is refused.
-    let micros = app.state.now.0 * 1_000;
-    assert!(app.replies(&format!("JETON.ADOPT s1 {micros}"))[0].contains("in the future"));
+    let now_micros = app.state.now.0 * 1_000;
+    assert!(
+        app.run_and_format_replies(&format!("JETON.ADOPT s1 {now_micros}"))[0]
+            .contains("in the future")
+    );
 
     // `JETON.ADOPT` with time 0 dates each session before Alice's revocation. So her session `s1`,
     // which had no owner yet, is now revoked.
     let names = ["s1", "s2", "s3", "s4", "s5"];
     for name in names {
-        assert_eq!(app.replies(&format!("JETON.ADOPT {name} 0")), ["OK"]);
+        assert_eq!(app.run_and_format_replies(&format!("JETON.ADOPT {name} 0")), ["OK"]);
     }
     assert_eq!(names.map(|name| app.owner(name)), ["gone", "alice", "bob", "nobody", "gone"]);
 }
@@ -654,7 +660,7 @@ fn blocked_key_name_encoding_is_stable() {
 }
 
 #[test]
-fn deleted_session_key_can_be_reused_if_its_user_was_not_revoked_since_the_login() {
+fn deleted_session_key_of_an_active_user_can_be_reused() {
     let mut app = App::new(PREFIX_RULES);
     app.revoke();
     for line in ["SET s @alice", "DEL s", "SET s @alice"] {
@@ -674,7 +680,7 @@ fn late_save_without_a_user_does_not_restore_the_session() {
 }
 
 #[test]
-fn session_without_a_user_can_reuse_a_revoked_key_name_only_after_a_short_delay() {
+fn anonymous_session_can_reuse_a_revoked_key_after_a_delay() {
     let mut app = App::new(PREFIX_RULES);
     app.run("SET s @alice");
     app.revoke();
@@ -684,7 +690,7 @@ fn session_without_a_user_can_reuse_a_revoked_key_name_only_after_a_short_delay(
 }
 
 #[test]
-fn neither_of_two_successively_revoked_users_of_a_key_can_write_it_back() {
+fn redis_key_stays_blocked_for_each_of_its_revoked_users() {
     let mut app = App::new(PREFIX_RULES);
     for session in ["@alice", "@bob"] {
         app.run(&format!("SET s {session}"));
@@ -695,12 +701,12 @@ fn neither_of_two_successively_revoked_users_of_a_key_can_write_it_back() {
 }
 
 #[test]
-fn key_name_meant_for_reuse_is_writable_ten_seconds_after_its_user_is_erased() {
-    let reused: &[&str] = &["prefix=s names=reused id"];
+fn reusable_redis_key_is_writable_ten_seconds_after_an_erasure() {
+    let reusable_name_rules: &[&str] = &["prefix=s names=reused id"];
     for (old_rules, new_rules, name) in [
         (PLAIN_RULES, PLAIN_RULES, "s"),
-        (reused, reused, "s"),
-        (PREFIX_RULES, reused, "s"),
+        (reusable_name_rules, reusable_name_rules, "s"),
+        (PREFIX_RULES, reusable_name_rules, "s"),
         (PREFIX_RULES, PREFIX_RULES, "s:alice:web"),
     ] {
         let mut app = App::new(old_rules);
@@ -741,9 +747,9 @@ fn write_for_a_revoked_or_suspended_user_fails_without_affecting_other_commands(
     app.revoke();
 
     // Conditional writes to the revoked session get an error.
-    let revoked = [RedisError::OwnerRevoked.to_string()];
+    let revoked_error_reply = [RedisError::OwnerRevoked.to_string()];
     for line in ["SET s @alice NX", "SETNX s @alice", "MSETNX t 1 s @alice", "HSETNX s id alice"] {
-        assert_eq!(app.replies(line), revoked, "{line}");
+        assert_eq!(app.run_and_format_replies(line), revoked_error_reply, "{line}");
     }
 
     // Writing the session of a suspended user fails. A batch of Redis commands is executed only up
@@ -751,10 +757,10 @@ fn write_for_a_revoked_or_suspended_user_fails_without_affecting_other_commands(
     app.run("SET old @alice");
     let what = Suspendable::Subject(alice());
     app.state.execute(Operation::Suspend(Suspend { what, reason: None })).unwrap();
-    let suspended = [RedisError::OwnerSuspended.to_string()];
-    assert_eq!(app.replies("SET a @bob ; SET t @alice NX ; SET b 1"), ["OK"]);
-    assert_eq!(app.replies("SET t @alice NX ; SET b 1"), suspended);
-    assert_eq!(app.replies("SET old compressed"), suspended);
+    let suspended_error_reply = [RedisError::OwnerSuspended.to_string()];
+    assert_eq!(app.run_and_format_replies("SET a @bob ; SET t @alice NX ; SET b 1"), ["OK"]);
+    assert_eq!(app.run_and_format_replies("SET t @alice NX ; SET b 1"), suspended_error_reply);
+    assert_eq!(app.run_and_format_replies("SET old compressed"), suspended_error_reply);
 
     // An atomic batch is refused as a whole.
     let atomic_result = app.try_run("SET b 1 ; SET t @alice", true).unwrap();
@@ -767,8 +773,8 @@ fn parsing_a_session_to_find_its_user_counts_against_the_request_budget() {
     // Each of the 40 `redis_subjects` rules parses the stored value separately. That work exceeds
     // the request's budget for a value of 250 kB.
     let mut app = App::new(&["id"; 40]);
-    assert_eq!(app.replies("SET a 1 ; SET s x*250000"), ["OK"]);
-    assert_eq!(app.replies("SET s x*250000"), [RedisError::TooCostly.to_string()]);
+    assert_eq!(app.run_and_format_replies("SET a 1 ; SET s x*250000"), ["OK"]);
+    assert_eq!(app.run_and_format_replies("SET s x*250000"), [RedisError::TooCostly.to_string()]);
     assert!(matches!(app.try_run("SET s x*250000", true), Err(Refusal::LimitReached { .. })));
     assert_eq!(app.owner("s"), "gone");
 }
@@ -795,8 +801,8 @@ fn count_of_revocation_matches_includes_active_records_and_redis_keys() {
     let dry_run = || MatchScope::Proposed(Except::default());
     assert_eq!(app.count(alice_criteria(), dry_run()), (2, 20, true));
     assert_eq!(app.count(Criteria::default(), dry_run()), (3, 21, true));
-    let web = Criteria { client: ClientId::new("web").ok(), ..Criteria::default() };
-    assert_eq!(app.count(web, dry_run()), (2, 0, true));
+    let web_client_criteria = Criteria { client: ClientId::new("web").ok(), ..Criteria::default() };
+    assert_eq!(app.count(web_client_criteria, dry_run()), (2, 0, true));
     assert_eq!(
         app.count(Criteria { region: Some("eu".into()), ..alice_criteria() }, dry_run()),
         (0, 0, true)
@@ -840,7 +846,10 @@ fn session_stored_in_several_rows_is_size_limited_and_erased_with_its_user() {
         let mut app = App::new(rules);
         app.run(&format!("HSET {name} {field}{extra_fields}"));
         app.run(&format!("HSETEX {name} EX 100 FIELDS 1 more 1"));
-        assert!(app.replies(&format!("HSET {name} large x*260000"))[0].contains("has at most"));
+        assert!(
+            app.run_and_format_replies(&format!("HSET {name} large x*260000"))[0]
+                .contains("has at most")
+        );
         assert_eq!(app.owner(&name), "alice");
 
         app.erase();
@@ -850,7 +859,7 @@ fn session_stored_in_several_rows_is_size_limited_and_erased_with_its_user() {
 }
 
 #[test]
-fn batch_is_refused_if_ignoring_a_revoked_save_would_make_two_keys_share_rows() {
+fn batch_that_renames_a_large_list_and_saves_a_revoked_session_is_refused() {
     let mut app = App::new(PREFIX_RULES);
     app.run("SET s1 @alice");
     app.revoke();
@@ -867,6 +876,6 @@ fn batch_is_refused_if_ignoring_a_revoked_save_would_make_two_keys_share_rows() 
 fn hash_above_the_session_size_limit_cannot_be_renamed_to_a_session_key() {
     let mut app = App::new(PREFIX_RULES);
     app.run("HSET large id alice a x*200000 b x*200000");
-    assert!(app.replies("RENAME large s")[0].contains("has at most"));
+    assert!(app.run_and_format_replies("RENAME large s")[0].contains("has at most"));
     assert_eq!([app.owner("large"), app.owner("s")], ["nobody", "gone"]);
 }

@@ -67,26 +67,28 @@ fn a_level_is_raised_and_never_lowered() {
 fn older_release_refuses_entry_and_state_of_a_newer_level() {
     let mut machine = Machine::new().with_supported_level(FUTURE_LEVEL);
     let mut tables = MemTables::new();
-    let mut older = Machine::new();
+    let mut older_release_machine = Machine::new();
     let expected = UnsupportedLevel { in_force: FUTURE_LEVEL, known: Level::KNOWN };
 
-    let error = apply(&mut older, &mut tables, 1, Operation::RaiseLevel(FUTURE_LEVEL)).unwrap_err();
+    let error =
+        apply(&mut older_release_machine, &mut tables, 1, Operation::RaiseLevel(FUTURE_LEVEL))
+            .unwrap_err();
     assert!(matches!(error, ApplyError::UnsupportedLevel(actual) if actual == expected), "{error}");
     assert_eq!(tables, MemTables::new(), "nothing was written");
 
     apply(&mut machine, &mut tables, 1, Operation::RaiseLevel(FUTURE_LEVEL)).unwrap();
 
     // Start an older release on the state that the newer release wrote.
-    let mut older = Machine::restore(machine.meta());
-    let error = apply(&mut older, &mut tables, 2, Operation::DigestAt).unwrap_err();
+    let mut older_release_machine = Machine::restore(machine.meta());
+    let error = apply(&mut older_release_machine, &mut tables, 2, Operation::DigestAt).unwrap_err();
     assert!(matches!(error, ApplyError::UnsupportedLevel(actual) if actual == expected), "{error}");
     let message = error.to_string();
     assert!(message.contains("start the release that the other members run"), "{message}");
 
     // The newer release applies the next entry.
-    let mut restarted = Machine::restore(machine.meta()).with_supported_level(FUTURE_LEVEL);
-    apply(&mut restarted, &mut tables, 2, Operation::DigestAt).unwrap();
-    assert_eq!(restarted.level(), Some(FUTURE_LEVEL));
+    let mut restarted_machine = Machine::restore(machine.meta()).with_supported_level(FUTURE_LEVEL);
+    apply(&mut restarted_machine, &mut tables, 2, Operation::DigestAt).unwrap();
+    assert_eq!(restarted_machine.level(), Some(FUTURE_LEVEL));
 }
 
 #[test]
@@ -94,16 +96,16 @@ fn backup_preserves_the_cluster_level_and_is_refused_if_that_level_is_unsupporte
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
 
-    let mut survey = BackupSummary::default();
+    let mut backup_summary = BackupSummary::default();
     for (key, value) in state.tables.rows() {
-        let stripped = backup::strip(key, value).unwrap();
-        stripped.into_iter().for_each(|value| survey.add(key, &value).unwrap());
+        let stripped_row = backup::strip(key, value).unwrap();
+        stripped_row.into_iter().for_each(|value| backup_summary.add(key, &value).unwrap());
     }
-    assert_eq!(survey.level, Level::KNOWN);
+    assert_eq!(backup_summary.level, Level::KNOWN);
 
-    let mut newer = Machine::new().with_supported_level(FUTURE_LEVEL);
+    let mut newer_release_machine = Machine::new().with_supported_level(FUTURE_LEVEL);
     let mut tables = MemTables::new();
-    apply(&mut newer, &mut tables, 1, Operation::RaiseLevel(FUTURE_LEVEL)).unwrap();
+    apply(&mut newer_release_machine, &mut tables, 1, Operation::RaiseLevel(FUTURE_LEVEL)).unwrap();
 
     // Add a row of an unknown kind. The level's row sorts first, so the error reports the
     // unsupported level rather than the unreadable row.

@@ -34,7 +34,7 @@ fn plus_one_ms(span: DurationMs) -> DurationMs {
     DurationMs(span.0 + 1)
 }
 
-fn rotate(change: impl FnOnce(&mut Rotate)) -> Operation {
+fn rotation_with(change: impl FnOnce(&mut Rotate)) -> Operation {
     let token = PresentedToken {
         kid: Kid(1),
         family: FamilyId([0xfa; 16]),
@@ -92,7 +92,7 @@ fn preconditions(count: usize, name: usize) -> Vec<Precondition> {
 }
 
 /// Returns an operation that declares the record kind `name`.
-fn kind(name: &str, attempts: Option<AttemptLimits>) -> Operation {
+fn set_record_kind(name: &str, attempts: Option<AttemptLimits>) -> Operation {
     let settings = RecordKindSettings { attempts, ..RecordKindSettings::default() };
     let kind = RecordKind::new(name).unwrap();
     Operation::SetRecordKind(SetRecordKind { kind, settings, logins: None })
@@ -120,9 +120,9 @@ fn session_with_methods(session: &str, methods: Vec<Arc<str>>) -> Operation {
 
 /// Returns an operation that declares the record kind `user_code`, and allows the whole tenant only
 /// `misses` failed lookups of that kind per `window`.
-fn attempts(misses: u32, window: DurationMs) -> Operation {
+fn set_attempt_limits(misses: u32, window: DurationMs) -> Operation {
     let limits = AttemptLimits { misses_per_guesser: 1, misses_per_tenant: misses, window };
-    kind("user_code", Some(limits))
+    set_record_kind("user_code", Some(limits))
 }
 
 fn seen_once(lifetime: DurationMs) -> Operation {
@@ -156,33 +156,37 @@ type FieldLimitCase = (&'static str, Operation, Operation);
 /// Returns the cases for limits on request fields. The refusal names the field.
 fn cases() -> Vec<FieldLimitCase> {
     let minute = DurationMs(60_000);
-    let unchanged = SettingsChange::default();
+    let no_changes = SettingsChange::default();
 
     // Each closure builds an operation in which one field has the given size or value.
     let family_lifetime =
-        |n| settings(SettingsChange { family_lifetime_max: Some(n), ..unchanged.clone() });
-    let access = |n| settings(SettingsChange { access_ttl_max: Some(n), ..unchanged.clone() });
-    let burst = |n| settings(SettingsChange { rotation_burst: Some(n), ..unchanged.clone() });
-    let rate = |n| settings(SettingsChange { rotations_per_s: Some(n), ..unchanged.clone() });
-    let ancestors = |n| settings(SettingsChange { ancestors_max: Some(n), ..unchanged.clone() });
+        |n| settings(SettingsChange { family_lifetime_max: Some(n), ..no_changes.clone() });
+    let set_access_ttl =
+        |n| settings(SettingsChange { access_ttl_max: Some(n), ..no_changes.clone() });
+    let set_rotation_burst =
+        |n| settings(SettingsChange { rotation_burst: Some(n), ..no_changes.clone() });
+    let set_rotation_rate =
+        |n| settings(SettingsChange { rotations_per_s: Some(n), ..no_changes.clone() });
+    let set_ancestors_max =
+        |n| settings(SettingsChange { ancestors_max: Some(n), ..no_changes.clone() });
 
-    let payload = |n| family(|f| f.payload = bytes(n));
-    let ip = |n| family(|f| f.ip = Some(text(n)));
-    let thumbprint = |n| family(|f| f.binding.jkt = Some(text(n)));
+    let family_with_payload = |n| family(|f| f.payload = bytes(n));
+    let family_with_ip = |n| family(|f| f.ip = Some(text(n)));
+    let family_with_thumbprint = |n| family(|f| f.binding.jkt = Some(text(n)));
     let attribute_count = |n| family(|f| f.attributes = attributes(n));
-    let name = |n| family(|f| f.attributes = vec![(text(n), text(1))]);
+    let family_with_attribute_name = |n| family(|f| f.attributes = vec![(text(n), text(1))]);
     let value = |n| family(|f| f.attributes = vec![(text(1), text(n))]);
-    let grace = |n: DurationMs| family(|f| f.grace = Some(n.into()));
+    let family_with_grace = |n: DurationMs| family(|f| f.grace = Some(n.into()));
     let scope = CapScope::Subject;
     let policy = CapPolicy::EvictOldest;
-    let cap = |max| family(|f| f.cap = Some(FamilyCap { max, scope, policy }));
+    let family_with_cap = |max| family(|f| f.cap = Some(FamilyCap { max, scope, policy }));
 
-    let seal = |n| rotate(|r| r.seal = bytes(n));
+    let rotation_with_seal = |n| rotation_with(|r| r.seal = bytes(n));
     let reason = |n| {
         let reason = Some(text(n));
         Operation::RevokeFamily(RevokeFamily { family: FamilyId([0xfa; 16]), reason })
     };
-    let except = |n| {
+    let revocation_with_exceptions = |n| {
         let except = Except { families: vec![FamilyId([7; 16]); n], sessions: Vec::new() };
         Operation::RevokeWhere(Box::new(RevokeWhere { except, ..RevokeWhere::default() }))
     };
@@ -193,9 +197,9 @@ fn cases() -> Vec<FieldLimitCase> {
     let precondition_name = |n| record(|r| r.preconditions = preconditions(1, n));
     let record_lifetime = |n| record(|r| r.lifetime = Some(n));
 
-    let ttl = |n| acquire("l", "a", n, DurationMs(0));
-    let wait = |n| acquire("l", "a", minute, n);
-    let renew = |n| Operation::Renew(Renew { leases: vec![lease(); n] });
+    let acquire_with_ttl = |n| acquire("l", "a", n, DurationMs(0));
+    let acquire_with_wait = |n| acquire("l", "a", minute, n);
+    let renew_leases = |n| Operation::Renew(Renew { leases: vec![lease(); n] });
 
     vec![
         (
@@ -203,22 +207,62 @@ fn cases() -> Vec<FieldLimitCase> {
             family_lifetime(FAMILY_LIFETIME_MAX),
             family_lifetime(plus_one_ms(FAMILY_LIFETIME_MAX)),
         ),
-        ("settings.access_ttl_max_ms", access(ACCESS_TTL_MAX), access(plus_one_ms(ACCESS_TTL_MAX))),
-        ("settings.rotation_burst", burst(ROTATION_BURST_MAX), burst(ROTATION_BURST_MAX + 1)),
-        ("settings.rotations_per_s", rate(ROTATIONS_PER_S_MAX), rate(ROTATIONS_PER_S_MAX + 1)),
-        ("settings.ancestors_max", ancestors(ANCESTORS_MAX), ancestors(ANCESTORS_MAX + 1)),
-        ("settings.ancestors_max", ancestors(ANCESTORS_MIN), ancestors(ANCESTORS_MIN - 1)),
-        ("payload", payload(PAYLOAD_BYTES_MAX), payload(PAYLOAD_BYTES_MAX + 1)),
-        ("ip", ip(IP_BYTES_MAX), ip(IP_BYTES_MAX + 1)),
-        ("binding.jkt", thumbprint(THUMBPRINT_BYTES_MAX), thumbprint(THUMBPRINT_BYTES_MAX + 1)),
+        (
+            "settings.access_ttl_max_ms",
+            set_access_ttl(ACCESS_TTL_MAX),
+            set_access_ttl(plus_one_ms(ACCESS_TTL_MAX)),
+        ),
+        (
+            "settings.rotation_burst",
+            set_rotation_burst(ROTATION_BURST_MAX),
+            set_rotation_burst(ROTATION_BURST_MAX + 1),
+        ),
+        (
+            "settings.rotations_per_s",
+            set_rotation_rate(ROTATIONS_PER_S_MAX),
+            set_rotation_rate(ROTATIONS_PER_S_MAX + 1),
+        ),
+        (
+            "settings.ancestors_max",
+            set_ancestors_max(ANCESTORS_MAX),
+            set_ancestors_max(ANCESTORS_MAX + 1),
+        ),
+        (
+            "settings.ancestors_max",
+            set_ancestors_max(ANCESTORS_MIN),
+            set_ancestors_max(ANCESTORS_MIN - 1),
+        ),
+        (
+            "payload",
+            family_with_payload(PAYLOAD_BYTES_MAX),
+            family_with_payload(PAYLOAD_BYTES_MAX + 1),
+        ),
+        ("ip", family_with_ip(IP_BYTES_MAX), family_with_ip(IP_BYTES_MAX + 1)),
+        (
+            "binding.jkt",
+            family_with_thumbprint(THUMBPRINT_BYTES_MAX),
+            family_with_thumbprint(THUMBPRINT_BYTES_MAX + 1),
+        ),
         ("attributes", attribute_count(ATTRIBUTES_MAX), attribute_count(ATTRIBUTES_MAX + 1)),
-        ("attributes[0]", name(ATTRIBUTE_NAME_BYTES_MAX), name(ATTRIBUTE_NAME_BYTES_MAX + 1)),
+        (
+            "attributes[0]",
+            family_with_attribute_name(ATTRIBUTE_NAME_BYTES_MAX),
+            family_with_attribute_name(ATTRIBUTE_NAME_BYTES_MAX + 1),
+        ),
         ("attributes[0]", value(ATTRIBUTE_VALUE_BYTES_MAX), value(ATTRIBUTE_VALUE_BYTES_MAX + 1)),
-        ("grace_ms", grace(GRACE_MAX), grace(plus_one_ms(GRACE_MAX))),
-        ("cap.max", cap(CAP_FAMILIES_MAX), cap(CAP_FAMILIES_MAX + 1)),
-        ("successor.seal", seal(SEAL_BYTES_MAX), seal(SEAL_BYTES_MAX + 1)),
+        ("grace_ms", family_with_grace(GRACE_MAX), family_with_grace(plus_one_ms(GRACE_MAX))),
+        ("cap.max", family_with_cap(CAP_FAMILIES_MAX), family_with_cap(CAP_FAMILIES_MAX + 1)),
+        (
+            "successor.seal",
+            rotation_with_seal(SEAL_BYTES_MAX),
+            rotation_with_seal(SEAL_BYTES_MAX + 1),
+        ),
         ("reason", reason(REASON_BYTES_MAX), reason(REASON_BYTES_MAX + 1)),
-        ("except_family_ids", except(EXCEPTIONS_MAX), except(EXCEPTIONS_MAX + 1)),
+        (
+            "except_family_ids",
+            revocation_with_exceptions(EXCEPTIONS_MAX),
+            revocation_with_exceptions(EXCEPTIONS_MAX + 1),
+        ),
         ("value", record_value(RECORD_VALUE_BYTES_MAX), record_value(RECORD_VALUE_BYTES_MAX + 1)),
         ("index_keys", index(INDEX_KEYS_MAX), index(INDEX_KEYS_MAX + 1)),
         (
@@ -238,20 +282,32 @@ fn cases() -> Vec<FieldLimitCase> {
         ),
         (
             "misses_per_guesser",
-            attempts(ATTEMPTS_MISSES_MAX, minute),
-            attempts(ATTEMPTS_MISSES_MAX + 1, minute),
+            set_attempt_limits(ATTEMPTS_MISSES_MAX, minute),
+            set_attempt_limits(ATTEMPTS_MISSES_MAX + 1, minute),
         ),
-        ("window", attempts(1, ATTEMPTS_WINDOW_MAX), attempts(1, plus_one_ms(ATTEMPTS_WINDOW_MAX))),
+        (
+            "window",
+            set_attempt_limits(1, ATTEMPTS_WINDOW_MAX),
+            set_attempt_limits(1, plus_one_ms(ATTEMPTS_WINDOW_MAX)),
+        ),
         (
             "proof.methods",
             session_with_method_count(PROOF_METHODS_MAX),
             session_with_method_count(PROOF_METHODS_MAX + 1),
         ),
         ("expires_at", seen_once(SEEN_LIFETIME_MAX), seen_once(plus_one_ms(SEEN_LIFETIME_MAX))),
-        ("ttl_ms", ttl(LEASE_TTL_MAX), ttl(plus_one_ms(LEASE_TTL_MAX))),
-        ("ttl_ms", ttl(LEASE_TTL_MIN), ttl(DurationMs(LEASE_TTL_MIN.0 - 1))),
-        ("wait_ms", wait(LOCK_WAIT_MAX), wait(plus_one_ms(LOCK_WAIT_MAX))),
-        ("leases", renew(RENEW_LEASES_MAX), renew(RENEW_LEASES_MAX + 1)),
+        ("ttl_ms", acquire_with_ttl(LEASE_TTL_MAX), acquire_with_ttl(plus_one_ms(LEASE_TTL_MAX))),
+        (
+            "ttl_ms",
+            acquire_with_ttl(LEASE_TTL_MIN),
+            acquire_with_ttl(DurationMs(LEASE_TTL_MIN.0 - 1)),
+        ),
+        (
+            "wait_ms",
+            acquire_with_wait(LOCK_WAIT_MAX),
+            acquire_with_wait(plus_one_ms(LOCK_WAIT_MAX)),
+        ),
+        ("leases", renew_leases(RENEW_LEASES_MAX), renew_leases(RENEW_LEASES_MAX + 1)),
         ("sealed_result", publish(RESULT_BYTES_MAX, minute), publish(65_537, minute)),
         ("ttl_ms", publish(1, RESULT_TTL_MAX), publish(1, plus_one_ms(RESULT_TTL_MAX))),
     ]
@@ -300,8 +356,8 @@ fn cluster_has_at_most_4096_tenants() {
     for n in 1..TENANTS_MAX {
         state.execute_as(&format!("tenant {n}"), tenant(), DurationMs(0)).unwrap();
     }
-    let refused = state.execute_as("one more", tenant(), DurationMs(0));
-    assert_eq!(violated_limit(&refused), Some("TENANTS_MAX"));
+    let over_limit_outcome = state.execute_as("one more", tenant(), DurationMs(0));
+    assert_eq!(violated_limit(&over_limit_outcome), Some("TENANTS_MAX"));
 }
 
 #[test]
@@ -357,8 +413,8 @@ fn family_has_at_most_64_ancestors() {
         state.execute(linked_family(n, None, Some(n - 1))).unwrap();
     }
 
-    let refused = state.execute(linked_family(PARENTS_MAX + 1, None, Some(PARENTS_MAX)));
-    assert_eq!(violated_limit(&refused), Some("PARENTS_MAX"));
+    let over_limit_outcome = state.execute(linked_family(PARENTS_MAX + 1, None, Some(PARENTS_MAX)));
+    assert_eq!(violated_limit(&over_limit_outcome), Some("PARENTS_MAX"));
 }
 
 #[test]
@@ -368,7 +424,7 @@ fn newest_record_lookup_scans_at_most_1000_records() {
     let put = |n: usize| {
         record(|r| (r.key, r.index) = (KeyDigest(fixture::number(n as u64)), vec![index]))
     };
-    let newest = |state: &State| {
+    let read_newest_record = |state: &State| {
         let kind = RecordKind::new("code").unwrap();
         let acme = fixture::acme();
         jeton_core::read::newest_record(&state.tables, state.now, &acme, &kind, &index)
@@ -379,25 +435,29 @@ fn newest_record_lookup_scans_at_most_1000_records() {
     for n in (0..NEWEST_RECORDS_MAX).rev() {
         state.execute(put(n)).unwrap();
     }
-    assert_eq!(newest(&state).unwrap().key, KeyDigest([0; 16]));
+    assert_eq!(read_newest_record(&state).unwrap().key, KeyDigest([0; 16]));
 
     state.execute(put(NEWEST_RECORDS_MAX)).unwrap();
-    let refused = newest(&state).unwrap_err().refusal().unwrap();
-    assert_eq!(violated_limit(&Err(refused)), Some("NEWEST_RECORDS_MAX"));
+    let refusal = read_newest_record(&state).unwrap_err().refusal().unwrap();
+    assert_eq!(violated_limit(&Err(refusal)), Some("NEWEST_RECORDS_MAX"));
 }
 
 #[test]
 fn local_checks_cover_at_most_64_kinds() {
     let mut state = State::new();
-    let kind = |n: usize| RecordKind::new(&n.to_string()).unwrap();
-    let mut set = |set| state.execute(Operation::SetLocalChecks(set));
-    let on = |count| SetLocalChecks::On((0..count).map(kind).collect());
-    assert_eq!(violated_limit(&set(on(LOCAL_KINDS_MAX + 1))), Some("LOCAL_KINDS_MAX"));
-    set(on(LOCAL_KINDS_MAX)).unwrap();
+    let numbered_kind = |n: usize| RecordKind::new(&n.to_string()).unwrap();
+    let mut set_local_checks =
+        |set_local_checks| state.execute(Operation::SetLocalChecks(set_local_checks));
+    let enable_for_kinds = |count| SetLocalChecks::On((0..count).map(numbered_kind).collect());
+    assert_eq!(
+        violated_limit(&set_local_checks(enable_for_kinds(LOCAL_KINDS_MAX + 1))),
+        Some("LOCAL_KINDS_MAX")
+    );
+    set_local_checks(enable_for_kinds(LOCAL_KINDS_MAX)).unwrap();
 
     // The setting already lists the maximum number of record kinds. Adding another kind returns
     // success, but leaves the setting unchanged.
-    let one_more = set(SetLocalChecks::AddKind(kind(LOCAL_KINDS_MAX)));
+    let one_more = set_local_checks(SetLocalChecks::AddKind(numbered_kind(LOCAL_KINDS_MAX)));
     assert_eq!(one_more, Ok(Done::LocalChecksSet { already: true }));
 }
 
@@ -405,10 +465,13 @@ fn local_checks_cover_at_most_64_kinds() {
 fn record_kind_limit_refuses_new_kinds_but_allows_updates() {
     let mut state = State::new();
     for n in 0..RECORD_KINDS_MAX {
-        state.execute(kind(&format!("kind {n}"), None)).unwrap();
+        state.execute(set_record_kind(&format!("kind {n}"), None)).unwrap();
     }
-    assert_eq!(violated_limit(&state.execute(kind("one more", None))), Some("RECORD_KINDS_MAX"));
-    state.execute(kind("kind 7", None)).unwrap();
+    assert_eq!(
+        violated_limit(&state.execute(set_record_kind("one more", None))),
+        Some("RECORD_KINDS_MAX")
+    );
+    state.execute(set_record_kind("kind 7", None)).unwrap();
 }
 
 #[test]
@@ -418,12 +481,12 @@ fn lock_has_at_most_10000_waiters() {
     let mut state = State::new();
     state.execute(acquire("l", "holder", hour, DurationMs(0))).unwrap();
     for n in 0..LOCK_WAITERS_MAX {
-        let queued = state.execute(acquire("l", &n.to_string(), hour, minute));
-        assert!(matches!(queued, Ok(Done::Queued { .. })), "{n}: {queued:?}");
+        let acquire_outcome = state.execute(acquire("l", &n.to_string(), hour, minute));
+        assert!(matches!(acquire_outcome, Ok(Done::Queued { .. })), "{n}: {acquire_outcome:?}");
     }
 
-    let refused = state.execute(acquire("l", "one more", hour, minute));
-    assert_eq!(violated_limit(&refused), Some("LOCK_WAITERS_MAX"));
+    let over_limit_outcome = state.execute(acquire("l", "one more", hour, minute));
+    assert_eq!(violated_limit(&over_limit_outcome), Some("LOCK_WAITERS_MAX"));
 }
 
 #[test]
@@ -460,33 +523,36 @@ fn entry_holds_at_most_1024_commands() {
 fn identity_has_a_limited_number_of_certificates_api_keys_and_roles() {
     let key =
         |n: u32| ApiKey { number: n, hash: KeyHash([n as u8; 32]), made_at: T0, ends_at: None };
-    let grant = |n: usize| Grant { role: Role::ALL[n % 3], tenant: None };
-    let set = |certificates: usize, keys: usize, grants: usize| {
+    let numbered_grant = |n: usize| Grant { role: Role::ALL[n % 3], tenant: None };
+    let set_identity = |certificates: usize, keys: usize, grants: usize| {
         let identity = Identity {
             certificates: (0..certificates).map(|n| Arc::from(format!("n{n}"))).collect(),
             keys: (0..keys as u32).map(key).collect(),
-            grants: (0..grants).map(grant).collect(),
+            grants: (0..grants).map(numbered_grant).collect(),
         };
         let name = IdentityName::new("web").unwrap();
         Operation::SetIdentity(Box::new(SetIdentity { name, identity: Some(identity), version: 0 }))
     };
 
     let max = [IDENTITY_CERTIFICATES_MAX, IDENTITY_KEYS_MAX, IDENTITY_GRANTS_MAX];
-    assert_eq!(set(max[0], max[1], max[2]).check(), Ok(()));
+    assert_eq!(set_identity(max[0], max[1], max[2]).check(), Ok(()));
 
     // Exceed the limits on certificates, API keys and granted roles, one limit at a time.
     for (exceeded_index, field) in ["certificates", "keys", "grants"].into_iter().enumerate() {
         let count_for = |index: usize| max[index] + usize::from(index == exceeded_index);
-        assert_eq!(set(count_for(0), count_for(1), count_for(2)).check().unwrap_err().field, field);
+        assert_eq!(
+            set_identity(count_for(0), count_for(1), count_for(2)).check().unwrap_err().field,
+            field
+        );
     }
 }
 
 #[test]
 fn oauth_client_secret_count_is_limited() {
-    let set = |secrets: u32| {
-        let secret =
+    let set_client_with_secrets = |secrets: u32| {
+        let build_secret =
             |n: u32| ApiKey { number: n, hash: KeyHash([n as u8; 32]), made_at: T0, ends_at: None };
-        let secrets = (0..secrets).map(secret).collect();
+        let secrets = (0..secrets).map(build_secret).collect();
         Operation::SetOauthClient(Box::new(SetOauthClient {
             tenant: acme(),
             id: ClientId::new("web").unwrap(),
@@ -495,8 +561,11 @@ fn oauth_client_secret_count_is_limited() {
         }))
     };
 
-    assert_eq!(set(OAUTH_SECRETS_MAX as u32).check(), Ok(()));
-    assert_eq!(set(OAUTH_SECRETS_MAX as u32 + 1).check().unwrap_err().field, "secrets");
+    assert_eq!(set_client_with_secrets(OAUTH_SECRETS_MAX as u32).check(), Ok(()));
+    assert_eq!(
+        set_client_with_secrets(OAUTH_SECRETS_MAX as u32 + 1).check().unwrap_err().field,
+        "secrets"
+    );
 }
 
 #[test]
@@ -504,7 +573,7 @@ fn issuers_and_streams_have_limits() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(jeton_core::level::Level::KNOWN)).unwrap();
 
-    let issuer = |url: &str, keys: usize| {
+    let set_issuer = |url: &str, keys: usize| {
         let key = |n: usize| SigningKey {
             id: Arc::from(n.to_string()),
             private: Hidden(vec![n as u8]),
@@ -519,20 +588,20 @@ fn issuers_and_streams_have_limits() {
     };
 
     let url_with_len = |len: usize| format!("https://{}", "a".repeat(len - 8));
-    assert_eq!(issuer(&url_with_len(URL_BYTES_MAX), SIGNING_KEYS_MAX).check(), Ok(()));
-    assert_eq!(issuer(&url_with_len(URL_BYTES_MAX + 1), 1).check().unwrap_err().field, "url");
-    assert_eq!(issuer("https://i", SIGNING_KEYS_MAX + 1).check().unwrap_err().field, "keys");
+    assert_eq!(set_issuer(&url_with_len(URL_BYTES_MAX), SIGNING_KEYS_MAX).check(), Ok(()));
+    assert_eq!(set_issuer(&url_with_len(URL_BYTES_MAX + 1), 1).check().unwrap_err().field, "url");
+    assert_eq!(set_issuer("https://i", SIGNING_KEYS_MAX + 1).check().unwrap_err().field, "keys");
 
-    let stream = |id: usize, bytes: usize| {
-        let empty = || Arc::<str>::from("");
+    let set_stream = |id: usize, bytes: usize| {
+        let empty_text = || Arc::<str>::from("");
         let stream = Stream {
-            owner: empty(),
-            audience: empty(),
+            owner: empty_text(),
+            audience: empty_text(),
             delivery: Delivery::Poll,
             events: Vec::new(),
             description: "d".repeat(bytes).into(),
             status: Status::Enabled,
-            reason: empty(),
+            reason: empty_text(),
             pairwise: false,
             opaque_subjects: false,
             redirected: false,
@@ -542,23 +611,29 @@ fn issuers_and_streams_have_limits() {
         Operation::SetStream(Box::new(SetStream { tenant, id, stream: Some(stream), version: 0 }))
     };
 
-    assert_eq!(stream(0, STREAM_BYTES_MAX).check(), Ok(()));
-    assert_eq!(stream(0, STREAM_BYTES_MAX + 1).check().unwrap_err().field, "stream");
+    assert_eq!(set_stream(0, STREAM_BYTES_MAX).check(), Ok(()));
+    assert_eq!(set_stream(0, STREAM_BYTES_MAX + 1).check().unwrap_err().field, "stream");
 
     for id in 0..STREAMS_MAX {
-        state.execute(stream(id, 0)).unwrap();
+        state.execute(set_stream(id, 0)).unwrap();
     }
-    let refused = |limit: &str, max: usize| {
+    let limit_refusal = |limit: &str, max: usize| {
         Err(Refusal::LimitReached { limit: Arc::from(limit), max: max as u64 })
     };
-    assert_eq!(state.execute(stream(STREAMS_MAX, 0)), refused("STREAMS_MAX", STREAMS_MAX));
+    assert_eq!(
+        state.execute(set_stream(STREAMS_MAX, 0)),
+        limit_refusal("STREAMS_MAX", STREAMS_MAX)
+    );
 
     // At the limit on streams, a new stream can replace an existing stream once that stream's
     // receiver has acknowledged nothing for `STREAM_ABANDONED_AFTER`.
     state.now = state.now.plus(DurationMs(STREAM_ABANDONED_AFTER.0 - 1));
-    assert_eq!(state.execute(stream(STREAMS_MAX, 0)), refused("STREAMS_MAX", STREAMS_MAX));
+    assert_eq!(
+        state.execute(set_stream(STREAMS_MAX, 0)),
+        limit_refusal("STREAMS_MAX", STREAMS_MAX)
+    );
     state.now = state.now.plus(DurationMs(1));
-    assert_eq!(state.execute(stream(STREAMS_MAX, 0)), Ok(Done::StreamSet { version: 1 }));
+    assert_eq!(state.execute(set_stream(STREAMS_MAX, 0)), Ok(Done::StreamSet { version: 1 }));
 
     // A receiver may acknowledge only a limited number of events out of order.
     let acknowledge = |ahead: usize| {
@@ -574,18 +649,18 @@ fn issuers_and_streams_have_limits() {
     // A stream stores at most `ACKNOWLEDGED_AHEAD_MAX` out-of-order acknowledgements. Further
     // acknowledgements are dropped, so the receiver will get those events again.
     assert_eq!(state.execute(acknowledge(ACKNOWLEDGED_AHEAD_MAX + 1)), Ok(Done::Acknowledged));
-    let stored =
+    let stored_stream =
         jeton_core::stream::load(&state.tables, &acme(), &StreamId::new("1").unwrap()).unwrap();
-    assert_eq!(stored.unwrap().1.ahead.len(), ACKNOWLEDGED_AHEAD_MAX);
+    assert_eq!(stored_stream.unwrap().1.ahead.len(), ACKNOWLEDGED_AHEAD_MAX);
 
-    let signal = |bytes: usize| {
+    let signal_with_size = |bytes: usize| {
         let event = "e".into();
         let details = format!("{}{{}}", " ".repeat(bytes - 2)).into();
         Operation::SendSignal(Box::new(Signal { subject: None, stream: None, event, details }))
     };
 
-    assert_eq!(signal(SIGNAL_BYTES_MAX).check(), Ok(()));
-    assert_eq!(signal(SIGNAL_BYTES_MAX + 1).check().unwrap_err().field, "details");
+    assert_eq!(signal_with_size(SIGNAL_BYTES_MAX).check(), Ok(()));
+    assert_eq!(signal_with_size(SIGNAL_BYTES_MAX + 1).check().unwrap_err().field, "details");
 
     // One item of the revocation feed lists at most `ENDED_MAX` sessions. A revocation that ends
     // one more session must therefore produce two items.
@@ -609,7 +684,7 @@ fn numbers_of_identities_oauth_clients_members_and_audit_logs_are_limited() {
     let mut state = State::new();
     state.execute(Operation::RaiseLevel(jeton_core::level::Level::KNOWN)).unwrap();
 
-    let identity = |n: usize| {
+    let set_identity = |n: usize| {
         let name = IdentityName::new(&n.to_string()).unwrap();
         let identity = Identity::default();
         Operation::SetIdentity(Box::new(SetIdentity { name, identity: Some(identity), version: 0 }))
@@ -623,7 +698,7 @@ fn numbers_of_identities_oauth_clients_members_and_audit_logs_are_limited() {
             version: 0,
         }))
     };
-    let member = |n: usize| {
+    let set_member_name = |n: usize| {
         let name = Some(Arc::from(n.to_string()));
         Operation::NameMember(NameMember { member: n as u64, name })
     };
@@ -634,9 +709,9 @@ fn numbers_of_identities_oauth_clients_members_and_audit_logs_are_limited() {
 
     type OperationFactory = fn(usize) -> Operation;
     let limited_operations = [
-        (identity as OperationFactory, IDENTITIES_MAX, "IDENTITIES_MAX"),
+        (set_identity as OperationFactory, IDENTITIES_MAX, "IDENTITIES_MAX"),
         (client, OAUTH_CLIENTS_MAX, "OAUTH_CLIENTS_MAX"),
-        (member, MEMBERS_MAX, "MEMBERS_MAX"),
+        (set_member_name, MEMBERS_MAX, "MEMBERS_MAX"),
         (audit_chain, AUDIT_CHAINS_MAX, "AUDIT_CHAINS_MAX"),
     ];
 
@@ -644,8 +719,8 @@ fn numbers_of_identities_oauth_clients_members_and_audit_logs_are_limited() {
         for n in 0..max {
             state.execute(build_operation(n)).unwrap();
         }
-        let refused = state.execute(build_operation(max)).unwrap_err();
-        assert_eq!(refused, Refusal::LimitReached { limit: Arc::from(limit), max: max as u64 });
+        let refusal = state.execute(build_operation(max)).unwrap_err();
+        assert_eq!(refusal, Refusal::LimitReached { limit: Arc::from(limit), max: max as u64 });
     }
 }
 
@@ -681,8 +756,8 @@ fn keys_of_the_redis_protocol_have_limits() {
         );
     }
 
-    let reads = KEY_READ_BYTES_MAX / KEY_VALUE_BYTES_MAX + 1;
-    assert!(run(0, zero_age, &format!("MGET{}", " a".repeat(reads))).contains("TooMuch"));
+    let read_count = KEY_READ_BYTES_MAX / KEY_VALUE_BYTES_MAX + 1;
+    assert!(run(0, zero_age, &format!("MGET{}", " a".repeat(read_count))).contains("TooMuch"));
 
     assert!(parse(&format!("SRANDMEMBER s -{KEY_CHOICES_MAX}"), 0).0.is_ok());
     assert!(parse(&format!("SRANDMEMBER s -{}", KEY_CHOICES_MAX + 1), 0).0.is_err());
@@ -702,8 +777,11 @@ fn command_with_oversized_reply_has_no_effect() {
     };
 
     // A second copy of `large` doesn't fit in the reply, so the batch stops before `GETDEL`.
-    let large = format!("SET large {}", "x".repeat(KEY_ANSWER_BYTES_MAX / 2));
-    assert_eq!(run(&[&large, "SET small 1", "GET large", "GETDEL large", "SET small 2"]).len(), 3);
+    let set_large_value = format!("SET large {}", "x".repeat(KEY_ANSWER_BYTES_MAX / 2));
+    assert_eq!(
+        run(&[&set_large_value, "SET small 1", "GET large", "GETDEL large", "SET small 2"]).len(),
+        3
+    );
 
     // Neither `GETDEL` nor the command after it has taken effect.
     let replies = format!("{:?}", run(&["STRLEN large", "GET small"]));

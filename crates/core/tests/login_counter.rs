@@ -55,13 +55,13 @@ impl LoginCountChecker {
     pub fn check_against_rebuild(&mut self, tables: &MemTables, now: UnixMs) {
         while !self.counter.catch_up(tables, now, 3).unwrap() {}
 
-        let mut rebuilt = LoginCounter::default();
-        rebuilt.restart(tables).unwrap();
-        while !rebuilt.catch_up(tables, now, 2).unwrap() {}
+        let mut rebuilt_counter = LoginCounter::default();
+        rebuilt_counter.restart(tables).unwrap();
+        while !rebuilt_counter.catch_up(tables, now, 2).unwrap() {}
 
         let position = Position(7);
-        assert_eq!(rebuilt.count(now, position), self.counter.count(now, position));
-        assert_eq!(incremental_counts(&mut rebuilt, now), full_scan_counts(tables, now));
+        assert_eq!(rebuilt_counter.count(now, position), self.counter.count(now, position));
+        assert_eq!(incremental_counts(&mut rebuilt_counter, now), full_scan_counts(tables, now));
     }
 }
 
@@ -88,17 +88,17 @@ fn full_scan_counts(tables: &MemTables, now: UnixMs) -> LoginCounts {
     let now = UnixMs(now.0 / 1_000 * 1_000);
     for (key, value) in tables.rows() {
         let row: Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
-        let field = |name: &str| row[name].as_str().unwrap_or_default().to_owned();
-        let Ok(tenant) = TenantId::new(&field("tenant")) else { continue };
+        let read_field = |name: &str| row[name].as_str().unwrap_or_default().to_owned();
+        let Ok(tenant) = TenantId::new(&read_field("tenant")) else { continue };
 
-        let client = match &*field("kind") {
+        let client = match &*read_field("kind") {
             "family" => {
-                let family = FamilyId(hex::decode_array(&field("family")).unwrap());
+                let family = FamilyId(hex::decode_array(&read_field("family")).unwrap());
                 let view = read::family(tables, now, &tenant, family);
                 view.ok().filter(|view| view.dead.is_none()).map(|view| view.client.to_string())
             }
             "session" => {
-                let session = SessionId::new(&field("session")).unwrap();
+                let session = SessionId::new(&read_field("session")).unwrap();
                 let view = read::session(tables, now, &tenant, &session);
                 view.ok().filter(|view| view.dead.is_none()).map(|_| String::new())
             }

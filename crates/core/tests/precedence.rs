@@ -26,8 +26,8 @@ const ORDER_FILE_HEADER: &str = "\
 /// operation had fewer than two different outcomes.
 fn format_order(replies: &[(String, String)]) -> Option<String> {
     let (operation, _) = replies.last()?;
-    let matching = replies.iter().filter(|(name, _)| name == operation);
-    let mut outcomes: Vec<&str> = matching.map(|(_, outcome)| outcome.as_str()).collect();
+    let operation_replies = replies.iter().filter(|(name, _)| name == operation);
+    let mut outcomes: Vec<&str> = operation_replies.map(|(_, outcome)| outcome.as_str()).collect();
     outcomes.dedup();
     (outcomes.len() > 1).then(|| format!("{operation}: {}\n", outcomes.join(", ")))
 }
@@ -36,28 +36,28 @@ fn format_order(replies: &[(String, String)]) -> Option<String> {
 fn run_ladders(text: &str) -> (String, String) {
     let mut story = Story::over(Memory::default());
     let mut output = Vec::new();
-    let mut orders = String::new();
+    let mut precedence_text = String::new();
     for paragraph in text.trim_end().split("\n\n") {
         output.push(run(paragraph, &mut story));
-        orders.extend(format_order(&story.take_replies()));
+        precedence_text.extend(format_order(&story.take_replies()));
     }
-    (output.join("\n"), orders)
+    (output.join("\n"), precedence_text)
 }
 
 #[test]
 fn refusals_follow_the_documented_precedence() {
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
+    let tests_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let should_write = std::env::var("JETON_TRANSCRIPTS").is_ok_and(|mode| mode == "write");
-    let entries = std::fs::read_dir(tests.join("ladders")).unwrap();
+    let entries = std::fs::read_dir(tests_dir.join("ladders")).unwrap();
     let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     assert!(!paths.is_empty(), "no scripts found in tests/ladders");
 
-    let mut orders = ORDER_FILE_HEADER.to_owned();
+    let mut precedence_text = ORDER_FILE_HEADER.to_owned();
     for path in paths {
         let text = std::fs::read_to_string(&path).unwrap();
         let (output, file_orders) = run_ladders(&text);
-        orders.push_str(&file_orders);
+        precedence_text.push_str(&file_orders);
 
         if should_write {
             std::fs::write(&path, output).unwrap();
@@ -70,9 +70,9 @@ fn refusals_follow_the_documented_precedence() {
         assert_eq!(text, output, "{} differs in length", path.display());
     }
 
-    let path = tests.join("order.txt");
+    let path = tests_dir.join("order.txt");
     if should_write {
-        std::fs::write(&path, &orders).unwrap();
+        std::fs::write(&path, &precedence_text).unwrap();
     }
-    assert_eq!(std::fs::read_to_string(path).unwrap(), orders, "regenerate order.txt");
+    assert_eq!(std::fs::read_to_string(path).unwrap(), precedence_text, "regenerate order.txt");
 }

@@ -74,20 +74,27 @@ struct RevocationSpec {
     ip: u8,
     region: u8,
     /// Selects one of the `created_before` times in `World::build_revocation`.
-    before: u8,
+    created_before_choice: u8,
     /// Whether the revocation is restricted to the client `web`.
     client: bool,
     /// The families that are exempt from the revocation.
-    families: Vec<u8>,
+    exempt_families: Vec<u8>,
     /// The sessions that are exempt from the revocation.
-    sessions: Vec<u8>,
+    exempt_sessions: Vec<u8>,
 }
 
 fn revocation_spec() -> impl Strategy<Value = RevocationSpec> {
     let exceptions = prop::collection::vec(0_u8..6, 0..3);
     let names = (0_u8..3, 0_u8..4, 0_u8..6, any::<bool>());
     (names, 0_u8..4, 0_u8..4, 0_u8..4, exceptions.clone(), exceptions).prop_map(
-        |((subject, device, session, client), ip, region, before, families, sessions)| {
+        |(
+            (subject, device, session, client),
+            ip,
+            region,
+            created_before_choice,
+            exempt_families,
+            exempt_sessions,
+        )| {
             RevocationSpec {
                 subject,
 
@@ -97,16 +104,16 @@ fn revocation_spec() -> impl Strategy<Value = RevocationSpec> {
                 session: session.saturating_sub(3),
                 ip,
                 region,
-                before,
+                created_before_choice,
                 client,
-                families,
-                sessions,
+                exempt_families,
+                exempt_sessions,
             }
         },
     )
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn arbitrary_step() -> impl Strategy<Value = Step> {
     let name = 0_u8..6;
     prop_oneof![
         2 => (0_u8..3, 1_u8..3, 1_u8..4)
@@ -135,8 +142,8 @@ fn session_id(name: u8) -> SessionId {
     SessionId::new(&format!("s{name}")).unwrap()
 }
 
-fn region(region: u8) -> Vec<(Arc<str>, Arc<str>)> {
-    vec![(Arc::from("region"), Arc::from(format!("r{region}")))]
+fn region_attributes(region_attributes: u8) -> Vec<(Arc<str>, Arc<str>)> {
+    vec![(Arc::from("region"), Arc::from(format!("r{region_attributes}")))]
 }
 
 fn address(ip: u8) -> Option<Arc<str>> {
@@ -159,7 +166,7 @@ struct World {
     incarnations: BTreeMap<u8, u8>,
     /// The generation and digest of each family's newest token, keyed by the family's number in the
     /// test.
-    heads: BTreeMap<u8, (u64, SecretDigest)>,
+    newest_tokens: BTreeMap<u8, (u64, SecretDigest)>,
 }
 
 impl World {
@@ -173,7 +180,7 @@ impl World {
             families: BTreeMap::new(),
             sessions: BTreeMap::new(),
             incarnations: BTreeMap::new(),
-            heads: BTreeMap::new(),
+            newest_tokens: BTreeMap::new(),
         };
 
         let settings = TenantSettings { rotations_per_s: 0, ..TenantSettings::default() };
@@ -230,7 +237,8 @@ impl World {
 
     /// Returns the current token of a family, or an unknown token if the family doesn't exist.
     fn current_token(&self, name: u8) -> Presented {
-        let (generation, digest) = self.heads.get(&name).copied().unwrap_or((0, self.digest()));
+        let (generation, digest) =
+            self.newest_tokens.get(&name).copied().unwrap_or((0, self.digest()));
         let kid = Kid(1);
         let family = self.family_id(name);
         let generation = Generation(generation);
@@ -248,8 +256,8 @@ impl World {
                 return None;
             }
             Step::Sweep { rows } => {
-                let next = read::next_revocation_sweep(&self.tables, None).unwrap();
-                let sweep = next.filter(|_| self.sweeps_enabled).map(|due| SweepRevocation {
+                let next_sweep = read::next_revocation_sweep(&self.tables, None).unwrap();
+                let sweep = next_sweep.filter(|_| self.sweeps_enabled).map(|due| SweepRevocation {
                     tenant: due.tenant,
                     revocation: due.revocation,
                     rows_max: *rows,
@@ -265,7 +273,7 @@ impl World {
                     session: session_id(*name),
                     subject: subject(*subject_number),
                     device: Some(DeviceId::new("d1").unwrap()),
-                    attributes: region(*region_number),
+                    attributes: region_attributes(*region_number),
                     payload: Bytes::new(),
                     lifetime: None,
                     idle: None,
@@ -287,7 +295,7 @@ impl World {
                     Operation::CreateFamily(Box::new(CreateFamily {
                         device: Some(DeviceId::new("d2").unwrap()),
                         ip: address(*ip),
-                        attributes: region(*region_number),
+                        attributes: region_attributes(*region_number),
                         session: session.map(session_id),
                         ..CreateFamily::new(
                             self.family_id(*name),
@@ -321,7 +329,7 @@ impl World {
                     Operation::UpdateFamily(Box::new(UpdateFamily {
                         family,
                         version: view.map_or(1, |view| view.version),
-                        attributes: Some(region(*region_number)),
+                        attributes: Some(region_attributes(*region_number)),
                         payload: None,
                         grace: None,
                     })),
@@ -335,7 +343,7 @@ impl World {
                     Operation::TouchSession(Box::new(TouchSession {
                         session,
                         version: Some(view.map_or(1, |view| view.version)),
-                        attributes: region_number.map(region),
+                        attributes: region_number.map(region_attributes),
                         payload: None,
                         client: None,
                         proof: None,
@@ -375,7 +383,8 @@ impl World {
     fn build_revocation(&self, build_revocation: &RevocationSpec) -> RevokeWhere {
         let optional_name =
             |number: u8, name: &str| (number > 0).then(|| format!("{name}{number}"));
-        let before = [None, Some(T0), Some(self.now), Some(self.now.minus(DurationMs(2_000)))];
+        let created_before_choices =
+            [None, Some(T0), Some(self.now), Some(self.now.minus(DurationMs(2_000)))];
         RevokeWhere {
             all_users: false,
             matching: Criteria {
@@ -390,15 +399,20 @@ impl World {
                 ip: (build_revocation.ip > 0)
                     .then(|| format!("10.{}.0.0/16", build_revocation.ip).parse().unwrap()),
                 attributes: Vec::new(),
-                created_before: before[usize::from(build_revocation.before)],
+                created_before: created_before_choices
+                    [usize::from(build_revocation.created_before_choice)],
             },
             except: Except {
                 families: build_revocation
-                    .families
+                    .exempt_families
                     .iter()
                     .map(|name| self.family_id(*name))
                     .collect(),
-                sessions: build_revocation.sessions.iter().map(|name| session_id(*name)).collect(),
+                sessions: build_revocation
+                    .exempt_sessions
+                    .iter()
+                    .map(|name| session_id(*name))
+                    .collect(),
             },
             reason: None,
         }
@@ -415,7 +429,7 @@ impl World {
                 let subject = *subject;
                 let region = *region;
                 let session = Some(*name);
-                let object = ModelLogin {
+                let model_login = ModelLogin {
                     subject,
                     device: 1,
                     session,
@@ -425,7 +439,7 @@ impl World {
                     created_at,
                     revoked_position: None,
                 };
-                self.sessions.insert(*name, object);
+                self.sessions.insert(*name, model_login);
             }
             (
                 Step::Create { name, subject, session, ip, region },
@@ -435,7 +449,7 @@ impl World {
                 let region = *region;
                 let session = *session;
                 let ip = (*ip > 0).then_some(*ip);
-                let object = ModelLogin {
+                let model_login = ModelLogin {
                     subject,
                     device: 2,
                     session,
@@ -445,25 +459,28 @@ impl World {
                     created_at,
                     revoked_position: None,
                 };
-                self.families.insert(*name, object);
-                self.heads.insert(*name, (0, create.digest));
+                self.families.insert(*name, model_login);
+                self.newest_tokens.insert(*name, (0, create.digest));
             }
             (Step::Rotate { name, ip }, Operation::Rotate(rotate)) => {
                 let Done::Rotated(rotated) = done else { return };
-                let object = self.families.get_mut(name).unwrap();
-                assert_eq!(object.revoked_position, None, "a revoked login accepted a write");
-                object.ip = (*ip > 0).then_some(*ip).or(object.ip);
-                self.heads.insert(*name, (rotated.generation.0, rotate.successor));
+                let model_family = self.families.get_mut(name).unwrap();
+                assert_eq!(model_family.revoked_position, None, "a revoked login accepted a write");
+                model_family.ip = (*ip > 0).then_some(*ip).or(model_family.ip);
+                self.newest_tokens.insert(*name, (rotated.generation.0, rotate.successor));
             }
             (Step::Update { name, region }, _) => {
-                let object = self.families.get_mut(name).unwrap();
-                assert_eq!(object.revoked_position, None, "a revoked login accepted a write");
-                object.region = *region;
+                let model_family = self.families.get_mut(name).unwrap();
+                assert_eq!(model_family.revoked_position, None, "a revoked login accepted a write");
+                model_family.region = *region;
             }
             (Step::TouchSession { name, region }, _) => {
-                let object = self.sessions.get_mut(name).unwrap();
-                assert_eq!(object.revoked_position, None, "a revoked login accepted a write");
-                object.region = region.unwrap_or(object.region);
+                let model_session = self.sessions.get_mut(name).unwrap();
+                assert_eq!(
+                    model_session.revoked_position, None,
+                    "a revoked login accepted a write"
+                );
+                model_session.region = region.unwrap_or(model_session.region);
             }
             (Step::Revoke { cut, .. }, Operation::RevokeWhere(request)) => {
                 self.revoke(cut, request, reply);
@@ -487,7 +504,7 @@ impl World {
         };
 
         let is_excepted_session =
-            |name: Option<u8>| name.is_some_and(|name| cut.sessions.contains(&name));
+            |name: Option<u8>| name.is_some_and(|name| cut.exempt_sessions.contains(&name));
         let mut revoked_sessions = Vec::new();
         for (name, object) in &mut self.sessions {
             if is_match(object, true) && !is_excepted_session(Some(*name)) {
@@ -498,7 +515,8 @@ impl World {
 
         // A family ends with its session, even if the family itself is excepted.
         for (name, object) in &mut self.families {
-            let is_excepted = cut.families.contains(name) || is_excepted_session(object.session);
+            let is_excepted =
+                cut.exempt_families.contains(name) || is_excepted_session(object.session);
             let is_session_revoked =
                 object.session.is_some_and(|session| revoked_sessions.contains(&session));
             if (is_match(object, false) && !is_excepted)
@@ -564,8 +582,9 @@ impl World {
         for name in 0..6 {
             let family = self.family_id(name);
             results.push(format!("{:?}", read::family(tables, now, &id, family)));
-            let valid = read::validate(tables, now, &id, &self.current_token(name), None, None);
-            results.push(format!("{valid:?}"));
+            let validation =
+                read::validate(tables, now, &id, &self.current_token(name), None, None);
+            results.push(format!("{validation:?}"));
             let claims = AccessClaims { family: Some(family), ..AccessClaims::default() };
             results.push(format!("{:?}", read::check_access(tables, now, &id, &[claims])));
             let session = session_id(name);
@@ -578,8 +597,8 @@ impl World {
         for subject in ["u1", "u2"] {
             let subject = Some(SubjectId::new(subject).unwrap());
             let query = FamilyQuery { subject, ..FamilyQuery::default() };
-            let slice = read::families(tables, now, &id, &query, None, 100).unwrap();
-            results.push(format!("{:?}", slice.families));
+            let family_page = read::families(tables, now, &id, &query, None, 100).unwrap();
+            results.push(format!("{:?}", family_page.families));
         }
 
         results
@@ -600,7 +619,7 @@ proptest! {
     /// sweeps, updates and rotations.
     #[test]
     fn revocation_ends_exactly_the_logins_matching_at_its_position(
-        steps in prop::collection::vec(step(), 1..90),
+        steps in prop::collection::vec(arbitrary_step(), 1..90),
     ) {
         let mut world = World::new(true);
         let mut counter_checker = LoginCountChecker::default();
@@ -615,12 +634,12 @@ proptest! {
     /// The sweep records in each matching row that it is revoked. Callers must get the same replies
     /// whether or not the sweep has run.
     #[test]
-    fn revocation_sweep_does_not_change_replies(steps in prop::collection::vec(step(), 1..90)) {
-        let mut swept = World::new(true);
-        let mut unswept = World::new(false);
+    fn revocation_sweep_does_not_change_replies(steps in prop::collection::vec(arbitrary_step(), 1..90)) {
+        let mut swept_world = World::new(true);
+        let mut unswept_world = World::new(false);
         for step in &steps {
-            prop_assert_eq!(swept.step(step), unswept.step(step), "step {:?}", step);
-            prop_assert_eq!(swept.read_all(), unswept.read_all(), "step {:?}", step);
+            prop_assert_eq!(swept_world.step(step), unswept_world.step(step), "step {:?}", step);
+            prop_assert_eq!(swept_world.read_all(), unswept_world.read_all(), "step {:?}", step);
         }
     }
 }
@@ -629,7 +648,7 @@ proptest! {
 /// swept. The caller retries with the same request id. A refused retry changes no row, and doesn't
 /// advance the sweep.
 #[test]
-fn at_the_predicate_limit_a_new_predicate_is_refused_until_the_oldest_is_swept() {
+fn predicate_over_the_limit_is_refused_until_a_sweep_finishes() {
     let mut world = World::new(true);
     for name in 0..6 {
         world.step(&Step::Create { name, subject: 1, session: None, ip: name % 4, region: 1 });
@@ -641,17 +660,20 @@ fn at_the_predicate_limit_a_new_predicate_is_refused_until_the_oldest_is_swept()
         session: 0,
         ip,
         region,
-        before: 0,
+        created_before_choice: 0,
         client: false,
-        families: Vec::new(),
-        sessions: Vec::new(),
+        exempt_families: Vec::new(),
+        exempt_sessions: Vec::new(),
     };
 
     // Create as many predicates as the limit allows.
     let mut positions = Vec::new();
     for index in 0..limits::PREDICATES_MAX {
-        let due = read::next_revocation_sweep(&world.tables, None).unwrap();
-        assert_eq!(due.is_some_and(|due| due.crowded), index >= limits::PREDICATES_HIGH_WATERMARK);
+        let due_sweep = read::next_revocation_sweep(&world.tables, None).unwrap();
+        assert_eq!(
+            due_sweep.is_some_and(|due| due.crowded),
+            index >= limits::PREDICATES_HIGH_WATERMARK
+        );
         // The first predicate matches some families. All later predicates name region 200, which no
         // family has.
         let cut = if index == 0 { spec_for(0, 1) } else { spec_for(200, 3) };
@@ -664,27 +686,30 @@ fn at_the_predicate_limit_a_new_predicate_is_refused_until_the_oldest_is_swept()
     // retried.
     let one_more = Step::Revoke { cut: spec_for(0, 2), again: true };
     for _ in 0..3 {
-        let before = world.tables.clone();
-        let refused = world.step(&one_more).unwrap();
+        let tables_before = world.tables.clone();
+        let over_limit_reply = world.step(&one_more).unwrap();
         let retry_after = limits::PREDICATE_RETRY_DELAY;
-        assert_eq!(refused.outcome, Err(Refusal::SweepsPending { retry_after }));
-        assert_eq!(world.tables, before, "a refused revocation must not change any row");
+        assert_eq!(over_limit_reply.outcome, Err(Refusal::SweepsPending { retry_after }));
+        assert_eq!(world.tables, tables_before, "a refused revocation must not change any row");
         world.check();
     }
 
     // A revocation that names only a subject is a cutoff, so the limit on active predicates doesn't
     // apply.
     let by_subject = RevocationSpec { subject: 2, ..spec_for(0, 0) };
-    let cutoff = world.step(&Step::Revoke { cut: by_subject, again: false }).unwrap();
-    assert!(cutoff.outcome.is_ok(), "a cutoff must not wait for a sweep: {cutoff:?}");
+    let cutoff_reply = world.step(&Step::Revoke { cut: by_subject, again: false }).unwrap();
+    assert!(cutoff_reply.outcome.is_ok(), "a cutoff must not wait for a sweep: {cutoff_reply:?}");
 
     let sweep_progress = |world: &World, position: Position| {
         let view = read::revocation(&world.tables, T0, &tenant(), position).unwrap();
         view.sweep.unwrap()
     };
     while sweep_progress(&world, positions[0]).done_at.is_none() {
-        let retry = world.step(&one_more).unwrap();
-        assert!(matches!(retry.outcome, Err(Refusal::SweepsPending { .. })), "{retry:?}");
+        let retry_reply = world.step(&one_more).unwrap();
+        assert!(
+            matches!(retry_reply.outcome, Err(Refusal::SweepsPending { .. })),
+            "{retry_reply:?}"
+        );
         world.step(&Step::Sweep { rows: 2 });
     }
     assert_eq!(sweep_progress(&world, positions[0]).families, 2);
@@ -692,8 +717,11 @@ fn at_the_predicate_limit_a_new_predicate_is_refused_until_the_oldest_is_swept()
         positions.iter().all(|position| sweep_progress(&world, *position).done_at.is_some());
     assert!(all_swept, "one sweep should cover all predicates that were active at its start");
 
-    let accepted = world.step(&one_more).unwrap();
-    assert!(accepted.outcome.is_ok() && accepted.position > cutoff.position, "{accepted:?}");
+    let accepted_reply = world.step(&one_more).unwrap();
+    assert!(
+        accepted_reply.outcome.is_ok() && accepted_reply.position > cutoff_reply.position,
+        "{accepted_reply:?}"
+    );
     world.check();
-    assert_eq!(world.step(&one_more), Some(accepted), "a retry should get the cached reply");
+    assert_eq!(world.step(&one_more), Some(accepted_reply), "a retry should get the cached reply");
 }

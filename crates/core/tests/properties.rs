@@ -24,7 +24,7 @@ use crate::world::{
 /// Backs up and restores the state of `world`, and asserts that the result can be swept to
 /// completion. `keep_logins` selects whether the restore keeps or revokes the logins.
 pub fn assert_restored_state_works(world: &World, keep_logins: bool) {
-    let mut survey = BackupSummary::default();
+    let mut backup_summary = BackupSummary::default();
     let mut tables = MemTables::new();
     for (key, value) in world.tables.rows() {
         let json: serde_json::Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
@@ -34,21 +34,26 @@ pub fn assert_restored_state_works(world: &World, keep_logins: bool) {
         // `strip` removes the parts of a row that a backup must not contain. Applying `strip` to
         // its own result must change nothing.
         assert_eq!(backup::strip(key, &value).unwrap().as_ref(), Some(&value), "not idempotent");
-        survey.add(key, &value).unwrap();
+        backup_summary.add(key, &value).unwrap();
         tables.put(key.to_vec(), value.to_vec());
     }
-    assert!(!survey.kinds.contains_key("other"), "unnamed row kind: {:?}", survey.kinds);
+    assert!(
+        !backup_summary.kinds.contains_key("other"),
+        "unnamed row kind: {:?}",
+        backup_summary.kinds
+    );
 
     let meta = world.machine.meta().clone();
     let cluster = ClusterId([1; 16]);
     let now = meta.clock;
     let release = String::new();
-    let header = Header { cluster, node: 1, meta, made_at: now, rows: survey.rows, release };
-    let keep = survey.tenants.iter().filter(|_| keep_logins).cloned().collect();
+    let header =
+        Header { cluster, node: 1, meta, made_at: now, rows: backup_summary.rows, release };
+    let keep = backup_summary.tenants.iter().filter(|_| keep_logins).cloned().collect();
     let base = 1 << 50;
     let index = LogIndex(2);
     let plan = Plan { base, index, now, proofs_until: now, keep, revokes_credentials: true };
-    let meta = backup::restore(&mut tables, &header, &survey, &plan).unwrap();
+    let meta = backup::restore(&mut tables, &header, &backup_summary, &plan).unwrap();
     assert_eq!(world::digest(&tables), meta.rows, "the digest must match the restored rows");
 
     // Sweep 3,000 days later, when everything with a lifetime has expired.
@@ -89,7 +94,7 @@ proptest! {
     #[test]
     fn status_list_denies_exactly_the_tokens_that_check_access_denies(steps in steps(60), raised in 0_usize..60) {
         let mut world = World::default();
-        let mut lists = StatusListChecker::new(&mut world);
+        let mut status_list_checker = StatusListChecker::new(&mut world);
         for (number, step) in steps.iter().enumerate() {
             if number == raised {
                 world.maintain(Operation::RaiseLevel(Level::KNOWN));
@@ -99,8 +104,8 @@ proptest! {
             // would otherwise write nothing.
             let delay_ms = step.delay_ms.min(30_000);
             world.step(&Step { retry_after_ms: None, delay_ms, ..step.clone() });
-            lists.track(&mut world);
-            lists.check(&world);
+            status_list_checker.track(&mut world);
+            status_list_checker.check(&world);
         }
     }
 
@@ -131,7 +136,7 @@ proptest! {
     /// Fences increase, leases never overlap, and waiters are served in order. See
     /// `LockModel::check_entry`.
     #[test]
-    fn random_lock_commands_keep_leases_exclusive_fences_increasing_and_waiters_in_order(steps in lock_steps(120)) {
+    fn random_lock_commands_preserve_the_lock_invariants(steps in lock_steps(120)) {
         let mut world = World::default();
         for step in &steps {
             world.step(step);
@@ -171,18 +176,18 @@ proptest! {
         sweep_interval in 1_usize..6,
         rows in 1_u32..40,
     ) {
-        let mut swept = World::default();
-        let mut unswept = World::default();
+        let mut swept_world = World::default();
+        let mut unswept_world = World::default();
         for (step_index, step) in steps.iter().enumerate() {
             if step_index % sweep_interval == 0 {
-                swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
+                swept_world.maintain(Operation::Sweep(Sweep { rows_max: rows }));
 
                 // Apply a no-op in place of the sweep, so that later writes get the same positions
                 // in `swept_world` and `unswept_world`.
-                unswept.maintain(Operation::DigestAt);
+                unswept_world.maintain(Operation::DigestAt);
             }
-            prop_assert_eq!(swept.step(step), unswept.step(step), "step {:?}", step);
-            prop_assert_eq!(swept.records(), unswept.records());
+            prop_assert_eq!(swept_world.step(step), unswept_world.step(step), "step {:?}", step);
+            prop_assert_eq!(swept_world.records(), unswept_world.records());
         }
     }
 
@@ -191,49 +196,49 @@ proptest! {
     fn sweep_does_not_change_replies(
         steps in steps(60), sweep_interval in 1_usize..6, rows in 1_u32..40
     ) {
-        let mut swept = World::default();
-        let mut unswept = World::default();
+        let mut swept_world = World::default();
+        let mut unswept_world = World::default();
         for (step_index, step) in steps.iter().enumerate() {
             if step_index % sweep_interval == 0 {
-                swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
+                swept_world.maintain(Operation::Sweep(Sweep { rows_max: rows }));
 
                 // Apply a no-op in place of the sweep, so that later writes get the same positions
                 // in `swept_world` and `unswept_world`.
-                unswept.maintain(Operation::DigestAt);
+                unswept_world.maintain(Operation::DigestAt);
             }
-            let swept_replies = swept.step(step);
-            let unswept_replies = unswept.step(step);
+            let swept_replies = swept_world.step(step);
+            let unswept_replies = unswept_world.step(step);
             prop_assert_eq!(swept_replies, unswept_replies, "step {:?}", step);
-            prop_assert_eq!(swept.family_views(), unswept.family_views());
-            prop_assert_eq!(swept.listings(), unswept.listings());
-            prop_assert_eq!(swept.session_views(), unswept.session_views());
-            prop_assert_eq!(swept.check_all_access_tokens(), unswept.check_all_access_tokens());
+            prop_assert_eq!(swept_world.family_views(), unswept_world.family_views());
+            prop_assert_eq!(swept_world.listings(), unswept_world.listings());
+            prop_assert_eq!(swept_world.session_views(), unswept_world.session_views());
+            prop_assert_eq!(swept_world.check_all_access_tokens(), unswept_world.check_all_access_tokens());
         }
     }
 
     /// Native and opaque tokens follow the same rules, so a script gets the same replies with both.
     #[test]
     fn native_and_opaque_tokens_get_the_same_replies_to_the_same_commands(steps in steps(80)) {
-        let mut native = World::with_token_kind(false);
-        let mut opaque = World::with_token_kind(true);
+        let mut native_token_world = World::with_token_kind(false);
+        let mut opaque_token_world = World::with_token_kind(true);
         for step in steps.iter().filter(|step| step.applies_to_both_token_kinds()) {
-            let native_raw = native.step(step);
-            let opaque_raw = opaque.step(step);
+            let native_raw = native_token_world.step(step);
+            let opaque_raw = opaque_token_world.step(step);
             let strip_key_ids =
                 |replies: Vec<Reply>| replies.into_iter().map(world::without_key_id).collect();
             let native_replies: Vec<_> = strip_key_ids(native_raw);
             let opaque_replies: Vec<_> = strip_key_ids(opaque_raw);
             prop_assert_eq!(native_replies, opaque_replies, "step {:?}", step);
-            prop_assert_eq!(native.listings(), opaque.listings());
+            prop_assert_eq!(native_token_world.listings(), opaque_token_world.listings());
         }
-        prop_assert_eq!(&native.output.events, &opaque.output.events);
-        let views = |world: &World| {
+        prop_assert_eq!(&native_token_world.output.events, &opaque_token_world.output.events);
+        let read_family_views = |world: &World| {
             let views = world.family_views().into_iter();
             views.map(|view| view.map(|view| FamilyView { opaque: false, ..view })).collect()
         };
 
-        let native_views: Vec<_> = views(&native);
-        let opaque_views: Vec<_> = views(&opaque);
+        let native_views: Vec<_> = read_family_views(&native_token_world);
+        let opaque_views: Vec<_> = read_family_views(&opaque_token_world);
         prop_assert_eq!(native_views, opaque_views);
     }
 
@@ -303,9 +308,9 @@ proptest! {
     ) {
         let mut world = World::default();
         steps.iter().for_each(|step| drop(world.step(step)));
-        let compare = world.comparisons(&steps);
+        let comparisons = world.comparisons(&steps);
         let parts = world.parts(&steps);
-        let transaction = world.transaction(compare, parts);
+        let transaction = world.transaction(comparisons, parts);
         world.apply(vec![transaction]);
 
         // Replay the log with corruption. Of every three entries, one is partly overwritten and
@@ -315,14 +320,14 @@ proptest! {
         for (index, bytes) in &world.log {
             let mut bytes = bytes.to_vec();
             if index % 3 == 0 {
-                let at = at % bytes.len();
-                for (target_byte, byte) in bytes.iter_mut().skip(at).zip(&garbage) {
+                let byte_offset = at % bytes.len();
+                for (target_byte, byte) in bytes.iter_mut().skip(byte_offset).zip(&garbage) {
                     *target_byte = *byte;
                 }
                 bytes.truncate(cut.max(1));
             } else if index % 3 == 1 {
-                let at = at % bytes.len();
-                bytes[at] = bytes[at].wrapping_add(garbage[0]);
+                let byte_offset = at % bytes.len();
+                bytes[byte_offset] = bytes[byte_offset].wrapping_add(garbage[0]);
             }
 
             let Ok(entry) = codec::decode_entry(&bytes) else { continue };
@@ -355,8 +360,8 @@ proptest! {
             let mut commands = world.all_commands(generations[round]);
             let operations = commands.iter().map(|command| command.operation.clone());
             let parts = operations.filter_map(|operation| Part::try_from(operation).ok()).collect();
-            let compare = world.comparisons(&steps);
-            commands.push(world.transaction(compare, parts));
+            let comparisons = world.comparisons(&steps);
+            commands.push(world.transaction(comparisons, parts));
 
             for command in &mut commands {
                 if let Some(request) = &mut Arc::make_mut(command).request {
@@ -459,10 +464,13 @@ fn random_command_sequences_produce_every_expected_kind_of_reply() {
         "Ok Withdrawn",
     ];
 
-    let missing: Vec<_> =
+    let missing_replies: Vec<_> =
         expected.iter().filter(|kind| !outcome_counts.contains_key(**kind)).collect();
     assert!(outcome_counts["Ok Rotated"] > 500, "{outcome_counts:?}");
-    assert!(missing.is_empty(), "missing replies: {missing:?} of {outcome_counts:?}");
+    assert!(
+        missing_replies.is_empty(),
+        "missing replies: {missing_replies:?} of {outcome_counts:?}"
+    );
 }
 
 /// The state has the same size after 10 and after 165,000 rotations. In another authorization
@@ -471,12 +479,13 @@ fn random_command_sequences_produce_every_expected_kind_of_reply() {
 fn family_size_is_independent_of_rotation_count() {
     let mut world = World::default();
     world.step(&Step::baseline());
-    let size = |world: &World| world.tables.rows().map(|(k, v)| k.len() + v.len()).sum::<usize>();
+    let stored_bytes =
+        |world: &World| world.tables.rows().map(|(k, v)| k.len() + v.len()).sum::<usize>();
     let mut rotate = |times: usize| {
         for _ in 0..times {
             world.rotate_head(0);
         }
-        size(&world)
+        stored_bytes(&world)
     };
 
     let size_after_ten = rotate(10);

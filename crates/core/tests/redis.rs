@@ -202,11 +202,12 @@ fn encodings_of_redis_commands_and_stored_redis_keys_are_stable() {
     state.execute(run_keys(set_and_flush[1..].to_vec())).unwrap();
 
     let is_redis_row = |key: &[u8]| inspect::kind_name(key).starts_with("redis");
-    let stored = state.tables.rows().filter(|(key, _)| is_redis_row(key));
-    let stored: Vec<_> = stored.map(|(key, row)| (hex::encode(key), hex::encode(row))).collect();
-    assert_eq!(stored.len(), keys.len() + 1, "expected seven keys and a flush marker");
+    let redis_rows = state.tables.rows().filter(|(key, _)| is_redis_row(key));
+    let hex_rows: Vec<_> =
+        redis_rows.map(|(key, row)| (hex::encode(key), hex::encode(row))).collect();
+    assert_eq!(hex_rows.len(), keys.len() + 1, "expected seven keys and a flush marker");
     let command_count = lines.len();
-    lines.extend(stored);
+    lines.extend(hex_rows);
 
     let golden_lines = golden("keys-1.txt", &lines);
     for ((_, command), (line, bytes)) in parsed_commands.iter().zip(&golden_lines) {
@@ -285,9 +286,9 @@ proptest! {
     /// leaves no rows, not even in the expiry index.
     #[test]
     fn random_redis_commands_get_the_same_replies_with_and_without_sweeps(steps in steps(), rows_max in 1_u32..9) {
-        let mut swept = State::new();
-        let mut unswept = State::new();
-        for state in [&mut swept, &mut unswept] {
+        let mut swept_state = State::new();
+        let mut unswept_state = State::new();
+        for state in [&mut swept_state, &mut unswept_state] {
             state.execute(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
             // The state machine treats the timestamp of its first log entry as a clock jump, and
             // sweeps remove nothing for a while after a jump. Wait out that period, in steps that
@@ -301,36 +302,36 @@ proptest! {
         for (line, delay, seed) in &steps {
             let (command, writes) = parse(LEVEL_10_COMMANDS[*line], *seed);
             let command = command.unwrap();
-            for state in [&mut swept, &mut unswept] {
+            for state in [&mut swept_state, &mut unswept_state] {
                 state.now = state.now.plus(DurationMs(*delay));
             }
 
             let maintenance = Command {
                 tenant: None, request: None, operation: Operation::Sweep(Sweep { rows_max }),
             };
-            swept.apply_entry(vec![Arc::new(maintenance)]);
-            unswept.execute(Operation::DigestAt).unwrap();
+            swept_state.apply_entry(vec![Arc::new(maintenance)]);
+            unswept_state.execute(Operation::DigestAt).unwrap();
             if !writes {
                 let steps = std::slice::from_ref(&command);
-                let read = redis::run_reads(&swept.tables, swept.now, &acme(), 0, steps, false);
+                let read = redis::run_reads(&swept_state.tables, swept_state.now, &acme(), 0, steps, false);
                 let read = read.unwrap();
                 let unswept_replies =
-                    unwrap_replies(unswept.execute(run_keys(vec![command.clone()])));
+                    unwrap_replies(unswept_state.execute(run_keys(vec![command.clone()])));
                 prop_assert_eq!(&read, &unswept_replies);
-                prop_assert_eq!(read, unwrap_replies(swept.execute(run_keys(vec![command]))));
+                prop_assert_eq!(read, unwrap_replies(swept_state.execute(run_keys(vec![command]))));
             } else {
-                let replies = [&mut swept, &mut unswept]
+                let replies = [&mut swept_state, &mut unswept_state]
                     .map(|state| unwrap_replies(state.execute(run_keys(vec![command.clone()]))));
                 prop_assert_eq!(&replies[0], &replies[1], "{}", LEVEL_10_COMMANDS[*line]);
             }
 
-            let rows = swept.tables.rows();
+            let rows = swept_state.tables.rows();
             let digest = rows.map(|(key, row)| jeton_core::tables::digest::row_digest(key, row));
-            prop_assert_eq!(digest.fold(0, u128::wrapping_add), swept.machine.meta().rows);
+            prop_assert_eq!(digest.fold(0, u128::wrapping_add), swept_state.machine.meta().rows);
         }
 
         // After a flush, the sweep must remove every row.
-        for state in [&mut swept, &mut unswept] {
+        for state in [&mut swept_state, &mut unswept_state] {
             state.execute(run_keys(vec![parse("FLUSHALL", 0).0.unwrap()])).unwrap();
             for _ in 0..99 {
                 state.now = state.now.plus(DurationMs(1_000));

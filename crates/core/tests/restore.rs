@@ -140,11 +140,11 @@ impl World {
     }
 
     fn back_up(&self) -> (Header, BackupSummary, MemTables) {
-        let mut survey = BackupSummary::default();
+        let mut backup_summary = BackupSummary::default();
         let mut tables = MemTables::new();
         for (key, value) in self.tables.rows() {
             if let Some(value) = backup::strip(key, value).unwrap() {
-                survey.add(key, &value).unwrap();
+                backup_summary.add(key, &value).unwrap();
                 tables.put(key.to_vec(), value.to_vec());
             }
         }
@@ -154,11 +154,11 @@ impl World {
             node: 1,
             meta: self.machine.meta().clone(),
             made_at: self.now,
-            rows: survey.rows,
+            rows: backup_summary.rows,
             release: "test".to_owned(),
         };
         assert_eq!(Header::decode(&header.encode()).unwrap(), header);
-        (header, survey, tables)
+        (header, backup_summary, tables)
     }
 
     /// Backs up the state, and returns a world that was restored from the backup a minute later.
@@ -203,8 +203,8 @@ fn backup_omits_cached_replies_and_locks_but_fences_still_increase_after_restore
     }
     assert!(survey.tenants.contains(&tenant()));
 
-    let mut restored = world.restore(false);
-    let new_fence = restored.acquire_fence(3);
+    let mut restored_world = world.restore(false);
+    let new_fence = restored_world.acquire_fence(3);
     assert!(new_fence > old_fence, "{new_fence} is not above {old_fence}");
 }
 
@@ -218,11 +218,11 @@ fn one_time_proof_that_may_predate_the_restore_is_refused_as_a_replay() {
     // This test's restore assumes that one-time proofs are valid for at most ten minutes. If a
     // proof expires within ten minutes of the restore, the old cluster may have accepted it after
     // the backup, so the restored cluster refuses it as a replay.
-    let mut restored = world.restore(false);
-    let early_expiry = time_after(&restored, 600_000);
-    let late_expiry = time_after(&restored, 600_001);
-    assert_eq!(restored.present_proof(3, 0, early_expiry), Err(Refusal::Replay));
-    assert_eq!(restored.present_proof(4, 0, late_expiry), Ok(Done::Fresh));
+    let mut restored_world = world.restore(false);
+    let early_expiry = time_after(&restored_world, 600_000);
+    let late_expiry = time_after(&restored_world, 600_001);
+    assert_eq!(restored_world.present_proof(3, 0, early_expiry), Err(Refusal::Replay));
+    assert_eq!(restored_world.present_proof(4, 0, late_expiry), Ok(Done::Fresh));
 
     // A restore with `keep_logins` refuses a one-time proof as a replay only if the backup shows
     // that the proof was used.
@@ -233,9 +233,9 @@ fn one_time_proof_that_may_predate_the_restore_is_refused_as_a_replay() {
 
 #[test]
 fn one_time_proof_issued_after_the_restore_is_accepted_once() {
-    let mut restored = World::new().restore(false);
-    let restored_at = restored.now;
-    let mut present = |request: u8, proof: u8, issued_after_ms: Option<u64>| {
+    let mut restored_world = World::new().restore(false);
+    let restored_at = restored_world.now;
+    let mut present_proof = |request: u8, proof: u8, issued_after_ms: Option<u64>| {
         let command = SeenOnce {
             kind: RecordKind::new("dpop").unwrap(),
             issuer: IssuerId::new("web").unwrap(),
@@ -243,25 +243,25 @@ fn one_time_proof_issued_after_the_restore_is_accepted_once() {
             expires_at: restored_at.plus(DurationMs(300_000)),
             issued_at: issued_after_ms.map(|ms| restored_at.plus(DurationMs(ms))),
         };
-        restored.execute(request, 0, Operation::SeenOnce(command))
+        restored_world.execute(request, 0, Operation::SeenOnce(command))
     };
 
     // The restored cluster accepts these one-time proofs only if their issue time is more than a
     // minute after the restore, because the clock that dated them may be ahead. The cluster also
     // refuses an issue time that is far in the future.
-    assert_eq!(present(2, 1, Some(60_000)), Err(Refusal::Replay), "within the clock skew");
-    assert_eq!(present(3, 2, Some(200_000)), Err(Refusal::Replay), "too far in the future");
-    assert_eq!(present(4, 3, Some(60_001)), Ok(Done::Fresh));
-    assert_eq!(present(4, 3, None), Ok(Done::Fresh), "a retry may omit the issue time");
-    assert_eq!(present(5, 3, Some(60_001)), Err(Refusal::Replay));
+    assert_eq!(present_proof(2, 1, Some(60_000)), Err(Refusal::Replay), "within the clock skew");
+    assert_eq!(present_proof(3, 2, Some(200_000)), Err(Refusal::Replay), "too far in the future");
+    assert_eq!(present_proof(4, 3, Some(60_001)), Ok(Done::Fresh));
+    assert_eq!(present_proof(4, 3, None), Ok(Done::Fresh), "a retry may omit the issue time");
+    assert_eq!(present_proof(5, 3, Some(60_001)), Err(Refusal::Replay));
 }
 
 /// A new cluster can't know whether access tokens from before its creation were revoked.
 /// `forming::horizon` returns the earliest issue time that the cluster accepts, or 0 if there is no
 /// such limit.
 #[test]
-fn only_a_new_cluster_refuses_tokens_that_predate_it_and_it_allows_for_bad_clocks() {
-    let horizon = |world: &World, formed_at, host_now| {
+fn new_cluster_refuses_tokens_issued_before_its_creation() {
+    let earliest_accepted_issue_time = |world: &World, formed_at, host_now| {
         let meta = world.machine.meta();
         forming::horizon(&world.tables, meta, &tenant(), formed_at, host_now).unwrap()
     };
@@ -270,17 +270,34 @@ fn only_a_new_cluster_refuses_tokens_that_predate_it_and_it_allows_for_bad_clock
     let mut world = World::new();
     let created_at = world.now;
 
-    assert_eq!(horizon(&world, NOW, later), UnixMs(0), "no limit applies at an older level");
+    assert_eq!(
+        earliest_accepted_issue_time(&world, NOW, later),
+        UnixMs(0),
+        "no limit applies at an older level"
+    );
     world.execute(2, 0, Operation::RaiseLevel(Level::OF_FORMING_TIME)).unwrap();
-    assert_eq!(horizon(&world, NOW, later), NOW.minus(DurationMs(5_000)));
-    assert_eq!(horizon(&world, UnixMs(0), later), UnixMs(0), "the cluster id has no timestamp");
-    assert!(horizon(&world, later, later) < created_at, "the cluster id's timestamp is too late");
-    assert!(horizon(&world, NOW, NOW.minus(hour)) < NOW.minus(hour), "host clock was set back");
+    assert_eq!(earliest_accepted_issue_time(&world, NOW, later), NOW.minus(DurationMs(5_000)));
+    assert_eq!(
+        earliest_accepted_issue_time(&world, UnixMs(0), later),
+        UnixMs(0),
+        "the cluster id has no timestamp"
+    );
+    assert!(
+        earliest_accepted_issue_time(&world, later, later) < created_at,
+        "the cluster id's timestamp is too late"
+    );
+    assert!(
+        earliest_accepted_issue_time(&world, NOW, NOW.minus(hour)) < NOW.minus(hour),
+        "host clock was set back"
+    );
 
     // A cluster that was restored from a backup sets no lower limit on the issue time of access
     // tokens.
     for keep_logins in [false, true] {
-        assert_eq!(horizon(&world.restore(keep_logins), NOW, later), UnixMs(0));
+        assert_eq!(
+            earliest_accepted_issue_time(&world.restore(keep_logins), NOW, later),
+            UnixMs(0)
+        );
     }
 }
 
@@ -319,25 +336,25 @@ fn restore_revokes_sessions_unless_logins_are_kept() {
 
     // The restore revokes the existing session. The restored cluster also refuses to create a
     // session from an authentication that happened before the backup.
-    let mut restored = world.restore(false);
+    let mut restored_world = world.restore(false);
     for (request_number, command) in
         [(3, touch()), (4, session("made of an old one", Some(pre_backup_position)))]
     {
-        let refused = restored.execute(request_number, 0, command);
-        let Err(Refusal::Revoked(by)) = refused else { panic!("{refused:?}") };
+        let outcome = restored_world.execute(request_number, 0, command);
+        let Err(Refusal::Revoked(by)) = outcome else { panic!("{outcome:?}") };
         assert_eq!(by.reason.as_deref(), Some("restored from a backup"));
     }
 
     let read = jeton_core::read::session(
-        &restored.tables,
-        restored.now,
+        &restored_world.tables,
+        restored_world.now,
         &tenant(),
         &SessionId::new("s").unwrap(),
     );
     assert!(matches!(read.unwrap().dead, Some(Refusal::Revoked(_))));
 
     // A new login works, and so does the old session if the restore keeps logins.
-    restored.execute(5, 0, session("new", None)).unwrap();
+    restored_world.execute(5, 0, session("new", None)).unwrap();
     world.restore(true).execute(6, 0, touch()).unwrap();
 }
 
@@ -353,30 +370,36 @@ fn restore_revokes_records_with_a_lifetime_even_if_the_backup_has_an_older_level
     world.put("client", |_| {}).unwrap();
     assert!(world.restore(true).has_record("session"));
 
-    let mut restored = world.restore(false);
-    assert_eq!([restored.has_record("session"), restored.has_record("client")], [false, true]);
-    assert_eq!(level::in_force(&restored.tables).unwrap(), Level::KNOWN);
+    let mut restored_world = world.restore(false);
+    assert_eq!(
+        [restored_world.has_record("session"), restored_world.has_record("client")],
+        [false, true]
+    );
+    assert_eq!(level::in_force(&restored_world.tables).unwrap(), Level::KNOWN);
 
     // The restored cluster refuses to store a record whose user authenticated before the restore.
-    let late_write = restored.put("session", |put| {
+    let late_write = restored_world.put("session", |put| {
         set_one_day_lifetime(put);
         put.authenticated_at = Some(pre_backup_position);
     });
     assert!(matches!(late_write, Err(Refusal::Revoked(_))), "{late_write:?}");
-    assert!(!restored.restore(true).has_record("session"), "a second restore revived the record");
+    assert!(
+        !restored_world.restore(true).has_record("session"),
+        "a second restore revived the record"
+    );
 
     // Records with a lifetime can be written again after the restore: both over the revoked
     // `session` record, and over the permanent `client` record.
     for kind in ["session", "client"] {
-        restored.put(kind, set_one_day_lifetime).unwrap();
-        assert!(restored.has_record(kind), "{kind}");
+        restored_world.put(kind, set_one_day_lifetime).unwrap();
+        assert!(restored_world.has_record(kind), "{kind}");
     }
 }
 
 #[test]
 fn restore_revokes_records_according_to_the_kind_settings_stored_in_the_backup() {
     // Declares whether the records of a kind are logins.
-    let declare = |world: &mut World, kind: &str, logins: bool| {
+    let declare_record_kind = |world: &mut World, kind: &str, logins: bool| {
         let kind = RecordKind::new(kind).unwrap();
         let settings = RecordKindSettings::default();
         let set = SetRecordKind { kind, settings, logins: Some(logins) };
@@ -385,9 +408,9 @@ fn restore_revokes_records_according_to_the_kind_settings_stored_in_the_backup()
 
     let mut world = World::new();
     world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
-    declare(&mut world, "denied", false);
-    declare(&mut world, "consent", false);
-    declare(&mut world, "api-token", true);
+    declare_record_kind(&mut world, "denied", false);
+    declare_record_kind(&mut world, "consent", false);
+    declare_record_kind(&mut world, "api-token", true);
 
     world.put("denied", set_one_day_lifetime).unwrap();
     world.put("session", set_one_day_lifetime).unwrap();
@@ -401,16 +424,16 @@ fn restore_revokes_records_according_to_the_kind_settings_stored_in_the_backup()
     // Only the `denied` record survives the restore, because its kind is declared with `logins:
     // false` and the record has no subject.
     let kinds = ["denied", "session", "api-token", "consent"];
-    let mut restored = world.restore(false);
-    assert_eq!(kinds.map(|kind| restored.has_record(kind)), [true, false, false, false]);
+    let mut restored_world = world.restore(false);
+    assert_eq!(kinds.map(|kind| restored_world.has_record(kind)), [true, false, false, false]);
 
     // Changing a record kind's `logins` setting doesn't change which records the completed restore
     // has revoked. The new setting applies only to the next restore.
-    declare(&mut restored, "denied", true);
-    declare(&mut restored, "session", false);
-    declare(&mut restored, "api-token", false);
-    assert_eq!(kinds.map(|kind| restored.has_record(kind)), [true, false, false, false]);
-    let restored_again = restored.restore(false);
+    declare_record_kind(&mut restored_world, "denied", true);
+    declare_record_kind(&mut restored_world, "session", false);
+    declare_record_kind(&mut restored_world, "api-token", false);
+    assert_eq!(kinds.map(|kind| restored_world.has_record(kind)), [true, false, false, false]);
+    let restored_again = restored_world.restore(false);
     assert_eq!(kinds.map(|kind| restored_again.has_record(kind)), [false; 4]);
 }
 
@@ -418,7 +441,7 @@ fn restore_revokes_records_according_to_the_kind_settings_stored_in_the_backup()
 fn recreated_tenant_invalidates_the_deleted_tenants_status_lists() {
     let mut world = World::new();
     world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
-    let mut list = 0;
+    let mut list_number = 0;
     for _ in 0..2 {
         let delete = DeleteTenant { tenant: tenant(), rows_max: 100 };
         world.execute(3, 0, Operation::DeleteTenant(delete)).unwrap();
@@ -430,8 +453,8 @@ fn recreated_tenant_invalidates_the_deleted_tenants_status_lists() {
             .expect("a retry gets the same reply");
 
         let allocation = tracked::load_slots(&world.tables, &tenant()).unwrap();
-        assert!(allocation.has_lost(list));
-        list = allocation.next / STATUS_LIST_LEN;
+        assert!(allocation.has_lost(list_number));
+        list_number = allocation.next / STATUS_LIST_LEN;
     }
 }
 
@@ -449,19 +472,19 @@ fn one_time_record_revoked_by_a_restore_stays_revoked_after_a_second_restore() {
     });
     put_result.unwrap();
 
-    let mut restored = world.restore(false);
+    let mut restored_world = world.restore(false);
     // Overwrite the only record that had a precondition. The next restore then can't infer from a
     // precondition that `invitation` records are for one-time use.
-    restored.put("invitation", use_second_key).unwrap();
-    assert!(!restored.restore(false).has_record("invitation"));
+    restored_world.put("invitation", use_second_key).unwrap();
+    assert!(!restored_world.restore(false).has_record("invitation"));
 }
 
 #[test]
 fn restored_record_cannot_be_consumed_until_it_is_rewritten() {
     let mut world = World::new();
     world.put("invitation", |_| {}).unwrap();
-    let mut restored = world.restore(false);
-    assert!(restored.has_record("invitation"));
+    let mut restored_world = world.restore(false);
+    assert!(restored_world.has_record("invitation"));
 
     let consume = Operation::Consume(Box::new(Consume {
         kind: RecordKind::new("invitation").unwrap(),
@@ -475,9 +498,9 @@ fn restored_record_cannot_be_consumed_until_it_is_rewritten() {
 
     // The restored cluster refuses to consume the record, because the old cluster may already have
     // consumed it after the backup was taken.
-    assert_eq!(restored.execute(2, 0, consume.clone()), Err(Refusal::NotFound));
-    restored.put("invitation", |_| {}).unwrap();
-    restored.execute(3, 0, consume).unwrap();
+    assert_eq!(restored_world.execute(2, 0, consume.clone()), Err(Refusal::NotFound));
+    restored_world.put("invitation", |_| {}).unwrap();
+    restored_world.execute(3, 0, consume).unwrap();
 }
 
 #[test]
@@ -486,13 +509,14 @@ fn restore_can_revoke_the_caller_certificates_listed_in_the_backup() {
     world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
     let identity =
         Some(Identity { certificates: vec!["web.example".into()], ..Identity::default() });
-    let set = SetIdentity { name: IdentityName::new("web").unwrap(), identity, version: 0 };
-    world.execute(3, 0, Operation::SetIdentity(Box::new(set))).unwrap();
+    let set_identity =
+        SetIdentity { name: IdentityName::new("web").unwrap(), identity, version: 0 };
+    world.execute(3, 0, Operation::SetIdentity(Box::new(set_identity))).unwrap();
 
     let (header, survey, mut tables) = world.back_up();
-    let listed: Vec<_> =
+    let listed_credentials: Vec<_> =
         survey.credentials.iter().map(|credential| (&*credential.name, &credential.kind)).collect();
-    assert_eq!(listed, [("web", &CredentialKind::Certificate("web.example".into()))]);
+    assert_eq!(listed_credentials, [("web", &CredentialKind::Certificate("web.example".into()))]);
 
     let plan = Plan { revokes_credentials: true, ..plan(world.now, false) };
     backup::restore(&mut tables, &header, &survey, &plan).unwrap();
@@ -503,17 +527,21 @@ fn restore_can_revoke_the_caller_certificates_listed_in_the_backup() {
 fn request_sent_before_a_restore_is_refused_as_stale() {
     let world = World::new();
     for keep_logins in [false, true] {
-        let mut restored = world.restore(keep_logins);
-        let expiry = restored.now.plus(DurationMs(700_000));
+        let mut restored_world = world.restore(keep_logins);
+        let expiry = restored_world.now.plus(DurationMs(700_000));
 
         // The request arrives 1,000 ms after the restore. With an age of 1,001 ms, the request was
         // first sent before the restore, so it is refused as stale.
         assert_eq!(
-            restored.present_proof(2, 1_001, expiry),
+            restored_world.present_proof(2, 1_001, expiry),
             Err(Refusal::StaleRequest),
             "keep: {keep_logins}"
         );
-        assert_eq!(restored.present_proof(3, 10, expiry), Ok(Done::Fresh), "keep: {keep_logins}");
+        assert_eq!(
+            restored_world.present_proof(3, 10, expiry),
+            Ok(Done::Fresh),
+            "keep: {keep_logins}"
+        );
     }
 }
 
@@ -522,17 +550,17 @@ fn restore_refuses_a_lagging_clock_a_low_start_position_and_an_unknown_tenant() 
     let world = World::new();
     let (header, survey, mut tables) = world.back_up();
     let lagging_plan = plan(UnixMs(world.now.0 - 60_000), false);
-    let refused = backup::restore(&mut tables, &header, &survey, &lagging_plan);
-    assert!(matches!(refused, Err(RestoreError::ClockBehind { behind_ms: 60_000 })));
+    let restore_result = backup::restore(&mut tables, &header, &survey, &lagging_plan);
+    assert!(matches!(restore_result, Err(RestoreError::ClockBehind { behind_ms: 60_000 })));
 
     let low_base_plan = Plan { base: 0, ..plan(world.now, false) };
-    let refused = backup::restore(&mut tables, &header, &survey, &low_base_plan);
-    assert!(matches!(refused, Err(RestoreError::PositionTooLow { .. })));
+    let restore_result = backup::restore(&mut tables, &header, &survey, &low_base_plan);
+    assert!(matches!(restore_result, Err(RestoreError::PositionTooLow { .. })));
 
     let mut unknown_tenant_plan = plan(world.now, false);
     unknown_tenant_plan.keep.insert(TenantId::new("nobody").unwrap());
-    let refused = backup::restore(&mut tables, &header, &survey, &unknown_tenant_plan);
-    assert!(matches!(refused, Err(RestoreError::NoTenant(_))));
+    let restore_result = backup::restore(&mut tables, &header, &survey, &unknown_tenant_plan);
+    assert!(matches!(restore_result, Err(RestoreError::NoTenant(_))));
     assert!(header.meta.position < Position::new(plan(world.now, false).base, LogIndex(2), 0));
 }
 
@@ -546,11 +574,11 @@ fn status_list_indices_are_not_reused_after_a_restore() {
         let url = "https://i".into();
         let endpoints = "https://j".into();
         let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
-        let set = SetIssuer { tenant: tenant(), issuer, version: 0 };
-        world.execute(3, 0, Operation::SetIssuer(Box::new(set))).unwrap();
+        let set_issuer = SetIssuer { tenant: tenant(), issuer, version: 0 };
+        world.execute(3, 0, Operation::SetIssuer(Box::new(set_issuer))).unwrap();
 
         // Tracks a new access token, and returns its list number and its index in that list.
-        let track = |world: &mut World, request_number: u8| {
+        let track_access_token = |world: &mut World, request_number: u8| {
             let track = TrackAccessToken { claims: AccessClaims::default(), expires_at: None };
             match world.execute(request_number, 0, Operation::TrackAccessToken(Box::new(track))) {
                 Ok(Done::AccessTokenTracked(reference)) => {
@@ -563,27 +591,27 @@ fn status_list_indices_are_not_reused_after_a_restore() {
         };
 
         let mut restored_early = world.restore(keep_logins);
-        let (list, known_index) = track(&mut world, 4);
+        let (list, known_index) = track_access_token(&mut world, 4);
         assert_eq!(list, 0);
         // `restored_early` comes from a backup in which no token had a status list index yet. The
         // old cluster may have assigned indices in list 0 after that backup, so the restored
         // cluster marks those indices as lost, and doesn't assign them again.
         let allocation = tracked::load_slots(&restored_early.tables, &tenant()).unwrap();
         assert!(allocation.has_list(0) && allocation.has_lost(0));
-        assert_eq!(track(&mut restored_early, 5).0, 64);
+        assert_eq!(track_access_token(&mut restored_early, 5).0, 64);
 
-        let mut restored = world.restore(keep_logins);
+        let mut restored_world = world.restore(keep_logins);
         // The old cluster assigns one more status list index after the backup. The restored cluster
         // doesn't know about that index.
-        assert_eq!(track(&mut world, 5).0, 0);
-        let (list, _) = track(&mut restored, 6);
+        assert_eq!(track_access_token(&mut world, 5).0, 0);
+        let (list, _) = track_access_token(&mut restored_world, 6);
         // The restore skips all status lists that the old cluster may have used after the backup.
         // Filling a list takes more than a second, so it skips one list per second of the backup's
         // age. This backup is one minute old.
         assert_eq!(list, 62);
-        let allocation = tracked::load_slots(&restored.tables, &tenant()).unwrap();
-        let lost = [(1, list * STATUS_LIST_LEN)];
-        assert_eq!(allocation.lost, lost);
+        let allocation = tracked::load_slots(&restored_world.tables, &tenant()).unwrap();
+        let lost_slot_ranges = [(1, list * STATUS_LIST_LEN)];
+        assert_eq!(allocation.lost, lost_slot_ranges);
         assert!(!allocation.has_lost(0) && allocation.has_lost(1) && !allocation.has_lost(list));
         assert!(allocation.has_list(list) && !allocation.has_list(list + 1));
 
@@ -592,11 +620,11 @@ fn status_list_indices_are_not_reused_after_a_restore() {
         // tenant's logins.
         let mut first_list = StatusList::new(0);
         while !first_list
-            .update_step(&restored.tables, restored.machine.meta(), &tenant(), 100)
+            .update_step(&restored_world.tables, restored_world.machine.meta(), &tenant(), 100)
             .unwrap()
         {}
-        let denied: u32 = first_list.bits().iter().map(|byte| byte.count_ones()).sum();
-        assert_eq!(denied, STATUS_LIST_LEN as u32 - u32::from(keep_logins));
+        let denied_count: u32 = first_list.bits().iter().map(|byte| byte.count_ones()).sum();
+        assert_eq!(denied_count, STATUS_LIST_LEN as u32 - u32::from(keep_logins));
         let is_denied = first_list.bits()[known_index as usize / 8] & (1 << (known_index % 8)) != 0;
         assert_eq!(is_denied, !keep_logins);
     }

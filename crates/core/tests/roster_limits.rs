@@ -46,8 +46,8 @@ impl LoginFixture {
     fn revoke_all(&mut self) {
         let subject = Some(SubjectId::new("alice").unwrap());
         let matching = Criteria { subject, ..Criteria::default() };
-        let all = RevokeWhere { matching, ..RevokeWhere::default() };
-        self.state.execute(Operation::RevokeWhere(Box::new(all))).unwrap();
+        let revoke_subject = RevokeWhere { matching, ..RevokeWhere::default() };
+        self.state.execute(Operation::RevokeWhere(Box::new(revoke_subject))).unwrap();
     }
 }
 
@@ -62,7 +62,7 @@ fn exceeded_limit(outcome: Result<Done, Refusal>) -> String {
 }
 
 #[test]
-fn first_login_with_a_cap_evicts_old_families_unless_the_subject_has_too_many() {
+fn login_with_a_cap_evicts_a_limited_number_of_families() {
     let mut logins = LoginFixture::new();
     logins.create_uncapped(limits::ROSTER_MEMBERS_MAX + 1);
     assert_eq!(exceeded_limit(logins.create_capped(CapPolicy::EvictOldest)), "ROSTER_MEMBERS_MAX");
@@ -102,7 +102,7 @@ fn first_login_with_a_cap_is_refused_if_it_would_scan_too_many_families() {
 }
 
 #[test]
-fn family_list_for_caps_is_discarded_when_too_long_and_rebuilt_after_revocation() {
+fn login_with_a_cap_works_again_after_excess_families_are_revoked() {
     let mut logins = LoginFixture::new();
     assert_eq!(evicted_count(logins.create_capped(CapPolicy::Deny)), 0);
     logins.create_uncapped(limits::ROSTER_MEMBERS_MAX - 1);

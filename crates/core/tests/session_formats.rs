@@ -92,17 +92,27 @@ fn json_session_parser_handles_edge_cases_like_common_json_libraries() {
 
 #[test]
 fn session_parser_finds_a_user_field_that_follows_deeply_nested_values() {
-    let repeated = |part: &[u8]| part.repeat(100_000);
+    let repeat_many_times = |part: &[u8]| part.repeat(100_000);
 
     // The formats are JSON, MessagePack, pickle and PHP.
     for parts in [
-        [&b"{\"a\":"[..], &repeated(b"["), &repeated(b"]"), b",\"id\":\"alice\"}"],
-        [b"\x82\xa1a", &repeated(b"\x91"), b"\xc0", b"\xa2id\xa5alice"],
-        [b"\x80\x04}(\x8c\x01a", &repeated(b"("), &repeated(b"t"), b"\x8c\x02id\x8c\x05aliceu."],
+        [
+            &b"{\"a\":"[..],
+            &repeat_many_times(b"["),
+            &repeat_many_times(b"]"),
+            b",\"id\":\"alice\"}",
+        ],
+        [b"\x82\xa1a", &repeat_many_times(b"\x91"), b"\xc0", b"\xa2id\xa5alice"],
+        [
+            b"\x80\x04}(\x8c\x01a",
+            &repeat_many_times(b"("),
+            &repeat_many_times(b"t"),
+            b"\x8c\x02id\x8c\x05aliceu.",
+        ],
         [
             b"a|",
-            &repeated(b"a:1:{i:0;"),
-            &[&b"N;"[..], &repeated(b"}")].concat(),
+            &repeat_many_times(b"a:1:{i:0;"),
+            &[&b"N;"[..], &repeat_many_times(b"}")].concat(),
             b"id|s:5:\"alice\";",
         ],
     ] {
@@ -133,28 +143,28 @@ fn redis_subjects_rules_parse_or_fail_with_a_specific_error() {
     assert_eq!((&*rule.prefix, &*rule.place), ("s:", "a.b"));
     assert!(rule.reuses_names && !rule.closes_names);
 
-    let unique = OwnerRule { reuses_names: false, closes_names: true, ..rule };
-    assert_eq!(unique.to_string(), "prefix=s: names=unique a.b");
-    assert_eq!(OwnerRule::parse(&unique.to_string()), Ok((None, unique)));
+    let unique_names_rule = OwnerRule { reuses_names: false, closes_names: true, ..rule };
+    assert_eq!(unique_names_rule.to_string(), "prefix=s: names=unique a.b");
+    assert_eq!(OwnerRule::parse(&unique_names_rule.to_string()), Ok((None, unique_names_rule)));
 
-    let plain = OwnerRule {
+    let plain_rule = OwnerRule {
         prefix: "".into(),
         place: "user id".into(),
         reuses_names: false,
         closes_names: false,
     };
-    assert_eq!(OwnerRule::parse("user id"), Ok((None, plain)));
+    assert_eq!(OwnerRule::parse("user id"), Ok((None, plain_rule)));
 
-    let option = |word: &str| OwnerRuleError::Option(word.to_owned());
+    let option_error = |word: &str| OwnerRuleError::Option(word.to_owned());
     for (entry, error) in [
         ("prefix=s:", OwnerRuleError::NoFieldPath),
         ("tenant=acme .", OwnerRuleError::NoPrefix),
         ("names=unique id", OwnerRuleError::UniqueWithoutPrefix),
-        ("prefix=s: names=unique names=reused id", option("names=reused")),
-        ("prefx=s: id", option("prefx=s:")),
-        ("prefix= id", option("prefix=")),
-        ("prefix=a prefix=b id", option("prefix=b")),
-        ("id prefix=s:", option("prefix=s:")),
+        ("prefix=s: names=unique names=reused id", option_error("names=reused")),
+        ("prefx=s: id", option_error("prefx=s:")),
+        ("prefix= id", option_error("prefix=")),
+        ("prefix=a prefix=b id", option_error("prefix=b")),
+        ("id prefix=s:", option_error("prefix=s:")),
     ] {
         assert_eq!(OwnerRule::parse(entry), Err(error), "{entry}");
     }

@@ -68,15 +68,19 @@ fn ending_a_session_returns_a_limited_number_of_its_oauth_clients() {
             fixture.bind_family(client).unwrap();
         }
 
-        let ended = fixture.end_session();
-        assert_eq!((ended.clients.len(), ended.more), (limits::NOTIFIED_CLIENTS_MAX, more));
+        let ended_session = fixture.end_session();
+        assert_eq!(
+            (ended_session.clients.len(), ended_session.more),
+            (limits::NOTIFIED_CLIENTS_MAX, more)
+        );
 
         // The remaining clients can be listed even after the session has ended.
-        let last = ended.clients.last();
-        let rest = read::session_clients(&fixture.0.tables, T0, &acme(), &sid("s"), last, 10);
-        let rest = rest.unwrap();
-        assert_eq!(rest.rows.len(), clients - limits::NOTIFIED_CLIENTS_MAX);
-        assert_eq!(rest.next, None);
+        let last_client = ended_session.clients.last();
+        let remaining_clients =
+            read::session_clients(&fixture.0.tables, T0, &acme(), &sid("s"), last_client, 10);
+        let remaining_clients = remaining_clients.unwrap();
+        assert_eq!(remaining_clients.rows.len(), clients - limits::NOTIFIED_CLIENTS_MAX);
+        assert_eq!(remaining_clients.next, None);
     }
 }
 

@@ -45,7 +45,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
 /// don't name, such as a parent family. Only tokens with an indirect root need their status list
 /// bit recomputed after every revocation.
 #[test]
-fn status_list_token_is_flagged_if_it_can_be_revoked_by_a_root_not_in_its_claims() {
+fn status_list_records_which_tokens_can_be_revoked_indirectly() {
     for (setup, token, has_indirect_roots) in [
         ("create f device=phone", "family=f", false),
         ("session s subject=alice ; create f session=s device=phone", "family=f", false),

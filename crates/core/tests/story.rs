@@ -140,7 +140,7 @@ pub struct Story<S> {
     /// The digests of issued tokens, by family name and generation.
     tokens: BTreeMap<(String, u64), SecretDigest>,
     /// Families whose tokens are opaque.
-    opaque: BTreeSet<String>,
+    opaque_families: BTreeSet<String>,
     request_count: u64,
     /// The paginated listing of records in progress. The script command `more` fetches its next
     /// page.
@@ -151,7 +151,7 @@ pub struct Story<S> {
     /// Which operations have returned which replies.
     coverage: ReplyCoverage,
     /// The versions of the watched Redis keys at the time of the `watch`.
-    watched: Vec<RedisKeyGuard>,
+    watched_keys: Vec<RedisKeyGuard>,
 }
 
 /// Runs the commands of a transcript, and returns the transcript with the actual replies.
@@ -185,12 +185,12 @@ impl<S: Store> Story<S> {
             pending_lease_time: DurationMs(0),
             tenant: TenantId::new("nobody").unwrap(),
             tokens: BTreeMap::new(),
-            opaque: BTreeSet::new(),
+            opaque_families: BTreeSet::new(),
             request_count: 0,
             listing: None,
             racing_rotation_count: 0,
             coverage: ReplyCoverage::default(),
-            watched: Vec::new(),
+            watched_keys: Vec::new(),
             is_subscribed: false,
         }
     }
@@ -230,7 +230,7 @@ impl<S: Store> Story<S> {
             return self.idle_for_minutes(minutes);
         }
         if let Some(line) = line.strip_prefix("redis ") {
-            return self.redis(line);
+            return self.run_redis_line(line);
         }
         if let Some(times) = line.strip_prefix("times ") {
             return self.execute_repeatedly(times);
@@ -239,10 +239,10 @@ impl<S: Store> Story<S> {
         // Reads run immediately. All writes of the line go into one log entry.
         let mut commands = Vec::new();
         for part in line.split(" ; ") {
-            let words = StoryCommand::new(part);
-            match self.execute_read(&words) {
+            let story_command = StoryCommand::new(part);
+            match self.execute_read(&story_command) {
                 Some(output) => out.push_str(&output),
-                None => commands.push((self.build_command(&words), words)),
+                None => commands.push((self.build_command(&story_command), story_command)),
             }
         }
         if !commands.is_empty() {
@@ -256,9 +256,9 @@ impl<S: Store> Story<S> {
         let (token, times) = line.split_once(' ').expect("usage: spin TOKEN COUNT");
         let (family, first) = token.split_once('.').expect("family.generation");
         let first: u64 = first.parse().unwrap();
-        let times: u64 = times.parse().unwrap();
+        let repeat_count: u64 = times.parse().unwrap();
 
-        let rotations = first..first + times;
+        let rotations = first..first + repeat_count;
         rotations
             .map(|generation| self.execute(&format!("rotate {family}.{generation}")))
             .last()
@@ -269,11 +269,11 @@ impl<S: Store> Story<S> {
     /// up to 1,000 commands. Returns the last reply.
     fn execute_repeatedly(&mut self, line: &str) -> String {
         let (times, line) = line.split_once(' ').expect("usage: times COUNT COMMAND");
-        let times: u64 = times.parse().unwrap();
+        let repeat_count: u64 = times.parse().unwrap();
 
         let mut last_output = String::new();
-        for from in (1..=times).step_by(1_000) {
-            let numbers = from..=times.min(from + 999);
+        for from in (1..=repeat_count).step_by(1_000) {
+            let numbers = from..=repeat_count.min(from + 999);
             let lines = numbers.map(|n| line.replace('#', &n.to_string()));
             last_output = self.execute(&lines.collect::<Vec<_>>().join(" ; "));
         }
@@ -349,7 +349,7 @@ impl<S: Store> Story<S> {
         let reason = words.get("reason").map(Arc::from);
         let client = words.get("client").map(|name| ClientId::new(name).unwrap());
         let device = words.get("device").map(|name| DeviceId::new(name).unwrap());
-        let web = || ClientId::new("web").unwrap();
+        let web_client = || ClientId::new("web").unwrap();
         let key = || KeyMaterial([self.request_count as u8; 32]);
 
         match words.verb() {
@@ -379,8 +379,8 @@ impl<S: Store> Story<S> {
                     Some(_) => Bytes::new(),
                 },
                 losers: words.get("losers").map_or(Losers::Replay, |_| Losers::Adopt),
-                client: client.unwrap_or_else(web),
-                binding: binding(words),
+                client: client.unwrap_or_else(web_client),
+                binding: parse_binding(words),
                 origin: Origin { device, ip: words.get("ip").map(Arc::from) },
             })),
             "touch" => Operation::Touch(Touch { token: self.token(words) }),
@@ -397,13 +397,13 @@ impl<S: Store> Story<S> {
             }
             "revoke-token" => Operation::RevokeToken(RevokeToken {
                 token: self.token(words),
-                client: client.unwrap_or_else(web),
+                client: client.unwrap_or_else(web_client),
             }),
             "cut" => revocations::parse_operation(words),
             "mark" => revocations::parse_sweep_step(&self.tenant, words),
             "deny" => Operation::RevokeAccessToken(RevokeAccessToken {
                 jti: Jti::new(words.noun()).unwrap(),
-                client: client.unwrap_or_else(web),
+                client: client.unwrap_or_else(web_client),
                 expires_at: match words.get("expired") {
                     Some(ago) => Some(self.now.minus(words::parse_duration(ago))),
                     None => {
@@ -458,18 +458,18 @@ impl<S: Store> Story<S> {
             self.tokens.retain(|(known, _), _| *known != name);
         }
 
-        let first = format!("first of {name}");
-        let digest = SecretDigest(id_from_name(words.get("mint").unwrap_or(&first)));
+        let first_token_name = format!("first of {name}");
+        let digest = SecretDigest(id_from_name(words.get("mint").unwrap_or(&first_token_name)));
         self.tokens.entry((name.clone(), 0)).or_insert(digest);
         let opaque = words.get("opaque").is_some();
         if opaque {
-            self.opaque.insert(name.clone());
+            self.opaque_families.insert(name.clone());
         }
 
         CreateFamily {
             opaque,
             device: words.get("device").map(|name| DeviceId::new(name).unwrap()),
-            binding: binding(words),
+            binding: parse_binding(words),
             ip: words.get("ip").map(Arc::from),
             attributes: words.attributes().unwrap_or_default(),
             payload: Bytes::from(words.get("payload").unwrap_or_default().to_owned()),
@@ -496,13 +496,13 @@ impl<S: Store> Story<S> {
     fn token(&self, words: &StoryCommand) -> Presented {
         let (family, generation) = words.noun().split_once('.').expect("family.generation");
         let generation: u64 = generation.parse().unwrap();
-        let known = self.tokens.get(&(family.to_owned(), generation)).copied();
+        let known_digest = self.tokens.get(&(family.to_owned(), generation)).copied();
         let digest = match words.get("secret") {
             Some(secret) => SecretDigest(id_from_name(secret)),
-            None => known.unwrap_or(SecretDigest(id_from_name("never made"))),
+            None => known_digest.unwrap_or(SecretDigest(id_from_name("never made"))),
         };
 
-        if self.opaque.contains(family) && words.get("native").is_none() {
+        if self.opaque_families.contains(family) && words.get("native").is_none() {
             return Presented::Opaque(digest);
         }
         Presented::Native(PresentedToken {
@@ -621,11 +621,11 @@ impl<S: Store> Story<S> {
         };
 
         let family = words.noun().split_once('.').unwrap().0.to_owned();
-        let known = self.tokens.entry((family, generation.0)).or_insert(successor);
-        assert_eq!(*known, successor, "a token got two different successors");
+        let known_digest = self.tokens.entry((family, generation.0)).or_insert(successor);
+        assert_eq!(*known_digest, successor, "a token got two different successors");
     }
 }
 
-fn binding(words: &StoryCommand) -> Binding {
+fn parse_binding(words: &StoryCommand) -> Binding {
     Binding { jkt: words.get("jkt").map(Arc::from), x5t_s256: words.get("x5t").map(Arc::from) }
 }

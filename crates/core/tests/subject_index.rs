@@ -43,13 +43,13 @@ fn state_at(level: Level) -> State {
     let url = "https://id.example".into();
     let endpoints = "https://jeton.example".into();
     let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
-    let set = SetIssuer { tenant: acme(), issuer, version: 0 };
-    state.execute(Operation::SetIssuer(Box::new(set))).unwrap();
+    let set_issuer = SetIssuer { tenant: acme(), issuer, version: 0 };
+    state.execute(Operation::SetIssuer(Box::new(set_issuer))).unwrap();
     state
 }
 
 /// Builds a Redis command that assigns the key `name` to `owner`.
-fn redis(line: &str, name: &str, owner: Option<&str>) -> Operation {
+fn redis_operation(line: &str, name: &str, owner: Option<&str>) -> Operation {
     let steps = vec![parse(line, 0).0.unwrap()];
     let owners = owner.map(|owner| (Bytes::from(name.to_owned()), subject(owner)));
     let owners = owners.into_iter().collect();
@@ -57,7 +57,7 @@ fn redis(line: &str, name: &str, owner: Option<&str>) -> Operation {
     Operation::RunKeys(Box::new(run))
 }
 
-fn track(name: &str) -> Operation {
+fn track_access_token(name: &str) -> Operation {
     let claims = AccessClaims { subject: Some(subject(name)), ..AccessClaims::default() };
     Operation::TrackAccessToken(Box::new(TrackAccessToken { claims, expires_at: None }))
 }
@@ -78,8 +78,8 @@ fn revoke_by_address(state: &mut State, name: &str) {
 /// family indexes. That case has its own test.
 fn create_indexed_data(state: &mut State, name: &str, first_id: u64) {
     let key = format!("session:{name}");
-    state.execute(redis(&format!("SET {key} v EX 1000"), &key, Some(name))).unwrap();
-    state.execute(track(name)).unwrap();
+    state.execute(redis_operation(&format!("SET {key} v EX 1000"), &key, Some(name))).unwrap();
+    state.execute(track_access_token(name)).unwrap();
     revoke_by_address(state, name);
     create_personal_data(state, name, first_id);
 }
@@ -96,16 +96,16 @@ struct TableAccessCounts {
 /// Wraps tables, and counts every access to them.
 struct AccessCountingTables<'a> {
     tables: &'a mut MemTables,
-    work: Cell<TableAccessCounts>,
+    access_counts: Cell<TableAccessCounts>,
 }
 
 impl<'a> AccessCountingTables<'a> {
     fn new(tables: &'a mut MemTables) -> Self {
-        Self { tables, work: Cell::default() }
+        Self { tables, access_counts: Cell::default() }
     }
 
     fn count(&self, reads: usize, writes: usize, bytes: usize) {
-        self.work.update(|work| TableAccessCounts {
+        self.access_counts.update(|work| TableAccessCounts {
             reads: work.reads + reads,
             writes: work.writes + writes,
             bytes: work.bytes + bytes,
@@ -144,9 +144,10 @@ impl AccessCountingTables<'_> {
     /// bytes of that extra read.
     fn count_write(&self, key: &[u8], bytes: usize) {
         self.count(0, 1, bytes);
-        let old = self.tables.get(key).unwrap().filter(|_| cfg!(debug_assertions));
-        let reread_bytes = old.map_or(0, |old| old.len());
-        self.work.update(|work| TableAccessCounts { bytes: work.bytes - reread_bytes, ..work });
+        let old_row = self.tables.get(key).unwrap().filter(|_| cfg!(debug_assertions));
+        let reread_bytes = old_row.map_or(0, |old| old.len());
+        self.access_counts
+            .update(|work| TableAccessCounts { bytes: work.bytes - reread_bytes, ..work });
     }
 }
 
@@ -159,7 +160,7 @@ fn apply_counted(state: &mut State, operation: Operation) -> (Done, TableAccessC
 
     state.index += 1;
     state.machine.apply(&mut tables, LogIndex(state.index), &entry, &mut collector).unwrap();
-    (collector.replies.remove(0).outcome.unwrap(), tables.work.get())
+    (collector.replies.remove(0).outcome.unwrap(), tables.access_counts.get())
 }
 
 /// Erases the subject `alice` in as many log entries as needed. Returns the counts of table
@@ -191,7 +192,7 @@ fn counted_export(state: &mut State, rows_max: usize) -> (Vec<SubjectRow>, Vec<T
         let (rows, next) =
             page(&tables, &acme(), &subject("alice"), cursor.as_ref(), rows_max).unwrap();
         exported_rows.extend(rows);
-        pages.push(tables.work.get());
+        pages.push(tables.access_counts.get());
 
         let Some(next) = next else { break };
         cursor = Some(codec::decode::<SubjectCursor>(&codec::encode(&next), 2_048).unwrap());
@@ -216,10 +217,11 @@ fn without_index(state: &State) -> State {
 
     // Find the rows that schedule the backfill of the subject index. They are the only rows in the
     // expiry index that belong to no tenant.
-    let backfill = keys_of_kind(state, "expiry").into_iter();
-    let backfill: Vec<_> = backfill.filter(|key| inspect::owning_tenant(key).is_none()).collect();
+    let expiry_keys = keys_of_kind(state, "expiry").into_iter();
+    let backfill_keys: Vec<_> =
+        expiry_keys.filter(|key| inspect::owning_tenant(key).is_none()).collect();
 
-    for (key, value) in state.tables.rows().filter(|(key, _)| !backfill.contains(key)) {
+    for (key, value) in state.tables.rows().filter(|(key, _)| !backfill_keys.contains(key)) {
         match inspect::kind_name(key) {
             "subject_index" | "subject_backfill" | "redis_ended" => {}
             "expiry" if inspect::json(key, value).contains("redis_ended") => {}
@@ -266,16 +268,22 @@ fn erasure_and_export_cost_is_independent_of_other_subjects() {
             steps.iter().map(|work| (work.reads, work.writes)).collect()
         };
         let unindexed_erasure = counted_erasure(&mut without_index(&state));
-        let export = counted_export(&mut state, 64).1;
-        let erasure = counted_erasure(&mut state);
-        (access_counts(export), access_counts(erasure), unindexed_erasure.len())
+        let export_cost = counted_export(&mut state, 64).1;
+        let erasure_cost = counted_erasure(&mut state);
+        (access_counts(export_cost), access_counts(erasure_cost), unindexed_erasure.len())
     };
 
-    let few = measure(1);
-    let many = measure(200);
-    assert_eq!((&few.0, &few.1), (&many.0, &many.1));
-    assert_eq!(many.1.len(), 1, "the erasure should take a single entry");
-    assert!(many.2 > few.2, "without the index, the cost should grow with other subjects");
+    let cost_with_few_subjects = measure(1);
+    let cost_with_many_subjects = measure(200);
+    assert_eq!(
+        (&cost_with_few_subjects.0, &cost_with_few_subjects.1),
+        (&cost_with_many_subjects.0, &cost_with_many_subjects.1)
+    );
+    assert_eq!(cost_with_many_subjects.1.len(), 1, "the erasure should take a single entry");
+    assert!(
+        cost_with_many_subjects.2 > cost_with_few_subjects.2,
+        "without the index, the cost should grow with other subjects"
+    );
 }
 
 #[test]
@@ -284,7 +292,7 @@ fn subject_index_adds_no_cost_to_frequent_writes() {
     let measure = |level| {
         let mut state = state_at(level);
         state.execute(family(|new| new.family = FamilyId(number(1)))).unwrap();
-        let session = || redis("SET s v EX 1000", "s", Some("alice"));
+        let session = || redis_operation("SET s v EX 1000", "s", Some("alice"));
         state.execute(session()).unwrap();
 
         let (Done::FamilyCreated(created), creation) = apply_counted(&mut state, family(|_| {}))
@@ -305,8 +313,8 @@ fn subject_index_adds_no_cost_to_frequent_writes() {
             origin: Origin::default(),
         };
 
-        let rotation = apply_counted(&mut state, Operation::Rotate(Box::new(rotate))).1;
-        [creation, rotation, apply_counted(&mut state, session()).1]
+        let rotation_cost = apply_counted(&mut state, Operation::Rotate(Box::new(rotate))).1;
+        [creation, rotation_cost, apply_counted(&mut state, session()).1]
             .map(|cost| (cost.reads, cost.writes))
     };
 
@@ -321,7 +329,7 @@ fn subject_index_adds_no_cost_to_frequent_writes() {
 #[test]
 fn each_export_backfill_and_erasure_step_touches_at_most_two_mebibytes() {
     let mut state = state_at(UNINDEXED_LEVEL);
-    let large = "x".repeat(256 * 1024);
+    let large_value = "x".repeat(256 * 1024);
 
     // Create 60 large families, records and Redis keys. A third of them belong to Alice.
     for (nth, name) in (0..60).zip(["alice", "bobby", "bobby"].into_iter().cycle()) {
@@ -332,9 +340,13 @@ fn each_export_backfill_and_erasure_step_touches_at_most_two_mebibytes() {
         });
         state.execute(login).unwrap();
         let roots = RecordRoots { family: Some(id), ..RecordRoots::default() };
-        state.execute(record(nth, &large, roots)).unwrap();
+        state.execute(record(nth, &large_value, roots)).unwrap();
         state
-            .execute(redis(&format!("SET k{nth} {large}"), &format!("k{nth}"), Some(name)))
+            .execute(redis_operation(
+                &format!("SET k{nth} {large_value}"),
+                &format!("k{nth}"),
+                Some(name),
+            ))
             .unwrap();
     }
 
@@ -410,7 +422,7 @@ fn an_export_that_began_before_the_index_was_complete_returns_each_row_once() {
 }
 
 #[test]
-fn erasure_removes_a_revoked_family_and_its_records_after_its_index_rows_are_swept() {
+fn erasure_finds_a_revoked_family_whose_index_entries_were_swept() {
     for level in [UNINDEXED_LEVEL, Level::KNOWN] {
         let mut state = state_at(level);
         state.execute(family(|_| {})).unwrap();
@@ -433,11 +445,11 @@ fn erasure_removes_a_revoked_family_and_its_records_after_its_index_rows_are_swe
 
 /// Replaces the state with one that is restored from its backup.
 fn restore(state: &mut State, keep: bool) {
-    let mut survey = BackupSummary::default();
+    let mut backup_summary = BackupSummary::default();
     let mut tables = MemTables::new();
     for (key, value) in state.tables.rows() {
         let Some(value) = backup::strip(key, value).unwrap() else { continue };
-        survey.add(key, &value).unwrap();
+        backup_summary.add(key, &value).unwrap();
         tables.put(key.to_vec(), value.to_vec());
     }
 
@@ -446,12 +458,13 @@ fn restore(state: &mut State, keep: bool) {
     let now = state.now;
     let cluster = ClusterId([1; 16]);
     let release = String::new();
-    let header = Header { cluster, node: 1, meta, made_at: now, rows: survey.rows, release };
+    let header =
+        Header { cluster, node: 1, meta, made_at: now, rows: backup_summary.rows, release };
 
     let keep = keep.then(acme).into_iter().collect();
     let index = LogIndex(state.index);
     let plan = Plan { base, index, now, proofs_until: now, keep, revokes_credentials: false };
-    let meta = backup::restore(&mut tables, &header, &survey, &plan).unwrap();
+    let meta = backup::restore(&mut tables, &header, &backup_summary, &plan).unwrap();
     (state.machine, state.tables) = (Machine::restore(&meta), tables);
 }
 
@@ -501,11 +514,11 @@ fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): 
         14 => Operation::DeleteRecord(DeleteRecord { kind, key, version: None, created: None }),
         15..18 => {
             let line = format!("SET {redis_key} v EX {}", if has_bit(0) { 100 } else { 9_000_000 });
-            redis(&line, &redis_key, (has_bit(1) || has_bit(2)).then_some(name))
+            redis_operation(&line, &redis_key, (has_bit(1) || has_bit(2)).then_some(name))
         }
-        18 => redis(&format!("RENAME {redis_key} {second_key}"), "", None),
-        19 if has_bit(0) => redis("FLUSHDB", "", None),
-        19 => redis(&format!("DEL {redis_key}"), "", None),
+        18 => redis_operation(&format!("RENAME {redis_key} {second_key}"), "", None),
+        19 if has_bit(0) => redis_operation("FLUSHDB", "", None),
+        19 => redis_operation(&format!("DEL {redis_key}"), "", None),
         20 => {
             let client = has_bit(0).then(|| ClientId::new("web").unwrap());
             let matching = Criteria { subject: Some(subject(name)), client, ..Criteria::default() };
@@ -520,7 +533,7 @@ fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): 
             what => Operation::Resume(Resume { what }),
         },
         23 => Operation::RevokeFamily(RevokeFamily { family: family_id(id_seed), reason: None }),
-        24 => track(name),
+        24 => track_access_token(name),
         25 => return revoke_by_address(state, name),
         26 => return erase_all(state, name, 1_000),
         27 => {
@@ -575,25 +588,25 @@ proptest! {
         // suspension, so the two states compared below would otherwise differ.
         resume(&mut state, "alice");
 
-        let mut unindexed = without_index(&state);
-        let exported = counted_export(&mut state, rows_max as usize).0;
-        prop_assert_eq!(exported, counted_export(&mut unindexed, 1_000).0);
+        let mut unindexed_state = without_index(&state);
+        let exported_rows = counted_export(&mut state, rows_max as usize).0;
+        prop_assert_eq!(exported_rows, counted_export(&mut unindexed_state, 1_000).0);
 
         erase_all(&mut state, "alice", rows_max);
-        erase_all(&mut unindexed, "alice", 1_000);
-        let differing: Vec<_> = all_rows(&without_index(&state))
-            .symmetric_difference(&all_rows(&unindexed))
+        erase_all(&mut unindexed_state, "alice", 1_000);
+        let differing_rows: Vec<_> = all_rows(&without_index(&state))
+            .symmetric_difference(&all_rows(&unindexed_state))
             .map(|(key, value)| inspect::json(key, value))
             .collect();
-        prop_assert_eq!(differing, Vec::<String>::new());
+        prop_assert_eq!(differing_rows, Vec::<String>::new());
         prop_assert_eq!(world::digest(&state.tables), state.machine.meta().rows);
 
-        let mut rebuilt = without_index(&state);
-        complete_index(&mut rebuilt);
+        let mut rebuilt_state = without_index(&state);
+        complete_index(&mut rebuilt_state);
         complete_index(&mut state);
         prop_assert_eq!(
             keys_of_kind(&state, "subject_index"),
-            keys_of_kind(&rebuilt, "subject_index")
+            keys_of_kind(&rebuilt_state, "subject_index")
         );
     }
 }

@@ -36,20 +36,20 @@ struct OutcomeCounts {
 /// Returns two state machines that have both applied `history`. The caller runs a transaction on
 /// the first, and the same operations as separate commands on the second.
 fn identical_worlds(history: &[Step]) -> (World, World) {
-    let mut transactional = World::default();
-    let mut standalone = World::default();
+    let mut transactional_world = World::default();
+    let mut standalone_world = World::default();
     for step in history {
-        transactional.step(step);
-        standalone.step(step);
+        transactional_world.step(step);
+        standalone_world.step(step);
     }
-    assert_eq!(transactional.machine.meta(), standalone.machine.meta());
-    (transactional, standalone)
+    assert_eq!(transactional_world.machine.meta(), standalone_world.machine.meta());
+    (transactional_world, standalone_world)
 }
 
 /// Compares the effect of a transaction with the effect of its individual operations.
 fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], counts: &mut OutcomeCounts) {
     let (mut transactional, mut standalone) = identical_worlds(history);
-    let compare = transactional.comparisons(compared);
+    let comparisons = transactional.comparisons(compared);
     let parts = transactional.parts(parts);
 
     // Building the comparisons can change the test model. Build them in `standalone_world` too, and
@@ -59,7 +59,7 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], counts: &m
         return;
     }
 
-    let command = transactional.transaction(compare, parts.clone());
+    let command = transactional.transaction(comparisons, parts.clone());
     let rows_before = transactional.rows_without_replies();
     let (replies, events) = transactional.apply(vec![command.clone()]);
     let reply = &replies[0];
@@ -128,9 +128,9 @@ fn assert_atomic(history: &[Step], compared: &[Step], parts: &[Step], counts: &m
     // Retrying the transaction must change no rows, emit no events and return the same reply. The
     // replies are not compared for a rate-limited transaction, whose retry is evaluated and
     // rate-limited anew.
-    let after = transactional.tables.clone();
+    let tables_after = transactional.tables.clone();
     let (repeated, events) = transactional.apply(vec![command]);
-    assert_eq!(transactional.tables, after, "a retry changes nothing");
+    assert_eq!(transactional.tables, tables_after, "a retry changes nothing");
     assert_eq!(events, []);
     if !matches!(reply.outcome, Err(Refusal::RateLimited { .. })) {
         assert_eq!(repeated, replies);
@@ -147,8 +147,8 @@ proptest! {
         parts in part_steps(6),
         compares in any::<bool>(),
     ) {
-        let compared = if compares { &compared[..] } else { &[] };
-        assert_atomic(&history, compared, &parts, &mut OutcomeCounts::default());
+        let comparison_steps = if compares { &compared[..] } else { &[] };
+        assert_atomic(&history, comparison_steps, &parts, &mut OutcomeCounts::default());
     }
 }
 
@@ -161,16 +161,16 @@ fn random_transactions_cover_every_outcome() {
     for round in 0..400 {
         let mut generate = |max| part_steps(max).new_tree(&mut runner).unwrap().current();
         let history = generate(40);
-        let compared = generate(3);
-        let parts = generate(5);
-        let compared = if round % 3 == 0 { &compared[..] } else { &[] };
-        assert_atomic(&history, compared, &parts, &mut counts);
+        let comparison_steps = generate(3);
+        let operation_steps = generate(5);
+        let comparison_steps = if round % 3 == 0 { &comparison_steps[..] } else { &[] };
+        assert_atomic(&history, comparison_steps, &operation_steps, &mut counts);
     }
 
     let OutcomeCounts { committed, aborted_as_standalone, aborted_by_own_writes, unmet, refused } =
         counts;
-    let all = [committed, aborted_as_standalone, aborted_by_own_writes, unmet, refused];
-    assert!(all.iter().all(|count| *count > 3), "{counts:?}");
+    let outcome_counts = [committed, aborted_as_standalone, aborted_by_own_writes, unmet, refused];
+    assert!(outcome_counts.iter().all(|count| *count > 3), "{counts:?}");
 }
 
 fn put(name: u8, value_len: usize) -> Part {
@@ -213,12 +213,12 @@ fn transact(world: &mut World, compare: Vec<Comparison>, then: Vec<Part>) -> Rep
 fn transaction_with_too_many_operations_in_a_branch_is_refused() {
     let mut world = World::default();
     let max = limits::TRANSACTION_OPERATIONS_MAX;
-    let parts = |count: usize| (0..count).map(|index| put(index as u8, 1)).collect::<Vec<_>>();
-    let reply = transact(&mut world, Vec::new(), parts(max));
+    let build_puts = |count: usize| (0..count).map(|index| put(index as u8, 1)).collect::<Vec<_>>();
+    let reply = transact(&mut world, Vec::new(), build_puts(max));
     let Ok(Done::Transacted(done)) = reply.outcome else { panic!("{reply:?}") };
     assert!(matches!(done.ran, TransactionRun::Through(part_replies) if part_replies.len() == max));
 
-    let reply = transact(&mut world, Vec::new(), parts(max + 1));
+    let reply = transact(&mut world, Vec::new(), build_puts(max + 1));
     assert!(matches!(reply.outcome, Err(Refusal::Invalid { field, .. }) if &*field == "then"));
 }
 
@@ -226,17 +226,17 @@ fn transaction_with_too_many_operations_in_a_branch_is_refused() {
 fn comparisons_per_transaction_are_limited() {
     let mut world = World::default();
     let max = limits::TRANSACTION_COMPARISONS_MAX;
-    let absent = |index: usize| {
+    let absence_comparison = |index: usize| {
         let kind = RecordKind::new("none").unwrap();
         let key = KeyDigest([index as u8; 16]);
         Comparison::RecordAbsent { kind, key }
     };
-    let compare = |count: usize| (0..count).map(absent).collect::<Vec<_>>();
+    let build_comparisons = |count: usize| (0..count).map(absence_comparison).collect::<Vec<_>>();
 
-    let reply = transact(&mut world, compare(max), vec![put(1, 1)]);
+    let reply = transact(&mut world, build_comparisons(max), vec![put(1, 1)]);
     assert!(matches!(reply.outcome, Ok(Done::Transacted(done)) if done.unmet.is_none()));
 
-    let reply = transact(&mut world, compare(max + 1), vec![put(1, 1)]);
+    let reply = transact(&mut world, build_comparisons(max + 1), vec![put(1, 1)]);
     assert!(matches!(reply.outcome, Err(Refusal::Invalid { field, .. }) if &*field == "compare"));
 }
 
@@ -252,7 +252,7 @@ fn transaction_reply_size_is_limited() {
 }
 
 fn assert_reply_size_limit(max: usize, level: Option<Level>) {
-    let third = max / 3;
+    let third_of_limit = max / 3;
 
     // Consumes three records in one transaction, and then tries to consume the third record in a
     // second transaction. Returns the outcomes of both transactions. `last_len` is the size of the
@@ -264,12 +264,13 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
             world.apply(vec![Arc::new(Command { tenant: None, request: None, operation })]);
         }
 
-        for (name, len) in [(1, third), (2, third), (3, last_len)] {
+        for (name, len) in [(1, third_of_limit), (2, third_of_limit), (3, last_len)] {
             transact(&mut world, Vec::new(), vec![put(name, len)]);
         }
-        let consumed = transact(&mut world, Vec::new(), vec![consume(1), consume(2), consume(3)]);
-        let repeated = transact(&mut world, Vec::new(), vec![consume(3)]);
-        (consumed.outcome, repeated.outcome)
+        let consume_reply =
+            transact(&mut world, Vec::new(), vec![consume(1), consume(2), consume(3)]);
+        let second_consume_reply = transact(&mut world, Vec::new(), vec![consume(3)]);
+        (consume_reply.outcome, second_consume_reply.outcome)
     };
 
     let encoded_len = |outcome: &Result<Done, Refusal>| match outcome {
@@ -282,7 +283,7 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
 
     // Do a trial run whose reply is below the size limit. From its size, compute the record size at
     // which the reply is exactly `max` bytes.
-    let trial_len = third - 4 * 1024;
+    let trial_len = third_of_limit - 4 * 1024;
     let exact_len = trial_len + (max - encoded_len(&run(trial_len).0));
     let (consumed, repeated) = run(exact_len);
     assert_eq!(encoded_len(&consumed), max);

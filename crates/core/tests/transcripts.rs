@@ -91,8 +91,8 @@ fn check_coverage(names: &[&str]) {
     // recorded under the name of its API call, `RevokeWhere`.
     let commands = variants(include_str!("../../types/src/command.rs"), "Operation");
     let is_api_call = |name: &&String| *name != "RevokeGrant";
-    let missing: Vec<_> = commands.difference(&operations).filter(is_api_call).collect();
-    assert!(missing.is_empty(), "no transcript runs {missing:?}");
+    let missing_operations: Vec<_> = commands.difference(&operations).filter(is_api_call).collect();
+    assert!(missing_operations.is_empty(), "no transcript runs {missing_operations:?}");
 
     // Every result and refusal must occur, including the refusals nested in `Refusal::Code`.
     let source = include_str!("../../types/src/reply.rs");
@@ -103,8 +103,9 @@ fn check_coverage(names: &[&str]) {
     let codes = codes.iter().map(|name| story::shown::api_code(&format!("Code{name}")));
     let expected_replies: BTreeSet<_> =
         variants(source, "Done").into_iter().chain(refusals).chain(codes).collect();
-    let missing: Vec<_> = expected_replies.difference(&replies).filter(is_api_call).collect();
-    assert!(missing.is_empty(), "no transcript shows {missing:?}");
+    let missing_replies: Vec<_> =
+        expected_replies.difference(&replies).filter(is_api_call).collect();
+    assert!(missing_replies.is_empty(), "no transcript shows {missing_replies:?}");
 }
 
 const REGENERATE_COMMAND: &str = "JETON_TRANSCRIPTS=write cargo test --test rules transcripts";

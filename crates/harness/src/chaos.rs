@@ -156,13 +156,14 @@ struct NodeResources {
     network: Option<Network>,
     disks: Vec<Disk>,
     /// The faults whose resources are unavailable, each with the reason.
-    skipped: BTreeMap<Fault, String>,
+    skipped_faults: BTreeMap<Fault, String>,
 }
 
 impl NodeResources {
     /// Creates the networks and disks that the planned faults need.
     fn new(plan: &Plan, dir: &Path) -> Self {
-        let mut resources = Self { network: None, disks: Vec::new(), skipped: BTreeMap::new() };
+        let mut resources =
+            Self { network: None, disks: Vec::new(), skipped_faults: BTreeMap::new() };
         let mut skip_reasons = BTreeMap::new();
         let is_required =
             |requirement| plan.faults.iter().any(|fault| fault.requirement() == requirement);
@@ -201,19 +202,19 @@ impl NodeResources {
 
         for fault in &plan.faults {
             if let Some(reason) = skip_reasons.get(&fault.requirement()) {
-                resources.skipped.insert(*fault, reason.clone());
+                resources.skipped_faults.insert(*fault, reason.clone());
             }
         }
         resources
     }
 
     fn available_faults(&self, plan: &Plan) -> Vec<Fault> {
-        let is_skipped = |fault: &Fault| self.skipped.contains_key(fault);
+        let is_skipped = |fault: &Fault| self.skipped_faults.contains_key(fault);
         plan.faults.iter().filter(|fault| !is_skipped(fault)).copied().collect()
     }
 
     fn hosts(&self, nodes: usize) -> Vec<Host> {
-        let host = |node| {
+        let host_for_node = |node| {
             let data_dir = self.disks.get(node).map(Disk::data_dir);
             match &self.network {
                 None => Host { data_dir, ..Host::default() },
@@ -224,7 +225,7 @@ impl NodeResources {
                 },
             }
         };
-        (0..nodes).map(host).collect()
+        (0..nodes).map(host_for_node).collect()
     }
 }
 
@@ -246,7 +247,7 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     // The order of the locals matters, because they are dropped in reverse: first the nodes stop,
     // then their networks and disks are unmounted, and then the files are removed.
     let resources = NodeResources::new(plan, &dir);
-    for (fault, reason) in &resources.skipped {
+    for (fault, reason) in &resources.skipped_faults {
         log(&format!("{fault} is skipped: {reason}"));
     }
     ensure!(!resources.available_faults(plan).is_empty(), "none of these faults is possible here");
@@ -279,7 +280,10 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         plan,
         resources: &resources,
         recorder: Recorder::default(),
-        report: Mutex::new(Report { skipped: resources.skipped.clone(), ..Report::default() }),
+        report: Mutex::new(Report {
+            skipped: resources.skipped_faults.clone(),
+            ..Report::default()
+        }),
         next_object: AtomicU64::new(plan.seed.wrapping_mul(1_000_000)),
         is_upgraded: AtomicBool::new(plan.from.is_none()),
         is_finished: AtomicBool::new(false),
@@ -334,9 +338,11 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     } else if failure.is_some() || !report.violations.is_empty() {
         let nodes: Vec<&str> = (0..cluster.len()).map(|node| cluster.name(node)).collect();
         // A failure to save the evidence must not hide the result.
-        let saved = Scratch::new().and_then(|saved| evidence.save_to(saved, &dir, &nodes));
-        report.evidence_dir =
-            saved.inspect_err(|error| log(&format!("can't save the evidence: {error:#}"))).ok();
+        let save_result =
+            Scratch::new().and_then(|save_result| evidence.save_to(save_result, &dir, &nodes));
+        report.evidence_dir = save_result
+            .inspect_err(|error| log(&format!("can't save the evidence: {error:#}")))
+            .ok();
     }
 
     match (failure, &report.evidence_dir) {
@@ -433,25 +439,31 @@ impl ChaosRun<'_> {
                 continue;
             }
 
-            let object = self.next_object.fetch_add(1, Relaxed);
+            let object_number = self.next_object.fetch_add(1, Relaxed);
             let workload = timeout(OBJECT_TIMEOUT, async {
                 match kind {
                     REDIS_APPS_KIND => {
-                        redis_apps::run(nodes, tenant, object, &AtomicUsize::new(0)).await
+                        redis_apps::run(nodes, tenant, object_number, &AtomicUsize::new(0)).await
                     }
-                    WEB_APPS_KIND => WebApp { clients, redis_nodes, tenant }.run(object).await,
+                    WEB_APPS_KIND => {
+                        WebApp { clients, redis_nodes, tenant }.run(object_number).await
+                    }
                     SESSION_KIND if self.plan.local_checks => {
-                        end_and_check_login(clients, object).await
+                        end_and_check_login(clients, object_number).await
                     }
                     _ => {
-                        exercise_object(kind, Setup { tenants, max_delay: Duration::ZERO }, object)
-                            .await
+                        exercise_object(
+                            kind,
+                            Setup { tenants, max_delay: Duration::ZERO },
+                            object_number,
+                        )
+                        .await
                     }
                 }
             });
 
             let result = workload.await.unwrap_or_else(|_| {
-                Err(anyhow::anyhow!("object {object}: timed out after {OBJECT_TIMEOUT:?}"))
+                Err(anyhow::anyhow!("object {object_number}: timed out after {OBJECT_TIMEOUT:?}"))
             });
 
             let mut report = self.report.lock();
@@ -472,37 +484,37 @@ impl ChaosRun<'_> {
     /// upgraded, and each kind of fault has occurred. The kinds are shuffled in rounds, each of
     /// which contains every kind once.
     async fn inject_faults(&self, cluster: &mut Cluster, log: &impl Fn(&str)) -> Result<()> {
-        let mut kinds = self.resources.available_faults(self.plan);
+        let mut fault_kinds = self.resources.available_faults(self.plan);
         let mut injector = Injector {
             binary: &self.plan.binary,
             resources: self.resources,
             recorder: &self.recorder,
             rng: StdRng::seed_from_u64(self.plan.seed),
-            outdated_nodes: if kinds.contains(&Fault::Upgrade) {
+            outdated_nodes: if fault_kinds.contains(&Fault::Upgrade) {
                 (0..cluster.len()).collect()
             } else {
                 BTreeSet::new()
             },
         };
-        kinds.retain(|fault| *fault != Fault::Upgrade);
+        fault_kinds.retain(|fault| *fault != Fault::Upgrade);
 
-        let mut round = Vec::new();
+        let mut remaining_faults = Vec::new();
         let mut previous_fault = None;
         let deadline = Instant::now() + self.plan.duration;
         injector.run_without_faults(cluster).await?;
         let has_occurred = |fault: &Fault| self.report.lock().faults.contains_key(fault);
         while Instant::now() < deadline
             || !injector.outdated_nodes.is_empty()
-            || !kinds.iter().all(has_occurred)
+            || !fault_kinds.iter().all(has_occurred)
         {
-            if round.is_empty() {
-                round.clone_from(&kinds);
-                round.shuffle(&mut injector.rng);
+            if remaining_faults.is_empty() {
+                remaining_faults.clone_from(&fault_kinds);
+                remaining_faults.shuffle(&mut injector.rng);
             }
 
             // Alternate between upgrading a node and injecting another fault, until all nodes are
             // upgraded.
-            let fault = match round.pop() {
+            let fault = match remaining_faults.pop() {
                 _ if previous_fault != Some(Fault::Upgrade)
                     && !injector.outdated_nodes.is_empty() =>
                 {
@@ -522,22 +534,22 @@ impl ChaosRun<'_> {
 
             let inject_and_heal = async {
                 self.timeline.lock().push(format!("{}  {fault} begins", Tick::now()));
-                let injected = injector.inject(fault, cluster).await?;
+                let injected_fault = injector.inject(fault, cluster).await?;
 
-                let names: Vec<&str> =
-                    injected.nodes.iter().map(|node| cluster.name(*node)).collect();
+                let node_names: Vec<&str> =
+                    injected_fault.nodes.iter().map(|node| cluster.name(*node)).collect();
                 let now = Tick::now();
-                let names = names.join(", ");
+                let node_names = node_names.join(", ");
                 self.timeline.lock().push(format!(
-                    "{now}  {fault} has ended: {names}: {}",
-                    injected.observed_effect
+                    "{now}  {fault} has ended: {node_names}: {}",
+                    injected_fault.observed_effect
                 ));
 
                 if injector.outdated_nodes.is_empty() && !self.is_upgraded.load(Relaxed) {
                     wait_for_level(cluster).await?;
                     self.is_upgraded.store(true, Relaxed);
                 }
-                anyhow::Ok((injected, injector.run_without_faults(cluster).await?))
+                anyhow::Ok((injected_fault, injector.run_without_faults(cluster).await?))
             };
 
             // A failing system tool is an error of the harness. Any other error is a violation.
@@ -552,10 +564,11 @@ impl ChaosRun<'_> {
             };
 
             let affects_all_nodes = injected.nodes.len() == cluster.len();
-            let names: Vec<&str> = injected.nodes.iter().map(|node| cluster.name(*node)).collect();
-            let affected =
-                if affects_all_nodes { "all nodes".to_owned() } else { names.join(", ") };
-            log(&format!("{fault}: {affected}: {}", injected.observed_effect));
+            let node_names: Vec<&str> =
+                injected.nodes.iter().map(|node| cluster.name(*node)).collect();
+            let affected_nodes =
+                if affects_all_nodes { "all nodes".to_owned() } else { node_names.join(", ") };
+            log(&format!("{fault}: {affected_nodes}: {}", injected.observed_effect));
 
             let mut report = self.report.lock();
             let count = report.faults.entry(fault).or_default();

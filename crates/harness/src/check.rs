@@ -126,10 +126,10 @@ impl CheckReport {
 
 /// Checks the history of a run and the nodes' final states against all invariants.
 pub fn check_history(history: &History, nodes: &[NodeView]) -> CheckReport {
-    let indexed = IndexedHistory::new(history, nodes);
+    let indexed_history = IndexedHistory::new(history, nodes);
     let mut report = CheckReport::default();
 
-    for trace in indexed.family_traces() {
+    for trace in indexed_history.family_traces() {
         chain::check(&trace, &mut report);
         durable::check(&trace, &mut report);
         revoked::check(&trace, &mut report);
@@ -175,7 +175,7 @@ struct FamilyTrace<'a> {
 
 impl<'a> IndexedHistory<'a> {
     fn new(history: &'a History, nodes: &'a [NodeView]) -> Self {
-        let mut indexed = Self {
+        let mut indexed_history = Self {
             history,
             nodes,
             by_subject: HashMap::new(),
@@ -185,21 +185,25 @@ impl<'a> IndexedHistory<'a> {
         };
 
         for code in &history.codes {
-            indexed.codes.extend(code.families().map(|key| (key, code)));
+            indexed_history.codes.extend(code.families().map(|key| (key, code)));
         }
 
         for revocation in &history.revocations {
             match &revocation.target {
                 Target::Family(key) | Target::Token(key) => {
-                    indexed.by_family.entry(key).or_default().push(revocation);
+                    indexed_history.by_family.entry(key).or_default().push(revocation);
                 }
                 Target::Where { tenant, subject: Some(subject), .. } => {
-                    indexed.by_subject.entry((tenant, subject)).or_default().push(revocation);
+                    indexed_history
+                        .by_subject
+                        .entry((tenant, subject))
+                        .or_default()
+                        .push(revocation);
                 }
-                Target::Where { .. } => indexed.without_subject.push(revocation),
+                Target::Where { .. } => indexed_history.without_subject.push(revocation),
             }
         }
-        indexed
+        indexed_history
     }
 
     /// Returns a trace for each family whose creation was acknowledged. Other families may never
@@ -233,9 +237,9 @@ impl FamilyTrace<'_> {
     /// Returns the revocations that must have ended this family: they were acknowledged, and their
     /// position is after the family's creation.
     fn effective_revocations(&self) -> impl Iterator<Item = &Revocation> {
-        let created = self.creation.position;
+        let creation_position = self.creation.position;
         self.revocations.iter().copied().filter(move |revocation| {
-            revocation.acknowledged.is_some_and(|position| position > created)
+            revocation.acknowledged.is_some_and(|position| position > creation_position)
         })
     }
 
@@ -253,9 +257,9 @@ impl FamilyTrace<'_> {
         let rotations = self.family.rotations.iter().rev();
         let (thefts, legitimate): (Vec<_>, Vec<_>) =
             rotations.partition(|rotation| rotation.caller == Caller::Thief);
-        let legitimate =
+        let legitimate_rotations =
             legitimate.into_iter().filter(|rotation| printed_range.contains(&rotation.presented.0));
-        let rotations = legitimate.take(PRINTED_ROTATIONS_MAX).chain(thefts);
+        let rotations = legitimate_rotations.take(PRINTED_ROTATIONS_MAX).chain(thefts);
         let redemptions = self.code.into_iter().flat_map(|code| &code.redemptions);
 
         // Sort all operations by the time of their request.

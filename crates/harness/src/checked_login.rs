@@ -156,9 +156,9 @@ impl CheckedLogin {
                 _ = store.revoke_token(&issued.token, name, CALL_TIMEOUT).await?
             }
             LogoutMethod::Reuse => {
-                let present =
+                let present_token =
                     || store.rotate(&issued.token, RotateContext::new(name), CALL_TIMEOUT);
-                let mut reuse = present().await?;
+                let mut reuse = present_token().await?;
                 // After all nodes restart, the cluster's clock may be behind. A request that waited
                 // through the outage then seems to have been sent before the token was spent, and
                 // is treated as a replay. Present the spent token again until the cluster treats it
@@ -166,7 +166,7 @@ impl CheckedLogin {
                 for _ in 0..CALL_TIMEOUT.as_secs() {
                     let Rotation::Replayed(_) = reuse else { break };
                     tokio::time::sleep(Duration::from_secs(1)).await;
-                    reuse = present().await?;
+                    reuse = present_token().await?;
                 }
                 ensure!(matches!(reuse, Rotation::Refused(_)), "a spent token gets {reuse:?}");
             }

@@ -143,7 +143,7 @@ pub struct Cluster {
     spec: ClusterSpec,
     nodes: Vec<Node>,
     dir: PathBuf,
-    temporary: Option<Scratch>,
+    temporary_dir: Option<Scratch>,
     pki: Option<Pki>,
     configure_client: Option<ClientConfigurator>,
     relays: Option<Relays>,
@@ -166,7 +166,7 @@ struct Node {
 impl Cluster {
     /// Starts the processes. They may not be ready yet: see [`Cluster::wait_ready`].
     pub fn start(spec: ClusterSpec) -> Result<Self> {
-        let (dir, temporary) = match &spec.dir {
+        let (dir, temporary_dir) = match &spec.dir {
             Some(dir) => (dir.clone(), None),
             None => Scratch::new().map(|scratch| (scratch.path().to_owned(), Some(scratch)))?,
         };
@@ -185,8 +185,15 @@ impl Cluster {
         let bootstrap_expect = spec.bootstrap_expect.unwrap_or(spec.nodes);
         let pki = if spec.tls { Some(Pki::new(&dir)?) } else { None };
         let relays = spec.round_trips.clone().map(Relays::new);
-        let mut cluster =
-            Self { spec, nodes: Vec::new(), dir, temporary, pki, configure_client: None, relays };
+        let mut cluster = Self {
+            spec,
+            nodes: Vec::new(),
+            dir,
+            temporary_dir,
+            pki,
+            configure_client: None,
+            relays,
+        };
 
         for (client, peer) in addresses {
             cluster.start_node(client, peer, bootstrap_expect, &peers)?;
@@ -320,7 +327,7 @@ impl Cluster {
 
     /// Keeps the directory when the cluster is dropped.
     pub fn keep(&mut self) -> Result<()> {
-        if let Some(temporary) = self.temporary.take() {
+        if let Some(temporary) = self.temporary_dir.take() {
             self.dir = temporary.keep()?;
         }
         Ok(())
@@ -465,10 +472,11 @@ impl Cluster {
 
     /// Sends SIGKILL to all of `nodes` at the same time. Returns their exit statuses.
     pub async fn kill_together(&mut self, nodes: &[usize]) -> Result<Vec<ExitStatus>> {
-        let chosen = self.nodes.iter_mut().enumerate().filter(|(node, _)| nodes.contains(node));
+        let chosen_nodes =
+            self.nodes.iter_mut().enumerate().filter(|(node, _)| nodes.contains(node));
         // Each future sends its signal when it is first polled, so all signals are sent before any
         // exit is awaited.
-        let kills = chosen.map(|(_, node)| node.process.kill());
+        let kills = chosen_nodes.map(|(_, node)| node.process.kill());
         futures::future::try_join_all(kills).await
     }
 
@@ -551,8 +559,9 @@ impl Cluster {
             sleep(POLL_INTERVAL).await;
         }
 
-        let data = self.data_dir(node);
-        std::fs::remove_dir_all(&data).with_context(|| format!("can't empty {}", data.display()))
+        let data_dir = self.data_dir(node);
+        std::fs::remove_dir_all(&data_dir)
+            .with_context(|| format!("can't empty {}", data_dir.display()))
     }
 
     /// Sets the binary of nodes that are added from now on.

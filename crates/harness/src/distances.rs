@@ -41,8 +41,8 @@ const MEAN_TIMER_DELAY: Duration = Duration::from_micros(500);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoundTrips {
     /// Round-trip times for the region pairs 1–2, 1–3, 2–3, 1–4 and so on.
-    pairs: Vec<Duration>,
-    regions: usize,
+    round_trip_per_pair: Vec<Duration>,
+    region_count: usize,
 }
 
 impl FromStr for RoundTrips {
@@ -55,31 +55,38 @@ impl FromStr for RoundTrips {
                 Err(format!("{ms:?} is not a number of milliseconds from 0 to {ROUND_TRIP_MAX_MS}"))
             }
         };
-        let pairs = text.split(',').map(parse_round_trip).collect::<Result<Vec<_>, _>>()?;
+        let round_trip_per_pair =
+            text.split(',').map(parse_round_trip).collect::<Result<Vec<_>, _>>()?;
 
         // There are n * (n - 1) / 2 pairs of n regions, so the list's length determines n.
-        let regions = (2..=5).find(|regions| regions * (regions - 1) / 2 == pairs.len());
+        let region_count = (2..=5).find(|region_count| {
+            region_count * (region_count - 1) / 2 == round_trip_per_pair.len()
+        });
         let usage =
             "name a round trip for each pair of regions: 1, 3, 6 or 10 numbers, such as 65,80,140";
-        Ok(Self { pairs, regions: regions.ok_or(usage)? })
+        Ok(Self { round_trip_per_pair, region_count: region_count.ok_or(usage)? })
     }
 }
 
 impl RoundTrips {
     /// The number of regions.
     pub fn regions(&self) -> usize {
-        self.regions
+        self.region_count
     }
 
     /// Returns the round-trip time between two nodes, given by zero-based index.
     pub fn between(&self, a: usize, b: usize) -> Duration {
-        let a = a % self.regions;
-        let b = b % self.regions;
-        let low = a.min(b);
-        let high = a.max(b);
+        let region_a = a % self.region_count;
+        let region_b = b % self.region_count;
+        let lower_region = region_a.min(region_b);
+        let higher_region = region_a.max(region_b);
 
         // `pairs` is the lower triangle of the matrix of round trips, stored row by row.
-        if low == high { Duration::ZERO } else { self.pairs[high * (high - 1) / 2 + low] }
+        if lower_region == higher_region {
+            Duration::ZERO
+        } else {
+            self.round_trip_per_pair[higher_region * (higher_region - 1) / 2 + lower_region]
+        }
     }
 }
 
@@ -215,13 +222,14 @@ impl Relay {
 fn has_connection(pid: u32, (from, to): (u16, u16)) -> Option<bool> {
     let table = std::fs::read_to_string(format!("/proc/{pid}/net/tcp")).ok()?;
     let from = format!(":{from:04X}");
-    let to = format!(":{to:04X}");
+    let destination_port_suffix = format!(":{to:04X}");
     let sockets: Vec<String> = table
         .lines()
         .filter_map(|line| {
             let cells: Vec<&str> = line.split_whitespace().collect();
             let [_, local, remote, _, _, _, _, _, _, inode, ..] = cells[..] else { return None };
-            (local.ends_with(&from) && remote.ends_with(&to)).then(|| format!("socket:[{inode}]"))
+            (local.ends_with(&from) && remote.ends_with(&destination_port_suffix))
+                .then(|| format!("socket:[{inode}]"))
         })
         .collect();
 
@@ -245,7 +253,7 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) ->
     let Link { delay, ends, mut cut_off } = link;
     let (chunk_tx, mut chunk_rx) = mpsc::channel(CHUNKS_IN_FLIGHT_MAX);
 
-    let read = async move {
+    let read_task = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = from.read(&mut buffer).await
             && chunk_tx.send((Instant::now() + delay, buffer[..count].to_vec())).await.is_ok()
@@ -254,7 +262,7 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) ->
         Ok(())
     };
 
-    let write = async move {
+    let write_task = async move {
         while let Some((due, bytes)) = chunk_rx.recv().await {
             if due > Instant::now() {
                 sleep_until(due).await;
@@ -271,7 +279,7 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) ->
         to.shutdown().await
     };
 
-    tokio::try_join!(read, write).map(drop)
+    tokio::try_join!(read_task, write_task).map(drop)
 }
 
 #[cfg(test)]
@@ -280,8 +288,8 @@ mod tests {
 
     #[test]
     fn nodes_are_assigned_to_regions_round_robin() {
-        let trips: RoundTrips = "65, 80,140".parse().unwrap();
-        let from = |a| [0, 1, 2, 3, 4].map(|b| trips.between(a, b).as_millis());
+        let round_trips: RoundTrips = "65, 80,140".parse().unwrap();
+        let from = |a| [0, 1, 2, 3, 4].map(|b| round_trips.between(a, b).as_millis());
         assert_eq!([from(0), from(2)], [[0, 65, 80, 0, 65], [80, 140, 0, 80, 140]]);
     }
 

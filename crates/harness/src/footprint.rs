@@ -82,8 +82,10 @@ mod tests {
         assert_eq!(Memory::parse(status), Some(memory));
         assert_eq!(Memory::parse("Name:\tkthreadd\n"), None, "a kernel thread has no RSS");
 
-        let current = Memory::from_pid(std::process::id()).unwrap();
-        assert!(current.now_bytes > 0 && current.peak_bytes >= current.now_bytes);
+        let current_memory = Memory::from_pid(std::process::id()).unwrap();
+        assert!(
+            current_memory.now_bytes > 0 && current_memory.peak_bytes >= current_memory.now_bytes
+        );
     }
 
     #[test]

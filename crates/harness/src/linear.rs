@@ -152,22 +152,22 @@ fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
     response_ticks.sort_unstable();
     let linearizable_prefixes = response_ticks
         .partition_point(|end| is_linearizable(&prefix_until(&history.0, *end)) != Some(false));
-    let mut shortest = response_ticks
+    let mut shortest_counterexample = response_ticks
         .get(linearizable_prefixes)
         .map_or_else(|| history.0.clone(), |end| prefix_until(&history.0, *end));
 
     // Also drop each read-only operation that the counterexample doesn't need.
-    for index in (0..shortest.len()).rev() {
-        let mut candidate = shortest.clone();
+    for index in (0..shortest_counterexample.len()).rev() {
+        let mut candidate = shortest_counterexample.clone();
         let removed_call = candidate.remove(index);
         if removed_call.operation.without_response().is_none()
             && is_linearizable(&candidate) == Some(false)
         {
-            shortest = candidate;
+            shortest_counterexample = candidate;
         }
     }
 
-    Linearizability::Contradiction(History(shortest))
+    Linearizability::Contradiction(History(shortest_counterexample))
 }
 
 /// Returns the history as it was known at tick `end`. Writes that were still in flight get an
@@ -192,12 +192,12 @@ fn is_linearizable<O: Operation>(calls: &[Call<O>]) -> Option<bool> {
     }
 
     let completed_count = calls.iter().filter(|call| call.returned.is_some()).count();
-    let mut search = LinearizationSearch { calls, visited: HashSet::new() };
+    let mut search = LinearizationSearch { calls, visited_states: HashSet::new() };
     let has_order =
         search.linearize(LinearizedCallSet::default(), &O::Object::default(), completed_count);
     // If the search gave up at `VISITED_STATES_MAX` without finding a valid order, such an order
     // may still exist, so return `None`.
-    (has_order || search.visited.len() < VISITED_STATES_MAX).then_some(has_order)
+    (has_order || search.visited_states.len() < VISITED_STATES_MAX).then_some(has_order)
 }
 
 /// A bit set of the operations that the linearizability search has already placed in its sequential
@@ -220,7 +220,7 @@ impl LinearizedCallSet {
 struct LinearizationSearch<'h, O: Operation> {
     /// All calls, in the order of their start.
     calls: &'h [Call<O>],
-    visited: HashSet<(LinearizedCallSet, O::Object)>,
+    visited_states: HashSet<(LinearizedCallSet, O::Object)>,
 }
 
 impl<O: Operation> LinearizationSearch<'_, O> {
@@ -248,14 +248,14 @@ impl<O: Operation> LinearizationSearch<'_, O> {
         for (index, call) in
             pending_calls().take_while(|(_, call)| call.invoked < earliest_response)
         {
-            let remaining = remaining - usize::from(call.returned.is_some());
+            let remaining_count = remaining - usize::from(call.returned.is_some());
             for next in call.operation.apply(object) {
-                let applied = applied.with(index);
-                if self.visited.len() >= VISITED_STATES_MAX {
+                let applied_calls = applied.with(index);
+                if self.visited_states.len() >= VISITED_STATES_MAX {
                     return false;
                 }
-                if self.visited.insert((applied, next.clone()))
-                    && self.linearize(applied, &next, remaining)
+                if self.visited_states.insert((applied_calls, next.clone()))
+                    && self.linearize(applied_calls, &next, remaining_count)
                 {
                     return true;
                 }

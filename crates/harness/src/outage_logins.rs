@@ -48,8 +48,8 @@ impl OutageLogins {
         let in_flight = try_join_all((0..APPS_PER_GROUP).map(|_| log_in(&tenant, grace))).await?;
         let no_grace_token = log_in(&tenant, Duration::ZERO).await?;
         let stolen_late = log_in(&tenant, grace).await?;
-        let superseded = log_in(&tenant, grace).await?;
-        let successor = refresh(&tenant, &superseded).await?;
+        let superseded_token = log_in(&tenant, grace).await?;
+        let successor = refresh(&tenant, &superseded_token).await?;
 
         // Discard the successors, as if the responses had been lost.
         let tokens_to_spend =
@@ -57,7 +57,7 @@ impl OutageLogins {
         try_join_all(tokens_to_spend.map(|token| refresh(&tenant, token))).await?;
 
         let stolen =
-            [(no_grace_token, "without a grace"), (superseded, "after its successor's use")];
+            [(no_grace_token, "without a grace"), (superseded_token, "after its successor's use")];
         Ok(Self { tenant, grace, response_lost, in_flight, stolen, stolen_late })
     }
 
@@ -122,7 +122,11 @@ async fn ensure_theft_is_detected(tenant: &Tenant, token: &RefreshToken, when: &
     let response = tenant.rotate(token, RotateContext::new(CLIENT), CALL_TIMEOUT).await?;
     // `Revoked` also counts: if the client library retried the call, its first attempt may have
     // detected the reuse and revoked the family.
-    let is_caught = matches!(response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
-    ensure!(is_caught, "after an outage, a token's reuse is not detected {when}: {response:?}");
+    let is_theft_detected =
+        matches!(response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
+    ensure!(
+        is_theft_detected,
+        "after an outage, a token's reuse is not detected {when}: {response:?}"
+    );
     Ok(())
 }

@@ -109,7 +109,7 @@ impl<'p, O: Operation> Caller<'p, O> {
         to_operation: impl FnOnce(Result<T, Refusal>) -> Option<O>,
     ) -> Result<()> {
         let recording = self.recording;
-        let invoked = recording.invoke();
+        let invoked_at = recording.invoke();
         let response = match call.await {
             Ok(response) => Ok(response),
             Err(Error::Refused(refusal)) => Err(refusal),
@@ -117,7 +117,7 @@ impl<'p, O: Operation> Caller<'p, O> {
                 // Record the failed call only if it may have taken effect. A call that certainly
                 // had no effect is left out of the history.
                 if error.outcome_unknown() {
-                    recording.record_unknown(self.number, invoked, request);
+                    recording.record_unknown(self.number, invoked_at, request);
                 }
                 return Ok(());
             }
@@ -125,7 +125,7 @@ impl<'p, O: Operation> Caller<'p, O> {
 
         let refusal = response.as_ref().err().cloned();
         match to_operation(response) {
-            Some(operation) => recording.record_completed(self.number, invoked, operation),
+            Some(operation) => recording.record_completed(self.number, invoked_at, operation),
             None => bail!("unexpected response to {request}: {refusal:?}"),
         }
         Ok(())
@@ -136,7 +136,7 @@ impl<'p, O: Operation> Caller<'p, O> {
 /// calls.
 async fn run_callers<O: Operation>(
     setup: Setup<'_>,
-    object: u64,
+    object_number: u64,
     step: impl AsyncFn(&mut Caller<'_, O>) -> Result<()>,
 ) -> Result<usize> {
     let recording = &Recording::default();
@@ -144,7 +144,7 @@ async fn run_callers<O: Operation>(
     let callers = (0..CALLERS).map(|number| -> Pin<Box<dyn Future<Output = Result<()>> + '_>> {
         // Box the futures, so that `join_all` is monomorphized only once.
         Box::pin(async move {
-            let rng = StdRng::seed_from_u64(object * 100 + number as u64);
+            let rng = StdRng::seed_from_u64(object_number * 100 + number as u64);
             let mut caller = Caller { setup, recording, number, rng };
             for _ in 0..CALLS_PER_CALLER {
                 caller.sleep_randomly().await;
@@ -157,7 +157,7 @@ async fn run_callers<O: Operation>(
     for caller in join_all(callers).await {
         caller?;
     }
-    check_history(recording, object)
+    check_history(recording, object_number)
 }
 
 /// Fails unless the recorded calls are linearizable. Returns their number.
@@ -174,15 +174,16 @@ fn check_history<O: Operation>(recording: &Recording<O>, object: u64) -> Result<
 
 fn token_digest(token: &RefreshToken) -> SecretDigest {
     let text = token.expose();
-    let native = NativeToken::parse(text.expose()).expect("the test only creates native tokens");
-    native.presented().0.digest
+    let native_token =
+        NativeToken::parse(text.expose()).expect("the test only creates native tokens");
+    native_token.presented().0.digest
 }
 
 async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
     let new = NewFamily::new("alice", "web").grace(LONG_LIFETIME);
-    let first = setup.tenants[0].create_family(new, CALL_TIMEOUT).await?;
-    let first_generation = first.generation.0;
-    let tokens = Mutex::new(vec![first.token]);
+    let created_family = setup.tenants[0].create_family(new, CALL_TIMEOUT).await?;
+    let first_generation = created_family.generation.0;
+    let tokens = Mutex::new(vec![created_family.token]);
 
     run_callers(setup, object, async |caller: &mut Caller<'_, Family>| {
         // Usually pick the newest token, and sometimes one of its two predecessors.
@@ -249,7 +250,7 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
 }
 
 async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
-    let name = format!("lock-{object}");
+    let lock_name = format!("lock-{object}");
     let next_holder = AtomicU32::new(0);
     run_callers(setup, object, async |caller: &mut Caller<'_, Lock>| {
         let tenant = caller.tenant_at_random_node();
@@ -257,7 +258,7 @@ async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
         let parse_holder = |holder: &jeton_client::HolderId| holder.as_str().parse::<u32>().ok();
 
         if caller.rng.random_bool(0.4) {
-            let read = tenant.get_lock(name.as_str(), Consistency::Linearizable, timeout);
+            let read = tenant.get_lock(lock_name.as_str(), Consistency::Linearizable, timeout);
             let to_operation =
                 |response: Result<jeton_client::Read<jeton_client::LockView>, Refusal>| {
                     let held = match response.ok()?.value.held {
@@ -271,12 +272,12 @@ async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
 
         // Acquire the lock under a unique holder name, hold the lock briefly, and release it.
         let holder = next_holder.fetch_add(1, Ordering::Relaxed);
-        let new_lease = NewLease::new(name.as_str())
+        let new_lease = NewLease::new(lock_name.as_str())
             .holder(holder.to_string().as_str())
             .ttl(LONG_LIFETIME / 60);
 
         let recording = caller.recording;
-        let invoked = caller.recording.invoke();
+        let invoked_at = caller.recording.invoke();
         let lease = match tenant.acquire(new_lease, timeout).await {
             Ok(Acquisition::Granted(lease)) => lease,
             Ok(Acquisition::Held { holder: by, .. }) => {
@@ -284,7 +285,7 @@ async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
                 ensure!(answer.is_some(), "held by {by}");
                 recording.record_completed(
                     caller.number,
-                    invoked,
+                    invoked_at,
                     Lock::Acquire { holder, answer },
                 );
                 return Ok(());
@@ -295,12 +296,12 @@ async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
                 // unknown outcomes.
                 recording.record_unknown(
                     caller.number,
-                    invoked,
+                    invoked_at,
                     &Lock::Acquire { holder, answer: None },
                 );
                 recording.record_unknown(
                     caller.number,
-                    invoked,
+                    invoked_at,
                     &Lock::Release { holder, held: None },
                 );
                 return Ok(());
@@ -308,7 +309,7 @@ async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
         };
 
         let answer = Some(AcquireOutcome::Granted(lease.fence().0));
-        recording.record_completed(caller.number, invoked, Lock::Acquire { holder, answer });
+        recording.record_completed(caller.number, invoked_at, Lock::Acquire { holder, answer });
 
         caller.sleep_randomly().await;
         let request = Lock::Release { holder, held: None };
@@ -414,14 +415,14 @@ async fn exercise_record(setup: Setup<'_>, object: u64) -> Result<usize> {
 }
 
 async fn exercise_session(setup: Setup<'_>, object: u64) -> Result<usize> {
-    let name = format!("session-{object}");
+    let session_id = format!("session-{object}");
     run_callers(setup, object, async |caller: &mut Caller<'_, Session>| {
         let tenant = caller.tenant_at_random_node();
         let timeout = caller.pick_timeout();
 
         match caller.rng.random_range(0..100) {
             0..20 => {
-                let new = NewSession::new(name.as_str(), "alice");
+                let new = NewSession::new(session_id.as_str(), "alice");
                 let to_operation =
                     |creation: Result<jeton_client::SessionMade, Refusal>| match creation {
                         // A `Revoked` refusal counts as a successful creation: the call's first
@@ -445,11 +446,12 @@ async fn exercise_session(setup: Setup<'_>, object: u64) -> Result<usize> {
                     };
                     Some(Session::End { before: Some(before) })
                 };
-                let end = tenant.end_session(name.as_str(), None, timeout);
+                let end = tenant.end_session(session_id.as_str(), None, timeout);
                 caller.call(&Session::End { before: None }, end, to_operation).await
             }
             _ => {
-                let get = tenant.get_session(name.as_str(), Consistency::Linearizable, timeout);
+                let get =
+                    tenant.get_session(session_id.as_str(), Consistency::Linearizable, timeout);
                 let to_operation =
                     |result: Result<jeton_client::Read<jeton_client::SessionView>, Refusal>| {
                         let found = match result {
@@ -470,7 +472,7 @@ async fn exercise_session(setup: Setup<'_>, object: u64) -> Result<usize> {
 }
 
 async fn exercise_subject(setup: Setup<'_>, object: u64) -> Result<usize> {
-    let name = format!("user-{object}");
+    let subject_id = format!("user-{object}");
     let next_login = AtomicU32::new(0);
     let created_logins = Mutex::new(Vec::new());
     run_callers(setup, object, async |caller: &mut Caller<'_, Subject>| {
@@ -485,7 +487,7 @@ async fn exercise_subject(setup: Setup<'_>, object: u64) -> Result<usize> {
         match (known_login, caller.rng.random_range(0..100)) {
             (None, _) | (_, 0..20) => {
                 let login = next_login.fetch_add(1, Ordering::Relaxed);
-                let new = NewFamily::new(name.as_str(), "web");
+                let new = NewFamily::new(subject_id.as_str(), "web");
                 let to_operation = |issued: Result<jeton_client::Issued, Refusal>| {
                     match issued {
                         Ok(issued) => created_logins.lock().push((login, issued.family)),
@@ -501,7 +503,7 @@ async fn exercise_subject(setup: Setup<'_>, object: u64) -> Result<usize> {
                 caller.call(&Subject::LogIn { login }, creation, to_operation).await
             }
             (_, 20..28) => {
-                let logout = tenant.revoke_where(Cut::of_subject(name.as_str()), timeout);
+                let logout = tenant.revoke_where(Cut::of_subject(subject_id.as_str()), timeout);
                 let to_operation =
                     |response: Result<_, Refusal>| response.ok().map(|_| Subject::LogOutEverywhere);
                 caller.call(&Subject::LogOutEverywhere, logout, to_operation).await
@@ -540,7 +542,7 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
 
     let receivers = watchers.into_iter().enumerate().map(async |(caller, mut watcher)| {
         let mut place = 0;
-        let mut invoked = recording.invoke();
+        let mut invoked_at = recording.invoke();
         loop {
             let subjects = match watcher.next().await {
                 Notice::Changed(entry) => entry.changes.into_iter().filter_map(|change| {
@@ -554,7 +556,7 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
                 {
                     recording.record_completed(
                         caller,
-                        invoked,
+                        invoked_at,
                         Watch::Receive { place, subject: None },
                     );
                     return Ok(());
@@ -564,8 +566,8 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
             };
 
             for subject in subjects.map(Some) {
-                recording.record_completed(caller, invoked, Watch::Receive { place, subject });
-                (place, invoked) = (place + 1, recording.invoke());
+                recording.record_completed(caller, invoked_at, Watch::Receive { place, subject });
+                (place, invoked_at) = (place + 1, recording.invoke());
             }
         }
     });
@@ -575,19 +577,19 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
             sleep(max_delay / 2).await;
             let subject = next_subject.fetch_add(1, Ordering::Relaxed);
             let tenant = &tenants[(caller + nth) % tenants.len()];
-            let invoked = recording.invoke();
-            let cut = Cut::of_subject(format!("{prefix}{subject}").as_str());
+            let invoked_at = recording.invoke();
+            let revocation = Cut::of_subject(format!("{prefix}{subject}").as_str());
             // Number the revoking callers from 10, so that their numbers in the history differ from
             // those of the watchers.
             let caller = caller + 10;
             let request = Watch::Revoke { subject };
 
-            match tenant.revoke_where(cut, CALL_TIMEOUT).await {
+            match tenant.revoke_where(revocation, CALL_TIMEOUT).await {
                 Ok(_) | Err(Error::Refused(_)) => {
-                    recording.record_completed(caller, invoked, request)
+                    recording.record_completed(caller, invoked_at, request)
                 }
                 Err(error) if error.outcome_unknown() => {
-                    recording.record_unknown(caller, invoked, &request)
+                    recording.record_unknown(caller, invoked_at, &request)
                 }
                 Err(_) => {}
             }

@@ -24,12 +24,14 @@ static RESERVED: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
 /// until this process exits.
 pub fn free_address() -> Result<SocketAddr> {
     // Each process starts its search at a different port, which makes collisions rare.
-    let start = std::process::id().wrapping_mul(331);
+    let first_port_offset = std::process::id().wrapping_mul(331);
     for _ in 0..PORT_COUNT {
-        let step = PORTS_TRIED.fetch_add(1, Ordering::Relaxed);
-        let port = u16::try_from(FIRST_PORT + start.wrapping_add(step) % PORT_COUNT)?;
+        let attempt_number = PORTS_TRIED.fetch_add(1, Ordering::Relaxed);
+        let port = u16::try_from(
+            FIRST_PORT + first_port_offset.wrapping_add(attempt_number) % PORT_COUNT,
+        )?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        if reserve(address) {
+        if reserve_address(address) {
             return Ok(address);
         }
     }
@@ -37,7 +39,7 @@ pub fn free_address() -> Result<SocketAddr> {
 }
 
 /// Reserves `address` if both its UDP port and its TCP port are free. Returns whether they were.
-fn reserve(address: SocketAddr) -> bool {
+fn reserve_address(address: SocketAddr) -> bool {
     let Ok(reservation) = UdpSocket::bind(address) else { return false };
     let is_free = TcpListener::bind(address).is_ok();
     if is_free {
@@ -52,20 +54,20 @@ mod tests {
 
     #[test]
     fn addresses_differ_and_can_be_bound() {
-        let a = free_address().unwrap();
-        let b = free_address().unwrap();
-        assert_ne!(a, b);
+        let first_address = free_address().unwrap();
+        let second_address = free_address().unwrap();
+        assert_ne!(first_address, second_address);
 
-        let first = TcpListener::bind(a).unwrap();
-        let second = TcpListener::bind(b).unwrap();
-        assert_eq!(first.local_addr().unwrap(), a);
-        assert_eq!(second.local_addr().unwrap(), b);
+        let first = TcpListener::bind(first_address).unwrap();
+        let second = TcpListener::bind(second_address).unwrap();
+        assert_eq!(first.local_addr().unwrap(), first_address);
+        assert_eq!(second.local_addr().unwrap(), second_address);
     }
 
     #[test]
     fn address_is_reserved_before_anything_listens_on_it() {
         let address = free_address().unwrap();
-        assert!(!reserve(address));
+        assert!(!reserve_address(address));
         assert!(TcpListener::bind(address).is_ok());
     }
 }

@@ -149,7 +149,7 @@ impl Process {
 
     /// Sends SIGSTOP: the process stops working, but keeps its connections and its memory.
     pub fn freeze(&self) -> Result<()> {
-        self.signal(Signal::STOP).context("can't send SIGSTOP")
+        self.send_signal(Signal::STOP).context("can't send SIGSTOP")
     }
 
     /// Returns whether any thread has not stopped yet after [`Process::freeze`]. A thread stops
@@ -169,18 +169,18 @@ impl Process {
 
     /// Sends SIGCONT: a stopped process continues as if no time had passed.
     pub fn thaw(&self) -> Result<()> {
-        self.signal(Signal::CONT).context("can't send SIGCONT")
+        self.send_signal(Signal::CONT).context("can't send SIGCONT")
     }
 
     /// Sends SIGHUP: a node reloads its configuration and certificates.
     pub fn send_sighup(&self) -> Result<()> {
-        self.signal(Signal::HUP).context("can't send SIGHUP")
+        self.send_signal(Signal::HUP).context("can't send SIGHUP")
     }
 
-    fn signal(&self, signal: Signal) -> Result<()> {
+    fn send_signal(&self, send_signal: Signal) -> Result<()> {
         let id = self.pid().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         let pid = id.context("the process is not running")?;
-        kill_process(pid, signal).context("no such process")
+        kill_process(pid, send_signal).context("no such process")
     }
 
     /// Sends SIGTERM and waits for the process to shut down. After the timeout it kills the
@@ -188,7 +188,7 @@ impl Process {
     pub async fn stop(&mut self, timeout: Duration) -> Result<ExitStatus> {
         // A child that has already exited has no process id, and needs no signal.
         if self.child()?.id().is_some() {
-            self.signal(Signal::TERM).context("can't send SIGTERM")?;
+            self.send_signal(Signal::TERM).context("can't send SIGTERM")?;
         }
         self.wait_or_kill(timeout, &format!("did not stop within {timeout:?} of SIGTERM; killed"))
             .await
@@ -250,10 +250,11 @@ impl Process {
 pub fn is_in_memory(dir: &Path) -> Result<bool> {
     const TMPFS: i64 = 0x0102_1994;
     const RAMFS: i64 = 0x8584_58f6;
-    let kind = rustix::fs::statfs(dir).context("can't read the file system type")?.f_type;
+    let file_system_type =
+        rustix::fs::statfs(dir).context("can't read the file system type")?.f_type;
     // The integer type of `f_type` depends on the platform.
     #[allow(clippy::useless_conversion)]
-    Ok([TMPFS, RAMFS].contains(&i64::from(kind)))
+    Ok([TMPFS, RAMFS].contains(&i64::from(file_system_type)))
 }
 
 impl Drop for Process {
@@ -284,16 +285,16 @@ fn read_cpu_time(pid: u32) -> Result<Duration> {
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
+    let user_ticks: u64 = fields.next()?.parse().ok()?;
+    let system_ticks: u64 = fields.next()?.parse().ok()?;
+    Some(user_ticks + system_ticks)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn spec(dir: &Path, script: &str) -> ProcessSpec {
+    fn script_process_spec(dir: &Path, script: &str) -> ProcessSpec {
         ProcessSpec {
             binary: "/bin/sh".into(),
             args: vec!["-c".into(), script.into()],
@@ -312,9 +313,11 @@ mod tests {
     #[tokio::test]
     async fn a_killed_process_can_be_started_again() {
         let dir = tempfile::tempdir().unwrap();
-        let mut process = Process::start(spec(dir.path(), "echo started; exec sleep 600")).unwrap();
+        let mut process =
+            Process::start(script_process_spec(dir.path(), "echo started; exec sleep 600"))
+                .unwrap();
         assert!(process.is_running());
-        let first = process.pid();
+        let first_pid = process.pid();
         assert!(process.restart().is_err(), "a running process is not started twice");
 
         let status = process.kill().await.unwrap();
@@ -323,13 +326,13 @@ mod tests {
 
         process.restart().unwrap();
         assert!(process.is_running());
-        assert_ne!(process.pid(), first);
+        assert_ne!(process.pid(), first_pid);
         process.kill().await.unwrap();
     }
 
     /// Starts a bash script, and waits until it prints "up".
     async fn start_script(dir: &Path, script: &str) -> Process {
-        let spec = ProcessSpec { binary: "/bin/bash".into(), ..spec(dir, script) };
+        let spec = ProcessSpec { binary: "/bin/bash".into(), ..script_process_spec(dir, script) };
         let process = Process::start(spec).unwrap();
         let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
         while !process.log_tail(1).contains("up") {
@@ -348,8 +351,8 @@ mod tests {
 
         // Poll `stop` once so that it sends SIGTERM, and then cancel it by dropping its future.
         {
-            let stopped = std::pin::pin!(process.stop(Duration::from_secs(600)));
-            assert!(futures::poll!(stopped).is_pending(), "the process ignores SIGTERM");
+            let stop_future = std::pin::pin!(process.stop(Duration::from_secs(600)));
+            assert!(futures::poll!(stop_future).is_pending(), "the process ignores SIGTERM");
         }
         assert!(Path::new(&format!("/proc/{pid}")).exists());
 

@@ -23,7 +23,7 @@ pub struct Recorder(Arc<RecorderState>);
 struct RecorderState {
     history: Mutex<History>,
     totals: Mutex<Totals>,
-    gap: Mutex<WriteGapTracker>,
+    write_gap_tracker: Mutex<WriteGapTracker>,
 }
 
 /// Measures the longest period in which no write of the workload succeeded.
@@ -31,8 +31,8 @@ struct RecorderState {
 struct WriteGapTracker {
     /// The time of the last successful write, or the start of the measurement if that is later.
     /// `None` while no measurement is running.
-    since: Option<Instant>,
-    longest: Duration,
+    gap_started_at: Option<Instant>,
+    longest_gap: Duration,
 }
 
 /// A snapshot of the recorder's counters.
@@ -207,17 +207,17 @@ impl Recorder {
 
     /// Starts measuring the longest time without a successful write.
     pub fn start_gap_measurement(&self) {
-        self.0.gap.lock().since = Some(Instant::now());
+        self.0.write_gap_tracker.lock().gap_started_at = Some(Instant::now());
     }
 
     /// Stops the measurement. Returns the longest time without a successful write, over all
     /// measurements of this recorder.
     pub fn stop_gap_measurement(&self) -> Duration {
-        let mut gap = self.0.gap.lock();
-        if let Some(since) = gap.since.take() {
-            gap.longest = gap.longest.max(since.elapsed());
+        let mut gap_tracker = self.0.write_gap_tracker.lock();
+        if let Some(since) = gap_tracker.gap_started_at.take() {
+            gap_tracker.longest_gap = gap_tracker.longest_gap.max(since.elapsed());
         }
-        gap.longest
+        gap_tracker.longest_gap
     }
 
     /// The current totals.
@@ -236,11 +236,11 @@ impl Recorder {
     }
 
     fn record_success(&self) {
-        let mut gap = self.0.gap.lock();
-        if let Some(since) = gap.since {
+        let mut gap_tracker = self.0.write_gap_tracker.lock();
+        if let Some(since) = gap_tracker.gap_started_at {
             let now = Instant::now();
-            gap.longest = gap.longest.max(now - since);
-            gap.since = Some(now);
+            gap_tracker.longest_gap = gap_tracker.longest_gap.max(now - since);
+            gap_tracker.gap_started_at = Some(now);
         }
     }
 
@@ -262,17 +262,17 @@ mod tests {
         let key = FamilyKey { tenant: TenantId::new("t").unwrap(), family: FamilyId([1; 16]) };
 
         // The call that is invoked first returns last.
-        let first = recorder.invoke();
-        let second = recorder.invoke();
+        let first_invoked_at = recorder.invoke();
+        let second_invoked_at = recorder.invoke();
         recorder.record_rotation(
-            second,
+            second_invoked_at,
             &key,
             Generation(0),
             Caller::Owner,
             ObservedRotation::Unknown,
         );
         recorder.record_rotation(
-            first,
+            first_invoked_at,
             &key,
             Generation(0),
             Caller::Thief,
@@ -294,8 +294,8 @@ mod tests {
         let recorder = Recorder::default();
         let key = FamilyKey { tenant: TenantId::new("t").unwrap(), family: FamilyId([1; 16]) };
         let revoke = || {
-            let invoked = recorder.invoke();
-            recorder.record_revocation(invoked, Target::Family(key.clone()), Some(Position(1)));
+            let invoked_at = recorder.invoke();
+            recorder.record_revocation(invoked_at, Target::Family(key.clone()), Some(Position(1)));
         };
 
         // Time before the start of the measurement doesn't count.

@@ -33,9 +33,9 @@ pub async fn run(
     run_id: u64,
     rounds: &AtomicUsize,
 ) -> Result<usize> {
-    let holders = AtomicUsize::default();
+    let lock_holder_count = AtomicUsize::default();
     let journal = RedisCommandLog::default();
-    let shared = SharedAppState { nodes, tenant, run_id, rounds, holders, journal };
+    let shared = SharedAppState { nodes, tenant, run_id, rounds, lock_holder_count, journal };
     let mut reader = App::new(&shared, APPS).redis;
     let journal = &shared.journal;
 
@@ -57,10 +57,10 @@ pub async fn run(
     let mut winners = BTreeMap::new();
     for (number, result) in apps.into_iter().enumerate() {
         for session in result.sessions {
-            let stored = reader.read(&session).await?;
+            let stored_session = reader.read(&session).await?;
             ensure!(
-                stored == Some(session.clone()),
-                "{session} was acknowledged, and is {stored:?}{}",
+                stored_session == Some(session.clone()),
+                "{session} was acknowledged, and is {stored_session:?}{}",
                 journal.recent_commands(&session)
             );
         }
@@ -110,7 +110,7 @@ struct SharedAppState<'s> {
     run_id: u64,
     rounds: &'s AtomicUsize,
     /// The number of apps that currently believe they hold the lock. It must never exceed one.
-    holders: AtomicUsize,
+    lock_holder_count: AtomicUsize,
     journal: RedisCommandLog,
 }
 
@@ -126,7 +126,7 @@ impl SharedAppState<'_> {
 
 struct App<'s> {
     shared: &'s SharedAppState<'s>,
-    number: usize,
+    app_index: usize,
     redis: RedisCaller<'s>,
 }
 
@@ -144,9 +144,9 @@ struct AppResult {
 }
 
 impl<'s> App<'s> {
-    fn new(shared: &'s SharedAppState<'s>, number: usize) -> Self {
-        let redis = RedisCaller::new(shared.nodes, shared.tenant, &shared.journal, number);
-        Self { shared, number, redis }
+    fn new(shared: &'s SharedAppState<'s>, app_index: usize) -> Self {
+        let redis = RedisCaller::new(shared.nodes, shared.tenant, &shared.journal, app_index);
+        Self { shared, app_index, redis }
     }
 
     /// Acquires the shared lock with the value `token`, checks that no other app holds it, and
@@ -167,14 +167,14 @@ impl<'s> App<'s> {
             }
         }
 
-        let other_holders = self.shared.holders.fetch_add(1, SeqCst);
+        let other_holders = self.shared.lock_holder_count.fetch_add(1, SeqCst);
         ensure!(
             other_holders == 0,
             "{name} has two holders{}",
             self.shared.journal.recent_commands(&name)
         );
         tokio::task::yield_now().await;
-        self.shared.holders.fetch_sub(1, SeqCst);
+        self.shared.lock_holder_count.fetch_sub(1, SeqCst);
 
         while self.redis.send(&["EVAL", RELEASE_SCRIPT, "1", &name, token]).await?.is_none() {}
         Ok(())
@@ -185,7 +185,7 @@ impl<'s> App<'s> {
         let shared = self.shared;
         for round in 0..ROUNDS {
             shared.rounds.fetch_max(round, SeqCst);
-            let session = format!("session:{}:{}:{round}", shared.run_id, self.number);
+            let session = format!("session:{}:{}:{round}", shared.run_id, self.app_index);
             if self.redis.send(&["SET", &session, &session, "EX", "600"]).await?
                 == Some(RedisAnswer::Ok)
             {

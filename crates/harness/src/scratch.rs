@@ -37,7 +37,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 #[derive(Debug)]
 pub struct Scratch {
     dir: TempDir,
-    owner: File,
+    owner_lock_file: File,
 }
 
 impl Scratch {
@@ -55,9 +55,9 @@ impl Scratch {
         // Lock the file before renaming it, so that no other process sees it unlocked.
         let lock_file = tempfile::NamedTempFile::new_in(dir.path()).context("can't make a file")?;
         lock_file.as_file().try_lock().context("can't lock a new file")?;
-        let owner =
+        let owner_lock_file =
             lock_file.persist(dir.path().join(OWNER_FILE)).context("can't rename the lock file")?;
-        Ok(Self { dir, owner })
+        Ok(Self { dir, owner_lock_file })
     }
 
     /// Path of the directory.
@@ -67,7 +67,10 @@ impl Scratch {
 
     /// Keeps the directory permanently.
     pub fn keep(mut self) -> Result<PathBuf> {
-        let mark_result = self.owner.write_all(b"kept\n").and_then(|()| self.owner.sync_all());
+        let mark_result = self
+            .owner_lock_file
+            .write_all(b"kept\n")
+            .and_then(|()| self.owner_lock_file.sync_all());
         mark_result.context("can't mark a directory as kept")?;
         Ok(self.dir.keep())
     }
@@ -110,12 +113,12 @@ fn is_owned_by_user(metadata: &std::fs::Metadata) -> bool {
 fn kill_nodes(dir: &Path) -> bool {
     let mut remaining = EXIT_TIMEOUT;
     loop {
-        let nodes = find_node_pids(dir);
-        if nodes.is_empty() {
+        let node_pids = find_node_pids(dir);
+        if node_pids.is_empty() {
             return true;
         }
 
-        for pid in nodes.iter().filter_map(|pid| Pid::from_raw(*pid)) {
+        for pid in node_pids.iter().filter_map(|pid| Pid::from_raw(*pid)) {
             // Ignore errors, because the process may have exited since it was listed.
             let _ = kill_process(pid, Signal::KILL);
         }
@@ -132,7 +135,7 @@ fn kill_nodes(dir: &Path) -> bool {
 fn find_node_pids(dir: &Path) -> Vec<i32> {
     let prefix = dir.join("").to_string_lossy().into_owned();
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let nodes = processes.filter_map(|process| {
+    let node_pids = processes.filter_map(|process| {
         let pid: i32 = process.file_name().to_str()?.parse().ok()?;
         // A zombie process has an empty command line, so it doesn't count as a running node.
         let line = std::fs::read_to_string(process.path().join("cmdline")).ok()?;
@@ -141,7 +144,7 @@ fn find_node_pids(dir: &Path) -> Vec<i32> {
             |pair: &[&str]| pair[0] == "--data-dir" && pair[1].starts_with(&prefix);
         args.windows(2).any(is_data_dir_flag).then_some(pid)
     });
-    nodes.collect()
+    node_pids.collect()
 }
 
 #[cfg(test)]
@@ -150,7 +153,7 @@ mod tests {
 
     use super::*;
 
-    fn names(parent: &Path) -> Vec<String> {
+    fn list_entry_names(parent: &Path) -> Vec<String> {
         let entries = std::fs::read_dir(parent).unwrap();
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
     }
@@ -164,10 +167,10 @@ mod tests {
     fn creating_a_scratch_directory_removes_those_left_by_killed_processes() {
         let parent = tempfile::tempdir().unwrap();
         let in_use = Scratch::new_in(parent.path()).unwrap();
-        let killed = Scratch::new_in(parent.path()).unwrap();
-        std::fs::create_dir(killed.path().join("node-1")).unwrap();
-        let leftover = abandon(killed);
-        assert!(leftover.join(OWNER_FILE).exists());
+        let killed_process_dir = Scratch::new_in(parent.path()).unwrap();
+        std::fs::create_dir(killed_process_dir.path().join("node-1")).unwrap();
+        let abandoned_path = abandon(killed_process_dir);
+        assert!(abandoned_path.join(OWNER_FILE).exists());
 
         // Unrelated directories and symbolic links must survive the cleanup.
         for other in ["jeton-of-another", "else"] {
@@ -175,29 +178,29 @@ mod tests {
         }
         std::os::unix::fs::symlink(parent.path(), parent.path().join("jeton-link")).unwrap();
 
-        let next = Scratch::new_in(parent.path()).unwrap();
-        assert!(!leftover.exists());
-        assert!(in_use.path().exists() && next.path().exists());
+        let new_scratch_dir = Scratch::new_in(parent.path()).unwrap();
+        assert!(!abandoned_path.exists());
+        assert!(in_use.path().exists() && new_scratch_dir.path().exists());
 
-        drop((in_use, next));
-        let mut remaining_names = names(parent.path());
+        drop((in_use, new_scratch_dir));
+        let mut remaining_names = list_entry_names(parent.path());
         remaining_names.sort();
         assert_eq!(remaining_names, ["else", "jeton-link", "jeton-of-another"]);
     }
 
     #[test]
-    fn kept_directory_is_not_removed() {
+    fn scratch_directory_marked_to_be_kept_survives_cleanup() {
         let parent = tempfile::tempdir().unwrap();
-        let kept = Scratch::new_in(parent.path()).unwrap().keep().unwrap();
+        let kept_path = Scratch::new_in(parent.path()).unwrap().keep().unwrap();
         drop(Scratch::new_in(parent.path()).unwrap());
-        assert_eq!(names(&kept), [OWNER_FILE]);
+        assert_eq!(list_entry_names(&kept_path), [OWNER_FILE]);
     }
 
     #[tokio::test]
     async fn node_running_in_an_abandoned_directory_is_killed() {
         let parent = tempfile::tempdir().unwrap();
-        let killed = Scratch::new_in(parent.path()).unwrap();
-        let data = killed.path().join("node-1/data");
+        let killed_process_dir = Scratch::new_in(parent.path()).unwrap();
+        let data = killed_process_dir.path().join("node-1/data");
         let mut node = tokio::process::Command::new("sh")
             .args(["-c", "echo; while :; do sleep 1; done", "node", "--data-dir"])
             .arg(&data)
@@ -210,9 +213,9 @@ mod tests {
         // so keeps the owner file locked.
         node.stdout.take().unwrap().read_exact(&mut [0]).await.unwrap();
 
-        let leftover = abandon(killed);
+        let abandoned_path = abandon(killed_process_dir);
         drop(Scratch::new_in(parent.path()).unwrap());
-        assert!(!leftover.exists());
+        assert!(!abandoned_path.exists());
         assert!(!node.wait().await.unwrap().success());
     }
 }

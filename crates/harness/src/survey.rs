@@ -63,8 +63,8 @@ async fn query_families(
     position: Position,
 ) -> Result<HashMap<FamilyKey, ObservedFamily>> {
     let queries = history.families.keys().map(|key| async move {
-        let seen = query_family(client, key, newest_tokens.get(key), position).await?;
-        Ok::<_, Error>((key.clone(), seen))
+        let observed_family = query_family(client, key, newest_tokens.get(key), position).await?;
+        Ok::<_, Error>((key.clone(), observed_family))
     });
     Ok(futures::stream::iter(queries).buffer_unordered(CONCURRENCY).try_collect().await?)
 }
@@ -85,14 +85,14 @@ async fn query_family(
         Err(error) => return Err(error),
     };
 
-    let head = family.generation;
-    let dead = family.dead.map(|refusal| match refusal {
+    let newest_generation = family.generation;
+    let end_reason = family.dead.map(|refusal| match refusal {
         Refusal::Revoked(by) => EndReason::Revoked { cause: by.cause, position: by.position },
         other => EndReason::Other(format!("{other:?}")),
     });
 
     let newest_valid = match token {
-        Some(token) if dead.is_none() => {
+        Some(token) if end_reason.is_none() => {
             let check = Check::new().consistency(at_least);
             let response = tenant.validate(token, check, QUERY_TIMEOUT).await?;
             Some(matches!(response, Validation::Active(_)))
@@ -100,7 +100,7 @@ async fn query_family(
         _ => None,
     };
 
-    Ok(ObservedFamily::Present { head, dead, newest_valid })
+    Ok(ObservedFamily::Present { head: newest_generation, dead: end_reason, newest_valid })
 }
 
 /// Polls the nodes until all have reported a state digest for one common position that is later

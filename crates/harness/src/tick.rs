@@ -16,10 +16,10 @@ impl Tick {
     #[allow(clippy::disallowed_types)] // the order of ticks doesn't depend on the wall clock
     pub fn now() -> Self {
         static NEXT_TICK: AtomicU64 = AtomicU64::new(0);
-        let wall = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        let wall = wall.unwrap_or_default().as_micros() as u64;
+        let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        let unix_micros = since_epoch.unwrap_or_default().as_micros() as u64;
         // Follow the wall clock forwards, but never repeat a value or go backwards.
-        NEXT_TICK.fetch_max(wall, SeqCst);
+        NEXT_TICK.fetch_max(unix_micros, SeqCst);
         Self(NEXT_TICK.fetch_add(1, SeqCst))
     }
 

@@ -67,10 +67,10 @@ impl WebApp<'_> {
 
         // A second user, `other_user`, gets the same kinds of logins as `user`. That user is never
         // logged out, so all of the neighbour's logins must stay active.
-        let neighbour = format!("{user}-neighbour");
+        let other_user = format!("{user}-neighbour");
         let mut kinds = vec![LoginKind::WebSession, LoginKind::WebSession, LoginKind::Family];
         kinds.extend(self.redis_nodes.map(|_| LoginKind::RedisSession));
-        let specs = [&user, &neighbour].into_iter();
+        let specs = [&user, &other_user].into_iter();
         let specs = specs.flat_map(|user| kinds.iter().map(move |kind| (user, *kind)));
         let logins = specs.enumerate().map(|(number, (user, kind))| {
             Login::create(self, &journal, user, kind, number, rng.random())
@@ -84,7 +84,12 @@ impl WebApp<'_> {
         let logout = async {
             sleep(Duration::from_millis(rng.random_range(0..WORK_MS_MAX * 2))).await;
             let call = self
-                .end(ending, &user, &first_session, rng.random_range(0..self.clients.len()))
+                .end_user_logins(
+                    ending,
+                    &user,
+                    &first_session,
+                    rng.random_range(0..self.clients.len()),
+                )
                 .await;
             logout_done_tx.send_replace(true);
             call
@@ -116,7 +121,13 @@ impl WebApp<'_> {
 
     /// Deletes the web session `name`, or revokes or erases `user`, depending on `ending`. Retries
     /// with the next client until the cluster acknowledges the call.
-    async fn end(&self, ending: Ending, user: &str, name: &str, mut client: usize) -> Result<Call> {
+    async fn end_user_logins(
+        &self,
+        ending: Ending,
+        user: &str,
+        name: &str,
+        mut client: usize,
+    ) -> Result<Call> {
         let invoked = Tick::now();
         loop {
             let tenant = self.tenant(client)?;
@@ -205,7 +216,7 @@ impl<'a> Login<'a> {
         let clients = self.app.clients.len();
         for request in 1..=REQUESTS_PER_LOGIN {
             let client = self.rng.random_range(0..clients);
-            if self.access(Access::Read, client).await? != ObservedLogin::Active {
+            if self.access_login(Access::Read, client).await? != ObservedLogin::Active {
                 break;
             }
 
@@ -216,13 +227,13 @@ impl<'a> Login<'a> {
                 logout_done.wait_for(|is_over| *is_over).await?;
             }
             if self.history.kind != LoginKind::Family {
-                self.access(Access::Save, client + 1).await?;
+                self.access_login(Access::Save, client + 1).await?;
             }
         }
 
         logout_done.wait_for(|is_over| *is_over).await?;
         for client in 0..clients {
-            while self.access(Access::Read, client).await? == ObservedLogin::Unknown {
+            while self.access_login(Access::Read, client).await? == ObservedLogin::Unknown {
                 sleep(Duration::from_millis(WORK_MS_MAX)).await;
             }
         }
@@ -231,16 +242,17 @@ impl<'a> Login<'a> {
 
     /// Reads or saves the login through the client with this index, and records the result in the
     /// history.
-    async fn access(&mut self, access: Access, client: usize) -> Result<ObservedLogin> {
+    async fn access_login(&mut self, access_login: Access, client: usize) -> Result<ObservedLogin> {
         let tenant = self.app.tenant(client)?;
         let key = digest(&self.history.name);
         let invoked = Tick::now();
         let consistency = Consistency::Linearizable;
 
-        let seen = match (self.history.kind, access) {
+        let observed_login = match (self.history.kind, access_login) {
             (LoginKind::WebSession, Access::Read) => {
-                let read = tenant.get_record(RECORD_KIND, key, consistency, CALL_TIMEOUT).await;
-                classify_response(read.map(|read| self.version = read.value.version))?
+                let read_result =
+                    tenant.get_record(RECORD_KIND, key, consistency, CALL_TIMEOUT).await;
+                classify_response(read_result.map(|read| self.version = read.value.version))?
             }
             (LoginKind::WebSession, Access::Save) if self.rng.random_bool(0.5) => {
                 let update =
@@ -248,12 +260,12 @@ impl<'a> Login<'a> {
                 classify_response(tenant.update_record(update, CALL_TIMEOUT).await.map(drop))?
             }
             (LoginKind::WebSession, Access::Save) => {
-                let put = self.session_record().at_version(self.version);
-                classify_response(tenant.put_record(put, CALL_TIMEOUT).await.map(drop))?
+                let put_request = self.session_record().at_version(self.version);
+                classify_response(tenant.put_record(put_request, CALL_TIMEOUT).await.map(drop))?
             }
             (LoginKind::Family, _) => {
-                let read = tenant.get_family(self.family, consistency, CALL_TIMEOUT).await;
-                classify_response(read.and_then(|read| {
+                let read_result = tenant.get_family(self.family, consistency, CALL_TIMEOUT).await;
+                classify_response(read_result.and_then(|read| {
                     read.value.dead.map_or(Ok(()), |refusal| Err(Error::Refused(refusal)))
                 }))?
             }
@@ -266,8 +278,12 @@ impl<'a> Login<'a> {
             (LoginKind::RedisSession, Access::Save) => self.save_redis_session().await?,
         };
 
-        self.history.uses.push(LoginUse { call: Call::since(invoked), access, seen });
-        Ok(seen)
+        self.history.uses.push(LoginUse {
+            call: Call::since(invoked),
+            access: access_login,
+            seen: observed_login,
+        });
+        Ok(observed_login)
     }
 
     fn session_record(&self) -> NewRecord {

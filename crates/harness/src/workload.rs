@@ -72,7 +72,7 @@ pub struct Workload {
     users: Vec<User>,
     recorder: Recorder,
     stop: AtomicBool,
-    stampedes: Semaphore,
+    stampede_permits: Semaphore,
 }
 
 impl Workload {
@@ -93,7 +93,7 @@ impl Workload {
             })
             .collect::<Result<Vec<_>>>()?;
 
-        let stampedes = Semaphore::new(CONCURRENT_STAMPEDES_MAX);
+        let stampede_permits = Semaphore::new(CONCURRENT_STAMPEDES_MAX);
         let stop = AtomicBool::new(false);
         Ok(Arc::new(Self {
             plan,
@@ -103,7 +103,7 @@ impl Workload {
             users,
             recorder,
             stop,
-            stampedes,
+            stampede_permits,
         }))
     }
 
@@ -123,7 +123,7 @@ impl Workload {
             let family = self.create_family(client, tenant, roots).await;
             family.with_context(|| format!("family {index} could not be created"))
         };
-        let created: Vec<Result<OwnedFamily>> =
+        let creation_results: Vec<Result<OwnedFamily>> =
             futures::stream::iter(specs.into_iter().enumerate())
                 .map(create_family)
                 .buffer_unordered(SETUP_CONCURRENCY)
@@ -132,7 +132,7 @@ impl Workload {
 
         let mut families_by_caller: Vec<Vec<OwnedFamily>> =
             (0..self.plan.callers).map(|_| Vec::new()).collect();
-        for (index, family) in created.into_iter().enumerate() {
+        for (index, family) in creation_results.into_iter().enumerate() {
             families_by_caller[index % self.plan.callers].push(family?);
         }
         Ok(families_by_caller)
@@ -144,9 +144,9 @@ impl Workload {
         self: Arc<Self>,
         families_by_caller: Vec<Vec<OwnedFamily>>,
     ) -> Result<HashMap<FamilyKey, RefreshToken>> {
-        let resource = ResourceServer::new(&self)?;
+        let resource_server = ResourceServer::new(&self)?;
         let background_tasks = [
-            tokio::spawn(revoker::run(Arc::clone(&self), resource)),
+            tokio::spawn(revoker::run(Arc::clone(&self), resource_server)),
             tokio::spawn(codes::run(Arc::clone(&self))),
             tokio::spawn(locks::run(Arc::clone(&self))),
         ];
@@ -191,12 +191,12 @@ impl Workload {
         tenant: usize,
         roots: Roots,
     ) -> Result<OwnedFamily> {
-        let invoked = self.recorder.invoke();
+        let invoked_at = self.recorder.invoke();
         let tenant_id = &self.tenants[tenant];
         let (token, position) = calls::create_family(client, tenant_id, &roots).await?;
 
         let key = FamilyKey { tenant: tenant_id.clone(), family: token.family() };
-        self.recorder.record_creation(invoked, key.clone(), roots.clone(), position);
-        Ok(OwnedFamily { tenant, key, roots, token, spent: VecDeque::new() })
+        self.recorder.record_creation(invoked_at, key.clone(), roots.clone(), position);
+        Ok(OwnedFamily { tenant, key, roots, token, spent_tokens: VecDeque::new() })
     }
 }

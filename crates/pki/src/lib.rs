@@ -127,11 +127,11 @@ impl Authority {
         let certificate = params.self_signed(&key)?.pem();
         let key_pem = Zeroizing::new(key.serialize_pem());
         let ends_at_unix_ms = expiry_unix_ms(&params);
-        let issued =
+        let ca_certificate =
             IssuedCertificate { certificate: certificate.clone(), key: key_pem, ends_at_unix_ms };
 
         let issuer = Issuer::new(params, key);
-        Ok((Self { certificate, issuer, expires_at_unix_s }, issued))
+        Ok((Self { certificate, issuer, expires_at_unix_s }, ca_certificate))
     }
 
     /// Loads the authority from its certificate and key files in `dir`.
@@ -184,9 +184,10 @@ impl Authority {
 
     /// The authority's name, as it appears in issued certificates.
     fn name(&self) -> Result<String, PkiError> {
-        let damaged = || PkiError::Name(String::new());
-        let (_, pem) = parse_x509_pem(self.certificate.as_bytes()).map_err(|_| damaged())?;
-        Ok(pem.parse_x509().map_err(|_| damaged())?.subject().to_string())
+        let damaged_certificate_error = || PkiError::Name(String::new());
+        let (_, pem) =
+            parse_x509_pem(self.certificate.as_bytes()).map_err(|_| damaged_certificate_error())?;
+        Ok(pem.parse_x509().map_err(|_| damaged_certificate_error())?.subject().to_string())
     }
 
     /// Issues a certificate with `names` as its subject alternative names. The first name is also
@@ -222,8 +223,8 @@ impl Authority {
         set_validity(&mut params, lifetime);
         // A certificate must not outlive its authority.
         if params.not_after.unix_timestamp() > self.expires_at_unix_s {
-            let excess = self.expires_at_unix_s - params.not_after.unix_timestamp();
-            params.not_after -= Duration::from_secs(excess.unsigned_abs());
+            let excess_seconds = self.expires_at_unix_s - params.not_after.unix_timestamp();
+            params.not_after -= Duration::from_secs(excess_seconds.unsigned_abs());
         }
 
         let key = KeyPair::generate()?;
@@ -253,21 +254,21 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
     // Split the CA file into the entries of this authority's CRL, and all other PEM text.
     let mut other_pem = String::new();
     let mut revoked_by_serial = BTreeMap::new();
-    let begin = format!("-----BEGIN {CRL_PEM_LABEL}-----");
-    let end = format!("-----END {CRL_PEM_LABEL}-----");
-    for part in authority.certificate().split_inclusive(&end) {
-        let Some((before, text)) = part.split_once(&begin) else {
+    let pem_header = format!("-----BEGIN {CRL_PEM_LABEL}-----");
+    let pem_footer = format!("-----END {CRL_PEM_LABEL}-----");
+    for part in authority.certificate().split_inclusive(&pem_footer) {
+        let Some((before, text)) = part.split_once(&pem_header) else {
             other_pem.push_str(part);
             continue;
         };
         other_pem.push_str(before);
 
-        let text = format!("{begin}{text}");
-        let unreadable =
+        let text = format!("{pem_header}{text}");
+        let unreadable_crl_error =
             || invalid_file(&ca_path, "contains a list of revoked certificates that can't be read");
-        let (_, pem) = parse_x509_pem(text.as_bytes()).map_err(|_| unreadable())?;
-        let (_, list) =
-            CertificateRevocationList::from_der(&pem.contents).map_err(|_| unreadable())?;
+        let (_, pem) = parse_x509_pem(text.as_bytes()).map_err(|_| unreadable_crl_error())?;
+        let (_, list) = CertificateRevocationList::from_der(&pem.contents)
+            .map_err(|_| unreadable_crl_error())?;
         if list.issuer().to_string() != authority.name()? {
             // Keep the lists of other authorities unchanged.
             other_pem.push_str(&text);
@@ -299,7 +300,7 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
     }
 
     // Sign the new CRL, and replace the CA file.
-    let list = CertificateRevocationListParams {
+    let crl_params = CertificateRevocationListParams {
         this_update: now - BACKDATE_MARGIN,
         next_update: now + LIFETIME_MAX,
         crl_number: SerialNumber::from(now.unix_timestamp().unsigned_abs()),
@@ -307,8 +308,8 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
         revoked_certs: revoked_by_serial.into_values().collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
-    let list = list.signed_by(&authority.issuer)?.pem()?;
-    write(&ca_path, &format!("{}\n{list}", other_pem.trim()), true, "")?;
+    let crl_pem = crl_params.signed_by(&authority.issuer)?.pem()?;
+    write(&ca_path, &format!("{}\n{crl_pem}", other_pem.trim()), true, "")?;
     Ok(ca_path)
 }
 
@@ -393,12 +394,14 @@ fn parse_san(name: &str) -> Result<SanType, PkiError> {
     }
 
     // DNS allows 63 bytes per label, and 253 for the whole name.
-    let label = |label: &str| {
+    let is_valid_label = |is_valid_label: &str| {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-        !label.is_empty() && label.len() < 64 && label.chars().all(is_allowed)
+        !is_valid_label.is_empty()
+            && is_valid_label.len() < 64
+            && is_valid_label.chars().all(is_allowed)
     };
     let without_wildcard = name.strip_prefix("*.").unwrap_or(name);
-    if name.len() > 253 || !without_wildcard.split('.').all(label) {
+    if name.len() > 253 || !without_wildcard.split('.').all(is_valid_label) {
         return Err(invalid_name());
     }
     Ok(SanType::DnsName(text))
@@ -420,8 +423,8 @@ mod tests {
 
     const DAY: Duration = Duration::from_secs(86_400);
 
-    fn names(names: &[&str]) -> Vec<String> {
-        names.iter().map(|name| (*name).to_owned()).collect()
+    fn to_strings(to_strings: &[&str]) -> Vec<String> {
+        to_strings.iter().map(|name| (*name).to_owned()).collect()
     }
 
     #[test]
@@ -432,11 +435,12 @@ mod tests {
         write(&dir.path().join(CA_KEY_FILE), &issued.key, false, "").unwrap();
         let authority = Authority::read(dir.path()).unwrap();
 
-        let requested = names(&["node1.example", "spiffe://example/node", "127.0.0.1", "::1"]);
-        let leaf = authority.issue(CertificatePurpose::Node, &requested, 100 * DAY).unwrap();
+        let requested_names =
+            to_strings(&["node1.example", "spiffe://example/node", "127.0.0.1", "::1"]);
+        let leaf = authority.issue(CertificatePurpose::Node, &requested_names, 100 * DAY).unwrap();
         let path = dir.path().join("new/node.pem");
         write(&path, &leaf.certificate, false, "").unwrap();
-        assert_eq!(read_names(&path).unwrap(), requested);
+        assert_eq!(read_names(&path).unwrap(), requested_names);
 
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
@@ -457,7 +461,7 @@ mod tests {
     fn invalid_names_are_refused() {
         let (authority, _) = Authority::new("Jeton", DAY).unwrap();
         for name in ["", "a b", "a..b", "é.example", "a:7401", "*", "a.*.b", &"a".repeat(64)] {
-            let leaf = authority.issue(CertificatePurpose::Client, &names(&[name]), DAY);
+            let leaf = authority.issue(CertificatePurpose::Client, &to_strings(&[name]), DAY);
             assert!(matches!(leaf, Err(PkiError::Name(_))), "{name}");
         }
     }

@@ -192,8 +192,8 @@ pub async fn bootstrap_node(
     let uses_discovery = progress.flags.uses_discovery();
     // With DNS discovery, the initial members are not known yet. So set `expected_member_count` to
     // 0, which makes the node wait in the same way as it waits for `cluster init`.
-    let expect = if uses_discovery { 0 } else { progress.flags.expect };
-    join_handler.set_expected_members(expect, first_members.clone());
+    let expected_member_count = if uses_discovery { 0 } else { progress.flags.expect };
+    join_handler.set_expected_members(expected_member_count, first_members.clone());
 
     let client = JoinClient::new(connector);
     let join_handler = Arc::clone(join_handler);
@@ -201,15 +201,25 @@ pub async fn bootstrap_node(
     // Load the plan of a `cluster init` that a crash may have interrupted.
     let plan = Arc::clone(&join_handler).read_plan().await.map_err(BootstrapError::Plan)?;
     let identity = join_handler.identity();
-    let forming = plan.as_ref().map(|plan| plan.members.clone());
+    let planned_members = plan.as_ref().map(|plan| plan.members.clone());
     progress.update(|state| {
-        (state.phase, state.identity, state.forming) = (StartupPhase::Waiting, identity, forming);
+        (state.phase, state.identity, state.forming) =
+            (StartupPhase::Waiting, identity, planned_members);
     });
 
     let progress = Arc::clone(progress);
-    Bootstrap { expect, first_members, plan, join_handler, client, resolver, clock, progress }
-        .run()
-        .await
+    Bootstrap {
+        expected_member_count,
+        first_members,
+        plan,
+        join_handler,
+        client,
+        resolver,
+        clock,
+        progress,
+    }
+    .run()
+    .await
 }
 
 /// Checks the flags for contradictions, before any file is opened.
@@ -266,7 +276,7 @@ pub enum BootstrapError {
 struct Bootstrap {
     /// The number of initial members of the new cluster, or 0 if the bootstrap flags don't list
     /// those members.
-    expect: usize,
+    expected_member_count: usize,
     /// Peer addresses of the first members, sorted and deduplicated.
     first_members: Vec<String>,
     /// The cluster id and the members that an unfinished `cluster init` has saved on disk, if any.
@@ -291,7 +301,7 @@ impl Bootstrap {
             };
 
             let cluster = identity.cluster;
-            let has_other_flags = self.expect > 0 && self.first_members != *members;
+            let has_other_flags = self.expected_member_count > 0 && self.first_members != *members;
             if has_other_flags || with_members_digest(cluster, members) != cluster {
                 return Err(BootstrapError::FlagsChanged { cluster });
             }
@@ -323,7 +333,8 @@ impl Bootstrap {
     }
 
     fn is_initiator(&self) -> bool {
-        self.expect > 0 && self.first_members.first() == Some(&self.join_handler.member().peer_addr)
+        self.expected_member_count > 0
+            && self.first_members.first() == Some(&self.join_handler.member().peer_addr)
     }
 
     fn other_addresses<'a>(
@@ -434,7 +445,9 @@ impl Bootstrap {
                     // since the nodes' addresses may have changed.
                     self.progress.drop_unwanted_request();
                 }
-                None if self.expect > 0 => drop(self.probe_others(&self.first_members).await?),
+                None if self.expected_member_count > 0 => {
+                    drop(self.probe_others(&self.first_members).await?)
+                }
                 None => self.probe_named_nodes().await?,
             }
         }
@@ -532,9 +545,10 @@ impl Bootstrap {
         });
         let responses = futures::future::join_all(probes).await;
 
-        let missing = responses.iter().filter(|(_, response)| response.is_none());
-        let missing = missing.map(|(address, _)| (*address).clone()).collect();
-        self.progress.update(|state| state.missing = missing);
+        let unanswered_probes = responses.iter().filter(|(_, response)| response.is_none());
+        let unresponsive_addresses =
+            unanswered_probes.map(|(address, _)| (*address).clone()).collect();
+        self.progress.update(|state| state.missing = unresponsive_addresses);
         responses
     }
 
@@ -576,12 +590,12 @@ impl Bootstrap {
         let Some(cluster) = self.existing_cluster(response)? else { return Ok(()) };
 
         let own_address = &self.join_handler.member().peer_addr;
-        let at = &response.member.peer_addr;
-        self.progress.update(|state| state.foreign = Some((cluster, at.clone())));
-        if self.join_handler.record_foreign_cluster(cluster, at) {
+        let advertised_address = &response.member.peer_addr;
+        self.progress.update(|state| state.foreign = Some((cluster, advertised_address.clone())));
+        if self.join_handler.record_foreign_cluster(cluster, advertised_address) {
             tracing::info!(
                 %cluster,
-                at,
+                at = advertised_address,
                 "a cluster exists and does not know this node: waiting for jeton cluster add \
                  {own_address} --voter"
             );
@@ -600,9 +614,9 @@ impl Bootstrap {
         let mut members = BTreeMap::from([(identity.node, self.join_handler.member().clone())]);
         for address in self.other_addresses(member_addresses) {
             let node = node_id_in_list(member_addresses, address);
-            let offered = Identity { cluster: identity.cluster, node };
+            let offered_identity = Identity { cluster: identity.cluster, node };
             let member = loop {
-                match self.send_offer(offered, address, member_addresses).await {
+                match self.send_offer(offered_identity, address, member_addresses).await {
                     Ok(Some(member)) => break member,
                     Ok(None) => {}
                     // If another node refuses membership during `cluster init`, this node keeps
@@ -709,20 +723,20 @@ fn first_members(flags: &BootstrapFlags, own_address: &str) -> Result<Vec<String
 
     let addresses = sorted_addresses(flags, own_address);
     let listed_count = addresses.len();
-    let expect = flags.expect;
+    let expected_count = flags.expect;
 
-    if expect as u64 > FIRST_MEMBERS_MAX {
+    if expected_count as u64 > FIRST_MEMBERS_MAX {
         let message = format!("a cluster starts with at most {FIRST_MEMBERS_MAX} nodes");
         return Err(BootstrapError::Config(message));
     }
-    if expect > 0 && listed_count != expect {
+    if expected_count > 0 && listed_count != expected_count {
         return Err(BootstrapError::Config(format!(
-            "--bootstrap-expect is {expect}, but --join names {listed_count} different addresses: \
-             name the peer addresses of all {expect} first nodes, this one's too, the same \
+            "--bootstrap-expect is {expected_count}, but --join names {listed_count} different addresses: \
+             name the peer addresses of all {expected_count} first nodes, this one's too, the same \
              everywhere"
         )));
     }
-    if expect > 0 && !addresses.iter().any(|address| address == own_address) {
+    if expected_count > 0 && !addresses.iter().any(|address| address == own_address) {
         return Err(BootstrapError::Config(format!(
             "--join does not name this node's own peer address, {own_address}: the list must name \
              every node, and be the same on all"
@@ -734,9 +748,11 @@ fn first_members(flags: &BootstrapFlags, own_address: &str) -> Result<Vec<String
 /// Returns why the node at `address` can't be an initial member: it already has an identity, or
 /// advertises a different address. Returns `None` if the node is eligible.
 fn ineligibility_reason(address: &str, response: &ProbeResponse) -> Option<String> {
-    let advertised = &response.member.peer_addr;
-    if advertised != address {
-        return Some(format!("the node at {address} advertises {advertised}: use that address"));
+    let advertised_address = &response.member.peer_addr;
+    if advertised_address != address {
+        return Some(format!(
+            "the node at {address} advertises {advertised_address}: use that address"
+        ));
     }
     let Identity { cluster, node } = response.identity?;
     Some(format!(

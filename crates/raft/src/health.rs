@@ -33,19 +33,19 @@ pub(crate) struct HealthMonitor {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
     writes: Arc<Writes>,
-    space: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     compaction: Arc<Compaction>,
     membership: Arc<Membership>,
     introductions: Arc<Introductions>,
-    names: Arc<MemberNames>,
+    member_names: Arc<MemberNames>,
     /// The share of time in which the host didn't schedule this node.
-    stalls: StallPercentage,
+    stall_percentage: StallPercentage,
     backlog: BacklogMonitor,
     /// The problems to report because other clusters were detected at the addresses in `--join`.
     other_clusters: Mutex<Vec<Trouble>>,
     /// Problems that the server layer has reported.
     server_troubles: Mutex<Vec<Trouble>>,
-    describe: OnceLock<DescribeNode>,
+    describe_node: OnceLock<DescribeNode>,
 }
 
 /// A callback with which the server layer encodes its own details about this node, for inclusion in
@@ -66,23 +66,23 @@ impl HealthMonitor {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),
             writes: Arc::clone(writes),
-            space: Arc::clone(writes.space()),
+            disk_space: Arc::clone(writes.disk_space()),
             compaction: Arc::clone(compaction),
             membership: Arc::clone(membership),
             introductions: Arc::clone(introductions),
-            names: Arc::clone(names),
-            stalls: StallPercentage::default(),
+            member_names: Arc::clone(names),
+            stall_percentage: StallPercentage::default(),
             backlog: BacklogMonitor::default(),
             other_clusters: Mutex::default(),
             server_troubles: Mutex::default(),
-            describe: OnceLock::new(),
+            describe_node: OnceLock::new(),
         }
     }
 
     /// Sets the callback with which the server layer encodes its own details about this node for
     /// the cluster status. Only the first call has an effect.
     pub(crate) fn set_describe_callback(&self, describe: DescribeNode) {
-        let _ = self.describe.set(describe);
+        let _ = self.describe_node.set(describe);
     }
 
     /// Replaces the problems that the server layer has reported.
@@ -95,8 +95,8 @@ impl HealthMonitor {
         let mut troubles = self.server_troubles.lock().clone();
         troubles.extend(self.replica.yield_state().trouble());
         troubles.extend(self.other_clusters.lock().clone());
-        troubles.extend(self.space.low_space_problem());
-        troubles.extend(self.stalls.trouble());
+        troubles.extend(self.disk_space.low_space_problem());
+        troubles.extend(self.stall_percentage.trouble());
         troubles.extend(self.backlog.trouble());
         troubles
     }

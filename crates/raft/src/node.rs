@@ -75,7 +75,7 @@ pub struct Node {
 }
 
 struct Inner {
-    parts: Arc<NodeComponents>,
+    components: Arc<NodeComponents>,
     /// The tasks and resources to release when the node stops. `None` once shutdown has begun.
     resources: Mutex<Option<NodeResources>>,
     runtime: Runtime,
@@ -89,7 +89,7 @@ struct NodeComponents {
     writes: Arc<Writes>,
     membership: Arc<Membership>,
     introductions: Arc<Introductions>,
-    names: Arc<MemberNames>,
+    member_names: Arc<MemberNames>,
     compaction: Arc<Compaction>,
     monitor: HealthMonitor,
     transfer: LeaderTransfer,
@@ -111,28 +111,31 @@ struct NodeResources {
 /// that client load can't delay heartbeats.
 struct Runtime {
     handle: tokio::runtime::Handle,
-    dedicated: Option<tokio::runtime::Runtime>,
+    dedicated_runtime: Option<tokio::runtime::Runtime>,
 }
 
 impl Runtime {
     fn new(threads: usize) -> std::io::Result<Self> {
         if threads == 0 {
-            return Ok(Self { handle: tokio::runtime::Handle::current(), dedicated: None });
+            return Ok(Self { handle: tokio::runtime::Handle::current(), dedicated_runtime: None });
         }
 
-        let dedicated = tokio::runtime::Builder::new_multi_thread()
+        let dedicated_runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(threads)
             .thread_name("jeton-raft")
             .enable_all()
             .build()?;
-        Ok(Self { handle: dedicated.handle().clone(), dedicated: Some(dedicated) })
+        Ok(Self {
+            handle: dedicated_runtime.handle().clone(),
+            dedicated_runtime: Some(dedicated_runtime),
+        })
     }
 }
 
 impl Drop for Runtime {
     fn drop(&mut self) {
         // Dropping a runtime blocks, which Tokio doesn't allow in an async context.
-        if let Some(dedicated) = self.dedicated.take() {
+        if let Some(dedicated) = self.dedicated_runtime.take() {
             dedicated.shutdown_background();
         }
     }
@@ -179,11 +182,11 @@ impl StartingNode {
     pub fn started(mut self) -> BoxFuture<'static, Result<Node, StartError>> {
         Box::pin(async move {
             let task_result = (&mut self.task.0).await;
-            let (parts, resources) =
+            let (components, resources) =
                 task_result.map_err(|join| StartError::Consensus(join.to_string()))??;
             let resources = Mutex::new(Some(resources));
             let runtime = self.runtime;
-            Ok(Node { inner: Arc::new(Inner { parts, resources, runtime }) })
+            Ok(Node { inner: Arc::new(Inner { components, resources, runtime }) })
         })
     }
 }
@@ -210,12 +213,13 @@ impl Node {
     ) -> BoxFuture<'static, Result<StartingNode, StartError>> {
         Box::pin(async move {
             let runtime = Runtime::new(config.runtime_threads).map_err(StartError::Thread)?;
-            let opened = runtime.handle.spawn(start::open_node(config, seams)).await;
-            let opened = opened.map_err(|join| StartError::Consensus(join.to_string()))??;
+            let open_result = runtime.handle.spawn(start::open_node(config, seams)).await;
+            let opened_node =
+                open_result.map_err(|join| StartError::Consensus(join.to_string()))??;
 
-            let progress = Arc::clone(&opened.progress);
-            let disk = Arc::clone(&opened.seams.disk);
-            let task = runtime.handle.spawn(opened.finish());
+            let progress = Arc::clone(&opened_node.progress);
+            let disk = Arc::clone(&opened_node.seams.disk);
+            let task = runtime.handle.spawn(opened_node.finish());
             Ok(StartingNode { progress, disk, task: AbortOnDrop(task), runtime })
         })
     }
@@ -223,7 +227,7 @@ impl Node {
     /// Returns the id of this node's cluster.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
-        self.inner.parts.replica.cluster()
+        self.inner.components.replica.cluster()
     }
 
     /// Returns the creation time encoded in the cluster id, or zero if the id contains none.
@@ -243,14 +247,14 @@ impl Node {
         meta: &Meta,
         tenant: &TenantId,
     ) -> Result<UnixMs, TablesError> {
-        let host_now = self.inner.parts.replica.wall_clock();
+        let host_now = self.inner.components.replica.wall_clock();
         forming::horizon(rows, meta, tenant, self.formed_at(), host_now)
     }
 
     /// Returns this node's id.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.inner.parts.replica.id()
+        self.inner.components.replica.id()
     }
 
     /// Submits a client's command. `sink` receives the outcome exactly once, together with `tag`.
@@ -268,13 +272,13 @@ impl Node {
         tag: u64,
         sink: Arc<dyn ReplySink>,
     ) {
-        self.inner.parts.writes.submit(command, Some(received), deadline, tag, sink);
+        self.inner.components.writes.submit(command, Some(received), deadline, tag, sink);
     }
 
     /// Submits a command that the node itself has created. Unlike a client's request, it can't have
     /// waited in a socket, so it needs no arrival time.
     pub fn submit_internal(&self, command: Command, deadline: Instant, sink: Arc<dyn ReplySink>) {
-        self.inner.parts.writes.submit(command, None, deadline, 0, sink);
+        self.inner.components.writes.submit(command, None, deadline, 0, sink);
     }
 
     /// Returns the deadline of a write, shortened by the time for which its request may have waited
@@ -291,7 +295,7 @@ impl Node {
         received: Instant,
         deadline: Instant,
     ) -> Result<Instant, ProposeError> {
-        let stalls = self.inner.parts.replica.stalls().since(received);
+        let stalls = self.inner.components.replica.stall_detector().stalls_since(received);
         stalls.shorten_deadline(received, deadline, Instant::now())
     }
 
@@ -304,7 +308,7 @@ impl Node {
         command: Command,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Reply, ProposeError>> {
-        Box::pin(self.inner.parts.writes.propose(command, deadline))
+        Box::pin(self.inner.components.writes.propose(command, deadline))
     }
 
     /// Waits until the local state is fresh enough for a read with `consistency`. A following call
@@ -317,14 +321,14 @@ impl Node {
         consistency: Consistency,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ReadPoint, ReadError>> {
-        Box::pin(self.inner.parts.reads.read_point(consistency, deadline))
+        Box::pin(self.inner.components.reads.read_point(consistency, deadline))
     }
 
     /// Returns the component that decides when this node may serve checks from its own state,
     /// without first requesting a read index.
     #[must_use]
     pub fn local_checks(&self) -> &LocalChecks {
-        self.inner.parts.writes.local_checks()
+        self.inner.components.writes.local_checks()
     }
 
     /// Returns the cluster's current time. This works even if the node lags in applying the log.
@@ -332,7 +336,7 @@ impl Node {
     /// # Errors
     /// [`ReadError`] if no leader responds before the deadline.
     pub fn time(&self, deadline: Instant) -> BoxFuture<'_, Result<UnixMs, ReadError>> {
-        Box::pin(self.inner.parts.reads.cluster_time(deadline))
+        Box::pin(self.inner.components.reads.cluster_time(deadline))
     }
 
     /// Runs `read` on a consistent view of the state. No entries can be applied meanwhile, so read
@@ -344,7 +348,7 @@ impl Node {
         &self,
         read: impl FnOnce(&View<'_>, &Meta) -> Result<R, TablesError>,
     ) -> Result<R, TablesError> {
-        self.inner.parts.replica.with_view(read)?
+        self.inner.components.replica.with_view(read)?
     }
 
     /// Runs a query on a view, like [`Node::view`], and returns a refusal as the inner `Err`.
@@ -361,18 +365,18 @@ impl Node {
     /// The status of this node, and of its cluster as this node sees it.
     #[must_use]
     pub fn status(&self) -> Status {
-        self.inner.parts.monitor.status()
+        self.inner.components.monitor.status()
     }
 
     /// Returns when this node wrote and applied the entry at `position`. Returns `None` unless the
     /// entry is recent and [`crate::NodeConfig::records_entry_times`] is set.
     #[must_use]
     pub fn times(&self, position: Position) -> Option<EntryTimes> {
-        let progress = self.inner.parts.replica.progress();
-        let base = progress.base.load(Ordering::Acquire);
+        let progress = self.inner.components.replica.progress();
+        let position_base = progress.position_base.load(Ordering::Acquire);
         // The high bits of a position are the entry's log index plus `position_base`, a fixed
         // offset of this cluster. Subtract the offset to get the log index.
-        let index = (position.0 >> Position::PLACE_BITS).checked_sub(base)?;
+        let index = (position.0 >> Position::PLACE_BITS).checked_sub(position_base)?;
         progress.timeline.as_ref()?.get(index)
     }
 
@@ -381,14 +385,16 @@ impl Node {
     /// optional files never trigger that warning. The callback doesn't keep the node alive.
     #[must_use]
     pub fn lacking_space(&self) -> Box<dyn Fn() -> u64 + Send> {
-        let parts = Arc::downgrade(&self.inner.parts);
-        Box::new(move || parts.upgrade().map_or(0, |parts| parts.writes.space().lacking_space()))
+        let components = Arc::downgrade(&self.inner.components);
+        Box::new(move || {
+            components.upgrade().map_or(0, |parts| parts.writes.disk_space().lacking_space())
+        })
     }
 
     /// The free space that the node's disk needs for its log and its base files, in bytes.
     #[must_use]
     pub fn needed_space(&self) -> u64 {
-        self.inner.parts.writes.space().needed_space()
+        self.inner.components.writes.disk_space().needed_space()
     }
 
     /// If this cluster is an accidental duplicate of an older cluster, returns a message that names
@@ -399,38 +405,38 @@ impl Node {
     /// and the older cluster has none. In those cases the older cluster may be the unwanted one.
     #[must_use]
     pub fn duplicate_cluster_reason(&self) -> Option<String> {
-        self.inner.parts.replica.yield_state().trouble().map(|trouble| trouble.description)
+        self.inner.components.replica.yield_state().trouble().map(|trouble| trouble.description)
     }
 
     /// Replaces the list of problems that the server layer has detected. They appear in
     /// [`Status::problems`] on all nodes.
     pub fn set_troubles(&self, troubles: Vec<Trouble>) {
-        self.inner.parts.monitor.set_server_troubles(troubles);
+        self.inner.components.monitor.set_server_troubles(troubles);
     }
 
     /// Returns a receiver that is notified of each change of [`Status::health`].
     #[must_use]
     pub fn health(&self) -> watch::Receiver<Health> {
-        self.inner.parts.replica.watch_health()
+        self.inner.components.replica.watch_health()
     }
 
     /// Returns whether this node has contact with a leader but lags behind it. If so, forward reads
     /// with [`Node::query_leader`].
     #[must_use]
     pub fn lags(&self) -> bool {
-        self.inner.parts.reads.is_lagging()
+        self.inner.components.reads.is_lagging()
     }
 
     /// Returns whether this node has recently received commands for any tenant other than `tenant`.
     #[must_use]
     pub fn has_other_tenant(&self, tenant: &TenantId) -> bool {
-        self.inner.parts.writes.has_other_tenant(tenant)
+        self.inner.components.writes.has_other_tenant(tenant)
     }
 
     /// Sends an encoded read to the leader, and returns the response. Returns `None` if there is no
     /// leader or it can't respond.
     pub fn query_leader(&self, read: Bytes, deadline: Instant) -> BoxFuture<'_, Option<Bytes>> {
-        Box::pin(relay::query_leader(&self.inner.parts.replica, read, deadline))
+        Box::pin(relay::query_leader(&self.inner.components.replica, read, deadline))
     }
 
     /// Forwards an encoded call to the leader, and returns the response. The call may change the
@@ -443,13 +449,13 @@ impl Node {
         call: Bytes,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<Option<Bytes>, ProposeError>> {
-        Box::pin(relay::run_at_leader(&self.inner.parts.replica, call, deadline))
+        Box::pin(relay::run_at_leader(&self.inner.components.replica, call, deadline))
     }
 
     /// Returns the current term if this node considers itself the leader.
     #[must_use]
     pub fn leader_term(&self) -> Option<u64> {
-        let leadership = self.inner.parts.replica.leadership();
+        let leadership = self.inner.components.replica.leadership();
         leadership.is_leader().then_some(leadership.term)
     }
 
@@ -457,7 +463,7 @@ impl Node {
     /// round trip to another data centre.
     #[must_use]
     pub fn is_far(&self) -> bool {
-        self.inner.parts.replica.distances().call_latency() >= REMOTE_ROUND_TRIP_MIN
+        self.inner.components.replica.round_trip_times().call_latency() >= REMOTE_ROUND_TRIP_MIN
     }
 
     /// Sends an encoded read to all other members concurrently, and returns their responses by node
@@ -467,14 +473,14 @@ impl Node {
         read: Bytes,
         deadline: Instant,
     ) -> BoxFuture<'_, Vec<(u64, Option<Bytes>)>> {
-        Box::pin(relay::query_peers(&self.inner.parts.replica, read, deadline))
+        Box::pin(relay::query_peers(&self.inner.components.replica, read, deadline))
     }
 
     /// Sets the handler for reads that other nodes forward. Later calls do nothing.
     pub fn set_relay_handler(&self, relay_handler: Box<dyn RelayHandler>) {
-        let parts = &self.inner.parts;
-        let handler = Arc::clone(parts.relay.get_or_init(|| relay_handler.into()));
-        parts.monitor.set_describe_callback(Box::new(move |status| handler.report(status)));
+        let components = &self.inner.components;
+        let handler = Arc::clone(components.relay.get_or_init(|| relay_handler.into()));
+        components.monitor.set_describe_callback(Box::new(move |status| handler.report(status)));
     }
 
     /// Waits until a quorum has confirmed a leader, and this node has applied everything committed
@@ -483,7 +489,7 @@ impl Node {
     /// # Errors
     /// [`ReadError`] if that does not happen before the deadline.
     pub fn wait_ready(&self, deadline: Instant) -> BoxFuture<'_, Result<ReadPoint, ReadError>> {
-        Box::pin(self.inner.parts.reads.prove_readiness(deadline))
+        Box::pin(self.inner.components.reads.prove_readiness(deadline))
     }
 
     /// Waits until every member known to this node, including learners, has applied `position`.
@@ -601,7 +607,9 @@ impl Node {
     /// # Errors
     /// Fails on a disk error, or if the node is stopping.
     pub fn rebase(&self) -> BoxFuture<'_, std::io::Result<()>> {
-        self.on_runtime(stopping_error, async |parts| parts.compaction.rebase().await)
+        self.on_runtime(stopping_error, async |parts| {
+            parts.compaction.build_base_and_purge_log().await
+        })
     }
 
     /// Compacts like [`Node::rebase`], and also deletes the files with older rows and entries.
@@ -641,10 +649,10 @@ impl Node {
         work: impl FnOnce(Arc<NodeComponents>) -> F,
     ) -> BoxFuture<'_, T> {
         // Box the future, so that `spawn` is monomorphized only once per result type.
-        let work: BoxFuture<'static, T> = Box::pin(work(Arc::clone(&self.inner.parts)));
+        let work: BoxFuture<'static, T> = Box::pin(work(Arc::clone(&self.inner.components)));
         Box::pin(async move {
             let result = self.inner.runtime.handle.spawn(work).await;
-            result.unwrap_or_else(|_| fallback(&self.inner.parts))
+            result.unwrap_or_else(|_| fallback(&self.inner.components))
         })
     }
 }

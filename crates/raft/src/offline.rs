@@ -267,24 +267,24 @@ fn read_and_verify(source: &BackupInput) -> Result<VerifiedBackup, OfflineError>
     let mut reader = source.open_reader()?;
     let header = Header::decode(&reader.marker().opaque).map_err(OfflineError::Header)?;
 
-    let mut survey = BackupSummary::default();
+    let mut summary = BackupSummary::default();
     while let Some(page) = reader.next_rows().map_err(OfflineError::File)? {
         for (key, value) in &page {
-            survey.add(key, value).map_err(|error| OfflineError::Row {
-                row: survey.rows,
+            summary.add(key, value).map_err(|error| OfflineError::Row {
+                row: summary.rows,
                 kind: jeton_core::inspect::kind_name(key),
                 reason: error.to_string(),
             })?;
         }
     }
 
-    if survey.digest != reader.marker().rows || survey.rows != header.rows {
+    if summary.digest != reader.marker().rows || summary.rows != header.rows {
         return Err(OfflineError::Digest);
     }
 
     Ok(VerifiedBackup {
         header,
-        survey,
+        survey: summary,
         bytes: source.bytes,
         encrypted: source.encrypted,
         key: source.key,
@@ -404,7 +404,7 @@ fn restore_to_target(
     restore: &RestoreOptions,
     clock: &dyn Clock,
 ) -> Result<RestoreReport, OfflineError> {
-    let verified = read_and_verify(source)?;
+    let verified_backup = read_and_verify(source)?;
     let now = clock.wall();
     let plan = Plan {
         // `base` is added to each log index to compute positions. Deriving it from the current time
@@ -416,7 +416,7 @@ fn restore_to_target(
         keep: restore.keep.clone(),
         revokes_credentials: restore.ends_credentials,
     };
-    backup::check_restorable(&verified.header, &verified.survey, &plan)?;
+    backup::check_restorable(&verified_backup.header, &verified_backup.survey, &plan)?;
 
     // Between `begin_restore` and `end_restore`, no node can start in the directory.
     let dir = DataDir::open(Arc::clone(&target.disk), &restore.data_dir, ExpectedOwner::default())?;
@@ -433,10 +433,16 @@ fn restore_to_target(
         target.disk.create_dir_all(subdir).map_err(io_error("create", subdir))?;
     }
 
-    let position = write_state(target, source, &state_dir, restore, &verified, &plan)?;
+    let position = write_state(target, source, &state_dir, restore, &verified_backup, &plan)?;
     write_log(target, &NodeDirs { dir: &dir, log: &log_dir, state: &state_dir })?;
     dir.end_restore()?;
-    Ok(RestoreReport { cluster, node: FIRST_NODE_ID, restored_at: now, position, backup: verified })
+    Ok(RestoreReport {
+        cluster,
+        node: FIRST_NODE_ID,
+        restored_at: now,
+        position,
+        backup: verified_backup,
+    })
 }
 
 /// Writes the restored state into `dir`. Returns the position of the restore.
@@ -456,8 +462,8 @@ fn write_state(
 
     let disk = Arc::clone(&target.disk);
     let options = StateOptions::default();
-    let opened = State::open(Arc::clone(&disk), dir, options);
-    let (state, _) = opened.map_err(OfflineError::State)?;
+    let open_result = State::open(Arc::clone(&disk), dir, options);
+    let (state, _) = open_result.map_err(OfflineError::State)?;
     let mut meta = verified.header.meta.clone();
     meta.rows = verified.survey.digest;
 
@@ -473,11 +479,11 @@ fn write_state(
 
     // Convert the backup's rows into a base file, and install that file in the same way as a
     // snapshot that a peer has sent.
-    let incoming = state.incoming_path(BACKUP_ROWS_INDEX);
+    let incoming_path = state.incoming_path(BACKUP_ROWS_INDEX);
     let rows_marker = build_marker(meta, verified.survey.level, BACKUP_ROWS_INDEX);
-    convert_backup_to_base(disk.as_ref(), source.open_reader()?, &incoming, &rows_marker)
+    convert_backup_to_base(disk.as_ref(), source.open_reader()?, &incoming_path, &rows_marker)
         .map_err(OfflineError::State)?;
-    state.install(&incoming).map_err(OfflineError::State)?;
+    state.install(&incoming_path).map_err(OfflineError::State)?;
 
     // Apply the change that records in the state that its rows come from a restored backup.
     let mut changes = state.begin().map_err(OfflineError::State)?;

@@ -75,7 +75,7 @@ pub(crate) struct ConfirmedRound {
     pub(crate) index: ConfirmedIndex,
     /// When this node requested the read index. The index covers all writes that were acknowledged
     /// before that moment.
-    pub(crate) sent: Instant,
+    pub(crate) sent_at: Instant,
     /// Whether the leader itself asked a quorum to confirm the read index. A follower can ask
     /// instead, but its success doesn't show that the leader reaches enough voters to commit
     /// writes.
@@ -87,7 +87,7 @@ pub(crate) struct ConfirmedRound {
 pub(crate) struct Reads {
     replica: Arc<Replica>,
     /// The reads that wait for the next read-index round, with one queue for each [`VoteCounter`].
-    pending: Mutex<[Vec<oneshot::Sender<ConfirmedRound>>; 2]>,
+    waiting_reads: Mutex<[Vec<oneshot::Sender<ConfirmedRound>>; 2]>,
     read_queued: Notify,
     /// When this node last requested a read index that the leader itself then confirmed with a
     /// quorum.
@@ -113,7 +113,7 @@ impl ConfirmedRound {
     /// Estimates the cluster's time at `now` from the timestamp that came with the read index. The
     /// estimate is off by at most the time that it took to obtain the index.
     pub(crate) fn stamp_at(&self, now: Instant) -> UnixMs {
-        let elapsed = millis(now.saturating_duration_since(self.sent));
+        let elapsed = millis(now.saturating_duration_since(self.sent_at));
         self.index.stamp.plus(DurationMs(elapsed))
     }
 }
@@ -122,7 +122,7 @@ impl Reads {
     pub(crate) fn new(replica: &Arc<Replica>) -> Arc<Self> {
         Arc::new(Self {
             replica: Arc::clone(replica),
-            pending: Mutex::default(),
+            waiting_reads: Mutex::default(),
             read_queued: Notify::new(),
             confirmed_at: Mutex::default(),
             last_ready_at: Mutex::default(),
@@ -140,8 +140,8 @@ impl Reads {
         if let Some(why) = self.replica.not_serving_reason() {
             return Err(ReadError::NotServing { why });
         }
-        let confirmed = self.new_round(VoteCounter::Reader, deadline).await?;
-        Ok(confirmed.index.stamp.max(self.replica.machine_clock()))
+        let confirmed_round = self.new_round(VoteCounter::Reader, deadline).await?;
+        Ok(confirmed_round.index.stamp.max(self.replica.machine_clock()))
     }
 
     /// Waits until this node can serve a linearizable read.
@@ -149,15 +149,15 @@ impl Reads {
         &self,
         deadline: Instant,
     ) -> Result<ReadPoint, ReadError> {
-        let ConfirmedRound { index, sent, .. } = self.confirmed_round(deadline).await?;
-        Ok(self.current_read_point(index.stamp, Some(sent.elapsed())))
+        let ConfirmedRound { index, sent_at, .. } = self.confirmed_round(deadline).await?;
+        Ok(self.current_read_point(index.stamp, Some(sent_at.elapsed())))
     }
 
     /// Waits until this node can serve a linearizable read for which the leader itself has reached
     /// a quorum. Success shows that this node is ready.
     pub(crate) async fn prove_readiness(&self, deadline: Instant) -> Result<ReadPoint, ReadError> {
         let round = self.confirm_and_wait_applied(VoteCounter::Leader, deadline).await?;
-        Ok(self.current_read_point(round.index.stamp, Some(round.sent.elapsed())))
+        Ok(self.current_read_point(round.index.stamp, Some(round.sent_at.elapsed())))
     }
 
     /// Obtains a read index that a quorum confirms after this call began, and waits until this node
@@ -176,19 +176,19 @@ impl Reads {
     ) -> Result<ConfirmedRound, ReadError> {
         if Fault::UnconfirmedRead.is_planted() {
             let index = self.replica.applied_index();
-            let stamp = self.replica.machine_clock();
-            let index = ConfirmedIndex { index, term: 0, stamp };
+            let machine_time = self.replica.machine_clock();
+            let index = ConfirmedIndex { index, term: 0, stamp: machine_time };
             return Ok(ConfirmedRound {
                 index,
-                sent: Instant::now(),
+                sent_at: Instant::now(),
                 leader_reached_quorum: false,
             });
         }
 
-        let confirmed = self.new_round(counter, deadline).await?;
-        self.wait_applied(confirmed.index, deadline).await?;
-        self.record_applied_round(confirmed);
-        Ok(confirmed)
+        let confirmed_round = self.new_round(counter, deadline).await?;
+        self.wait_applied(confirmed_round.index, deadline).await?;
+        self.record_applied_round(confirmed_round);
+        Ok(confirmed_round)
     }
 
     /// Fetches and applies a new read index periodically while clients make bounded-staleness
@@ -198,7 +198,7 @@ impl Reads {
             self.refresh_wakeup.notified().await;
             while self.has_recent_bounded_read(Instant::now()) {
                 let next_refresh_at = Instant::now() + BOUNDED_REFRESH_INTERVAL;
-                let deadline = next_refresh_at + self.replica.distances().call_latency() * 2;
+                let deadline = next_refresh_at + self.replica.round_trip_times().call_latency() * 2;
                 // Ignore other errors: without a quorum the data becomes staler, and each read
                 // reports how stale it is.
                 if let Err(ReadError::Shutdown) = self.confirmed_round(deadline).await {
@@ -233,16 +233,17 @@ impl Reads {
         deadline: Instant,
     ) -> Result<ReadPoint, ReadError> {
         // Convert the position to its log index.
-        let base = self.replica.progress().base.load(Ordering::Acquire);
-        let index = (position.0 >> Position::PLACE_BITS).saturating_sub(base);
+        let position_base = self.replica.progress().position_base.load(Ordering::Acquire);
+        let index = (position.0 >> Position::PLACE_BITS).saturating_sub(position_base);
         // Term 0 means "unknown", so the wait ends only when the index is applied. That will happen
         // even after a leader change, because an acknowledged entry is never replaced.
         let index = ConfirmedIndex { index, term: 0, stamp: UnixMs(0) };
         self.wait_applied(index, deadline).await?;
 
         let last_round = *self.last_applied_round.lock();
-        let estimate = self.replica.stamps().estimate().unwrap_or_default();
-        Ok(self.current_read_point(estimate, last_round.map(|last| last.sent.elapsed())))
+        let estimated_time =
+            self.replica.timestamp_source().estimate_cluster_time().unwrap_or_default();
+        Ok(self.current_read_point(estimated_time, last_round.map(|last| last.sent_at.elapsed())))
     }
 
     async fn bounded_point(
@@ -254,10 +255,10 @@ impl Reads {
 
         let last_round = *self.last_applied_round.lock();
         if let Some(last_round) = last_round
-            && last_round.sent.elapsed() <= age_max
+            && last_round.sent_at.elapsed() <= age_max
         {
             return Ok(
-                self.current_read_point(last_round.index.stamp, Some(last_round.sent.elapsed()))
+                self.current_read_point(last_round.index.stamp, Some(last_round.sent_at.elapsed()))
             );
         }
 
@@ -344,19 +345,20 @@ impl Reads {
     }
 
     fn has_recent_bounded_read(&self, now: Instant) -> bool {
-        let at = *self.last_bounded_read.lock();
-        at.is_some_and(|at| now.saturating_duration_since(at) < BOUNDED_REFRESH_IDLE_TIMEOUT)
+        let last_read_at = *self.last_bounded_read.lock();
+        last_read_at
+            .is_some_and(|at| now.saturating_duration_since(at) < BOUNDED_REFRESH_IDLE_TIMEOUT)
     }
 
     /// Records that this node has applied its log up to the read index in `confirmed`.
     fn record_applied_round(&self, confirmed: ConfirmedRound) {
         if confirmed.leader_reached_quorum {
             let mut ready_at = self.last_ready_at.lock();
-            *ready_at = (*ready_at).max(Some(confirmed.sent));
+            *ready_at = (*ready_at).max(Some(confirmed.sent_at));
         }
 
         let mut last_round = self.last_applied_round.lock();
-        if last_round.is_none_or(|old| old.sent < confirmed.sent) {
+        if last_round.is_none_or(|old| old.sent_at < confirmed.sent_at) {
             *last_round = Some(confirmed);
         }
     }
@@ -364,13 +366,13 @@ impl Reads {
     /// Returns when this node was last known to be ready, and when its leader was last known to
     /// reach a quorum.
     pub(crate) fn readiness_times(&self) -> (Option<Instant>, Option<Instant>) {
-        let proven = *self.last_ready_at.lock();
-        (proven, *self.confirmed_at.lock())
+        let last_ready_at = *self.last_ready_at.lock();
+        (last_ready_at, *self.confirmed_at.lock())
     }
 
     /// Fails all pending reads with [`ReadError::Shutdown`].
     pub(crate) fn close(&self) {
-        self.pending.lock().iter_mut().for_each(Vec::clear);
+        self.waiting_reads.lock().iter_mut().for_each(Vec::clear);
     }
 
     /// Returns whether this node reaches a leader, but can't apply the log fast enough.

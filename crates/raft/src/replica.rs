@@ -72,16 +72,16 @@ pub(crate) struct Replica {
     progress: Arc<ApplyProgress>,
     peers: Arc<Peers>,
     clock: Arc<dyn Clock>,
-    stamps: TimestampSource,
-    stalls: StallDetector,
+    timestamp_source: TimestampSource,
+    stall_detector: StallDetector,
     leader_queries: QueryLimiter,
     digests: Mutex<ReportedDigests>,
     leadership: watch::Sender<Leadership>,
     health: watch::Sender<Health>,
     liveness: Liveness,
-    distances: RoundTripTimes,
+    round_trip_times: RoundTripTimes,
     response_times: ResponseTimes,
-    promises: CommitPromises,
+    commit_promises: CommitPromises,
     chosen_leader: ChosenLeader,
     yield_state: OlderClusterState,
     stage_latencies: StageLatencies,
@@ -103,7 +103,7 @@ impl Replica {
         let ClaimedStores {
             stores: Stores { log, state },
             skipped,
-            yielded: yield_state,
+            older_cluster_state: yield_state,
             watchdog,
         } = stores;
         let sync_log = {
@@ -170,16 +170,16 @@ impl Replica {
             progress,
             peers: Arc::new(peers),
             clock: Arc::clone(&seams.clock),
-            stamps: TimestampSource::new(Arc::clone(&seams.clock)),
-            stalls: StallDetector::new(Arc::clone(&seams.clock)),
+            timestamp_source: TimestampSource::new(Arc::clone(&seams.clock)),
+            stall_detector: StallDetector::new(Arc::clone(&seams.clock)),
             leader_queries: QueryLimiter::default(),
             digests: Mutex::default(),
             leadership: watch::Sender::default(),
             health: watch::Sender::new(Health::Serving),
             liveness: Liveness::default(),
-            distances: RoundTripTimes::default(),
+            round_trip_times: RoundTripTimes::default(),
             response_times: ResponseTimes::default(),
-            promises: CommitPromises::default(),
+            commit_promises: CommitPromises::default(),
             chosen_leader: ChosenLeader::default(),
             yield_state,
             stage_latencies,
@@ -238,35 +238,35 @@ impl Replica {
 
     /// Returns the source of the cluster's timestamps. If an applied entry has set the state
     /// machine's clock back since the last call, adjusts the source first.
-    pub(crate) fn stamps(&self) -> &TimestampSource {
+    pub(crate) fn timestamp_source(&self) -> &TimestampSource {
         let set_back_from = &self.progress.clock_set_back_from;
         if set_back_from.load(Ordering::Acquire) != 0 {
-            self.stamps.follow_set_back(
+            self.timestamp_source.follow_set_back(
                 UnixMs(set_back_from.swap(0, Ordering::AcqRel)),
                 self.machine_clock(),
             );
         }
-        &self.stamps
+        &self.timestamp_source
     }
 
-    pub(crate) fn stalls(&self) -> &StallDetector {
-        &self.stalls
+    pub(crate) fn stall_detector(&self) -> &StallDetector {
+        &self.stall_detector
     }
 
     pub(crate) fn liveness(&self) -> &Liveness {
         &self.liveness
     }
 
-    pub(crate) fn distances(&self) -> &RoundTripTimes {
-        &self.distances
+    pub(crate) fn round_trip_times(&self) -> &RoundTripTimes {
+        &self.round_trip_times
     }
 
     pub(crate) fn response_times(&self) -> &ResponseTimes {
         &self.response_times
     }
 
-    pub(crate) fn promises(&self) -> &CommitPromises {
-        &self.promises
+    pub(crate) fn commit_promises(&self) -> &CommitPromises {
+        &self.commit_promises
     }
 
     pub(crate) fn chosen_leader(&self) -> &ChosenLeader {
@@ -301,9 +301,9 @@ impl Replica {
     pub(crate) fn leader_timestamp(&self, now: Instant) -> Option<UnixMs> {
         let (configs, term) = {
             let leadership = self.leadership.borrow();
-            (Arc::clone(&leadership.configs), leadership.term)
+            (Arc::clone(&leadership.voter_sets), leadership.term)
         };
-        self.stamps().record_wall_clock(self.id(), self.clock.wall(), now);
+        self.timestamp_source().record_wall_clock(self.id(), self.clock.wall(), now);
 
         // A new leader may have applied an entry in which the cluster's clock jumped ahead, but not
         // yet the later entry that sets the clock back. Timestamps based on that state would repeat
@@ -315,7 +315,7 @@ impl Replica {
             None
         };
 
-        self.stamps.next_timestamp(
+        self.timestamp_source.next_timestamp(
             &configs,
             trusted_time.unwrap_or_else(|| self.machine_clock()),
             now,
@@ -357,8 +357,9 @@ impl Replica {
             return Ok(Arc::clone(meta));
         }
 
-        let form = MarkerForm::decode(&marker.opaque).map_err(|e| TablesError(Box::new(e)))?;
-        let meta = Arc::new(form.meta().clone());
+        let decoded_marker =
+            MarkerForm::decode(&marker.opaque).map_err(|e| TablesError(Box::new(e)))?;
+        let meta = Arc::new(decoded_marker.meta().clone());
         *cache = (marker.opaque.clone(), Arc::clone(&meta));
         Ok(meta)
     }

@@ -96,7 +96,7 @@ impl Writes {
         })
     }
 
-    pub(crate) fn space(&self) -> &Arc<DiskSpace> {
+    pub(crate) fn disk_space(&self) -> &Arc<DiskSpace> {
         &self.disk_space
     }
 
@@ -122,14 +122,14 @@ impl Writes {
         let Some(sink) = self.check_older_cluster(&command, tag, sink) else { return };
 
         let mut pending = PendingCommand::new(Arc::new(command), deadline, tag, sink, None);
-        pending.received = received;
+        pending.received_at = received;
         pending.age_updated_at = received
             .map_or(pending.age_updated_at, |received| received.min(pending.age_updated_at));
 
-        let needed = pending.level;
+        let required_level = pending.level;
         let in_force = self.replica.progress().levels.in_force();
-        if needed > in_force {
-            pending.reply(Err(ProposeError::BeyondLevel { needed, in_force }));
+        if required_level > in_force {
+            pending.reply(Err(ProposeError::BeyondLevel { needed: required_level, in_force }));
             return;
         }
 
@@ -137,7 +137,7 @@ impl Writes {
         // only decides whether the rotation is queued for the log, or evaluated again in a
         // linearizable read. The exception is a refusal by the rate limit, which is returned at
         // once: a stale state can underestimate a rate, but never overestimate it.
-        let now = self.replica.stamps().estimate().unwrap_or_default();
+        let now = self.replica.timestamp_source().estimate_cluster_time().unwrap_or_default();
         match self.check_rotation(&pending.command, now) {
             Ok(None) => self.enqueue(pending),
             Ok(Some(RotationDryRun::Settled(reply)))
@@ -149,7 +149,7 @@ impl Writes {
                 // If this process has just stalled, a delayed rotation could be mistaken for reuse.
                 // So evaluate it in a linearizable read before proposing it. See the module
                 // `rotations`.
-                pending.stall_delay = self.replica.stalls().poll();
+                pending.stall_delay = self.replica.stall_detector().poll();
                 if matches!(read, RotationDryRun::Settled(_)) || pending.stall_delay.0 > 0 {
                     self.queue_for_read([pending])
                 } else {
@@ -164,17 +164,17 @@ impl Writes {
     /// such a command were applied, it could undo a later write of the same caller. Called for
     /// every batch before it is proposed or forwarded.
     fn decline_late(&self, batch: &mut Vec<PendingCommand>) {
-        let Some(earliest_arrival) = batch.iter().filter_map(|pending| pending.received).min()
+        let Some(earliest_arrival) = batch.iter().filter_map(|pending| pending.received_at).min()
         else {
             return;
         };
-        let stalls = self.replica.stalls().since(earliest_arrival);
+        let stalls = self.replica.stall_detector().stalls_since(earliest_arrival);
         let now = Instant::now();
 
         let mut errors = Vec::new();
-        let late = batch.extract_if(.., |pending| {
-            let Some(received) = pending.received else { return false };
-            match stalls.shorten_deadline(received, pending.deadline, now) {
+        let late_commands = batch.extract_if(.., |pending| {
+            let Some(received_at) = pending.received_at else { return false };
+            match stalls.shorten_deadline(received_at, pending.deadline, now) {
                 Ok(deadline) => {
                     pending.propose_by = deadline;
                     false
@@ -185,14 +185,14 @@ impl Writes {
                 }
             }
         });
-        let late: Vec<PendingCommand> = late.collect();
+        let late_commands: Vec<PendingCommand> = late_commands.collect();
 
-        for (pending, error) in late.into_iter().zip(errors) {
+        for (pending, error) in late_commands.into_iter().zip(errors) {
             // The command will not be proposed, so take back the estimated work that was counted
             // against its tenant's rate limit.
-            let ticket = WorkCharge::new(&pending);
-            if ticket.is_prepaid() {
-                self.queue.settle(&ticket, None);
+            let work_charge = WorkCharge::new(&pending);
+            if work_charge.is_prepaid() {
+                self.queue.charge_actual_work(&work_charge, None);
             }
             self.reply(pending, Err(error));
         }
@@ -210,7 +210,8 @@ impl Writes {
 
         let local_checks = Arc::clone(&self.local_checks);
         self.runtime.spawn(async move {
-            let wait_result = timeout_at(pending.deadline, local_checks.wait(position)).await;
+            let wait_result =
+                timeout_at(pending.deadline, local_checks.wait_until_visible(position)).await;
             pending.reply(
                 wait_result.or(Err(ProposeError::DeadlineExceeded { sent: true })).and(result),
             );
@@ -228,16 +229,17 @@ impl Writes {
     /// Resumes the identical rotations that waited for the rotation `pending`. If `pending` got a
     /// reply, they are evaluated in a linearizable read. Otherwise they are queued again.
     fn release_duplicates(&self, pending: &PendingCommand, has_reply: bool) {
-        if let Some(key) = &pending.group {
-            let group = self.queue.take_group(key);
-            if !group.is_empty() {
+        if let Some(key) = &pending.rotation_key {
+            let duplicate_rotations = self.queue.take_group(key);
+            if !duplicate_rotations.is_empty() {
                 if has_reply {
-                    self.collapsed_rotations.fetch_add(group.len() as u64, Ordering::Relaxed);
-                    self.queue_for_read(group);
+                    self.collapsed_rotations
+                        .fetch_add(duplicate_rotations.len() as u64, Ordering::Relaxed);
+                    self.queue_for_read(duplicate_rotations);
                 } else {
                     // The duplicates were never proposed, so it is safe to queue them. With `true`,
                     // only the first is queued, and the other duplicates wait for its result.
-                    for pending in group {
+                    for pending in duplicate_rotations {
                         self.queue.push(pending, true);
                     }
                 }
@@ -272,7 +274,7 @@ impl Writes {
         let is_stopping = self.replica.health() == Health::Stopping
             || self.replica.not_serving_reason().is_some();
         let can_retry = |pending: &PendingCommand| {
-            !is_stopping && pending.origin.is_none() && pending.command.request.is_some()
+            !is_stopping && pending.forwarded_by.is_none() && pending.command.request.is_some()
         };
 
         let (mut retries, unknown): (Vec<_>, Vec<_>) = lost.into_iter().partition(can_retry);
@@ -318,7 +320,7 @@ impl Writes {
     /// mostly wait for the network, so only queued commands count.
     pub(crate) fn is_busy(&self) -> bool {
         if self.queue.is_quorum_distant.load(Ordering::Relaxed) {
-            self.queued() > 0
+            self.queued_count() > 0
         } else {
             self.has_client_writes()
         }
@@ -330,13 +332,13 @@ impl Writes {
     }
 
     /// Number of commands in the queue.
-    pub(crate) fn queued(&self) -> usize {
+    pub(crate) fn queued_count(&self) -> usize {
         self.queue.backlog().0
     }
 
     /// Returns three counts since startup: proposed batches, proposed commands, and rotations that
     /// waited for an identical rotation instead of being proposed.
-    pub(crate) fn counts(&self) -> [u64; 3] {
+    pub(crate) fn proposal_counts(&self) -> [u64; 3] {
         [&self.proposed_batches, &self.proposed_commands, &self.collapsed_rotations]
             .map(|counter| counter.load(Ordering::Relaxed))
     }

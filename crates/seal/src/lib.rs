@@ -129,8 +129,8 @@ pub fn open(
     context: SealContext<'_>,
     seal: &[u8],
 ) -> Result<Secret, SealError> {
-    let length = SECRET_BYTES..=SECRET_BYTES;
-    let plaintext = context.sealer(presented).open_versioned(VERSION, length, seal)?;
+    let allowed_length = SECRET_BYTES..=SECRET_BYTES;
+    let plaintext = context.sealer(presented).open_versioned(VERSION, allowed_length, seal)?;
     let mut successor = Zeroizing::new([0; SECRET_BYTES]);
     successor.copy_from_slice(&plaintext);
     Ok(Secret::new(*successor))
@@ -241,7 +241,7 @@ mod tests {
         }
     }
 
-    fn presented() -> Secret {
+    fn presented_secret() -> Secret {
         Secret::new([0x11; 32])
     }
 
@@ -253,17 +253,17 @@ mod tests {
     #[test]
     fn seal_opens_with_presented_token() {
         let ids = test_ids("acme", "web");
-        let sealed = seal(&presented(), context(&ids), &successor(), &NONCE);
-        assert_eq!(open(&presented(), context(&ids), &sealed).unwrap(), successor());
+        let sealed = seal(&presented_secret(), context(&ids), &successor(), &NONCE);
+        assert_eq!(open(&presented_secret(), context(&ids), &sealed).unwrap(), successor());
     }
 
     #[test]
     fn seal_matches_documented_test_vector() {
         let ids = test_ids("acme", "web");
-        let sealed = seal(&presented(), context(&ids), &successor(), &NONCE);
+        let sealed = seal(&presented_secret(), context(&ids), &successor(), &NONCE);
 
         let reference = include_str!("../../../docs/reference/seal.md");
-        let vector: String = reference
+        let test_vector: String = reference
             .split("<!-- vector -->")
             .nth(1)
             .and_then(|rest| rest.split("```").nth(1))
@@ -271,7 +271,7 @@ mod tests {
             .split_whitespace()
             .collect();
 
-        assert_eq!(hex::encode(&sealed), vector);
+        assert_eq!(hex::encode(&sealed), test_vector);
     }
 
     const PRESENTED_TEXT: &str = "an opaque token of the reference";
@@ -290,7 +290,7 @@ mod tests {
             seal_text(text_context(&ids, PRESENTED_TEXT), SUCCESSOR_TEXT.as_bytes(), &NONCE);
 
         let reference = include_str!("../../../docs/reference/seal.md");
-        let vector: String = reference
+        let test_vector: String = reference
             .split("<!-- text vector -->")
             .nth(1)
             .and_then(|rest| rest.split("```").nth(1))
@@ -298,7 +298,7 @@ mod tests {
             .split_whitespace()
             .collect();
 
-        assert_eq!(hex::encode(&sealed), vector);
+        assert_eq!(hex::encode(&sealed), test_vector);
     }
 
     #[test]
@@ -330,16 +330,19 @@ mod tests {
         }
 
         // A native token's seal can't be opened as an opaque token's seal, and vice versa.
-        let native = seal(&presented(), context(&ids), &successor(), &NONCE);
-        assert_eq!(open_text(own_context, &native), Err(SealError::Version { version: 1 }));
-        let opened = open(&presented(), context(&ids), &sealed);
-        assert_eq!(opened, Err(SealError::Version { version: 2 }));
+        let native_token_seal = seal(&presented_secret(), context(&ids), &successor(), &NONCE);
+        assert_eq!(
+            open_text(own_context, &native_token_seal),
+            Err(SealError::Version { version: 1 })
+        );
+        let open_result = open(&presented_secret(), context(&ids), &sealed);
+        assert_eq!(open_result, Err(SealError::Version { version: 2 }));
     }
 
     #[test]
     fn derived_family_depends_on_pepper_tenant_and_request_id() {
         let acme = test_ids("acme", "web").tenant;
-        let other = test_ids("acmf", "web").tenant;
+        let other_tenant = test_ids("acmf", "web").tenant;
         let original = derive_family(&[1; 32], &acme, RequestId([7; 16]));
         let repeated = derive_family(&[1; 32], &acme, RequestId([7; 16]));
         assert_eq!((original.request, original.family), (repeated.request, repeated.family));
@@ -347,7 +350,7 @@ mod tests {
 
         for different in [
             derive_family(&[2; 32], &acme, RequestId([7; 16])),
-            derive_family(&[1; 32], &other, RequestId([7; 16])),
+            derive_family(&[1; 32], &other_tenant, RequestId([7; 16])),
             derive_family(&[1; 32], &acme, RequestId([8; 16])),
         ] {
             assert_ne!(original.secret, different.secret);
@@ -361,7 +364,7 @@ mod tests {
     fn seal_does_not_open_with_other_context_or_secret() {
         let ids = test_ids("acme", "web");
         let own_context = context(&ids);
-        let sealed = seal(&presented(), own_context, &successor(), &NONCE);
+        let sealed = seal(&presented_secret(), own_context, &successor(), &NONCE);
 
         let other_tenant = test_ids("acmf", "web");
         let other_client = test_ids("acme", "app");
@@ -375,7 +378,7 @@ mod tests {
             context(&shifted_ids),
         ];
         for context in other_contexts {
-            assert_eq!(open(&presented(), context, &sealed), Err(SealError::Authentication));
+            assert_eq!(open(&presented_secret(), context, &sealed), Err(SealError::Authentication));
         }
 
         let mut other_secret = [0x11; 32];
@@ -387,17 +390,17 @@ mod tests {
     #[test]
     fn seal_with_any_flipped_bit_fails_to_open() {
         let ids = test_ids("acme", "web");
-        let sealed = seal(&presented(), context(&ids), &successor(), &NONCE);
+        let sealed = seal(&presented_secret(), context(&ids), &successor(), &NONCE);
 
         for bit in 0..sealed.len() * 8 {
             let mut bytes = sealed.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            let opened = open(&presented(), context(&ids), &bytes);
+            let open_result = open(&presented_secret(), context(&ids), &bytes);
             // The first byte is the version.
             if bit < 8 {
-                assert_eq!(opened, Err(SealError::Version { version: bytes[0] }));
+                assert_eq!(open_result, Err(SealError::Version { version: bytes[0] }));
             } else {
-                assert_eq!(opened, Err(SealError::Authentication));
+                assert_eq!(open_result, Err(SealError::Authentication));
             }
         }
     }
@@ -405,22 +408,22 @@ mod tests {
     #[test]
     fn truncated_or_extended_seal_fails_to_open_with_a_length_error() {
         let ids = test_ids("acme", "web");
-        let sealed = seal(&presented(), context(&ids), &successor(), &NONCE);
+        let sealed = seal(&presented_secret(), context(&ids), &successor(), &NONCE);
 
         for len in 0..sealed.len() {
-            let opened = open(&presented(), context(&ids), &sealed[..len]);
-            assert_eq!(opened, Err(SealError::Length { len }));
+            let open_result = open(&presented_secret(), context(&ids), &sealed[..len]);
+            assert_eq!(open_result, Err(SealError::Length { len }));
         }
 
-        let longer = [&sealed[..], &[0]].concat();
-        let opened = open(&presented(), context(&ids), &longer);
-        assert_eq!(opened, Err(SealError::Length { len: longer.len() }));
+        let extended_seal = [&sealed[..], &[0]].concat();
+        let open_result = open(&presented_secret(), context(&ids), &extended_seal);
+        assert_eq!(open_result, Err(SealError::Length { len: extended_seal.len() }));
     }
 
     #[test]
     fn seal_does_not_contain_plaintext() {
         let ids = test_ids("acme", "web");
-        let sealed = seal(&presented(), context(&ids), &successor(), &NONCE);
+        let sealed = seal(&presented_secret(), context(&ids), &successor(), &NONCE);
         assert!(!sealed.windows(4).any(|window| window == [0x22; 4]));
     }
 }

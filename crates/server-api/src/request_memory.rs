@@ -47,10 +47,10 @@ impl RequestMemory {
     /// necessary, the pool is enlarged until that fraction holds `SHARE_REQUESTS_MIN` requests of
     /// the size `request_bytes_max`.
     pub fn new(bytes: usize, request_bytes_max: usize) -> Self {
-        let share =
+        let kib_per_caller =
             (to_kib(bytes) / SHARE_COUNT).max(to_kib(request_bytes_max * SHARE_REQUESTS_MIN));
-        let free_kib = Arc::new(Semaphore::new(share as usize * SHARE_COUNT as usize));
-        Self { free_kib, callers: PerOwnerSemaphores::new(share) }
+        let free_kib = Arc::new(Semaphore::new(kib_per_caller as usize * SHARE_COUNT as usize));
+        Self { free_kib, callers: PerOwnerSemaphores::new(kib_per_caller) }
     }
 
     /// Reserves `bytes` of memory, first from the caller's share and then from the whole pool.
@@ -106,9 +106,12 @@ mod tests {
         assert!(refusal.not_executed && refusal.reason == reason::OVERLOADED);
 
         // Three callers use up the whole pool, so a fourth caller gets nothing.
-        let others =
+        let other_reservations =
             [reserve_until_refused(&memory, 2).await.0, reserve_until_refused(&memory, 3).await.0];
-        assert_eq!([first.len(), others[0].len(), others[1].len()], [10; 3]);
+        assert_eq!(
+            [first.len(), other_reservations[0].len(), other_reservations[1].len()],
+            [10; 3]
+        );
         assert!(reserve_until_refused(&memory, 4).await.0.is_empty());
 
         // The fourth caller gets the memory that the first one releases.

@@ -89,7 +89,7 @@ struct CachedIdentity {
     /// behind the log.
     from_leader: Option<LeaderResponse>,
     /// The result of the last lookup, or `None` if the identity must be looked up again.
-    resolved: Option<Result<CallerIdentity, Failure>>,
+    lookup_result: Option<Result<CallerIdentity, Failure>>,
     /// How often the cache was invalidated. If this count changes during a lookup, the lookup's
     /// result may be stale and is not cached.
     invalidations: u64,
@@ -312,7 +312,9 @@ impl Access {
             _ if !self.is_enabled || caller.is_preauthorized() => return Ok(()),
             Some(Permission::Public) => return Ok(()),
             Some(permission) => permission,
-            None => return Err(denied(&format!("{path} is not available to any client"))),
+            None => {
+                return Err(permission_denied(&format!("{path} is not available to any client")));
+            }
         };
 
         let Some(identity) = self.resolve_identity(caller)? else { return Ok(()) };
@@ -333,7 +335,7 @@ impl Access {
         let credentials = Credentials { certificate: None, key, has_unencrypted_key: false };
         let permission = permissions::for_method(path).unwrap_or(Permission::ClusterWide(&[]));
         let authorize = || {
-            let identity = self.directory.find(&credentials, None)?;
+            let identity = self.directory.find_identity(&credentials, None)?;
             check_grants(&identity, permission, path, Some(tenant)).map(|()| identity.name)
         };
 
@@ -447,7 +449,7 @@ impl Access {
 
     /// Looks up credentials that were presented to another node, after a read barrier. Returns
     /// `None` if access control is off.
-    pub(crate) async fn find(
+    pub(crate) async fn find_identity(
         &self,
         credentials: &Credentials<'_>,
         deadline: Instant,
@@ -456,7 +458,7 @@ impl Access {
         if let Some(node) = directory.node() {
             catch_up(node, deadline).await?;
         }
-        directory.find(credentials, None).map(Some)
+        directory.find_identity(credentials, None).map(Some)
     }
 
     /// Returns the caller's identity, or `None` if access control is off. If the caller is known,
@@ -467,26 +469,26 @@ impl Access {
 
         let (from_leader, invalidations) = {
             let identity = caller.identity.lock();
-            if let Some(resolved) = &identity.resolved {
+            if let Some(resolved) = &identity.lookup_result {
                 return resolved.clone().map(Some);
             }
             (identity.from_leader.clone(), identity.invalidations)
         };
 
         let from_leader = from_leader.filter(|_| directory.node().is_some_and(Node::lags));
-        let resolved = directory.find(&caller.credentials(), from_leader.as_ref());
+        let lookup_result = directory.find_identity(&caller.credentials(), from_leader.as_ref());
 
         // Cache the result, unless the cache was invalidated during the lookup.
         let mut identity = caller.identity.lock();
         if identity.invalidations == invalidations {
-            identity.resolved = Some(resolved.clone());
+            identity.lookup_result = Some(lookup_result.clone());
         }
         drop(identity);
 
-        if resolved.is_ok() {
+        if lookup_result.is_ok() {
             caller.remote.mark_identified();
         }
-        resolved.map(Some)
+        lookup_result.map(Some)
     }
 
     /// Marks the caller's connection as identified if this node knows the caller's credentials.
@@ -512,7 +514,7 @@ impl Caller {
     /// for a message or a read barrier, because the identity may have changed meanwhile.
     pub fn invalidate_identity(&self) {
         let mut identity = self.identity.lock();
-        identity.resolved = None;
+        identity.lookup_result = None;
         identity.invalidations += 1;
     }
 
@@ -559,7 +561,7 @@ fn check_grants(
 
     let method = path.rsplit('/').next().unwrap_or_default();
     let scope = tenant.map_or_else(String::new, |tenant| format!(" in the tenant {tenant}"));
-    Err(denied(&format!(
+    Err(permission_denied(&format!(
         "{} may not call {method}{scope}: that needs {}; an operator grants it with `jeton access \
          grant`",
         identity.name,
@@ -567,7 +569,7 @@ fn check_grants(
     )))
 }
 
-fn denied(message: &str) -> Failure {
+fn permission_denied(message: &str) -> Failure {
     unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, message.to_owned())
 }
 
@@ -576,7 +578,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn authorization_header_is_parsed_only_if_it_has_an_api_key_as_bearer_token() {
+    fn authorization_header_must_carry_an_api_key_as_bearer_token() {
         assert_eq!(parse_bearer(b"Bearer jkey_abc"), Some(&b"jkey_abc"[..]));
         assert_eq!(parse_bearer(b"bearer  jkey_abc \r"), Some(&b"jkey_abc"[..]));
 

@@ -159,7 +159,9 @@ impl Admission {
         action: Action,
     ) -> Result<(), Failure> {
         if let Some(client) = caller.oauth_client() {
-            return action.required_client_right.map_or(Ok(()), |right| client.check(right));
+            return action
+                .required_client_right
+                .map_or(Ok(()), |right| client.require_right(right));
         }
         if !self.access.is_enabled() {
             return Ok(());

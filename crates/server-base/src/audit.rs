@@ -254,8 +254,8 @@ impl Audit {
         }
 
         let sequence = head.sequence;
-        let code = head.mac;
-        let report = NoteAudit { node: node.id(), key: head.key, sequence, code };
+        let line_mac = head.mac;
+        let report = NoteAudit { node: node.id(), key: head.key, sequence, code: line_mac };
         let operation = Operation::NoteAudit(report);
         let command = Command { tenant: None, request: None, operation };
 

@@ -236,13 +236,13 @@ mod tests {
     #[tokio::test]
     async fn client_closes_the_connection_if_the_server_never_finishes_its_response() {
         let error_head = "HTTP/1.1 500 No\r\nContent-Length: 999999\r\n\r\n";
-        let endless = format!("{error_head}{}", "x".repeat(9_000));
+        let unfinished_response = format!("{error_head}{}", "x".repeat(9_000));
         let timeout_error = "within 10 s";
         let cases = [
             ("", timeout_error),
             ("HTTP/1.1 200 OK\r\nA", timeout_error),
             (error_head, timeout_error),
-            (&endless, "500"),
+            (&unfinished_response, "500"),
         ];
 
         for (partial_response, outcome) in cases {
@@ -270,8 +270,9 @@ mod tests {
             assert!(result.contains(outcome), "{result}");
 
             let mut rest = Vec::new();
-            let closed = timeout(Duration::from_secs(30), receiver.read_to_end(&mut rest)).await;
-            assert!(closed.is_ok(), "the connection is closed");
+            let read_result =
+                timeout(Duration::from_secs(30), receiver.read_to_end(&mut rest)).await;
+            assert!(read_result.is_ok(), "the connection is closed");
         }
     }
 
@@ -301,17 +302,17 @@ mod tests {
 
     #[test]
     fn retry_after_accepts_seconds_or_a_date_relative_to_the_date_header() {
-        let seconds = |value| {
+        let retry_after_seconds = |value| {
             let headers = [(DATE, "Sun, 06 Nov 1994 08:49:00 GMT"), (RETRY_AFTER, value)];
             let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
             retry_after(&HeaderMap::from_iter(headers)).map(|after| after.as_secs())
         };
 
-        assert_eq!(seconds("7"), Some(7));
-        assert_eq!(seconds("99999999999999999999999"), Some(u64::MAX));
-        assert_eq!(seconds("Sun, 06 Nov 1994 08:49:37 GMT"), Some(37));
-        assert_eq!(seconds("Sun, 06 Nov 1994 08:00:00 GMT"), Some(0));
-        assert_eq!(seconds("soon"), None);
+        assert_eq!(retry_after_seconds("7"), Some(7));
+        assert_eq!(retry_after_seconds("99999999999999999999999"), Some(u64::MAX));
+        assert_eq!(retry_after_seconds("Sun, 06 Nov 1994 08:49:37 GMT"), Some(37));
+        assert_eq!(retry_after_seconds("Sun, 06 Nov 1994 08:00:00 GMT"), Some(0));
+        assert_eq!(retry_after_seconds("soon"), None);
     }
 
     #[test]

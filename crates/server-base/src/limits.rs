@@ -76,10 +76,10 @@ struct ActiveLimits {
 
 /// Enforces the limits of identities and tenants on this node.
 pub struct Limits {
-    active: ArcSwap<ActiveLimits>,
+    active_limits: ArcSwap<ActiveLimits>,
     id_hasher: RandomState,
     /// Counts the refused operations for each limit.
-    refused: Arc<Tally>,
+    refusal_counts: Arc<Tally>,
     /// Counts the operations that were accepted above 80 % of a limit.
     near_limit: Arc<Tally>,
 }
@@ -128,17 +128,17 @@ impl ActiveLimits {
 impl Limits {
     /// Creates the limits from their settings. Refused operations are counted in `refused`, and
     /// operations that are accepted above 80 % of a limit in `near_limit`.
-    pub fn new(entries: &[Limit], refused: Arc<Tally>, near_limit: Arc<Tally>) -> Self {
-        let active = ArcSwap::from_pointee(ActiveLimits::new(entries));
-        Self { active, id_hasher: RandomState::new(), refused, near_limit }
+    pub fn new(entries: &[Limit], refusal_counts: Arc<Tally>, near_limit: Arc<Tally>) -> Self {
+        let active_limits = ArcSwap::from_pointee(ActiveLimits::new(entries));
+        Self { active_limits, id_hasher: RandomState::new(), refusal_counts, near_limit }
     }
 
     /// Replaces the limits for new calls. Open streams keep the old ones.
     pub fn set(&self, entries: &[Limit]) {
         // Replace the limits only if their settings have changed, because replacing them resets the
         // usage counts.
-        if self.active.load().entries != entries {
-            self.active.store(Arc::new(ActiveLimits::new(entries)));
+        if self.active_limits.load().entries != entries {
+            self.active_limits.store(Arc::new(ActiveLimits::new(entries)));
         }
     }
 
@@ -146,7 +146,7 @@ impl Limits {
     pub(crate) fn caller_share(&self, name: &str) -> CallerShare {
         // Setting the lowest bit avoids the id 0, which belongs to the node itself.
         let id = self.id_hasher.hash_one(name) | 1;
-        CallerShare { id, share: self.active.load().identities.get(name) }
+        CallerShare { id, share: self.active_limits.load().identities.get(name) }
     }
 
     /// Counts an operation against its caller's and tenant's limits, or refuses it. Returns `None`
@@ -160,7 +160,7 @@ impl Limits {
     ) -> Result<Option<Arc<InFlightGuard>>, Box<LimitRefusal>> {
         // Don't store an overlong tenant name in the table. Validation refuses the request later.
         let tenant = Some(tenant).filter(|tenant| tenant.len() <= ID_BYTES_MAX);
-        let tenant = tenant.and_then(|tenant| self.active.load().tenants.get(tenant));
+        let tenant = tenant.and_then(|tenant| self.active_limits.load().tenants.get(tenant));
         if caller_share.share.is_none() && tenant.is_none() {
             return Ok(None);
         }
@@ -192,7 +192,7 @@ impl Limits {
     }
 
     fn refuse(&self, share: &Share, limit_kind: LimitKind, now: Instant) -> Box<LimitRefusal> {
-        self.refused.add(&format!("{}_{}", share.scope, limit_kind.label()));
+        self.refusal_counts.add(&format!("{}_{}", share.scope, limit_kind.label()));
         share.log(limit_kind, true, now);
         Box::new(LimitRefusal {
             failure: share.refusal(limit_kind),
@@ -247,8 +247,8 @@ mod tests {
         let other = limits.caller_share("other");
         let acquire = |caller_share| limits.try_acquire(caller_share, &connection, "acme", false);
 
-        let admitted = (0..20).take_while(|_| acquire(&web).is_ok()).count();
-        assert_eq!(admitted, 10, "a burst may use one second's allowance");
+        let admitted_count = (0..20).take_while(|_| acquire(&web).is_ok()).count();
+        assert_eq!(admitted_count, 10, "a burst may use one second's allowance");
         let refusal = refusal_message(acquire(&web));
         assert!(
             refusal.contains("\"web\" has reached its limit of 10 operations a second"),
@@ -277,7 +277,7 @@ mod tests {
         let acquire =
             |caller_share, tenant| limits.try_acquire(caller_share, &connection, tenant, false);
 
-        let first = acquire(&web, "a").expect("within the limits");
+        let first_guard = acquire(&web, "a").expect("within the limits");
         let _second = acquire(&web, "a").expect("within the limits");
         assert!(refusal_message(acquire(&web, "b")).contains("\"web\" has reached its limit of 2"));
 
@@ -288,11 +288,11 @@ mod tests {
         );
         assert!(acquire(&other, "b").expect("no limit").is_none());
 
-        drop(first);
-        let fourth = acquire(&web, "a").expect("an operation has finished");
+        drop(first_guard);
+        let fourth_guard = acquire(&web, "a").expect("an operation has finished");
         assert!(acquire(&web, "b").is_err(), "the identity is at its limit again");
 
-        drop(fourth);
+        drop(fourth_guard);
         assert!(acquire(&web, "b").is_ok());
     }
 
@@ -331,14 +331,14 @@ mod tests {
 
             let guards: Vec<_> =
                 (0..8).map(|_| limits.try_acquire(&web, &connection, "a", false)).collect();
-            assert_eq!((limits.near_limit.total(), limits.refused.total()), (0, 0));
+            assert_eq!((limits.near_limit.total(), limits.refusal_counts.total()), (0, 0));
 
             let more: Vec<_> =
                 (0..2).map(|_| limits.try_acquire(&web, &connection, "a", false)).collect();
-            assert_eq!((limits.near_limit.total(), limits.refused.total()), (2, 0));
+            assert_eq!((limits.near_limit.total(), limits.refusal_counts.total()), (2, 0));
 
             assert!(limits.try_acquire(&web, &connection, "a", false).is_err());
-            assert_eq!(limits.refused.total(), 1);
+            assert_eq!(limits.refusal_counts.total(), 1);
             drop((guards, more));
         }
     }
@@ -352,12 +352,14 @@ mod tests {
             limits
                 .try_acquire(&web, &connection, &number.to_string(), false)
                 .expect("a tenant's first operation is accepted");
-            assert!(limits.active.load().tenants.by_name.lock().len() <= TRACKED_CALLERS_MAX);
+            assert!(
+                limits.active_limits.load().tenants.by_name.lock().len() <= TRACKED_CALLERS_MAX
+            );
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn rate_limit_refusals_are_sent_at_intervals_but_within_a_maximum_delay() {
+    async fn responses_to_rate_limited_calls_are_spread_over_time() {
         let limits = limits(&[limit(EVERY_IDENTITY, 1, 0, 0)]);
         let connection = Mutex::default();
         let web = limits.caller_share("web");
@@ -375,26 +377,26 @@ mod tests {
     #[tokio::test]
     async fn connections_are_limited_per_identity() {
         let limits = limits(&[limit(EVERY_IDENTITY, 0, 0, 1)]);
-        let first = Mutex::default();
-        let second = Mutex::default();
+        let first_connection = Mutex::default();
+        let second_connection = Mutex::default();
         let acquire = |name: &str, connection: &Mutex<_>| {
             limits.try_acquire(&limits.caller_share(name), connection, "a", false)
         };
 
         for _ in 0..3 {
-            assert!(acquire("web", &first).is_ok(), "a connection is counted only once");
+            assert!(acquire("web", &first_connection).is_ok(), "a connection is counted only once");
         }
 
         let web = limits.caller_share("web");
         assert!(
-            refusal_message(limits.try_acquire(&web, &second, "a", false))
+            refusal_message(limits.try_acquire(&web, &second_connection, "a", false))
                 .contains("1 connections")
         );
-        assert!(acquire("other", &second).is_ok());
+        assert!(acquire("other", &second_connection).is_ok());
 
-        drop(first);
+        drop(first_connection);
         assert!(
-            limits.try_acquire(&web, &second, "a", false).is_ok(),
+            limits.try_acquire(&web, &second_connection, "a", false).is_ok(),
             "the first connection was closed"
         );
     }

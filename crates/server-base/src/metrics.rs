@@ -70,16 +70,16 @@ impl HttpResponses {
 
     fn render(&self, page: &mut Page) {
         let counts = self.0.iter().map(|count| count.load(Ordering::Relaxed));
-        page.labeled(&list::HTTP_RESPONSES, Self::CLASSES.into_iter().zip(counts));
+        page.write_labeled(&list::HTTP_RESPONSES, Self::CLASSES.into_iter().zip(counts));
     }
 }
 
 /// Counts of written and lost audit lines.
 #[derive(Debug, Default)]
 pub struct AuditCounters {
-    pub(crate) written: AtomicU64,
+    pub(crate) lines_written: AtomicU64,
     /// Lines that could not be written.
-    pub(crate) lost: AtomicU64,
+    pub(crate) lines_lost: AtomicU64,
 }
 
 /// A port's name, the certificate that it serves, and whether that certificate is stale because the
@@ -178,27 +178,30 @@ impl Metrics {
 
     fn render_protection(&self, page: &mut Page) {
         let Some(protection) = self.protection.get() else { return };
-        page.labeled(
+        page.write_labeled(
             &list::UNPROTECTED,
             self.missing_protections().iter().map(|(what, _)| (what, 1)),
         );
 
-        let served = (protection.served_certificates)();
-        let expiries = served.iter().map(|(port, certificate, _)| (port, certificate.not_after));
-        page.labeled(&list::CERTIFICATE_END, expiries);
-        let stale = served.iter().map(|(port, _, stale)| (port, u8::from(*stale)));
-        page.labeled(&list::CERTIFICATE_STALE, stale);
+        let served_certificates = (protection.served_certificates)();
+        let expiries =
+            served_certificates.iter().map(|(port, certificate, _)| (port, certificate.not_after));
+        page.write_labeled(&list::CERTIFICATE_END, expiries);
+        let staleness_by_port = served_certificates
+            .iter()
+            .map(|(port, _, staleness_by_port)| (port, u8::from(*staleness_by_port)));
+        page.write_labeled(&list::CERTIFICATE_STALE, staleness_by_port);
 
-        page.header(&list::CERTIFICATE);
-        for (port, certificate, _) in &served {
-            page.sample(&list::CERTIFICATE, &[port, &certificate.fingerprint], 1);
+        page.write_header(&list::CERTIFICATE);
+        for (port, certificate, _) in &served_certificates {
+            page.write_sample(&list::CERTIFICATE, &[port, &certificate.fingerprint], 1);
         }
     }
 
     /// Renders the metrics page. Tenant and client names appear only with `include_names`.
     pub fn page(&self, status: &NodeStatus, include_names: bool) -> String {
         let mut page = Page::default();
-        page.labeled(&list::BUILD_INFO, [(release::name(), 1)]);
+        page.write_labeled(&list::BUILD_INFO, [(release::name(), 1)]);
         page.scalar(&list::START_TIME, self.started.0 as f64 / 1_000.0);
         page.scalar(&list::READY, u8::from(status.ready()));
         status::render_problems(&mut page, &status.problems);
@@ -217,15 +220,18 @@ impl Metrics {
         self.signals_refused.render(&mut page, &list::SIGNALS_REFUSED);
         self.redis.render(&mut page);
 
-        let lines = [("written", &self.audit.written), ("lost", &self.audit.lost)];
+        let lines = [("written", &self.audit.lines_written), ("lost", &self.audit.lines_lost)];
         let lines = lines.map(|(result, count)| (result, count.load(Ordering::Relaxed)));
-        page.labeled(&list::AUDIT_LINES, lines);
-        let lost = self.login_events_lost.load(Ordering::Relaxed);
-        page.scalar(&list::LOGIN_EVENTS_LOST, lost);
+        page.write_labeled(&list::AUDIT_LINES, lines);
+        let lost_event_count = self.login_events_lost.load(Ordering::Relaxed);
+        page.scalar(&list::LOGIN_EVENTS_LOST, lost_event_count);
         page.scalar(&list::SPANS_LOST, self.spans_lost.load(Ordering::Relaxed));
 
         page.scalar(&list::CONNECTIONS, usage(Resource::Connections));
-        page.scalar(&list::CONNECTIONS_OVER_LIMIT, limit.map_or(0, |limit| limit.excess()));
+        page.scalar(
+            &list::CONNECTIONS_OVER_LIMIT,
+            limit.map_or(0, |limit| limit.excess_connection_count()),
+        );
         page.scalar(&list::CONNECTIONS_ACCEPTED, limit.map_or(0, |limit| limit.accepted_count()));
 
         self.render_protection(&mut page);
@@ -234,10 +240,17 @@ impl Metrics {
         logins::render(&mut page, self.logins.newest().as_deref(), include_names);
         status::render(&mut page, status);
 
-        let time = |ms: &AtomicU64| Some(ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0);
-        let seconds = |ms: u64| ms as f64 / 1_000.0;
-        page.optional(&list::BACKUP_TIME, time(&self.backup_ms).map(seconds));
-        page.optional(&list::BACKUP_TRIAL_TIME, time(&self.backup_trial_ms).map(seconds));
+        let load_nonzero_ms =
+            |ms: &AtomicU64| Some(ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0);
+        let ms_to_seconds = |ms: u64| ms as f64 / 1_000.0;
+        page.write_optional(
+            &list::BACKUP_TIME,
+            load_nonzero_ms(&self.backup_ms).map(ms_to_seconds),
+        );
+        page.write_optional(
+            &list::BACKUP_TRIAL_TIME,
+            load_nonzero_ms(&self.backup_trial_ms).map(ms_to_seconds),
+        );
         page.into_text()
     }
 }

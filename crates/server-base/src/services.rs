@@ -69,9 +69,10 @@ impl Services {
             status.problems.insert(0, Problem::Stopping);
         }
 
-        let exceeded = self.metrics.limit.get().and_then(|limit| limit.exceeded_limit());
-        let exhausted = |connections_max| Problem::ConnectionsExhausted { connections_max };
-        status.problems.extend(exceeded.map(exhausted));
+        let exceeded_limit = self.metrics.limit.get().and_then(|limit| limit.exceeded_limit());
+        let to_exhaustion_problem =
+            |connections_max| Problem::ConnectionsExhausted { connections_max };
+        status.problems.extend(exceeded_limit.map(to_exhaustion_problem));
         status
     }
 }

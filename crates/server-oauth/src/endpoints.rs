@@ -115,7 +115,7 @@ struct ClientRequest {
 
 /// Returns the router for the OAuth endpoints.
 pub fn routes(endpoints: Endpoints) -> Router {
-    let endpoint = |is_revocation| {
+    let build_endpoint = |is_revocation| {
         let handler = move |State(endpoints), tenant, request| {
             handle_request(endpoints, tenant, request, is_revocation)
         };
@@ -129,10 +129,10 @@ pub fn routes(endpoints: Endpoints) -> Router {
             "/t/{tenant}/oauth2/global-token-revocation",
             post(global_revocation::handle_request),
         )
-        .route("/oauth2/revoke", endpoint(true))
-        .route("/oauth2/introspect", endpoint(false))
-        .route("/t/{tenant}/oauth2/revoke", endpoint(true))
-        .route("/t/{tenant}/oauth2/introspect", endpoint(false))
+        .route("/oauth2/revoke", build_endpoint(true))
+        .route("/oauth2/introspect", build_endpoint(false))
+        .route("/t/{tenant}/oauth2/revoke", build_endpoint(true))
+        .route("/t/{tenant}/oauth2/introspect", build_endpoint(false))
         .with_state(Arc::new(endpoints))
 }
 
@@ -150,15 +150,17 @@ async fn handle_request(
         Err(_) => return Problem::unknown_path(request.uri().path()).into_response(),
     };
 
-    let handling = async {
-        let admitted = admit_request(endpoints, tenant.as_deref(), request, is_revocation).await?;
+    let response_future = async {
+        let admitted_request =
+            admit_request(endpoints, tenant.as_deref(), request, is_revocation).await?;
         if is_revocation {
-            revoke::revoke(&admitted).await
+            revoke::revoke(&admitted_request).await
         } else {
-            introspect::introspect(&admitted).await
+            introspect::introspect(&admitted_request).await
         }
     };
-    let mut response = handling.await.unwrap_or_else(|error: OAuthError| error.into_response());
+    let mut response =
+        response_future.await.unwrap_or_else(|error: OAuthError| error.into_response());
     response.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
     response
 }
@@ -170,14 +172,14 @@ async fn admit_request(
     request: Request,
     is_revocation: bool,
 ) -> Result<ClientRequest, OAuthError> {
-    let received = Instant::now();
+    let received_at = Instant::now();
     let (parts, body) = request.into_parts();
     if !body::has_content_type(&parts.headers, FORM_TYPE) {
         return Err(OAuthError::unsupported_media_type(FORM_TYPE));
     }
 
     let timeout = json::request_timeout(&parts.headers).map_err(|_| OAuthError::deadline())?;
-    let deadline = received + timeout;
+    let deadline = received_at + timeout;
     let bytes = body::read(body, FORM_BYTES_MAX, deadline).await.map_err(|error| match error {
         BodyError::TooLarge => OAuthError::too_large(FORM_BYTES_MAX),
         BodyError::Incomplete => OAuthError::incomplete(),
@@ -208,7 +210,7 @@ async fn admit_request(
     admission.admit_after_catch_up(&caller, Some(&tenant), action, deadline).await?;
 
     let node = &endpoints.dispatcher.services().node;
-    let deadline = if is_revocation { for_write(node, received, deadline)? } else { deadline };
+    let deadline = if is_revocation { for_write(node, received_at, deadline)? } else { deadline };
 
     let mut accept_headers =
         parts.headers.get_all(ACCEPT).iter().filter_map(|header| header.to_str().ok());
@@ -244,8 +246,8 @@ async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> Auth
         let Some(tenant) = &path_tenant else {
             return Ok(admin::stored_clients(node, Some(id))?);
         };
-        let stored = read_state(node, |rows, _| oauth_client::get(rows, tenant, id))?;
-        Ok(stored.map(|stored| (tenant.clone(), id.clone(), stored)).into_iter().collect())
+        let stored_client = read_state(node, |rows, _| oauth_client::get(rows, tenant, id))?;
+        Ok(stored_client.map(|stored| (tenant.clone(), id.clone(), stored)).into_iter().collect())
     };
 
     let caller = access::caller(&request.extensions);
@@ -348,7 +350,7 @@ impl ClientRequest {
     }
 
     /// Returns the token if it looks like a JWT: three parts, of which the first is a JSON object.
-    fn jwt(&self) -> Option<&str> {
+    fn token_if_jwt(&self) -> Option<&str> {
         let text = self.form.get("token")?;
         let mut parts = text.split('.');
         let header = URL_SAFE_NO_PAD.decode(parts.next()?).ok()?;

@@ -45,7 +45,7 @@ pub struct Transmitter {
     /// Sends events to push receivers.
     http_client: HttpClient,
     /// The retry schedule for events that receivers did not accept.
-    retries: RetrySchedules,
+    retry_schedules: RetrySchedules,
     /// The cache of recently requested status lists.
     status_lists: StatusLists,
 }
@@ -59,18 +59,25 @@ impl Transmitter {
         status_list_ttl: Duration,
     ) -> Arc<Self> {
         let services = Arc::clone(dispatcher.services());
-        let retries = RetrySchedules::default();
+        let retry_schedules = RetrySchedules::default();
         let status_lists = StatusLists::new(status_list_ttl);
-        Arc::new(Self { services, dispatcher, token_keys, http_client, retries, status_lists })
+        Arc::new(Self {
+            services,
+            dispatcher,
+            token_keys,
+            http_client,
+            retry_schedules,
+            status_lists,
+        })
     }
 
     /// Returns a health problem if receivers have not accepted this node's events for a while.
     pub fn trouble(&self) -> Option<Trouble> {
-        self.retries.trouble()
+        self.retry_schedules.trouble()
     }
 
     /// Encodes the receivers' delivery problems as protobuf, for the other members.
     pub fn report(&self) -> Vec<u8> {
-        self.retries.report().encode_to_vec()
+        self.retry_schedules.report().encode_to_vec()
     }
 }

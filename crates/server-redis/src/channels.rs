@@ -49,7 +49,7 @@ pub(crate) struct Channels {
     backlog: Backlog,
     /// The bytes of the messages that still wait to be distributed to the subscribers' own queues.
     /// They are also counted in `backlog`.
-    queued: Backlog,
+    queued_bytes: Backlog,
     /// The sequence number of the most recently queued message.
     last_message: AtomicU64,
 }
@@ -57,7 +57,7 @@ pub(crate) struct Channels {
 /// A tenant's subscriptions and message queue. They are dropped with the tenant's last subscriber.
 pub(crate) struct TenantChannels {
     queue: UnboundedSender<(QueuedMessage, [BacklogGuard; 2])>,
-    queued: Backlog,
+    queued_bytes: Backlog,
     last_queued: AtomicU64,
     last_delivered: watch::Sender<u64>,
     pub(crate) subscriptions: Mutex<Subscriptions>,
@@ -99,7 +99,7 @@ impl Channels {
             let (queue, messages) = unbounded_channel();
             let new = Arc::new(TenantChannels {
                 queue,
-                queued: Backlog::default(),
+                queued_bytes: Backlog::default(),
                 last_queued: AtomicU64::default(),
                 last_delivered: watch::Sender::default(),
                 subscriptions: Mutex::default(),
@@ -130,11 +130,11 @@ impl Channels {
         while let Some((message, _)) = messages.recv().await
             && let Some(tenant_channels) = tenant_channels.upgrade()
         {
-            let number = message.number;
+            let sequence_number = message.sequence_number;
             work += tenant_channels.subscriptions.lock().deliver(&Arc::new(message), &self.backlog);
-            tenant_channels.last_delivered.send_replace(number);
+            tenant_channels.last_delivered.send_replace(sequence_number);
 
-            while self.backlog.bytes() > self.queued.bytes() + NODE_BYTES_MAX
+            while self.backlog.bytes() > self.queued_bytes.bytes() + NODE_BYTES_MAX
                 && self.close_slowest().is_some()
             {}
 
@@ -149,11 +149,11 @@ impl Channels {
     /// Closes the mailbox with the most unread bytes. Returns `None` if all mailboxes are empty.
     fn close_slowest(&self) -> Option<()> {
         let mailboxes = self.mailboxes.lock();
-        let slowest = mailboxes
+        let slowest_mailbox = mailboxes
             .values()
             .max_by_key(|mailbox| mailbox.bytes())
             .filter(|mailbox| mailbox.bytes() > 0);
-        slowest.map(|mailbox| {
+        slowest_mailbox.map(|mailbox| {
             mailbox.close("it is the slowest reader, and the node has too many unread messages")
         })
     }
@@ -162,18 +162,18 @@ impl Channels {
     /// the tenant's subscribers. `is_event` marks a keyspace event.
     fn enqueue(&self, tenant: &TenantId, message: ChannelMessage, is_event: bool) {
         let Some(tenant_channels) = self.for_tenant(tenant) else { return };
-        let number = self.last_message.fetch_add(1, Ordering::SeqCst) + 1;
-        let message = QueuedMessage::new(message, number, is_event, &self.backlog);
-        let share =
-            [&tenant_channels.queued, &self.queued].map(|backlog| backlog.add(message.bytes()));
-        tenant_channels.last_queued.store(number, Ordering::SeqCst);
+        let sequence_number = self.last_message.fetch_add(1, Ordering::SeqCst) + 1;
+        let message = QueuedMessage::new(message, sequence_number, is_event, &self.backlog);
+        let backlog_guards = [&tenant_channels.queued_bytes, &self.queued_bytes]
+            .map(|backlog| backlog.add(message.bytes()));
+        tenant_channels.last_queued.store(sequence_number, Ordering::SeqCst);
 
         // While too many bytes are queued on the whole node, shrink each tenant's queue limit to
         // 1/32. A tenant whose messages are delivered promptly stays below even that limit, so only
         // lagging tenants are affected.
-        let divisor = if self.queued.bytes() > NODE_BYTES_MAX { 32 } else { 1 };
-        let fits = tenant_channels.queued.bytes() <= QUEUE_BYTES_MAX / divisor;
-        if !fits || tenant_channels.queue.send((message, share)).is_err() {
+        let divisor = if self.queued_bytes.bytes() > NODE_BYTES_MAX { 32 } else { 1 };
+        let fits_in_queue = tenant_channels.queued_bytes.bytes() <= QUEUE_BYTES_MAX / divisor;
+        if !fits_in_queue || tenant_channels.queue.send((message, backlog_guards)).is_err() {
             self.tenants.lock().remove(tenant);
             for mailbox in
                 self.mailboxes.lock().values().filter(|mailbox| mailbox.tenant == *tenant)
@@ -239,8 +239,8 @@ impl Subscriber {
         self.memory.add(SUBSCRIPTION_BYTES + name.len())?;
 
         let name = Bytes::copy_from_slice(name);
-        let after = self.channels.last_message.load(Ordering::SeqCst);
-        subscriptions.add(kind, name.clone(), &self.mailbox, after);
+        let last_sequence_number = self.channels.last_message.load(Ordering::SeqCst);
+        subscriptions.add(kind, name.clone(), &self.mailbox, last_sequence_number);
         self.topics[kind as usize].insert(name);
         Ok(())
     }
@@ -248,12 +248,12 @@ impl Subscriber {
     /// Waits until all messages from the log entries that this node has applied are queued for this
     /// subscriber, or until the subscriber is disconnected.
     pub(crate) async fn flush(&self) {
-        let last = self.tenant_channels.last_queued.load(Ordering::SeqCst);
-        let mut delivered = self.tenant_channels.last_delivered.subscribe();
+        let last_queued = self.tenant_channels.last_queued.load(Ordering::SeqCst);
+        let mut last_delivered = self.tenant_channels.last_delivered.subscribe();
         tokio::select! {
             biased;
-            _ = self.mailbox.closed() => {}
-            _ = delivered.wait_for(|number| *number >= last) => {}
+            _ = self.mailbox.wait_until_closed() => {}
+            _ = last_delivered.wait_for(|number| *number >= last_queued) => {}
         }
     }
 

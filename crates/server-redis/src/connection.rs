@@ -86,7 +86,7 @@ pub(super) struct RedisConnectionState {
     pub(super) library: String,
     /// The open transaction, if any.
     pub(super) transaction: Option<Transaction>,
-    pub(super) watched: WatchedKeys,
+    pub(super) watched_keys: WatchedKeys,
     /// Whether the connection is closed after the current reply.
     pub(super) should_close: bool,
     pub(super) disconnect: DisconnectFlag,
@@ -114,7 +114,7 @@ impl RedisConnectionState {
             name: Bytes::new(),
             library: String::new(),
             transaction: None,
-            watched: WatchedKeys::default(),
+            watched_keys: WatchedKeys::default(),
             should_close: false,
             disconnect: DisconnectFlag::default(),
             received_at: Instant::now(),
@@ -132,7 +132,7 @@ impl RedisConnectionState {
         self.version = Version::Two;
         self.name = Bytes::new();
         self.transaction = None;
-        self.watched = WatchedKeys::default();
+        self.watched_keys = WatchedKeys::default();
     }
 
     /// Serves the connection until it ends.
@@ -152,8 +152,8 @@ impl RedisConnectionState {
         let mut buffer = BytesMut::new();
         // Counts the input buffer towards the node's limit on memory held by connections. The
         // reservation grows to the size of the largest partially received request.
-        let mut input_memory = self.server.pinned.claim(None);
-        let mut closed = pin!(closing.wait_for(|closing| *closing));
+        let mut input_memory = self.server.pinned_memory.new_reservation(None);
+        let mut shutdown_signal = pin!(closing.wait_for(|closing| *closing));
 
         while self.forward_messages(&mut out).await.is_ok() {
             // Parse all complete requests that are already in the buffer.
@@ -184,14 +184,14 @@ impl RedisConnectionState {
                 if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
                     buffer.reserve(READ_BYTES);
                 }
-                let read = tokio::select! {
+                let read_result = tokio::select! {
                     biased;
-                    _ = &mut closed => return,
+                    _ = &mut shutdown_signal => return,
                     read = out.connection.read_buf(&mut buffer) => read,
                     () = self.wait_for_messages() => continue,
                 };
                 self.received_at = Instant::now();
-                match read {
+                match read_result {
                     Ok(1..) => continue,
                     _ => return,
                 }
@@ -220,7 +220,7 @@ impl RedisConnectionState {
                 // Replace the buffer, which would otherwise keep the capacity of the largest
                 // request.
                 buffer = BytesMut::from(&buffer[..]);
-                input_memory = self.server.pinned.claim(None);
+                input_memory = self.server.pinned_memory.new_reservation(None);
             }
         }
     }
@@ -254,22 +254,22 @@ impl RedisConnectionState {
                 }
             };
 
-            let name = to_lowercase(&words[0]);
+            let command_name = to_lowercase(&words[0]);
             let args = &words[1..];
-            if let Some(reply) = self.subscriber_reply(&name, args) {
+            if let Some(reply) = self.subscriber_reply(&command_name, args) {
                 group.push_reply(reply);
                 continue;
             }
 
             // A command on keys joins the open transaction or the current group.
-            if let Some(spec) = RedisCommandSpec::find(&name) {
+            if let Some(spec) = RedisCommandSpec::find(&command_name) {
                 match &mut self.transaction {
                     Some(_) if is_oversized => {
                         let bytes = words.iter().map(Bytes::len).sum();
                         group.push_reply(self.refuse_too_large(words.len(), bytes));
                     }
                     Some(transaction) => group.push_reply(transaction.push(spec, &words)),
-                    None if is_oversized || may_need_parts(&name, args) => {
+                    None if is_oversized || may_need_parts(&command_name, args) => {
                         self.run_group(&mut group, out).await?;
                         self.run_multi_key(spec, args, out).await?;
                     }
@@ -280,7 +280,7 @@ impl RedisConnectionState {
 
             // Any other command must wait for the key commands before it.
             self.run_group(&mut group, out).await?;
-            if name == "exec" || name.starts_with("eval") {
+            if command_name == "exec" || command_name.starts_with("eval") {
                 let mut commands = vec![words];
                 while self.can_extend_batch(&commands)
                     && let Some(Request::Command(next)) = requests.next_if(is_script)
@@ -292,10 +292,12 @@ impl RedisConnectionState {
                 while !commands.is_empty() && !self.should_close {
                     commands = &commands[self.run_script_commands(commands, buffer, out).await?..];
                 }
-            } else if let (Some(change), None) = (subscription_command(&name), &self.transaction) {
-                self.change_subscriptions(&name, change, args, out).await?;
+            } else if let (Some(change), None) =
+                (subscription_command(&command_name), &self.transaction)
+            {
+                self.change_subscriptions(&command_name, change, args, out).await?;
             } else {
-                let reply = self.dispatch_command(&name, args).await;
+                let reply = self.dispatch_command(&command_name, args).await;
                 self.send_reply(out, reply).await?;
             }
 
@@ -325,9 +327,9 @@ impl RedisConnectionState {
         let disconnect = self.disconnect.clone();
         let read_ahead = async {
             while buffer.len() < READ_AHEAD_BYTES {
-                let mut limited = (&mut *buffer).limit(READ_BYTES);
-                if !matches!(out.connection.read_buf(&mut limited).await, Ok(1..)) {
-                    disconnect.set();
+                let mut limited_buffer = (&mut *buffer).limit(READ_BYTES);
+                if !matches!(out.connection.read_buf(&mut limited_buffer).await, Ok(1..)) {
+                    disconnect.mark_disconnected();
                     break;
                 }
             }
@@ -338,9 +340,9 @@ impl RedisConnectionState {
             if let Some(replies) = self.run_script_batch(commands).await {
                 return replies;
             }
-            let name = to_lowercase(&commands[0][0]);
+            let command_name = to_lowercase(&commands[0][0]);
             let args = &commands[0][1..];
-            vec![self.dispatch_command(&name, args).await]
+            vec![self.dispatch_command(&command_name, args).await]
         };
 
         let replies: Vec<RedisAnswer> = tokio::select! {
@@ -374,7 +376,7 @@ impl RedisConnectionState {
                     if name == "exec" {
                         // Discard the transaction, or all following commands would be queued in it.
                         self.transaction = None;
-                        self.watched = WatchedKeys::default();
+                        self.watched_keys = WatchedKeys::default();
                     }
                     Err(error)
                 }
@@ -401,7 +403,7 @@ impl RedisConnectionState {
         if name == "watch" && self.transaction.is_none() && result.is_err() {
             // `WATCH` failed, but the client may already have pipelined its transaction. Make
             // `EXEC` fail, so that the transaction doesn't run without its keys being watched.
-            self.watched.is_changed = true;
+            self.watched_keys.is_changed = true;
         }
 
         match result {
@@ -452,14 +454,16 @@ impl RedisConnectionState {
         let deadline = Instant::now() + COMMAND_TIMEOUT;
         let node = self.server.services_if_serving()?.node.clone();
         let access = &self.server.access;
-        let requested = std::str::from_utf8(user).ok().and_then(|user| TenantId::new(user).ok());
-        let requested = requested.filter(|requested| requested.as_str() != DEFAULT_TENANT);
+        let requested_tenant =
+            std::str::from_utf8(user).ok().and_then(|user| TenantId::new(user).ok());
+        let requested_tenant =
+            requested_tenant.filter(|requested_tenant| requested_tenant.as_str() != DEFAULT_TENANT);
 
         if !access.is_enabled() {
             if !password.is_empty() {
                 self.server.services()?.metrics.report_unchecked_password();
             }
-            if requested.is_some() {
+            if requested_tenant.is_some() {
                 // Catch up, so that a newly created tenant is found. Otherwise the client would
                 // silently use the default tenant's keys.
                 catch_up(&node, deadline).await.map_err(failure_to_error)?;
@@ -469,7 +473,7 @@ impl RedisConnectionState {
             // connection URL may still contain the user name of the Redis server that Jeton has
             // replaced.
             let existing = read_state(&node, |rows, _| {
-                let Some(id) = requested else { return Ok(None) };
+                let Some(id) = requested_tenant else { return Ok(None) };
                 // Treat a deleted tenant as existing. Otherwise the apps that still log in with its
                 // name would silently use the default tenant's keys.
                 let was_deleted = jeton_core::read::was_deleted(rows, &id)?;
@@ -488,11 +492,12 @@ impl RedisConnectionState {
         let caller = Arc::new(Caller::with_key(password, &self.slot.remote));
         let admission = &self.server.services()?.admission;
         let action = Action::method(METHOD);
-        let admission_result =
-            admission.admit_after_catch_up(&caller, requested.as_ref(), action, deadline).await;
+        let admission_result = admission
+            .admit_after_catch_up(&caller, requested_tenant.as_ref(), action, deadline)
+            .await;
         admission_result.map_err(failure_to_error)?;
 
-        let tenant = match requested {
+        let tenant = match requested_tenant {
             Some(requested) => requested,
             None => {
                 let identity = access.resolve_identity(&caller).map_err(failure_to_error)?;
@@ -508,12 +513,13 @@ impl RedisConnectionState {
 
 /// Returns the error for an oversized request.
 fn too_large(words: usize, bytes: usize) -> RedisError {
-    let limit = if words > REQUEST_WORDS_MAX { "REQUEST_WORDS_MAX" } else { "REQUEST_BYTES_MAX" };
+    let limit_name =
+        if words > REQUEST_WORDS_MAX { "REQUEST_WORDS_MAX" } else { "REQUEST_BYTES_MAX" };
     let message = format!(
         "ERR a command has at most {REQUEST_WORDS_MAX} words and {REQUEST_BYTES_MAX} bytes, this \
          one {words} and {bytes}: name fewer keys at once, and keep pages and files elsewhere"
     );
-    RedisError::over_limit(limit, &message)
+    RedisError::over_limit(limit_name, &message)
 }
 
 fn default_tenant() -> TenantId {

@@ -68,7 +68,7 @@ async fn detect_and_serve(
     let mut closing = server.closing.clone();
     let slot = connection.connect_info();
 
-    let first = async {
+    let read_first_byte = async {
         connection.wait_for_handshake().await?;
         // A client certificate identifies the caller even before its first request.
         server.access.recognize(&Caller::with_key(b"", &slot.remote));
@@ -76,20 +76,20 @@ async fn detect_and_serve(
         // Without access control, don't time out a connection that has sent nothing yet. A Redis
         // client then needs no `AUTH`, so a connection in its pool may stay silent for a long time.
         slot.probation().set_idle(!server.access.is_enabled());
-        let first = connection.read_u8().await?;
+        let first_byte = connection.read_u8().await?;
         slot.probation().set_idle(false);
 
-        let (start, is_redis) = read_start(&mut connection, first).await?;
+        let (start, is_redis) = read_start(&mut connection, first_byte).await?;
         connection.put_back(start);
         io::Result::Ok(is_redis)
     };
 
-    let first = tokio::select! {
+    let first_byte = tokio::select! {
         _ = closing.wait_for(|closing| *closing) => return,
-        first = first => first,
+        first = read_first_byte => first,
     };
 
-    match first {
+    match first_byte {
         Ok(true) => tokio::select! {
             biased;
             () = Box::pin(RedisConnectionState::new(server, &connection).run(connection, closing)) => {}
@@ -110,12 +110,12 @@ async fn detect_and_serve(
 
 /// Reads until the protocol is known. Returns the bytes read, and whether the protocol is Redis.
 async fn read_start(connection: &mut Connection, first: u8) -> io::Result<(Bytes, bool)> {
-    let mut start = BytesMut::from(&[first][..]);
+    let mut initial_bytes = BytesMut::from(&[first][..]);
     loop {
-        if let Some(is_redis) = is_redis(&start) {
-            return Ok((start.freeze(), is_redis));
+        if let Some(is_redis) = is_redis(&initial_bytes) {
+            return Ok((initial_bytes.freeze(), is_redis));
         }
-        if connection.read_buf(&mut start).await? == 0 {
+        if connection.read_buf(&mut initial_bytes).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
@@ -125,22 +125,26 @@ async fn read_start(connection: &mut Connection, first: u8) -> io::Result<(Bytes
 fn is_redis(start: &[u8]) -> Option<bool> {
     // Skip leading whitespace: a person may press Enter first, and a piped file may begin with
     // empty lines.
-    let blanks = start.iter().take(NAME_BYTES_MAX).take_while(|byte| byte.is_ascii_whitespace());
-    let start = &start[blanks.count()..];
+    let leading_whitespace =
+        start.iter().take(NAME_BYTES_MAX).take_while(|byte| byte.is_ascii_whitespace());
+    let start = &start[leading_whitespace.count()..];
 
     let is_in_name = |byte: &&u8| byte.is_ascii_alphabetic() || b"._".contains(byte);
     let name_bytes = start.iter().take(NAME_BYTES_MAX).take_while(is_in_name).count();
     let name = to_lowercase(&start[..name_bytes]);
-    let rest = &start[name_bytes..];
+    let bytes_after_name = &start[name_bytes..];
 
     let is_command = RedisCommandSpec::find(&name).is_some() || is_redis_command(&name);
-    if !rest.first()?.is_ascii_whitespace() || !is_command || rest.starts_with(b" /") {
+    if !bytes_after_name.first()?.is_ascii_whitespace()
+        || !is_command
+        || bytes_after_name.starts_with(b" /")
+    {
         return Some(start[0] == b'*');
     }
 
     // `GET` begins both a Redis command and an HTTP request, so look for an HTTP version.
-    match memchr::memchr(b'\n', rest) {
-        Some(end) => Some(memchr::memmem::find(&rest[..end], b" HTTP/").is_none()),
+    match memchr::memchr(b'\n', bytes_after_name) {
+        Some(end) => Some(memchr::memmem::find(&bytes_after_name[..end], b" HTTP/").is_none()),
         None => (start.len() >= INLINE_BYTES_MAX).then_some(false),
     }
 }
@@ -151,16 +155,26 @@ mod tests {
 
     #[test]
     fn protocol_is_detected_from_partial_input() {
-        let long = format!("GET http://a/{} HTTP/1.1\r\n", "a".repeat(INLINE_BYTES_MAX));
-        let http =
-            ["GET / ", "SET http://a/ HTTP/1.1\n", "POST a\n", "PRI * ", "\r\nGET / ", &long];
-        let redis = ["*1", "PING\r\n", "\r\nget a\n", "SET a \"b c\"\n", "XADD a\n"];
+        let long_http_request =
+            format!("GET http://a/{} HTTP/1.1\r\n", "a".repeat(INLINE_BYTES_MAX));
+        let http_requests = [
+            "GET / ",
+            "SET http://a/ HTTP/1.1\n",
+            "POST a\n",
+            "PRI * ",
+            "\r\nGET / ",
+            &long_http_request,
+        ];
+        let redis_requests = ["*1", "PING\r\n", "\r\nget a\n", "SET a \"b c\"\n", "XADD a\n"];
 
-        for (line, expected) in
-            http.map(|line| (line, false)).iter().chain(&redis.map(|line| (line, true)))
+        for (line, expected) in http_requests
+            .map(|line| (line, false))
+            .iter()
+            .chain(&redis_requests.map(|line| (line, true)))
         {
-            let detected = (1..=line.len()).find_map(|len| is_redis(&line.as_bytes()[..len]));
-            assert_eq!(detected, Some(*expected), "{line:.40}");
+            let detected_as_redis =
+                (1..=line.len()).find_map(|len| is_redis(&line.as_bytes()[..len]));
+            assert_eq!(detected_as_redis, Some(*expected), "{line:.40}");
         }
     }
 }

@@ -71,7 +71,7 @@ pub(crate) struct Interpreter {
     /// The read-only view of `globals` that scripts use.
     environment: Table,
     /// The cache of compiled scripts, by digest.
-    compiled: Table,
+    compiled_scripts: Table,
     /// Lua's built-in `pcall`, saved before the sandbox replaces it with a wrapper.
     pcall: Function,
     budget: Rc<ScriptBudget>,
@@ -90,7 +90,7 @@ impl Interpreter {
             globals::read_only(&lua, &create_redis_library(&lua, budget, commands)?)?,
         )?;
         let environment = globals::create_environment(&lua, &globals, budget)?;
-        let compiled = lua.create_table()?;
+        let compiled_scripts = lua.create_table()?;
 
         // Enforce the limits: memory in the allocator, and steps and time in a hook.
         lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
@@ -101,7 +101,7 @@ impl Interpreter {
             hook_budget.spend(BUDGET_CHECK_INTERVAL as usize).map(|()| VmState::Continue)
         })?;
 
-        Ok(Self { globals, environment, compiled, pcall, budget, lua })
+        Ok(Self { globals, environment, compiled_scripts, pcall, budget, lua })
     }
 
     /// Runs a script, and returns its reply. If the script exceeded a resource limit,
@@ -130,25 +130,25 @@ impl Interpreter {
         self.globals.raw_set("KEYS", values::to_table(lua, budget, &script.keys)?)?;
         self.globals.raw_set("ARGV", values::to_table(lua, budget, &script.args)?)?;
 
-        let raised = match errors::catch(lua, budget, &self.pcall, self.compile(script)?)? {
+        let raised_error = match errors::catch(lua, budget, &self.pcall, self.compile(script)?)? {
             Ok(value) => return values::to_reply(budget, &value, 0),
             Err(raised) => raised,
         };
 
         // The script raised an error. A table with a field `err` is passed on as a Redis error.
-        if let Value::Table(table) = &raised
+        if let Value::Table(table) = &raised_error
             && let Value::String(text) = table.raw_get("err")?
         {
             return Ok(RedisError::new(&values::to_reply_line(budget, &text)?).into());
         }
-        Ok(match lua.coerce_string(raised)? {
+        Ok(match lua.coerce_string(raised_error)? {
             Some(text) => error_reply(&values::to_reply_line(budget, &text)?),
             None => error_reply("the script raised a non-string error without a field err"),
         })
     }
 
     fn compile(&self, script: &Script) -> mlua::Result<Function> {
-        if let Some(function) = self.compiled.raw_get(&*script.digest)? {
+        if let Some(function) = self.compiled_scripts.raw_get(&*script.digest)? {
             return Ok(function);
         }
 
@@ -159,7 +159,7 @@ impl Interpreter {
         let function = text.set_environment(self.environment.clone()).into_function()?;
         drop(name);
 
-        self.compiled.raw_set(&*script.digest, &function)?;
+        self.compiled_scripts.raw_set(&*script.digest, &function)?;
         Ok(function)
     }
 }
@@ -169,8 +169,9 @@ impl Interpreter {
 /// the earlier jumps of the same expression or statement.
 fn steps_to_compile(text: &[u8]) -> usize {
     let words = text.split(|byte| !byte.is_ascii_alphanumeric());
-    let jumps = words.filter(|word| matches!(*word, b"and" | b"or" | b"elseif" | b"break")).count();
-    text.len().saturating_add(jumps.saturating_mul(jumps) / 8)
+    let jump_count =
+        words.filter(|word| matches!(*word, b"and" | b"or" | b"elseif" | b"break")).count();
+    text.len().saturating_add(jump_count.saturating_mul(jump_count) / 8)
 }
 
 fn error_reply(text: &str) -> RedisAnswer {
@@ -193,11 +194,11 @@ fn create_redis_library(
             let words = values::to_arguments(&budget, &parts)?;
             drop(parts);
 
-            let invalid = |reason: &str| RedisError::new(&format!("ERR {reason}")).into();
+            let error_reply = |reason: &str| RedisError::new(&format!("ERR {reason}")).into();
             let reply = match words.as_deref() {
-                None => invalid("Lua redis lib command arguments must be strings or integers"),
+                None => error_reply("Lua redis lib command arguments must be strings or integers"),
                 Some([]) => {
-                    invalid("Please specify at least one argument for this redis.call() call")
+                    error_reply("Please specify at least one argument for this redis.call() call")
                 }
                 Some(words) => commands(words)?,
             };
@@ -227,18 +228,18 @@ fn create_redis_library(
     };
     redis.set("error_reply", lua.create_function(error)?)?;
 
-    let digest = move |_: &Lua, text: Option<LuaString>| {
+    let compute_sha1 = move |_: &Lua, text: Option<LuaString>| {
         let text = text.ok_or_else(|| mlua::Error::runtime("wrong number of arguments"))?;
         hash_budget.charge_copy(text.as_bytes().len())?;
         Ok(sha1(&text.as_bytes()))
     };
-    redis.set("sha1hex", lua.create_function(digest)?)?;
+    redis.set("sha1hex", lua.create_function(compute_sha1)?)?;
 
     // These functions exist only for compatibility with Redis, and do nothing.
     redis.set("replicate_commands", lua.create_function(|_, ()| Ok(true))?)?;
-    let ignore = lua.create_function(|_, ()| Ok(()))?;
-    redis.set("set_repl", &ignore)?;
-    redis.set("log", ignore)?;
+    let no_op_function = lua.create_function(|_, ()| Ok(()))?;
+    redis.set("set_repl", &no_op_function)?;
+    redis.set("log", no_op_function)?;
 
     for (level, name) in
         ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"].iter().enumerate()

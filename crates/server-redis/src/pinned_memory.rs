@@ -38,7 +38,7 @@ struct MemoryUsage {
 /// Counts memory that a connection keeps allocated towards the node's limit. Dropping the
 /// reservation releases the bytes.
 pub(crate) struct PinnedMemoryReservation {
-    pinned: Arc<PinnedMemory>,
+    memory_pool: Arc<PinnedMemory>,
     tenant: Option<TenantId>,
     bytes: usize,
 }
@@ -51,8 +51,11 @@ impl PinnedMemory {
     }
 
     /// Creates a memory reservation of zero bytes for `tenant`, which can grow later.
-    pub(crate) fn claim(self: &Arc<Self>, tenant: Option<&TenantId>) -> PinnedMemoryReservation {
-        PinnedMemoryReservation { pinned: Arc::clone(self), tenant: tenant.cloned(), bytes: 0 }
+    pub(crate) fn new_reservation(
+        self: &Arc<Self>,
+        tenant: Option<&TenantId>,
+    ) -> PinnedMemoryReservation {
+        PinnedMemoryReservation { memory_pool: Arc::clone(self), tenant: tenant.cloned(), bytes: 0 }
     }
 }
 
@@ -87,7 +90,7 @@ impl PinnedMemoryReservation {
     }
 
     pub(crate) fn release(&mut self, less: usize) {
-        let mut usage = self.pinned.usage.lock();
+        let mut usage = self.memory_pool.usage.lock();
         usage.release(&self.tenant, self.bytes);
         self.bytes -= less;
         usage.charge(&self.tenant, self.bytes);
@@ -102,14 +105,14 @@ impl PinnedMemoryReservation {
     ) -> Result<(), RedisError> {
         let tenant = tenant.cloned();
         if bytes.max(self.bytes) > SMALL_CLAIM_BYTES {
-            let mut usage = self.pinned.usage.lock();
+            let mut usage = self.memory_pool.usage.lock();
             usage.release(&self.tenant, self.bytes);
 
             // A tenant may use at most half of the memory that other tenants leave free. In other
             // words, its new total must not exceed the memory that would remain free.
             let tenant_bytes = usage.by_tenant.get(&tenant).copied().unwrap_or_default();
             if bytes > SMALL_CLAIM_BYTES
-                && tenant_bytes + usage.bytes + 2 * bytes > self.pinned.bytes_max
+                && tenant_bytes + usage.bytes + 2 * bytes > self.memory_pool.bytes_max
             {
                 usage.charge(&self.tenant, self.bytes);
                 let message = format!(
@@ -132,7 +135,7 @@ impl PinnedMemoryReservation {
 impl Drop for PinnedMemoryReservation {
     fn drop(&mut self) {
         if self.bytes > SMALL_CLAIM_BYTES {
-            self.pinned.usage.lock().release(&self.tenant, self.bytes);
+            self.memory_pool.usage.lock().release(&self.tenant, self.bytes);
         }
     }
 }
@@ -152,26 +155,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tenant_may_reserve_half_of_the_free_memory_and_small_reservations_always_succeed() {
-        let pinned = PinnedMemory::new(1 << 30);
-        let claim = |name: &str, bytes: usize| {
-            let mut claim = pinned.claim(TenantId::new(name).ok().as_ref());
-            claim.add(bytes).map(|()| claim)
+    fn one_tenant_cannot_reserve_all_memory() {
+        let memory_pool = PinnedMemory::new(1 << 30);
+        let reserve = |name: &str, bytes: usize| {
+            let mut reservation = memory_pool.new_reservation(TenantId::new(name).ok().as_ref());
+            reservation.add(bytes).map(|()| reservation)
         };
-        let fill = |name| std::iter::from_fn(|| claim(name, 1 << 20).ok()).collect::<Vec<_>>();
+        let reserve_until_refused =
+            |name| std::iter::from_fn(|| reserve(name, 1 << 20).ok()).collect::<Vec<_>>();
 
         // The limit is 256 MiB. The first tenant can reserve half of it, and the second tenant half
         // of the remainder.
-        let first = fill("first");
-        let mut second = fill("second");
-        assert_eq!((first.len(), second.len()), (128, 64));
+        let first_tenant_reservations = reserve_until_refused("first");
+        let mut second_tenant_reservations = reserve_until_refused("second");
+        assert_eq!((first_tenant_reservations.len(), second_tenant_reservations.len()), (128, 64));
 
-        let refusal = second[0].add(1).unwrap_err();
-        assert_eq!((refusal.limit(), second[0].bytes()), (Some("PINNED_BYTES_MAX"), 1 << 20));
-        assert!(claim("first", SMALL_CLAIM_BYTES).is_ok());
+        let refusal = second_tenant_reservations[0].add(1).unwrap_err();
+        assert_eq!(
+            (refusal.limit(), second_tenant_reservations[0].bytes()),
+            (Some("PINNED_BYTES_MAX"), 1 << 20)
+        );
+        assert!(reserve("first", SMALL_CLAIM_BYTES).is_ok());
 
-        drop((first, second));
-        let usage = pinned.usage.lock();
+        drop((first_tenant_reservations, second_tenant_reservations));
+        let usage = memory_pool.usage.lock();
         assert_eq!((usage.bytes, usage.by_tenant.len()), (0, 0));
     }
 }

@@ -95,7 +95,7 @@ fn into_replies(services: &Services, tenant: &TenantId, reply: Reply) -> Guarded
 /// cluster's level. If that level is unreadable, or predates Redis keys, returns the highest level
 /// that this node supports. Proposing a command then waits for the cluster's level to rise, or
 /// fails.
-pub(crate) fn level(node: &Node) -> Level {
+pub(crate) fn cluster_level(node: &Node) -> Level {
     let in_force = node.view(|rows, _| level::in_force(rows)).ok();
     in_force.filter(|level| *level >= Level::OF_KEYS).unwrap_or(Level::KNOWN)
 }
@@ -103,8 +103,9 @@ pub(crate) fn level(node: &Node) -> Level {
 /// Refuses a command that needs a higher level than the cluster's, because an older member could
 /// not apply it.
 pub(crate) fn check_level(node: &Node, step: &RedisCommand) -> Result<(), RedisError> {
-    let is_known = step.level() == Level::OF_KEYS || step.level() <= level(node);
-    is_known.then_some(()).ok_or(RedisError::BeyondLevel)
+    let is_supported_by_cluster =
+        step.level() == Level::OF_KEYS || step.level() <= cluster_level(node);
+    is_supported_by_cluster.then_some(()).ok_or(RedisError::BeyondLevel)
 }
 
 /// Returns a random number for commands like `SPOP`. It is called for every command, so it uses the

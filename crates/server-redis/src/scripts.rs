@@ -134,30 +134,30 @@ type QueueKey = (TenantId, u8, Bytes);
 
 /// The script state that all connections share: the source cache, the job queues and the threads.
 pub(crate) struct Scripts {
-    pinned: Arc<PinnedMemory>,
+    pinned_memory: Arc<PinnedMemory>,
     subjects: Arc<SessionSubjects>,
     channels: Arc<Channels>,
     pub(crate) cache: Mutex<ScriptCache>,
     /// The scripts that wait to run, grouped by the first Redis key that they declare. A queue
     /// exists only while a worker task is processing it.
     queues: Mutex<HashMap<QueueKey, VecDeque<QueuedJobs>>>,
-    contended: ContendedKeys,
+    contended_keys: ContendedKeys,
     threads: ScriptThreads,
 }
 
 impl Scripts {
     pub(crate) fn new(
-        pinned: Arc<PinnedMemory>,
+        pinned_memory: Arc<PinnedMemory>,
         subjects: Arc<SessionSubjects>,
         channels: Arc<Channels>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            pinned,
+            pinned_memory,
             subjects,
             channels,
             cache: Mutex::default(),
             queues: Mutex::default(),
-            contended: ContendedKeys::default(),
+            contended_keys: ContendedKeys::default(),
             threads: ScriptThreads::default(),
         })
     }
@@ -194,14 +194,15 @@ impl Scripts {
         let may_join = |job: &ScriptJob| {
             let job_key = (tenant.clone(), db, job.first_key());
             job_key == queue_key
-                || !self.contended.has(&job_key) && !self.queues.lock().contains_key(&job_key)
+                || !self.contended_keys.contains(&job_key)
+                    && !self.queues.lock().contains_key(&job_key)
         };
         let mut jobs: Vec<Arc<ScriptJob>> =
             jobs.into_iter().take_while(may_join).map(Arc::new).collect();
         let same_key_count = jobs.iter().take_while(|job| job.first_key() == queue_key.2).count();
 
         loop {
-            if may_relay && self.contended.has(&queue_key) {
+            if may_relay && self.contended_keys.contains(&queue_key) {
                 match relay::send_to_leader(self, services, &queue_key, &jobs[..same_key_count])
                     .await
                 {

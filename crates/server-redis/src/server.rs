@@ -39,7 +39,7 @@ pub struct RedisServer {
     pub(crate) subjects: Arc<SessionSubjects>,
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) channels: Arc<Channels>,
-    pub(crate) pinned: Arc<PinnedMemory>,
+    pub(crate) pinned_memory: Arc<PinnedMemory>,
     /// Permits for commands that scan a whole database.
     pub(crate) full_scans: PerOwnerSemaphores<TenantId>,
     /// The cached `INFO keyspace` section of each large tenant, and the time when it was computed.
@@ -55,7 +55,7 @@ impl RedisServer {
         closing: watch::Receiver<bool>,
         subjects: &[String],
     ) -> Arc<Self> {
-        let pinned = PinnedMemory::new(memory::state_budget());
+        let pinned_memory = PinnedMemory::new(memory::state_budget());
         let subjects = Arc::new(SessionSubjects::new(subjects));
         let channels = Arc::default();
 
@@ -65,13 +65,13 @@ impl RedisServer {
             services: OnceLock::new(),
             closing,
             scripts: Scripts::new(
-                Arc::clone(&pinned),
+                Arc::clone(&pinned_memory),
                 Arc::clone(&subjects),
                 Arc::clone(&channels),
             ),
             channels,
             subjects,
-            pinned,
+            pinned_memory,
             full_scans: PerOwnerSemaphores::new(FULL_SCANS_MAX),
             keyspaces: Mutex::default(),
             last_connection_id: AtomicU64::new(0),

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn receiving_node_finds_the_user_named_in_a_written_session_value() {
+    fn user_is_extracted_from_a_written_web_session() {
         let session = r#"{"cookie":{"maxAge":null},"passport":{"user":"alice"}}"#;
         assert_eq!(resolved_owners(&["set", "s", session]), ["alice"]);
         assert_eq!(resolved_owners(&["set", "s", r#"{"userId":7}"#]), ["7"]);

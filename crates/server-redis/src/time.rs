@@ -16,7 +16,7 @@ const CLOCK_LEAD_MICROS_MAX: u64 = 1_000_000;
 /// same time to two scripts.
 pub(crate) fn unique_micros(now: UnixMs) -> u64 {
     let now = now.0 * 1_000;
-    let next = |latest: u64| match latest {
+    let next_timestamp = |latest: u64| match latest {
         // The clock has not passed the previous result, so add a microsecond to keep results
         // unique. If the previous result is far ahead, the clock must have been set back, and the
         // next match arm returns the clock's time.
@@ -25,13 +25,17 @@ pub(crate) fn unique_micros(now: UnixMs) -> u64 {
     };
 
     // `fetch_update` returns the old value, so the stored value is computed once more.
-    let previous = LATEST_MICROS
-        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |latest| Some(next(latest)));
-    next(previous.unwrap_or_default())
+    let previous_micros =
+        LATEST_MICROS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |latest| {
+            Some(next_timestamp(latest))
+        });
+    next_timestamp(previous_micros.unwrap_or_default())
 }
 
 /// Builds the reply to `TIME`.
 pub(crate) fn time_reply(micros: u64) -> RedisAnswer {
-    let parts = [micros / 1_000_000, micros % 1_000_000];
-    RedisAnswer::List(parts.map(|part| RedisAnswer::Text(part.to_string().into())).to_vec())
+    let seconds_and_micros = [micros / 1_000_000, micros % 1_000_000];
+    RedisAnswer::List(
+        seconds_and_micros.map(|part| RedisAnswer::Text(part.to_string().into())).to_vec(),
+    )
 }

@@ -42,7 +42,7 @@ pub const RELOADABLE_SETTINGS: [&str; 2] = ["limits", "access_operators"];
 
 /// A server that is ready to run.
 pub struct App {
-    parts: Components,
+    components: Components,
     starting_node: StartingNode,
     incoming: accept::Incoming,
     client_addr: SocketAddr,
@@ -62,7 +62,7 @@ struct Components {
     access: Arc<Access>,
     metrics: Arc<Metrics>,
     events: Arc<EventFanout>,
-    spans: Option<Arc<SpanExporter>>,
+    span_exporter: Option<Arc<SpanExporter>>,
 }
 
 /// An error that stopped a running server.
@@ -137,11 +137,11 @@ impl App {
     /// Returns a function that reloads certificates and keys. Given a configuration, it also
     /// applies the [`RELOADABLE_SETTINGS`].
     pub fn reloader(&self) -> impl Fn(Option<&Config>) + Send + Sync + 'static {
-        let certificates = self.parts.certificates.clone();
-        let token_keys = self.parts.token_keys.clone();
-        let client_keys = self.parts.client_keys.clone();
-        let limits = Arc::clone(&self.parts.limits);
-        let access = Arc::clone(&self.parts.access);
+        let certificates = self.components.certificates.clone();
+        let token_keys = self.components.token_keys.clone();
+        let client_keys = self.components.client_keys.clone();
+        let limits = Arc::clone(&self.components.limits);
+        let access = Arc::clone(&self.components.access);
 
         move |config| {
             certificates.reload();

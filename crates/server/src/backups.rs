@@ -72,11 +72,11 @@ fn to_backup_error(error: impl std::error::Error) -> BackupError {
 /// Schedules and runs this node's automatic backups.
 pub(crate) struct Backups {
     archive: BackupStorage,
-    steps: StepRunner,
+    step_runner: StepRunner,
     metrics: Arc<Metrics>,
     interval: DurationMs,
     /// Number of backups to retain. 0 retains all.
-    keep: usize,
+    backups_to_keep: usize,
     passphrase_file: PathBuf,
     keys: BackupKeys,
     inventory: Inventory,
@@ -96,13 +96,13 @@ impl Backups {
         keys: OperatorKeys,
         metrics: &Arc<Metrics>,
     ) -> Result<Option<Self>, (&'static str, String)> {
-        let steps = StepRunner::new(Arc::clone(metrics));
+        let step_runner = StepRunner::new(Arc::clone(metrics));
         Ok(Destination::from_settings(settings)?.map(|destination| Self {
-            archive: BackupStorage::new(destination, data_dir, steps.clone()),
-            steps,
+            archive: BackupStorage::new(destination, data_dir, step_runner.clone()),
+            step_runner,
             metrics: Arc::clone(metrics),
             interval: DurationMs::from_secs(settings.every_s),
-            keep: settings.keep,
+            backups_to_keep: settings.backups_to_keep,
             passphrase_file: settings.passphrase_file.clone(),
             keys: BackupKeys { passphrase: TypedPassphrase::default(), node_keys: keys },
             inventory: Inventory::default(),
@@ -147,16 +147,16 @@ impl Backups {
 
     /// Runs one round, and returns the name of the newest backup.
     async fn run_round(&mut self, node: &Node) -> Result<BackupName, BackupError> {
-        let listed = self.archive.list(node.cluster()).await;
+        let list_result = self.archive.list(node.cluster()).await;
         // If the bucket no longer exists, the backups that were known are gone, too.
-        if listed.as_ref().is_err_and(|error| bucket::is_missing_bucket_error(error)) {
+        if list_result.as_ref().is_err_and(|error| bucket::is_missing_bucket_error(error)) {
             self.inventory = Inventory::default();
         }
-        self.inventory.update(listed?);
+        self.inventory.update(list_result?);
         self.read_passphrase().await?;
 
-        let recent = self.ensure_recent_backup(node).await;
-        match &recent {
+        let recent_backup_result = self.ensure_recent_backup(node).await;
+        match &recent_backup_result {
             Ok(name) => {
                 self.round_delay = ROUND_INTERVAL;
                 self.delete_old(*name).await;
@@ -166,7 +166,7 @@ impl Backups {
         }
 
         self.check_keys().await;
-        recent
+        recent_backup_result
     }
 
     /// Reloads the passphrase file. If the passphrase has changed, all backups must be checked
@@ -179,9 +179,9 @@ impl Backups {
         let with_path =
             |reason: BackupError| format!("{}: {reason}", self.passphrase_file.display());
         let file = self.passphrase_file.clone();
-        let read =
-            self.steps.run_file_io(&self.passphrase_file, 0, move || text::read_bytes(&file));
-        let bytes = read.await?.map_err(to_backup_error).map_err(with_path)?;
+        let read_future =
+            self.step_runner.run_file_io(&self.passphrase_file, 0, move || text::read_bytes(&file));
+        let bytes = read_future.await?.map_err(to_backup_error).map_err(with_path)?;
         let passphrase = TypedPassphrase::parse(&bytes).map_err(with_path)?;
 
         if passphrase != self.keys.passphrase {
@@ -214,32 +214,32 @@ impl Backups {
         // A backup's name contains its start time in whole seconds. If that name is taken, wait for
         // the clock to advance.
         let mut name = BackupName::new(node.cluster(), SystemClock.wall());
-        while self.inventory.finding(name).is_some() {
+        while self.inventory.check_result(name).is_some() {
             sleep(SCHEDULE_POLL_INTERVAL).await;
             name = BackupName::new(node.cluster(), SystemClock.wall());
         }
 
-        let finding = self.archive.add(node, name, &self.keys).await?;
+        let check_result = self.archive.add(node, name, &self.keys).await?;
         // List the backups again to record the new backup's version, which includes its size and
         // modification time. Otherwise the next listing would make the backup look overwritten, and
         // it would be verified again.
         if let Ok(listed) = self.archive.list(name.cluster).await {
             self.inventory.update(listed);
         }
-        self.inventory.record(name, finding.clone());
+        self.inventory.record(name, check_result.clone());
 
-        if finding.opens_with_current_key() {
+        if check_result.opens_with_current_key() {
             return Ok(name);
         }
 
         self.round_delay = (2 * self.round_delay).min(FAILURE_BACKOFF_MAX);
         // Delete the damaged backup, or the next leader would count it towards `backup_keep`.
-        if self.keep > 0
+        if self.backups_to_keep > 0
             && let Err(reason) = self.archive.remove(name).await
         {
             warn!(why = reason, "a damaged backup can't be deleted");
         }
-        Err(format!("{name} was stored, but what the storage returns for it {finding}"))
+        Err(format!("{name} was stored, but what the storage returns for it {check_result}"))
     }
 
     /// Verifies a whole backup, unless a cached result is still valid.
@@ -249,17 +249,18 @@ impl Backups {
         name: BackupName,
     ) -> Result<BackupCheckResult, BackupError> {
         let interval = Duration::from_millis(self.interval.0);
-        if let Some(cached) = self.inventory.finding(name).filter(|entry| entry.is_fresh(interval))
+        if let Some(cached) =
+            self.inventory.check_result(name).filter(|entry| entry.is_fresh(interval))
         {
             return Ok(cached.clone());
         }
 
-        let finding = self.archive.read_back(node, name, &self.keys).await?;
-        if !matches!(finding, BackupCheckResult::Intact { .. }) {
-            warn!("the backup {name} {finding}");
+        let check_result = self.archive.read_back(node, name, &self.keys).await?;
+        if !matches!(check_result, BackupCheckResult::Intact { .. }) {
+            warn!("the backup {name} {check_result}");
         }
-        self.inventory.record(name, finding.clone());
-        Ok(finding)
+        self.inventory.record(name, check_result.clone());
+        Ok(check_result)
     }
 
     /// Searches for an intact older backup after creating a new backup has failed, so that the
@@ -267,7 +268,7 @@ impl Backups {
     async fn find_readable_backup(&mut self, node: &Node) {
         let mut names = self.inventory.newest_first();
         names.retain(|name| {
-            self.inventory.finding(*name).is_some_and(BackupCheckResult::may_be_restorable)
+            self.inventory.check_result(*name).is_some_and(BackupCheckResult::may_be_restorable)
         });
         for name in names.into_iter().take(FAILURES_MAX) {
             match self.read_back(node, name).await {
@@ -282,7 +283,7 @@ impl Backups {
     /// Deletes the backups that exceed `backup_keep` and are older than the `verified` backup.
     async fn delete_old(&mut self, verified: BackupName) {
         let mut failures = Vec::new();
-        for name in self.inventory.superseded(verified, self.keep) {
+        for name in self.inventory.superseded_backups(verified, self.backups_to_keep) {
             match self.archive.remove(name).await {
                 Ok(()) => self.inventory.remove(name),
                 Err(reason) => failures.push(reason),
@@ -295,7 +296,7 @@ impl Backups {
         let advice = "let the node delete there, or set backup_keep = 0 and let the storage's own \
                       rules delete: old backups contain the data of erased users";
         let problem = failures.first().map(|reason| format!("old backups pile up: {reason}"));
-        self.steps.report(TroubleKind::BackupNotDeleted, problem, advice);
+        self.step_runner.report(TroubleKind::BackupNotDeleted, problem, advice);
     }
 
     /// Restores the backup `name` into a scratch directory, if a trial restore is due.
@@ -318,19 +319,21 @@ impl Backups {
     /// For the stored backups that this node has not read yet, checks that it has the keys to
     /// decrypt them.
     async fn check_keys(&mut self) {
-        for name in self.inventory.unread().into_iter().take(KEY_CHECKS_MAX) {
-            let finding = self.archive.check_key(name, &self.keys).await;
-            let finding = finding
+        for name in self.inventory.unchecked_backups().into_iter().take(KEY_CHECKS_MAX) {
+            let check_result = self.archive.check_key(name, &self.keys).await;
+            let check_result = check_result
                 .inspect_err(|reason| debug!(why = reason, "a backup's key can't be checked"));
-            if let Ok(damage @ BackupCheckResult::Damaged { .. }) = &finding {
+            if let Ok(damage @ BackupCheckResult::Damaged { .. }) = &check_result {
                 warn!("the backup {name} {damage}");
             }
 
-            let is_unreadable = finding.is_err();
+            let is_unreadable = check_result.is_err();
             // An unreadable backup may have been moved to cold storage by a lifecycle rule. Record
             // the time of the attempt, so that the next round checks other backups first.
-            self.inventory
-                .record(name, finding.unwrap_or(BackupCheckResult::Unread(Some(Instant::now()))));
+            self.inventory.record(
+                name,
+                check_result.unwrap_or(BackupCheckResult::Unread(Some(Instant::now()))),
+            );
             if is_unreadable {
                 return;
             }
@@ -345,7 +348,7 @@ impl Backups {
             Some(_) => 2 * Duration::from_millis(self.interval.0).max(ROUND_INTERVAL),
             None => Duration::MAX,
         };
-        self.steps.report_failure(failure.or(self.trial.1.clone().err()));
+        self.step_runner.report_failure(failure.or(self.trial.1.clone().err()));
 
         let newest_verified = self.inventory.newest_verified(max_age);
         self.metrics.backup_ms.fetch_max(
@@ -356,10 +359,14 @@ impl Backups {
         let problem =
             newest_verified.is_none().then(|| "it knows of no backup that opens".to_owned());
         let advice = "make one by hand (jeton backup create), and fix the automatic ones";
-        self.steps.report(TroubleKind::BackupMissing, problem, advice);
+        self.step_runner.report(TroubleKind::BackupMissing, problem, advice);
 
         let advice = "add their keys to the end of encryption_keys on all nodes, or move these \
                       backups elsewhere together with their keys";
-        self.steps.report(TroubleKind::BackupKeyMissing, self.inventory.missing_keys(), advice);
+        self.step_runner.report(
+            TroubleKind::BackupKeyMissing,
+            self.inventory.missing_keys(),
+            advice,
+        );
     }
 }

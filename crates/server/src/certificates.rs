@@ -54,7 +54,7 @@ impl Certificates {
         self.0[0].port.clone()
     }
 
-    pub(crate) fn peer(&self) -> Option<Arc<Port>> {
+    pub(crate) fn peer_port(&self) -> Option<Arc<Port>> {
         self.0[1].port.clone()
     }
 

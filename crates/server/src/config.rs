@@ -457,7 +457,7 @@ impl Config {
     #[must_use]
     pub fn default_file() -> String {
         let defaults = Self::default();
-        let resolved = Self::default().with_timers_set();
+        let resolved_defaults = Self::default().with_timers_set();
         let mut file = String::from(
             "# Settings of a Jeton server. Every key is optional; these are the defaults.\n\
              # JETON_<KEY> in the environment wins over this file, and a flag over both.\n",
@@ -479,7 +479,7 @@ impl Config {
             // Comment out a value that is derived from another setting, such as `heartbeat_ms`. If
             // the file set it, changing `timing` would no longer affect it.
             let is_derived = defaults.shown(key.name).is_none_or(|value| value.is_empty());
-            let value = resolved.shown(key.name).unwrap_or_default();
+            let value = resolved_defaults.shown(key.name).unwrap_or_default();
             file.push_str(&format!(
                 "{}{} = {value}\n",
                 if is_derived { "# " } else { "" },

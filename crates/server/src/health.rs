@@ -57,8 +57,9 @@ impl Health for HealthChecks {
         Ok(Response::new(match self.0.watch(request).await {
             Ok(known) => known.into_inner().boxed(),
             Err(_) => {
-                let unknown = HealthCheckResponse { status: Reported::ServiceUnknown.into() };
-                stream::iter([Ok(unknown)]).chain(stream::pending()).boxed()
+                let unknown_service_response =
+                    HealthCheckResponse { status: Reported::ServiceUnknown.into() };
+                stream::iter([Ok(unknown_service_response)]).chain(stream::pending()).boxed()
             }
         }))
     }
@@ -74,9 +75,9 @@ pub(crate) async fn set_serving_status(reporter: &HealthReporter, serving: bool)
 
 /// Logs each of this node's own problems once when it begins, and once when it ends.
 fn log_problem_changes(status: &Status, logged_problems: &mut BTreeSet<&'static str>) {
-    let local = status.troubles.iter().filter(|(node, _)| *node == status.node);
-    let local: Vec<&Trouble> = local.map(|(_, trouble)| trouble).collect();
-    for trouble in &local {
+    let local_problems = status.troubles.iter().filter(|(node, _)| *node == status.node);
+    let local_problems: Vec<&Trouble> = local_problems.map(|(_, trouble)| trouble).collect();
+    for trouble in &local_problems {
         if logged_problems.insert(trouble.kind.name()) {
             let problem = trouble.kind.name();
             let todo = trouble.advice.as_str();
@@ -85,18 +86,19 @@ fn log_problem_changes(status: &Status, logged_problems: &mut BTreeSet<&'static 
     }
 
     logged_problems.retain(|problem| {
-        let persists = local.iter().any(|trouble| trouble.kind.name() == *problem);
-        if !persists {
+        let is_still_reported =
+            local_problems.iter().any(|trouble| trouble.kind.name() == *problem);
+        if !is_still_reported {
             info!(problem, "the problem is resolved");
         }
-        persists
+        is_still_reported
     });
 }
 
 /// Tracks a period during which the node does not serve.
 #[derive(Default)]
 struct Outage {
-    since: Option<Instant>,
+    started_at: Option<Instant>,
     /// The kind of problem that was last logged as a warning during this outage.
     last_warned_kind: Option<&'static str>,
 }
@@ -110,9 +112,9 @@ impl Outage {
             return false;
         };
 
-        let persists =
-            self.since.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_WARNING_DELAY;
-        persists && self.last_warned_kind.replace(problem.kind()) != Some(problem.kind())
+        let is_lasting_outage =
+            self.started_at.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_WARNING_DELAY;
+        is_lasting_outage && self.last_warned_kind.replace(problem.kind()) != Some(problem.kind())
     }
 }
 

@@ -56,8 +56,8 @@ impl BootHistory {
     /// # Errors
     /// `InvalidData` if the file is damaged, and the operating system's errors.
     pub fn record_boot(dir: &DataDir, boot_id: u64) -> io::Result<Self> {
-        let previous = read(dir)?;
-        let mut history = previous.clone().unwrap_or_default();
+        let previous_history = read(dir)?;
+        let mut history = previous_history.clone().unwrap_or_default();
         if history.boot_ids.len() >= BOOT_IDS_MAX {
             history.boot_ids.remove(0);
         }
@@ -65,7 +65,7 @@ impl BootHistory {
 
         // A full disk must not prevent the start, so keep the previous boot id in that case.
         match history.write(dir) {
-            Err(error) if disk::is_full(&error) => Ok(previous.unwrap_or(history)),
+            Err(error) if disk::is_full(&error) => Ok(previous_history.unwrap_or(history)),
             result => result.map(|()| history),
         }
     }

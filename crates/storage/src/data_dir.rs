@@ -479,10 +479,11 @@ impl DataDir {
     /// # Errors
     /// [`DataDirError::Io`].
     pub fn yield_to(&self, older: Option<ClusterId>) -> Result<(), DataDirError> {
-        let Some(older) = older else { return self.set_marker(YIELDED, b"", false) };
+        let Some(older_cluster) = older else { return self.set_marker(YIELDED, b"", false) };
         let file = self.path.join(YIELDED);
         let _guard = self.write_guard().map_err(io_error("write", &file))?;
-        let result = disk::replace(self.disk.as_ref(), &file, format!("{older}\n").as_bytes());
+        let result =
+            disk::replace(self.disk.as_ref(), &file, format!("{older_cluster}\n").as_bytes());
         result.map_err(io_error("write", &file))
     }
 
@@ -604,20 +605,22 @@ fn encode(stamp: Stamp, format: u32) -> Vec<u8> {
 /// In every format, the file starts with the magic and the version, and ends with the checksum of
 /// everything before it. That lets this release distinguish a newer format from corruption.
 fn decode(bytes: &[u8], dir: &Path) -> Result<(Stamp, u32), DataDirError> {
-    let damaged = |reason| DataDirError::DamagedStamp { file: dir.join(STAMP), reason };
+    let corruption_error = |reason| DataDirError::DamagedStamp { file: dir.join(STAMP), reason };
     let (body, crc) =
-        bytes.split_last_chunk::<4>().ok_or_else(|| damaged("the stamp is too short"))?;
+        bytes.split_last_chunk::<4>().ok_or_else(|| corruption_error("the stamp is too short"))?;
     if crc32fast::hash(body) != u32::from_le_bytes(*crc) {
-        return Err(damaged("the stamp's checksum does not match"));
+        return Err(corruption_error("the stamp's checksum does not match"));
     }
 
-    let rest =
-        body.strip_prefix(&MAGIC).ok_or_else(|| damaged("the stamp's magic bytes are invalid"))?;
-    let (format, rest) =
-        rest.split_first_chunk::<4>().ok_or_else(|| damaged("the stamp has no format version"))?;
+    let rest = body
+        .strip_prefix(&MAGIC)
+        .ok_or_else(|| corruption_error("the stamp's magic bytes are invalid"))?;
+    let (format, rest) = rest
+        .split_first_chunk::<4>()
+        .ok_or_else(|| corruption_error("the stamp has no format version"))?;
     let format = u32::from_le_bytes(*format);
     match format {
-        0 => return Err(damaged("the stamp has format 0")),
+        0 => return Err(corruption_error("the stamp has format 0")),
         FORMAT | ENCRYPTED_FORMAT => {}
         found if found < FORMAT => {
             return Err(DataDirError::OlderFormat { dir: dir.to_owned(), found });
@@ -625,12 +628,14 @@ fn decode(bytes: &[u8], dir: &Path) -> Result<(Stamp, u32), DataDirError> {
         found => return Err(DataDirError::NewerFormat { dir: dir.to_owned(), found }),
     }
 
-    let (cluster, rest) =
-        rest.split_first_chunk::<16>().ok_or_else(|| damaged("the stamp has no cluster id"))?;
-    let (node, rest) =
-        rest.split_first_chunk::<8>().ok_or_else(|| damaged("the stamp has no node id"))?;
+    let (cluster, rest) = rest
+        .split_first_chunk::<16>()
+        .ok_or_else(|| corruption_error("the stamp has no cluster id"))?;
+    let (node, rest) = rest
+        .split_first_chunk::<8>()
+        .ok_or_else(|| corruption_error("the stamp has no node id"))?;
     let incarnation: [u8; 16] =
-        rest.try_into().map_err(|_| damaged("the stamp has no incarnation"))?;
+        rest.try_into().map_err(|_| corruption_error("the stamp has no incarnation"))?;
     let incarnation = (incarnation != [0; 16]).then_some(Incarnation(incarnation));
     let node = u64::from_le_bytes(*node);
     Ok((Stamp { cluster: ClusterId(*cluster), node, incarnation }, format))

@@ -133,7 +133,7 @@ pub enum EncryptedFileError {
 
 /// The cipher of one file.
 struct StreamCipher {
-    frames: StreamBE32<XChaCha20Poly1305>,
+    frame_cipher: StreamBE32<XChaCha20Poly1305>,
     /// A check value that is derived from the passphrase together with the key. It equals the value
     /// in the file's header only if the passphrase is correct.
     commitment: [u8; 32],
@@ -157,24 +157,24 @@ impl StreamCipher {
         // Byte 10 is the scrypt cost. Check it first, or a forged header could exhaust the memory.
         let mut kdf_header = [0; KDF_HEADER_BYTES];
         kdf_header.copy_from_slice(&body[..KDF_HEADER_BYTES]);
-        let cost = kdf_header[10];
-        if cost == 0 || cost > COST_MAX {
-            return Err(EncryptedFileError::TooCostly { cost });
+        let scrypt_cost = kdf_header[10];
+        if scrypt_cost == 0 || scrypt_cost > COST_MAX {
+            return Err(EncryptedFileError::TooCostly { cost: scrypt_cost });
         }
 
-        let stream = Self::derive(passphrase, &kdf_header)?;
-        if stream.commitment != body[KDF_HEADER_BYTES..] {
+        let stream_cipher = Self::derive(passphrase, &kdf_header)?;
+        if stream_cipher.commitment != body[KDF_HEADER_BYTES..] {
             return Err(EncryptedFileError::Passphrase);
         }
-        Ok(stream)
+        Ok(stream_cipher)
     }
 
     /// Derives a file's cipher from the passphrase and `kdf_header`, which holds the magic,
     /// version, cost and salt.
     fn derive(passphrase: &Passphrase, kdf_header: &[u8; KDF_HEADER_BYTES]) -> io::Result<Self> {
-        let cost = kdf_header[10];
+        let scrypt_cost = kdf_header[10];
         let salt = &kdf_header[11..];
-        let params = scrypt::Params::new(cost, 8, 1, 32).map_err(cipher_error)?;
+        let params = scrypt::Params::new(scrypt_cost, 8, 1, 32).map_err(cipher_error)?;
         let mut secret = Zeroizing::new([0; 32]);
         scrypt::scrypt(&passphrase.0, salt, &params, &mut *secret).map_err(cipher_error)?;
 
@@ -188,7 +188,7 @@ impl StreamCipher {
         let (nonce, commitment_bytes) = rest.split_at(19);
         let mut commitment = [0; 32];
         commitment.copy_from_slice(commitment_bytes);
-        Ok(Self { frames: StreamBE32::new(key.into(), nonce.into()), commitment })
+        Ok(Self { frame_cipher: StreamBE32::new(key.into(), nonce.into()), commitment })
     }
 }
 
@@ -200,14 +200,14 @@ fn cipher_error(error: impl fmt::Display) -> io::Error {
 /// Writes an encrypted file sequentially, frame by frame.
 pub struct EncryptingWriter {
     file: Arc<dyn DiskFile>,
-    stream: StreamCipher,
+    stream_cipher: StreamCipher,
     /// Index of the next frame.
-    frame: u32,
+    frame_index: u32,
     /// File offset of the next frame.
     offset: u64,
     /// Plaintext that has not been encrypted yet. The last frame is encrypted differently, so a
     /// full frame is buffered until more bytes show that it is not the last one.
-    pending: Zeroizing<Vec<u8>>,
+    pending_plaintext: Zeroizing<Vec<u8>>,
 }
 
 impl EncryptingWriter {
@@ -231,13 +231,19 @@ impl EncryptingWriter {
         kdf_header[10] = cost.0;
         kdf_header[11..].copy_from_slice(&salt);
 
-        let stream = StreamCipher::derive(passphrase, &kdf_header)?;
-        let mut header = [&kdf_header[..], &stream.commitment].concat();
+        let stream_cipher = StreamCipher::derive(passphrase, &kdf_header)?;
+        let mut header = [&kdf_header[..], &stream_cipher.commitment].concat();
         header.extend_from_slice(&crc32fast::hash(&header).to_be_bytes());
         file.write_at(&header, 0)?;
 
-        let pending = Zeroizing::new(Vec::with_capacity(FRAME_BYTES));
-        Ok(Self { file, stream, frame: 0, offset: HEADER_BYTES as u64, pending })
+        let pending_plaintext = Zeroizing::new(Vec::with_capacity(FRAME_BYTES));
+        Ok(Self {
+            file,
+            stream_cipher,
+            frame_index: 0,
+            offset: HEADER_BYTES as u64,
+            pending_plaintext,
+        })
     }
 
     /// Appends plaintext to the file.
@@ -246,12 +252,12 @@ impl EncryptingWriter {
     /// The operating system's error. The file is then unusable.
     pub fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            if self.pending.len() == FRAME_BYTES {
+            if self.pending_plaintext.len() == FRAME_BYTES {
                 self.write_frame(false)?;
             }
-            let capacity = FRAME_BYTES - self.pending.len();
+            let capacity = FRAME_BYTES - self.pending_plaintext.len();
             let (chunk, rest) = bytes.split_at(capacity.min(bytes.len()));
-            self.pending.extend_from_slice(chunk);
+            self.pending_plaintext.extend_from_slice(chunk);
             bytes = rest;
         }
         Ok(())
@@ -267,14 +273,19 @@ impl EncryptingWriter {
 
     /// Encrypts the pending plaintext as the next frame, and writes it.
     fn write_frame(&mut self, is_last: bool) -> io::Result<()> {
-        let sealed = self.stream.frames.encrypt(self.frame, is_last, self.pending.as_slice());
+        let sealed = self.stream_cipher.frame_cipher.encrypt(
+            self.frame_index,
+            is_last,
+            self.pending_plaintext.as_slice(),
+        );
         let sealed = sealed.map_err(|_| io::Error::other("a frame can't be encrypted"))?;
 
         self.file.write_at(&sealed, self.offset)?;
         self.offset += sealed.len() as u64;
-        self.pending.clear();
-        let next = self.frame.checked_add(1);
-        self.frame = next.ok_or_else(|| io::Error::other("more frames than a file may have"))?;
+        self.pending_plaintext.clear();
+        let next = self.frame_index.checked_add(1);
+        self.frame_index =
+            next.ok_or_else(|| io::Error::other("more frames than a file may have"))?;
         Ok(())
     }
 }
@@ -312,10 +323,10 @@ pub fn is_sealed(file: &dyn DiskFile) -> io::Result<bool> {
 /// A read-only view of an encrypted file's plaintext.
 pub struct DecryptingReader {
     file: Arc<dyn DiskFile>,
-    stream: StreamCipher,
+    stream_cipher: StreamCipher,
     /// Length of the encrypted file.
     bytes: u64,
-    frames: u32,
+    frame_count: u32,
     /// The index and plaintext of the most recently decrypted frame.
     cached_frame: Mutex<Option<(u32, Zeroizing<Vec<u8>>)>>,
 }
@@ -347,7 +358,7 @@ impl DecryptingReader {
             return Err(too_short_error);
         }
         file.read_exact_at(&mut header, 0)?;
-        let stream = StreamCipher::open(&header, passphrase)?;
+        let stream_cipher = StreamCipher::open(&header, passphrase)?;
 
         // A partial last frame must at least contain its tag.
         let body_len = bytes - HEADER_BYTES as u64;
@@ -355,28 +366,31 @@ impl DecryptingReader {
         if (1..TAG_BYTES as u64).contains(&partial_frame_len) {
             return Err(too_short_error);
         }
-        let frames =
+        let frame_count =
             u32::try_from(body_len.div_ceil(SEALED_FRAME_BYTES)).map_err(|_| too_short_error)?;
 
         // Decrypt the last frame to detect truncation. The real last frame is encrypted with a flag
         // in its nonce, so decryption fails if the file ends at any other frame.
-        let sealed_file = Self { file, stream, bytes, frames, cached_frame: Mutex::new(None) };
-        sealed_file.read_frame(frames - 1)?;
+        let sealed_file =
+            Self { file, stream_cipher, bytes, frame_count, cached_frame: Mutex::new(None) };
+        sealed_file.read_frame(frame_count - 1)?;
         Ok(sealed_file)
     }
 
     /// Reads and decrypts a frame.
     fn read_frame(&self, read_frame: u32) -> Result<Zeroizing<Vec<u8>>, EncryptedFileError> {
         let from = HEADER_BYTES as u64 + u64::from(read_frame) * SEALED_FRAME_BYTES;
-        let to = self.bytes.min(from + SEALED_FRAME_BYTES);
-        let mut sealed = vec![0; usize::try_from(to - from).map_err(io::Error::other)?];
-        self.file.read_exact_at(&mut sealed, from)?;
+        let end_offset = self.bytes.min(from + SEALED_FRAME_BYTES);
+        let mut sealed_bytes =
+            vec![0; usize::try_from(end_offset - from).map_err(io::Error::other)?];
+        self.file.read_exact_at(&mut sealed_bytes, from)?;
 
-        let is_last = read_frame + 1 == self.frames;
-        let plaintext = self.stream.frames.decrypt(read_frame, is_last, sealed.as_slice());
+        let is_last = read_frame + 1 == self.frame_count;
+        let plaintext =
+            self.stream_cipher.frame_cipher.decrypt(read_frame, is_last, sealed_bytes.as_slice());
         plaintext.map(Zeroizing::new).map_err(|_| EncryptedFileError::Frame {
             from,
-            to,
+            to: end_offset,
             bytes: self.bytes,
         })
     }
@@ -386,7 +400,8 @@ impl DecryptingReader {
 impl DiskFile for DecryptingReader {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let frame = offset / FRAME_BYTES as u64;
-        let Some(frame) = u32::try_from(frame).ok().filter(|frame| *frame < self.frames) else {
+        let Some(frame) = u32::try_from(frame).ok().filter(|frame| *frame < self.frame_count)
+        else {
             return Ok(0);
         };
 
@@ -418,7 +433,7 @@ impl DiskFile for DecryptingReader {
     }
 
     fn len(&self) -> io::Result<u64> {
-        let tags = u64::from(self.frames) * TAG_BYTES as u64;
-        Ok(self.bytes - HEADER_BYTES as u64 - tags)
+        let total_tag_bytes = u64::from(self.frame_count) * TAG_BYTES as u64;
+        Ok(self.bytes - HEADER_BYTES as u64 - total_tag_bytes)
     }
 }

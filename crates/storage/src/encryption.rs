@@ -112,22 +112,24 @@ pub type SeedSource<'d> = &'d dyn Fn() -> io::Result<[u8; 32]>;
 /// Returns an [`EncryptionError`] whose message describes the remedy.
 pub fn open(
     dir: &Arc<DataDir>,
-    operator: &OperatorKeys,
+    operator_keys: &OperatorKeys,
     seed: SeedSource<'_>,
 ) -> Result<Arc<dyn Disk>, EncryptionError> {
-    let stored = KeysFile::read(dir, operator)?;
-    let was_fully_encrypted = stored.as_ref().is_some_and(|(file, _)| file.is_fully_encrypted);
-    let plaintext_file = check_plaintext_files(dir, operator, was_fully_encrypted)?;
+    let stored_keys_file = KeysFile::read(dir, operator_keys)?;
+    let was_fully_encrypted =
+        stored_keys_file.as_ref().is_some_and(|(file, _)| file.is_fully_encrypted);
+    let plaintext_file = check_plaintext_files(dir, operator_keys, was_fully_encrypted)?;
 
     // Choose the operator key that encrypts the `KEYS` file, which is normally the current key.
     // While encryption is being turned off, there is no current key, so use the key that has just
     // decrypted the file. If there is neither, the directory stays unencrypted.
-    let Some(wrapping_key) = operator.current.as_ref().or(stored.as_ref().map(|(_, key)| *key))
+    let Some(wrapping_key) =
+        operator_keys.current.as_ref().or(stored_keys_file.as_ref().map(|(_, key)| *key))
     else {
         return Ok(Arc::clone(dir.disk()));
     };
 
-    let encrypts = operator.current.is_some();
+    let encrypts = operator_keys.current.is_some();
     if let Some(file) = plaintext_file.as_ref().filter(|_| encrypts) {
         tracing::warn!(
             file = %file.display(),
@@ -138,10 +140,12 @@ pub fn open(
 
     // Update the `KEYS` file. Generate a new data key if there is none yet, or if the operator's
     // key has changed. An empty directory counts as fully encrypted from the start.
-    let is_empty =
-        stored.is_none() && plaintext_file.is_none() && files::data_subdirs(dir)?.is_empty();
-    let needs_new_key = stored.as_ref().is_none_or(|(_, key)| !Arc::ptr_eq(key, wrapping_key));
-    let keys = stored.map_or_else(Vec::new, |(file, _)| file.keys);
+    let is_empty = stored_keys_file.is_none()
+        && plaintext_file.is_none()
+        && files::data_subdirs(dir)?.is_empty();
+    let needs_new_key =
+        stored_keys_file.as_ref().is_none_or(|(_, key)| !Arc::ptr_eq(key, wrapping_key));
+    let keys = stored_keys_file.map_or_else(Vec::new, |(file, _)| file.keys);
     let mut keys_file =
         KeysFile { keys, is_fully_encrypted: encrypts && (was_fully_encrypted || is_empty) };
     let random = seeded_random(seed)?;
@@ -149,7 +153,7 @@ pub fn open(
         keys_file.keys.insert(0, DataKey::new(random.next_bytes()));
     }
     if needs_new_key || keys_file.is_fully_encrypted != was_fully_encrypted {
-        keys_file.write(dir, wrapping_key, operator.cost, random.next_bytes())?;
+        keys_file.write(dir, wrapping_key, operator_keys.cost, random.next_bytes())?;
     }
     if encrypts {
         dir.set_encrypted(true)?;
@@ -157,21 +161,21 @@ pub fn open(
 
     let keys_are_final = keys_file.is_fully_encrypted && keys_file.keys.len() == 1;
     let keyring = Arc::new(Keyring::new(keys_file.keys, encrypts, random));
-    if refuses_plaintext(operator, was_fully_encrypted || is_empty) {
+    if refuses_plaintext(operator_keys, was_fully_encrypted || is_empty) {
         keyring.refuse_plaintext();
     }
-    let change = EncryptionMigration::begin(
+    let migration = EncryptionMigration::begin(
         Arc::clone(dir),
-        operator.clone(),
+        operator_keys.clone(),
         Arc::clone(&keyring),
         keys_are_final,
     )?;
-    let disk = EncryptedDisk::new(Arc::clone(dir.disk()), keyring).with_change(change);
+    let disk = EncryptedDisk::new(Arc::clone(dir.disk()), keyring).with_change(migration);
 
     // Rewrite the `AUDIT` file with the current encryption now. Unlike log and state files, it is
     // never replaced in normal operation.
-    let audit = dir.path().join(AUDIT);
-    replace_outdated(&disk, &audit).map_err(io_error("encrypt", &audit))?;
+    let audit_path = dir.path().join(AUDIT);
+    replace_outdated(&disk, &audit_path).map_err(io_error("encrypt", &audit_path))?;
     Ok(Arc::new(disk))
 }
 
@@ -187,11 +191,11 @@ fn refuses_plaintext(operator: &OperatorKeys, is_fully_encrypted: bool) -> bool 
 /// mistake forbidden plaintext files for corrupt files, and remove some of them.
 fn check_plaintext_files(
     dir: &DataDir,
-    operator: &OperatorKeys,
+    operator_keys: &OperatorKeys,
     is_fully_encrypted: bool,
 ) -> Result<Option<PathBuf>, EncryptionError> {
     match find_plaintext_file(dir)? {
-        Some(file) if refuses_plaintext(operator, is_fully_encrypted) => {
+        Some(file) if refuses_plaintext(operator_keys, is_fully_encrypted) => {
             Err(if is_fully_encrypted {
                 EncryptionError::Clear { file }
             } else {
@@ -219,22 +223,25 @@ fn replace_outdated(disk: &EncryptedDisk, path: &Path) -> io::Result<()> {
 /// Returns an [`EncryptionError`] whose message describes the remedy.
 pub fn open_copies(
     dir: &DataDir,
-    operator: &OperatorKeys,
+    operator_keys: &OperatorKeys,
     seed: SeedSource<'_>,
 ) -> Result<Arc<dyn Disk>, EncryptionError> {
     let inner = Arc::clone(dir.disk());
-    let stored = KeysFile::read(dir, operator)?.map(|(file, _)| file);
-    let is_fully_encrypted = stored.as_ref().is_some_and(|file| file.is_fully_encrypted);
-    check_plaintext_files(dir, operator, is_fully_encrypted)?;
+    let stored_keys_file = KeysFile::read(dir, operator_keys)?.map(|(file, _)| file);
+    let is_fully_encrypted = stored_keys_file.as_ref().is_some_and(|file| file.is_fully_encrypted);
+    check_plaintext_files(dir, operator_keys, is_fully_encrypted)?;
 
-    if stored.is_none() && !operator.required {
+    if stored_keys_file.is_none() && !operator_keys.required {
         return Ok(inner);
     }
 
     // `true` makes the returned disk encrypt the files that it writes.
-    let keyring =
-        Keyring::new(stored.map_or_else(Vec::new, |file| file.keys), true, seeded_random(seed)?);
-    if refuses_plaintext(operator, is_fully_encrypted) {
+    let keyring = Keyring::new(
+        stored_keys_file.map_or_else(Vec::new, |file| file.keys),
+        true,
+        seeded_random(seed)?,
+    );
+    if refuses_plaintext(operator_keys, is_fully_encrypted) {
         keyring.refuse_plaintext();
     }
     Ok(Arc::new(EncryptedDisk::new(inner, Arc::new(keyring))))

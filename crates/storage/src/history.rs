@@ -63,12 +63,12 @@ pub struct History {
     /// already be running.
     compaction_queue: VecDeque<DayId>,
     /// The new database that the running compaction is filling, if there is one.
-    copy: Option<CompactionCopy>,
+    compaction_copy: Option<CompactionCopy>,
     /// The id of the database that receives new entries.
     today: Option<DayId>,
     /// The ids of the databases that have failed since this process started. These ids are never
     /// reused.
-    failed: Vec<DayId>,
+    failed_databases: Vec<DayId>,
     /// The end of the backoff after a failure. New entries are refused before this time.
     retry_at: UnixMs,
     next_maintenance: UnixMs,
@@ -92,9 +92,9 @@ impl History {
             bytes_to_free,
             open_databases: BTreeMap::new(),
             compaction_queue: VecDeque::new(),
-            copy: None,
+            compaction_copy: None,
             today: None,
-            failed: Vec::new(),
+            failed_databases: Vec::new(),
             retry_at: UnixMs(0),
             next_maintenance: UnixMs(0),
             has_gap: false,
@@ -179,33 +179,41 @@ impl History {
 
         // Pruning may remove the database that is being compacted, even if pruning then fails. So
         // discard that database's partial copy before returning any error.
-        let retained = self.prune(day);
+        let retained_days = self.prune(day);
         self.abandon_orphaned_copy();
-        let retained = retained?;
+        let retained_days = retained_days?;
         if let Some(today) = self.today {
             return Ok(today);
         }
 
         // Use the day's existing database if there is one. Otherwise choose an id whose attempt
         // number is higher than that of every database that has failed on this day.
-        let attempts = self.failed.iter().filter(|failed| failed.0 == day);
-        let next_attempt = attempts.map(|failed| failed.1 + 1).max().unwrap_or(0);
-        let today =
-            retained.iter().copied().find(|day_id| day_id.0 == day).unwrap_or((day, next_attempt));
+        let failed_attempts = self.failed_databases.iter().filter(|failed| failed.0 == day);
+        let next_attempt = failed_attempts.map(|failed| failed.1 + 1).max().unwrap_or(0);
+        let today = retained_days
+            .iter()
+            .copied()
+            .find(|day_id| day_id.0 == day)
+            .unwrap_or((day, next_attempt));
 
         // Today's database stores the id of the previous day's database, to show that no events are
         // missing between them. Omit that id if events were lost.
         let has_gap = self.has_gap;
-        let previous = retained.iter().rfind(|other| other.0 < day).filter(|_| !has_gap);
-        let previous = previous.map(|previous| encode_day_id(*previous)).unwrap_or_default();
+        let previous_day = retained_days.iter().rfind(|other| other.0 < day).filter(|_| !has_gap);
+        let encoded_previous_day = previous_day
+            .map(|encoded_previous_day| encode_day_id(*encoded_previous_day))
+            .unwrap_or_default();
 
-        if !retained.contains(&today) {
+        if !retained_days.contains(&today) {
             self.create_day(today)?;
         }
         self.today = Some(today);
         self.with_database(today, move |db| {
             if has_gap || db.get(DAY_START_KEY)?.is_none() {
-                db.insert(DAY_START_KEY, [&now.0.to_be_bytes()[..], &previous].concat())?;
+                db.insert(
+                    DAY_START_KEY,
+                    [&now.0.to_be_bytes()[..], &encoded_previous_day].concat(),
+                )?;
             }
             Ok(())
         })?;
@@ -216,8 +224,9 @@ impl History {
     /// Removes the databases of expired days. If disk space is short, also removes the oldest
     /// remaining databases until enough is free. Returns the ids of the remaining databases.
     fn prune(&self, day: u64) -> io::Result<Vec<DayId>> {
-        let is_old =
-            |day_id: &DayId| self.failed.contains(day_id) || day_id.0 + self.retention_days <= day;
+        let is_old = |day_id: &DayId| {
+            self.failed_databases.contains(day_id) || day_id.0 + self.retention_days <= day
+        };
         let (old, mut retained): (Vec<_>, Vec<_>) = self.list_days()?.into_iter().partition(is_old);
         for day_id in old {
             RealDisk.remove_dir_all(&self.path(day_id))?;
@@ -225,9 +234,10 @@ impl History {
 
         let mut bytes_to_free = (self.bytes_to_free)();
         while bytes_to_free > 0 && retained.first().is_some_and(|oldest| oldest.0 < day) {
-            let oldest = self.path(retained.remove(0));
-            let bytes = RealDisk.open_to_read(&oldest.join("db")).and_then(|file| file.len());
-            RealDisk.remove_dir_all(&oldest)?;
+            let oldest_day_path = self.path(retained.remove(0));
+            let bytes =
+                RealDisk.open_to_read(&oldest_day_path.join("db")).and_then(|file| file.len());
+            RealDisk.remove_dir_all(&oldest_day_path)?;
             // Subtract the removed database's size instead of querying the free space again,
             // because some file systems report freed space much later.
             bytes_to_free = bytes_to_free.saturating_sub(bytes.unwrap_or(0));
@@ -296,7 +306,7 @@ impl History {
             let day_result = self.rewrite_day(day_id, prefixes, &change);
             self.close_old();
             match day_result {
-                Err(error) if self.failed.contains(&day_id) => {
+                Err(error) if self.failed_databases.contains(&day_id) => {
                     tracing::warn!(%error, "a damaged day of the history was removed");
                 }
                 Err(error) => result = Err(error),
@@ -316,11 +326,13 @@ impl History {
             let batch_prefixes = batch.to_vec();
             let entries =
                 self.with_database(day_id, move |db| scan_prefixes(db, &batch_prefixes))?;
-            let changed = entries.into_iter().filter_map(|entry| Some((change(&entry)?, entry.0)));
-            let changed: Vec<_> = changed.map(|(value, key)| (key, value)).collect();
-            if !changed.is_empty() {
+            let changed_entries =
+                entries.into_iter().filter_map(|entry| Some((change(&entry)?, entry.0)));
+            let changed_entries: Vec<_> =
+                changed_entries.map(|(value, key)| (key, value)).collect();
+            if !changed_entries.is_empty() {
                 self.mark_for_compaction(day_id)?;
-                self.write(day_id, changed, Vec::new())?;
+                self.write(day_id, changed_entries, Vec::new())?;
             }
         }
 
@@ -347,8 +359,8 @@ impl History {
     /// Closes all databases, except for today's database and any database that is being compacted.
     fn close_old(&mut self) {
         let in_use = [self.today, self.compaction_queue.front().copied()];
-        let open: Vec<DayId> = self.open_databases.keys().copied().collect();
-        for day_id in open.into_iter().filter(|day_id| !in_use.contains(&Some(*day_id))) {
+        let open_day_ids: Vec<DayId> = self.open_databases.keys().copied().collect();
+        for day_id in open_day_ids.into_iter().filter(|day_id| !in_use.contains(&Some(*day_id))) {
             self.close(day_id);
         }
     }
@@ -364,7 +376,7 @@ impl History {
     /// Removes the database of a day after a failure, and makes sure that its id is not used again.
     fn discard_failed(&mut self, day_id: DayId) {
         self.open_databases.remove(&day_id);
-        self.failed.push(day_id);
+        self.failed_databases.push(day_id);
         self.has_gap |= self.today == Some(day_id);
         self.today = self.today.filter(|today| *today != day_id);
         // Ignore a failure: the next pruning of old days removes the directory.
@@ -400,7 +412,7 @@ impl History {
         day_id: DayId,
         call: impl FnOnce(&sled::Db) -> sled::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        if self.failed.contains(&day_id) {
+        if self.failed_databases.contains(&day_id) {
             return Err(io::Error::other("this day's database has already failed"));
         }
 

@@ -209,14 +209,14 @@ struct Inner {
     /// checkpoint. The value is copied from `layers`, so that it can be read without that lock.
     changes_bytes: AtomicUsize,
     layers: RwLock<Layers>,
-    gate: Gate,
+    backpressure_gate: Gate,
     sled: Mutex<SledEngine>,
     /// This lock is held while a base file is built or installed. Always acquire it before
     /// `durable_marker`.
-    building: Mutex<()>,
+    base_build_lock: Mutex<()>,
     /// Set while a base from another node is being installed. It aborts a running base build, whose
     /// result would be obsolete.
-    installing: AtomicBool,
+    is_installing_base: AtomicBool,
     /// Whether the next base is overdue. If so, a running build no longer pauses for other threads.
     is_overdue: AtomicBool,
     /// Whether no older files remain from which the state could be rebuilt if the base is corrupt.
@@ -225,10 +225,10 @@ struct Inner {
     has_outdated_encryption: AtomicBool,
     /// The log index and digest of the state on disk. A checkpoint or an install holds this lock
     /// for its whole duration.
-    durable: Mutex<Option<Marker>>,
+    durable_marker: Mutex<Option<Marker>>,
     /// A copy of the log index in `durable_marker`, which can be read without waiting for a
     /// checkpoint.
-    checkpointed: AtomicU64,
+    checkpointed_index: AtomicU64,
     /// Bytes that other writers must leave free on the disk for the next base.
     reserved_disk_bytes: Arc<AtomicU64>,
     /// Size of the previous base and its redo files. They are kept in case the newest base is
@@ -237,7 +237,7 @@ struct Inner {
     /// Approximate size of the redo files that were written since the newest base.
     redo_bytes: AtomicU64,
     /// Whether a log entry is being applied. Used to detect a second writer.
-    writing: AtomicBool,
+    is_applying_entry: AtomicBool,
     /// The callback that waits for the log, if checkpoints run on the writer's thread. `None` if
     /// they don't.
     inline_sync_log: Mutex<Option<SyncLog>>,
@@ -272,31 +272,32 @@ impl State {
         let open_legacy_rows: import::OpenLegacyRows<'_> =
             &|dir| Ok(Box::new(SledRows::open(dir)?));
         let uses_index = options.indexed_bytes_min.is_some();
-        let recovered = recovery::recover(&location, open_legacy_rows, uses_index)?;
-        let recovery::RecoveredState { loaded, changes, base_is_only_copy, mut report } = recovered;
+        let recovered_state = recovery::recover(&location, open_legacy_rows, uses_index)?;
+        let recovery::RecoveredState { loaded_base, changes, base_is_only_copy, mut report } =
+            recovered_state;
 
-        let marker = loaded.marker.clone();
-        let layers = Layers::new(loaded, changes, options.memory_bytes);
-        let checkpointed = AtomicU64::new(marker.as_ref().map_or(0, |marker| marker.index));
+        let marker = loaded_base.marker.clone();
+        let layers = Layers::new(loaded_base, changes, options.memory_bytes);
+        let checkpointed_index = AtomicU64::new(marker.as_ref().map_or(0, |marker| marker.index));
         let has_outdated_encryption = files::has_outdated_encryption(location.disk.as_ref(), dir)?;
         let inner = Inner {
             location,
             options,
             changes_bytes: AtomicUsize::new(0),
             layers: RwLock::new(layers),
-            gate: Gate::default(),
+            backpressure_gate: Gate::default(),
             sled: Mutex::default(),
-            building: Mutex::new(()),
-            installing: AtomicBool::new(false),
+            base_build_lock: Mutex::new(()),
+            is_installing_base: AtomicBool::new(false),
             is_overdue: AtomicBool::new(false),
             base_is_only_copy: AtomicBool::new(base_is_only_copy),
             has_outdated_encryption: AtomicBool::new(has_outdated_encryption),
-            durable: Mutex::new(marker),
-            checkpointed,
+            durable_marker: Mutex::new(marker),
+            checkpointed_index,
             reserved_disk_bytes: Arc::default(),
             fallback_bytes: AtomicU64::new(0),
             redo_bytes: AtomicU64::new(0),
-            writing: AtomicBool::new(false),
+            is_applying_entry: AtomicBool::new(false),
             inline_sync_log: Mutex::new(None),
         };
 
@@ -320,7 +321,7 @@ impl State {
     /// If another entry is being applied: only one writer is allowed.
     pub fn begin(&self) -> Result<Changes, StateError> {
         self.run_inline_checkpoint()?;
-        self.inner.gate.wait_below(self.inner.options.overlay_bytes_max)?;
+        self.inner.backpressure_gate.wait_below(self.inner.options.overlay_bytes_max)?;
         Ok(self.start_writing(true))
     }
 
@@ -333,7 +334,7 @@ impl State {
     #[must_use]
     pub fn try_begin(&self) -> Option<Changes> {
         self.inner
-            .gate
+            .backpressure_gate
             .is_open(self.inner.options.overlay_bytes_max)
             .then(|| self.start_writing(false))
     }
@@ -341,7 +342,7 @@ impl State {
     /// Registers the single writer, and returns its buffer. Its reads may wait for locks and for
     /// the disk only if `may_block` is set.
     fn start_writing(&self, may_block: bool) -> Changes {
-        let was_writing = self.inner.writing.swap(true, Ordering::AcqRel);
+        let was_writing = self.inner.is_applying_entry.swap(true, Ordering::AcqRel);
         assert!(!was_writing, "one writer at a time changes the state");
         Changes::new(self.clone(), may_block)
     }
@@ -361,13 +362,13 @@ impl State {
     /// Returns the approximate memory taken by the writes since the last checkpoint, in bytes.
     #[must_use]
     pub fn overlay_bytes(&self) -> usize {
-        self.inner.gate.bytes()
+        self.inner.backpressure_gate.bytes()
     }
 
     /// Returns the log index of the last checkpoint, or 0 if there is none.
     #[must_use]
     pub fn checkpointed(&self) -> u64 {
-        self.inner.checkpointed.load(Ordering::Acquire)
+        self.inner.checkpointed_index.load(Ordering::Acquire)
     }
 
     /// Returns the metadata of the newest base file, if there is one.
@@ -396,7 +397,7 @@ impl State {
     /// # Errors
     /// [`StateError::Stopped`] with the error that stopped it.
     pub fn check(&self) -> Result<(), StateError> {
-        self.inner.gate.check()
+        self.inner.backpressure_gate.check()
     }
 
     fn layers(&self) -> RwLockReadGuard<'_, Layers> {
@@ -404,7 +405,7 @@ impl State {
     }
 
     fn end_writing(&self) {
-        self.inner.writing.store(false, Ordering::Release);
+        self.inner.is_applying_entry.store(false, Ordering::Release);
     }
 
     fn merge(&self, mut layers: RwLockWriteGuard<'_, Layers>, writes: Writes, marker: Marker) {
@@ -423,10 +424,11 @@ impl State {
     fn update_backpressure(&self, layers: &Layers) {
         let bytes = layers.bytes();
         let options = &self.inner.options;
-        let stagger = |limit: usize| limit - limit / 100 * options.checkpoint_stagger_percent;
-        let due = bytes >= stagger(options.checkpoint_bytes)
-            || layers.writes_since_freeze() >= stagger(CHECKPOINT_WRITES);
-        self.inner.gate.set(bytes, due);
+        let staggered_limit =
+            |limit: usize| limit - limit / 100 * options.checkpoint_stagger_percent;
+        let is_checkpoint_due = bytes >= staggered_limit(options.checkpoint_bytes)
+            || layers.writes_since_freeze() >= staggered_limit(CHECKPOINT_WRITES);
+        self.inner.backpressure_gate.set_buffered_bytes(bytes, is_checkpoint_due);
     }
 
     /// Recomputes how much memory the changed rows take, and how much disk space the next base
@@ -436,13 +438,13 @@ impl State {
         // Report the size of the buffered writes while holding the lock, so that a stale size can't
         // overwrite a newer one.
         self.update_backpressure(&layers);
-        self.inner.changes_bytes.store(layers.changes().bytes, Ordering::Relaxed);
+        self.inner.changes_bytes.store(layers.checkpointed_change_size().bytes, Ordering::Relaxed);
 
         // Don't reserve the space that the previous base file and its redo files occupy. They can
         // be deleted if the next base file needs that space.
         let fallback_bytes = self.inner.fallback_bytes.load(Ordering::Acquire);
-        let needed = next_base_bytes(&layers).saturating_sub(fallback_bytes);
-        self.inner.reserved_disk_bytes.store(needed, Ordering::Release);
+        let needed_bytes = next_base_bytes(&layers).saturating_sub(fallback_bytes);
+        self.inner.reserved_disk_bytes.store(needed_bytes, Ordering::Release);
 
         // Reserve at least `checkpoint_bytes` for buffered writes, because new writes accumulate
         // while a checkpoint is being written.
@@ -452,17 +454,18 @@ impl State {
         if self.uses_sled() {
             // sled serves the reads, so cache frames of the base only while sled's database is
             // being rebuilt.
-            let half = self.inner.options.memory_bytes / 2;
-            rows.set_memory(if layers.sled().is_some() { 0 } else { half });
+            let half_memory_bytes = self.inner.options.memory_bytes / 2;
+            rows.set_memory(if layers.sled().is_some() { 0 } else { half_memory_bytes });
         }
         drop(layers);
 
         self.inner.is_overdue.store(self.base_due_percent() >= OVERDUE_PERCENT, Ordering::Relaxed);
-        rows.reserve(reserved_memory);
+        rows.reserve_memory(reserved_memory);
     }
 }
 
 /// Approximate size of the next base, in bytes.
 fn next_base_bytes(layers: &Layers) -> u64 {
-    layers.base().info().map_or(0, |info| info.bytes) + layers.changes().bytes as u64
+    layers.base().info().map_or(0, |info| info.bytes)
+        + layers.checkpointed_change_size().bytes as u64
 }

@@ -31,18 +31,22 @@ fn stamped_disk() -> MemDisk {
 }
 
 #[test]
-fn cluster_and_node_id_survive_a_crash_and_can_only_be_set_again_to_the_same_values() {
+fn cluster_and_node_id_are_durable_and_immutable() {
     let disk = stamped_disk();
     disk.crash(CrashLoss::Unsynced);
 
-    let data = open(&disk, ExpectedOwner { cluster: Some(OUR_CLUSTER), node: Some(3) }).unwrap();
-    assert_eq!(data.current_stamp(), Some(our_stamp(3)));
+    let data_dir =
+        open(&disk, ExpectedOwner { cluster: Some(OUR_CLUSTER), node: Some(3) }).unwrap();
+    assert_eq!(data_dir.current_stamp(), Some(our_stamp(3)));
 
     // Writing the `STAMP` file again only succeeds with the same cluster id and node id.
-    data.stamp(OUR_CLUSTER, 3).unwrap();
-    assert!(matches!(data.stamp(OUR_CLUSTER, 4), Err(DataDirError::OtherNode { found: 3, .. })));
-    assert!(matches!(data.stamp(OTHER_CLUSTER, 3), Err(DataDirError::OtherCluster { .. })));
-    assert_eq!(data.current_stamp(), Some(our_stamp(3)));
+    data_dir.stamp(OUR_CLUSTER, 3).unwrap();
+    assert!(matches!(
+        data_dir.stamp(OUR_CLUSTER, 4),
+        Err(DataDirError::OtherNode { found: 3, .. })
+    ));
+    assert!(matches!(data_dir.stamp(OTHER_CLUSTER, 3), Err(DataDirError::OtherCluster { .. })));
+    assert_eq!(data_dir.current_stamp(), Some(our_stamp(3)));
 }
 
 #[test]
@@ -76,15 +80,15 @@ fn directory_is_locked_until_it_is_closed() {
 fn directory_is_locked_on_the_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a/b");
-    let real = || Arc::new(RealDisk);
-    let first = DataDir::open(real(), &path, EXPECT_ANY).unwrap();
+    let new_real_disk = || Arc::new(RealDisk);
+    let first = DataDir::open(new_real_disk(), &path, EXPECT_ANY).unwrap();
     first.stamp(OUR_CLUSTER, 1).unwrap();
 
-    let error = DataDir::open(real(), &path, EXPECT_ANY).unwrap_err();
+    let error = DataDir::open(new_real_disk(), &path, EXPECT_ANY).unwrap_err();
     assert!(matches!(error, DataDirError::InUse { .. }), "{error}");
 
     drop(first);
-    let reopened = DataDir::open(real(), &path, EXPECT_ANY).unwrap();
+    let reopened = DataDir::open(new_real_disk(), &path, EXPECT_ANY).unwrap();
     assert_eq!(reopened.current_stamp(), Some(our_stamp(1)));
 }
 
@@ -172,36 +176,36 @@ fn older_format_is_refused_with_explanation_and_left_unchanged() {
         bytes.drain(36..52);
         update_checksum(bytes);
     });
-    let before = disk.content(&file);
+    let content_before = disk.content(&file);
 
     let error = open(&disk, EXPECT_ANY).unwrap_err();
     assert!(matches!(error, DataDirError::OlderFormat { found: 1, .. }), "{error}");
     let message = error.to_string();
     assert!(message.contains("format 1") && message.contains("replace the node"), "{message}");
-    assert_eq!(disk.content(&file), before);
+    assert_eq!(disk.content(&file), content_before);
 }
 
 #[test]
-fn incarnation_id_survives_a_crash_and_can_only_be_set_again_to_the_same_value() {
+fn incarnation_id_is_durable_and_immutable() {
     let disk = MemDisk::new();
-    let data = open(&disk, EXPECT_ANY).unwrap();
+    let data_dir = open(&disk, EXPECT_ANY).unwrap();
     let incarnation = Incarnation([5; 16]);
-    assert!(matches!(data.set_incarnation(incarnation), Err(DataDirError::Unstamped { .. })));
+    assert!(matches!(data_dir.set_incarnation(incarnation), Err(DataDirError::Unstamped { .. })));
 
-    data.stamp(OUR_CLUSTER, 3).unwrap();
-    data.set_incarnation(incarnation).unwrap();
-    drop(data);
+    data_dir.stamp(OUR_CLUSTER, 3).unwrap();
+    data_dir.set_incarnation(incarnation).unwrap();
+    drop(data_dir);
     disk.crash(CrashLoss::Unsynced);
 
-    let data = open(&disk, EXPECT_ANY).unwrap();
+    let data_dir = open(&disk, EXPECT_ANY).unwrap();
     let expected_stamp = Stamp { incarnation: Some(incarnation), ..our_stamp(3) };
-    assert_eq!(data.current_stamp(), Some(expected_stamp));
+    assert_eq!(data_dir.current_stamp(), Some(expected_stamp));
 
-    data.set_incarnation(incarnation).unwrap();
-    data.stamp(OUR_CLUSTER, 3).unwrap();
-    let other = data.set_incarnation(Incarnation([6; 16]));
-    assert!(matches!(other, Err(DataDirError::OtherIncarnation { .. })));
-    assert_eq!(data.current_stamp(), Some(expected_stamp));
+    data_dir.set_incarnation(incarnation).unwrap();
+    data_dir.stamp(OUR_CLUSTER, 3).unwrap();
+    let conflicting_result = data_dir.set_incarnation(Incarnation([6; 16]));
+    assert!(matches!(conflicting_result, Err(DataDirError::OtherIncarnation { .. })));
+    assert_eq!(data_dir.current_stamp(), Some(expected_stamp));
 }
 
 #[test]
@@ -227,15 +231,15 @@ fn crash_while_writing_the_stamp_file_leaves_it_either_complete_or_absent() {
             }
             disk.crash(CrashLoss::Some(seed));
 
-            let data = open(&disk, EXPECT_ANY).unwrap();
+            let data_dir = open(&disk, EXPECT_ANY).unwrap();
             assert!(
-                !must_have_stamp || data.current_stamp().is_some(),
+                !must_have_stamp || data_dir.current_stamp().is_some(),
                 "a stamp that was acknowledged is gone"
             );
-            outcomes.push(data.current_stamp());
+            outcomes.push(data_dir.current_stamp());
 
-            data.stamp(OUR_CLUSTER, 3).unwrap();
-            assert_eq!(data.current_stamp(), Some(our_stamp(3)));
+            data_dir.stamp(OUR_CLUSTER, 3).unwrap();
+            assert_eq!(data_dir.current_stamp(), Some(our_stamp(3)));
         }
 
         let expected_stamp = Some(our_stamp(3));

@@ -92,9 +92,9 @@ fn retrying_a_failed_fsync_succeeds_but_does_not_make_the_data_durable() {
 
 #[test]
 fn memory_disk_behaves_like_real_disk() {
-    let real = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let disks: [(&dyn Disk, PathBuf); 2] =
-        [(&RealDisk, real.path().join("x/y")), (&MemDisk::new(), PathBuf::from("/x/y"))];
+        [(&RealDisk, temp_dir.path().join("x/y")), (&MemDisk::new(), PathBuf::from("/x/y"))];
     for (disk, dir) in disks {
         let error_kind = |result: std::io::Result<()>| result.unwrap_err().kind();
         let file = |name: &str| dir.join(name);

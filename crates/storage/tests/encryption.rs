@@ -69,8 +69,8 @@ impl Node {
     /// Appends a log entry, applies it as a row, and runs a checkpoint. Both contain [`SECRET`].
     fn write(&self, index: u64) -> Result<(), Failure> {
         let (sender, receiver) = std::sync::mpsc::channel();
-        let done = move |outcome| drop(sender.send(outcome));
-        self.log.append(index, vec![entry(index)], Box::new(done));
+        let on_complete = move |outcome| drop(sender.send(outcome));
+        self.log.append(index, vec![entry(index)], Box::new(on_complete));
         receiver.recv()??;
 
         let mut changes = self.state.begin()?;
@@ -83,15 +83,15 @@ impl Node {
     /// Runs one re-encryption step, as a node does every second. Returns whether all files have
     /// been replaced.
     fn replace_files(&self) -> Result<bool, Failure> {
-        let Some(encrypted) = self.disk.encryption() else { return Ok(true) };
+        let Some(encrypted_disk) = self.disk.encryption() else { return Ok(true) };
         if self.state.wants_base() || self.log.outdated_upto().is_some() {
             let base = self.state.build_base()?.map_or(0, |base| base.marker.index);
             let (sender, receiver) = std::sync::mpsc::channel();
-            let done = move |outcome| drop(sender.send(outcome));
-            self.log.purge(base, Bytes::from_static(b"id"), Box::new(done));
+            let on_complete = move |outcome| drop(sender.send(outcome));
+            self.log.purge(base, Bytes::from_static(b"id"), Box::new(on_complete));
             receiver.recv()??;
         }
-        Ok(encrypted.change().unwrap().finish()?)
+        Ok(encrypted_disk.change().unwrap().finish()?)
     }
 
     /// Asserts that the state has the rows 1 to `last`, and that the log has all unpurged entries
@@ -215,9 +215,9 @@ fn encrypted_file_reads_back_as_written_and_never_looks_intact_when_truncated() 
         let file = disk.open(path).unwrap();
         assert_eq!(file.read_all().unwrap(), content, "in pieces of {chunk_len}");
         for (offset, len) in [(0, 1), (4_095, 2), (4_096, 4_096), (8_999, 1), (100, 8_000)] {
-            let mut found = vec![0; len];
-            file.read_exact_at(&mut found, offset as u64).unwrap();
-            assert_eq!(found, content[offset..offset + len]);
+            let mut read_buffer = vec![0; len];
+            file.read_exact_at(&mut read_buffer, offset as u64).unwrap();
+            assert_eq!(read_buffer, content[offset..offset + len]);
         }
 
         assert_eq!(file.read_at(&mut [0; 9], 9_000).unwrap(), 0);
@@ -225,26 +225,26 @@ fn encrypted_file_reads_back_as_written_and_never_looks_intact_when_truncated() 
         assert!(file.write_at(b"x", 5).is_err(), "an encrypted file must be append-only");
     }
 
-    let intact = raw_disk.content(path).unwrap();
-    for len in (0..intact.len()).step_by(7) {
+    let intact_bytes = raw_disk.content(path).unwrap();
+    for len in (0..intact_bytes.len()).step_by(7) {
         raw_disk.damage(path, |bytes| bytes.truncate(len));
         // The read must fail or return different content.
         let read = disk.open(path).and_then(|file| file.read_all());
         assert!(read.is_err() || read.is_ok_and(|found| found != content), "length {len}");
-        raw_disk.damage(path, |bytes| bytes.clone_from(&intact));
+        raw_disk.damage(path, |bytes| bytes.clone_from(&intact_bytes));
     }
 }
 
 /// An encrypted directory has format 3, so releases without encryption support refuse to open it.
 #[test]
 fn encrypted_directory_gets_a_format_number_that_older_releases_refuse() {
-    let format = |disk: &MemDisk| {
+    let read_format = |disk: &MemDisk| {
         DataDir::open(Arc::new(disk.clone()), Path::new(DIR), ExpectedOwner::default())
             .map(|dir| dir.format())
     };
-    assert_eq!(format(&populated_disk(&["a"])).unwrap(), 3);
-    assert_eq!(format(&populated_disk(&["off"])).unwrap(), 2);
-    assert!(!matches!(format(&populated_disk(&["a"])), Err(DataDirError::NewerFormat { .. })));
+    assert_eq!(read_format(&populated_disk(&["a"])).unwrap(), 3);
+    assert_eq!(read_format(&populated_disk(&["off"])).unwrap(), 2);
+    assert!(!matches!(read_format(&populated_disk(&["a"])), Err(DataDirError::NewerFormat { .. })));
 }
 
 /// Tests a change of encryption keys under power cuts. A node first runs with `old_keys`, and is
@@ -257,20 +257,20 @@ fn change_with_power_cuts(
     final_keys: &[&str],
     ends_encrypted: bool,
 ) {
-    let original = populated_disk(old_keys);
+    let original_disk = populated_disk(old_keys);
     for loss in
         [CrashLoss::Unsynced, CrashLoss::Nothing, CrashLoss::Some(7), CrashLoss::Some(0xbeef)]
     {
         let mut encryption_states = BTreeSet::new();
         for calls in 0.. {
-            let disk = original.fork();
+            let disk = original_disk.fork();
             disk.stop_after(calls);
             let result = Node::start(&disk, transition_keys).and_then(|node| {
                 while !node.replace_files()? {}
                 Ok(())
             });
-            let stopped = disk.stopped();
-            assert!(stopped || result.is_ok(), "{result:?}");
+            let disk_has_stopped = disk.stopped();
+            assert!(disk_has_stopped || result.is_ok(), "{result:?}");
             disk.crash(loss);
 
             // After the crash, the same keys open the directory, and the change resumes.
@@ -293,7 +293,7 @@ fn change_with_power_cuts(
             );
             Node::start(&disk, final_keys).unwrap().assert_has_writes_up_to(4);
 
-            if !stopped {
+            if !disk_has_stopped {
                 assert!(calls > 20, "only {calls} crash points were tested");
                 break;
             }
@@ -321,11 +321,11 @@ fn power_cuts_while_encryption_is_turned_off_lose_nothing() {
 fn key_rotation_replaces_old_files_and_invalidates_old_key() {
     let disk = populated_disk(&["a"]);
     let node = Node::start(&disk, &["b", "a"]).unwrap();
-    let change = || node.disk.encryption().unwrap().change().unwrap();
-    assert!(!change().is_complete() && change().outdated() > 0);
+    let current_migration = || node.disk.encryption().unwrap().change().unwrap();
+    assert!(!current_migration().is_complete() && current_migration().outdated() > 0);
 
     assert!(node.replace_files().unwrap(), "one base build and one purge must suffice");
-    assert!(change().is_complete() && change().outdated() == 0);
+    assert!(current_migration().is_complete() && current_migration().outdated() == 0);
     drop(node);
     disk.crash(CrashLoss::Nothing);
 
@@ -423,9 +423,9 @@ fn encryption_can_be_reenabled_before_decryption_finishes() {
 #[test]
 fn encryption_change_does_not_finish_until_the_login_history_is_reencrypted() {
     let disk = populated_disk(&["off"]);
-    let logins = Path::new(DIR).join("logins");
-    disk.create_dir_all(&logins).unwrap();
-    write_file(&disk, &logins.join("KEY"), &[7; 32]);
+    let logins_dir = Path::new(DIR).join("logins");
+    disk.create_dir_all(&logins_dir).unwrap();
+    write_file(&disk, &logins_dir.join("KEY"), &[7; 32]);
 
     // The switch to encryption can't finish while the key file of the history of logins is still in
     // plaintext.
@@ -434,10 +434,10 @@ fn encryption_change_does_not_finish_until_the_login_history_is_reencrypted() {
 
     // The switch to encryption also can't finish while the file `REKEYING` exists, even though the
     // key file is now encrypted.
-    write_file(&disk, &logins.join("REKEYING"), b"");
-    jeton_storage::disk::replace(node.disk.as_ref(), &logins.join("KEY"), &[8; 33]).unwrap();
+    write_file(&disk, &logins_dir.join("REKEYING"), b"");
+    jeton_storage::disk::replace(node.disk.as_ref(), &logins_dir.join("KEY"), &[8; 33]).unwrap();
     assert!(!node.replace_files().unwrap());
 
-    disk.remove(&logins.join("REKEYING")).unwrap();
+    disk.remove(&logins_dir.join("REKEYING")).unwrap();
     assert!(node.replace_files().unwrap());
 }

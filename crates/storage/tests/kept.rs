@@ -16,19 +16,19 @@ use jeton_storage::state::{BaseReader, State, StateEngine, StateOptions};
 /// The expected contents of an archived state directory.
 struct Fixture {
     commit: &'static str,
-    applied: u64,
+    applied_index: u64,
     rows: u64,
     /// The expected row counts of selected kinds.
-    kinds: &'static [(&'static str, usize)],
+    row_counts_by_kind: &'static [(&'static str, usize)],
 }
 
 #[test]
 fn sled_rows_from_commit_3aa9240_are_imported() {
     let dir = assert_opens_intact(&Fixture {
         commit: "3aa9240",
-        applied: 22,
+        applied_index: 22,
         rows: 35,
-        kinds: &[("family", 3), ("cutoff", 1), ("record", 1)],
+        row_counts_by_kind: &[("family", 3), ("cutoff", 1), ("record", 1)],
     });
     assert!(
         !dir.path().join("state/rows-000001").exists(),
@@ -43,9 +43,9 @@ fn sled_rows_from_commit_3aa9240_are_imported() {
 fn family_record_and_session_rows_written_by_commit_029ef9d_are_readable() {
     assert_opens_intact(&Fixture {
         commit: "029ef9d",
-        applied: 12,
+        applied_index: 12,
         rows: 44,
-        kinds: &[("family", 2), ("record", 2), ("session", 1)],
+        row_counts_by_kind: &[("family", 2), ("record", 2), ("session", 1)],
     });
 }
 
@@ -54,9 +54,15 @@ fn family_record_and_session_rows_written_by_commit_029ef9d_are_readable() {
 fn oauth_client_and_erasure_rows_written_by_commit_8f23ef3_are_readable() {
     assert_opens_intact(&Fixture {
         commit: "8f23ef3",
-        applied: 38,
+        applied_index: 38,
         rows: 30,
-        kinds: &[("oauth_client", 2), ("audit", 1), ("erased", 1), ("family", 2), ("session", 1)],
+        row_counts_by_kind: &[
+            ("oauth_client", 2),
+            ("audit", 1),
+            ("erased", 1),
+            ("family", 2),
+            ("session", 1),
+        ],
     });
 }
 
@@ -66,9 +72,15 @@ fn oauth_client_and_erasure_rows_written_by_commit_8f23ef3_are_readable() {
 fn stream_and_status_list_rows_written_by_commit_3c318f5_are_readable() {
     assert_opens_intact(&Fixture {
         commit: "3c318f5",
-        applied: 23,
+        applied_index: 23,
         rows: 64,
-        kinds: &[("issuer", 1), ("stream", 3), ("heard", 3), ("tracked", 3), ("feed", 4)],
+        row_counts_by_kind: &[
+            ("issuer", 1),
+            ("stream", 3),
+            ("heard", 3),
+            ("tracked", 3),
+            ("feed", 4),
+        ],
     });
 }
 
@@ -77,9 +89,9 @@ fn stream_and_status_list_rows_written_by_commit_3c318f5_are_readable() {
 fn redis_rows_from_commit_e85c0a5_are_readable() {
     assert_opens_intact(&Fixture {
         commit: "e85c0a5",
-        applied: 14,
+        applied_index: 14,
         rows: 43,
-        kinds: &[("redis_key", 8), ("redis_flush", 1), ("family", 1)],
+        row_counts_by_kind: &[("redis_key", 8), ("redis_flush", 1), ("family", 1)],
     });
 }
 
@@ -92,8 +104,8 @@ fn assert_opens_with(fixture: &Fixture, engines: [StateEngine; 2]) -> tempfile::
     let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let file = format!("tests/kept/state-{}.tar.gz", fixture.commit);
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
-    let unpacked = Command::new("tar").arg("-xzf").arg(file).arg("-C").arg(dir.path()).status();
-    assert!(unpacked.expect("tar runs").success());
+    let tar_status = Command::new("tar").arg("-xzf").arg(file).arg("-C").arg(dir.path()).status();
+    assert!(tar_status.expect("tar runs").success());
     let path = dir.path().join("state");
 
     // Open the directory twice. The first open may convert the files, and the second reads the
@@ -104,11 +116,11 @@ fn assert_opens_with(fixture: &Fixture, engines: [StateEngine; 2]) -> tempfile::
         let (state, report) = State::open(disk, &path, options).expect("the fixture opens");
         assert_eq!(state.serving_engine(), engine);
         assert_eq!((report.findings, report.rebuilt), (vec![], false));
-        assert_eq!(report.applied.expect("the state has a marker").index, fixture.applied);
+        assert_eq!(report.applied.expect("the state has a marker").index, fixture.applied_index);
 
         let all_rows = state.view().scan(&[0], &[0xff], usize::MAX).expect("the scan succeeds");
         assert_eq!((all_rows.len() as u64, report.rows), (fixture.rows, Some(fixture.rows)));
-        for (kind, rows) in fixture.kinds {
+        for (kind, rows) in fixture.row_counts_by_kind {
             let count = all_rows.iter().filter(|(key, _)| inspect::kind_name(key) == *kind).count();
             assert_eq!(count, *rows, "{kind}");
         }

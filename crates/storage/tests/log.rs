@@ -91,10 +91,10 @@ fn read_all(log: &RaftLog) -> Vec<(u64, Bytes)> {
     let Some((first, last)) = state.first.zip(state.last) else { return Vec::new() };
 
     let mut all_entries = Vec::new();
-    let mut next = first;
-    while next <= last {
-        let batch = log.read(next, last + 1, 300).unwrap();
-        next = batch.last().expect("a non-empty range returns an entry").0 + 1;
+    let mut next_index = first;
+    while next_index <= last {
+        let batch = log.read(next_index, last + 1, 300).unwrap();
+        next_index = batch.last().expect("a non-empty range returns an entry").0 + 1;
         all_entries.extend(batch);
     }
     all_entries

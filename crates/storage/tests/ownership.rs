@@ -26,7 +26,7 @@ fn state_dir() -> PathBuf {
 
 /// The parts of a node that the ownership checks involve.
 struct Node {
-    data: DataDir,
+    data_dir: DataDir,
     log: RaftLog,
 }
 
@@ -38,24 +38,24 @@ impl Node {
         incarnation_byte: u8,
         state_has_rows: bool,
     ) -> Result<Self, OwnershipError> {
-        let shared = || -> Arc<dyn Disk> { Arc::new(disk.clone()) };
-        let data = DataDir::open(shared(), dir(), ExpectedOwner::default())?;
-        data.stamp(CLUSTER, 3)?;
+        let share_disk = || -> Arc<dyn Disk> { Arc::new(disk.clone()) };
+        let data_dir = DataDir::open(share_disk(), dir(), ExpectedOwner::default())?;
+        data_dir.stamp(CLUSTER, 3)?;
 
         let log_dir = log_dir();
         let state_dir = state_dir();
-        let node_dirs = NodeDirs { dir: &data, log: &log_dir, state: &state_dir };
+        let node_dirs = NodeDirs { dir: &data_dir, log: &log_dir, state: &state_dir };
         node_dirs.check_log_exists()?;
 
         let to_ownership_error =
             |source| OwnershipError::Io { operation: "create", path: state_dir.clone(), source };
         disk.create_dir_all(&state_dir).map_err(to_ownership_error)?;
         let options = LogOptions { segment_bytes: 4096, inline: true, ..LogOptions::default() };
-        let (log, _) = RaftLog::open(shared(), &log_dir, options)?;
+        let (log, _) = RaftLog::open(share_disk(), &log_dir, options)?;
 
         node_dirs.check(&log, state_has_rows)?;
         node_dirs.claim(&log, Incarnation([incarnation_byte; 16]))?;
-        Ok(Self { data, log })
+        Ok(Self { data_dir, log })
     }
 
     fn vote(&self, term: u8) -> Result<(), LogError> {
@@ -94,7 +94,7 @@ fn node_restarts_with_its_own_log_and_state() {
     for state_has_rows in [false, true] {
         let node = Node::start(&disk, 2, state_has_rows).unwrap();
         assert_eq!(node.term(), Some(1));
-        assert_eq!(node.data.current_stamp().unwrap().incarnation, Some(Incarnation([1; 16])));
+        assert_eq!(node.data_dir.current_stamp().unwrap().incarnation, Some(Incarnation([1; 16])));
     }
 }
 
@@ -103,7 +103,7 @@ fn node_that_has_voted_refuses_to_start_if_its_log_is_missing() {
     let disk = disk_after_vote();
     remove(&disk, &log_dir());
     remove(&disk, &state_dir());
-    let before = disk.list(dir()).unwrap();
+    let files_before = disk.list(dir()).unwrap();
 
     let error = start_error(&disk, false);
     assert!(matches!(error, OwnershipError::LogLost { node: 3, cluster: CLUSTER, .. }), "{error}");
@@ -112,7 +112,7 @@ fn node_that_has_voted_refuses_to_start_if_its_log_is_missing() {
         assert!(message.contains(fragment), "{fragment}: {message}");
     }
 
-    assert_eq!(disk.list(dir()).unwrap(), before, "a refused start must not create files");
+    assert_eq!(disk.list(dir()).unwrap(), files_before, "a refused start must not create files");
     assert!(matches!(start_error(&disk, false), OwnershipError::LogLost { .. }), "second start");
 }
 
@@ -120,13 +120,13 @@ fn node_that_has_voted_refuses_to_start_if_its_log_is_missing() {
 fn log_without_files_or_records_is_reported_as_lost() {
     let disk = disk_after_vote();
     let segment = log_dir().join("log-0000000000000001");
-    let intact = disk.content(&segment).unwrap();
+    let intact_bytes = disk.content(&segment).unwrap();
 
     // Zero all bytes after the 64-byte header, so that the segment looks unused.
     disk.damage(&segment, |bytes| bytes[64..].fill(0));
     assert!(matches!(start_error(&disk, false), OwnershipError::LogLost { .. }));
 
-    disk.damage(&segment, |bytes| bytes.clone_from(&intact));
+    disk.damage(&segment, |bytes| bytes.clone_from(&intact_bytes));
     assert_eq!(Node::start(&disk, 2, false).unwrap().term(), Some(1));
 
     for name in disk.list(&log_dir()).unwrap() {
@@ -147,13 +147,13 @@ fn node_with_lost_state_can_start_from_its_log() {
 /// the random number that identifies each data directory.
 #[test]
 fn log_or_state_from_another_data_directory_is_refused() {
-    let other = MemDisk::new();
-    Node::start(&other, 8, false).unwrap().vote(5).unwrap();
+    let other_disk = MemDisk::new();
+    Node::start(&other_disk, 8, false).unwrap().vote(5).unwrap();
 
     for (part, name) in [(log_dir(), "log-0000000000000001"), (state_dir(), "OWNER")] {
         let disk = disk_after_vote();
-        let foreign = other.content(&part.join(name)).unwrap();
-        disk.damage(&part.join(name), |bytes| bytes.clone_from(&foreign));
+        let foreign_content = other_disk.content(&part.join(name)).unwrap();
+        disk.damage(&part.join(name), |bytes| bytes.clone_from(&foreign_content));
 
         let error = start_error(&disk, true);
         assert!(
@@ -172,9 +172,9 @@ fn log_or_state_from_another_data_directory_is_refused() {
 #[test]
 fn node_refuses_to_start_with_a_stamp_file_copied_before_its_first_vote() {
     let disk = MemDisk::new();
-    let data = DataDir::open(Arc::new(disk.clone()), dir(), ExpectedOwner::default()).unwrap();
-    data.stamp(CLUSTER, 3).unwrap();
-    drop(data);
+    let data_dir = DataDir::open(Arc::new(disk.clone()), dir(), ExpectedOwner::default()).unwrap();
+    data_dir.stamp(CLUSTER, 3).unwrap();
+    drop(data_dir);
 
     // Copy the `STAMP` file before the node has joined consensus, and put that old copy back after
     // the node has voted.
@@ -223,11 +223,11 @@ fn node_restarts_and_keeps_its_vote_after_any_power_cut() {
             let disk = MemDisk::new();
             disk.stop_after(calls);
             let voted = Node::start(&disk, 1, false).is_ok_and(|node| node.vote(1).is_ok());
-            let stopped = disk.stopped();
+            let disk_has_stopped = disk.stopped();
             disk.crash(loss);
 
-            let fail = |error| panic!("{loss:?} at call {calls}: {error}");
-            let node = Node::start(&disk, 2, false).unwrap_or_else(fail);
+            let panic_with_context = |error| panic!("{loss:?} at call {calls}: {error}");
+            let node = Node::start(&disk, 2, false).unwrap_or_else(panic_with_context);
             assert!(!voted || node.term() == Some(1), "{loss:?} at call {calls}: vote lost");
             node.vote(2).unwrap();
             drop(node);
@@ -238,7 +238,7 @@ fn node_restarts_and_keeps_its_vote_after_any_power_cut() {
             remove(&disk, &state_dir());
             assert!(matches!(start_error(&disk, false), OwnershipError::LogLost { .. }));
 
-            if !stopped {
+            if !disk_has_stopped {
                 break;
             }
             calls += 1;

@@ -45,8 +45,8 @@ fn encrypt(plaintext: &[u8], chunk_len: usize) -> Vec<u8> {
 
 /// Decrypts all of `content` with the given passphrase.
 fn decrypt(content: &[u8], secret: &str) -> Result<Vec<u8>, EncryptedFileError> {
-    let opened = DecryptingReader::open(file(content), &passphrase(secret))?;
-    opened.read_all().map_err(|error| match error.kind() {
+    let reader = DecryptingReader::open(file(content), &passphrase(secret))?;
+    reader.read_all().map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData => *error.into_inner().unwrap().downcast().unwrap(),
         _ => panic!("{error}"),
     })
@@ -74,8 +74,8 @@ fn plaintext_of_any_length_round_trips() {
         assert!(is_sealed(file(&content).as_ref()).unwrap());
 
         // The first 16 bytes of the plaintext must not appear in the file.
-        let plain = plaintext.windows(16).next();
-        assert!(plain.is_none_or(|plain| content.windows(16).all(|part| part != plain)));
+        let plaintext_sample = plaintext.windows(16).next();
+        assert!(plaintext_sample.is_none_or(|plain| content.windows(16).all(|part| part != plain)));
     }
 }
 
@@ -83,16 +83,16 @@ fn plaintext_of_any_length_round_trips() {
 fn encrypted_backup_can_be_read_at_any_offset_without_reading_from_the_start() {
     let plaintext = plaintext(3 * FRAME_BYTES + 5);
     let content = encrypt(&plaintext, FRAME_BYTES);
-    let opened = DecryptingReader::open(file(&content), &passphrase("right")).unwrap();
+    let reader = DecryptingReader::open(file(&content), &passphrase("right")).unwrap();
 
     for offset in [3 * FRAME_BYTES, FRAME_BYTES - 3, 0, 2 * FRAME_BYTES + 9] {
         let mut buffer = [0; 5];
-        opened.read_exact_at(&mut buffer, offset as u64).unwrap();
+        reader.read_exact_at(&mut buffer, offset as u64).unwrap();
         assert_eq!(buffer, plaintext[offset..offset + 5], "at {offset}");
     }
 
-    assert_eq!(opened.read_at(&mut [0; 5], plaintext.len() as u64).unwrap(), 0, "end of file");
-    assert!(opened.write_at(b"x", 0).is_err(), "the file must be read-only");
+    assert_eq!(reader.read_at(&mut [0; 5], plaintext.len() as u64).unwrap(), 0, "end of file");
+    assert!(reader.write_at(b"x", 0).is_err(), "the file must be read-only");
 }
 
 #[test]
@@ -111,9 +111,9 @@ fn every_flipped_bit_is_detected() {
     let frames = (HEADER_BYTES..content.len()).step_by(997).chain([content.len() - 1]);
 
     for offset in header.chain(frames) {
-        let mut flipped = content.clone();
-        flipped[offset] ^= 1 << (offset % 8);
-        let error = decrypt(&flipped, "right").unwrap_err();
+        let mut corrupt_bytes = content.clone();
+        corrupt_bytes[offset] ^= 1 << (offset % 8);
+        let error = decrypt(&corrupt_bytes, "right").unwrap_err();
         match offset {
             0..8 => {
                 assert!(matches!(error, EncryptedFileError::NotSealed), "byte {offset}: {error}")
@@ -140,17 +140,17 @@ fn truncation_at_any_length_is_detected() {
 
     for len in lengths {
         let error = decrypt(&content[..len], "right").unwrap_err();
-        let detected = matches!(
+        let is_detected = matches!(
             error,
             EncryptedFileError::NotSealed
                 | EncryptedFileError::Short { .. }
                 | EncryptedFileError::Frame { .. }
         );
-        assert!(detected, "{len} bytes: {error}");
+        assert!(is_detected, "{len} bytes: {error}");
     }
 
-    let longer = [&content[..], &[0; 40]].concat();
-    assert!(matches!(decrypt(&longer, "right"), Err(EncryptedFileError::Frame { .. })));
+    let extended_content = [&content[..], &[0; 40]].concat();
+    assert!(matches!(decrypt(&extended_content, "right"), Err(EncryptedFileError::Frame { .. })));
 }
 
 #[test]
@@ -160,36 +160,43 @@ fn decryption_fails_if_frames_are_reordered_missing_or_from_another_file() {
         HEADER_BYTES + frame * SEALED_FRAME_BYTES..HEADER_BYTES + (frame + 1) * SEALED_FRAME_BYTES
     };
 
-    let mut swapped = content.clone();
-    swapped[frame_range(0)].copy_from_slice(&content[frame_range(1)]);
-    swapped[frame_range(1)].copy_from_slice(&content[frame_range(0)]);
-    assert!(matches!(decrypt(&swapped, "right"), Err(EncryptedFileError::Frame { .. })));
+    let mut with_swapped_frames = content.clone();
+    with_swapped_frames[frame_range(0)].copy_from_slice(&content[frame_range(1)]);
+    with_swapped_frames[frame_range(1)].copy_from_slice(&content[frame_range(0)]);
+    assert!(matches!(
+        decrypt(&with_swapped_frames, "right"),
+        Err(EncryptedFileError::Frame { .. })
+    ));
 
-    let dropped = [&content[..HEADER_BYTES], &content[frame_range(1).start..]].concat();
-    assert!(matches!(decrypt(&dropped, "right"), Err(EncryptedFileError::Frame { .. })));
+    let without_first_frame = [&content[..HEADER_BYTES], &content[frame_range(1).start..]].concat();
+    assert!(matches!(
+        decrypt(&without_first_frame, "right"),
+        Err(EncryptedFileError::Frame { .. })
+    ));
 
     // Splice in a frame from a file with the same plaintext and passphrase, but a different salt.
-    let other = file(&[]);
+    let other_file = file(&[]);
     let mut writer =
-        EncryptingWriter::begin(Arc::clone(&other), &passphrase("right"), [8; 32], LOW_COST)
+        EncryptingWriter::begin(Arc::clone(&other_file), &passphrase("right"), [8; 32], LOW_COST)
             .unwrap();
     writer.write(&plaintext(3 * FRAME_BYTES)).unwrap();
     writer.finish().unwrap();
 
-    let mut spliced = content.clone();
-    spliced[frame_range(1)].copy_from_slice(&other.read_all().unwrap()[frame_range(1)]);
-    assert!(matches!(decrypt(&spliced, "right"), Err(EncryptedFileError::Frame { .. })));
+    let mut with_foreign_frame = content.clone();
+    with_foreign_frame[frame_range(1)]
+        .copy_from_slice(&other_file.read_all().unwrap()[frame_range(1)]);
+    assert!(matches!(decrypt(&with_foreign_frame, "right"), Err(EncryptedFileError::Frame { .. })));
 }
 
 #[test]
 fn backup_with_a_tampered_header_or_an_excessive_key_derivation_cost_is_refused() {
     let content = encrypt(b"x", 1);
     let error_with_byte = |offset: usize, byte: u8| {
-        let mut tampered = content.clone();
-        tampered[offset] = byte;
-        let crc = crc32fast::hash(&tampered[..HEADER_BYTES - 4]).to_be_bytes();
-        tampered[HEADER_BYTES - 4..HEADER_BYTES].copy_from_slice(&crc);
-        decrypt(&tampered, "right").unwrap_err()
+        let mut tampered_content = content.clone();
+        tampered_content[offset] = byte;
+        let crc = crc32fast::hash(&tampered_content[..HEADER_BYTES - 4]).to_be_bytes();
+        tampered_content[HEADER_BYTES - 4..HEADER_BYTES].copy_from_slice(&crc);
+        decrypt(&tampered_content, "right").unwrap_err()
     };
 
     // In the header, byte 9 is the low byte of the format version, byte 10 is the key derivation

@@ -44,7 +44,7 @@ struct DiskStore {
     state: Option<State>,
     engine: StateEngine,
     machine: Machine,
-    lines: u32,
+    line_count: u32,
     open_count: u32,
 }
 
@@ -56,8 +56,14 @@ impl DiskStore {
         let dir = if has_space { tempfile::tempdir_in(ram_disk) } else { tempfile::tempdir() };
         let dir = dir.unwrap();
 
-        let mut store =
-            Self { dir, state: None, engine, machine: Machine::new(), lines: 0, open_count: 0 };
+        let mut store = Self {
+            dir,
+            state: None,
+            engine,
+            machine: Machine::new(),
+            line_count: 0,
+            open_count: 0,
+        };
         store.open();
         store
     }
@@ -115,13 +121,13 @@ impl Store for DiskStore {
     }
 
     fn after_command(&mut self) {
-        self.lines += 1;
-        if self.lines.is_multiple_of(LINES_PER_RESTART) {
+        self.line_count += 1;
+        if self.line_count.is_multiple_of(LINES_PER_RESTART) {
             self.state().checkpoint(&|_| Ok(())).unwrap();
             assert_eq!(self.state().serving_engine(), self.engine);
 
             if self.engine == StateEngine::Sled
-                && !self.lines.is_multiple_of(LINES_PER_SLED_RESTART)
+                && !self.line_count.is_multiple_of(LINES_PER_SLED_RESTART)
             {
                 return;
             }
@@ -163,21 +169,21 @@ fn check_part(part: usize) {
 }
 
 #[test]
-fn transcripts_match_on_disk_part_1() {
+fn transcript_tests_pass_with_disk_storage_shard_1() {
     check_part(0);
 }
 
 #[test]
-fn transcripts_match_on_disk_part_2() {
+fn transcript_tests_pass_with_disk_storage_shard_2() {
     check_part(1);
 }
 
 #[test]
-fn transcripts_match_on_disk_part_3() {
+fn transcript_tests_pass_with_disk_storage_shard_3() {
     check_part(2);
 }
 
 #[test]
-fn transcripts_match_on_disk_part_4() {
+fn transcript_tests_pass_with_disk_storage_shard_4() {
     check_part(3);
 }

@@ -67,7 +67,7 @@ pub struct IncomingConnection {
     handshake: Arc<Handshake>,
     callers: Callers,
     /// The port's current list of revoked certificates, which a reload replaces.
-    revoked: Arc<ArcSwap<RevokedCertificates>>,
+    revoked_certificates: Arc<ArcSwap<RevokedCertificates>>,
 }
 
 enum ConnectionState {
@@ -97,18 +97,18 @@ impl IncomingConnection {
             probation_outcome: None,
             handshake: Arc::default(),
             callers: Callers::Clients,
-            revoked: Arc::default(),
+            revoked_certificates: Arc::default(),
         }
     }
 
     /// Wraps a TCP connection whose first byte will show whether it uses TLS. If `required` is set,
     /// a caller without TLS is refused.
-    pub(crate) fn undecided(
+    pub(crate) fn with_tls_detection(
         stream: TcpStream,
         server: Arc<ServerConfig>,
         required: bool,
         callers: Callers,
-        revoked: Arc<ArcSwap<RevokedCertificates>>,
+        revoked_certificates: Arc<ArcSwap<RevokedCertificates>>,
     ) -> Self {
         Self {
             state: ConnectionState::Undecided { stream, server, required },
@@ -116,7 +116,7 @@ impl IncomingConnection {
             probation_outcome: None,
             handshake: Arc::default(),
             callers,
-            revoked,
+            revoked_certificates,
         }
     }
 
@@ -131,7 +131,8 @@ impl IncomingConnection {
     #[must_use]
     pub fn on_probation(mut self, probation: Arc<Probation>) -> Self {
         self.probation = Some(Arc::clone(&probation));
-        self.probation_outcome = Some(Box::pin(async move { probation.fails().await }));
+        self.probation_outcome =
+            Some(Box::pin(async move { probation.wait_for_rejection().await }));
         self
     }
 
@@ -170,7 +171,11 @@ impl IncomingConnection {
 
         // Check for revocation on writes as well as reads, so that a caller that only receives data
         // is disconnected, too.
-        if self.handshake.certificate().is_some_and(|peer| self.revoked.load().contains(peer)) {
+        if self
+            .handshake
+            .certificate()
+            .is_some_and(|peer| self.revoked_certificates.load().contains(peer))
+        {
             self.state = ConnectionState::Closed;
             let message = "its certificate was revoked";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, message)));
@@ -204,8 +209,9 @@ impl IncomingConnection {
                     {
                         self.state = ConnectionState::Closed;
                         let message = "a client's certificate, but only nodes may connect";
-                        let denied = io::Error::new(io::ErrorKind::PermissionDenied, message);
-                        return Poll::Ready(Err(denied));
+                        let permission_error =
+                            io::Error::new(io::ErrorKind::PermissionDenied, message);
+                        return Poll::Ready(Err(permission_error));
                     }
 
                     // This can't fail: the cell is set only here.

@@ -50,10 +50,10 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
     // Dropping the set cancels the unfinished attempts.
     let mut attempts = JoinSet::new();
-    let mut remaining = addresses.into_iter();
+    let mut remaining_addresses = addresses.into_iter();
 
     loop {
-        let next = remaining.next();
+        let next = remaining_addresses.next();
         let all_started = next.is_none();
         if let Some(address) = next {
             attempts.spawn(TcpStream::connect(address));
@@ -91,13 +91,13 @@ fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let mut preferred = preferred.drain(..);
     let mut fallback = fallback.drain(..);
 
-    let mut ordered = Vec::new();
+    let mut ordered_addresses = Vec::new();
     loop {
         let pair = [preferred.next(), fallback.next()];
         if pair == [None, None] {
-            return ordered;
+            return ordered_addresses;
         }
-        ordered.extend(pair.into_iter().flatten());
+        ordered_addresses.extend(pair.into_iter().flatten());
     }
 }
 
@@ -131,25 +131,25 @@ mod tests {
     #[tokio::test]
     async fn unresponsive_and_closed_addresses_are_skipped_quickly() {
         let (silent, _backlog, _listener) = unresponsive_listener().await;
-        let closed = TcpListener::bind(loopback()).await.unwrap().local_addr().unwrap();
-        let good = TcpListener::bind(loopback()).await.unwrap();
-        let address = good.local_addr().unwrap();
+        let closed_address = TcpListener::bind(loopback()).await.unwrap().local_addr().unwrap();
+        let working_listener = TcpListener::bind(loopback()).await.unwrap();
+        let address = working_listener.local_addr().unwrap();
 
         let start = Instant::now();
-        let stream = connect_any(vec![silent, closed, address]).await.unwrap();
+        let stream = connect_any(vec![silent, closed_address, address]).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), address);
         assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
 
-        let refused = connect_any(vec![closed]).await.unwrap_err();
-        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+        let connect_error = connect_any(vec![closed_address]).await.unwrap_err();
+        assert_eq!(connect_error.kind(), io::ErrorKind::ConnectionRefused);
         assert_eq!(connect_any(Vec::new()).await.unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[test]
     fn ipv6_and_ipv4_addresses_are_interleaved() {
         let address = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let all = ["[::1]:1", "[::2]:1", "[::3]:1", "1.1.1.1:1"].map(address);
+        let addresses = ["[::1]:1", "[::2]:1", "[::3]:1", "1.1.1.1:1"].map(address);
         let expected = ["[::1]:1", "1.1.1.1:1", "[::2]:1", "[::3]:1"].map(address);
-        assert_eq!(interleave_families(all.to_vec()), expected);
+        assert_eq!(interleave_families(addresses.to_vec()), expected);
     }
 }

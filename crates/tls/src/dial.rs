@@ -43,17 +43,17 @@ pub struct ClientTls {
     files: Files,
     /// The name that the server's certificate must have, instead of the host name.
     server_name: Option<String>,
-    oldest: Oldest,
+    min_tls_version: Oldest,
     /// Whether to offer HTTP/1.1 instead of HTTP/2 in the handshake (ALPN).
     http1: bool,
-    cached: ArcSwapOption<CachedConfig>,
+    cached_config: ArcSwapOption<CachedConfig>,
 }
 
 #[derive(Debug)]
 struct CachedConfig {
     digest: [u8; 32],
     client: Arc<ClientConfig>,
-    revoked: RevokedCertificates,
+    revoked_certificates: RevokedCertificates,
 }
 
 impl ClientTls {
@@ -66,8 +66,8 @@ impl ClientTls {
 
     /// Sets the oldest accepted TLS version.
     #[must_use]
-    pub fn oldest(self, oldest: Oldest) -> Self {
-        Self { oldest, ..self }
+    pub fn oldest(self, min_tls_version: Oldest) -> Self {
+        Self { min_tls_version, ..self }
     }
 
     /// Uses HTTP/1.1, which every web server supports, instead of HTTP/2.
@@ -97,14 +97,17 @@ impl ClientTls {
         // Read the files on a detached thread, because a read from a lost mount can hang forever.
         let ca_path = self.files.authorities.to_string_lossy();
         let this = Arc::clone(self);
-        let cached =
+        let cached_config =
             run_detached(&ca_path, move || this.config()).await?.map_err(io::Error::other)?;
 
-        let name = self.server_name.as_deref().unwrap_or(host);
-        let stream = handshake(Arc::clone(&cached.client), name, connect.await?).await;
+        let server_name = self.server_name.as_deref().unwrap_or(host);
+        let stream =
+            handshake(Arc::clone(&cached_config.client), server_name, connect.await?).await;
         let stream = stream.map_err(|error| with_advice(&error))?;
 
-        if peer_certificate(&stream).is_some_and(|peer| cached.revoked.contains(&peer)) {
+        if peer_certificate(&stream)
+            .is_some_and(|peer| cached_config.revoked_certificates.contains(&peer))
+        {
             return Err(revoked_error());
         }
         Ok(OutgoingConnection::new(stream))
@@ -114,7 +117,7 @@ impl ClientTls {
     /// files' content is unchanged.
     fn config(&self) -> Result<Arc<CachedConfig>, TlsError> {
         let material = TlsMaterial::read(&self.files)?;
-        if let Some(cached) = &*self.cached.load()
+        if let Some(cached) = &*self.cached_config.load()
             && cached.digest == material.digest
         {
             return Ok(Arc::clone(cached));
@@ -125,7 +128,7 @@ impl ClientTls {
             None => Arc::new(system_roots()?),
         };
         let client = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(self.oldest.versions())?
+            .with_protocol_versions(self.min_tls_version.versions())?
             .with_root_certificates(authorities);
 
         let mut client = match material.identity {
@@ -140,10 +143,10 @@ impl ClientTls {
 
         let digest = material.digest;
         let client = Arc::new(client);
-        let revoked = material.revoked;
-        let cached = Arc::new(CachedConfig { digest, client, revoked });
-        self.cached.store(Some(Arc::clone(&cached)));
-        Ok(cached)
+        let revoked_certificates = material.revoked_certificates;
+        let cached_config = Arc::new(CachedConfig { digest, client, revoked_certificates });
+        self.cached_config.store(Some(Arc::clone(&cached_config)));
+        Ok(cached_config)
     }
 }
 
@@ -213,8 +216,9 @@ impl Dialer {
 
                 let certificate = peer_certificate(&stream);
                 let names = certificate.as_ref().map(|peer| peer.names.clone()).unwrap_or_default();
-                let member = certificate.map(|certificate| (local_port, certificate));
-                let connection = OutgoingConnection { member, ..OutgoingConnection::new(stream) };
+                let revocation_check = certificate.map(|certificate| (local_port, certificate));
+                let connection =
+                    OutgoingConnection { revocation_check, ..OutgoingConnection::new(stream) };
                 connection.check_revocation()?;
 
                 // The handshake has verified only the CA. Now check that the certificate belongs to
@@ -234,12 +238,13 @@ impl Dialer {
 
 async fn handshake<S: Stream>(
     config: Arc<ClientConfig>,
-    name: &str,
+    server_name: &str,
     stream: S,
 ) -> io::Result<TlsStream<S>> {
-    let name = ServerName::try_from(name.to_owned());
-    let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-    TlsConnector::from(config).connect(name, stream).await
+    let server_name = ServerName::try_from(server_name.to_owned());
+    let server_name =
+        server_name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+    TlsConnector::from(config).connect(server_name, stream).await
 }
 
 /// Returns the peer's certificate.
@@ -327,17 +332,17 @@ pub struct OutgoingConnection {
     stream: Box<dyn Stream>,
     /// For a TLS connection to another member: the local port, which holds the list of revoked
     /// certificates, and the member's certificate to check against that list.
-    member: Option<(Arc<Port>, Certificate)>,
+    revocation_check: Option<(Arc<Port>, Certificate)>,
 }
 
 impl OutgoingConnection {
     fn new(stream: impl Stream + 'static) -> Self {
-        Self { stream: Box::new(stream), member: None }
+        Self { stream: Box::new(stream), revocation_check: None }
     }
 
     /// Fails if the other side's certificate has been revoked since the handshake.
     fn check_revocation(&self) -> io::Result<()> {
-        match &self.member {
+        match &self.revocation_check {
             Some((port, certificate)) if port.is_revoked(certificate) => Err(revoked_error()),
             _ => Ok(()),
         }

@@ -86,7 +86,7 @@ pub struct Certificate {
 pub(crate) struct TlsMaterial {
     pub(crate) identity: Option<(Arc<CertifiedKey>, Certificate)>,
     pub(crate) authorities: Option<Arc<RootCertStore>>,
-    pub(crate) revoked: RevokedCertificates,
+    pub(crate) revoked_certificates: RevokedCertificates,
     pub(crate) digest: [u8; 32],
 }
 
@@ -113,16 +113,16 @@ impl TlsMaterial {
             _ => None,
         };
 
-        let mut revoked = RevokedCertificates::default();
+        let mut revoked_certificates = RevokedCertificates::default();
         let authorities = match authorities {
             Some(text) => {
-                revoked = RevokedCertificates::read(&files.authorities, &text)?;
+                revoked_certificates = RevokedCertificates::read(&files.authorities, &text)?;
                 Some(Arc::new(parse_roots(&files.authorities, &text)?))
             }
             None => None,
         };
 
-        Ok(Self { identity, authorities, revoked, digest: hasher.finalize().into() })
+        Ok(Self { identity, authorities, revoked_certificates, digest: hasher.finalize().into() })
     }
 }
 
@@ -163,8 +163,8 @@ pub(crate) fn read_pem_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError>
     let read_error = |source| TlsError::Read { path: path.to_owned(), source };
     let mut bytes = Zeroizing::new(Vec::new());
     let _wait = crate::waiting::Wait::for_file(path);
-    let opened = std::fs::OpenOptions::new().read(true).open(path);
-    opened.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(read_error)?;
+    let open_result = std::fs::OpenOptions::new().read(true).open(path);
+    open_result.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(read_error)?;
 
     if let Some(rest) = bytes.strip_prefix(b"\xef\xbb\xbf") {
         return Ok(Zeroizing::new(rest.to_vec()));
@@ -235,7 +235,7 @@ fn load_identity(
         return Err(content_error(problem));
     }
 
-    let certified =
+    let certified_key =
         CertifiedKey::from_der(chain, key, &provider()).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => key_error(format!(
                 "is not the key of the certificate in {}: replace both together",
@@ -243,7 +243,7 @@ fn load_identity(
             )),
             error => key_error(format!("can't be used: {error}")),
         })?;
-    Ok((Arc::new(certified), leaf))
+    Ok((Arc::new(certified_key), leaf))
 }
 
 /// Returns an error message if the certificate is expired or not yet valid.

@@ -66,8 +66,8 @@ impl Names {
     #[must_use]
     pub fn to_list_text(&self) -> String {
         let ips = self.ips.iter().map(ToString::to_string);
-        let all: Vec<String> = self.all().map(str::to_owned).chain(ips).collect();
-        if all.is_empty() { "no name".to_owned() } else { all.join(", ") }
+        let all_names: Vec<String> = self.all().map(str::to_owned).chain(ips).collect();
+        if all_names.is_empty() { "no name".to_owned() } else { all_names.join(", ") }
     }
 }
 
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wildcard_name_is_valid_for_one_subdomain_level_but_is_not_expanded_in_exact_lookups() {
+    fn wildcard_name_covers_exactly_one_subdomain_level() {
         let names = Names {
             uris: vec!["spiffe://example.org/node/1".to_owned()],
             dns: vec!["*.jeton.example".to_owned(), "one.example".to_owned()],

@@ -20,15 +20,15 @@ use crate::verify::unrevoked::RevocationVerifier;
 /// A port that accepts connections with TLS, and with [`Mode::Prefer`] also without.
 pub struct Port {
     mode: Mode,
-    oldest: Oldest,
+    min_tls_version: Oldest,
     callers: Callers,
     files: Files,
-    current: ArcSwap<CurrentConfig>,
+    current_config: ArcSwap<CurrentConfig>,
     /// The revoked certificates. Open connections share this list, so that a revocation also closes
     /// them.
-    revoked: Arc<ArcSwap<RevokedCertificates>>,
+    revoked_certificates: Arc<ArcSwap<RevokedCertificates>>,
     /// The name that the other members expect in this node's certificate.
-    name: ArcSwapOption<String>,
+    expected_name: ArcSwapOption<String>,
 }
 
 struct CurrentConfig {
@@ -46,16 +46,25 @@ impl Port {
     /// Returns a [`TlsError`] that names the unusable file and explains how to fix it.
     pub fn open(
         mode: Mode,
-        oldest: Oldest,
+        min_tls_version: Oldest,
         callers: Callers,
         files: Files,
     ) -> Result<Arc<Self>, TlsError> {
         let material = TlsMaterial::read(&files)?;
-        let revoked = Arc::new(ArcSwap::from_pointee(material.revoked.clone()));
-        let current = CurrentConfig::new(material, oldest, callers, &files)?;
-        let current = ArcSwap::from_pointee(current);
-        let name = ArcSwapOption::empty();
-        Ok(Arc::new(Self { mode, oldest, callers, files, current, revoked, name }))
+        let revoked_certificates =
+            Arc::new(ArcSwap::from_pointee(material.revoked_certificates.clone()));
+        let current_config = CurrentConfig::new(material, min_tls_version, callers, &files)?;
+        let current_config = ArcSwap::from_pointee(current_config);
+        let expected_name = ArcSwapOption::empty();
+        Ok(Arc::new(Self {
+            mode,
+            min_tls_version,
+            callers,
+            files,
+            current_config,
+            revoked_certificates,
+            expected_name,
+        }))
     }
 
     /// Reads the files again and uses them for new connections. Returns whether anything changed.
@@ -68,26 +77,28 @@ impl Port {
         // certificate or key file is unusable.
         let authorities = &self.files.authorities;
         if !authorities.as_os_str().is_empty() {
-            let revoked = RevokedCertificates::read(authorities, &read_pem_file(authorities)?)?;
-            self.revoked.store(Arc::new(revoked));
+            let revoked_certificates =
+                RevokedCertificates::read(authorities, &read_pem_file(authorities)?)?;
+            self.revoked_certificates.store(Arc::new(revoked_certificates));
         }
 
         let material = TlsMaterial::read(&self.files)?;
-        if material.digest == self.current.load().digest {
+        if material.digest == self.current_config.load().digest {
             return Ok(false);
         }
 
-        let current = CurrentConfig::new(material, self.oldest, self.callers, &self.files)?;
-        self.check_name_in(&current.certificate)?;
-        self.current.store(Arc::new(current));
+        let current_config =
+            CurrentConfig::new(material, self.min_tls_version, self.callers, &self.files)?;
+        self.check_name_in(&current_config.certificate)?;
+        self.current_config.store(Arc::new(current_config));
         Ok(true)
     }
 
     /// Sets the name that the other members expect in this node's certificate. From now on,
     /// [`Port::reload`] rejects a certificate that is not valid for this name.
     pub fn set_required_name(&self, name: Option<&str>) {
-        if self.name.load().as_ref().map(|current| current.as_str()) != name {
-            self.name.store(name.map(|name| Arc::new(name.to_owned())));
+        if self.expected_name.load().as_ref().map(|current| current.as_str()) != name {
+            self.expected_name.store(name.map(|name| Arc::new(name.to_owned())));
         }
     }
 
@@ -97,17 +108,19 @@ impl Port {
     /// # Errors
     /// Returns a [`TlsError`] with advice if the certificate lacks the name.
     pub fn check_name(&self) -> Result<(), TlsError> {
-        self.check_name_in(&self.current.load().certificate)
+        self.check_name_in(&self.current_config.load().certificate)
     }
 
     fn check_name_in(&self, certificate: &Certificate) -> Result<(), TlsError> {
-        let name = self.name.load();
-        let Some(name) = name.as_ref().filter(|name| !certificate.names.covers(name)) else {
+        let expected_name = self.expected_name.load();
+        let Some(expected_name) =
+            expected_name.as_ref().filter(|expected_name| !certificate.names.covers(expected_name))
+        else {
             return Ok(());
         };
 
         let problem = format!(
-            "is for {}, but this node is registered as {name}: issue one with that name, too, or \
+            "is for {}, but this node is registered as {expected_name}: issue one with that name, too, or \
              set peer_tls = \"prefer\" on all nodes while names change",
             certificate.names.to_list_text()
         );
@@ -123,30 +136,30 @@ impl Port {
     /// Returns the certificate that the port currently presents.
     #[must_use]
     pub fn certificate(&self) -> Certificate {
-        self.current.load().certificate.clone()
+        self.current_config.load().certificate.clone()
     }
 
     /// Wraps an incoming connection. The handshake runs at the first read.
     #[must_use]
     pub fn accept(&self, stream: TcpStream) -> IncomingConnection {
-        let server = Arc::clone(&self.current.load().server);
-        let required = self.mode == Mode::Require;
-        IncomingConnection::undecided(
+        let server = Arc::clone(&self.current_config.load().server);
+        let is_tls_required = self.mode == Mode::Require;
+        IncomingConnection::with_tls_detection(
             stream,
             server,
-            required,
+            is_tls_required,
             self.callers,
-            Arc::clone(&self.revoked),
+            Arc::clone(&self.revoked_certificates),
         )
     }
 
     /// Returns whether a certificate, or one of its intermediate certificates, is revoked.
     pub(crate) fn is_revoked(&self, certificate: &Certificate) -> bool {
-        self.revoked.load().contains(certificate)
+        self.revoked_certificates.load().contains(certificate)
     }
 
     pub(crate) fn client_config(&self) -> Option<Arc<ClientConfig>> {
-        self.current.load().client.clone()
+        self.current_config.load().client.clone()
     }
 }
 
@@ -181,10 +194,14 @@ impl CurrentConfig {
                     Callers::Members => builder,
                 };
 
-                let built = builder.build();
-                let verifier = built.map_err(|error| rustls::Error::General(error.to_string()))?;
-                let revoked = material.revoked;
-                server.with_client_cert_verifier(Arc::new(RevocationVerifier { verifier, revoked }))
+                let build_result = builder.build();
+                let verifier =
+                    build_result.map_err(|error| rustls::Error::General(error.to_string()))?;
+                let revoked_certificates = material.revoked_certificates;
+                server.with_client_cert_verifier(Arc::new(RevocationVerifier {
+                    verifier,
+                    revoked_certificates,
+                }))
             }
         };
 

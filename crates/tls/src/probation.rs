@@ -54,10 +54,10 @@ pub struct OpenConnections {
     capacity: usize,
     bytes_max: usize,
     /// A permit for each socket that may be open, including those that are being closed.
-    sockets: Arc<Semaphore>,
+    socket_permits: Arc<Semaphore>,
     /// An evicted connection needs one of these permits to stay open for [`HANDSHAKE_GRACE`]. The
     /// permits are limited, so that slow handshakes can't occupy all sockets.
-    handshakes: Semaphore,
+    handshake_permits: Semaphore,
     counts: Mutex<ConnectionCounts>,
 }
 
@@ -65,14 +65,14 @@ pub struct OpenConnections {
 #[derive(Default)]
 struct ConnectionCounts {
     /// The number of connections ever accepted, which is also the newest connection's number.
-    accepted: u64,
+    accepted_count: u64,
     /// The number of open connections whose callers have identified themselves.
-    passed: usize,
+    identified_count: usize,
     /// The connections whose callers have not identified themselves yet, by connection number, and
     /// so oldest first.
-    pending: BTreeMap<u64, PendingConnection>,
+    unidentified_connections: BTreeMap<u64, PendingConnection>,
     /// The number of unidentified connections from each IP address.
-    addresses: BTreeMap<Option<IpAddr>, usize>,
+    counts_by_address: BTreeMap<Option<IpAddr>, usize>,
     /// The total memory used by connections whose callers have not identified themselves. The first
     /// [`EXEMPT_BYTES`] of each connection are not counted.
     bytes: usize,
@@ -103,8 +103,8 @@ enum Stage {
 /// Tracks one connection's probation: the period until its caller has identified itself, during
 /// which the connection can time out or be evicted.
 pub struct Probation {
-    port: Arc<OpenConnections>,
-    number: u64,
+    open_connections: Arc<OpenConnections>,
+    connection_number: u64,
     opened_at: Instant,
     stage: watch::Sender<Stage>,
     /// Whether the caller has ever identified itself ([`Stage::Passed`]). Unlike `stage`, this flag
@@ -117,7 +117,7 @@ pub struct Probation {
     has_tls: AtomicBool,
     is_idle: AtomicBool,
     received_bytes: AtomicUsize,
-    socket: Mutex<Option<OwnedSemaphorePermit>>,
+    socket_permit: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl PendingConnection {
@@ -128,21 +128,21 @@ impl PendingConnection {
 
 impl ConnectionCounts {
     fn open_count(&self) -> usize {
-        self.passed + self.pending.len()
+        self.identified_count + self.unidentified_connections.len()
     }
 
     fn insert(&mut self, connection: PendingConnection) {
-        *self.addresses.entry(connection.address).or_default() += 1;
+        *self.counts_by_address.entry(connection.address).or_default() += 1;
         self.bytes += connection.counted_bytes();
-        self.pending.insert(connection.probation.number, connection);
+        self.unidentified_connections.insert(connection.probation.connection_number, connection);
     }
 
     fn remove(&mut self, number: u64) -> Option<PendingConnection> {
-        let connection = self.pending.remove(&number)?;
+        let connection = self.unidentified_connections.remove(&number)?;
         self.bytes -= connection.counted_bytes();
-        match self.addresses.get_mut(&connection.address) {
+        match self.counts_by_address.get_mut(&connection.address) {
             Some(count @ 2..) => *count -= 1,
-            _ => drop(self.addresses.remove(&connection.address)),
+            _ => drop(self.counts_by_address.remove(&connection.address)),
         }
         Some(connection)
     }
@@ -151,14 +151,21 @@ impl ConnectionCounts {
     /// `number`. If one IP address has more than half of all unidentified connections, only a
     /// connection from that address is evicted.
     fn evict_before(&mut self, number: u64) {
-        let dominant_address =
-            self.addresses.iter().find(|(_, count)| **count > self.pending.len() / 2);
+        let dominant_address = self
+            .counts_by_address
+            .iter()
+            .find(|(_, count)| **count > self.unidentified_connections.len() / 2);
         let is_candidate = |connection: &PendingConnection| {
             dominant_address.is_none_or(|(address, _)| *address == connection.address)
         };
 
-        let oldest = self.pending.range(..number).find(|(_, connection)| is_candidate(connection));
-        if let Some(oldest) = oldest.map(|(number, _)| *number).and_then(|id| self.remove(id)) {
+        let oldest_connection = self
+            .unidentified_connections
+            .range(..number)
+            .find(|(_, connection)| is_candidate(connection));
+        if let Some(oldest) =
+            oldest_connection.map(|(number, _)| *number).and_then(|id| self.remove(id))
+        {
             oldest.probation.eviction_signal.notify_one();
         }
     }
@@ -170,21 +177,27 @@ impl OpenConnections {
     /// `bytes_max` of memory in total.
     #[must_use]
     pub fn new(capacity: usize, closing: usize, bytes_max: usize) -> Arc<Self> {
-        let sockets = Semaphore::new(capacity + closing);
-        let handshakes = Semaphore::new(closing / 2);
+        let socket_permits = Semaphore::new(capacity + closing);
+        let handshake_permits = Semaphore::new(closing / 2);
         let counts = Mutex::default();
-        Arc::new(Self { capacity, bytes_max, sockets: Arc::new(sockets), handshakes, counts })
+        Arc::new(Self {
+            capacity,
+            bytes_max,
+            socket_permits: Arc::new(socket_permits),
+            handshake_permits,
+            counts,
+        })
     }
 
     /// Waits for a permit to open another socket. The socket counts until the permit is dropped.
     pub async fn acquire_socket(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.sockets).acquire_owned().await.ok()
+        Arc::clone(&self.socket_permits).acquire_owned().await.ok()
     }
 
     /// Returns the total number of connections that the port has accepted.
     #[must_use]
     pub fn accepted(&self) -> u64 {
-        self.counts.lock().accepted
+        self.counts.lock().accepted_count
     }
 
     /// Returns the number of open connections, excluding evicted connections that are still
@@ -210,10 +223,10 @@ impl OpenConnections {
         socket: Option<OwnedSemaphorePermit>,
     ) -> Arc<Probation> {
         let mut counts = self.counts.lock();
-        counts.accepted += 1;
+        counts.accepted_count += 1;
         let probation = Arc::new(Probation {
-            port: Arc::clone(self),
-            number: counts.accepted,
+            open_connections: Arc::clone(self),
+            connection_number: counts.accepted_count,
             opened_at: Instant::now(),
             stage: watch::Sender::new(Stage::Waiting),
             has_passed: AtomicBool::new(false),
@@ -222,7 +235,7 @@ impl OpenConnections {
             has_tls: AtomicBool::new(false),
             is_idle: AtomicBool::new(false),
             received_bytes: AtomicUsize::new(0),
-            socket: Mutex::new(socket),
+            socket_permit: Mutex::new(socket),
         });
 
         counts.insert(PendingConnection { probation: Arc::clone(&probation), address, bytes: 0 });
@@ -247,13 +260,13 @@ impl Probation {
     /// more than `open_max` connections are open, evicts an older connection whose caller is still
     /// unidentified.
     pub fn pass(&self, open_max: usize) {
-        let mut counts = self.port.counts.lock();
+        let mut counts = self.open_connections.counts.lock();
         if self.advance(Stage::Passed) {
             self.has_passed.store(true, Ordering::Release);
-            counts.remove(self.number);
-            counts.passed += 1;
+            counts.remove(self.connection_number);
+            counts.identified_count += 1;
             if counts.open_count() > open_max {
-                counts.evict_before(self.number);
+                counts.evict_before(self.connection_number);
             }
         }
     }
@@ -265,12 +278,12 @@ impl Probation {
             return;
         }
 
-        let mut counts = self.port.counts.lock();
+        let mut counts = self.open_connections.counts.lock();
         if self.stage.send_replace(Stage::Released) == Stage::Passed {
-            counts.passed -= 1;
+            counts.identified_count -= 1;
         }
-        counts.remove(self.number);
-        self.socket.lock().take();
+        counts.remove(self.connection_number);
+        self.socket_permit.lock().take();
     }
 
     /// Sets whether the connection is idle. An idle connection is exempt from [`IDENTIFY_TIMEOUT`],
@@ -281,18 +294,20 @@ impl Probation {
 
     /// Replaces the caller's address with the address that a proxy has reported.
     pub fn set_address(&self, address: IpAddr) {
-        self.change(|connection| connection.address = Some(address));
+        self.update_connection(|connection| connection.address = Some(address));
     }
 
     /// Counts `bytes` of this connection's memory towards the limit that all unidentified
     /// connections share. If the limit is exceeded, connections are evicted.
     pub fn charge_memory(&self, bytes: usize) {
-        self.change(|connection| connection.bytes += bytes);
+        self.update_connection(|connection| connection.bytes += bytes);
     }
 
     /// Stops counting memory that [`Probation::charge_memory`] has counted.
     pub fn release_memory(&self, bytes: usize) {
-        self.change(|connection| connection.bytes = connection.bytes.saturating_sub(bytes));
+        self.update_connection(|connection| {
+            connection.bytes = connection.bytes.saturating_sub(bytes)
+        });
     }
 
     /// Returns the number of bytes that the caller has sent while it was unidentified.
@@ -320,7 +335,7 @@ impl Probation {
 
     /// Waits until the connection is identified, closed or released. Returns `true` if the
     /// connection must be dropped.
-    pub(crate) async fn fails(&self) -> bool {
+    pub(crate) async fn wait_for_rejection(&self) -> bool {
         self.wait_for_stage(|stage| stage >= Stage::Passed).await == Stage::Closed
     }
 
@@ -357,17 +372,20 @@ impl Probation {
     /// Applies `change` to the port's record of this connection. Then, while unidentified
     /// connections exceed their shared memory limit, evicts the oldest one that uses more than
     /// [`EXEMPT_BYTES`].
-    fn change(&self, change: impl FnOnce(&mut PendingConnection)) {
-        let mut counts = self.port.counts.lock();
-        let Some(mut connection) = counts.remove(self.number) else { return };
-        change(&mut connection);
+    fn update_connection(&self, update_connection: impl FnOnce(&mut PendingConnection)) {
+        let mut counts = self.open_connections.counts.lock();
+        let Some(mut connection) = counts.remove(self.connection_number) else { return };
+        update_connection(&mut connection);
         counts.insert(connection);
 
-        while counts.bytes > self.port.bytes_max {
-            let oldest =
-                counts.pending.iter().find(|(_, connection)| connection.counted_bytes() > 0);
-            let oldest = oldest.map(|(number, _)| *number).and_then(|id| counts.remove(id));
-            let Some(PendingConnection { probation, .. }) = oldest else { return };
+        while counts.bytes > self.open_connections.bytes_max {
+            let oldest_connection = counts
+                .unidentified_connections
+                .iter()
+                .find(|(_, connection)| connection.counted_bytes() > 0);
+            let oldest_connection =
+                oldest_connection.map(|(number, _)| *number).and_then(|id| counts.remove(id));
+            let Some(PendingConnection { probation, .. }) = oldest_connection else { return };
             probation.is_too_large.store(true, Ordering::Relaxed);
             probation.eviction_signal.notify_one();
         }
@@ -394,8 +412,9 @@ impl Probation {
             // that have sent nothing are closed at once, so that a flood of them can't delay other
             // callers.
             if has_tls || self.received() > 0 {
-                let handshake_permit =
-                    has_tls.then(|| self.port.handshakes.try_acquire().ok()).flatten();
+                let handshake_permit = has_tls
+                    .then(|| self.open_connections.handshake_permits.try_acquire().ok())
+                    .flatten();
                 let deadline = self.opened_at
                     + handshake_permit.as_ref().map_or(REQUEST_GRACE, |_| HANDSHAKE_GRACE);
 
@@ -414,7 +433,7 @@ impl Probation {
             biased;
             // Stop supervising: the caller has identified itself, or the connection no longer
             // counts towards the port's limits.
-            _ = self.fails() => return,
+            _ = self.wait_for_rejection() => return,
             () = timeout_path => {}
             () = eviction_path => {}
         }
@@ -442,42 +461,44 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn unidentified_caller_times_out_even_if_it_sends_data() {
-        let port = OpenConnections::new(9, 9, 1 << 20);
+        let open_connections = OpenConnections::new(9, 9, 1 << 20);
         let start = Instant::now();
-        let anonymous = connect_from(&port, 1);
-        let identified = connect_from(&port, 1);
+        let anonymous_connection = connect_from(&open_connections, 1);
+        let identified_connection = connect_from(&open_connections, 1);
 
         sleep(IDENTIFY_TIMEOUT - IO_DELAY).await;
-        anonymous.record_received(1);
-        identified.pass(9);
+        anonymous_connection.record_received(1);
+        identified_connection.pass(9);
 
-        anonymous.shutdown_requested().await;
+        anonymous_connection.shutdown_requested().await;
         assert_eq!(start.elapsed(), IDENTIFY_TIMEOUT);
-        assert!(anonymous.fails().await);
+        assert!(anonymous_connection.wait_for_rejection().await);
         assert_eq!(start.elapsed(), IDENTIFY_TIMEOUT + DRAIN_TIMEOUT);
 
         // Identification comes too late once the connection is closed.
-        anonymous.pass(9);
-        assert!(!anonymous.has_passed() && !identified.fails().await);
+        anonymous_connection.pass(9);
+        assert!(
+            !anonymous_connection.has_passed() && !identified_connection.wait_for_rejection().await
+        );
 
-        anonymous.release();
-        identified.release();
-        assert_eq!(port.open_count(), 0);
+        anonymous_connection.release();
+        identified_connection.release();
+        assert_eq!(open_connections.open_count(), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn full_port_evicts_its_oldest_unidentified_connection_preferring_a_flooding_address() {
-        let port = OpenConnections::new(4, 9, 1 << 20);
-        let identified = connect_from(&port, 1);
-        identified.pass(4);
+    async fn full_port_evicts_connections_of_a_flooding_address_first() {
+        let open_connections = OpenConnections::new(4, 9, 1 << 20);
+        let identified_connection = connect_from(&open_connections, 1);
+        identified_connection.pass(4);
 
         // The fifth connection exceeds the capacity, which evicts the oldest unidentified one.
-        let [a, b, c, d] = [2, 3, 4, 5].map(|host| connect_from(&port, host));
-        assert_eq!(which_are_closed(&[&identified, &a, &b]).await, [false, true, false]);
+        let [a, b, c, d] = [2, 3, 4, 5].map(|host| connect_from(&open_connections, host));
+        assert_eq!(which_are_closed(&[&identified_connection, &a, &b]).await, [false, true, false]);
 
         // A flood from host 4 evicts only connections of that host, so `b` survives.
         d.set_address([10, 0, 0, 4].into());
-        let flood: Vec<_> = (0..100).map(|_| connect_from(&port, 4)).collect();
+        let flood: Vec<_> = (0..100).map(|_| connect_from(&open_connections, 4)).collect();
         assert_eq!(
             which_are_closed(&[&b, &c, &flood[97], &flood[99]]).await,
             [false, true, true, false]
@@ -487,15 +508,19 @@ mod tests {
         // evicted. No address has a majority any more, so the oldest unidentified connection, `b`,
         // is chosen.
         flood[99].pass(3);
-        assert_eq!(which_are_closed(&[&identified, &b, &flood[98]]).await, [false, true, false]);
+        assert_eq!(
+            which_are_closed(&[&identified_connection, &b, &flood[98]]).await,
+            [false, true, false]
+        );
     }
 
     #[tokio::test(start_paused = true)]
     async fn evicted_connection_gets_time_to_finish_a_request_or_handshake_that_it_has_begun() {
         // The port allows one open connection, so all but the newest are evicted. Only one evicted
         // connection at a time gets extra time for its TLS handshake.
-        let port = OpenConnections::new(1, 2, 1 << 20);
-        let [silent, plain, tls, more_tls, _newest] = [1; 5].map(|host| connect_from(&port, host));
+        let open_connections = OpenConnections::new(1, 2, 1 << 20);
+        let [silent, plain, tls, more_tls, _newest] =
+            [1; 5].map(|host| connect_from(&open_connections, host));
         plain.record_received(1);
         tls.begin_tls();
         more_tls.begin_tls();
@@ -512,9 +537,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn oldest_large_connection_is_evicted_when_unidentified_callers_use_too_much_memory() {
-        let port = OpenConnections::new(9, 9, 1_000);
-        let [small, identified, old, new] = [1; 4].map(|host| connect_from(&port, host));
+    async fn memory_limit_evicts_the_oldest_large_unidentified_connection() {
+        let open_connections = OpenConnections::new(9, 9, 1_000);
+        let [small, identified, old, new] =
+            [1; 4].map(|host| connect_from(&open_connections, host));
         small.record_received(EXEMPT_BYTES);
         identified.record_received(EXEMPT_BYTES + 1_000);
         identified.pass(9);

@@ -37,7 +37,7 @@ pub struct Wait(u64);
 struct WaitRegistry {
     last_id: u64,
     /// The description, advice and elapsed seconds of each active wait.
-    active: BTreeMap<u64, (String, &'static str, u64)>,
+    active_waits: BTreeMap<u64, (String, &'static str, u64)>,
     has_thread: bool,
 }
 
@@ -65,18 +65,18 @@ impl Wait {
 
 impl Drop for Wait {
     fn drop(&mut self) {
-        WAITS.lock().active.remove(&self.0);
+        WAITS.lock().active_waits.remove(&self.0);
     }
 }
 
 impl WaitRegistry {
     const fn new() -> Self {
-        Self { last_id: 0, active: BTreeMap::new(), has_thread: false }
+        Self { last_id: 0, active_waits: BTreeMap::new(), has_thread: false }
     }
 
     fn begin(&mut self, description: String, advice: &'static str) -> u64 {
         self.last_id += 1;
-        self.active.insert(self.last_id, (description, advice, 0));
+        self.active_waits.insert(self.last_id, (description, advice, 0));
         self.last_id
     }
 
@@ -86,7 +86,7 @@ impl WaitRegistry {
     fn tick(&mut self) -> Vec<String> {
         let mut seen = BTreeSet::new();
         let mut lines = Vec::new();
-        for (description, advice, seconds) in self.active.values_mut() {
+        for (description, advice, seconds) in self.active_waits.values_mut() {
             *seconds += 1;
             if seen.insert(description.clone()) && *seconds % LOG_INTERVAL_S == FIRST_LOG_DELAY_S {
                 lines.push(format!("still waiting for {description} after {seconds} s: {advice}"));
@@ -110,7 +110,7 @@ fn log_waits() {
         sleep(Duration::from_secs(1));
 
         let mut waits = WAITS.lock();
-        if waits.active.is_empty() {
+        if waits.active_waits.is_empty() {
             waits.has_thread = false;
             return;
         }
@@ -178,27 +178,28 @@ mod tests {
         waits.begin("a key".to_owned(), "ask");
         waits.begin("a key".to_owned(), "ask");
         let lines: Vec<_> = (0..60).flat_map(|_| waits.tick()).collect();
-        let line = |seconds| format!("still waiting for a key after {seconds} s: ask");
-        assert_eq!(lines, [5, 35].map(line));
+        let expected_warning = |seconds| format!("still waiting for a key after {seconds} s: ask");
+        assert_eq!(lines, [5, 35].map(expected_warning));
     }
 
     #[tokio::test]
     async fn hanging_tasks_occupy_a_limited_number_of_threads_and_unrelated_tasks_still_run() {
-        let mut stuck = Vec::new();
+        let mut release_senders = Vec::new();
         for _ in 0..3 * THREADS_PER_KIND_MAX {
             let (release, released) = mpsc::channel::<()>();
             let timed_out =
                 timeout(Duration::ZERO, run_detached("stuck", move || released.recv())).await;
             assert!(timed_out.is_err());
-            stuck.push(release);
+            release_senders.push(release);
         }
 
         assert_eq!(run_detached("other", || 7).await.unwrap(), 7);
 
         // Count the tasks that got a thread: only they still hold their channel's receiver, so only
         // sends to them succeed. The tasks that were still queued were dropped when they timed out.
-        let running = stuck.iter().filter(|release| release.send(()).is_ok()).count();
-        assert_eq!(running, THREADS_PER_KIND_MAX);
+        let running_count =
+            release_senders.iter().filter(|release| release.send(()).is_ok()).count();
+        assert_eq!(running_count, THREADS_PER_KIND_MAX);
         assert_eq!(run_detached("stuck", || 8).await.unwrap(), 8);
     }
 }

@@ -52,7 +52,7 @@ impl TestCa {
         path
     }
 
-    fn files(&self, holder: &str, purpose: CertificatePurpose, names: &[&str]) -> Files {
+    fn issue_files(&self, holder: &str, purpose: CertificatePurpose, names: &[&str]) -> Files {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let issued = self.authority.issue(purpose, &names, DAY).unwrap();
         Files {
@@ -68,7 +68,7 @@ impl TestCa {
     }
 
     fn issue_node_files(&self, names: &[&str]) -> Files {
-        self.files("node", CertificatePurpose::Node, names)
+        self.issue_files("node", CertificatePurpose::Node, names)
     }
 }
 
@@ -104,7 +104,7 @@ async fn client_connects_to_http1_server_with_tls_1_2() {
         }
     });
 
-    let caller = || {
+    let build_client_tls = || {
         let authorities = files.authorities.clone();
         ClientTls::new(Files { authorities, ..Files::default() }, None).oldest(Oldest::V1_2)
     };
@@ -115,10 +115,10 @@ async fn client_connects_to_http1_server_with_tls_1_2() {
         std::io::Result::Ok(response)
     };
 
-    assert_eq!(call(caller().http1()).await.unwrap(), "HTTP/1.1 200");
-    assert!(call(caller()).await.is_err(), "the server doesn't support HTTP/2");
+    assert_eq!(call(build_client_tls().http1()).await.unwrap(), "HTTP/1.1 200");
+    assert!(call(build_client_tls()).await.is_err(), "the server doesn't support HTTP/2");
     assert!(
-        call(caller().http1().oldest(Oldest::V1_3)).await.is_err(),
+        call(build_client_tls().http1().oldest(Oldest::V1_3)).await.is_err(),
         "the server doesn't support TLS 1.3"
     );
 }
@@ -143,10 +143,10 @@ async fn port_accepts_tls_1_2_only_if_configured() {
         let (uri, _server) = spawn_server(&port).await;
         let address = uri.authority().unwrap().as_str();
         let stream = TcpStream::connect(address).await.unwrap();
-        let name = ServerName::try_from("127.0.0.1").unwrap();
+        let server_name = ServerName::try_from("127.0.0.1").unwrap();
 
         let call = async {
-            let mut stream = caller.connect(name, stream).await?;
+            let mut stream = caller.connect(server_name, stream).await?;
             stream.write_all(b"ping").await?;
             let mut response = [0; 4];
             stream.read_exact(&mut response).await?;
@@ -156,7 +156,7 @@ async fn port_accepts_tls_1_2_only_if_configured() {
     }
 }
 
-fn port(mode: Mode, callers: Callers, files: Files) -> Arc<Port> {
+fn open_port(mode: Mode, callers: Callers, files: Files) -> Arc<Port> {
     Port::open(mode, Oldest::V1_3, callers, files).unwrap()
 }
 
@@ -201,10 +201,13 @@ fn client(files: Files, name: Option<&str>) -> Dialer {
 #[tokio::test]
 async fn optional_client_certificate_identifies_the_caller() {
     let ca = TestCa::new();
-    let port =
-        port(Mode::Require, Callers::Clients, ca.issue_node_files(&["127.0.0.1", "node.example"]));
+    let port = open_port(
+        Mode::Require,
+        Callers::Clients,
+        ca.issue_node_files(&["127.0.0.1", "node.example"]),
+    );
     let identity =
-        ca.files("web", CertificatePurpose::Client, &["web.example", "spiffe://example/web"]);
+        ca.issue_files("web", CertificatePurpose::Client, &["web.example", "spiffe://example/web"]);
 
     let (uri, server) = spawn_server(&port).await;
     ping(client(identity.clone(), None), &uri).await.unwrap();
@@ -213,15 +216,15 @@ async fn optional_client_certificate_identifies_the_caller() {
     assert!(names.has("web.example") && names.has("spiffe://example/web"), "{names:?}");
 
     // A client without a certificate can connect, too.
-    let anonymous = Files { authorities: identity.authorities.clone(), ..Files::default() };
+    let anonymous_files = Files { authorities: identity.authorities.clone(), ..Files::default() };
     let (uri, server) = spawn_server(&port).await;
-    ping(client(anonymous.clone(), Some("node.example")), &uri).await.unwrap();
+    ping(client(anonymous_files.clone(), Some("node.example")), &uri).await.unwrap();
     let handshake = server.await.unwrap().unwrap();
     assert!(handshake.is_encrypted() && handshake.certificate().is_none());
 
     // The client refuses a server whose certificate lacks the expected name.
     let (uri, _server) = spawn_server(&port).await;
-    let error = ping(client(anonymous, Some("other.example")), &uri).await.unwrap_err();
+    let error = ping(client(anonymous_files, Some("other.example")), &uri).await.unwrap_err();
     assert!(error.contains("other.example"), "{error}");
 }
 
@@ -231,15 +234,15 @@ async fn optional_client_certificate_identifies_the_caller() {
 async fn revoked_certificate_is_refused_immediately() {
     let ca = TestCa::persisted();
     let files = ca.issue_node_files(&["127.0.0.1"]);
-    let port = port(Mode::Require, Callers::Clients, files.clone());
-    let stolen = ca.files("web", CertificatePurpose::Client, &["web.example"]);
+    let port = open_port(Mode::Require, Callers::Clients, files.clone());
+    let stolen_files = ca.issue_files("web", CertificatePurpose::Client, &["web.example"]);
 
     // Open a connection while the certificate is still valid.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let uri: Uri = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
-    let mut dial = client(stolen.clone(), None);
+    let mut dialer = client(stolen_files.clone(), None);
     let call = async {
-        let mut stream = dial.call(uri).await.unwrap().into_inner();
+        let mut stream = dialer.call(uri).await.unwrap().into_inner();
         stream.write_all(b"ab").await.unwrap();
         stream
     };
@@ -252,25 +255,25 @@ async fn revoked_certificate_is_refused_immediately() {
     accepted.write_all(b"data").await.unwrap();
 
     // The revocation closes the open connection, and new connections are refused.
-    jeton_pki::revoke(ca.dir.path(), std::slice::from_ref(&stolen.certificate)).unwrap();
+    jeton_pki::revoke(ca.dir.path(), std::slice::from_ref(&stolen_files.certificate)).unwrap();
     assert!(port.reload().unwrap());
     let write_error = accepted.write_all(b"data").await.unwrap_err();
     assert!(write_error.to_string().contains("was revoked"), "{write_error}");
 
     let (uri, server) = spawn_server(&port).await;
-    let error = ping(client(stolen.clone(), None), &uri).await.unwrap_err();
+    let error = ping(client(stolen_files.clone(), None), &uri).await.unwrap_err();
     assert!(error.contains("the caller's certificate, which was revoked"), "{error}");
     assert!(server.await.unwrap().is_err());
 
     // A renewed client certificate is accepted. After that, check that clients refuse a node whose
     // certificate is revoked.
-    let renewed = ca.files("web", CertificatePurpose::Client, &["web.example"]);
+    let renewed_files = ca.issue_files("web", CertificatePurpose::Client, &["web.example"]);
     let (uri, _server) = spawn_server(&port).await;
-    ping(client(renewed.clone(), None), &uri).await.unwrap();
+    ping(client(renewed_files.clone(), None), &uri).await.unwrap();
 
     jeton_pki::revoke(ca.dir.path(), &[files.certificate]).unwrap();
     let (uri, _server) = spawn_server(&port).await;
-    let error = ping(client(renewed, None), &uri).await.unwrap_err();
+    let error = ping(client(renewed_files, None), &uri).await.unwrap_err();
     assert!(error.contains("was revoked"), "{error}");
 }
 
@@ -279,7 +282,7 @@ async fn plaintext_callers_are_served_in_prefer_mode_and_get_an_error_in_require
     let ca = TestCa::new();
     let files = ca.issue_node_files(&["127.0.0.1"]);
     for mode in [Mode::Prefer, Mode::Require] {
-        let port = port(mode, Callers::Clients, files.clone());
+        let port = open_port(mode, Callers::Clients, files.clone());
         for (call, expected) in [
             ("ping", "pong"),
             ("PRI * HTTP/2.0\r\n\r\n", "speaks TLS only"),
@@ -310,8 +313,8 @@ async fn plaintext_callers_are_served_in_prefer_mode_and_get_an_error_in_require
 async fn reload_applies_new_certificate_only_with_its_matching_key() {
     let ca = TestCa::new();
     let files = ca.issue_node_files(&["127.0.0.1"]);
-    let port = port(Mode::Require, Callers::Clients, files.clone());
-    let first = port.certificate();
+    let port = open_port(Mode::Require, Callers::Clients, files.clone());
+    let first_certificate = port.certificate();
     assert!(!port.reload().unwrap(), "nothing has changed");
 
     // Issue a new certificate, but put the old key back.
@@ -321,7 +324,11 @@ async fn reload_applies_new_certificate_only_with_its_matching_key() {
     ca.write("node-key.pem", &key);
     let error = port.reload().unwrap_err().to_string();
     assert!(error.contains("is not the key of the certificate"), "{error}");
-    assert_eq!(port.certificate(), first, "a failed reload must keep the old certificate");
+    assert_eq!(
+        port.certificate(),
+        first_certificate,
+        "a failed reload must keep the old certificate"
+    );
 
     ca.write("node-key.pem", &new_key);
     assert!(port.reload().unwrap());
@@ -339,11 +346,11 @@ async fn reload_applies_new_certificate_only_with_its_matching_key() {
 #[tokio::test]
 async fn peer_port_refuses_a_client_certificate() {
     let ca = TestCa::new();
-    let port = port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
+    let port = open_port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
     for (purpose, accepted) in
         [(CertificatePurpose::Client, false), (CertificatePurpose::Node, true)]
     {
-        let identity = ca.files("own", purpose, &["own.example"]);
+        let identity = ca.issue_files("own", purpose, &["own.example"]);
         let (uri, server) = spawn_server(&port).await;
         assert_eq!(ping(client(identity, None), &uri).await.is_ok(), accepted, "{purpose:?}");
         assert_eq!(server.await.unwrap().is_ok(), accepted, "{purpose:?}");
@@ -354,18 +361,18 @@ async fn peer_port_refuses_a_client_certificate() {
 async fn unknown_ca_is_refused_by_client_and_server() {
     let ca = TestCa::new();
     let other_ca = TestCa::new();
-    let port = port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
-    let foreign = other_ca.files("web", CertificatePurpose::Client, &["web.example"]);
+    let port = open_port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
+    let foreign_files = other_ca.issue_files("web", CertificatePurpose::Client, &["web.example"]);
 
     let (uri, _server) = spawn_server(&port).await;
-    let error = ping(client(foreign.clone(), None), &uri).await.unwrap_err();
+    let error = ping(client(foreign_files.clone(), None), &uri).await.unwrap_err();
     assert!(error.contains("an authority that is not trusted here"), "{error}");
 
     // Once the client trusts the server's CA, the server still refuses the client's certificate.
-    let trusting =
-        Files { authorities: ca.issue_node_files(&["127.0.0.1"]).authorities, ..foreign };
+    let files_with_server_ca =
+        Files { authorities: ca.issue_node_files(&["127.0.0.1"]).authorities, ..foreign_files };
     let (uri, server) = spawn_server(&port).await;
-    assert!(ping(client(trusting, None), &uri).await.is_err());
+    assert!(ping(client(files_with_server_ca, None), &uri).await.is_err());
     assert!(server.await.unwrap().is_err());
 }
 
@@ -381,21 +388,22 @@ impl PeerVerifier for NameVerifier {
 async fn member_dialer_checks_names_and_falls_back_to_plaintext_in_prefer_mode() {
     let ca = TestCa::new();
     let files = ca.issue_node_files(&["node1.example"]);
-    let required = port(Mode::Require, Callers::Members, files.clone());
-    let dial =
+    let tls_required_port = open_port(Mode::Require, Callers::Members, files.clone());
+    let build_dialer =
         |port: &Arc<Port>, name| Dialer::members(Arc::clone(port), Arc::new(NameVerifier(name)));
 
-    let (uri, server) = spawn_server(&required).await;
-    ping(dial(&required, "node1.example"), &uri).await.unwrap();
+    let (uri, server) = spawn_server(&tls_required_port).await;
+    ping(build_dialer(&tls_required_port, "node1.example"), &uri).await.unwrap();
     assert!(server.await.unwrap().unwrap().certificate().is_some());
 
-    let (uri, _server) = spawn_server(&required).await;
-    let error = ping(dial(&required, "node2.example"), &uri).await.unwrap_err();
+    let (uri, _server) = spawn_server(&tls_required_port).await;
+    let error = ping(build_dialer(&tls_required_port, "node2.example"), &uri).await.unwrap_err();
     assert!(error.contains("not node2.example"), "{error}");
 
     // Dial a member that doesn't use TLS.
-    let preferred = port(Mode::Prefer, Callers::Members, files);
-    for (local_port, allows_plaintext) in [(&preferred, true), (&required, false)] {
+    let tls_preferred_port = open_port(Mode::Prefer, Callers::Members, files);
+    for (local_port, allows_plaintext) in [(&tls_preferred_port, true), (&tls_required_port, false)]
+    {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
         let plaintext_server = tokio::spawn(async move {
@@ -409,7 +417,7 @@ async fn member_dialer_checks_names_and_falls_back_to_plaintext_in_prefer_mode()
             }
         });
 
-        let result = ping(dial(local_port, "node1.example"), &uri).await;
+        let result = ping(build_dialer(local_port, "node1.example"), &uri).await;
         assert_eq!(result.is_ok(), allows_plaintext, "{result:?}");
         plaintext_server.abort();
     }
@@ -418,16 +426,17 @@ async fn member_dialer_checks_names_and_falls_back_to_plaintext_in_prefer_mode()
 #[tokio::test]
 async fn a_connection_to_a_member_ends_when_its_certificate_is_revoked() {
     let ca = TestCa::persisted();
-    let local_port = port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
-    let stolen = ca.files("stolen", CertificatePurpose::Node, &["127.0.0.1"]);
-    let other = port(Mode::Require, Callers::Members, stolen.clone());
+    let local_port =
+        open_port(Mode::Require, Callers::Members, ca.issue_node_files(&["127.0.0.1"]));
+    let stolen_files = ca.issue_files("stolen", CertificatePurpose::Node, &["127.0.0.1"]);
+    let remote_port = open_port(Mode::Require, Callers::Members, stolen_files.clone());
 
-    let (uri, _server) = spawn_server(&other).await;
-    let mut dial = Dialer::members(Arc::clone(&local_port), Arc::new(NameVerifier("127.0.0.1")));
-    let mut connection = dial.call(uri).await.unwrap().into_inner();
+    let (uri, _server) = spawn_server(&remote_port).await;
+    let mut dialer = Dialer::members(Arc::clone(&local_port), Arc::new(NameVerifier("127.0.0.1")));
+    let mut connection = dialer.call(uri).await.unwrap().into_inner();
     connection.write_all(b"pi").await.unwrap();
 
-    jeton_pki::revoke(ca.dir.path(), &[stolen.certificate]).unwrap();
+    jeton_pki::revoke(ca.dir.path(), &[stolen_files.certificate]).unwrap();
     local_port.reload().unwrap();
     let write_error = connection.write_all(b"ng").await.unwrap_err();
     assert!(write_error.to_string().contains("was revoked"), "{write_error}");
@@ -464,9 +473,9 @@ fn common_certificate_file_formats_either_load_or_fail_with_a_helpful_error() {
     let key = read(&files.key);
 
     let with_bom = format!("\u{feff}{certificate}");
-    let windows = certificate.replace('\n', "\r\n");
-    let annotated = format!("subject=/CN=node\nissuer=/CN=test\n{certificate}");
-    for text in [&certificate, &with_bom, &windows, &annotated] {
+    let crlf_certificate = certificate.replace('\n', "\r\n");
+    let annotated_certificate = format!("subject=/CN=node\nissuer=/CN=test\n{certificate}");
+    for text in [&certificate, &with_bom, &crlf_certificate, &annotated_certificate] {
         assert_eq!(open_result(&ca, text.as_bytes(), key.as_bytes()), "fine", "{text}");
     }
 
@@ -475,18 +484,22 @@ fn common_certificate_file_formats_either_load_or_fail_with_a_helpful_error() {
         .flat_map(u16::to_le_bytes)
         .collect();
     let encrypted_key = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
-    let c = certificate.as_bytes();
-    let k = key.as_bytes();
+    let certificate_bytes = certificate.as_bytes();
+    let key_bytes = key.as_bytes();
 
     for (certificate, key, expected) in [
-        (k, c, "contains a private key and no certificate: are the two files mixed up?"),
-        (c, c, "contains a certificate and no private key"),
-        (c, encrypted_key.as_bytes(), "has a passphrase"),
-        (&utf16, k, "is UTF-16 text"),
-        (b"\x30\x82\x01\x02", k, "binary form (DER)"),
-        (b"\n", k, "is empty"),
-        (b"hello", k, "contains no certificate"),
-        (c, b"hello", "contains no private key"),
+        (
+            key_bytes,
+            certificate_bytes,
+            "contains a private key and no certificate: are the two files mixed up?",
+        ),
+        (certificate_bytes, certificate_bytes, "contains a certificate and no private key"),
+        (certificate_bytes, encrypted_key.as_bytes(), "has a passphrase"),
+        (&utf16, key_bytes, "is UTF-16 text"),
+        (b"\x30\x82\x01\x02", key_bytes, "binary form (DER)"),
+        (b"\n", key_bytes, "is empty"),
+        (b"hello", key_bytes, "contains no certificate"),
+        (certificate_bytes, b"hello", "contains no private key"),
     ] {
         let message = open_result(&ca, certificate, key);
         assert!(message.contains(expected), "{message}");

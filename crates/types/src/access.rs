@@ -241,8 +241,8 @@ pub fn check_claims<F: RevocationFacts>(
     // The age of a token without `iat` is unknown, so treat the token as older than every cutoff.
     let issued_at = claims.issued_at.unwrap_or(UnixMs(0));
     let token_predates = |cutoff: &Mark| issued_at <= cutoff.at.plus(limits::ACCESS_SKEW);
-    let first = first_cutoff(facts, claims, token_predates)?;
-    Ok(first.map_or(Access::Active, |revocation| revocation.into_denial(Basis::IssuedAt)))
+    let earliest_cutoff = first_cutoff(facts, claims, token_predates)?;
+    Ok(earliest_cutoff.map_or(Access::Active, |revocation| revocation.into_denial(Basis::IssuedAt)))
 }
 
 /// Returns the earliest cutoff that matches the claims, and for which `applies` is true. A
@@ -253,9 +253,9 @@ fn first_cutoff<F: RevocationFacts>(
     applies: impl Fn(&Mark) -> bool,
 ) -> Result<Option<Mark>, F::Error> {
     let masks = facts.cutoff_masks();
-    let mut first: Option<Mark> = None;
+    let mut earliest_revocation: Option<Mark> = None;
     if let Some(subject) = claims.subject {
-        first = facts.reauthentication(subject)?.filter(&applies);
+        earliest_revocation = facts.reauthentication(subject)?.filter(&applies);
     }
 
     // Each mask stands for the fields that a cutoff matches on: some combination of subject,
@@ -264,10 +264,12 @@ fn first_cutoff<F: RevocationFacts>(
     for mask in (0..MASK_COUNT).filter(|mask| masks & (1 << mask) != 0) {
         let Some(names) = masked(claims.names(), mask) else { continue };
         let Some(revocation) = facts.cutoff(mask, names, claims)? else { continue };
-        if applies(&revocation) && first.is_none_or(|first| revocation.position < first.position) {
-            first = Some(revocation);
+        if applies(&revocation)
+            && earliest_revocation.is_none_or(|first| revocation.position < first.position)
+        {
+            earliest_revocation = Some(revocation);
         }
     }
 
-    Ok(first)
+    Ok(earliest_revocation)
 }

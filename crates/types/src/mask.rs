@@ -20,11 +20,11 @@ pub const MASK_COUNT: u8 = 16;
 /// clears the other entries. Returns `None` if a selected entry is missing.
 #[inline]
 pub fn masked(names: [Option<&str>; 4], mask: u8) -> Option<[Option<&str>; 4]> {
-    let mut selected = [None; 4];
+    let mut selected_names = [None; 4];
     for (index, bit) in [SUBJECT, CLIENT, DEVICE, SESSION].into_iter().enumerate() {
         if mask & bit != 0 {
-            selected[index] = Some(names[index]?);
+            selected_names[index] = Some(names[index]?);
         }
     }
-    Some(selected)
+    Some(selected_names)
 }

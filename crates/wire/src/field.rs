@@ -270,8 +270,9 @@ impl Wire<v1::Attributes> for check::Attributes {
 
 impl Wire<Option<v1::Binding>> for Binding {
     fn to_wire(&self) -> Option<v1::Binding> {
-        let bound = v1::Binding { jkt: self.jkt.to_wire(), x5t_s256: self.x5t_s256.to_wire() };
-        (*self != Self::default()).then_some(bound)
+        let wire_binding =
+            v1::Binding { jkt: self.jkt.to_wire(), x5t_s256: self.x5t_s256.to_wire() };
+        (*self != Self::default()).then_some(wire_binding)
     }
 
     fn from_wire(pb: Option<v1::Binding>) -> Result<Self, Violation> {

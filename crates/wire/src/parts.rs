@@ -33,11 +33,11 @@ pub(crate) fn is_within_limit(package: &str, name: &str, request: &[u8]) -> bool
     let full_name = || package.bytes().chain([b'.']).chain(name.bytes());
     let search_result = MESSAGES.binary_search_by(|(known, _)| known.bytes().cmp(full_name()));
 
-    let mut remaining = Some(PARTS_MAX);
+    let mut remaining_entries = Some(PARTS_MAX);
     if let Ok(index) = search_result {
-        count_parts(index, request, DEPTH_MAX, &mut remaining);
+        count_parts(index, request, DEPTH_MAX, &mut remaining_entries);
     }
-    remaining.is_some()
+    remaining_entries.is_some()
 }
 
 /// Counts the list and map entries of an encoded message, and subtracts each entry's weight from
@@ -49,7 +49,7 @@ fn count_parts(
     message_index: usize,
     mut bytes: &[u8],
     depth: usize,
-    remaining: &mut Option<usize>,
+    remaining_entries: &mut Option<usize>,
 ) -> Option<()> {
     let fields = MESSAGES[message_index].1;
     while bytes.has_remaining() {
@@ -65,13 +65,14 @@ fn count_parts(
         bytes = rest;
 
         // Count this entry, and stop as soon as the limit is exceeded.
-        *remaining = remaining.and_then(|remaining| remaining.checked_sub(field.weight));
-        (*remaining)?;
+        *remaining_entries =
+            remaining_entries.and_then(|remaining| remaining.checked_sub(field.weight));
+        (*remaining_entries)?;
 
         if let Some(nested) = field.nested
             && depth > 0
         {
-            count_parts(nested, part, depth - 1, remaining)?;
+            count_parts(nested, part, depth - 1, remaining_entries)?;
         }
     }
     Some(())

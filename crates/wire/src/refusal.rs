@@ -363,9 +363,12 @@ pub fn decode(pb: v1::Refusal) -> Result<Refusal, Violation> {
             Refusal::Suspended(decode_revoked(require_field("refusal.revoked", pb.revoked)?)?)
         }
         Ok(Pb::Held) => {
-            let held = require_field("refusal.held", pb.held)?;
-            let remaining = DurationMs(held.remaining_ms);
-            Refusal::Held { holder: decode_field("refusal.held.holder", held.holder)?, remaining }
+            let held_lock = require_field("refusal.held", pb.held)?;
+            let remaining = DurationMs(held_lock.remaining_ms);
+            Refusal::Held {
+                holder: decode_field("refusal.held.holder", held_lock.holder)?,
+                remaining,
+            }
         }
         Ok(Pb::Lost) => Refusal::Lost,
         Ok(Pb::PreconditionFailed) => Refusal::PreconditionFailed,

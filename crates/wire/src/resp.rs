@@ -139,10 +139,10 @@ impl RequestParser {
 
             // Read the argument's data, or discard the data if the request is too large.
             if self.is_too_large() {
-                let skipped = unread_bytes.min(input.len());
-                input.advance(skipped);
-                self.arg_bytes_remaining = Some(unread_bytes - skipped);
-                if skipped < unread_bytes {
+                let skipped_bytes = unread_bytes.min(input.len());
+                input.advance(skipped_bytes);
+                self.arg_bytes_remaining = Some(unread_bytes - skipped_bytes);
+                if skipped_bytes < unread_bytes {
                     return Ok(None);
                 }
             } else {
@@ -178,8 +178,9 @@ impl RequestParser {
         if self.args.is_empty() {
             return 0;
         }
-        let received = self.total_bytes - self.arg_bytes_remaining.map_or(0, |missing| missing - 2);
-        received + self.args.len() * (LINE_BYTES_MAX + size_of::<Bytes>())
+        let received_bytes =
+            self.total_bytes - self.arg_bytes_remaining.map_or(0, |missing| missing - 2);
+        received_bytes + self.args.len() * (LINE_BYTES_MAX + size_of::<Bytes>())
     }
 
     /// Returns whether the current request must be discarded. Multi-key commands have a higher
@@ -434,9 +435,13 @@ mod tests {
 
     #[test]
     fn oversized_request_is_skipped() {
-        let large = vec![b'x'; REQUEST_BYTES_MAX];
-        let many = vec![b"SET".to_vec(); REQUEST_WORDS_MAX + 1];
-        let all = [vec![b"SET".to_vec(), b"a".to_vec(), large], many, vec![b"PING".to_vec()]];
+        let oversized_value = vec![b'x'; REQUEST_BYTES_MAX];
+        let excess_args = vec![b"SET".to_vec(); REQUEST_WORDS_MAX + 1];
+        let all = [
+            vec![b"SET".to_vec(), b"a".to_vec(), oversized_value],
+            excess_args,
+            vec![b"PING".to_vec()],
+        ];
         let parsed = parse(&encode(&all), &[10_000]).unwrap();
 
         let too_many_bytes = Request::TooLarge { arg_count: 3, bytes: REQUEST_BYTES_MAX + 4 };
@@ -445,8 +450,8 @@ mod tests {
         assert_eq!(parsed, [too_many_bytes, too_many_args, next]);
 
         // A multi-key command may exceed the normal limit on arguments.
-        let keys = parse(&encode(&[vec![b"DEL".to_vec(); 20_000]]), &[7, 999]).unwrap();
-        assert_eq!(keys, [Request::ManyKeys(vec!["DEL".into(); 20_000])]);
+        let parsed_delete = parse(&encode(&[vec![b"DEL".to_vec(); 20_000]]), &[7, 999]).unwrap();
+        assert_eq!(parsed_delete, [Request::ManyKeys(vec!["DEL".into(); 20_000])]);
     }
 
     #[test]
@@ -461,20 +466,22 @@ mod tests {
         assert_eq!(error(&"*".repeat(LINE_BYTES_MAX)), ProtocolError::LineTooLong);
 
         // Empty requests are ignored without an error.
-        let none: Vec<Request> = Vec::new();
-        assert_eq!(parse(b"*0\r\n*-1\r\n\r\n", &[]).unwrap(), none);
+        let no_requests: Vec<Request> = Vec::new();
+        assert_eq!(parse(b"*0\r\n*-1\r\n\r\n", &[]).unwrap(), no_requests);
     }
 
     #[test]
     fn inline_commands_are_parsed() {
         let parsed = parse(b"SET a  1\r\nPING\n", &[3]).unwrap();
-        let words = |words: &[&'static str]| {
-            Request::Command(words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect())
+        let command_from_args = |command_from_args: &[&'static str]| {
+            Request::Command(
+                command_from_args.iter().map(|word| Bytes::from_static(word.as_bytes())).collect(),
+            )
         };
-        assert_eq!(parsed, [words(&["SET", "a", "1"]), words(&["PING"])]);
+        assert_eq!(parsed, [command_from_args(&["SET", "a", "1"]), command_from_args(&["PING"])]);
 
-        let quoted = parse(b"SET \"a \\x41\\n\\\"\" 'it\\'s\\n' \"\"\n", &[]).unwrap();
-        assert_eq!(quoted, [words(&["SET", "a A\n\"", "it's\\n", ""])]);
+        let parsed_quoted = parse(b"SET \"a \\x41\\n\\\"\" 'it\\'s\\n' \"\"\n", &[]).unwrap();
+        assert_eq!(parsed_quoted, [command_from_args(&["SET", "a A\n\"", "it's\\n", ""])]);
 
         for badly_quoted in ["GET \"a\n", "GET 'a'b\n"] {
             assert_eq!(parse(badly_quoted.as_bytes(), &[]), Err(ProtocolError::UnbalancedQuotes));
@@ -484,7 +491,7 @@ mod tests {
     #[test]
     fn replies_are_encoded_for_resp2_and_resp3() {
         let text = |text: &'static str| RedisAnswer::Text(Bytes::from_static(text.as_bytes()));
-        let write = |version: Version, reply: &RedisAnswer| {
+        let encode_reply = |version: Version, reply: &RedisAnswer| {
             let mut out = Vec::new();
             version.write(reply, &mut out);
             String::from_utf8(out).unwrap()
@@ -502,8 +509,8 @@ mod tests {
             (RedisAnswer::Set(vec![text("")]), "*1\r\n$0\r\n\r\n", "~1\r\n$0\r\n\r\n"),
             (RedisError::new("ERR a\r\n+OK").into(), "-ERR a  +OK\r\n", "-ERR a  +OK\r\n"),
         ] {
-            assert_eq!(write(Version::Two, &reply), resp2);
-            assert_eq!(write(Version::Three, &reply), resp3);
+            assert_eq!(encode_reply(Version::Two, &reply), resp2);
+            assert_eq!(encode_reply(Version::Three, &reply), resp3);
         }
     }
 }

@@ -34,8 +34,8 @@ fn parse_page_token<T, E>(
     }
 
     let text = hex::decode(token).and_then(|bytes| String::from_utf8(bytes).ok());
-    let last = text.and_then(|text| parse_id(&text).ok());
-    last.map(Some).ok_or_else(|| {
+    let last_id = text.and_then(|text| parse_id(&text).ok());
+    last_id.map(Some).ok_or_else(|| {
         Violation::new("page_token", "is invalid: send the last page's next_page_token")
     })
 }

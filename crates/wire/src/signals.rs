@@ -86,13 +86,14 @@ pub fn decode_stream_change(
     request: pb::SetStreamRequest,
 ) -> Result<(TenantId, StreamId, StreamChange), Violation> {
     let pb::SetStreamRequest { stream, authorization } = request;
-    let requested = check::required("stream", stream)?;
-    let (tenant, id) = decode_stream_ids(&requested.tenant, &requested.id, "stream.")?;
+    let requested_stream = check::required("stream", stream)?;
+    let (tenant, id) =
+        decode_stream_ids(&requested_stream.tenant, &requested_stream.id, "stream.")?;
 
     let authorization = authorization.trim_ascii();
     let authorization = (!authorization.is_empty()).then(|| Hidden(authorization.to_vec()));
 
-    let delivery = match requested.delivery.clone() {
+    let delivery = match requested_stream.delivery.clone() {
         None => None,
         Some(pb::stream::Delivery::Poll(true)) => Some(Delivery::Poll),
         Some(pb::stream::Delivery::Poll(false)) => {
@@ -105,10 +106,13 @@ pub fn decode_stream_change(
         Some(pb::stream::Delivery::LogoutUrl(url)) => Some(Delivery::Logout { url: url.into() }),
     };
 
-    let is_unspecified = requested.status == i32::from(pb::StreamStatus::Unspecified);
-    let status =
-        if is_unspecified { None } else { Some(decode_field("stream.status", requested.status)?) };
-    Ok((tenant, id, StreamChange { requested, delivery, authorization, status }))
+    let is_unspecified = requested_stream.status == i32::from(pb::StreamStatus::Unspecified);
+    let status = if is_unspecified {
+        None
+    } else {
+        Some(decode_field("stream.status", requested_stream.status)?)
+    };
+    Ok((tenant, id, StreamChange { requested: requested_stream, delivery, authorization, status }))
 }
 
 impl StreamChange {
@@ -122,14 +126,14 @@ impl StreamChange {
         let Self { requested, delivery, authorization, status } = self;
         let is_new = before.is_none();
         let new_stream = || Stream { audience: requested.id.as_str().into(), ..Stream::default() };
-        let before = before.unwrap_or_else(new_stream);
+        let previous_stream = before.unwrap_or_else(new_stream);
         let or_current =
             |value: String, current| if value.is_empty() { current } else { Arc::from(value) };
 
         // `redirected` records that the stream's owner has changed the push URL that an operator
         // had set. Clear the flag if the operator now sets the delivery method again.
-        let redirected = before.redirected && delivery.is_none();
-        let mut delivery = match (delivery, before.delivery) {
+        let redirected = previous_stream.redirected && delivery.is_none();
+        let mut delivery = match (delivery, previous_stream.delivery) {
             (None, _) if is_new => {
                 let problem = "is missing: set a delivery method for a new stream";
                 return Err(Violation::new("stream.delivery", problem));
@@ -155,21 +159,21 @@ impl StreamChange {
         // An empty list of event types has two meanings. In the request, it leaves the stream's
         // types unchanged. In the stored stream, it selects all types.
         let events = match &requested.events[..] {
-            [] => before.events,
+            [] => previous_stream.events,
             [all] if all == "all" => Vec::new(),
             event_types => event_types.iter().map(|event| Arc::from(event.as_str())).collect(),
         };
 
         Ok(Stream {
-            owner: or_current(requested.owner, before.owner),
-            audience: or_current(requested.audience, before.audience),
+            owner: or_current(requested.owner, previous_stream.owner),
+            audience: or_current(requested.audience, previous_stream.audience),
             delivery,
             events,
-            description: or_current(requested.description, before.description),
-            status: status.unwrap_or(before.status),
+            description: or_current(requested.description, previous_stream.description),
+            status: status.unwrap_or(previous_stream.status),
             reason: "".into(),
-            pairwise: requested.pairwise.unwrap_or(before.pairwise),
-            opaque_subjects: requested.opaque_subjects.unwrap_or(before.opaque_subjects),
+            pairwise: requested.pairwise.unwrap_or(previous_stream.pairwise),
+            opaque_subjects: requested.opaque_subjects.unwrap_or(previous_stream.opaque_subjects),
             redirected,
         })
     }

@@ -225,8 +225,8 @@ mod tests {
     fn revocation_event_with_an_unknown_kind_of_change_fails_to_decode() {
         let cursor =
             FeedPlace { cluster: ClusterId([3; 16]), position: Position(1), at: UnixMs(1) };
-        let unknown = v1::RevocationChange { change: None };
-        let changes = vec![unknown];
+        let unknown_change = v1::RevocationChange { change: None };
+        let changes = vec![unknown_change];
         let pb =
             v1::RevocationEvent { at: Some(encode_cursor(&cursor)), until_unix_ms: None, changes };
         assert!(decode_event(pb).is_err());

@@ -54,8 +54,8 @@ fn instant_ns(instant: Instant) -> u128 {
         // Use the clock readings only if they were taken almost at the same time. Otherwise the
         // process was paused between them, so read the clocks again.
         if after - before < CLOCK_READ_GAP_MAX {
-            let ahead = instant.saturating_duration_since(after).as_nanos();
-            return clock + ahead - after.saturating_duration_since(instant).as_nanos();
+            let remaining_ns = instant.saturating_duration_since(after).as_nanos();
+            return clock + remaining_ns - after.saturating_duration_since(instant).as_nanos();
         }
     }
 }

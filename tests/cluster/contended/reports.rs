@@ -138,13 +138,13 @@ struct LockHoldEnd {
 pub struct LockHistory {
     /// For each fence, the time at which a holder learned that it had acquired the lock with that
     /// fence.
-    grants: BTreeMap<u64, u128>,
+    grant_times_by_fence: BTreeMap<u64, u128>,
     /// For each fence, when and how its holder stopped holding the lock.
-    ends: BTreeMap<u64, LockHoldEnd>,
+    hold_ends_by_fence: BTreeMap<u64, LockHoldEnd>,
     /// The acknowledged writes of the guarded record, by the version that each created.
     versions: BTreeMap<u64, RecordVersion>,
     /// The number of writes that were sent, including those whose response was lost.
-    sent: u64,
+    writes_sent: u64,
     /// The number of refused writes by lock holders that did not check their lease first.
     pub refused_reckless: u64,
     /// The number of refused writes that used the fence from the holder's previous acquisition of
@@ -162,10 +162,10 @@ impl LockHistory {
     pub fn add(&mut self, report: HolderReport) -> Result<()> {
         match report {
             HolderReport::Granted { fence, at_ns, .. } => {
-                let duplicate = self.grants.insert(fence, at_ns);
+                let duplicate = self.grant_times_by_fence.insert(fence, at_ns);
                 ensure!(duplicate.is_none(), "fence {fence} was granted twice");
             }
-            HolderReport::Sent { .. } => self.sent += 1,
+            HolderReport::Sent { .. } => self.writes_sent += 1,
             HolderReport::Wrote { fence, writer, version, position, .. } => {
                 ensure!(
                     writer != WriterBehaviour::Spent,
@@ -184,7 +184,7 @@ impl LockHistory {
             }
             HolderReport::Held { fence, until_ns, ran_out, .. } => {
                 self.ran_out += u64::from(ran_out);
-                self.ends.insert(fence, LockHoldEnd { until_ns, ran_out });
+                self.hold_ends_by_fence.insert(fence, LockHoldEnd { until_ns, ran_out });
             }
         }
         Ok(())
@@ -192,7 +192,7 @@ impl LockHistory {
 
     /// Returns how many acquisitions of the lock the holders have reported.
     pub fn grants(&self) -> u64 {
-        self.grants.len() as u64
+        self.grant_times_by_fence.len() as u64
     }
 
     /// Returns the number of acknowledged writes.
@@ -208,7 +208,7 @@ impl LockHistory {
     pub fn check_holds(&self) -> Result<Option<u128>> {
         let mut min_margin = None;
         for ((fence, granted_at), (next_fence, next_at)) in
-            self.grants.iter().zip(self.grants.iter().skip(1))
+            self.grant_times_by_fence.iter().zip(self.grant_times_by_fence.iter().skip(1))
         {
             ensure!(
                 granted_at < next_at,
@@ -217,7 +217,7 @@ impl LockHistory {
 
             // Skip this acquisition of the lock if its holder never reported when it stopped
             // holding the lock.
-            let Some(end) = self.ends.get(fence) else { continue };
+            let Some(end) = self.hold_ends_by_fence.get(fence) else { continue };
             ensure!(
                 end.until_ns < *next_at,
                 "{next_fence} was granted at {next_at} ns, {fence} was held until {} ns",
@@ -250,8 +250,11 @@ impl LockHistory {
         // the position of a write to the record.
         for (version, RecordVersion { fence, position }) in &self.versions {
             ensure!(fence < position, "version {version} was written before its fence {fence}");
-            let newer = self.grants.range(fence + 1..*position).next();
-            ensure!(newer.is_none(), "version {version} under {fence}, after the grant {newer:?}");
+            let newer_grant = self.grant_times_by_fence.range(fence + 1..*position).next();
+            ensure!(
+                newer_grant.is_none(),
+                "version {version} under {fence}, after the grant {newer_grant:?}"
+            );
         }
         Ok(())
     }
@@ -259,20 +262,21 @@ impl LockHistory {
     /// Checks that the stored record matches the last write, and that every version comes from a
     /// write that a holder sent.
     pub fn check_final_version(&self, version: u64, value: &str) -> Result<()> {
-        let acknowledged = self.versions.last_key_value().map_or(0, |(version, _)| *version);
+        let acknowledged_version =
+            self.versions.last_key_value().map_or(0, |(version, _)| *version);
         ensure!(
-            acknowledged <= version,
-            "version {acknowledged} was acknowledged, but {version} is stored"
+            acknowledged_version <= version,
+            "version {acknowledged_version} was acknowledged, but {version} is stored"
         );
 
         // The record may have more versions than there were acknowledged writes. Each additional
         // version must come from a write whose response was lost.
-        let refused = self.refused_careful + self.refused_reckless + self.refused_spent;
-        let unknown = self.sent - self.writes() - refused;
-        let unanswered = version - self.writes();
+        let refused_writes = self.refused_careful + self.refused_reckless + self.refused_spent;
+        let writes_with_unknown_outcome = self.writes_sent - self.writes() - refused_writes;
+        let unacknowledged_writes = version - self.writes();
         ensure!(
-            unanswered <= unknown,
-            "{unanswered} versions were not acknowledged, but only {unknown} responses were lost"
+            unacknowledged_writes <= writes_with_unknown_outcome,
+            "{unacknowledged_writes} versions were not acknowledged, but only {writes_with_unknown_outcome} responses were lost"
         );
 
         // The stored value begins with the fence of its writer.
@@ -293,15 +297,15 @@ impl LockHistory {
 mod tests {
     use super::*;
 
-    fn granted(fence: u64, at_ns: u128) -> HolderReport {
+    fn grant_report(fence: u64, at_ns: u128) -> HolderReport {
         HolderReport::Granted { lock: 0, fence, at_ns }
     }
 
-    fn held(fence: u64, until_ns: u128) -> HolderReport {
+    fn hold_report(fence: u64, until_ns: u128) -> HolderReport {
         HolderReport::Held { lock: 0, fence, until_ns, ran_out: true }
     }
 
-    fn wrote(fence: u64, version: u64, position: u64) -> HolderReport {
+    fn write_report(fence: u64, version: u64, position: u64) -> HolderReport {
         HolderReport::Wrote { lock: 0, fence, writer: WriterBehaviour::Reckless, version, position }
     }
 
@@ -316,9 +320,9 @@ mod tests {
     #[test]
     fn lock_holder_reports_are_unchanged_after_printing_and_parsing() {
         let lines = [
-            granted(7, 8),
-            held(7, 9),
-            wrote(7, 1, 12),
+            grant_report(7, 8),
+            hold_report(7, 9),
+            write_report(7, 1, 12),
             HolderReport::Sent { lock: 3, writer: WriterBehaviour::Careful },
             HolderReport::Refused {
                 lock: 3,
@@ -335,55 +339,73 @@ mod tests {
 
     #[test]
     fn checker_detects_two_callers_that_hold_a_lock_at_the_same_time() {
-        let good = [granted(1, 10), held(1, 20), granted(5, 25), held(5, 30), granted(9, 31)];
-        assert_eq!(history(&good).check_holds().unwrap(), Some(1));
+        let valid_reports = [
+            grant_report(1, 10),
+            hold_report(1, 20),
+            grant_report(5, 25),
+            hold_report(5, 30),
+            grant_report(9, 31),
+        ];
+        assert_eq!(history(&valid_reports).check_holds().unwrap(), Some(1));
 
-        let overlap = [granted(1, 10), held(1, 26), granted(5, 25)];
+        let overlap = [grant_report(1, 10), hold_report(1, 26), grant_report(5, 25)];
         assert!(history(&overlap).check_holds().is_err(), "two holds overlap");
         assert!(
-            history(&[granted(1, 10), granted(5, 9)]).check_holds().is_err(),
+            history(&[grant_report(1, 10), grant_report(5, 9)]).check_holds().is_err(),
             "the fence decreases"
         );
-        assert!(history(&good).add(granted(5, 40)).is_err(), "a fence is granted twice");
+        assert!(
+            history(&valid_reports).add(grant_report(5, 40)).is_err(),
+            "a fence is granted twice"
+        );
     }
 
     #[test]
     fn checker_detects_an_accepted_write_with_an_outdated_fence() {
-        let grants = [granted(10, 1), granted(20, 2)];
+        let grants = [grant_report(10, 1), grant_report(20, 2)];
         let check =
             |writes: &[HolderReport]| history(&[&grants[..], writes].concat()).check_versions();
 
-        check(&[wrote(10, 1, 12), wrote(20, 2, 22)]).unwrap();
-        assert!(check(&[wrote(20, 1, 22), wrote(10, 2, 23)]).is_err(), "the fence decreases");
-        assert!(check(&[wrote(10, 1, 21)]).is_err(), "the write follows the next grant");
-        assert!(check(&[wrote(10, 2, 12), wrote(10, 1, 13)]).is_err(), "the version decreases");
+        check(&[write_report(10, 1, 12), write_report(20, 2, 22)]).unwrap();
+        assert!(
+            check(&[write_report(20, 1, 22), write_report(10, 2, 23)]).is_err(),
+            "the fence decreases"
+        );
+        assert!(check(&[write_report(10, 1, 21)]).is_err(), "the write follows the next grant");
+        assert!(
+            check(&[write_report(10, 2, 12), write_report(10, 1, 13)]).is_err(),
+            "the version decreases"
+        );
 
-        let spent = HolderReport::Wrote {
+        let write_with_spent_fence = HolderReport::Wrote {
             lock: 0,
             fence: 10,
             writer: WriterBehaviour::Spent,
             version: 3,
             position: 23,
         };
-        assert!(history(&grants).add(spent).is_err(), "a spent fence was accepted");
+        assert!(
+            history(&grants).add(write_with_spent_fence).is_err(),
+            "a spent fence was accepted"
+        );
     }
 
     #[test]
-    fn checker_detects_a_write_refused_while_the_holder_still_considered_its_lease_valid() {
-        let refused = |held| HolderReport::Refused {
+    fn checker_detects_a_write_refused_during_a_valid_lease() {
+        let refusal_report = |held| HolderReport::Refused {
             lock: 0,
             fence: 1,
             writer: WriterBehaviour::Careful,
             held,
         };
-        assert!(history(&[]).add(refused(false)).is_ok());
-        assert!(history(&[]).add(refused(true)).is_err());
+        assert!(history(&[]).add(refusal_report(false)).is_ok());
+        assert!(history(&[]).add(refusal_report(true)).is_err());
     }
 
     #[test]
     fn checker_rejects_a_final_record_version_that_no_lock_holder_can_have_written() {
-        let sent = HolderReport::Sent { lock: 0, writer: WriterBehaviour::Reckless };
-        let lines = [granted(10, 1), sent, wrote(10, 1, 12), sent];
+        let sent_report = HolderReport::Sent { lock: 0, writer: WriterBehaviour::Reckless };
+        let lines = [grant_report(10, 1), sent_report, write_report(10, 1, 12), sent_report];
 
         history(&lines).check_final_version(1, "10/0").unwrap();
         history(&lines).check_final_version(2, "10/1").expect("the second response was lost");

@@ -30,9 +30,9 @@ static API: LazyLock<DescriptorPool> = LazyLock::new(|| {
 
 /// Finds a method by name in any service.
 pub fn method(name: &str) -> Result<MethodDescriptor> {
-    let found =
+    let descriptor =
         API.services().find_map(|service| service.methods().find(|method| method.name() == name));
-    found.with_context(|| format!("the API has no method {name}"))
+    descriptor.with_context(|| format!("the API has no method {name}"))
 }
 
 /// Builds a JSON request with an arbitrary body.
@@ -57,8 +57,9 @@ impl Call {
         let method = method(name)?;
 
         let id = json!(UNIQUE_ID);
-        let common = [("tenant", json!(COSTLY)), ("request", json!({"id": id})), ("requestId", id)];
-        for (name, value) in common {
+        let common_fields =
+            [("tenant", json!(COSTLY)), ("request", json!({"id": id})), ("requestId", id)];
+        for (name, value) in common_fields {
             if method.input().get_field_by_json_name(name).is_some() {
                 fields[name] = value;
             }
@@ -138,7 +139,7 @@ impl Call {
             }
         }
 
-        if rng.is_slice {
+        if rng.is_short_run {
             requests = vec![requests.swap_remove(rng.below(requests.len()))];
         }
         Ok(requests)

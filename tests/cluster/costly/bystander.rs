@@ -149,13 +149,13 @@ impl Users {
             let number = calls.len();
             calls.spawn(async move {
                 let login = users.logins.lock().pop();
-                let revoked = users.revoke(number, login.as_ref()).await;
+                let revocation_result = users.revoke(number, login.as_ref()).await;
                 let latency = due.elapsed();
 
                 // Check that the token is now refused, and log in a new user to replace the revoked
                 // one. Neither call counts towards the measured latency of the revocation.
                 let follow_up = async {
-                    revoked?;
+                    revocation_result?;
                     if let Some((_, issued)) = &login {
                         users.check_revoked(number, issued).await?;
                     }
@@ -238,8 +238,8 @@ async fn acquire_and_release(
     pool: &Mutex<Vec<RedisConnection>>,
     name: &str,
 ) -> Result<()> {
-    let idle = pool.lock().pop();
-    let mut connection = match idle {
+    let idle_connection = pool.lock().pop();
+    let mut connection = match idle_connection {
         Some(connection) => connection,
         None => {
             let mut connection = RedisConnection::connect(address, None).await?;

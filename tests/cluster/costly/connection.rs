@@ -296,9 +296,9 @@ impl<'a, S: AsyncRead + Unpin> ResponseReader<'a, S> {
 
             // If the line is incomplete, discard the parsed bytes and read more.
             if end >= bytes.len() {
-                let consumed = offset.min(bytes.len());
-                self.buffer.drain(..consumed);
-                offset -= consumed;
+                let consumed_bytes = offset.min(bytes.len());
+                self.buffer.drain(..consumed_bytes);
+                offset -= consumed_bytes;
                 self.read_more().await?;
                 continue;
             }

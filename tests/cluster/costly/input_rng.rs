@@ -18,17 +18,17 @@ pub struct InputRng {
     rng: RefCell<SmallRng>,
     /// Whether this is the short version of the test, which runs in the ordinary test suite and
     /// uses fewer and smaller inputs than the soak test.
-    pub is_slice: bool,
+    pub is_short_run: bool,
 }
 
 impl InputRng {
-    pub fn new(seed: u64, is_slice: bool) -> Self {
-        Self { rng: RefCell::new(SmallRng::seed_from_u64(seed)), is_slice }
+    pub fn new(seed: u64, is_short_run: bool) -> Self {
+        Self { rng: RefCell::new(SmallRng::seed_from_u64(seed)), is_short_run }
     }
 
     /// Derives an independent generator from this one.
     pub fn split(&self) -> Self {
-        Self::new(self.rng.borrow_mut().random(), self.is_slice)
+        Self::new(self.rng.borrow_mut().random(), self.is_short_run)
     }
 
     pub fn below(&self, end: usize) -> usize {
@@ -51,7 +51,7 @@ impl InputRng {
     /// test doesn't know that size. Each returned size is at least a third of the previous size, so
     /// one of them comes close to it.
     pub fn sizes_up_to(&self, limit: usize) -> Vec<usize> {
-        if self.is_slice {
+        if self.is_short_run {
             return vec![1, limit];
         }
 
@@ -68,7 +68,7 @@ impl InputRng {
     /// Returns `count` in the soak test. Returns a fiftieth of `count` in the short version of the
     /// test, which has no time to store much data.
     pub fn scaled(&self, count: usize) -> usize {
-        if self.is_slice { count.div_ceil(50) } else { count }
+        if self.is_short_run { count.div_ceil(50) } else { count }
     }
 
     /// Returns a random alphanumeric string of at most 512 KiB.

@@ -29,7 +29,7 @@ impl Nodes {
     /// Starts the nodes, creates both tenants, and waits until the cluster is at its highest level.
     pub async fn start(options: &Options) -> Result<Self> {
         let files = Scratch::new()?;
-        let cap = options.memory_bytes;
+        let memory_limit = options.memory_bytes;
         let binary = options.binary.canonicalize();
         let binary = binary.with_context(|| format!("can't find {}", options.binary.display()))?;
         std::os::unix::fs::symlink(binary, files.path().join("jeton"))?;
@@ -39,7 +39,7 @@ impl Nodes {
         // starts the node. The script finds the node's binary by removing `-capped` from its own
         // path.
         let wrapper_script = files.path().join("jeton-capped");
-        let limits = format!("ulimit -c 0 && ulimit -d {}", cap / 1_024);
+        let limits = format!("ulimit -c 0 && ulimit -d {}", memory_limit / 1_024);
         std::fs::write(
             &wrapper_script,
             format!("#!/bin/sh\n{limits} && exec \"${{0%-*}}\" \"$@\"\n"),
@@ -47,7 +47,7 @@ impl Nodes {
         std::fs::set_permissions(&wrapper_script, std::fs::Permissions::from_mode(0o755))?;
 
         let flags = [web::flags(files.path())?, options.flags.clone()].concat();
-        let spec = if options.is_slice() { ClusterSpec::small } else { ClusterSpec::new };
+        let spec = if options.is_short_run() { ClusterSpec::small } else { ClusterSpec::new };
         let flags = flags.into_iter().map(Into::into).collect();
         let mut cluster = Cluster::start(ClusterSpec { flags, ..spec(wrapper_script, NODES) })?;
         cluster.wait_ready(STARTUP_TIMEOUT).await?;
@@ -143,7 +143,7 @@ impl Nodes {
 
     /// Describes each node that has exited, with the log line that gives the cause.
     pub fn describe_exits(&mut self) -> Vec<String> {
-        let mut exited = Vec::new();
+        let mut exited_nodes = Vec::new();
         for node in 0..NODES {
             let process = self.cluster.process(node);
             if !process.is_running() {
@@ -151,10 +151,10 @@ impl Nodes {
                 let is_cause =
                     |line: &&str| ["alloc", "panic"].iter().any(|keyword| line.contains(keyword));
                 let cause = log.lines().find(is_cause).or(log.lines().last()).unwrap_or_default();
-                exited.push(format!("{} exited: {cause}", self.cluster.name(node)));
+                exited_nodes.push(format!("{} exited: {cause}", self.cluster.name(node)));
             }
         }
-        exited
+        exited_nodes
     }
 
     /// Updates `peaks`, the peak memory of each node in bytes, and resets the kernel's measurement

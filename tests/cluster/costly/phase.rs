@@ -156,40 +156,40 @@ impl<'a> Setup<'a> {
 
     /// Sends the requests of `flood` repeatedly on `connections` connections, in a seeded random
     /// order.
-    async fn flood(&self, mut flood: RepeatedRequests, connections: usize) {
+    async fn send_repeatedly(&self, mut send_repeatedly: RepeatedRequests, connections: usize) {
         // Only the soak test shuffles the requests. The short version keeps their order, so that
         // the smallest request doesn't have to wait behind larger ones.
-        if !self.rng.is_slice {
-            self.rng.shuffle(&mut flood.requests);
+        if !self.rng.is_short_run {
+            self.rng.shuffle(&mut send_repeatedly.requests);
         }
 
         let options = self.target.options;
         let first_node = self.rng.below(self.target.addresses.len());
         let deadline = Instant::now() + options.phase_duration;
-        let requests = &flood.requests;
-        let sent = &Cell::new(0);
+        let requests = &send_repeatedly.requests;
+        let sent_count = &Cell::new(0);
         let operations = &Cell::new(0);
 
         let should_continue = move || {
-            if options.is_slice() {
-                sent.get() < requests.len()
+            if options.is_short_run() {
+                sent_count.get() < requests.len()
             } else {
-                Instant::now() < deadline && operations.get() < flood.operations_max
+                Instant::now() < deadline && operations.get() < send_repeatedly.operations_max
             }
         };
 
         let callers = (first_node..first_node + connections).map(|number| async move {
             let mut connection = self.connection(number);
             while should_continue() {
-                let request = &requests[sent.replace(sent.get() + 1) % requests.len()];
+                let request = &requests[sent_count.replace(sent_count.get() + 1) % requests.len()];
                 operations.set(operations.get() + request.operations);
 
                 let started_at = Instant::now();
                 // Limit the total time, because the responses to a long pipeline can trickle in for
                 // minutes.
-                let sending =
+                let pending_send =
                     timeout_at(deadline + options.response_timeout * 2, connection.send(request));
-                let outcome = sending.await.unwrap_or(Outcome::Late);
+                let outcome = pending_send.await.unwrap_or(Outcome::Late);
                 self.target.report.borrow_mut().record(
                     self.kind.name,
                     &outcome,
@@ -234,7 +234,7 @@ impl<'a> Setup<'a> {
 pub async fn run(setups: &[Setup<'_>]) -> Result<()> {
     let floods = try_join_all(setups.iter().map(|setup| (setup.kind.build)(setup))).await?;
     let floods = setups.iter().zip(floods).map(|(setup, flood)| {
-        setup.flood(flood, setup.target.options.connections.div_ceil(setups.len()))
+        setup.send_repeatedly(flood, setup.target.options.connections.div_ceil(setups.len()))
     });
     join_all(floods).await;
     Ok(())

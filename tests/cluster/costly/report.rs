@@ -51,26 +51,26 @@ struct OutcomeCounts {
     late: usize,
     /// The number of refusals by the rate limit, which depends on the machine's speed.
     rate_limited: usize,
-    refused: BTreeMap<String, usize>,
-    lost: BTreeMap<String, usize>,
+    refusals_by_reason: BTreeMap<String, usize>,
+    lost_requests_by_reason: BTreeMap<String, usize>,
     /// For each reason, the number of requests that were refused while the test data was being
     /// stored.
     refused_setup: BTreeMap<String, usize>,
-    slowest: Duration,
+    max_latency: Duration,
 }
 
 /// The latencies and failures of the calls of the tenant that sends only normal requests.
 #[derive(Default, Clone)]
 struct Latencies {
-    sorted: Vec<Duration>,
+    sorted_latencies: Vec<Duration>,
     failed: usize,
     first_error: Option<String>,
 }
 
 impl Latencies {
     fn add(&mut self, sample: &CallMeasurement) {
-        self.sorted.insert(
-            self.sorted.partition_point(|elapsed| *elapsed < sample.latency),
+        self.sorted_latencies.insert(
+            self.sorted_latencies.partition_point(|elapsed| *elapsed < sample.latency),
             sample.latency,
         );
         self.failed += usize::from(sample.error.is_some());
@@ -78,15 +78,15 @@ impl Latencies {
     }
 
     fn percentile(&self, percent: usize) -> Duration {
-        let rank = (self.sorted.len() * percent).div_ceil(100);
-        self.sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
+        let rank = (self.sorted_latencies.len() * percent).div_ceil(100);
+        self.sorted_latencies.get(rank.saturating_sub(1)).copied().unwrap_or_default()
     }
 }
 
 impl Display for Latencies {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         let [p50, p99, max] = [50, 99, 100].map(|percent| self.percentile(percent).as_millis());
-        write!(out, "{:>7}{:>7}{p50:>7}{p99:>7}{max:>7}", self.sorted.len(), self.failed)
+        write!(out, "{:>7}{:>7}{p50:>7}{p99:>7}{max:>7}", self.sorted_latencies.len(), self.failed)
     }
 }
 
@@ -101,7 +101,7 @@ pub struct Report {
     kinds: BTreeMap<&'static str, OutcomeCounts>,
     /// The latencies of the tenant that sends only normal requests, as `[revocations, lock calls]`.
     /// The key is the name of the test period in which the calls were due.
-    bystander: BTreeMap<String, [Latencies; 2]>,
+    bystander_latencies: BTreeMap<String, [Latencies; 2]>,
     overall: [Latencies; 2],
     faults: Vec<String>,
 }
@@ -110,16 +110,16 @@ impl Report {
     pub fn record(&mut self, kind: &'static str, outcome: &Outcome, elapsed: Duration) {
         let counts = self.kinds.entry(kind).or_default();
         counts.sent += 1;
-        counts.slowest = counts.slowest.max(elapsed);
+        counts.max_latency = counts.max_latency.max(elapsed);
 
         match outcome {
             Outcome::Answered => counts.answered += 1,
             Outcome::Late => counts.late += 1,
             Outcome::Refused(reason) => {
                 counts.rate_limited += usize::from(outcome.is_rate_limited());
-                count_reason(&mut counts.refused, reason);
+                count_reason(&mut counts.refusals_by_reason, reason);
             }
-            Outcome::Lost(reason) => count_reason(&mut counts.lost, reason),
+            Outcome::Lost(reason) => count_reason(&mut counts.lost_requests_by_reason, reason),
         }
     }
 
@@ -144,7 +144,8 @@ impl Report {
                 let Some(period) = self.periods.get(next_period_index.saturating_sub(1)) else {
                     continue;
                 };
-                self.bystander.entry(period.name.clone()).or_default()[column].add(sample);
+                self.bystander_latencies.entry(period.name.clone()).or_default()[column]
+                    .add(sample);
                 self.overall[column].add(sample);
             }
         }
@@ -159,9 +160,10 @@ impl Report {
     pub fn faults(&self) -> Vec<String> {
         let mut faults = self.faults.clone();
         for (kind, counts) in &self.kinds {
-            let lost = counts.lost.iter();
+            let lost_requests = counts.lost_requests_by_reason.iter();
             faults.extend(
-                lost.map(|(reason, count)| format!("{kind}: {count} unanswered: {reason}")),
+                lost_requests
+                    .map(|(reason, count)| format!("{kind}: {count} unanswered: {reason}")),
             );
         }
 
@@ -177,21 +179,28 @@ impl Report {
     }
 
     fn failed_calls(&self, column: usize, call_kind: &str) -> Vec<String> {
-        let failed = self.bystander.iter().filter_map(|(name, columns)| {
+        let failure_messages = self.bystander_latencies.iter().filter_map(|(name, columns)| {
             let Latencies { failed, first_error, .. } = &columns[column];
             Some(format!("{name}: {failed} {call_kind} failed: {}", first_error.as_ref()?))
         });
-        failed.collect()
+        failure_messages.collect()
     }
 
     /// If the 99th percentile of all revocation latencies is too high, returns a message that names
     /// the phases of the test in which revocations were slow.
     pub fn slow_revocations(&self) -> Option<String> {
         let p99 = self.overall[0].percentile(99);
-        let slow = self.bystander.iter().filter(|(_, [calls, _])| calls.percentile(99) >= P99_MAX);
-        let slow = slow.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
+        let slow_periods = self
+            .bystander_latencies
+            .iter()
+            .filter(|(_, [calls, _])| calls.percentile(99) >= P99_MAX);
+        let slow_period_names =
+            slow_periods.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
         (p99 >= P99_MAX).then(|| {
-            format!("revocations have a p99 of {} ms, and were slow during {slow}", p99.as_millis())
+            format!(
+                "revocations have a p99 of {} ms, and were slow during {slow_period_names}",
+                p99.as_millis()
+            )
         })
     }
 
@@ -208,15 +217,19 @@ impl Report {
 
     /// Returns, for each node, the highest of the measurements that `values` selects. Considers
     /// only the test periods called `name`, or all periods if `name` is `None`.
-    fn highest(&self, name: Option<&str>, values: fn(&PeriodMeasurements) -> &[u64]) -> Vec<u64> {
-        let mut highest = Vec::new();
+    fn peak_values(
+        &self,
+        name: Option<&str>,
+        values: fn(&PeriodMeasurements) -> &[u64],
+    ) -> Vec<u64> {
+        let mut peaks = Vec::new();
         for period in
             self.periods.iter().filter(|period| name.is_none_or(|name| period.name == name))
         {
-            highest.resize(values(period).len(), 0);
-            highest.iter_mut().zip(values(period)).for_each(|(max, value)| *max = *value.max(max));
+            peaks.resize(values(period).len(), 0);
+            peaks.iter_mut().zip(values(period)).for_each(|(max, value)| *max = *value.max(max));
         }
-        highest
+        peaks
     }
 }
 
@@ -226,14 +239,17 @@ impl Display for Report {
         writeln!(out, "{:24}     sent answered  refused     late     lost  slowest ms", "")?;
         for (kind, counts) in &self.kinds {
             let OutcomeCounts { sent, answered, late, .. } = counts;
-            let [refused, lost] =
-                [&counts.refused, &counts.lost].map(|reasons| reasons.values().sum::<usize>());
-            let slowest = counts.slowest.as_millis();
-            writeln!(out, "{kind:24}{sent:9}{answered:9}{refused:9}{late:9}{lost:9}{slowest:12}")?;
+            let [refused, lost] = [&counts.refusals_by_reason, &counts.lost_requests_by_reason]
+                .map(|reasons| reasons.values().sum::<usize>());
+            let max_latency_ms = counts.max_latency.as_millis();
+            writeln!(
+                out,
+                "{kind:24}{sent:9}{answered:9}{refused:9}{late:9}{lost:9}{max_latency_ms:12}"
+            )?;
 
             let reasons = [
-                ("", &counts.refused),
-                ("lost: ", &counts.lost),
+                ("", &counts.refusals_by_reason),
+                ("lost: ", &counts.lost_requests_by_reason),
                 ("setup: ", &counts.refused_setup),
             ];
             for (label, reasons) in reasons {
@@ -246,21 +262,22 @@ impl Display for Report {
         let columns = "  calls failed    p50    p99    max";
         writeln!(out, "\n{:36}{:36}Nodes", "The other tenant's revocations, ms", "Its locks, ms")?;
         writeln!(out, "{columns} {columns}  peak MB  during")?;
-        let rows = self.bystander.iter().map(|(name, columns)| (Some(name.as_str()), columns));
+        let rows =
+            self.bystander_latencies.iter().map(|(name, columns)| (Some(name.as_str()), columns));
         for (name, [revocations, locks]) in rows.chain([(None, &self.overall)]) {
             let peak =
-                self.highest(name, |period| &period.peak_bytes).into_iter().max().unwrap_or(0);
+                self.peak_values(name, |period| &period.peak_bytes).into_iter().max().unwrap_or(0);
             let name = name.unwrap_or("the whole run");
             writeln!(out, "{revocations} {locks}{:9}  {name}", peak / 1_000_000)?;
         }
 
-        let memory = megabytes(&self.highest(None, |period| &period.peak_bytes));
-        let disk = megabytes(&self.highest(None, |period| &period.disk_bytes));
+        let memory = megabytes(&self.peak_values(None, |period| &period.peak_bytes));
+        let disk = megabytes(&self.peak_values(None, |period| &period.disk_bytes));
         writeln!(out, "\nThe nodes used up to {memory} MB of memory, and {disk} MB of disk.")?;
 
-        let nodes = self.periods.iter().map(|period| period.cpu).sum();
+        let nodes_cpu_time = self.periods.iter().map(|period| period.cpu).sum();
         let [elapsed, nodes, callers] =
-            [self.elapsed, nodes, self.caller_cpu].map(|duration| duration.as_secs());
+            [self.elapsed, nodes_cpu_time, self.caller_cpu].map(|duration| duration.as_secs());
         writeln!(
             out,
             "In {elapsed} s, they took {nodes} s of processor time, the callers {callers} s."
@@ -284,7 +301,7 @@ fn megabytes(bytes: &[u64]) -> String {
 }
 
 #[test]
-fn report_names_the_slow_test_phase_if_the_p99_latency_of_revocations_is_too_high() {
+fn report_names_the_phase_in_which_revocations_were_slow() {
     let started_at = Instant::now();
     let evaluate = |slow_calls: u64| {
         let mut report = Report::default();

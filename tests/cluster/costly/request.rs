@@ -134,13 +134,13 @@ impl Commands {
     /// Repeats the commands `count` times, replacing each `#####` with a five-digit counter.
     pub fn numbered(&self, count: usize) -> Self {
         let offsets: Vec<_> = memchr::memmem::find_iter(&self.bytes, "#####").collect();
-        let mut all = self.times(count);
-        for (number, bytes) in all.bytes.chunks_mut(self.bytes.len()).enumerate() {
+        let mut repeated_commands = self.times(count);
+        for (number, bytes) in repeated_commands.bytes.chunks_mut(self.bytes.len()).enumerate() {
             for offset in &offsets {
                 write!(&mut bytes[*offset..], "{number:05}").expect("the counter fits `#####`");
             }
         }
-        all
+        repeated_commands
     }
 
     /// Replaces each `%%` in the commands with the first two characters of `letters`.

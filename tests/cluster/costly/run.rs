@@ -34,7 +34,7 @@ struct PhaseSchedule<'a> {
     deadline: Instant,
     /// The phases that remain until every kind of expensive request has run. Each phase is the list
     /// of the kinds that it sends.
-    round: VecDeque<Vec<Kind>>,
+    remaining_phases: VecDeque<Vec<Kind>>,
     rounds: usize,
 }
 
@@ -43,30 +43,31 @@ impl PhaseSchedule<'_> {
     /// and the test continues, plans the next round of phases.
     fn has_next(&mut self) -> bool {
         let is_single_round = self.options.duration.is_zero();
-        if self.round.is_empty() && !(is_single_round && self.rounds > 0) {
+        if self.remaining_phases.is_empty() && !(is_single_round && self.rounds > 0) {
             let mut kinds = self.options.kinds.clone();
             self.rng.shuffle(&mut kinds);
             for group in kinds.chunks(KINDS_PER_MIX) {
-                self.round.extend(group.iter().map(|kind| vec![*kind]));
-                self.round.extend((!is_single_round && group.len() > 1).then(|| group.to_vec()));
+                self.remaining_phases.extend(group.iter().map(|kind| vec![*kind]));
+                self.remaining_phases
+                    .extend((!is_single_round && group.len() > 1).then(|| group.to_vec()));
             }
             self.rounds += 1;
         }
 
-        !self.round.is_empty() && (is_single_round || Instant::now() < self.deadline)
+        !self.remaining_phases.is_empty() && (is_single_round || Instant::now() < self.deadline)
     }
 
     fn next(&mut self) -> Option<Vec<Kind>> {
-        self.has_next().then(|| self.round.pop_front())?
+        self.has_next().then(|| self.remaining_phases.pop_front())?
     }
 }
 
 pub async fn run(options: &Options) -> Result<Report> {
-    let rng = InputRng::new(options.seed, options.is_slice());
+    let rng = InputRng::new(options.seed, options.is_short_run());
     let started_at = Instant::now();
     let deadline = started_at + options.duration;
-    let round = VecDeque::new();
-    let mut schedule = PhaseSchedule { options, rng, deadline, round, rounds: 0 };
+    let remaining_phases = VecDeque::new();
+    let mut schedule = PhaseSchedule { options, rng, deadline, remaining_phases, rounds: 0 };
     let report = RefCell::new(Report::default());
 
     // Each iteration starts a new cluster, and runs phases of expensive requests against it until a
@@ -121,8 +122,8 @@ async fn run_phase(
         setups.map(|(index, kind)| Setup::new(target, *kind, index, rng.split())).collect();
     measure_period(nodes, target, name, phase::run(&setups)).await?;
 
-    let clean = async { try_join_all(setups.iter().map(Setup::clean)).await.map(drop) };
-    measure_period(nodes, target, CLEANUP_PERIOD_NAME, clean).await.context("while cleaning up")
+    let cleanup = async { try_join_all(setups.iter().map(Setup::clean)).await.map(drop) };
+    measure_period(nodes, target, CLEANUP_PERIOD_NAME, cleanup).await.context("while cleaning up")
 }
 
 /// Runs `work` and records its time, memory and disk usage. Then waits until the nodes have caught

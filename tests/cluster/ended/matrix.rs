@@ -95,7 +95,7 @@ async fn find_mismatches(node: &mut Node, event: Event) -> Result<Vec<String>> {
         _ => {}
     }
 
-    try_join_all(pairs.iter_mut().map(|pair| pair.end(node))).await?;
+    try_join_all(pairs.iter_mut().map(|pair| pair.end_access(node))).await?;
     trigger_event(node, &pairs, event).await.with_context(|| format!("{event:?}"))?;
 
     let mismatches =
@@ -120,7 +120,7 @@ impl UserPair {
         Ok(Self { method, victim, bystander, ended_at: Instant::now() })
     }
 
-    async fn end(&mut self, node: &Node) -> Result<()> {
+    async fn end_access(&mut self, node: &Node) -> Result<()> {
         self.ended_at = Instant::now();
         self.victim
             .end_access(node, self.method)
@@ -151,7 +151,7 @@ impl UserPair {
         };
 
         // Check each kind of access of the user whose access was ended.
-        let mut ended = Vec::new();
+        let mut ended_access_kinds = Vec::new();
         for access_kind in AccessKind::ALL.iter().copied() {
             let is_login = [AccessKind::RefreshToken, AccessKind::OpaqueToken, AccessKind::Session]
                 .contains(&access_kind);
@@ -166,13 +166,13 @@ impl UserPair {
                 self.victim.has_access(node, access_kind).await?,
                 !has_ended,
             );
-            ended.extend(has_ended.then_some(access_kind));
+            ended_access_kinds.extend(has_ended.then_some(access_kind));
         }
 
         // A request that began before the access ended, and writes its data only now, must not make
         // the access valid again.
-        for access_kind in ended.into_iter().filter(|_| event.has_late_writes()) {
-            let works = self.victim.write_late(node, access_kind).await?;
+        for access_kind in ended_access_kinds.into_iter().filter(|_| event.has_late_writes()) {
+            let is_write_accepted = self.victim.write_late(node, access_kind).await?;
             // After a logout, older releases block writes to the Redis session's key only for
             // `KEY_ENDED_REUSED`. Once that time has passed, a late write may recreate the session.
             let has_block_expired = (event, access_kind)
@@ -183,7 +183,7 @@ impl UserPair {
             compare(
                 "after a late write, the victim's",
                 access_kind,
-                works && !may_be_revived,
+                is_write_accepted && !may_be_revived,
                 false,
             );
         }
@@ -193,8 +193,8 @@ impl UserPair {
         for access_kind in
             AccessKind::ALL.iter().copied().filter(|_| !is_restored || !method.affects_all_users())
         {
-            let works = self.bystander.has_access(node, access_kind).await?;
-            compare("the bystander's", access_kind, works, !event.ends(access_kind));
+            let has_access = self.bystander.has_access(node, access_kind).await?;
+            compare("the bystander's", access_kind, has_access, !event.ends(access_kind));
         }
         Ok(mismatches)
     }
@@ -235,13 +235,16 @@ impl UserPair {
         if method == EndMethod::RevokeToken {
             store.revoke_token(&victim_token, &*self.victim.name, CALL_TIMEOUT).await?;
         }
-        let imported = self.victim.import(node, &victim_token, before_revocation).await;
+        let import_result = self.victim.import(node, &victim_token, before_revocation).await;
         let is_suspended = matches!(method, EndMethod::SuspendSubject | EndMethod::SuspendClient);
-        ensure!(imported.is_err() == is_suspended, "{method:?}: {imported:?}");
+        ensure!(import_result.is_err() == is_suspended, "{method:?}: {import_result:?}");
 
-        let works =
+        let are_tokens_active =
             [is_active(&store, &victim_token).await?, is_active(&store, &bystander_token).await?];
-        ensure!(works == [!method.ends_unknown_tokens(), true], "{method:?}: {works:?}");
+        ensure!(
+            are_tokens_active == [!method.ends_unknown_tokens(), true],
+            "{method:?}: {are_tokens_active:?}"
+        );
         Ok(())
     }
 
@@ -279,11 +282,12 @@ async fn trigger_event(node: &mut Node, pairs: &[UserPair], event: Event) -> Res
         }
         Event::RestoreAndKeep => {
             node.back_up("backup").await?;
-            let keep = pairs
+            let keep_flags = pairs
                 .iter()
                 .map(|pair| format!("--keep={}={KEEP_CONFIRMATION}", pair.victim.tenant));
-            let keep: Vec<String> = keep.collect();
-            let args = ["backup", "restore"].into_iter().chain(keep.iter().map(String::as_str));
+            let keep_flags: Vec<String> = keep_flags.collect();
+            let args =
+                ["backup", "restore"].into_iter().chain(keep_flags.iter().map(String::as_str));
             node.replace_directory(&args.collect::<Vec<_>>(), &backup).await?;
             node.start().await?;
         }

@@ -37,7 +37,7 @@ impl User {
                 store.revoke_family(self.family, None, CALL_TIMEOUT).await?;
                 store.revoke_family(self.opaque_family, None, CALL_TIMEOUT).await?;
             }
-            EndMethod::Reuse => self.reuse(node).await?,
+            EndMethod::Reuse => self.reuse_spent_tokens(node).await?,
             EndMethod::Cap => {
                 let scope = CapScope::Subject;
                 let policy = CapPolicy::EvictOldest;
@@ -124,7 +124,7 @@ impl User {
 
     /// Rotates the native and the opaque token, and then presents the spent tokens again, which
     /// revokes both families.
-    async fn reuse(&mut self, node: &Node) -> Result<()> {
+    async fn reuse_spent_tokens(&mut self, node: &Node) -> Result<()> {
         let store = self.store(node)?;
         let context = RotateContext::new(&*self.name);
         let rotate_native = async || store.rotate(&self.token, context.clone(), CALL_TIMEOUT).await;

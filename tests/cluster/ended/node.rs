@@ -81,12 +81,12 @@ impl Node {
         })
         .await?;
 
-        let existing = admin
+        let existing_identity = admin
             .identities(CALL_TIMEOUT)
             .await?
             .into_iter()
             .find(|identity| identity.name == "root");
-        let mut root = existing.unwrap_or(Identity::new("root"));
+        let mut root = existing_identity.unwrap_or(Identity::new("root"));
         for role in [Role::AuthServer, Role::ResourceServer, Role::Backup, Role::Operator] {
             root.grant(role, None);
         }

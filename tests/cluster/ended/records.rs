@@ -28,9 +28,9 @@ impl Record {
         access_kind: AccessKind,
     ) -> Result<Option<Self>> {
         let name = user.name.as_str();
-        let permanent = |kind| (kind, NewRecord::new(kind, digest(name)).value("sealed"));
-        let expiring = |kind| (kind, permanent(kind).1.lifetime(LIFETIME));
-        let user_record = |kind| (kind, expiring(kind).1.subject(name));
+        let permanent_record = |kind| (kind, NewRecord::new(kind, digest(name)).value("sealed"));
+        let expiring_record = |kind| (kind, permanent_record(kind).1.lifetime(LIFETIME));
+        let user_record = |kind| (kind, expiring_record(kind).1.subject(name));
         let login_record =
             |kind| user_record(kind).1.client(name).device(name).session(name).grant(name);
 
@@ -43,9 +43,11 @@ impl Record {
             AccessKind::KeycloakSession => user_record("keycloak"),
             AccessKind::AuthJsSession => user_record("auth-js:session"),
             AccessKind::VaultEntry => user_record("vault"),
-            AccessKind::ExpressSession => ("session", permanent("session").1.idle(LIFETIME)),
-            AccessKind::BetterAuthSession => expiring("better-auth"),
-            AccessKind::LastingRecord => ("client", permanent("client").1.index_key(digest(name))),
+            AccessKind::ExpressSession => ("session", permanent_record("session").1.idle(LIFETIME)),
+            AccessKind::BetterAuthSession => expiring_record("better-auth"),
+            AccessKind::LastingRecord => {
+                ("client", permanent_record("client").1.index_key(digest(name)))
+            }
             _ => return Ok(None),
         };
 

@@ -251,7 +251,7 @@ enum RowEffectOnAccess {
 /// Returns whether rows of `kind` grant access, record its end, or do neither. The match has no
 /// wildcard, so that each new row kind must be classified here. If the new kind grants or ends
 /// access, also add an [`AccessKind`] or an [`EndMethod`] for it.
-fn role(kind: RowKind) -> RowEffectOnAccess {
+fn effect_on_access(kind: RowKind) -> RowEffectOnAccess {
     use RowKind as Row;
     use {AccessKind::*, EndMethod::*};
     match kind {
@@ -329,10 +329,10 @@ fn role(kind: RowKind) -> RowEffectOnAccess {
 
 #[test]
 fn manual_lists_a_way_to_end_every_kind_of_token_session_and_credential() {
-    let mut granted = Vec::new();
-    for role in ROW_KINDS.iter().copied().map(role) {
+    let mut granted_access_kinds = Vec::new();
+    for role in ROW_KINDS.iter().copied().map(effect_on_access) {
         match role {
-            RowEffectOnAccess::Grants(access_kinds) => granted.extend(access_kinds),
+            RowEffectOnAccess::Grants(access_kinds) => granted_access_kinds.extend(access_kinds),
             RowEffectOnAccess::KeepsEnded(methods) => {
                 assert!(methods.iter().all(|method| {
                     AccessKind::ALL.iter().any(|access_kind| method.ends(*access_kind))
@@ -343,7 +343,7 @@ fn manual_lists_a_way_to_end_every_kind_of_token_session_and_credential() {
     }
 
     for access_kind in AccessKind::ALL {
-        assert!(granted.contains(&access_kind), "no row kind grants {access_kind:?}");
+        assert!(granted_access_kinds.contains(&access_kind), "no row kind grants {access_kind:?}");
         assert_ne!(
             EndMethod::ALL.iter().filter(|method| method.ends(*access_kind)).count(),
             0,

@@ -77,21 +77,21 @@ impl User {
             NewFamily::new(name, name).device(name).session(name).grant(name).ip(address);
         let new_family = new_family.lifetime(lifetime).idle(lifetime).grace(Duration::ZERO);
         let new_family = new_family.authenticated_at(origin);
-        let opaque =
+        let opaque_family =
             store.create_opaque_family(new_family.clone(), &opaque_token()?, CALL_TIMEOUT).await?;
         let code = Consumption::new("exchanged", digest(name));
-        let native = store.create_family(new_family.code(code), CALL_TIMEOUT).await?;
+        let native_family = store.create_family(new_family.code(code), CALL_TIMEOUT).await?;
 
         let mut user = Self {
             tenant: tenant.to_owned(),
             name: name.to_owned(),
             address,
             session: name.to_owned(),
-            family: native.family,
-            token: native.token,
-            opaque_family: opaque.family,
-            opaque: opaque.token,
-            access_position: native.position,
+            family: native_family.family,
+            token: native_family.token,
+            opaque_family: opaque_family.family,
+            opaque: opaque_family.token,
+            access_position: native_family.position,
             access_expires_at: node.time_in(LIFETIME),
             records: Vec::new(),
             key: ApiKey::random(&OsEntropy)?,
@@ -258,9 +258,13 @@ impl User {
             AccessKind::Session => {
                 let touch =
                     store.touch_session(&*self.session, SessionChange::none(), CALL_TIMEOUT);
-                let bound = NewFamily::new(&*self.name, "late").session(&*self.session);
+                let session_bound_family =
+                    NewFamily::new(&*self.name, "late").session(&*self.session);
                 unless_refused(touch.await)?.is_some()
-                    || unless_refused(store.create_family(bound, CALL_TIMEOUT).await)?.is_some()
+                    || unless_refused(
+                        store.create_family(session_bound_family, CALL_TIMEOUT).await,
+                    )?
+                    .is_some()
             }
             // After a logout, the node ignores a `SET` of the session's key but still returns OK,
             // so that the application sees no error. Only the read below shows whether the `SET`

@@ -40,8 +40,8 @@ async fn check_visibility(callers: &Callers) -> Result<()> {
     put(&callers.tenant_on(writer)?, "visible").await?;
     callers.control.request(FaultRequest::Isolate(writer)).await;
 
-    let found = record_exists(&callers.tenant_on(reader)?, "visible", CALL_TIMEOUT).await?;
-    ensure!(found, "node {reader} misses a write that node {writer} has acknowledged");
+    let is_visible = record_exists(&callers.tenant_on(reader)?, "visible", CALL_TIMEOUT).await?;
+    ensure!(is_visible, "node {reader} misses a write that node {writer} has acknowledged");
     Ok(())
 }
 
@@ -83,8 +83,8 @@ async fn check_no_stale_minority_reads(callers: &Callers) -> Result<()> {
     put(&callers.tenant_on(writer)?, "later").await?;
 
     // The read may fail or time out, but must not report that the record is missing.
-    let found = record_exists(&reader, "later", Duration::from_secs(1)).await;
-    ensure!(!matches!(found, Ok(false)), "node {isolated} reads without a majority");
+    let read_result = record_exists(&reader, "later", Duration::from_secs(1)).await;
+    ensure!(!matches!(read_result, Ok(false)), "node {isolated} reads without a majority");
     Ok(())
 }
 

@@ -93,14 +93,15 @@ async fn check_delayed_refresh(
         timeout(CALL_TIMEOUT, logout_connection.read_to_end(&mut Vec::new())).await??;
     }
 
-    let last = tenant.rotate(&token, context(), CALL_TIMEOUT).await?;
-    let is_active = matches!(last, Rotation::Rotated(_) | Rotation::Replayed(_));
-    ensure!(is_active, "after {delay:?}, a delayed request revoked the family: {last:?}");
+    let last_rotation = tenant.rotate(&token, context(), CALL_TIMEOUT).await?;
+    let is_active = matches!(last_rotation, Rotation::Rotated(_) | Rotation::Replayed(_));
+    ensure!(is_active, "after {delay:?}, a delayed request revoked the family: {last_rotation:?}");
 
     // With a new request id, presenting the same spent token is a real reuse.
-    let theft = callers.tenant_on(node)?.rotate(&first, context(), CALL_TIMEOUT).await?;
-    let is_caught = matches!(theft, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
-    ensure!(is_caught, "after {delay:?}, token reuse was not detected: {theft:?}");
+    let reuse_response = callers.tenant_on(node)?.rotate(&first, context(), CALL_TIMEOUT).await?;
+    let is_reuse_detected =
+        matches!(reuse_response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
+    ensure!(is_reuse_detected, "after {delay:?}, token reuse was not detected: {reuse_response:?}");
     Ok(())
 }
 

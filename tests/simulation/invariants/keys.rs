@@ -71,7 +71,7 @@ impl Operation for KeyOperation {
     fn apply(&self, state: &KeyState) -> Vec<KeyState> {
         // The checker's model of a key doesn't track time. So if the key has a TTL, the model
         // allows both possibilities: the key still exists, or it has expired.
-        let expired = state.filter(|(_, expires)| *expires).map(|_| None);
+        let expired_state = state.filter(|(_, expires)| *expires).map(|_| None);
         let step = |state: KeyState| match *self {
             Self::Set { value, expires } => Some(Some((value, expires))),
             Self::Get { answer } => (answer == state.map(|(value, _)| value)).then_some(state),
@@ -81,7 +81,7 @@ impl Operation for KeyOperation {
                 answer.is_none_or(|returned| returned == next).then_some(Some((next, expires)))
             }
         };
-        std::iter::once(*state).chain(expired).filter_map(step).collect()
+        std::iter::once(*state).chain(expired_state).filter_map(step).collect()
     }
 
     fn without_response(&self) -> Option<Self> {
@@ -267,9 +267,9 @@ async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
     let key = &format!("key-{round}");
     let [set, increment, get] = COMMAND_TEMPLATES[round % COMMAND_TEMPLATES.len()];
     let recording = &Recording::<KeyOperation>::default();
-    let values = &AtomicI64::new(1);
+    let value_counter = &AtomicI64::new(1);
 
-    let caller = |node: usize| async move {
+    let run_caller = |node: usize| async move {
         let mut connection = Connection::new(node);
         if let Some((add @ ("HSET" | "ZADD"), _)) = set.split_once(' ') {
             connection.run(&format!("EVAL PAD 1 K {add}"), key, 0).await?;
@@ -279,7 +279,7 @@ async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
             sleep(choose(|rng| rng.random_range(Duration::ZERO..CALL_DELAY_MAX))).await;
             // The values that callers set are 1,000 apart, so that incrementing one of them never
             // produces another.
-            let value = values.fetch_add(1, Ordering::Relaxed) * 1_000;
+            let value = value_counter.fetch_add(1, Ordering::Relaxed) * 1_000;
             let ttl_ms = choose(|rng| rng.random_range(1..3_000));
             let set_with_ttl = if set.starts_with("HSET") {
                 format!("HSETEX K PX {ttl_ms} FIELDS 1 number V")
@@ -310,14 +310,14 @@ async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
                 // The transaction had no effect, because the key changed after `WATCH`.
                 Outcome::Answered(None) if commands == COMPARE_AND_SWAP => {}
                 Outcome::Answered(reply) => {
-                    let number = || reply.map(|text| text.parse::<i64>()).transpose();
+                    let parse_number = || reply.map(|text| text.parse::<i64>()).transpose();
                     let operation = match request {
                         KeyOperation::Set { .. } => request,
-                        KeyOperation::Get { .. } => KeyOperation::Get { answer: number()? },
+                        KeyOperation::Get { .. } => KeyOperation::Get { answer: parse_number()? },
                         KeyOperation::Incr { .. } if commands == COMPARE_AND_SWAP => {
                             KeyOperation::Incr { answer: Some(value) }
                         }
-                        KeyOperation::Incr { .. } => KeyOperation::Incr { answer: number()? },
+                        KeyOperation::Incr { .. } => KeyOperation::Incr { answer: parse_number()? },
                     };
                     recording.record_completed(node, invoked, operation);
                 }
@@ -328,7 +328,7 @@ async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
         anyhow::Ok(())
     };
 
-    join_all(callers.initial_voters().into_iter().map(caller))
+    join_all(callers.initial_voters().into_iter().map(run_caller))
         .await
         .into_iter()
         .collect::<Result<()>>()?;

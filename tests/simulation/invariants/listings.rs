@@ -26,8 +26,8 @@ pub async fn verify(callers: &Callers) -> Result<()> {
             tenant.delete_record("listed", key, None, CALL_TIMEOUT).await?;
             model.remove(&key);
         } else {
-            let chosen = (0..INDEX_KEYS).filter(|_| choose(|rng| rng.random_bool(0.5)));
-            let index: BTreeSet<_> = chosen.map(|nth| numbered_key("index", nth)).collect();
+            let chosen_indexes = (0..INDEX_KEYS).filter(|_| choose(|rng| rng.random_bool(0.5)));
+            let index: BTreeSet<_> = chosen_indexes.map(|nth| numbered_key("index", nth)).collect();
             let new = NewRecord::new("listed", key);
             let new = index.iter().fold(new, |new, key| new.index_key(*key));
             tenant.put_record(new, CALL_TIMEOUT).await?;
@@ -36,12 +36,15 @@ pub async fn verify(callers: &Callers) -> Result<()> {
 
         // List the records under one index key, and compare the result with the records that the
         // test expects there.
-        let queried = numbered_key("index", nth % INDEX_KEYS);
-        let page = tenant.find_records("listed", queried, None, 100, CALL_TIMEOUT).await?;
-        let found: BTreeSet<_> = page.value.records.iter().map(|record| record.key).collect();
-        let expected = model.iter().filter(|(_, index)| index.contains(&queried));
+        let queried_key = numbered_key("index", nth % INDEX_KEYS);
+        let page = tenant.find_records("listed", queried_key, None, 100, CALL_TIMEOUT).await?;
+        let listed_keys: BTreeSet<_> = page.value.records.iter().map(|record| record.key).collect();
+        let expected = model.iter().filter(|(_, index)| index.contains(&queried_key));
         let expected: BTreeSet<_> = expected.map(|(key, _)| *key).collect();
-        ensure!(found == expected, "after {nth} changes: listed {found:?}, not {expected:?}");
+        ensure!(
+            listed_keys == expected,
+            "after {nth} changes: listed {listed_keys:?}, not {expected:?}"
+        );
     }
     Ok(())
 }

@@ -46,10 +46,10 @@ async fn time_first_write(tenants: &[Tenant], timeout: Duration) -> Result<Durat
         .boxed_local()
     });
 
-    let written = select_ok(attempts).await.map(|_| now() - started_at);
-    let timely = written.as_ref().is_ok_and(|elapsed| *elapsed <= timeout);
-    ensure!(timely, "no write succeeds within {timeout:?}: {written:?}");
-    Ok(written?)
+    let write_latency = select_ok(attempts).await.map(|_| now() - started_at);
+    let is_within_timeout = write_latency.as_ref().is_ok_and(|elapsed| *elapsed <= timeout);
+    ensure!(is_within_timeout, "no write succeeds within {timeout:?}: {write_latency:?}");
+    Ok(write_latency?)
 }
 
 /// Returns one tenant handle for each of `nodes`. Each handle sends its calls only to its own node.

@@ -47,11 +47,11 @@ struct Users<'c> {
     /// One client for each node, including removed nodes. Each client sends its calls only to its
     /// own node.
     nodes: Vec<Client>,
-    logins: Cell<u64>,
+    login_count: Cell<u64>,
 }
 
 pub async fn verify(callers: &Callers) -> Result<()> {
-    let mut users = Users { callers, nodes: callers.clients.clone(), logins: Cell::new(0) };
+    let mut users = Users { callers, nodes: callers.clients.clone(), login_count: Cell::new(0) };
     users.enable().await?;
 
     let user_tasks = try_join_all((0..USERS).map(|_| users.log_in_and_out()));
@@ -112,7 +112,7 @@ impl Users<'_> {
     }
 
     async fn log_in(&self) -> Result<CheckedLogin> {
-        let number = self.logins.replace(self.logins.get() + 1);
+        let number = self.login_count.replace(self.login_count.get() + 1);
         let method = choose(|rng| LogoutMethod::ALL[rng.random_range(0..LogoutMethod::ALL.len())]);
         CheckedLogin::new(&self.callers.cluster_client, TENANT, number, method).await
     }

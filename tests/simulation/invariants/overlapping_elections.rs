@@ -69,12 +69,12 @@ async fn status(callers: &Callers, node: usize) -> Result<ClusterStatus> {
 /// and its status.
 async fn wait_for_leader_after(
     callers: &Callers,
-    isolated: usize,
+    isolated_node: usize,
     term: u64,
 ) -> Result<(usize, ClusterStatus)> {
     let deadline = now() + CALL_TIMEOUT;
     loop {
-        for node in callers.initial_voters().into_iter().filter(|node| *node != isolated) {
+        for node in callers.initial_voters().into_iter().filter(|node| *node != isolated_node) {
             let status = status(callers, node).await?;
             if status.term > term && status.leader_id == Some(status.node_id) {
                 return Ok((node, status));

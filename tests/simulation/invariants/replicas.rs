@@ -28,8 +28,9 @@ pub async fn verify(callers: &Callers) -> Result<()> {
         }
 
         for (position, digests) in &digests_by_position {
-            let equal = digests.values().all(|digest| Some(digest) == digests.values().next());
-            ensure!(equal, "the replicas differ at {position}: {digests:?}");
+            let are_digests_equal =
+                digests.values().all(|digest| Some(digest) == digests.values().next());
+            ensure!(are_digests_equal, "the replicas differ at {position}: {digests:?}");
         }
 
         let has_converged = digests_by_position

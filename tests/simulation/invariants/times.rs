@@ -82,19 +82,19 @@ pub async fn check_expiry(
     let written_at = now();
     loop {
         let queried_at = now();
-        let found = exists().await?;
+        let record_found = exists().await?;
 
         ensure!(
-            found || now() + CLOCK_TOLERANCE > started_at + LIFETIME,
+            record_found || now() + CLOCK_TOLERANCE > started_at + LIFETIME,
             "the item written at {started_at:?} expired early"
         );
-        let is_late = found && queried_at >= written_at + LIFETIME + CLOCK_TOLERANCE;
+        let is_late = record_found && queried_at >= written_at + LIFETIME + CLOCK_TOLERANCE;
         ensure!(
             !is_late || control.clock_was_skewed.get(),
             "the item written at {written_at:?} expired late"
         );
 
-        if !found {
+        if !record_found {
             return Ok(());
         }
         sleep(LIFETIME / 5).await;

@@ -50,12 +50,12 @@ impl Arguments {
     /// caller must have called `Command::build` on `root`.
     pub fn read(root: &Command, words: impl IntoIterator<Item = OsString>) -> Self {
         let mut arguments = Self::default();
-        let mut words = with_command_first(root, words).into_iter().peekable();
+        let mut remaining_args = with_command_first(root, words).into_iter().peekable();
         // The first word is the program's name.
-        arguments.words.extend(words.next());
+        arguments.words.extend(remaining_args.next());
 
         let mut command = root;
-        while let Some(word) = words.next() {
+        while let Some(word) = remaining_args.next() {
             let Some(text) = word.to_str() else {
                 arguments.words.push(word);
                 continue;
@@ -64,7 +64,7 @@ impl Arguments {
             // Everything after `--` is passed on unchanged.
             if text == "--" {
                 arguments.words.push(word);
-                arguments.words.extend(words);
+                arguments.words.extend(remaining_args);
                 break;
             }
 
@@ -100,22 +100,22 @@ impl Arguments {
                     // If the next word is a value that begins with a dash, take it now, so that it
                     // is joined to the flag below.
                     let is_dashed_value = |next: &OsString| {
-                        let Some(next) = next.to_str() else { return false };
-                        next.len() > 1
-                            && next.starts_with('-')
-                            && matches!(classify_dashed_word(command, next), DashedWord::Value)
+                        let Some(next_arg) = next.to_str() else { return false };
+                        next_arg.len() > 1
+                            && next_arg.starts_with('-')
+                            && matches!(classify_dashed_word(command, next_arg), DashedWord::Value)
                     };
                     let value = match value {
-                        None if needs_value => {
-                            words.next_if(is_dashed_value).and_then(|next| next.into_string().ok())
-                        }
+                        None if needs_value => remaining_args
+                            .next_if(is_dashed_value)
+                            .and_then(|next| next.into_string().ok()),
                         given => given,
                     };
 
                     // Record the flag and its value. The profile is applied before clap parses the
                     // command line, and must not override the flags that the user has given.
-                    let next = words.peek().and_then(|next| next.to_str());
-                    let flag_value = value.as_deref().or(next).map(str::to_owned);
+                    let next_arg = remaining_args.peek().and_then(|next_arg| next_arg.to_str());
+                    let flag_value = value.as_deref().or(next_arg).map(str::to_owned);
                     if name == "output" {
                         arguments.format.clone_from(&flag_value);
                     }
@@ -129,9 +129,9 @@ impl Arguments {
                             let is_plain_value = |next: &OsString| {
                                 next == "-" || !next.to_string_lossy().starts_with('-')
                             };
-                            arguments
-                                .words
-                                .extend(words.next_if(|next| needs_value && is_plain_value(next)));
+                            arguments.words.extend(
+                                remaining_args.next_if(|next| needs_value && is_plain_value(next)),
+                            );
                         }
                     }
                 }
@@ -150,9 +150,12 @@ impl Arguments {
     /// Returns the names of the environment variables that the selected subcommand will read. Omits
     /// variables that are ignored, or overridden by a flag.
     pub fn variables<'c>(&self, root: &'c Command) -> impl Iterator<Item = &'c str> {
-        let is_read = |name: &str| !self.has_flag(name) && !self.env_ignored_flags.contains(&name);
+        let reads_env_for_flag =
+            |name: &str| !self.has_flag(name) && !self.env_ignored_flags.contains(&name);
         let arguments = self.command(root).get_arguments();
-        arguments.filter(move |arg| arg.get_long().is_none_or(is_read)).filter_map(env_var_name)
+        arguments
+            .filter(move |arg| arg.get_long().is_none_or(reads_env_for_flag))
+            .filter_map(env_var_name)
     }
 
     /// Returns the selected subcommand.
@@ -173,8 +176,8 @@ impl Arguments {
 
     /// Appends `--flag=value` to the command line, before the `--` separator if there is one.
     pub fn add_flag(&mut self, flag: &str, value: &str) {
-        let end = self.words.iter().position(|word| word == "--").unwrap_or(self.words.len());
-        self.words.insert(end, format!("--{flag}={value}").into());
+        let flags_end = self.words.iter().position(|word| word == "--").unwrap_or(self.words.len());
+        self.words.insert(flags_end, format!("--{flag}={value}").into());
     }
 
     /// Makes the parser ignore the environment variables of the given flags.
@@ -185,28 +188,30 @@ impl Arguments {
 
 /// Moves flags such as `--tenant acme` from before the subcommand to after its arguments.
 fn with_command_first(root: &Command, words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
-    let mut words = words.into_iter().peekable();
-    let mut reordered = Vec::from_iter(words.next());
+    let mut remaining_args = words.into_iter().peekable();
+    let mut reordered_args = Vec::from_iter(remaining_args.next());
     let mut profile_words = Vec::new();
 
-    while let Some(word) = words.next_if(|arg| arg != "--" && root.find_subcommand(arg).is_none()) {
+    while let Some(word) =
+        remaining_args.next_if(|arg| arg != "--" && root.find_subcommand(arg).is_none())
+    {
         let flag = word.to_str().and_then(|arg| arg.strip_prefix("--")).unwrap_or_default();
         let name = flag.split('=').next().unwrap_or_default();
         if name != "profile" && !PROFILE_FLAGS.contains(&name) {
-            reordered.push(word);
+            reordered_args.push(word);
             continue;
         }
 
         // The next word is the flag's value, unless the flag is written as `--flag=value`. `--tls`
         // needs no value, so it takes the next word only if that is `true` or `false`.
-        let is_value = |next: &OsString| name != "tls" || next == "true" || next == "false";
-        let value = words.next_if(|next| name == flag && is_value(next));
+        let is_flag_value = |next: &OsString| name != "tls" || next == "true" || next == "false";
+        let value = remaining_args.next_if(|next| name == flag && is_flag_value(next));
         profile_words.extend([word].into_iter().chain(value));
     }
 
     // Insert the profile flags at the end, but before a `--` separator.
-    reordered.extend(std::iter::from_fn(|| words.next_if(|word| word != "--")));
-    reordered.into_iter().chain(profile_words).chain(words).collect()
+    reordered_args.extend(std::iter::from_fn(|| remaining_args.next_if(|word| word != "--")));
+    reordered_args.into_iter().chain(profile_words).chain(remaining_args).collect()
 }
 
 /// Recognises `--subject` in a command whose subject is a positional argument. Returns the value of
@@ -230,8 +235,8 @@ fn env_var_name(argument: &Arg) -> Option<&str> {
 
 /// Returns the names of the environment variables of `command` and all its subcommands.
 pub fn all_variables(command: &Command) -> BTreeSet<&str> {
-    let nested = command.get_subcommands().flat_map(all_variables);
-    command.get_arguments().filter_map(env_var_name).chain(nested).collect()
+    let subcommand_variables = command.get_subcommands().flat_map(all_variables);
+    command.get_arguments().filter_map(env_var_name).chain(subcommand_variables).collect()
 }
 
 fn allow_dashed_positionals(command: Command) -> Command {
@@ -267,16 +272,16 @@ fn classify_dashed_word<'c>(command: &'c Command, text: &str) -> DashedWord<'c> 
     // The word begins with a single dash, so its first letter may be a short flag.
     let mut letters = text.chars();
     let letter = letters.nth(1);
-    let rest = letters.as_str();
+    let after_flag_letter = letters.as_str();
     let flag = command.get_arguments().find(|flag| flag.get_short() == letter && letter.is_some());
     match flag {
-        Some(flag) if rest.is_empty() => DashedWord::Flag(flag, None),
+        Some(flag) if after_flag_letter.is_empty() => DashedWord::Flag(flag, None),
         // A word such as `-ojson` is a flag only if `json` is a possible value of `-o`.
         Some(flag) if flag.get_action().takes_values() => {
-            let rest = rest.strip_prefix('=').unwrap_or(rest);
+            let attached_value = after_flag_letter.strip_prefix('=').unwrap_or(after_flag_letter);
             let values = flag.get_possible_values();
-            if values.iter().any(|value| value.matches(rest, false)) {
-                DashedWord::Flag(flag, Some(rest.to_owned()))
+            if values.iter().any(|value| value.matches(attached_value, false)) {
+                DashedWord::Flag(flag, Some(attached_value.to_owned()))
             } else {
                 DashedWord::Value
             }

@@ -30,7 +30,7 @@ pub fn check(root: &clap::Command, arguments: &Arguments) -> anyhow::Result<()> 
 pub fn warnings(root: &clap::Command) -> Vec<String> {
     let names: Vec<String> =
         std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
-    let mut known: Vec<&str> = all_variables(root).into_iter().collect();
-    known.extend([FENCE_VAR, LOCK_VAR, ENDS_WITH_STDIN, API_KEY_VAR, PROFILE_VAR]);
-    misspelled_variable_errors(names.iter().map(String::as_str), &known)
+    let mut known_variables: Vec<&str> = all_variables(root).into_iter().collect();
+    known_variables.extend([FENCE_VAR, LOCK_VAR, ENDS_WITH_STDIN, API_KEY_VAR, PROFILE_VAR]);
+    misspelled_variable_errors(names.iter().map(String::as_str), &known_variables)
 }

@@ -98,11 +98,11 @@ fn implicit_profile(endpoint_flag: Option<String>, needs_tenant: bool) -> Result
 
     let profile = profiles.get(name)?;
     let profile_endpoints = profile.get("endpoint").map_or("", String::as_str);
-    let is_foreign =
+    let is_outside_profile =
         |endpoint: &&str| profile_endpoints.split(',').all(|known| known.trim() != endpoint.trim());
     let endpoints = endpoint_flag.or_else(|| non_empty_var("JETON_ENDPOINTS"));
 
-    match endpoints.as_ref().and_then(|list| list.split(',').find(is_foreign)) {
+    match endpoints.as_ref().and_then(|list| list.split(',').find(is_outside_profile)) {
         None => Ok(profile.clone()),
         Some(foreign_endpoint) if env_profile.is_some() => Err(UsageError::error(format!(
             "{foreign_endpoint} is not an endpoint of the profile {name}: \

@@ -74,8 +74,8 @@ impl Profiles {
         };
 
         // Some editors begin a file with a byte-order mark.
-        let parsed = serde_json::from_str::<Self>(text.trim_start_matches('\u{feff}'));
-        let profiles = parsed.map_err(|error| file_error(error.to_string()))?;
+        let parse_result = serde_json::from_str::<Self>(text.trim_start_matches('\u{feff}'));
+        let profiles = parse_result.map_err(|error| file_error(error.to_string()))?;
 
         match profiles
             .profiles
@@ -91,8 +91,9 @@ impl Profiles {
     }
 
     pub fn get(&self, name: &str) -> Result<&Profile> {
-        let missing = || format!("there is no profile {name:?}: see jeton profile list");
-        self.profiles.get(name).ok_or_else(|| UsageError::error(missing()))
+        let missing_profile_message =
+            || format!("there is no profile {name:?}: see jeton profile list");
+        self.profiles.get(name).ok_or_else(|| UsageError::error(missing_profile_message()))
     }
 
     /// Replaces the profiles file atomically, and returns its path.

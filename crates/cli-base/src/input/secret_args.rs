@@ -36,8 +36,8 @@ pub fn read_file(name: &str) -> anyhow::Result<String> {
         std::io::stdin().read_to_end(&mut bytes)?;
     } else {
         let _wait = jeton_server::waiting::Wait::for_file(name.as_ref());
-        let opened = std::fs::OpenOptions::new().read(true).open(name);
-        opened.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(read_error)?;
+        let open_result = std::fs::OpenOptions::new().read(true).open(name);
+        open_result.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(read_error)?;
     }
 
     let text = jeton_server::text::decode(&bytes);
@@ -48,27 +48,29 @@ pub fn read_file(name: &str) -> anyhow::Result<String> {
 /// Strips copy-and-paste artifacts from a token: line endings, quotes, a byte-order mark and a
 /// `Bearer` prefix.
 pub fn bare_token(text: &str) -> &str {
-    let mut bare = text;
+    let mut bare_text = text;
     // Quotes, whitespace and a `Bearer` prefix can be nested in any order, so keep stripping them
     // until the text no longer changes.
     loop {
-        let mut stripped = bare.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+        let mut stripped_text =
+            bare_text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
         for (open, close) in [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('„', '“')]
         {
-            let inner = stripped.strip_prefix(open).and_then(|next| next.strip_suffix(close));
-            stripped = inner.unwrap_or(stripped);
+            let unquoted_text =
+                stripped_text.strip_prefix(open).and_then(|next| next.strip_suffix(close));
+            stripped_text = unquoted_text.unwrap_or(stripped_text);
         }
 
-        if let Some((scheme, rest)) = stripped.split_at_checked("bearer ".len())
+        if let Some((scheme, rest)) = stripped_text.split_at_checked("bearer ".len())
             && scheme.eq_ignore_ascii_case("bearer ")
         {
-            stripped = rest;
+            stripped_text = rest;
         }
 
-        if stripped == bare {
-            return bare;
+        if stripped_text == bare_text {
+            return bare_text;
         }
-        bare = stripped;
+        bare_text = stripped_text;
     }
 }
 

@@ -148,7 +148,7 @@ impl ErrorReport {
         (self.reason, self.message) = (reason.to_owned(), message);
     }
 
-    fn json(&self) -> String {
+    fn to_json(&self) -> String {
         escape::json(&json!({ "error": self }).to_string()).into_owned()
     }
 }
@@ -166,19 +166,22 @@ fn terminal_message(error: &anyhow::Error) -> String {
     // Keep the cause of the last attempt's error, but drop the advice after its semicolon.
     let cause = last.as_ref().and_then(|last| last.split("; ").next());
     let cause = cause.map(|cause| format!(" (the last error: {cause})")).unwrap_or_default();
-    let effect = if *outcome_unknown {
+    let outcome_note = if *outcome_unknown {
         "The request may still take effect: check that before you repeat it."
     } else {
         "The request had no effect."
     };
 
-    message.replace(&timeout_error.to_string(), &format!("the request timed out{cause}. {effect}"))
+    message.replace(
+        &timeout_error.to_string(),
+        &format!("the request timed out{cause}. {outcome_note}"),
+    )
 }
 
 /// Prints an error, and returns the process's exit code.
 pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
     match format {
-        Format::Json => print_stderr(&ErrorReport::from_error(error).json()),
+        Format::Json => print_stderr(&ErrorReport::from_error(error).to_json()),
         // The cluster's message may contain untrusted text. Escape its newlines, so that it can't
         // forge further lines of output.
         Format::Table if error.downcast_ref::<Error>().is_some() => {
@@ -230,7 +233,9 @@ pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
             let message = message.trim().trim_start_matches("error: ").to_owned();
             let code = Exit::Usage.name();
             let reason = "USAGE".to_owned();
-            print_stderr(&ErrorReport { code, reason, message, ..ErrorReport::default() }.json());
+            print_stderr(
+                &ErrorReport { code, reason, message, ..ErrorReport::default() }.to_json(),
+            );
         }
     }
     Exit::Usage.into()
@@ -249,10 +254,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeout_message_has_context_last_error_and_whether_request_may_take_effect() {
+    fn timeout_message_describes_the_failed_request() {
         let message = |outcome_unknown| {
-            let last = Some("no quorum; accept older data".to_owned());
-            let timeout_error = Error::DeadlineExceeded { outcome_unknown, attempts: 1, last };
+            let last_error = Some("no quorum; accept older data".to_owned());
+            let timeout_error =
+                Error::DeadlineExceeded { outcome_unknown, attempts: 1, last: last_error };
             terminal_message(&anyhow::Error::new(timeout_error).context("line 3"))
         };
 
@@ -264,9 +270,9 @@ mod tests {
     }
 
     #[test]
-    fn json_error_has_its_reason_in_a_separate_field_and_not_in_the_message() {
-        let report = |error: Error| ErrorReport::from_error(&anyhow::Error::new(error));
-        let refusal_report = report(Error::Refused(Refusal::TenantUnknown));
+    fn json_error_has_a_separate_reason_field() {
+        let build_report = |error: Error| ErrorReport::from_error(&anyhow::Error::new(error));
+        let refusal_report = build_report(Error::Refused(Refusal::TenantUnknown));
         assert_eq!(
             (refusal_report.code, refusal_report.reason.as_str()),
             ("REFUSED", "TENANT_UNKNOWN")
@@ -279,19 +285,19 @@ mod tests {
             message: "node 2 leads".to_owned(),
             outcome_unknown: false,
         };
-        let failure_report = report(failure);
+        let failure_report = build_report(failure);
         assert_eq!(
             (failure_report.reason.as_str(), failure_report.message.as_str()),
             ("NOT_LEADER", "node 2 leads")
         );
 
         let violations = vec![jeton_wire::Violation::new("subject", "is empty")];
-        let invalid_report = report(Error::InvalidArgument { violations });
+        let invalid_report = build_report(Error::InvalidArgument { violations });
         assert_eq!((invalid_report.code, invalid_report.fields[0].as_str()), ("USAGE", "subject"));
     }
 
     #[test]
-    fn full_message_omits_cause_that_context_already_contains() {
+    fn error_message_does_not_repeat_its_cause() {
         let error = anyhow::anyhow!("is \"x\"").context("`drain_ms` is \"x\"").context("no start");
         assert_eq!(full_message(&error), "no start: `drain_ms` is \"x\"");
     }
@@ -299,7 +305,7 @@ mod tests {
     #[test]
     fn an_error_is_one_json_object_on_one_line() {
         let error = ErrorReport::from_error(&UsageError::error("a\nb\u{9b}"));
-        let json = error.json();
+        let json = error.to_json();
         assert!(!json.contains(['\n', '\u{9b}']), "{json}");
         let json: serde_json::Value = serde_json::from_str(&json).unwrap();
         assert_eq!(json["error"]["reason"], "USAGE");

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 
 /// Returns whether a character controls the terminal, or is invisible.
-fn is_unsafe(character: char) -> bool {
+fn needs_escaping(character: char) -> bool {
     match character {
         // Allow the zero-width non-joiner and joiner, which some languages need for correct
         // spelling.
@@ -23,12 +23,12 @@ fn is_unsafe(character: char) -> bool {
 
 /// Escapes unsafe characters, including newlines.
 pub fn line(text: &str) -> Cow<'_, str> {
-    escape_where(text, is_unsafe)
+    escape_where(text, needs_escaping)
 }
 
 /// Escapes unsafe characters, except newlines.
 pub fn lines(text: &str) -> Cow<'_, str> {
-    escape_where(text, |character| character != '\n' && is_unsafe(character))
+    escape_where(text, |character| character != '\n' && needs_escaping(character))
 }
 
 fn escape_where(text: &str, needs_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
@@ -36,27 +36,27 @@ fn escape_where(text: &str, needs_escape: impl Fn(char) -> bool) -> Cow<'_, str>
         return text.into();
     }
 
-    let mut escaped = String::with_capacity(text.len() + 8);
+    let mut escaped_text = String::with_capacity(text.len() + 8);
     for character in text.chars() {
         if needs_escape(character) {
-            escaped.extend(character.escape_default())
+            escaped_text.extend(character.escape_default())
         } else {
-            escaped.push(character)
+            escaped_text.push(character)
         }
     }
-    escaped.into()
+    escaped_text.into()
 }
 
 /// Escapes unsafe characters in single-line JSON without changing its value.
 pub fn json(text: &str) -> Cow<'_, str> {
-    if !text.contains(is_unsafe) {
+    if !text.contains(needs_escaping) {
         return text.into();
     }
 
-    let mut escaped = String::with_capacity(text.len() + 8);
+    let mut escaped_text = String::with_capacity(text.len() + 8);
     for character in text.chars() {
-        if !is_unsafe(character) {
-            escaped.push(character);
+        if !needs_escaping(character) {
+            escaped_text.push(character);
             continue;
         }
 
@@ -64,10 +64,10 @@ pub fn json(text: &str) -> Cow<'_, str> {
         // always valid here.
         for unit in character.encode_utf16(&mut [0; 2]) {
             // Writing to a String can't fail.
-            let _ = write!(escaped, "\\u{unit:04x}");
+            let _ = write!(escaped_text, "\\u{unit:04x}");
         }
     }
-    escaped.into()
+    escaped_text.into()
 }
 
 #[cfg(test)]
@@ -76,8 +76,8 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped_and_non_latin_text_is_kept() {
-        let escaped = line("a\u{1b}[31mRED\nstate \u{202e}daed\u{9b}2J\r\u{7f}");
-        assert_eq!(escaped, "a\\u{1b}[31mRED\\nstate \\u{202e}daed\\u{9b}2J\\r\\u{7f}");
+        let escaped_line = line("a\u{1b}[31mRED\nstate \u{202e}daed\u{9b}2J\r\u{7f}");
+        assert_eq!(escaped_line, "a\\u{1b}[31mRED\\nstate \\u{202e}daed\\u{9b}2J\\r\\u{7f}");
 
         for plain in ["", "café, שלום, नमस्ते", "می\u{200c}خواهم", "👩\u{200d}💻", "C:\\new"]
         {
@@ -90,8 +90,8 @@ mod tests {
     fn escaping_preserves_json_value() {
         let value = serde_json::json!({ "a": "x\u{9b}\u{202e}\u{e0041}\n\u{1b}" });
         let text = value.to_string();
-        let escaped = json(&text);
-        assert!(!escaped.contains(is_unsafe), "{escaped}");
-        assert_eq!(serde_json::from_str::<serde_json::Value>(&escaped).unwrap(), value);
+        let escaped_json = json(&text);
+        assert!(!escaped_json.contains(needs_escaping), "{escaped_json}");
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&escaped_json).unwrap(), value);
     }
 }

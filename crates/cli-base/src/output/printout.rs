@@ -16,7 +16,7 @@ use crate::output::{duration, escape, table, time};
 /// accident.
 #[derive(Clone, Default)]
 pub struct Printout {
-    members: Vec<(&'static str, Json)>,
+    json_members: Vec<(&'static str, Json)>,
     headings: Vec<&'static str>,
     /// The table's rows. The first cell of each row is its label.
     rows: Vec<Vec<String>>,
@@ -135,13 +135,13 @@ impl Printout {
 
     /// Adds a member to the JSON output. It doesn't appear in the table.
     pub fn json(mut self, name: &'static str, value: impl Into<Json>) -> Self {
-        self.members.push((name, value.into()));
+        self.json_members.push((name, value.into()));
         self
     }
 
     /// Adds a JSON-only member if `value` is `Some`.
     pub fn json_if(mut self, name: &'static str, value: Option<impl Into<Json>>) -> Self {
-        self.members.extend(value.map(|value| (name, value.into())));
+        self.json_members.extend(value.map(|value| (name, value.into())));
         self
     }
 
@@ -194,14 +194,14 @@ impl Printout {
 
     /// Adds a nested JSON object, and appends its rows to the table.
     pub fn part(mut self, name: &'static str, part: impl Into<Option<Self>>) -> Self {
-        let part = part.into().map(|part| Json::Object(self.take_rows(part)));
-        self.json(name, part.unwrap_or(Json::Value(Value::Null)))
+        let nested_json = part.into().map(|nested_json| Json::Object(self.take_rows(nested_json)));
+        self.json(name, nested_json.unwrap_or(Json::Value(Value::Null)))
     }
 
     /// Adds a JSON array of objects, and appends their rows to the table.
     pub fn parts(mut self, name: &'static str, parts: impl IntoIterator<Item = Self>) -> Self {
-        let parts = parts.into_iter().map(|part| self.take_rows(part)).collect();
-        self.json(name, Json::Array(parts))
+        let nested_objects = parts.into_iter().map(|part| self.take_rows(part)).collect();
+        self.json(name, Json::Array(nested_objects))
     }
 
     /// Moves the table content of `other` (rows, terminal-only values and notes) into this
@@ -216,23 +216,23 @@ impl Printout {
     /// Appends the JSON members, rows and notes of `other`. Adopts its legend if this printout has
     /// none.
     pub fn and(mut self, other: Self) -> Self {
-        let other = self.take_rows(other);
-        self.members.extend(other.members);
+        let other_members = self.take_rows(other);
+        self.json_members.extend(other_members.json_members);
         if self.legend.is_empty() {
-            self.legend = other.legend;
+            self.legend = other_members.legend;
         }
         self
     }
 
     /// Removes everything that would appear in the table, and keeps only the JSON members.
     pub fn json_only(self) -> Self {
-        Self { members: self.members, ..Self::default() }
+        Self { json_members: self.json_members, ..Self::default() }
     }
 
     /// Moves the rows with these labels to the top, in this order. JSON order is unchanged.
     pub fn ordered<const N: usize>(mut self, labels: [&str; N]) -> Self {
-        let rank = |row: &Vec<String>| labels.iter().position(|label| *label == row[0]);
-        self.rows.sort_by_key(|row| rank(row).unwrap_or(N));
+        let label_position = |row: &Vec<String>| labels.iter().position(|label| *label == row[0]);
+        self.rows.sort_by_key(|row| label_position(row).unwrap_or(N));
         self
     }
 
@@ -272,7 +272,7 @@ impl Printout {
 
 impl Serialize for Printout {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.members.iter().map(|(name, value)| (name, value)))
+        serializer.collect_map(self.json_members.iter().map(|(name, value)| (name, value)))
     }
 }
 
@@ -305,8 +305,10 @@ mod tests {
 
     #[test]
     fn terminal_only_text_does_not_appear_in_piped_output() {
-        let part = Printout::default().at_terminal("user", "a\nb");
-        let printout = Printout::result("UNKNOWN").at_terminal("result", "NOT FOUND").and(part);
+        let terminal_only_printout = Printout::default().at_terminal("user", "a\nb");
+        let printout = Printout::result("UNKNOWN")
+            .at_terminal("result", "NOT FOUND")
+            .and(terminal_only_printout);
         let terminal = Screen { columns: Some(80), ..Screen::default() };
 
         assert_eq!(printout.render(terminal), "result  NOT FOUND\nuser    a\\nb\n");

@@ -106,15 +106,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_of_revoked_refusal_contains_the_cause_and_the_position_as_a_string() {
-        let by = RevokedBy {
+    fn revoked_refusal_json_has_cause_and_position() {
+        let revoked_by = RevokedBy {
             cause: RevocationCause::Cutoff,
             position: Position(1 << 60),
             at: UnixMs(5),
             reason: None,
         };
 
-        let json = serde_json::to_value(refused(Refusal::Revoked(by))).unwrap();
+        let json = serde_json::to_value(refused(Refusal::Revoked(revoked_by))).unwrap();
         assert_eq!(json["result"], "REFUSED");
         assert_eq!(json["reason"], "REVOKED");
         assert_eq!(json["cause"], "CUTOFF");

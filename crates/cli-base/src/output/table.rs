@@ -57,17 +57,18 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
 
 /// Returns the index and width of each column that fits into `max_width`.
 fn fit_columns(headings: &[&str], lines: &[&Vec<String>], max_width: usize) -> Vec<(usize, usize)> {
-    let cells = |column: usize| lines.iter().filter_map(move |line| line.get(column));
-    let indexes = 0..lines.iter().map(|line| line.len()).max().unwrap_or(0);
-    let width = |column| cells(column).map(|cell| cell.width()).max().unwrap_or(0);
-    let mut visible: Vec<_> = indexes.map(|column| (column, width(column))).collect();
+    let column_cells = |column: usize| lines.iter().filter_map(move |line| line.get(column));
+    let column_indexes = 0..lines.iter().map(|line| line.len()).max().unwrap_or(0);
+    let column_width = |column| column_cells(column).map(|cell| cell.width()).max().unwrap_or(0);
+    let mut visible_columns: Vec<_> =
+        column_indexes.map(|column| (column, column_width(column))).collect();
 
     // Hide columns one at a time, until the last visible column fits into the remaining width, with
     // or without wrapping its text.
-    while let Some(((last_column, width), earlier_columns)) = visible.split_last_mut() {
+    while let Some(((last_column, width), earlier_columns)) = visible_columns.split_last_mut() {
         let remaining_width = max_width
             .saturating_sub(earlier_columns.iter().map(|column| column.1 + COLUMN_GAP).sum());
-        let words_fit = cells(*last_column)
+        let words_fit = column_cells(*last_column)
             .flat_map(|text| text.split(' '))
             .all(|text| text.width() <= remaining_width);
         if *width <= remaining_width
@@ -81,13 +82,14 @@ fn fit_columns(headings: &[&str], lines: &[&Vec<String>], max_width: usize) -> V
         let is_optional = |(column, _): &(usize, _)| {
             headings.get(*column).is_some_and(|heading| !REQUIRED_COLUMNS.contains(heading))
         };
-        let Some(index_to_hide) = visible.iter().rposition(is_optional).filter(|index| *index > 0)
+        let Some(index_to_hide) =
+            visible_columns.iter().rposition(is_optional).filter(|index| *index > 0)
         else {
             break;
         };
-        visible.remove(index_to_hide);
+        visible_columns.remove(index_to_hide);
     }
-    visible
+    visible_columns
 }
 
 /// Returns a cell's style. Only cells that hold a state or a result are styled, because other cells
@@ -115,12 +117,13 @@ mod tests {
     #[test]
     fn narrow_terminal_keeps_state_column_and_lists_hidden_columns() {
         let headings = ["NAME", "DEVICE", "STATE"];
-        let long = "x".repeat(50);
-        let row = ["田中太郎", &long, "ok"];
+        let long_cell = "x".repeat(50);
+        let row = ["田中太郎", &long_cell, "ok"];
 
-        let narrow = "NAME      STATE\n田中太郎  ok\nA wider window or a pipe also shows DEVICE.\n";
-        assert_eq!(render_row(Some(60), &headings, &row), narrow);
-        assert!(render_row(None, &headings, &row).ends_with(&format!("{long}  ok\n")));
+        let expected_narrow_table =
+            "NAME      STATE\n田中太郎  ok\nA wider window or a pipe also shows DEVICE.\n";
+        assert_eq!(render_row(Some(60), &headings, &row), expected_narrow_table);
+        assert!(render_row(None, &headings, &row).ends_with(&format!("{long_cell}  ok\n")));
     }
 
     #[test]

@@ -104,19 +104,19 @@ pub fn wrap_hanging(line: &str, columns: usize) -> String {
 /// Redraws the progress line, if standard error supports it. An empty `text` clears the line.
 pub fn show_progress(text: &str) {
     let screen = Screen::detect(io::stderr());
-    let mut is_visible = SHOWS_PROGRESS.lock();
-    if screen.can_redraw() && (*is_visible || !text.is_empty()) {
+    let mut is_progress_visible = SHOWS_PROGRESS.lock();
+    if screen.can_redraw() && (*is_progress_visible || !text.is_empty()) {
         // Truncate the text, because `\r` and the erase sequence only clear one line of the screen.
         let width = screen.columns.unwrap_or(DEFAULT_COLUMNS).saturating_sub(1);
         let _ = write!(io::stderr(), "\r\x1b[K{text:.width$}");
-        *is_visible = !text.is_empty();
+        *is_progress_visible = !text.is_empty();
     }
 }
 
 /// Clears the progress line, and keeps it hidden while `print` runs.
 pub fn without_progress<T>(print: impl FnOnce() -> T) -> T {
-    let mut is_visible = SHOWS_PROGRESS.lock();
-    if std::mem::take(&mut *is_visible) {
+    let mut is_progress_visible = SHOWS_PROGRESS.lock();
+    if std::mem::take(&mut *is_progress_visible) {
         let _ = write!(io::stderr(), "\r\x1b[K");
     }
     print()

@@ -20,8 +20,8 @@ pub const BULK_CALLERS: u32 = 4_096;
 /// order, or the first error.
 pub async fn run_all<T, F>(
     label: &str,
-    parts: u32,
-    callers: u32,
+    item_count: u32,
+    caller_count: u32,
     deadline: Option<Instant>,
     run_part: impl Fn(u32) -> F + Clone + Send + 'static,
 ) -> Result<Vec<T>>
@@ -29,9 +29,9 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T>> + Send,
 {
-    let progress = Arc::new(Progress::new(parts, deadline));
+    let progress = Arc::new(Progress::new(item_count, deadline));
     let mut tasks = JoinSet::new();
-    for _ in 0..callers.min(parts) {
+    for _ in 0..caller_count.min(item_count) {
         let progress = Arc::clone(&progress);
         let run_part = run_part.clone();
         tasks.spawn(async move {
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn run_all_runs_each_part_exactly_once() {
+    async fn each_parallel_work_item_runs_exactly_once() {
         let mut results = run_all("parts", 1_000, 7, None, async |part| Ok(part)).await.unwrap();
         results.sort_unstable();
         assert_eq!(results, (0..1_000).collect::<Vec<_>>());
@@ -76,11 +76,11 @@ mod tests {
     async fn first_error_cancels_remaining_work() {
         // The work items after the failing item never finish, so `run_all` can return only by
         // cancelling them.
-        let failing = |part| async move {
+        let failing_task = |part| async move {
             ensure!(part != 3, "part {part} failed");
             if part > 3 { std::future::pending().await } else { Ok(part) }
         };
-        let error = run_all("parts", 1_000, 5, None, failing).await.unwrap_err();
+        let error = run_all("parts", 1_000, 5, None, failing_task).await.unwrap_err();
         assert_eq!(error.to_string(), "part 3 failed");
     }
 }

@@ -23,17 +23,22 @@ pub const UNLIMITED_PARTS: u32 = u32::MAX;
 /// Hands out equal-sized parts of a job to several tasks, and counts the completed parts.
 #[derive(Debug)]
 pub struct Progress {
-    parts: u32,
-    claimed: AtomicU32,
-    done: AtomicU32,
+    item_count: u32,
+    claimed_count: AtomicU32,
+    completed_count: AtomicU32,
     /// The time after which [`Self::claim_next`] hands out no more work.
     deadline: Option<Instant>,
 }
 
 impl Progress {
     /// Creates a progress tracker for a job with this number of parts, none of them completed.
-    pub fn new(parts: u32, deadline: Option<Instant>) -> Self {
-        Self { parts, claimed: AtomicU32::new(0), done: AtomicU32::new(0), deadline }
+    pub fn new(item_count: u32, deadline: Option<Instant>) -> Self {
+        Self {
+            item_count,
+            claimed_count: AtomicU32::new(0),
+            completed_count: AtomicU32::new(0),
+            deadline,
+        }
     }
 
     /// Claims the next part of the job, and returns its index. Returns `None` if all parts are
@@ -42,19 +47,19 @@ impl Progress {
         if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return None;
         }
-        let increment = |claimed| (claimed < self.parts).then_some(claimed + 1);
-        self.claimed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()
+        let increment = |claimed| (claimed < self.item_count).then_some(claimed + 1);
+        self.claimed_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()
     }
 
     /// Records that one part of the job has been completed.
     pub fn complete_part(&self) {
-        self.done.fetch_add(1, Ordering::Relaxed);
+        self.completed_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Reports progress until the future is dropped: as a bar at a terminal, otherwise as a line
     /// every few seconds.
     pub async fn print(&self, label: &str) -> Infallible {
-        if self.parts != UNLIMITED_PARTS && Screen::detect(std::io::stderr()).can_redraw() {
+        if self.item_count != UNLIMITED_PARTS && Screen::detect(std::io::stderr()).can_redraw() {
             return self.draw_bar(label).await;
         }
 
@@ -65,18 +70,18 @@ impl Progress {
 
         loop {
             ticks.tick().await;
-            let done = self.done.load(Ordering::Relaxed);
+            let completed_count = self.completed_count.load(Ordering::Relaxed);
             let now = Instant::now();
             let time_left = self.deadline.map(|deadline| deadline.saturating_duration_since(now));
             print_stderr(&format_line(
                 label,
-                done,
-                self.parts,
-                done - last_done,
+                completed_count,
+                self.item_count,
+                completed_count - last_done,
                 now - last_report_at,
                 time_left,
             ));
-            (last_done, last_report_at) = (done, now);
+            (last_done, last_report_at) = (completed_count, now);
         }
     }
 
@@ -84,7 +89,7 @@ impl Progress {
         let bar = ProgressBar::new(label);
         loop {
             sleep(REDRAW_INTERVAL).await;
-            bar.show(self.done.load(Ordering::Relaxed).into(), self.parts.into());
+            bar.show(self.completed_count.load(Ordering::Relaxed).into(), self.item_count.into());
         }
     }
 }
@@ -164,8 +169,8 @@ pub async fn with_spinner<T>(label: &'static str, work: impl Future<Output = T>)
 /// Formats a progress bar for an 80-column line.
 fn format_bar(label: &str, done: u64, parts: u64, elapsed: Duration) -> String {
     let fraction = done as f64 / parts.max(done).max(1) as f64;
-    let filled = "=".repeat((fraction * 20.0) as usize);
-    let mut text = format!("{label} [{filled:<20}] {:.0}%", fraction * 100.0);
+    let filled_bar = "=".repeat((fraction * 20.0) as usize);
+    let mut text = format!("{label} [{filled_bar:<20}] {:.0}%", fraction * 100.0);
     if done > 0 {
         text += &format!(", {:.0} s to go", elapsed.as_secs_f64() * (1.0 - fraction) / fraction);
     }
@@ -176,15 +181,15 @@ fn format_bar(label: &str, done: u64, parts: u64, elapsed: Duration) -> String {
 /// `time_left`.
 fn format_line(
     label: &str,
-    done: u32,
-    parts: u32,
+    completed_count: u32,
+    item_count: u32,
     recently_done: u32,
     interval: Duration,
     time_left: Option<Duration>,
 ) -> String {
-    let mut text = format!("{label}: {}", format_number(done.into()));
-    if parts != UNLIMITED_PARTS {
-        text += &format!(" of {}", format_number(parts.into()));
+    let mut text = format!("{label}: {}", format_number(completed_count.into()));
+    if item_count != UNLIMITED_PARTS {
+        text += &format!(" of {}", format_number(item_count.into()));
     }
 
     if recently_done == 0 {
@@ -192,7 +197,7 @@ fn format_line(
     }
 
     let per_s = f64::from(recently_done) / interval.as_secs_f64();
-    let left_s = f64::from(parts.saturating_sub(done)) / per_s;
+    let left_s = f64::from(item_count.saturating_sub(completed_count)) / per_s;
     let left_s = time_left.map_or(left_s, |time_left| left_s.min(time_left.as_secs_f64()));
     format!("{text}, {per_s:.0} a second, {left_s:.0} s to go")
 }
@@ -203,34 +208,35 @@ mod tests {
 
     #[test]
     fn remaining_time_is_estimated_from_recent_rate() {
-        let line = |done, parts, recently_done, time_left: Option<u64>| {
+        let progress_line_for = |done, parts, recently_done, time_left: Option<u64>| {
             let interval = Duration::from_secs(3);
             let time_left = time_left.map(Duration::from_secs);
             super::format_line("families", done, parts, recently_done, interval, time_left)
         };
 
-        let printed = line(250_000, 1_000_000, 30_000, None);
-        assert_eq!(printed, "families: 250,000 of 1,000,000, 10000 a second, 75 s to go");
-        assert_eq!(line(999, 1_000, 0, None), "families: 999 of 1,000, none recently");
-        let printed = line(250_000, UNLIMITED_PARTS, 30_000, Some(7));
-        assert_eq!(printed, "families: 250,000, 10000 a second, 7 s to go");
+        let progress_text = progress_line_for(250_000, 1_000_000, 30_000, None);
+        assert_eq!(progress_text, "families: 250,000 of 1,000,000, 10000 a second, 75 s to go");
+        assert_eq!(progress_line_for(999, 1_000, 0, None), "families: 999 of 1,000, none recently");
+        let progress_text = progress_line_for(250_000, UNLIMITED_PARTS, 30_000, Some(7));
+        assert_eq!(progress_text, "families: 250,000, 10000 a second, 7 s to go");
     }
 
     #[test]
     fn progress_bar_shows_the_completed_fraction() {
-        let drawn = format_bar("tokens", 250_000, 1_000_000, Duration::from_secs(10));
-        assert_eq!(drawn, "tokens [=====               ] 25%, 30 s to go");
+        let bar_text = format_bar("tokens", 250_000, 1_000_000, Duration::from_secs(10));
+        assert_eq!(bar_text, "tokens [=====               ] 25%, 30 s to go");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_work_item_is_handed_out_once_and_none_after_the_deadline() {
+    async fn work_items_are_handed_out_once_until_the_deadline() {
         let progress = Progress::new(3, None);
-        let claimed: Vec<u32> = std::iter::from_fn(|| progress.claim_next()).collect();
-        assert_eq!(claimed, [0, 1, 2]);
+        let claimed_items: Vec<u32> = std::iter::from_fn(|| progress.claim_next()).collect();
+        assert_eq!(claimed_items, [0, 1, 2]);
 
-        let bounded = Progress::new(3, Some(Instant::now() + Duration::from_secs(1)));
-        assert_eq!(bounded.claim_next(), Some(0));
+        let progress_with_deadline =
+            Progress::new(3, Some(Instant::now() + Duration::from_secs(1)));
+        assert_eq!(progress_with_deadline.claim_next(), Some(0));
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(bounded.claim_next(), None);
+        assert_eq!(progress_with_deadline.claim_next(), None);
     }
 }

@@ -114,9 +114,9 @@ mod tests {
             );
         }
 
-        let invalid = "localhost:6379 http://a:1 redis://a:1/16 redis://a:1/x redis://a?db=x \
+        let invalid_urls = "localhost:6379 http://a:1 redis://a:1/16 redis://a:1/x redis://a?db=x \
                      redis://a/1?db=2 redis://a:x redis://a:70000 unix:///r.sock redis://:1#b@a";
-        for url in invalid.split(' ') {
+        for url in invalid_urls.split(' ') {
             assert!(Address::parse(url).is_err(), "{url}");
         }
     }

@@ -101,14 +101,14 @@ struct ChangedKey<'a> {
     value: u64,
     subject: Option<SubjectId>,
     /// The key's state before this pass.
-    old: TrackedRedisKey,
+    previous: TrackedRedisKey,
 }
 
 /// Copies keys from Redis to the cluster, and remembers what it has copied.
 pub struct Copier<'a> {
     source: RedisSource,
     target: ClusterTarget,
-    owners: KeyOwnerResolver,
+    owner_resolver: KeyOwnerResolver,
     key_filter: KeyFilter<'a>,
     known_keys: HashMap<Bytes, TrackedRedisKey>,
     journal: Journal,
@@ -117,7 +117,7 @@ pub struct Copier<'a> {
     /// by `--again`.
     recreates_copies: bool,
     /// The number of the current pass, counted from 1.
-    pass: u64,
+    pass_number: u64,
     /// The shards' statistics and the cluster's time at the start of the previous pass.
     previous_pass: (Vec<ShardCounters>, UnixMs),
     /// The number of consecutive passes in which `SCAN` returned over 10 % fewer keys than `DBSIZE`
@@ -132,7 +132,7 @@ impl<'a> Copier<'a> {
     pub fn new(
         source: RedisSource,
         target: ClusterTarget,
-        owners: KeyOwnerResolver,
+        owner_resolver: KeyOwnerResolver,
         journal: Journal,
         clock: ClusterClock,
         args: &'a RedisArgs,
@@ -140,13 +140,13 @@ impl<'a> Copier<'a> {
         Self {
             source,
             target,
-            owners,
+            owner_resolver,
             journal,
             clock,
             key_filter: args.key_filter(),
             recreates_copies: args.again,
             known_keys: HashMap::new(),
-            pass: 0,
+            pass_number: 0,
             previous_pass: (Vec::new(), args.issued_at.unwrap_or_default()),
             incomplete_passes: 0,
             has_expired_copies: false,
@@ -157,7 +157,7 @@ impl<'a> Copier<'a> {
     /// pass. If `is_stopped` becomes true, returns an error after the current page.
     pub async fn run_pass(&mut self, is_stopped: &AtomicBool) -> Result<CopyPassCounts> {
         let now = self.clock.now();
-        self.pass += 1;
+        self.pass_number += 1;
         self.has_expired_copies = false;
         let mut counts = CopyPassCounts::default();
 
@@ -166,16 +166,16 @@ impl<'a> Copier<'a> {
             |counters: &[ShardCounters]| counters.iter().map(|shard| shard.keys).sum::<u64>();
         let progress =
             Progress::new(u32::try_from(total_keys(&counters_before)).unwrap_or(u32::MAX), None);
-        let is_first = self.pass == 1;
+        let is_first_pass = self.pass_number == 1;
 
-        let mut listed = 0;
+        let mut listed_key_count = 0;
         let mut scan = Scan::new(self.key_filter);
         let copy_pages = async {
             while let Some(page) = scan.next_page(&mut self.source).await? {
                 self.copy_page(&page, &mut counts).await?;
                 self.record_copies(&page);
                 ensure!(!is_stopped.load(Ordering::Relaxed), "it was stopped");
-                listed += page.listed;
+                listed_key_count += page.listed;
                 (0..page.listed).for_each(|_| progress.complete_part());
             }
             anyhow::Ok(())
@@ -183,30 +183,33 @@ impl<'a> Copier<'a> {
 
         tokio::select! {
             copied = copy_pages => copied?,
-            never = progress.print("copying keys"), if is_first => match never {},
+            never = progress.print("copying keys"), if is_first_pass => match never {},
         }
 
         // A scan that misses more than a tenth of the keys is incomplete. Give up after three such
         // scans in a row.
         let counters_after = self.source.counters().await?;
         let key_count = total_keys(&counters_before).min(total_keys(&counters_after));
-        self.incomplete_passes =
-            if listed < key_count - key_count / 10 { self.incomplete_passes + 1 } else { 0 };
+        self.incomplete_passes = if listed_key_count < key_count - key_count / 10 {
+            self.incomplete_passes + 1
+        } else {
+            0
+        };
         ensure!(
             self.incomplete_passes < 3,
-            "Redis has {key_count} keys, but lists only {listed} of them"
+            "Redis has {key_count} keys, but lists only {listed_key_count} of them"
         );
 
         let (baseline, _) =
             std::mem::replace(&mut self.previous_pass, (counters_before.clone(), now));
-        let baseline = if is_first { counters_before } else { baseline };
+        let baseline_counters = if is_first_pass { counters_before } else { baseline };
         // Delete copies only after a complete scan of Redis, because keys that the scan missed
         // would look like logouts. After an incomplete scan, keep the earlier Redis statistics, so
         // that the next pass still detects evictions and flushes since then.
         if self.was_scan_complete() {
-            self.propagate_deletions(&baseline, &counters_after, &mut counts).await?;
+            self.propagate_deletions(&baseline_counters, &counters_after, &mut counts).await?;
         } else {
-            self.previous_pass.0 = baseline;
+            self.previous_pass.0 = baseline_counters;
         }
 
         self.save().await?;
@@ -228,8 +231,9 @@ impl<'a> Copier<'a> {
         let mut changes = Vec::new();
         let mut expiry_changes = Vec::new();
         for key in &page.keys {
-            let Some(old) = self.mark_seen(key, page.shard) else { continue };
-            expiry_changes.extend(expiry_condition(key, &old).map(|condition| (key, condition)));
+            let Some(previous) = self.mark_seen(key, page.shard) else { continue };
+            expiry_changes
+                .extend(expiry_condition(key, &previous).map(|condition| (key, condition)));
 
             let value = match &key.value {
                 Ok(value) => value,
@@ -240,9 +244,9 @@ impl<'a> Copier<'a> {
             };
 
             let hash = value_hash(key, value);
-            if hash != old.value || old.state == CopyState::Missing {
-                let subject = self.owners.subject(&key.name, value);
-                changes.push(ChangedKey { key, value: hash, subject, old });
+            if hash != previous.value || previous.state == CopyState::Missing {
+                let subject = self.owner_resolver.subject(&key.name, value);
+                changes.push(ChangedKey { key, value: hash, subject, previous });
             }
         }
 
@@ -260,7 +264,7 @@ impl<'a> Copier<'a> {
     /// any. If the tenant has no `redis_subjects` rules, sessions can't be recognised, so this
     /// returns `true` for every key.
     fn may_be_session(&self, subject: Option<u64>) -> bool {
-        subject.is_some() || self.owners.rules.is_empty()
+        subject.is_some() || self.owner_resolver.rules.is_empty()
     }
 
     /// Deletes the copies of sessions that have changed in Redis while their user is suspended in
@@ -307,7 +311,7 @@ impl<'a> Copier<'a> {
             expiry: key.expiry,
             copy_expiry: None,
             shard,
-            first_pass: self.pass,
+            first_pass: self.pass_number,
             last_seen_pass: 0,
             is_retained: false,
             existed_in_cluster: false,
@@ -317,13 +321,13 @@ impl<'a> Copier<'a> {
     /// Records that the current pass has seen a key. Returns the key's previous state, or `None` if
     /// `SCAN` has already returned the key in this pass.
     fn mark_seen(&mut self, key: &Key, shard: usize) -> Option<TrackedRedisKey> {
-        let last_seen_pass = self.pass;
+        let last_seen_pass = self.pass_number;
         let expiry = key.expiry;
-        let initial = self.initial_state(key, shard);
-        let known = self.known_keys.entry(key.name.clone()).or_insert(initial);
+        let initial_entry = self.initial_state(key, shard);
+        let tracked_key = self.known_keys.entry(key.name.clone()).or_insert(initial_entry);
         let old = std::mem::replace(
-            known,
-            TrackedRedisKey { expiry, last_seen_pass, is_retained: false, ..*known },
+            tracked_key,
+            TrackedRedisKey { expiry, last_seen_pass, is_retained: false, ..*tracked_key },
         );
         (old.last_seen_pass < last_seen_pass).then_some(old)
     }
@@ -351,12 +355,15 @@ impl<'a> Copier<'a> {
         for (((key, _), updated_count), exists) in
             expiry_changes.iter().zip(&replies).zip(&replies[expiry_changes.len()..])
         {
-            let Some(old) = self.known_keys.get(&key.name).copied() else { continue };
-            let state =
-                if *exists == 0 { self.handle_missing_copy(&old, counts) } else { old.state };
+            let Some(previous) = self.known_keys.get(&key.name).copied() else { continue };
+            let state = if *exists == 0 {
+                self.handle_missing_copy(&previous, counts)
+            } else {
+                previous.state
+            };
             self.known_keys.insert(
                 key.name.clone(),
-                TrackedRedisKey { state, copy_expiry: key.expiry, ..old },
+                TrackedRedisKey { state, copy_expiry: key.expiry, ..previous },
             );
             counts.extended += updated_count;
         }
@@ -366,7 +373,7 @@ impl<'a> Copier<'a> {
     fn count_refusal(&self, key: &Key, reason: &str, counts: &mut CopyPassCounts) {
         *counts
             .refused
-            .entry(&key.name, &self.owners.rules)
+            .entry(&key.name, &self.owner_resolver.rules)
             .entry(reason.to_owned())
             .or_default() += 1;
     }
@@ -407,16 +414,16 @@ impl<'a> Copier<'a> {
         let mut update_indexes = vec![];
         let mut owner_queries = vec![];
 
-        for (index, ChangedKey { key, subject, old, .. }) in changes.iter().enumerate() {
-            let is_new = old.state == CopyState::Missing;
+        for (index, ChangedKey { key, subject, previous, .. }) in changes.iter().enumerate() {
+            let is_new = previous.state == CopyState::Missing;
             if let Some(subject) = subject.as_ref().filter(|user| {
-                is_new || old.subject_hash != Some(user_hash(&key.name, user.as_str()))
+                is_new || previous.subject_hash != Some(user_hash(&key.name, user.as_str()))
             }) {
                 login_indexes.push(index);
-                logins.push((subject, self.login_time(old)));
+                logins.push((subject, self.login_time(previous)));
             }
 
-            if !is_new && !self.owners.rules.is_empty() {
+            if !is_new && !self.owner_resolver.rules.is_empty() {
                 update_indexes.push(index);
                 owner_queries.push(command("JETON.OWNER", &key.name));
             }
@@ -424,16 +431,17 @@ impl<'a> Copier<'a> {
 
         // Don't copy a new session if its user has logged out in the cluster after the session's
         // earliest possible login time.
-        let revoked = login_indexes.into_iter().zip(self.owners.are_logged_out(&logins).await?);
-        let mut conflicts: BTreeSet<usize> =
-            revoked.filter(|pair| pair.1).map(|pair| pair.0).collect();
-        counts.logged_out += conflicts.len() as u64;
+        let logout_results =
+            login_indexes.into_iter().zip(self.owner_resolver.are_logged_out(&logins).await?);
+        let mut conflicting_indexes: BTreeSet<usize> =
+            logout_results.filter(|pair| pair.1).map(|pair| pair.0).collect();
+        counts.logged_out += conflicting_indexes.len() as u64;
 
         // Don't overwrite a copy that an app has meanwhile assigned to another user in the cluster.
         for (index, reply) in
             update_indexes.into_iter().zip(self.target.pipeline(&owner_queries).await?)
         {
-            let ChangedKey { key, subject, old, .. } = &changes[index];
+            let ChangedKey { key, subject, previous, .. } = &changes[index];
             // The `JETON.OWNER` reply holds the key's state and subject. A key that the cluster
             // doesn't have can't belong to another user.
             let owner = match owner_fields(&reply)? {
@@ -442,11 +450,12 @@ impl<'a> Copier<'a> {
                 _ => continue,
             };
             let new_owner = subject.as_ref().map(|user| user_hash(&key.name, user.as_str()));
-            conflicts.extend((owner != old.subject_hash && owner != new_owner).then_some(index));
+            conflicting_indexes
+                .extend((owner != previous.subject_hash && owner != new_owner).then_some(index));
         }
 
         // Remove from the back, so that the remaining indexes stay valid.
-        for index in conflicts.into_iter().rev() {
+        for index in conflicting_indexes.into_iter().rev() {
             let change = changes.remove(index);
             self.record_outcome(&change, CopyState::Foreign, false);
         }
@@ -482,14 +491,14 @@ impl<'a> Copier<'a> {
     async fn send_writes(&mut self, changes: &[ChangedKey<'_>]) -> Result<Vec<RedisAnswer>> {
         let mut commands = Vec::new();
         let mut reply_indexes = Vec::new();
-        for ChangedKey { key, old, .. } in changes {
-            let is_update = old.state != CopyState::Missing;
+        for ChangedKey { key, previous, .. } in changes {
+            let is_update = previous.state != CopyState::Missing;
             if let Ok(value) = &key.value {
                 commands.extend(write_commands(
                     &key.name,
                     value,
                     key.expiry,
-                    self.login_time(old),
+                    self.login_time(previous),
                     is_update,
                 ));
             }
@@ -508,7 +517,8 @@ impl<'a> Copier<'a> {
                 && commands[reply_index][0] == "SET"
             {
                 refused_indexes.push(reply_index);
-                retries.push(with_adoption(&commands[reply_index], self.login_time(&change.old)));
+                retries
+                    .push(with_adoption(&commands[reply_index], self.login_time(&change.previous)));
             }
         }
 
@@ -533,7 +543,7 @@ impl<'a> Copier<'a> {
 
         for (change, reply) in changes.iter().zip(&replies) {
             let key = change.key;
-            let is_new = change.old.state == CopyState::Missing;
+            let is_new = change.previous.state == CopyState::Missing;
             let reply = match reply {
                 // A list is the reply to a transaction's `EXEC`. Its last element is the result of
                 // the write.
@@ -543,12 +553,12 @@ impl<'a> Copier<'a> {
             match reply {
                 RedisAnswer::Ok => {
                     counts.copied += 1;
-                    let state = if is_new { CopyState::Copied } else { change.old.state };
+                    let state = if is_new { CopyState::Copied } else { change.previous.state };
                     self.record_outcome(change, state, true);
                 }
                 // The update had no effect, because the key no longer exists in the cluster.
                 RedisAnswer::Nil if !is_new => {
-                    let state = self.handle_missing_copy(&change.old, counts);
+                    let state = self.handle_missing_copy(&change.previous, counts);
                     counts.existing += 1;
                     self.record_outcome(change, state, false);
                 }
@@ -577,15 +587,16 @@ impl<'a> Copier<'a> {
         current: &[ShardCounters],
         counts: &mut CopyPassCounts,
     ) -> Result<()> {
-        let pass = self.pass;
+        let pass_number = self.pass_number;
         let checked_at = Instant::now();
         let has_expired =
             |key: &TrackedRedisKey| key.expiry.is_some_and(|expiry| expiry <= checked_at);
 
         // Stop tracking keys that are gone from Redis because they have expired. Their copies in
         // the cluster expire without help from the import.
-        for (name, _) in
-            self.known_keys.extract_if(|_, key| key.last_seen_pass < pass && has_expired(key))
+        for (name, _) in self
+            .known_keys
+            .extract_if(|_, key| key.last_seen_pass < pass_number && has_expired(key))
         {
             self.journal.advance(&name, KeyImportStage::Copied, KeyImportStage::Deleted);
         }
@@ -593,31 +604,34 @@ impl<'a> Copier<'a> {
         // Stop the import if a Redis shard was emptied. Redis counts flushes of all its databases
         // together, so also check how many keys are gone from the imported database.
         for (shard, (current, earlier)) in current.iter().zip(earlier).enumerate() {
-            let keys =
+            let shard_keys =
                 || self.known_keys.values().filter(|key| key.shard == shard && !key.is_retained);
-            let vanished_count = keys().filter(|key| key.last_seen_pass < pass).count();
-            let is_emptied = if current.has_flushed(earlier) {
+            let vanished_count =
+                shard_keys().filter(|key| key.last_seen_pass < pass_number).count();
+            let was_shard_emptied = if current.has_flushed(earlier) {
                 current.keys < earlier.keys.div_ceil(2)
                     || vanished_count > 0
-                        && keys().all(|key| key.last_seen_pass < pass || key.first_pass == pass)
+                        && shard_keys().all(|key| {
+                            key.last_seen_pass < pass_number || key.first_pass == pass_number
+                        })
             } else {
-                vanished_count >= FLUSHED_KEYS_MIN && vanished_count == keys().count()
+                vanished_count >= FLUSHED_KEYS_MIN && vanished_count == shard_keys().count()
             };
-            ensure!(!is_emptied, "Redis was emptied, which is not a logout");
+            ensure!(!was_shard_emptied, "Redis was emptied, which is not a logout");
         }
 
         // Treat each remaining key that has vanished from Redis as a logout, unless Redis may have
         // evicted or flushed the key.
         let mut deletions = Vec::new();
         self.known_keys.retain(|name, key| {
-            if key.last_seen_pass == pass || key.is_retained {
+            if key.last_seen_pass == pass_number || key.is_retained {
                 return true;
             }
 
-            let current = &current[key.shard];
-            let earlier = &earlier[key.shard];
-            key.is_retained = current.has_flushed(earlier)
-                || current.may_have_evicted(earlier, key.expiry.is_some());
+            let current_counters = &current[key.shard];
+            let earlier_counters = &earlier[key.shard];
+            key.is_retained = current_counters.has_flushed(earlier_counters)
+                || current_counters.may_have_evicted(earlier_counters, key.expiry.is_some());
             counts.retained += u64::from(key.is_retained && key.state != CopyState::Missing);
 
             let is_logout = !key.is_retained && name.len() <= KEY_NAME_BYTES_MAX;
@@ -644,13 +658,13 @@ impl<'a> Copier<'a> {
     pub async fn compare(&mut self) -> Result<KeyCountComparison> {
         let mut comparison = KeyCountComparison { in_redis: 0, in_jeton: 0 };
         let is_current = |key: &TrackedRedisKey| {
-            key.last_seen_pass == self.pass
+            key.last_seen_pass == self.pass_number
                 && key.expiry.is_none_or(|expiry| expiry > Instant::now())
         };
 
-        let mut names = self.known_keys.iter().filter(|(_, key)| is_current(key)).peekable();
-        while names.peek().is_some() {
-            let batch: Vec<_> = names.by_ref().take(BATCH_SIZE).collect();
+        let mut current_keys = self.known_keys.iter().filter(|(_, key)| is_current(key)).peekable();
+        while current_keys.peek().is_some() {
+            let batch: Vec<_> = current_keys.by_ref().take(BATCH_SIZE).collect();
             let valid_names = batch.iter().filter(|(name, _)| name.len() <= KEY_NAME_BYTES_MAX);
             let valid_names: Vec<&Bytes> = valid_names.map(|(name, _)| *name).collect();
             comparison.in_redis += batch.len() as u64;

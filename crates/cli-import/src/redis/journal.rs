@@ -77,7 +77,7 @@ impl CopyRecord {
 struct Entry {
     copy: CopyRecord,
     /// A hash of the source server's address.
-    source: u64,
+    source_address_hash: u64,
     recorded_at: UnixMs,
     /// Whether this run has found the key in Redis.
     is_seen: bool,
@@ -85,7 +85,7 @@ struct Entry {
 
 impl Entry {
     fn decode(stored: &StoredEntry) -> Option<(u64, Self)> {
-        let [name, stage, value, subject, expiry, incarnation, source, recorded_at] =
+        let [name, stage, value, subject, expiry, incarnation, source_address_hash, recorded_at] =
             stored.map(u64::from_be_bytes);
         let [subject, expiry, incarnation] =
             [subject, expiry, incarnation].map(|number| (number != 0).then_some(number));
@@ -97,15 +97,27 @@ impl Entry {
         ];
         let stage = stages.into_iter().find(|candidate| *candidate as u64 == stage)?;
         let copy = CopyRecord { stage, value, subject, expiry: expiry.map(UnixMs), incarnation };
-        Some((name, Self { copy, source, recorded_at: UnixMs(recorded_at), is_seen: false }))
+        Some((
+            name,
+            Self { copy, source_address_hash, recorded_at: UnixMs(recorded_at), is_seen: false },
+        ))
     }
 
     fn encode(&self, name: u64) -> StoredEntry {
         let CopyRecord { stage, value, subject, expiry, incarnation } = self.copy;
         let [subject, expiry, incarnation] =
             [subject, expiry.map(|field| field.0), incarnation].map(|field| field.unwrap_or(0));
-        [name, stage as u64, value, subject, expiry, incarnation, self.source, self.recorded_at.0]
-            .map(u64::to_be_bytes)
+        [
+            name,
+            stage as u64,
+            value,
+            subject,
+            expiry,
+            incarnation,
+            self.source_address_hash,
+            self.recorded_at.0,
+        ]
+        .map(u64::to_be_bytes)
     }
 }
 
@@ -118,14 +130,14 @@ pub struct Journal {
     /// be listed together.
     index: KeyDigest,
     /// A hash of the address of the source Redis.
-    source: u64,
+    source_address_hash: u64,
     /// Hashes of all known addresses of the source Redis. If this run finds a key that an earlier
     /// run copied from another address, it assumes that both addresses lead to the same Redis, and
     /// adds the other address.
-    aliases: HashSet<u64>,
+    source_alias_hashes: HashSet<u64>,
     /// The newest entry of each key, by the hash of the key's name.
     entries: HashMap<u64, Entry>,
-    unsaved: Vec<StoredEntry>,
+    unsaved_entries: Vec<StoredEntry>,
     record_keys: Vec<KeyDigest>,
 }
 
@@ -139,7 +151,7 @@ impl Journal {
         timeout: Duration,
     ) -> Result<Self> {
         let index = digest([db]);
-        let source = name_hash(source.as_bytes());
+        let source_address_hash = name_hash(source.as_bytes());
 
         let mut entries = HashMap::new();
         let mut record_keys = Vec::new();
@@ -157,34 +169,35 @@ impl Journal {
             for record in page.records {
                 let (numbers, extra_bytes) = record.value.as_chunks();
                 let (stored, extra_numbers) = numbers.as_chunks();
-                let decoded: Option<Vec<_>> = stored.iter().map(Entry::decode).collect();
-                let Some(decoded) =
-                    decoded.filter(|_| extra_bytes.is_empty() && extra_numbers.is_empty())
+                let decoded_entries: Option<Vec<_>> = stored.iter().map(Entry::decode).collect();
+                let Some(decoded_entries) =
+                    decoded_entries.filter(|_| extra_bytes.is_empty() && extra_numbers.is_empty())
                 else {
                     bail!("a record of the kind {RECORD_KIND} is not from this release: delete it");
                 };
 
                 // Keep only the newest entry of each key.
-                for (name, new) in decoded {
-                    let known = entries.entry(name).or_insert(new);
-                    *known = std::cmp::max_by_key(*known, new, |entry| entry.recorded_at);
+                for (name, new) in decoded_entries {
+                    let known_entry = entries.entry(name).or_insert(new);
+                    *known_entry =
+                        std::cmp::max_by_key(*known_entry, new, |entry| entry.recorded_at);
                 }
                 record_keys.push(record.key);
             }
 
             page_token = page.next;
             if page_token.is_none() {
-                let aliases = [source].into();
-                let unsaved = Vec::new();
+                let source_alias_hashes = [source_address_hash].into();
+                let unsaved_entries = Vec::new();
                 return Ok(Self {
                     clock,
                     tenant,
                     timeout,
                     index,
-                    source,
-                    aliases,
+                    source_address_hash,
+                    source_alias_hashes,
                     entries,
-                    unsaved,
+                    unsaved_entries,
                     record_keys,
                 });
             }
@@ -203,7 +216,7 @@ impl Journal {
     pub fn mark_seen(&mut self, name: &[u8]) -> Option<CopyRecord> {
         let entry = self.entries.get_mut(&name_hash(name)).filter(|entry| !entry.is_seen)?;
         entry.is_seen = true;
-        self.aliases.insert(entry.source);
+        self.source_alias_hashes.insert(entry.source_address_hash);
         Some(entry.copy).filter(|copy| copy.stage != KeyImportStage::Refused)
     }
 
@@ -211,7 +224,8 @@ impl Journal {
     /// (see [`CopyRecord::incarnation`]). Considers only copies from the current source address.
     pub fn last_incarnation(&self) -> Option<u64> {
         let is_copy = |entry: &&Entry| {
-            entry.source == self.source && entry.copy.stage == KeyImportStage::Copied
+            entry.source_address_hash == self.source_address_hash
+                && entry.copy.stage == KeyImportStage::Copied
         };
         self.entries
             .values()
@@ -232,21 +246,29 @@ impl Journal {
         self.entries.get(&name_hash(name)).is_some_and(|entry| {
             let may_be_copied =
                 matches!(entry.copy.stage, KeyImportStage::Intended | KeyImportStage::Copied);
-            may_be_copied && !entry.is_seen && self.aliases.contains(&entry.source)
+            may_be_copied
+                && !entry.is_seen
+                && self.source_alias_hashes.contains(&entry.source_address_hash)
         })
     }
 
     pub fn record(&mut self, name: &[u8], copy: CopyRecord) {
-        let name = name_hash(name);
+        let key_name_hash = name_hash(name);
         let now = self.clock.now();
-        let old = self.entries.get(&name);
-        if old.is_none_or(|old| old.copy != copy) {
+        let previous_entry = self.entries.get(&key_name_hash);
+        if previous_entry.is_none_or(|old| old.copy != copy) {
             // Give the new entry a later timestamp than the key's previous entry, because `load`
             // keeps only the latest entry of each key.
-            let recorded_at = old.map_or(now, |old| now.max(UnixMs(old.recorded_at.0 + 1)));
-            let entry = Entry { copy, source: self.source, recorded_at, is_seen: true };
-            self.entries.insert(name, entry);
-            self.unsaved.push(entry.encode(name));
+            let recorded_at =
+                previous_entry.map_or(now, |old| now.max(UnixMs(old.recorded_at.0 + 1)));
+            let entry = Entry {
+                copy,
+                source_address_hash: self.source_address_hash,
+                recorded_at,
+                is_seen: true,
+            };
+            self.entries.insert(key_name_hash, entry);
+            self.unsaved_entries.push(entry.encode(key_name_hash));
         }
     }
 
@@ -276,14 +298,15 @@ impl Journal {
         });
 
         // Write the new records before deleting the old ones, so that a crash loses no entry.
-        self.unsaved = self.entries.iter().map(|(name, entry)| entry.encode(*name)).collect();
+        self.unsaved_entries =
+            self.entries.iter().map(|(name, entry)| entry.encode(*name)).collect();
         self.save().await?;
         self.delete_oldest(old_record_count).await
     }
 
     /// Writes the unsaved entries to the cluster.
     pub async fn save(&mut self) -> Result<()> {
-        for entries in self.unsaved.chunks(ENTRIES_PER_RECORD) {
+        for entries in self.unsaved_entries.chunks(ENTRIES_PER_RECORD) {
             let mut key = KeyDigest([0; 16]);
             getrandom::fill(&mut key.0)?;
             let record =
@@ -295,7 +318,7 @@ impl Journal {
             self.record_keys.push(key);
         }
 
-        self.unsaved = Vec::new();
+        self.unsaved_entries = Vec::new();
         Ok(())
     }
 

@@ -74,7 +74,7 @@ async fn read_once(
 ) -> Result<Vec<Bytes>> {
     // Determine each key's type. Redis reports "none" for a key that no longer exists.
     let types = query_keys(server, names.iter().map(|name| command("TYPE", name))).await?;
-    let mut plans = Vec::new();
+    let mut typed_keys = Vec::new();
     for (name, reply) in names.into_iter().zip(types) {
         let Some(RedisAnswer::Word(type_name)) = reply else {
             bail!("Redis sent an unexpected reply to TYPE")
@@ -83,15 +83,16 @@ async fn read_once(
         let kind = kind.ok_or_else(|| UnsupportedKey::Type(type_name.to_string()));
         let name_fits = name.len() <= KEY_NAME_BYTES_MAX;
         if &*type_name != "none" {
-            plans.push((name, if name_fits { kind } else { Err(UnsupportedKey::NameTooLong) }));
+            typed_keys
+                .push((name, if name_fits { kind } else { Err(UnsupportedKey::NameTooLong) }));
         }
     }
 
     // Check the lengths first, and exclude oversized keys: reading a huge value would block Redis.
-    let length_commands = commands_for(&plans, |kind| read_commands(kind).0);
+    let length_commands = commands_for(&typed_keys, |kind| read_commands(kind).0);
     let lengths = query_keys(server, length_commands).await?;
     for (plan, length) in
-        plans.iter_mut().map(|plan| &mut plan.1).filter(|plan| plan.is_ok()).zip(lengths)
+        typed_keys.iter_mut().map(|plan| &mut plan.1).filter(|plan| plan.is_ok()).zip(lengths)
     {
         let element_bytes = if *plan == Ok(KeyType::Text) { 1 } else { KEY_ELEMENT_BYTES };
         let len_max = (KEY_VALUE_BYTES_MAX / element_bytes) as i64;
@@ -102,15 +103,15 @@ async fn read_once(
 
     // Read all values, followed by all TTLs, in one pipeline.
     let sent_at = Instant::now();
-    let reads = commands_for(&plans, |kind| read_commands(kind).1);
-    let reads = reads.chain(plans.iter().map(|(name, _)| command("PTTL", name)));
+    let reads = commands_for(&typed_keys, |kind| read_commands(kind).1);
+    let reads = reads.chain(typed_keys.iter().map(|(name, _)| command("PTTL", name)));
     let mut values = query_keys(server, reads).await?;
     let expiry_uncertainty = sent_at.elapsed();
 
     let mut names_to_retry = Vec::new();
-    let lifetimes = values.split_off(values.len() - plans.len());
+    let lifetimes = values.split_off(values.len() - typed_keys.len());
     let mut values = values.into_iter();
-    for ((name, plan), lifetime) in plans.into_iter().zip(lifetimes) {
+    for ((name, plan), lifetime) in typed_keys.into_iter().zip(lifetimes) {
         let value = match plan.map(|kind| (kind, values.next().flatten())) {
             // Redis replied with `WRONGTYPE`, so the key's type has changed since the `TYPE`
             // command read it.
@@ -137,8 +138,8 @@ async fn read_once(
             _ => bail!("Redis sent an unexpected reply to PTTL"),
         };
 
-        let is_large = value.as_ref().is_ok_and(|value| value.bytes() > KEY_VALUE_BYTES_MAX);
-        let value = if is_large { Err(UnsupportedKey::TooLarge) } else { value };
+        let is_too_large = value.as_ref().is_ok_and(|value| value.bytes() > KEY_VALUE_BYTES_MAX);
+        let value = if is_too_large { Err(UnsupportedKey::TooLarge) } else { value };
         keys.push(Key { name, value, expiry, expiry_uncertainty });
     }
 
@@ -154,8 +155,8 @@ async fn reject_hashes_with_expiring_fields(
     let mut commands = Vec::new();
     for key in keys {
         let Ok(KeyValue::Hash(hash)) = &key.value else { continue };
-        let head = command(&format!("HPTTL FIELDS {}", hash.len()), &key.name);
-        commands.push(head.into_iter().chain(hash.keys().cloned()).collect::<Vec<_>>());
+        let command_prefix = command(&format!("HPTTL FIELDS {}", hash.len()), &key.name);
+        commands.push(command_prefix.into_iter().chain(hash.keys().cloned()).collect::<Vec<_>>());
         hashes.push(key);
     }
 
@@ -191,10 +192,12 @@ pub fn read_commands(kind: KeyType) -> (&'static str, &'static str) {
 }
 
 fn commands_for(
-    plans: &[(Bytes, Result<KeyType, UnsupportedKey>)],
+    typed_keys: &[(Bytes, Result<KeyType, UnsupportedKey>)],
     words: fn(KeyType) -> &'static str,
 ) -> impl Iterator<Item = Vec<Bytes>> {
-    plans.iter().filter_map(move |(name, plan)| Some(command(words(*plan.as_ref().ok()?), name)))
+    typed_keys
+        .iter()
+        .filter_map(move |(name, plan)| Some(command(words(*plan.as_ref().ok()?), name)))
 }
 
 /// Splits `words` at spaces, and inserts the key's `name` after the first word. For example,
@@ -212,14 +215,14 @@ async fn query_keys(
 ) -> Result<Vec<Option<RedisAnswer>>> {
     let commands: Vec<_> = commands.collect();
     let replies = server.pipeline(&commands).await?;
-    let check = |(reply, command): (RedisAnswer, Vec<Bytes>)| match reply {
+    let check_reply = |(reply, command): (RedisAnswer, Vec<Bytes>)| match reply {
         RedisAnswer::Error(error) if error.to_string().starts_with("WRONGTYPE") => Ok(None),
         RedisAnswer::Error(error) => {
             Err(server.explain_error(&String::from_utf8_lossy(&command[0]), &error.to_string()))
         }
         reply => Ok(Some(reply)),
     };
-    replies.into_iter().zip(commands).map(check).collect()
+    replies.into_iter().zip(commands).map(check_reply).collect()
 }
 
 /// Returns the elements of a reply that is an array of strings.
@@ -234,15 +237,15 @@ fn parse_value(kind: KeyType, reply: RedisAnswer) -> Option<KeyValue> {
         return Some(KeyValue::Text(text.clone()));
     }
 
-    let parts = into_strings(reply)?;
-    let (pairs, rest) = parts.as_chunks::<2>();
+    let reply_strings = into_strings(reply)?;
+    let (pairs, rest) = reply_strings.as_chunks::<2>();
     let parse_scored_member = |[member, score]: &[Bytes; 2]| {
         Some((member.clone(), std::str::from_utf8(score).ok()?.parse().ok()?))
     };
 
     Some(match (kind, rest) {
-        (KeyType::List, _) => KeyValue::List(parts.into()),
-        (KeyType::Set, _) => KeyValue::Set(parts.into_iter().collect()),
+        (KeyType::List, _) => KeyValue::List(reply_strings.into()),
+        (KeyType::Set, _) => KeyValue::Set(reply_strings.into_iter().collect()),
         (KeyType::Hash, []) => KeyValue::Hash(pairs.iter().cloned().map(Into::into).collect()),
         (KeyType::Sorted, []) => {
             KeyValue::Sorted(pairs.iter().map(parse_scored_member).collect::<Option<_>>()?)

@@ -30,7 +30,7 @@ impl<T: Default> KeyPrefixMap<T> {
 
         let has_capacity =
             |(prefix, max): &(String, usize)| self.0.len() < *max || self.0.contains_key(prefix);
-        let candidates = [(prefix(name, 2), GROUPS_MAX), (prefix(name, 1), 2 * GROUPS_MAX)];
+        let candidates = [(key_prefix(name, 2), GROUPS_MAX), (key_prefix(name, 1), 2 * GROUPS_MAX)];
         let group = rule_prefix
             .or_else(|| candidates.into_iter().find(has_capacity).map(|(prefix, _)| prefix));
         self.0.entry(group.unwrap_or_else(|| OTHER_GROUP.to_owned())).or_default()
@@ -39,11 +39,11 @@ impl<T: Default> KeyPrefixMap<T> {
 
 /// Returns up to `words` leading words of a name, with their separators. Stops at a part that looks
 /// like an id, because it is long or contains digits.
-fn prefix(name: &[u8], words: usize) -> String {
+fn key_prefix(name: &[u8], words: usize) -> String {
     let name = String::from_utf8_lossy(name);
     let is_word = |part: &str| {
-        let is_plain = |c: char| c.is_ascii_alphabetic() || ":_-./{}".contains(c);
-        part.len() <= 3 || part.len() <= 32 && part.chars().all(is_plain)
+        let is_prefix_char = |c: char| c.is_ascii_alphabetic() || ":_-./{}".contains(c);
+        part.len() <= 3 || part.len() <= 32 && part.chars().all(is_prefix_char)
     };
 
     // A short name that doesn't look like an id is shown whole.
@@ -52,25 +52,26 @@ fn prefix(name: &[u8], words: usize) -> String {
     }
 
     let separators: &[char] = if name.contains(':') { &[':'] } else { &['_', '-', '.', '/'] };
-    let parts = name.split_inclusive(separators);
-    let parts = parts.take_while(|part| part.ends_with(separators) && is_word(part));
-    let prefix: String = parts.take(words).collect();
+    let name_segments = name.split_inclusive(separators);
+    let prefix_segments =
+        name_segments.take_while(|part| part.ends_with(separators) && is_word(part));
+    let prefix: String = prefix_segments.take(words).collect();
     if prefix.is_empty() { OTHER_GROUP.to_owned() } else { prefix }
 }
 
 /// A dry run's counts for the keys of one prefix.
 #[derive(Default)]
 pub struct PrefixStats {
-    keys: u64,
+    key_count: u64,
     too_large: u64,
     nearly_too_large: u64,
-    unsupported: u64,
+    unsupported_count: u64,
     with_user: u64,
     /// The number of keys whose name matches a `redis_subjects` rule, but from which the rule can't
     /// extract a user.
     without_user: u64,
     /// The number of keys in `without_user` whose values can't be parsed.
-    unreadable: u64,
+    unreadable_count: u64,
 }
 
 /// The result of a dry run.
@@ -83,14 +84,15 @@ pub struct DryRunSummary {
 impl DryRunSummary {
     pub fn add(&mut self, key: &Key, owners: &KeyOwnerResolver) {
         let stats = self.prefixes.entry(&key.name, &owners.rules);
-        stats.keys += 1;
+        stats.key_count += 1;
 
         let value = match &key.value {
             Ok(value) => value,
             Err(reason) => {
                 let is_too_large =
                     matches!(reason, UnsupportedKey::TooLarge | UnsupportedKey::NameTooLong);
-                *if is_too_large { &mut stats.too_large } else { &mut stats.unsupported } += 1;
+                *if is_too_large { &mut stats.too_large } else { &mut stats.unsupported_count } +=
+                    1;
                 *self.unsupported_reasons.entry(reason.to_string()).or_default() += 1;
                 return;
             }
@@ -101,7 +103,7 @@ impl DryRunSummary {
             OwnerFinding::Read(PathContent::Subject(_)) => stats.with_user += 1,
             OwnerFinding::Read(content) => {
                 stats.without_user += 1;
-                stats.unreadable += u64::from(content != PathContent::Nothing);
+                stats.unreadable_count += u64::from(content != PathContent::Nothing);
             }
             _ => {}
         }
@@ -116,13 +118,13 @@ impl DryRunSummary {
     pub fn printout(&self, has_rules: bool, notes: Vec<String>) -> Printout {
         let rows = self.prefixes.0.iter().map(|(prefix, stats)| {
             let counts = [
-                ("keys", stats.keys),
+                ("keys", stats.key_count),
                 ("too_large", stats.too_large),
                 ("nearly_too_large", stats.nearly_too_large),
-                ("unsupported", stats.unsupported),
+                ("unsupported", stats.unsupported_count),
                 ("with_user", stats.with_user),
                 ("without_user", stats.without_user),
-                ("unreadable", stats.unreadable),
+                ("unreadable", stats.unreadable_count),
             ];
             let cells =
                 [prefix.clone()].into_iter().chain(counts.map(|(_, count)| count.to_string()));
@@ -141,14 +143,14 @@ impl DryRunSummary {
             "UNREADABLE",
         ];
 
-        let keys: u64 = self.prefixes.0.values().map(|stats| stats.keys).sum();
-        let refused: u64 = self.unsupported_reasons.values().sum();
+        let key_count: u64 = self.prefixes.0.values().map(|stats| stats.key_count).sum();
+        let unsupported_count: u64 = self.unsupported_reasons.values().sum();
         let no_rules_note =
             "No session has a user, so no revocation will end one: set redis_subjects.";
         Printout::with_headings(headings)
             .json("result", "DRY_RUN")
-            .json("keys", keys)
-            .json("refused", refused)
+            .json("keys", key_count)
+            .json("refused", unsupported_count)
             .parts("prefixes", rows)
             .notes(
                 self.unsupported_reasons
@@ -157,7 +159,10 @@ impl DryRunSummary {
             )
             .notes((!has_rules).then_some(no_rules_note))
             .notes(notes)
-            .note(format!("Nothing has changed. {} of {keys} keys can be copied.", keys - refused))
+            .note(format!(
+                "Nothing has changed. {} of {key_count} keys can be copied.",
+                key_count - unsupported_count
+            ))
     }
 }
 
@@ -166,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reported_key_prefixes_contain_no_ids_and_their_number_is_limited() {
+    fn reported_key_prefixes_are_few_and_contain_no_ids() {
         for (name, expected) in [
             ("sess:abcdefghijklmnop", "sess:"),
             ("app:sess:x:y", "app:sess:"),
@@ -177,7 +182,7 @@ mod tests {
             ("4f7a0c-11aa-42", OTHER_GROUP),
             ("abcdefghijklmnopqrstuv", OTHER_GROUP),
         ] {
-            assert_eq!(prefix(name.as_bytes(), 2), expected);
+            assert_eq!(key_prefix(name.as_bytes(), 2), expected);
         }
 
         // Add 1,000 distinct two-word prefixes; adding 49 maps the digits to the letters a to j.

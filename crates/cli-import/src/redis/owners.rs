@@ -74,14 +74,14 @@ impl KeyOwnerResolver {
             // Allow no staleness: a node's local state could lack a logout that is still being
             // replicated.
             let consistency = Consistency::Bounded(Duration::ZERO);
-            let read = self.tenant.check_access(&claims, consistency, self.timeout);
+            let access_check = self.tenant.check_access(&claims, consistency, self.timeout);
 
             // For a suspended user, `check_access` reports only the suspension, even if the user
             // was also logged out. Treat such sessions as not logged out here: `JETON.ADOPT` checks
             // them again when they are written to the cluster.
             let is_revoked =
                 |access| matches!(access, Access::Denied(by) if by.basis != Basis::Suspension);
-            logged_out.extend(read.await?.value.into_iter().map(is_revoked));
+            logged_out.extend(access_check.await?.value.into_iter().map(is_revoked));
         }
         Ok(logged_out)
     }

@@ -158,14 +158,14 @@ impl CopyPassCounts {
         notes: Vec<String>,
     ) -> (Printout, bool) {
         let KeyCountComparison { in_redis, in_jeton } = comparison;
-        let refused = self.refused_keys();
+        let refused_keys = self.refused_keys();
         let summary = format!("Jeton has {in_jeton} of the {in_redis} keys that Redis had");
 
-        let (result, last_line) = if refused > 0 {
+        let (result, last_line) = if refused_keys > 0 {
             (
                 "INCOMPLETE",
                 format!(
-                    "The import is incomplete: {refused} keys are missing or outdated. {summary}."
+                    "The import is incomplete: {refused_keys} keys are missing or outdated. {summary}."
                 ),
             )
         } else if let missed @ 1.. = self.retained + self.vanished + self.after_restart {

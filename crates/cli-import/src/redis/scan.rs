@@ -53,10 +53,10 @@ impl<'a> Scan<'a> {
         self.shard += usize::from(next.is_none());
         self.cursor = next;
 
-        let listed = names.len() as u64;
+        let listed_key_count = names.len() as u64;
         names.retain(|name| self.key_filter.contains(name));
         names.sort();
         names.dedup();
-        Ok(Some(Page { shard, keys: keys::read(server, names).await?, listed }))
+        Ok(Some(Page { shard, keys: keys::read(server, names).await?, listed: listed_key_count }))
     }
 }

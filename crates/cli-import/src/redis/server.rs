@@ -60,9 +60,9 @@ impl RedisServer {
         let connection = connection.map_err(std::io::Error::from).flatten();
         let connection = connection.with_context(|| format!("can't reach Redis at {endpoint}"))?;
 
-        let login = [&["AUTH".to_owned()], &address.credentials[..]].concat();
+        let auth_command = [&["AUTH".to_owned()], &address.credentials[..]].concat();
         let handshake = [
-            (!address.credentials.is_empty()).then_some(login),
+            (!address.credentials.is_empty()).then_some(auth_command),
             (address.db > 0).then(|| vec!["SELECT".to_owned(), address.db.to_string()]),
         ];
         let mut server =
@@ -169,10 +169,10 @@ impl RedisServer {
 
         // After losing its primary, a Redis replica may report the link as up for another 60 s.
         // The primary sends a heartbeat every 10 s, so treat 25 s of silence as a broken link.
-        let is_linked = info.text("master_link_status") == "up"
+        let is_connected_to_primary = info.text("master_link_status") == "up"
             && info.number("master_last_io_seconds_ago").is_none_or(|seconds| seconds < 25);
         ensure!(
-            info.text("role") != "slave" || is_linked,
+            info.text("role") != "slave" || is_connected_to_primary,
             "Redis at {endpoint} is a replica that is cut off from its primary, so it lacks the \
              latest logouts: name the primary"
         );
@@ -186,7 +186,7 @@ impl RedisServer {
         else {
             return Ok(false);
         };
-        let has = |word: &'static str| hello.contains(&RedisAnswer::Text(word.into()));
-        Ok(has("standalone") && has("master"))
+        let hello_contains = |word: &'static str| hello.contains(&RedisAnswer::Text(word.into()));
+        Ok(hello_contains("standalone") && hello_contains("master"))
     }
 }

@@ -24,10 +24,10 @@ type SlotMap = Vec<((i64, i64), String, u16)>;
 pub struct ShardCounters {
     pub keys: u64,
     /// The number of evicted keys, or `None` if the server doesn't report it.
-    evicted: Option<u64>,
-    flushes: u64,
+    evicted_key_count: Option<u64>,
+    flush_count: u64,
     /// The number of processed commands. Decreases only when the statistics are reset.
-    commands: u64,
+    command_count: u64,
     /// Whether `CONFIG RESETSTAT` has been run.
     was_reset: bool,
     /// Whether the eviction policy spares keys without an expiry.
@@ -39,18 +39,21 @@ impl ShardCounters {
     /// `has_expiry` is whether the key has a TTL, because some eviction policies spare keys without
     /// one.
     pub fn may_have_evicted(&self, earlier: &Self, has_expiry: bool) -> bool {
-        let is_exempt = !has_expiry && self.evicts_only_expiring && earlier.evicts_only_expiring;
+        let is_exempt_from_eviction =
+            !has_expiry && self.evicts_only_expiring && earlier.evicts_only_expiring;
         // If Redis' statistics were reset in between, an unchanged eviction counter doesn't rule
         // out evictions.
-        self.commands < earlier.commands
+        self.command_count < earlier.command_count
             || self.was_reset != earlier.was_reset
-            || !is_exempt && (self.evicted.is_none() || self.evicted != earlier.evicted)
+            || !is_exempt_from_eviction
+                && (self.evicted_key_count.is_none()
+                    || self.evicted_key_count != earlier.evicted_key_count)
     }
 
     /// Returns whether any database of the shard was flushed or swapped since the snapshot
     /// `earlier`.
     pub fn has_flushed(&self, earlier: &Self) -> bool {
-        self.flushes != earlier.flushes
+        self.flush_count != earlier.flush_count
     }
 }
 
@@ -156,7 +159,7 @@ impl RedisSource {
     pub async fn counters(&mut self) -> Result<Vec<ShardCounters>> {
         let mut counters = Vec::new();
         for shard in &mut self.shards {
-            counters.push(shard.counters().await?);
+            counters.push(shard.fetch_counters().await?);
         }
 
         ensure!(
@@ -186,7 +189,7 @@ impl Shard {
         Ok(())
     }
 
-    async fn counters(&mut self) -> Result<ShardCounters> {
+    async fn fetch_counters(&mut self) -> Result<ShardCounters> {
         self.catch_up().await?;
         let RedisAnswer::Int(keys @ 0..) = self.server.query(&["DBSIZE"]).await? else {
             bail!("Redis sent an unexpected reply to DBSIZE");
@@ -204,8 +207,8 @@ impl Shard {
             self.server.address.host_port()
         );
 
-        let calls = |name: &str| info.number(&format!("cmdstat_{name}")).unwrap_or(0);
-        let flushes = calls("flushall") + calls("flushdb") + calls("swapdb");
+        let call_count = |name: &str| info.number(&format!("cmdstat_{name}")).unwrap_or(0);
+        let flush_count = call_count("flushall") + call_count("flushdb") + call_count("swapdb");
 
         // A replica doesn't count evictions, so read the statistics from its primary.
         if let Some(primary) = &mut self.primary {
@@ -214,10 +217,10 @@ impl Shard {
 
         Ok(ShardCounters {
             keys,
-            evicted: info.number("evicted_keys"),
-            flushes,
+            evicted_key_count: info.number("evicted_keys"),
+            flush_count,
             was_reset: !info.text("cmdstat_config|resetstat").is_empty(),
-            commands: info.number("total_commands_processed").unwrap_or(0),
+            command_count: info.number("total_commands_processed").unwrap_or(0),
             evicts_only_expiring: ["volatile", "noeviction"]
                 .iter()
                 .any(|policy| info.text("maxmemory_policy").starts_with(policy)),
@@ -270,11 +273,12 @@ async fn fetch_slot_map(server: &mut RedisServer) -> Result<SlotMap> {
 
     // Check that every hash slot is assigned to a shard. The import would miss the keys in an
     // unassigned slot.
-    let sizes = slots.iter().map(|((first, last), ..)| i128::from(*last) - i128::from(*first) + 1);
-    let served: i128 = sizes.sum();
+    let slot_range_sizes =
+        slots.iter().map(|((first, last), ..)| i128::from(*last) - i128::from(*first) + 1);
+    let served_slot_count: i128 = slot_range_sizes.sum();
     ensure!(
-        served == SLOT_COUNT.into(),
-        "the cluster serves {served} of {SLOT_COUNT} slots: repair it first"
+        served_slot_count == SLOT_COUNT.into(),
+        "the cluster serves {served_slot_count} of {SLOT_COUNT} slots: repair it first"
     );
     Ok(slots)
 }

@@ -98,18 +98,18 @@ impl ClusterTarget {
     pub async fn has_keys(&mut self, names: &[&Bytes]) -> anyhow::Result<Vec<bool>> {
         let queries: Vec<_> = names.iter().map(|name| command("EXISTS", name)).collect();
         let counts = self.query_integers(&queries).await?;
-        let mut found: Vec<bool> = counts.into_iter().map(|count| count > 0).collect();
+        let mut key_exists: Vec<bool> = counts.into_iter().map(|count| count > 0).collect();
 
         // `EXISTS` doesn't count the keys of suspended users, but `JETON.OWNER` reports them.
-        let missing: Vec<usize> = (0..names.len()).filter(|&index| !found[index]).collect();
+        let missing_indexes: Vec<usize> =
+            (0..names.len()).filter(|&index| !key_exists[index]).collect();
         let queries: Vec<_> =
-            missing.iter().map(|&index| command("JETON.OWNER", names[index])).collect();
-        let suspended = RedisAnswer::Text("SUSPENDED".into());
-        for (index, reply) in missing.into_iter().zip(self.pipeline(&queries).await?) {
-            found[index] =
-                matches!(reply, RedisAnswer::List(fields) if fields.get(1) == Some(&suspended));
+            missing_indexes.iter().map(|&index| command("JETON.OWNER", names[index])).collect();
+        let suspended_reply = RedisAnswer::Text("SUSPENDED".into());
+        for (index, reply) in missing_indexes.into_iter().zip(self.pipeline(&queries).await?) {
+            key_exists[index] = matches!(reply, RedisAnswer::List(fields) if fields.get(1) == Some(&suspended_reply));
         }
-        Ok(found)
+        Ok(key_exists)
     }
 
     /// Scans one page of the tenant's keys, including those of suspended users. Returns the next
@@ -154,8 +154,10 @@ impl ClusterTarget {
             empty_slot => {
                 let mut new_connection =
                     RedisConnection::log_in(&self.config, &self.tenant).await?;
-                let select = [vec!["SELECT".to_owned(), self.db.to_string()]];
-                if let Some(RedisAnswer::Error(error)) = new_connection.ask(&select).await?.pop() {
+                let select_command = [vec!["SELECT".to_owned(), self.db.to_string()]];
+                if let Some(RedisAnswer::Error(error)) =
+                    new_connection.ask(&select_command).await?.pop()
+                {
                     return Err(std::io::Error::other(error.to_string()));
                 }
                 empty_slot.insert(new_connection)

@@ -95,8 +95,8 @@ pub fn write_commands(
     let element_count = match value {
         KeyValue::Text(_) => {
             let ttl = ttl.into_iter().flat_map(|ttl| ["PX".into(), ttl]);
-            let set = command(add_command, name).into_iter().chain(arguments).chain(ttl);
-            return vec![set.chain([if is_update { "XX" } else { "NX" }.into()]).collect()];
+            let set_command = command(add_command, name).into_iter().chain(arguments).chain(ttl);
+            return vec![set_command.chain([if is_update { "XX" } else { "NX" }.into()]).collect()];
         }
         KeyValue::List(_) | KeyValue::Set(_) => arguments.len(),
         KeyValue::Hash(_) | KeyValue::Sorted(_) => arguments.len() / 2,
@@ -104,7 +104,7 @@ pub fn write_commands(
 
     // Build the collection in chunks under the temporary key `DRAFT_KEY`. The script adds the last
     // chunk, and renames the temporary key.
-    let mut parts: Vec<&[Bytes]> = arguments.chunks(ARGUMENTS_MAX).collect();
+    let mut argument_chunks: Vec<&[Bytes]> = arguments.chunks(ARGUMENTS_MAX).collect();
     let mut script: Vec<Bytes> =
         vec!["EVAL".into(), REPLACE_SCRIPT.into(), "2".into(), name.clone()];
     script.extend([
@@ -114,14 +114,15 @@ pub fn write_commands(
     ]);
     script.extend([read_commands(value.kind()).0.into(), element_count.to_string().into()]);
     script.extend([login_time.0.to_string().into(), add_command.into()]);
-    script.extend_from_slice(parts.pop().unwrap_or_default());
-    if parts.is_empty() {
+    script.extend_from_slice(argument_chunks.pop().unwrap_or_default());
+    if argument_chunks.is_empty() {
         return vec![script];
     }
 
     // If the collection has several chunks, add all but the last chunk with plain commands. They
     // run before the script, in the same transaction.
-    let parts =
-        parts.into_iter().map(|part| [&command(add_command, &DRAFT_KEY.into()), part].concat());
+    let parts = argument_chunks
+        .into_iter()
+        .map(|part| [&command(add_command, &DRAFT_KEY.into()), part].concat());
     [vec!["MULTI".into()]].into_iter().chain(parts).chain([script, vec!["EXEC".into()]]).collect()
 }

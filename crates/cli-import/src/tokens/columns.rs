@@ -41,16 +41,16 @@ impl ColumnOverrides<'_> {
     /// column, or match a known framework.
     pub fn is_header(&self, names: &[String]) -> bool {
         let has_tokens = |name: &String| {
-            matches!(self.meaning(name), ColumnKind::Field(Field::Token | Field::Digest, _))
+            matches!(self.classify_column(name), ColumnKind::Field(Field::Token | Field::Digest, _))
         };
         names.iter().any(has_tokens) || frameworks::recognize(names).is_some()
     }
 
-    fn meaning(&self, name: &str) -> ColumnKind {
+    fn classify_column(&self, name: &str) -> ColumnKind {
         // `--ignore user` also ignores the JSON members nested in that column, such as `user.id`.
         let is_ignored = |ignored: &String| {
-            let outer = name.match_indices('.').map(|(offset, _)| &name[..offset]);
-            outer.chain([name]).any(|name| normalize(name) == normalize(ignored))
+            let parent_names = name.match_indices('.').map(|(offset, _)| &name[..offset]);
+            parent_names.chain([name]).any(|name| normalize(name) == normalize(ignored))
         };
         match self.columns.iter().find(|(_, column)| normalize(column) == normalize(name)) {
             Some((field, _)) => ColumnKind::Field(field.clone(), ColumnMatchRank::Explicit),
@@ -111,7 +111,7 @@ impl ColumnSurvey {
         for (name, value) in &row.cells {
             let index = *self.indexes.entry(Arc::clone(name)).or_insert(self.columns.len());
             if index == self.columns.len() {
-                self.columns.push(ColumnStats::new(name, overrides.meaning(name)));
+                self.columns.push(ColumnStats::new(name, overrides.classify_column(name)));
             }
             self.columns[index].add(value, &mut self.date_orders);
             if let ColumnKind::Field(field, rank) = &self.columns[index].meaning {
@@ -126,11 +126,11 @@ impl ColumnSurvey {
         {
             // Keep reading the other expiry columns even if `--column` names one. The earliest
             // expiry applies, so reading all of them can only shorten a token's lifetime.
-            let is_additive = |other_rank: &ColumnMatchRank| {
+            let is_explicit_expiry = |other_rank: &ColumnMatchRank| {
                 *other_rank == ColumnMatchRank::Explicit && *field == Field::ExpiresAt
             };
             let has_better = mapped_columns.iter().any(|(_, other, other_rank)| {
-                other == field && other_rank < rank && !is_additive(other_rank)
+                other == field && other_rank < rank && !is_explicit_expiry(other_rank)
             });
             self.columns[*index].is_outranked |= has_better;
         }
@@ -166,7 +166,7 @@ impl ColumnSurvey {
             ..Columns::default()
         };
 
-        let mut unused = Vec::new();
+        let mut unused_columns = Vec::new();
         for column in &self.columns {
             match column.meaning_in(columns.framework, overrides) {
                 ColumnKind::Field(field, _) if !column.is_outranked => {
@@ -185,7 +185,7 @@ impl ColumnSurvey {
                     columns
                         .unused
                         .extend((!column.name.is_empty()).then(|| column.name.to_string()));
-                    unused.push((column, meaning));
+                    unused_columns.push((column, meaning));
                 }
             }
         }
@@ -193,14 +193,16 @@ impl ColumnSurvey {
         self.check_tokens(&columns)?;
 
         // Refuse the file if a column that won't be read may mark tokens as revoked or expired.
-        unused.retain(|(column, meaning)| column.may_end_tokens(meaning, &columns, self.rows));
-        let unresolved: Vec<_> = unused.iter().map(|(column, _)| &*column.name).collect();
-        let Some(first) = unresolved.first() else { return Ok(columns) };
+        unused_columns
+            .retain(|(column, meaning)| column.may_end_tokens(meaning, &columns, self.rows));
+        let unresolved_names: Vec<_> =
+            unused_columns.iter().map(|(column, _)| &*column.name).collect();
+        let Some(first_unresolved_name) = unresolved_names.first() else { return Ok(columns) };
         Err(format!(
             "these columns may say which tokens have ended, and are not understood: \"{}\". Give \
-             each a meaning with --column FIELD={first}, such as revoked, active, type or \
-             expires_at, or leave it out with --ignore {first}",
-            unresolved.join("\", \"")
+             each a meaning with --column FIELD={first_unresolved_name}, such as revoked, active, type or \
+             expires_at, or leave it out with --ignore {first_unresolved_name}",
+            unresolved_names.join("\", \"")
         ))
     }
 
@@ -296,9 +298,10 @@ impl ColumnStats {
                 let mentions_expiry = value.starts_with('{') && value.contains("\"exp");
                 self.has_dates |= mentions_expiry || dates::is_date(value);
 
-                let is_state = value.len() < 16 && values::parse_status(value).flatten().is_some();
+                let is_status_value =
+                    value.len() < 16 && values::parse_status(value).flatten().is_some();
                 let mentions_state = |name| value.to_ascii_lowercase().contains(name);
-                self.has_states |= is_state
+                self.has_states |= is_status_value
                     || value.starts_with(['{', '['])
                         && STATES_IN_JSON.into_iter().any(mentions_state);
             }
@@ -334,14 +337,16 @@ impl ColumnStats {
     /// Returns whether this unused column may mark tokens as revoked or expired.
     fn may_end_tokens(&self, meaning: &ColumnKind, columns: &Columns, rows: u64) -> bool {
         let name = normalize(&self.name);
-        let is_detail =
+        let is_reason_or_actor =
             ["reason", "by", "byip", "byuser"].iter().any(|suffix| name.ends_with(suffix))
                 || name.starts_with("reason");
 
         match meaning {
             // A column such as `revoked_by` is safe to ignore if another column already shows
             // whether the token is revoked.
-            ColumnKind::PossibleState if is_detail && columns.has(&Field::Revoked) => false,
+            ColumnKind::PossibleState if is_reason_or_actor && columns.has(&Field::Revoked) => {
+                false
+            }
             ColumnKind::PossibleState => self.non_empty_count > 0,
             // A date column that is empty in some rows may hold revocation times. If the file has
             // no known expiry column, any date column may hold the expiry.

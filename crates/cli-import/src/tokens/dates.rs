@@ -85,9 +85,10 @@ pub fn parse(text: &str, order: Option<DateOrder>) -> Result<ParsedTimestamp, &'
 }
 
 fn parse_unix_time(digits: &str) -> Result<i64, &'static str> {
-    let plausible = time::parse(digits).ok().filter(|timestamp| timestamp.0 < UNIX_MS_MAX);
+    let plausible_timestamp =
+        time::parse(digits).ok().filter(|timestamp| timestamp.0 < UNIX_MS_MAX);
     let too_late_error = "is after 2200: write Unix seconds or milliseconds, not a finer unit";
-    plausible.map(|timestamp| timestamp.0.cast_signed()).ok_or(too_late_error)
+    plausible_timestamp.map(|timestamp| timestamp.0.cast_signed()).ok_or(too_late_error)
 }
 
 /// Parses a date with an optional time. Returns the Unix milliseconds, and whether they are
@@ -108,19 +109,19 @@ fn parse_date_time(text: &str, order: Option<DateOrder>) -> Result<(i64, bool), 
     let parsed =
         patterns.iter().find_map(|pattern| NaiveTime::parse_and_remainder(rest, pattern).ok());
     let (time, zone) = parsed.ok_or(FORMAT_ERROR)?;
-    let local = date.and_time(time);
+    let local_time = date.and_time(time);
 
     // The offset may be followed by the zone's name, as in Go's `+0100 CET`.
-    let mut words = zone.split_whitespace();
-    let offset = match (words.next(), words.next()) {
-        (None, _) => return Ok((local.and_utc().timestamp_millis(), false)),
+    let mut zone_words = zone.split_whitespace();
+    let offset = match (zone_words.next(), zone_words.next()) {
+        (None, _) => return Ok((local_time.and_utc().timestamp_millis(), false)),
         (Some("UTC" | "GMT"), None) => "Z",
         (Some(offset), name) if !name.is_some_and(|name| name.contains(':')) => offset,
         _ => return Err(FORMAT_ERROR),
     };
 
     let timestamp =
-        DateTime::parse_from_str(&format!("{local}{offset}"), "%Y-%m-%d %H:%M:%S%.f%#z");
+        DateTime::parse_from_str(&format!("{local_time}{offset}"), "%Y-%m-%d %H:%M:%S%.f%#z");
     let unknown_zone_error =
         "has an unknown time zone: export it in UTC, or with an offset like +01:00";
     Ok((timestamp.map_err(|_| unknown_zone_error)?.timestamp_millis(), true))
@@ -168,9 +169,9 @@ fn split_date(text: &str) -> (&str, &str) {
 
 /// Parses exactly three numbers that are divided by any of `separators`.
 fn parse_date_numbers(date: &str, separators: &[char]) -> Option<[u32; 3]> {
-    let mut parts = date.split(separators).map(|part| part.parse().ok());
-    let numbers = [parts.next()??, parts.next()??, parts.next()??];
-    parts.next().is_none().then_some(numbers)
+    let mut date_components = date.split(separators).map(|part| part.parse().ok());
+    let numbers = [date_components.next()??, date_components.next()??, date_components.next()??];
+    date_components.next().is_none().then_some(numbers)
 }
 
 pub fn is_digits(text: &str) -> bool {

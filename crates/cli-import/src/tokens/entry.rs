@@ -220,8 +220,8 @@ impl RowParser {
             }
         }
 
-        let ends = states.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok(Ok(ends.into_iter().flatten().min().unwrap_or(NEVER)))
+        let end_times = states.into_iter().collect::<Result<Vec<_>, _>>()?;
+        Ok(Ok(end_times.into_iter().flatten().min().unwrap_or(NEVER)))
     }
 
     /// Returns the time of an active token's scheduled revocation, or [`NEVER`].
@@ -316,8 +316,9 @@ impl RowParser {
             times.push((column, timestamp));
         }
 
-        let first = times.into_iter().min_by_key(|(_, timestamp)| self.earliest_utc(*timestamp));
-        Ok(first
+        let earliest_time =
+            times.into_iter().min_by_key(|(_, timestamp)| self.earliest_utc(*timestamp));
+        Ok(earliest_time
             .or(self.issued_at.map(|timestamp| ("--issued-at", ParsedTimestamp::Exact(timestamp)))))
     }
 
@@ -326,8 +327,9 @@ impl RowParser {
         cells: &[Cell<'_>],
         issued_at: Option<(&str, ParsedTimestamp)>,
     ) -> Result<UnixMs, String> {
-        let ends = non_empty_cells(cells, &Field::ExpiresAt).map(|cell| self.parse_time(cell));
-        if let Some(end) = ends.collect::<Result<Vec<_>, _>>()?.into_iter().min() {
+        let expiry_times =
+            non_empty_cells(cells, &Field::ExpiresAt).map(|cell| self.parse_time(cell));
+        if let Some(end) = expiry_times.collect::<Result<Vec<_>, _>>()?.into_iter().min() {
             return Ok(end);
         }
 

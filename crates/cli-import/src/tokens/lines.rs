@@ -30,8 +30,11 @@ impl<R: BufRead> LineReader<R> {
     pub fn next_line(&mut self) -> Result<Option<String>, String> {
         let mut line = Vec::new();
         let number = self.number;
-        let mut limited = self.reader.by_ref().take(LINE_BYTES_MAX as u64);
-        match limited.read_until(self.terminator, &mut line).map_err(|error| error.to_string())? {
+        let mut limited_reader = self.reader.by_ref().take(LINE_BYTES_MAX as u64);
+        match limited_reader
+            .read_until(self.terminator, &mut line)
+            .map_err(|error| error.to_string())?
+        {
             0 => return Ok(None),
             LINE_BYTES_MAX => return Err(format!("line {number} has more than 16 MiB")),
             _ => {}

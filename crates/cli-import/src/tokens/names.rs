@@ -128,9 +128,9 @@ pub enum ColumnKind {
 impl Field {
     /// Finds a field by the name that `--column` gives.
     pub fn parse(name: &str) -> Option<Self> {
-        let listed =
+        let matching_field =
             FIELDS.into_iter().find(|(_, field_name, _)| normalize(field_name) == normalize(name));
-        listed.map(|(field, ..)| field).or_else(|| match classify(name) {
+        matching_field.map(|(field, ..)| field).or_else(|| match classify(name) {
             ColumnKind::Field(field, _) => Some(field),
             _ => None,
         })
@@ -176,31 +176,31 @@ pub fn classify(name: &str) -> ColumnKind {
         return ColumnKind::Field(Field::Attribute(attribute.to_owned()), ColumnMatchRank::Exact);
     }
 
-    let normalized = normalize(name);
-    let after_refresh = normalized.strip_prefix("refresh");
+    let normalized_name = normalize(name);
+    let after_refresh = normalized_name.strip_prefix("refresh");
     let matched_field = match after_refresh.map(|rest| rest.trim_start_matches("token")) {
         Some("expiresin" | "ttl" | "lifetime") => Some(Field::Lifetime),
         // Spring stores the token's invalidation flag in this column.
         Some("metadata") => Some(Field::Revoked),
-        _ => find_field(after_refresh.unwrap_or(&normalized)),
+        _ => find_field(after_refresh.unwrap_or(&normalized_name)),
     };
 
-    let has_prefix = |list: &[&str]| list.iter().any(|prefix| normalized.starts_with(prefix));
-    let is_exact =
-        after_refresh.is_some() || ["subject", "sub", "client", "clientid"].contains(&&*normalized);
+    let has_prefix = |list: &[&str]| list.iter().any(|prefix| normalized_name.starts_with(prefix));
+    let is_exact = after_refresh.is_some()
+        || ["subject", "sub", "client", "clientid"].contains(&&*normalized_name);
     match matched_field {
         Some(field) => ColumnKind::Field(
             field,
             if is_exact { ColumnMatchRank::Exact } else { ColumnMatchRank::Common },
         ),
         None if has_prefix(&OTHER_TOKEN_PREFIXES) => ColumnKind::Irrelevant,
-        None if has_prefix(&USAGE_PREFIXES) && !has_state_substring(&normalized) => {
+        None if has_prefix(&USAGE_PREFIXES) && !has_state_substring(&normalized_name) => {
             ColumnKind::Irrelevant
         }
-        None if has_state_substring(&normalized) || has_state_word(name) => {
+        None if has_state_substring(&normalized_name) || has_state_word(name) => {
             ColumnKind::PossibleState
         }
-        None if STATE_NAMES.contains(&&*normalized) => ColumnKind::PossibleState,
+        None if STATE_NAMES.contains(&&*normalized_name) => ColumnKind::PossibleState,
         None => ColumnKind::Unknown,
     }
 }
@@ -216,15 +216,16 @@ fn find_field(normalized: &str) -> Option<Field> {
         field.is_state() && *field != Field::Type
             || [Field::ExpiresAt, Field::IssuedAt, Field::Digest].contains(field)
     };
-    let forms: Vec<&str> = ([without_unit].into_iter().chain(stems))
+    let name_variants: Vec<&str> = ([without_unit].into_iter().chain(stems))
         .flat_map(|stem| NAME_PREFIXES.iter().filter_map(|prefix| stem.strip_prefix(prefix)))
         .collect();
 
-    let is_named = |(field, _, names): &(Field, &str, &str)| {
-        let is_match = |name| name == normalized || allows_affixes(field) && forms.contains(&name);
+    let matches_field = |(field, _, names): &(Field, &str, &str)| {
+        let is_match =
+            |name| name == normalized || allows_affixes(field) && name_variants.contains(&name);
         names.split_whitespace().any(is_match)
     };
-    FIELDS.into_iter().find(is_named).map(|(field, ..)| field)
+    FIELDS.into_iter().find(matches_field).map(|(field, ..)| field)
 }
 
 fn has_state_substring(normalized: &str) -> bool {

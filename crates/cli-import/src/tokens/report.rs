@@ -41,15 +41,15 @@ pub struct ImportReport {
     /// The number of rows that the file marks as revoked or expired. If an earlier import stored
     /// the token of such a row, this import must revoke it.
     pub revocation_candidates: usize,
-    revoked: usize,
+    revoked_count: usize,
     pub imported: usize,
-    existing: usize,
+    existing_count: usize,
     /// The number of tokens in `existing_count` whose families are revoked or expired in the
     /// cluster.
     existing_ended: usize,
-    expired: usize,
+    expired_count: usize,
     no_refresh_token: usize,
-    repeated: usize,
+    duplicate_count: usize,
     logged_out: usize,
     /// The number of previously imported tokens that this import has revoked.
     newly_revoked: usize,
@@ -61,7 +61,7 @@ pub struct ImportReport {
     pub expiry_limits_family: bool,
     pub invalid: usize,
     problems: Vec<RowError>,
-    reasons: BTreeMap<String, usize>,
+    counts_by_reason: BTreeMap<String, usize>,
     first_rows: Vec<Printout>,
     /// Whether any active token has a client id that is not just a number.
     has_named_client: bool,
@@ -87,10 +87,10 @@ impl ImportReport {
                 self.has_half_digests |= entry.has_half_digest;
                 self.lacks_issue_times |= entry.issued_at.is_none();
             }
-            Ok(RowContent::Skipped(SkipReason::Expired, _)) => self.expired += 1,
-            Ok(RowContent::Skipped(SkipReason::Revoked, _)) => self.revoked += 1,
+            Ok(RowContent::Skipped(SkipReason::Expired, _)) => self.expired_count += 1,
+            Ok(RowContent::Skipped(SkipReason::Revoked, _)) => self.revoked_count += 1,
             Ok(RowContent::Skipped(SkipReason::NoRefreshToken, _)) => self.no_refresh_token += 1,
-            Ok(RowContent::Skipped(SkipReason::Repeated, _)) => self.repeated += 1,
+            Ok(RowContent::Skipped(SkipReason::Repeated, _)) => self.duplicate_count += 1,
             Err(reason) => self.add_problem(line, reason),
         }
     }
@@ -100,10 +100,10 @@ impl ImportReport {
         match outcome {
             TokenOutcome::Imported => self.imported += 1,
             TokenOutcome::AlreadyImported { has_ended } => {
-                self.existing += 1;
+                self.existing_count += 1;
                 self.existing_ended += usize::from(has_ended);
             }
-            TokenOutcome::Expired => self.expired += 1,
+            TokenOutcome::Expired => self.expired_count += 1,
             TokenOutcome::LoggedOut => self.logged_out += 1,
             TokenOutcome::Ended => self.newly_revoked += 1,
             TokenOutcome::Refused(reason) => self.add_problem(line, reason),
@@ -112,8 +112,9 @@ impl ImportReport {
 
     fn add_problem(&mut self, line: usize, reason: String) {
         self.invalid += 1;
-        if self.reasons.len() < REASONS_MAX || self.reasons.contains_key(&reason) {
-            *self.reasons.entry(reason.clone()).or_default() += 1;
+        if self.counts_by_reason.len() < REASONS_MAX || self.counts_by_reason.contains_key(&reason)
+        {
+            *self.counts_by_reason.entry(reason.clone()).or_default() += 1;
         }
         if self.problems.len() < JSON_ERRORS_MAX {
             self.problems.push(RowError { line, reason });
@@ -123,7 +124,7 @@ impl ImportReport {
     /// Returns whether no row failed, and at least one token was imported, already existed, or was
     /// revoked.
     pub fn is_success(&self) -> bool {
-        self.invalid == 0 && self.imported + self.existing + self.newly_revoked > 0
+        self.invalid == 0 && self.imported + self.existing_count + self.newly_revoked > 0
     }
 
     /// Prints the errors of individual rows to standard error, and then the report. Returns the
@@ -138,7 +139,7 @@ impl ImportReport {
         // instead.
         match outcome {
             ImportOutcome::Stopped => self.imported = self.active,
-            ImportOutcome::AlreadyImported => self.existing = self.active,
+            ImportOutcome::AlreadyImported => self.existing_count = self.active,
             ImportOutcome::Imported | ImportOutcome::DryRun => {}
         }
 
@@ -216,9 +217,9 @@ impl ImportReport {
         let is_dry_run = matches!(outcome, ImportOutcome::DryRun | ImportOutcome::Stopped);
         let counts = [
             ("imported", if is_dry_run { "would be imported" } else { "imported" }, self.imported),
-            ("there_before", "there before", self.existing),
-            ("expired", "expired", self.expired),
-            ("revoked", "revoked or spent", self.revoked),
+            ("there_before", "there before", self.existing_count),
+            ("expired", "expired", self.expired_count),
+            ("revoked", "revoked or spent", self.revoked_count),
             ("logged_out", "logged out since", self.logged_out),
             ("no_refresh_token", "no refresh token", self.no_refresh_token),
             ("wrong", "wrong", self.invalid),
@@ -238,7 +239,7 @@ impl ImportReport {
             printout = printout.row(label, count.to_string()).json(name, json_count);
         }
 
-        let problem = |error: &RowError| {
+        let format_row_error = |error: &RowError| {
             Printout::default().json("line", error.line).json("reason", &*error.reason)
         };
         let meanings =
@@ -249,9 +250,9 @@ impl ImportReport {
             .json_if("would_import", is_dry_run.then_some(self.imported))
             .json("there_ended", self.existing_ended)
             .json("ended", self.newly_revoked)
-            .json("repeated", self.repeated)
+            .json("repeated", self.duplicate_count)
             .json("shortened", self.shortened)
-            .json("problems", self.problems.iter().map(problem).collect::<Json>())
+            .json("problems", self.problems.iter().map(format_row_error).collect::<Json>())
             .json("columns", meanings.collect::<serde_json::Value>())
             .json("not_taken", columns.unused.iter().cloned().collect::<Vec<_>>())
     }
@@ -265,15 +266,18 @@ impl ImportReport {
             is_dry_run && self.rows > 0,
             format!("Columns: {}.", mappings.collect::<Vec<_>>().join(", ")),
         );
-        let unused = columns.unused.iter().cloned().collect::<Vec<_>>().join(", ");
-        add_note_if(!unused.is_empty(), format!("Columns that are not read: {unused}."));
+        let unused_columns = columns.unused.iter().cloned().collect::<Vec<_>>().join(", ");
+        add_note_if(
+            !unused_columns.is_empty(),
+            format!("Columns that are not read: {unused_columns}."),
+        );
 
-        for (reason, count) in &self.reasons {
+        for (reason, count) in &self.counts_by_reason {
             add_note_if(*count > 1, format!("{count} rows have the same error: {reason}"));
         }
         add_note_if(
-            self.repeated > 0,
-            format!("{} rows repeat the token of another row.", self.repeated),
+            self.duplicate_count > 0,
+            format!("{} rows repeat the token of another row.", self.duplicate_count),
         );
 
         add_note_if(
@@ -316,9 +320,9 @@ impl ImportReport {
 
         for (name, _) in columns.fields.iter().filter(|(_, field)| **field == Field::Client) {
             let name = normalize(name);
-            let is_number = name == "applicationid" && !self.has_named_client;
+            let has_numeric_client_ids = name == "applicationid" && !self.has_named_client;
             add_note_if(
-                self.active > 0 && (is_number || name == "registeredclientid"),
+                self.active > 0 && (has_numeric_client_ids || name == "registeredclientid"),
                 "The clients are ids of rows in the old database. If your server presents \
                  client_id, export that: docs/reference/import.md has the query."
                     .to_owned(),

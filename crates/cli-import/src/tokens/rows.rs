@@ -122,11 +122,11 @@ impl<R: BufRead> Iterator for Rows<R> {
 /// Returns whether the text is JSON Lines, even if its first object is truncated.
 fn is_json_lines(beginning: &[u8]) -> bool {
     let mut lines = beginning.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty());
-    let first = serde_json::from_slice::<JsonMembers>(lines.next().unwrap_or_default());
+    let first_object = serde_json::from_slice::<JsonMembers>(lines.next().unwrap_or_default());
     // If the first line is incomplete JSON, it is either a truncated line of JSON Lines, or the
     // start of a multi-line object. Assume JSON Lines if no line follows, or if the next line
     // begins a new object.
-    !first.is_err_and(|error| error.is_eof())
+    !first_object.is_err_and(|error| error.is_eof())
         || lines.next().is_none_or(|line| line.starts_with(b"{"))
 }
 
@@ -151,8 +151,9 @@ fn next_object(
     line: usize,
     expected: &str,
 ) -> Result<Option<Result<Row, RowError>>, String> {
-    let parsed = JsonMembers::deserialize(&mut serde_json::Deserializer::from_reader(&mut *lines));
-    match parsed {
+    let parse_result =
+        JsonMembers::deserialize(&mut serde_json::Deserializer::from_reader(&mut *lines));
+    match parse_result {
         Ok(members) => Ok(Some(Ok(members.into_row(line)))),
         Err(error) if error.is_eof() => {
             Err(format!("it is not {expected}: it is cut off in line {}", lines.number))
@@ -260,16 +261,16 @@ mod tests {
 
     #[test]
     fn all_formats_yield_the_same_rows() {
-        let first = r#"{"token":"t1","sub":{"$oid":"alice"},"exp":5}"#;
-        let second = r#"{"token":"t2","sub":"bob","exp":null}"#;
-        let pretty = first.replace(',', ",\n ");
+        let first_row = r#"{"token":"t1","sub":{"$oid":"alice"},"exp":5}"#;
+        let second_row = r#"{"token":"t2","sub":"bob","exp":null}"#;
+        let multiline_row = first_row.replace(',', ",\n ");
 
         for (text, lines) in [
-            (format!("{first}\n{second}\n"), [1, 2]),
-            (format!("{first},\r\n\r\n{second}"), [1, 3]),
-            (format!(" [{first},\n\n{second}]\n"), [1, 2]),
-            (format!("[{first}]\n[{second}]"), [1, 2]),
-            (format!("{pretty}\n{second}"), [1, 4]),
+            (format!("{first_row}\n{second_row}\n"), [1, 2]),
+            (format!("{first_row},\r\n\r\n{second_row}"), [1, 3]),
+            (format!(" [{first_row},\n\n{second_row}]\n"), [1, 2]),
+            (format!("[{first_row}]\n[{second_row}]"), [1, 2]),
+            (format!("{multiline_row}\n{second_row}"), [1, 4]),
             ("token,sub,exp\nt1,alice,5\n,,\ntoken,sub,exp\nt2,bob,\n".into(), [2, 5]),
             ("token\tsub\texp\rt1\talice\t5\rt2\tbob\t\\N\r".into(), [2, 3]),
             ("Of 3\" May\r\n\r\ntoken;sub;exp\r\nt1;alice;5\r\nt2;\"bob\";NULL".into(), [4, 5]),
@@ -281,8 +282,8 @@ mod tests {
 
         assert_eq!(read_rows(" \n").unwrap(), [""; 0]);
 
-        let quoted = read_rows("token,b\n\"x, \"\"y\"\"\nz\", 2 \n3,\"4\"").unwrap();
-        assert_eq!(quoted, ["2 x, \"y\"\nz/2", "4 3/4"]);
+        let quoted_rows = read_rows("token,b\n\"x, \"\"y\"\"\nz\", 2 \n3,\"4\"").unwrap();
+        assert_eq!(quoted_rows, ["2 x, \"y\"\nz/2", "4 3/4"]);
     }
 
     #[test]

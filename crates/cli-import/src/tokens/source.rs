@@ -25,7 +25,7 @@ impl<T: Read + Seek + Send> SeekableText for T {}
 pub struct ExportReader {
     text: Box<dyn SeekableText>,
     /// The offset of the text after the byte-order mark.
-    start: u64,
+    start_offset: u64,
 }
 
 impl ExportReader {
@@ -48,7 +48,7 @@ impl ExportReader {
 
         let binary_error =
             |description: &str| Err(io::Error::other(format!("it is {description}")));
-        let (start, decode_unit): (_, Option<Utf16UnitDecoder>) = match first_bytes[..] {
+        let (start_offset, decode_unit): (_, Option<Utf16UnitDecoder>) = match first_bytes[..] {
             [0x1f, 0x8b, ..] => {
                 return binary_error("compressed: unpack it, or pipe it through zcat");
             }
@@ -63,10 +63,10 @@ impl ExportReader {
             _ => (0, None),
         };
 
-        let mut source = Self { text, start };
+        let mut source = Self { text, start_offset };
         match decode_unit {
             Some(decode_unit) => {
-                Ok(Self { text: utf16_to_utf8(source.read()?, decode_unit)?, start: 0 })
+                Ok(Self { text: utf16_to_utf8(source.read()?, decode_unit)?, start_offset: 0 })
             }
             None => Ok(source),
         }
@@ -74,15 +74,15 @@ impl ExportReader {
 
     /// Reads the text from its beginning.
     pub fn read(&mut self) -> io::Result<BufReader<&mut dyn SeekableText>> {
-        self.text.seek(SeekFrom::Start(self.start))?;
+        self.text.seek(SeekFrom::Start(self.start_offset))?;
         Ok(BufReader::with_capacity(64 * 1024, &mut *self.text))
     }
 }
 
 fn spool(mut reader: impl Read) -> io::Result<Box<dyn SeekableText>> {
-    let mut copy = SpooledTempFile::new(MEMORY_BYTES_MAX);
-    io::copy(&mut reader, &mut copy)?;
-    Ok(Box::new(copy))
+    let mut spool_file = SpooledTempFile::new(MEMORY_BYTES_MAX);
+    io::copy(&mut reader, &mut spool_file)?;
+    Ok(Box::new(spool_file))
 }
 
 /// Converts UTF-16 to UTF-8.
@@ -90,27 +90,27 @@ fn utf16_to_utf8(
     mut reader: BufReader<impl Read>,
     decode_unit: Utf16UnitDecoder,
 ) -> io::Result<Box<dyn SeekableText>> {
-    let mut copy = BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX));
+    let mut spool_file = BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX));
     // The iterator below can't return I/O errors, so it stores them in this variable.
     let mut read_result = Ok(());
-    let units = std::iter::from_fn(|| {
-        let mut pair = [0; 2];
+    let utf16_units = std::iter::from_fn(|| {
+        let mut byte_pair = [0; 2];
         if reader.fill_buf().is_ok_and(<[u8]>::is_empty) {
             return None;
         }
-        read_result = reader.read_exact(&mut pair);
-        read_result.is_ok().then(|| decode_unit(pair))
+        read_result = reader.read_exact(&mut byte_pair);
+        read_result.is_ok().then(|| decode_unit(byte_pair))
     });
 
     let encoding_error = || io::Error::other(TextError::Utf16);
-    for character in char::decode_utf16(units) {
-        copy.write_all(
+    for character in char::decode_utf16(utf16_units) {
+        spool_file.write_all(
             character.map_err(|_| encoding_error())?.encode_utf8(&mut [0; 4]).as_bytes(),
         )?;
     }
 
     read_result.map_err(|_| encoding_error())?;
-    Ok(Box::new(copy.into_inner().map_err(io::IntoInnerError::into_error)?))
+    Ok(Box::new(spool_file.into_inner().map_err(io::IntoInnerError::into_error)?))
 }
 
 #[cfg(test)]
@@ -126,12 +126,12 @@ mod tests {
 
     #[test]
     fn utf8_and_utf16_decode_with_or_without_bom() {
-        let plain = "token\né😀\n";
-        for saved in [plain.to_owned(), format!("\u{feff}{plain}")] {
-            assert_eq!(decode_source(saved.as_bytes()).unwrap(), plain);
+        let plain_text = "token\né😀\n";
+        for saved in [plain_text.to_owned(), format!("\u{feff}{plain_text}")] {
+            assert_eq!(decode_source(saved.as_bytes()).unwrap(), plain_text);
             for unit in [u16::to_le_bytes, u16::to_be_bytes] {
                 let utf16: Vec<u8> = saved.encode_utf16().flat_map(unit).collect();
-                assert_eq!(decode_source(&utf16).unwrap(), plain);
+                assert_eq!(decode_source(&utf16).unwrap(), plain_text);
                 assert!(decode_source(&utf16[..utf16.len() - 1]).is_err());
                 assert!(decode_source(&utf16[..utf16.len() - 4]).is_err(), "unpaired surrogate");
             }

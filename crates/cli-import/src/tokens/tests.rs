@@ -36,12 +36,12 @@ fn parse_export(text: &str, flags: &str) -> String {
     {
         Ok(RowContent::Active(entry)) => {
             assert_eq!(Ok(entry.digest), values::digest_token(TOKEN));
-            let end = time::format(entry.expires_at.map_or(u64::MAX, |at| at.0));
+            let expiry_text = time::format(entry.expires_at.map_or(u64::MAX, |at| at.0));
             format!(
                 "{} at {} until {}",
                 entry.subject,
                 entry.client,
-                end.split('T').next().unwrap()
+                expiry_text.split('T').next().unwrap()
             )
         }
         Ok(RowContent::Skipped(reason, _)) => format!("{reason:?}"),
@@ -65,7 +65,7 @@ fn parse_with_column(column: &str, value: &str, flags: &str) -> String {
 const NEVER_EXPIRES: &str = "7 at web until never";
 
 #[test]
-fn with_idle_flag_family_outlives_token_expiry_but_not_a_future_revocation_time() {
+fn idle_flag_overrides_expiry_but_not_scheduled_revocation() {
     for column in ["expires_at", "expired_at"] {
         assert_eq!(parse_with_column(column, "2030-01-01", "--idle 30d"), NEVER_EXPIRES);
         assert_eq!(parse_with_column(column, "2020-01-01", "--idle 30d"), "Expired");
@@ -129,7 +129,7 @@ fn unrecognized_state_is_an_error() {
 }
 
 #[test]
-fn unknown_column_that_may_mark_revoked_tokens_stops_import_until_a_flag_names_it() {
+fn unknown_column_that_may_mark_revocations_stops_the_import() {
     for (column, value) in [
         ("rotated_at", "1"),
         ("ablauf", "2020-01-01"),
@@ -157,10 +157,10 @@ fn unknown_column_that_may_mark_revoked_tokens_stops_import_until_a_flag_names_i
     assert_eq!(parse_export(two_expiry_columns, "--column expires_at=idle_until"), "Expired");
     assert!(parse_with_column("a", "1", "--column revoked=b").contains("no column \"b\""));
 
-    let nested = r#"{"token":"$","sub":"7","meta":{"revoked":true}}"#;
-    assert!(parse_export(nested, "").starts_with("refused"));
-    assert_eq!(parse_export(nested, "--column revoked=meta.revoked"), "Revoked");
-    assert_eq!(parse_export(nested, "--ignore meta"), NEVER_EXPIRES);
+    let nested_json = r#"{"token":"$","sub":"7","meta":{"revoked":true}}"#;
+    assert!(parse_export(nested_json, "").starts_with("refused"));
+    assert_eq!(parse_export(nested_json, "--column revoked=meta.revoked"), "Revoked");
+    assert_eq!(parse_export(nested_json, "--ignore meta"), NEVER_EXPIRES);
 
     let partly_purged = "token,sub,exp,purged\n$,7,1900000000,\n$,7,1900000000,2026-01-01\n";
     assert!(parse_export(partly_purged, "").starts_with("refused"));
@@ -216,8 +216,11 @@ fn expiry_comes_from_the_file_or_the_lifetime_flag() {
     );
 
     // The second date shows that the month comes first.
-    let dates = "token,sub,exp\n$,7,3/4/2027\n$,7,3/25/2027\n";
-    assert_eq!(parse_export(dates, ""), "7 at web until 2027-03-04; 7 at web until 2027-03-25");
+    let csv_with_dates = "token,sub,exp\n$,7,3/4/2027\n$,7,3/25/2027\n";
+    assert_eq!(
+        parse_export(csv_with_dates, ""),
+        "7 at web until 2027-03-04; 7 at web until 2027-03-25"
+    );
 }
 
 #[test]
@@ -228,7 +231,7 @@ fn id_formatted_as_float_is_an_error() {
 }
 
 #[test]
-fn row_with_object_id_wrapper_bytes_literal_or_na_placeholder_is_an_error() {
+fn row_with_a_wrapped_or_placeholder_value_is_an_error() {
     for row in ["$,ObjectId(65a1)", "$,#N/A", "b'$',7"] {
         assert!(parse_export(&format!("token,sub\n{row}\n"), "").starts_with("wrong"), "{row}");
     }
@@ -252,12 +255,16 @@ fn truncated_line_is_an_error() {
 }
 
 #[test]
-fn column_flag_or_more_specific_name_decides_between_columns_for_the_same_field() {
-    let users = "token,user_id,username\n$,7,alice\n";
+fn best_matching_column_is_used_for_each_field() {
+    let csv_with_two_user_columns = "token,user_id,username\n$,7,alice\n";
     assert!(
-        parse_export(users, "").contains("--column subject=user_id or --column subject=username")
+        parse_export(csv_with_two_user_columns, "")
+            .contains("--column subject=user_id or --column subject=username")
     );
-    assert_eq!(parse_export(users, "--column subject=username"), "alice at web until never");
+    assert_eq!(
+        parse_export(csv_with_two_user_columns, "--column subject=username"),
+        "alice at web until never"
+    );
 
     // The import prefers the columns `sub` and `client_id` to `username` and `application_id`.
     assert_eq!(
@@ -272,31 +279,36 @@ fn column_flag_or_more_specific_name_decides_between_columns_for_the_same_field(
 
 #[test]
 fn framework_tables_are_parsed_or_rejected_with_advice() {
-    let doorkeeper = "id,resource_owner_id,token,refresh_token,expires_in,revoked_at,created_at\n";
+    let doorkeeper_header =
+        "id,resource_owner_id,token,refresh_token,expires_in,revoked_at,created_at\n";
     let rows =
         "1,7,a,$,7200,,2020-01-01 10:00:00\n2,7,b,$,7200,2020-01-02 10:00:00,\n3,,$,,7200,,\n";
     assert_eq!(
-        parse_export(&format!("{doorkeeper}{rows}"), ""),
+        parse_export(&format!("{doorkeeper_header}{rows}"), ""),
         format!("{NEVER_EXPIRES}; Revoked; NoRefreshToken")
     );
 
-    let hashed = format!("{doorkeeper}1,7,a,{},7200,,\n", "ab".repeat(32));
-    assert!(parse_export(&hashed, "").contains("--column digest=refresh_token"));
+    let csv_with_hashed_token = format!("{doorkeeper_header}1,7,a,{},7200,,\n", "ab".repeat(32));
+    assert!(parse_export(&csv_with_hashed_token, "").contains("--column digest=refresh_token"));
 
-    let django = "token,access_token_id,application_id,user_id,revoked\n$,1,web,7,\n$,,web,7,\n";
-    assert_eq!(parse_export(django, ""), format!("{NEVER_EXPIRES}; Revoked"));
+    let django_csv =
+        "token,access_token_id,application_id,user_id,revoked\n$,1,web,7,\n$,,web,7,\n";
+    assert_eq!(parse_export(django_csv, ""), format!("{NEVER_EXPIRES}; Revoked"));
 
-    let hex = |text: &str| jeton_core::text::hex::encode(text.as_bytes());
-    let spring = |invalidated: bool| {
-        let token = hex(TOKEN);
+    let to_hex = |text: &str| jeton_core::text::hex::encode(text.as_bytes());
+    let parse_spring_export = |invalidated: bool| {
+        let token = to_hex(TOKEN);
         let metadata = format!(r#"{{"metadata.token.invalidated":{invalidated}}}"#);
         let header = "registered_client_id,principal_name,state,access_token_expires_at,\
                       refresh_token_value,refresh_token_expires_at,refresh_token_metadata";
         let row =
-            format!("web,7,xyz,2020-01-01,0x{token},2027-03-04 10:00:00,0x{}", hex(&metadata));
+            format!("web,7,xyz,2020-01-01,0x{token},2027-03-04 10:00:00,0x{}", to_hex(&metadata));
         parse_export(&format!("{header}\n{row}\n"), "--utc")
     };
-    assert_eq!([spring(false), spring(true)], ["7 at web until 2027-03-04", "Revoked"]);
+    assert_eq!(
+        [parse_spring_export(false), parse_spring_export(true)],
+        ["7 at web until 2027-03-04", "Revoked"]
+    );
 
     for (header, message) in [
         ("id,access_token_id,revoked,expires_at", "Laravel Passport. Its clients hold encrypted"),

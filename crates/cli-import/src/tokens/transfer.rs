@@ -67,8 +67,9 @@ impl TokenImporter {
         match self.try_import(entry).await {
             Ok(outcome) => Ok(outcome),
             Err(Error::Refused(Refusal::AlreadyExists | Refusal::DigestInUse)) => {
-                let earlier = self.check_earlier_import(entry).await.map_err(with_resume_hint)?;
-                Ok(earlier.unwrap_or(TokenOutcome::AlreadyImported { has_ended: false }))
+                let earlier_import =
+                    self.check_earlier_import(entry).await.map_err(with_resume_hint)?;
+                Ok(earlier_import.unwrap_or(TokenOutcome::AlreadyImported { has_ended: false }))
             }
             Err(Error::Refused(Refusal::Revoked(_))) => Ok(TokenOutcome::LoggedOut),
             Err(Error::Refused(refusal)) => {
@@ -92,9 +93,9 @@ impl TokenImporter {
         let mut request = NewFamily::new(entry.subject.as_str(), entry.client.as_str()).family(id);
 
         if self.is_dry_run || !self.supports_issue_times {
-            let predicted = self.predict(entry, issued_at).await?;
-            if self.is_dry_run || predicted != TokenOutcome::Imported {
-                return Ok(predicted);
+            let predicted_outcome = self.predict_outcome(entry, issued_at).await?;
+            if self.is_dry_run || predicted_outcome != TokenOutcome::Imported {
+                return Ok(predicted_outcome);
             }
         } else {
             request = request.issued_at(issued_at);
@@ -128,7 +129,11 @@ impl TokenImporter {
 
     /// Predicts the outcome of an import without writing. Detects revocations by subject, client,
     /// device and tenant.
-    async fn predict(&self, entry: &TokenEntry, issued_at: UnixMs) -> Result<TokenOutcome, Error> {
+    async fn predict_outcome(
+        &self,
+        entry: &TokenEntry,
+        issued_at: UnixMs,
+    ) -> Result<TokenOutcome, Error> {
         if let Some(earlier) = self.check_earlier_import(entry).await? {
             return Ok(earlier);
         }

@@ -53,8 +53,8 @@ pub fn parse_bool(text: &str) -> Option<bool> {
 
 /// Returns whether `text` represents a null timestamp.
 pub fn is_null_time(text: &str) -> bool {
-    let is_zero = text.starts_with("0000-00-00") || text.starts_with("0001-01-01");
-    text.is_empty() || is_zero || contains_word("none nil nan nat", text)
+    let is_zero_date = text.starts_with("0000-00-00") || text.starts_with("0001-01-01");
+    text.is_empty() || is_zero_date || contains_word("none nil nan nat", text)
 }
 
 /// Parses a status word. Returns `Some(None)` for an active token, `Some(Some(reason))` for a
@@ -97,16 +97,17 @@ pub fn is_other_type(text: &str) -> bool {
 /// Decodes a hex or base64 blob that contains text, and returns any other value unchanged. Hex
 /// needs a prefix such as `0x`, unless `allows_bare_hex` is set.
 pub fn decode_blob(text: &str, allows_bare_hex: bool) -> Cow<'_, str> {
-    let prefixed = ["\\x", "\\\\x", "0x"].into_iter().find_map(|prefix| text.strip_prefix(prefix));
-    let digits = prefixed.or(allows_bare_hex.then_some(text));
+    let digits_after_prefix =
+        ["\\x", "\\\\x", "0x"].into_iter().find_map(|prefix| text.strip_prefix(prefix));
+    let digits = digits_after_prefix.or(allows_bare_hex.then_some(text));
     let base64 = text.strip_prefix("base64:type").and_then(|rest| rest.split_once(':'));
     let bytes = match base64 {
         Some((_, encoded)) => decode_base64(encoded),
         None => digits.and_then(hex::decode),
     };
 
-    let decoded = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
-    decoded.filter(|value| !value.contains(char::is_control)).map_or(text.into(), Cow::Owned)
+    let decoded_text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
+    decoded_text.filter(|value| !value.contains(char::is_control)).map_or(text.into(), Cow::Owned)
 }
 
 /// Hashes a token. An error never contains the token.

@@ -54,9 +54,9 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
     let (mut cluster, client) = nodes::start_single(args.dir.clone()).await?;
     let tenant = client.tenant(TENANT)?;
 
-    let started = Instant::now();
+    let started_at = Instant::now();
     revoke(&tenant, args.entries as usize).await?;
-    let seconds = started.elapsed().as_secs_f64();
+    let seconds = started_at.elapsed().as_secs_f64();
     print_stderr(&format!("{} revocations in {seconds:.1} s", args.entries));
     // Write one final revocation as a marker. Once the view has reached its position, the view
     // contains all earlier revocations.
@@ -64,21 +64,21 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
 
     let resident_bytes = || Memory::from_pid(std::process::id()).map(|memory| memory.now_bytes);
     let resident_before = resident_bytes();
-    let started = Instant::now();
+    let started_at = Instant::now();
     // Tolerate a long lag, so that checks on a busy machine don't fail because the view is stale.
     let options = ViewOptions { max_staleness: STEP_TIMEOUT, ..ViewOptions::default() };
     let view = tenant.view(options)?;
     view.fresh(last_position, SNAPSHOT_TIMEOUT).await?;
-    let load_time = started.elapsed();
+    let load_time = started_at.elapsed();
 
-    let entries = view.len();
-    ensure!(entries == u64::from(args.entries) + 1, "the view holds {entries} entries");
+    let entry_count = view.len();
+    ensure!(entry_count == u64::from(args.entries) + 1, "the view holds {entry_count} entries");
     let memory_growth =
         resident_bytes().zip(resident_before).map(|(now, before)| now.saturating_sub(before));
 
     let bench = Bench {
         view,
-        prepared: PreparedClaims::new(args.entries as usize),
+        prepared_claims: PreparedClaims::new(args.entries as usize),
         duration: Duration::from_secs(args.seconds),
         last_position,
     };
@@ -86,7 +86,7 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
     let times = bench.measure().await?;
     cluster.stop_all(Duration::from_secs(20)).await?;
 
-    format.print(&printout(&times, entries, bytes, memory_growth, load_time))?;
+    format.print(&printout(&times, entry_count, bytes, memory_growth, load_time))?;
     Ok(Exit::Ok)
 }
 
@@ -149,45 +149,48 @@ async fn revoke(tenant: &Tenant, entries: usize) -> Result<()> {
             let cut = Cut::of_subject(format!("user-{number}"));
             tenant.revoke_where(cut, STEP_TIMEOUT).await.map(drop)
         } else {
-            tenant.revoke_access_token(jti(number), CLIENT, None, STEP_TIMEOUT).await.map(drop)
+            tenant
+                .revoke_access_token(jti_for_number(number), CLIENT, None, STEP_TIMEOUT)
+                .await
+                .map(drop)
         }
     });
     futures::stream::iter(revocations).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
     Ok(())
 }
 
-fn jti(number: usize) -> String {
+fn jti_for_number(number: usize) -> String {
     format!("{number:016x}-access-token")
 }
 
 /// The claims of the tokens that the benchmark checks, in the order of use. They are built in
 /// advance, so that the time to format them is not measured.
 struct PreparedClaims {
-    revoked: Vec<String>,
-    active: Vec<String>,
+    revoked_jtis: Vec<String>,
+    active_jtis: Vec<String>,
     subjects: Vec<String>,
     sessions: Vec<String>,
 }
 
 impl PreparedClaims {
     fn new(entries: usize) -> Self {
-        let revoked: Vec<_> =
+        let revoked_numbers: Vec<_> =
             spread(entries).filter(|number| number % ENTRIES_PER_CUTOFF != 0).collect();
         let with_prefix = |prefix: &str| -> Vec<_> {
-            revoked.iter().map(|number| format!("{prefix}-{number}")).collect()
+            revoked_numbers.iter().map(|number| format!("{prefix}-{number}")).collect()
         };
         Self {
-            active: with_prefix("other-access-token"),
+            active_jtis: with_prefix("other-access-token"),
             subjects: with_prefix("user"),
             sessions: with_prefix("session"),
-            revoked: revoked.into_iter().map(jti).collect(),
+            revoked_jtis: revoked_numbers.into_iter().map(jti_for_number).collect(),
         }
     }
 }
 
 struct Bench {
     view: RevocationView,
-    prepared: PreparedClaims,
+    prepared_claims: PreparedClaims,
     duration: Duration,
     /// The position of the benchmark's last revocation. The checked tokens claim this position, so
     /// that they are not older than any cutoff, and no cutoff revokes them.
@@ -197,16 +200,16 @@ struct Bench {
 impl Bench {
     async fn measure(&self) -> Result<CheckTimes> {
         let view = &self.view;
-        let prepared = &self.prepared;
+        let prepared_claims = &self.prepared_claims;
         let full_claims = |jti, index: usize| {
             let mut family = [0; 16];
             family[..8].copy_from_slice(&(index as u64).to_le_bytes());
             Claims {
                 jti: Some(jti),
-                subject: Some(&*prepared.subjects[index]),
+                subject: Some(&*prepared_claims.subjects[index]),
                 client: Some(CLIENT),
                 device: None,
-                session: Some(&*prepared.sessions[index]),
+                session: Some(&*prepared_claims.sessions[index]),
                 family: Some(FamilyId(family)),
                 position: Some(self.last_position),
                 issued_at: None,
@@ -215,27 +218,35 @@ impl Bench {
 
         let active_ns = self
             .time_calls(|index| {
-                view.check(&full_claims(&*prepared.active[index], index)) == Verdict::Active
+                view.check(&full_claims(&*prepared_claims.active_jtis[index], index))
+                    == Verdict::Active
             })
             .await?;
 
         let is_denied = |claims: &Claims<'_>| matches!(view.check(claims), Verdict::Denied(_));
         let denied_ns = self
-            .time_calls(|index| is_denied(&full_claims(&*prepared.revoked[index], index)))
+            .time_calls(|index| {
+                is_denied(&full_claims(&*prepared_claims.revoked_jtis[index], index))
+            })
             .await?;
 
         let only_jti = |index: usize| Claims {
-            jti: Some(&*prepared.revoked[index]),
+            jti: Some(&*prepared_claims.revoked_jtis[index]),
             client: Some(CLIENT),
             ..Claims::default()
         };
         let single_lookup_ns = self.time_calls(|index| is_denied(&only_jti(index))).await?;
         let staleness_ns = self.time_calls(|_| view.staleness().is_some()).await?;
 
-        let map: HashMap<&str, usize> =
-            prepared.revoked.iter().enumerate().map(|(index, jti)| (&**jti, index)).collect();
-        let hash_map_ns =
-            self.time_calls(|index| map.get(&*prepared.revoked[index]) == Some(&index)).await?;
+        let map: HashMap<&str, usize> = prepared_claims
+            .revoked_jtis
+            .iter()
+            .enumerate()
+            .map(|(index, jti)| (&**jti, index))
+            .collect();
+        let hash_map_ns = self
+            .time_calls(|index| map.get(&*prepared_claims.revoked_jtis[index]) == Some(&index))
+            .await?;
 
         Ok(CheckTimes { active_ns, denied_ns, single_lookup_ns, staleness_ns, hash_map_ns })
     }
@@ -243,25 +254,29 @@ impl Bench {
     /// Returns the mean nanoseconds per call of `check`, which must return `true`. Other runtime
     /// threads update the view meanwhile.
     async fn time_calls(&self, mut check: impl FnMut(usize) -> bool) -> Result<f64> {
-        let len = self.prepared.revoked.len();
-        let mut calls = 0_u64;
-        let mut correct = 0_u64;
+        let len = self.prepared_claims.revoked_jtis.len();
+        let mut call_count = 0_u64;
+        let mut correct_count = 0_u64;
         let mut index = 0;
 
-        let started = Instant::now();
-        while started.elapsed() < self.duration {
+        let started_at = Instant::now();
+        while started_at.elapsed() < self.duration {
             for _ in 0..CHECKS_PER_ROUND {
-                correct += u64::from(black_box(check(black_box(index))));
+                correct_count += u64::from(black_box(check(black_box(index))));
                 index = if index + 1 == len { 0 } else { index + 1 };
             }
-            calls += CHECKS_PER_ROUND as u64;
+            call_count += CHECKS_PER_ROUND as u64;
             // Yield between rounds, so that the benchmark can react to Ctrl-C.
             tokio::task::yield_now().await;
         }
 
-        let elapsed = started.elapsed();
-        ensure!(correct == calls, "{} of {calls} checks had a wrong result", calls - correct);
-        Ok(ratio(elapsed.as_nanos(), u128::from(calls)))
+        let elapsed = started_at.elapsed();
+        ensure!(
+            correct_count == call_count,
+            "{} of {call_count} checks had a wrong result",
+            call_count - correct_count
+        );
+        Ok(ratio(elapsed.as_nanos(), u128::from(call_count)))
     }
 }
 
@@ -272,17 +287,17 @@ mod tests {
     #[test]
     fn prepared_claims_contain_each_revoked_token_once() {
         for entries in [16, 1_000, 4_096] {
-            let prepared = PreparedClaims::new(entries);
-            let mut seen = prepared.revoked.clone();
-            seen.sort();
-            seen.dedup();
-            assert_eq!(seen.len(), entries - entries.div_ceil(ENTRIES_PER_CUTOFF));
-            assert_eq!(prepared.subjects.len(), seen.len());
+            let prepared_claims = PreparedClaims::new(entries);
+            let mut revoked_jtis = prepared_claims.revoked_jtis.clone();
+            revoked_jtis.sort();
+            revoked_jtis.dedup();
+            assert_eq!(revoked_jtis.len(), entries - entries.div_ceil(ENTRIES_PER_CUTOFF));
+            assert_eq!(prepared_claims.subjects.len(), revoked_jtis.len());
         }
     }
 
     #[test]
-    fn report_shows_memory_per_revocation_and_check_time_relative_to_a_hash_map() {
+    fn check_benchmark_reports_memory_and_relative_speed() {
         let times = CheckTimes {
             active_ns: 123.44,
             denied_ns: 80.0,

@@ -59,9 +59,10 @@ impl RemoteNodes {
     async fn connect(connection: &Connection, client: &Client) -> Result<Self> {
         let mut clients = Vec::new();
         for member in client.admin().status(STEP_TIMEOUT).await?.members {
-            let pinned = connection.with_endpoint(&member.client_address);
+            let member_connection = connection.with_endpoint(&member.client_address);
             let node_client =
-                Client::connect(connect::config(&pinned)?.reach(Reach::Configured)).await;
+                Client::connect(connect::config(&member_connection)?.reach(Reach::Configured))
+                    .await;
             clients.push(
                 node_client
                     .with_context(|| format!("{} can't be reached", member.client_address))?,
@@ -101,28 +102,34 @@ pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
     }
 
     let tenants = [client.tenant(TENANT)?];
-    let filled =
+    let fill_result =
         fill::create_families(&tenants, families, in_flight, None, short_lived_family).await?;
 
-    let mut items = Family::from_fill(filled);
+    let mut families_to_rotate = Family::from_fill(fill_result);
     let mut steps = Vec::new();
     for rate in rate.into_iter().map(Some) {
-        let callers = Caller::distribute(&tenants, items, in_flight);
-        let time = Duration::from_secs(seconds);
-        let (callers, measurement) = load::measure(&nodes, callers, WARMUP, time, rate).await?;
-        items = Caller::gather(callers);
+        let callers = Caller::distribute(&tenants, families_to_rotate, in_flight);
+        let duration = Duration::from_secs(seconds);
+        let (callers, measurement) = load::measure(&nodes, callers, WARMUP, duration, rate).await?;
+        families_to_rotate = Caller::gather(callers);
         steps.push(LoadStepResult { in_flight, rate, figures: LoadSummary::new(&measurement) });
     }
 
     // Verify the results, and then clean up.
-    rotate::verify_generations(&tenants, items, None).await?;
+    rotate::verify_generations(&tenants, families_to_rotate, None).await?;
     let cutoff = Cut::of_whole_tenant().reason("the benchmark has ended");
     tenants[0].revoke_where(cutoff, STEP_TIMEOUT).await?;
 
-    let durability = format!("that of the {} running nodes", nodes.0.len());
+    let durability_note = format!("that of the {} running nodes", nodes.0.len());
     let item_count = ("families", families);
-    LoadReport { operation_name: "rotations", steps, durability, item_count, footprint: None }
-        .print(format, None)
+    LoadReport {
+        operation_name: "rotations",
+        steps,
+        durability: durability_note,
+        item_count,
+        footprint: None,
+    }
+    .print(format, None)
 }
 
 fn no_rotation_limit() -> SettingsChange {

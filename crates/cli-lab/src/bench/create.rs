@@ -44,15 +44,15 @@ pub async fn run(args: CreateArgs, format: Format) -> Result<Exit> {
 
     let mut footprint = Footprint::empty(&cluster);
     let meter = UsageMeter::start(&cluster).await?;
-    let filled =
+    let fill_result =
         fill::create_families(&tenants, args.families, args.in_flight, None, fill::default_family)
             .await?;
     let usage = meter.stop(&cluster).await?;
     footprint.record_filled(&cluster);
 
-    let (first_tenth_rate, last_tenth_rate) = filled.first_and_last_tenth_per_s();
-    let measurement = Measurement { latencies: filled.latencies()?, usage };
-    rotate::verify_generations(&tenants, Family::from_fill(filled), None).await?;
+    let (first_tenth_rate, last_tenth_rate) = fill_result.first_and_last_tenth_per_s();
+    let measurement = Measurement { latencies: fill_result.latencies()?, usage };
+    rotate::verify_generations(&tenants, Family::from_fill(fill_result), None).await?;
     footprint.record_end(&cluster, args.families as usize)?;
     let durability = args.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;

@@ -43,8 +43,8 @@ pub fn default_family(number: u32) -> NewFamily {
 /// `deadline`.
 pub async fn create_families(
     tenants: &[Tenant],
-    families: u32,
-    callers: u32,
+    family_count: u32,
+    caller_count: u32,
     deadline: Option<Instant>,
     new_family: fn(u32) -> NewFamily,
 ) -> Result<FillResult> {
@@ -66,13 +66,14 @@ pub async fn create_families(
     };
 
     let families =
-        parallel::run_all("creating families", families, callers, deadline, create).await?;
-    let filled = FillResult { families, elapsed: started_at.elapsed() };
+        parallel::run_all("creating families", family_count, caller_count, deadline, create)
+            .await?;
+    let fill_result = FillResult { families, elapsed: started_at.elapsed() };
 
-    let count = format_number(filled.families.len() as u64);
-    let seconds = filled.elapsed.as_secs_f64();
+    let count = format_number(fill_result.families.len() as u64);
+    let seconds = fill_result.elapsed.as_secs_f64();
     print_stderr(&format!("{count} families in {seconds:.1} s"));
-    Ok(filled)
+    Ok(fill_result)
 }
 
 impl FillResult {
@@ -97,16 +98,22 @@ impl FillResult {
 /// 10 %.
 fn first_and_last_tenth_rates(mut completions: Vec<Duration>) -> (f64, f64) {
     completions.sort_unstable();
-    let tenth = completions.len().div_ceil(10);
+    let tenth_of_count = completions.len().div_ceil(10);
     let time_after = |count: usize| match count {
         0 => Duration::ZERO,
         count => completions[count - 1],
     };
-    let rate = |from, to| {
-        rounded_ratio(as_f64(tenth as u64), (time_after(to) - time_after(from)).as_secs_f64())
+    let rate_between = |from, to| {
+        rounded_ratio(
+            as_f64(tenth_of_count as u64),
+            (time_after(to) - time_after(from)).as_secs_f64(),
+        )
     };
 
-    (rate(0, tenth), rate(completions.len() - tenth, completions.len()))
+    (
+        rate_between(0, tenth_of_count),
+        rate_between(completions.len() - tenth_of_count, completions.len()),
+    )
 }
 
 #[cfg(test)]
@@ -114,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn throughput_is_reported_for_first_and_last_tenth() {
+    fn throughput_is_reported_for_the_start_and_end_of_family_creation() {
         // 50 responses arrive at ten per second, and then 50 at one per second. Reverse them,
         // because the input need not be sorted.
         let mut completions: Vec<_> =

@@ -113,7 +113,7 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
 
     let mut cluster = args.nodes.start().await?;
     let tenants = nodes::connect_tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
-    let filled = fill::create_families(
+    let fill_result = fill::create_families(
         &tenants,
         FAMILIES,
         jeton_cli_base::runtime::parallel::BULK_CALLERS,
@@ -122,7 +122,7 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     )
     .await?;
 
-    let mut families = Family::from_fill(filled);
+    let mut families = Family::from_fill(fill_result);
     let mut baseline_latencies = Histogram::new(3)?;
     let mut flood_latencies = Histogram::new(3)?;
     // How many of the flooding caller's operations the cluster has served, and how many it has
@@ -159,8 +159,8 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     nodes::stop(&mut cluster).await?;
 
     let per_second = |count| rounded_ratio(as_f64(count), flood_duration.as_secs_f64());
-    let served = per_second(totals.0);
-    let refused = per_second(totals.1);
+    let served_per_s = per_second(totals.0);
+    let refused_per_s = per_second(totals.1);
     // The main result: by which factor the flood raises the 99th percentile.
     let p99 = |latencies: &Histogram<u64>| as_f64(latencies.value_at_quantile(0.99));
     let p99_ratio = rounded_ratio(p99(&flood_latencies), p99(&baseline_latencies));
@@ -170,10 +170,10 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
         .part("beside_flood", latency_printout(&flood_latencies, "beside the flood"))
         .json("p99_ratio", p99_ratio)
         .row("p99, beside per alone", format!("{p99_ratio:.2}"))
-        .json("flood_answered_per_s", served)
-        .row("flood, answered", format!("{served:.0}/s"))
-        .json("flood_refused_per_s", refused)
-        .row("flood, refused", format!("{refused:.0}/s"))
+        .json("flood_answered_per_s", served_per_s)
+        .row("flood, answered", format!("{served_per_s:.0}/s"))
+        .json("flood_refused_per_s", refused_per_s)
+        .row("flood, refused", format!("{refused_per_s:.0}/s"))
         .field("durability", durability);
     format.print(&printout)?;
     Ok(Exit::Ok)
@@ -181,7 +181,7 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
 
 /// A caller that sends as many requests as it can. Dropping it ends the flood.
 struct Flood {
-    shared: Arc<FloodState>,
+    state: Arc<FloodState>,
     started_at: Instant,
     thread: Option<JoinHandle<Result<()>>>,
 }
@@ -189,8 +189,8 @@ struct Flood {
 #[derive(Default)]
 struct FloodState {
     is_stopped: AtomicBool,
-    served: AtomicU64,
-    refused: AtomicU64,
+    served_count: AtomicU64,
+    refused_count: AtomicU64,
     /// A counter that provides the key of the next record that the flood writes.
     next_key: AtomicU64,
 }
@@ -202,9 +202,9 @@ impl Flood {
         let endpoint = format!("http://{}", cluster.endpoints()[leader]);
         let endpoint = Endpoint::try_from(endpoint)?.local_address(Some(FLOOD_SOURCE_IP));
 
-        let shared = Arc::<FloodState>::default();
+        let flood_state = Arc::<FloodState>::default();
         let args = args.clone();
-        let state = Arc::clone(&shared);
+        let state = Arc::clone(&flood_state);
         let thread = std::thread::Builder::new().name("flood".to_owned()).spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let connections =
@@ -212,17 +212,17 @@ impl Flood {
             runtime.block_on(future::try_join_all(connections)).map(drop)
         })?;
 
-        Ok(Self { shared, started_at: Instant::now(), thread: Some(thread) })
+        Ok(Self { state: flood_state, started_at: Instant::now(), thread: Some(thread) })
     }
 
     /// Stops the flood. Returns the numbers of served and refused operations, and its duration.
     fn stop(mut self) -> Result<(u64, u64, Duration)> {
-        let served = &self.shared.served;
-        let refused = &self.shared.refused;
-        let counts = (served.load(Ordering::Relaxed), refused.load(Ordering::Relaxed));
+        let served_count = &self.state.served_count;
+        let refused_count = &self.state.refused_count;
+        let counts = (served_count.load(Ordering::Relaxed), refused_count.load(Ordering::Relaxed));
         let elapsed = self.started_at.elapsed();
 
-        self.shared.is_stopped.store(true, Ordering::Relaxed);
+        self.state.is_stopped.store(true, Ordering::Relaxed);
         let thread = self.thread.take().context("it has already stopped")?;
         thread.join().map_err(|_| anyhow!("the flood panicked"))??;
         Ok((counts.0, counts.1, elapsed))
@@ -231,25 +231,21 @@ impl Flood {
 
 impl Drop for Flood {
     fn drop(&mut self) {
-        self.shared.is_stopped.store(true, Ordering::Relaxed);
+        self.state.is_stopped.store(true, Ordering::Relaxed);
     }
 }
 
 /// Runs one flood connection, which sends a new operation for each response.
-async fn flood_connection(
-    endpoint: &Endpoint,
-    args: &FloodArgs,
-    shared: &FloodState,
-) -> Result<()> {
+async fn flood_connection(endpoint: &Endpoint, args: &FloodArgs, state: &FloodState) -> Result<()> {
     let channel = endpoint.connect().await.context("the flood can't connect")?;
 
     let (mut sender, requests) = mpsc::channel(4);
-    let mut unsent = args.in_flight as usize;
-    let mut send = async |count: &mut usize| {
+    let mut unsent_count = args.in_flight as usize;
+    let mut send_operations = async |count: &mut usize| {
         while *count > 0 {
             let batch_size = (*count).min(OPERATIONS_PER_MESSAGE);
             *count -= batch_size;
-            let operations = (0..batch_size).map(|_| next_operation(shared, args.reads)).collect();
+            let operations = (0..batch_size).map(|_| next_operation(state, args.reads)).collect();
             sender.send(v1::PipelineRequest { operations }).await?;
         }
         anyhow::Ok(())
@@ -258,27 +254,27 @@ async fn flood_connection(
     let mut client = PipelineServiceClient::new(channel);
     // Queue only one message for now. Nothing reads from the channel until the gRPC call has
     // started, so queueing more could block.
-    let mut first_batch_size = unsent.min(OPERATIONS_PER_MESSAGE);
-    unsent -= first_batch_size;
-    send(&mut first_batch_size).await?;
+    let mut first_batch_size = unsent_count.min(OPERATIONS_PER_MESSAGE);
+    unsent_count -= first_batch_size;
+    send_operations(&mut first_batch_size).await?;
     let mut responses = client.pipeline(requests).await?.into_inner();
 
     // The remaining operations are sent while the first responses arrive.
-    while !shared.is_stopped.load(Ordering::Relaxed) {
+    while !state.is_stopped.load(Ordering::Relaxed) {
         let message =
             responses.message().await?.context("the node has ended the flood's stream")?;
         for result in &message.results {
-            let refused = matches!(result.response, Some(Response::Failure(_)));
-            let count = if refused { &shared.refused } else { &shared.served };
+            let is_refused = matches!(result.response, Some(Response::Failure(_)));
+            let count = if is_refused { &state.refused_count } else { &state.served_count };
             count.fetch_add(1, Ordering::Relaxed);
         }
 
-        unsent += message.results.len();
+        unsent_count += message.results.len();
         // Send at most two new operations for each received result, so that sending doesn't keep
         // this task from receiving.
-        let mut to_send = unsent.min(2 * message.results.len());
-        unsent -= to_send;
-        send(&mut to_send).await?;
+        let mut to_send = unsent_count.min(2 * message.results.len());
+        unsent_count -= to_send;
+        send_operations(&mut to_send).await?;
     }
     Ok(())
 }

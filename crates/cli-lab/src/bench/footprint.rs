@@ -71,17 +71,20 @@ impl Footprint {
         };
 
         let printout = Printout::default();
-        let empty = &self.memory_empty_bytes;
-        let filled = &self.memory_filled_bytes;
-        let printout = add_row(printout, "memory_empty_bytes", "nodes' memory, empty", empty);
-        let printout = add_row(printout, "memory_filled_bytes", "nodes' memory, filled", filled);
-        let end = &self.memory_end_bytes;
-        let printout = add_row(printout, "memory_end_bytes", "nodes' memory, at the end", end)
-            .json("memory_bytes_per_family", per_family)
-            .row(
-                "of this, a family and node",
-                or_dash(per_family.map(|bytes| format!("{bytes:.0} B"))),
-            );
+        let memory_when_empty = &self.memory_empty_bytes;
+        let memory_when_filled = &self.memory_filled_bytes;
+        let printout =
+            add_row(printout, "memory_empty_bytes", "nodes' memory, empty", memory_when_empty);
+        let printout =
+            add_row(printout, "memory_filled_bytes", "nodes' memory, filled", memory_when_filled);
+        let memory_at_end = &self.memory_end_bytes;
+        let printout =
+            add_row(printout, "memory_end_bytes", "nodes' memory, at the end", memory_at_end)
+                .json("memory_bytes_per_family", per_family)
+                .row(
+                    "of this, a family and node",
+                    or_dash(per_family.map(|bytes| format!("{bytes:.0} B"))),
+                );
         add_row(printout, "disk_bytes", "nodes' disk", &disk)
             .json("disk_bytes_per_family", self.disk_bytes_per_family)
     }
@@ -104,10 +107,11 @@ mod tests {
 
     #[test]
     fn memory_and_disk_per_family_are_computed_from_the_node_that_grew_most() {
-        let empty = vec![Some(30 << 20), Some(20 << 20), None];
-        let mut footprint = Footprint { memory_empty_bytes: empty, ..Footprint::default() };
-        let end = vec![Some((30 << 20) + 5_000), Some((20 << 20) + 9_000), Some(1 << 30)];
-        footprint.set_final_usage(end, vec![7_000, 8_000, 1_000], 10);
+        let memory_when_empty = vec![Some(30 << 20), Some(20 << 20), None];
+        let mut footprint =
+            Footprint { memory_empty_bytes: memory_when_empty, ..Footprint::default() };
+        let memory_at_end = vec![Some((30 << 20) + 5_000), Some((20 << 20) + 9_000), Some(1 << 30)];
+        footprint.set_final_usage(memory_at_end, vec![7_000, 8_000, 1_000], 10);
 
         // The second node's memory has grown most. The third node's initial memory is unknown, so
         // that node is ignored.

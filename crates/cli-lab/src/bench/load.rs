@@ -50,7 +50,7 @@ enum Stage {
 /// A stopped caller's workload, and the latencies that it has recorded.
 #[derive(Debug)]
 struct CallerResult<W> {
-    work: W,
+    workload: W,
     /// Latencies during the measurement, in microseconds.
     latencies: Vec<u32>,
 }
@@ -107,20 +107,20 @@ impl<W: Workload> LoadGenerator<W> {
             for latency in caller.latencies {
                 latencies.record(latency.into())?;
             }
-            callers.push(caller.work);
+            callers.push(caller.workload);
         }
         Ok((callers, latencies))
     }
 }
 
 async fn run_caller<W: Workload>(
-    mut work: W,
+    mut workload: W,
     mut schedule: Option<Schedule>,
     mut stage: watch::Receiver<Stage>,
 ) -> Result<CallerResult<W>> {
     let mut latencies = Vec::new();
     while *stage.borrow() != Stage::Stopped {
-        let due = match &mut schedule {
+        let due_at = match &mut schedule {
             None => Instant::now(),
             Some(schedule) => tokio::select! {
                 due = schedule.wait_until_due() => due,
@@ -128,13 +128,13 @@ async fn run_caller<W: Workload>(
             },
         };
 
-        work.send_request().await?;
-        let latency = due.elapsed();
+        workload.send_request().await?;
+        let latency = due_at.elapsed();
         if *stage.borrow() == Stage::Measured {
             latencies.push(u32::try_from(micros(latency)).unwrap_or(u32::MAX));
         }
     }
-    Ok(CallerResult { work, latencies })
+    Ok(CallerResult { workload, latencies })
 }
 
 /// A caller's fixed send schedule, independent of response times. The callers' schedules are evenly
@@ -164,13 +164,13 @@ impl Schedule {
     /// stall then shows in every request that it delays. If the caller had to sleep, the request is
     /// measured from the wake-up, so that the timer's inaccuracy is not included.
     async fn wait_until_due(&mut self) -> Instant {
-        let mut due = self.next_due;
-        if due > Instant::now() {
-            sleep_until(due).await;
-            due = Instant::now();
+        let mut due_at = self.next_due;
+        if due_at > Instant::now() {
+            sleep_until(due_at).await;
+            due_at = Instant::now();
         }
         self.next_due += self.interval;
-        due
+        due_at
     }
 }
 
@@ -181,7 +181,7 @@ pub async fn measure<W: Workload>(
     nodes: &impl Nodes,
     callers: Vec<W>,
     warmup: Duration,
-    time: Duration,
+    duration: Duration,
     rate: Option<u32>,
 ) -> Result<(Vec<W>, Measurement)> {
     let mut load = LoadGenerator::start(callers, rate);
@@ -189,7 +189,7 @@ pub async fn measure<W: Workload>(
 
     let meter = UsageMeter::start(nodes).await?;
     load.set_recording(true);
-    with_timer_bar("measuring", time, load.keep_running(time)).await?;
+    with_timer_bar("measuring", duration, load.keep_running(duration)).await?;
     load.set_recording(false);
     let usage = meter.stop(nodes).await?;
 
@@ -214,20 +214,23 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stall_increases_latency_of_every_request_that_it_delays() {
         // A hundred requests per second, and the first response takes 50 ms instead of one.
-        let work = vec![FakeWorkload(vec![Duration::from_millis(50)])];
-        let mut load = LoadGenerator::start(work, Some(100));
+        let workloads = vec![FakeWorkload(vec![Duration::from_millis(50)])];
+        let mut load = LoadGenerator::start(workloads, Some(100));
         load.set_recording(true);
         load.keep_running(Duration::from_millis(995)).await.unwrap();
         let (_, latencies) = load.stop().await.unwrap();
 
         assert_eq!(latencies.len(), 100);
-        let late = latencies.count_between(2_000, 1_000_000);
-        assert_eq!(late, 6, "the requests due at 0, 10, 20, 30, 40 and 50 ms must be late");
+        let delayed_request_count = latencies.count_between(2_000, 1_000_000);
+        assert_eq!(
+            delayed_request_count, 6,
+            "the requests due at 0, 10, 20, 30, 40 and 50 ms must be late"
+        );
         assert!(latencies.max() >= 50_000);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn rate_applies_to_all_callers_together_and_sleeping_callers_stop_at_once() {
+    async fn request_rate_is_shared_by_all_callers() {
         let mut load =
             LoadGenerator::start((0..500).map(|_| FakeWorkload(Vec::new())).collect(), Some(10));
         load.set_recording(true);

@@ -15,7 +15,7 @@ use jeton_harness::distances::RoundTrips;
 use tokio::time::{Instant, sleep};
 
 use super::nodes::{self, NodesArgs, STEP_TIMEOUT, TENANT};
-use super::regions::{WARMUP, centre, make_leader, percentile};
+use super::regions::{WARMUP, best_leader_index, make_leader, percentile};
 use super::report::micros;
 use calls::Call;
 use jeton_cli_base::output::exit::Exit;
@@ -51,8 +51,8 @@ type Latencies = BTreeMap<(Call, bool), Vec<Vec<Duration>>>;
 /// Runs the benchmark.
 pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
     let (mut cluster, leader) = start(&args).await?;
-    let pinned = cluster.pinned_clients()?.into_iter().map(|node| node.tenant(TENANT));
-    let tenants = pinned.collect::<Result<Vec<_>, _>>()?;
+    let node_tenants = cluster.pinned_clients()?.into_iter().map(|node| node.tenant(TENANT));
+    let tenants = node_tenants.collect::<Result<Vec<_>, _>>()?;
     let admin = cluster.client(leader)?.admin();
 
     let mut latencies = Latencies::new();
@@ -82,7 +82,7 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
         }
     }
 
-    let mut printout = table(latencies, tenants.len())
+    let mut printout = latency_table(latencies, tenants.len())
         .json("leader_node", leader + 1)
         .note(format!("\nMedians and 99th percentiles in ms; node {} leads.", leader + 1));
 
@@ -102,7 +102,8 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
 /// Starts the voters and the learners. Returns the cluster and the index of its leader.
 async fn start(args: &LocalChecksArgs) -> Result<(Cluster, usize)> {
     let mut cluster = args.nodes.start_with_latency(args.round_trips.clone()).await?;
-    let leader = args.round_trips.as_ref().map_or(0, |trips| centre(trips, cluster.len()));
+    let leader =
+        args.round_trips.as_ref().map_or(0, |trips| best_leader_index(trips, cluster.len()));
     calls::log_in(&nodes::connect_tenants(&cluster, 1, |config| config).await?[0]).await?;
     make_leader(&cluster, leader).await?;
 
@@ -166,7 +167,7 @@ async fn measure_follower_partitions(
 }
 
 /// Formats a row for each call and setting, and a column for each node.
-fn table(latencies: Latencies, nodes: usize) -> Printout {
+fn latency_table(latencies: Latencies, nodes: usize) -> Printout {
     let headings = ["CALL", "LOCAL"].map(str::to_owned).into_iter();
     let mut printout =
         Printout::default().cells(headings.chain((1..=nodes).map(|node| format!("NODE {node}"))));
@@ -178,8 +179,12 @@ fn table(latencies: Latencies, nodes: usize) -> Printout {
         for (node, mut latencies) in (1_usize..).zip(per_node) {
             latencies.sort_unstable();
             let [p50, p99] = [50, 99].map(|percent| micros(percentile(&latencies, percent)));
-            let digits = if p50 < 10_000 { 2 } else { 0 };
-            cells.push(format!("{:.digits$} ({:.digits$})", p50 as f64 / 1e3, p99 as f64 / 1e3));
+            let decimal_places = if p50 < 10_000 { 2 } else { 0 };
+            cells.push(format!(
+                "{:.decimal_places$} ({:.decimal_places$})",
+                p50 as f64 / 1e3,
+                p99 as f64 / 1e3
+            ));
             let row = Printout::default().json("call", call.name()).json("local_checks", is_local);
             rows.push(row.json("node", node).json("p50_us", p50).json("p99_us", p99));
         }

@@ -132,29 +132,30 @@ impl UsageMeter {
 
     /// Ends the measurement.
     pub async fn stop(self, nodes: &impl Nodes) -> Result<ResourceUsage> {
-        let time = self.started_at.elapsed();
+        let elapsed = self.started_at.elapsed();
         let cpu = nodes.cpu_time();
         let max_stall = self.probe.stop()?;
         let max_disk_stall = self.disk_probe.map(StallProbe::stop).transpose()?;
         let file_counts = self.file_counts.lock().clone();
 
-        let after = fetch_statuses(&self.clients).await?;
+        let final_statuses = fetch_statuses(&self.clients).await?;
         let cpu = cpu
-            .map_or_else(|| reported_cpu_time(&after), Ok)?
+            .map_or_else(|| reported_cpu_time(&final_statuses), Ok)?
             .saturating_sub(self.initial_cpu_time);
 
-        let pairs = || self.initial_statuses.iter().zip(&after);
-        let deltas = |counter: fn(&ClusterStatus) -> u64| {
-            pairs().map(move |(before, after)| counter(after).saturating_sub(counter(before)))
+        let status_pairs = || self.initial_statuses.iter().zip(&final_statuses);
+        let counter_deltas = |counter: fn(&ClusterStatus) -> u64| {
+            status_pairs()
+                .map(move |(before, after)| counter(after).saturating_sub(counter(before)))
         };
-        let first_node_delta = |counter| deltas(counter).next().unwrap_or_default();
+        let first_node_delta = |counter| counter_deltas(counter).next().unwrap_or_default();
 
         Ok(ResourceUsage {
-            time,
+            time: elapsed,
             cpu,
             max_stall,
             max_disk_stall,
-            log_syncs: deltas(|status| status.log_syncs).sum(),
+            log_syncs: counter_deltas(|status| status.log_syncs).sum(),
             entries: first_node_delta(|status| status.log_entries),
             commands: first_node_delta(|status| status.commands_applied),
             file_counts,

@@ -118,8 +118,8 @@ pub async fn connect_tenants(
     for _ in 0..connections {
         let client = Client::connect(configure(cluster.config(cluster.endpoints()))).await?;
         if tenants.is_empty() {
-            let unlimited = SettingsChange::new().rotations_per_s(0);
-            client.admin().create_tenant(TENANT, unlimited, STEP_TIMEOUT).await?;
+            let no_rotation_limit = SettingsChange::new().rotations_per_s(0);
+            client.admin().create_tenant(TENANT, no_rotation_limit, STEP_TIMEOUT).await?;
         }
         tenants.push(client.tenant(TENANT)?);
     }

@@ -107,7 +107,7 @@ pub trait OperationTarget: Send + 'static {
 pub struct Caller<I: OperationTarget> {
     tenant: Tenant,
     items: Vec<I>,
-    completed: usize,
+    completed_count: usize,
     /// The sequence number of this caller's first operation. In `jeton bench mixed`, that number
     /// selects the operation. Each caller starts at a different number, so that they don't all run
     /// the same operation at once.
@@ -120,11 +120,11 @@ impl<I: OperationTarget> Caller<I> {
     /// [`spread`]. Even a short run then uses items from all parts of the list.
     pub fn distribute(tenants: &[Tenant], items: Vec<I>, callers: u32) -> Vec<Self> {
         let callers = callers as usize;
-        let mut assigned: Vec<Self> = (0..callers)
+        let mut assigned_callers: Vec<Self> = (0..callers)
             .map(|caller| Self {
                 tenant: tenants[caller % tenants.len()].clone(),
                 items: Vec::with_capacity(items.len() / callers + 1),
-                completed: 0,
+                completed_count: 0,
                 first_sequence: caller,
                 state: I::CallerState::default(),
             })
@@ -132,9 +132,9 @@ impl<I: OperationTarget> Caller<I> {
 
         let mut items: Vec<Option<I>> = items.into_iter().map(Some).collect();
         for (sequence, index) in spread(items.len()).enumerate() {
-            assigned[sequence % callers].items.extend(items[index].take());
+            assigned_callers[sequence % callers].items.extend(items[index].take());
         }
-        assigned
+        assigned_callers
     }
 
     /// Collects the items of all callers.
@@ -145,17 +145,17 @@ impl<I: OperationTarget> Caller<I> {
 
 impl<I: OperationTarget> Workload for Caller<I> {
     async fn send_request(&mut self) -> Result<()> {
-        let index = self.completed % self.items.len();
-        let sequence = self.first_sequence + self.completed;
+        let index = self.completed_count % self.items.len();
+        let sequence = self.first_sequence + self.completed_count;
         self.items[index].execute(&self.tenant, sequence, &mut self.state).await?;
-        self.completed += 1;
+        self.completed_count += 1;
         Ok(())
     }
 }
 
 impl LoadArgs {
     /// Returns the number of callers and the optional request rate for each step of the run.
-    fn steps(&self) -> Result<Vec<(u32, Option<u32>)>> {
+    fn load_steps(&self) -> Result<Vec<(u32, Option<u32>)>> {
         match (self.in_flight.as_slice(), self.rate.as_slice()) {
             (callers, []) => Ok(callers.iter().map(|callers| (*callers, None)).collect()),
             ([callers], rates) => Ok(rates.iter().map(|rate| (*callers, Some(*rate))).collect()),
@@ -168,7 +168,7 @@ impl LoadArgs {
     /// Validates the options before the slow setup begins, and prepares the plot file, if any.
     /// `items` is the number of items, and `flag` names the flag that sets it.
     fn validate(&self, items: u32, flag: &str) -> Result<Option<PlotFile>> {
-        self.steps()?;
+        self.load_steps()?;
         if self.in_flight.iter().any(|callers| *callers > items) {
             let problem = format!("--{flag} must be at least --in-flight: one for each caller");
             return Err(UsageError::error(problem));
@@ -176,11 +176,12 @@ impl LoadArgs {
         self.plot.as_deref().map(PlotFile::new).transpose()
     }
 
-    async fn tenants(&self, cluster: &Cluster) -> Result<Vec<Tenant>> {
-        let unary = self.unary;
+    async fn connect_tenants(&self, cluster: &Cluster) -> Result<Vec<Tenant>> {
+        let uses_unary_calls = self.unary;
         let prefer_leader = !self.any_node;
-        let config =
-            |config: jeton_client::Config| config.unary(unary).prefer_leader(prefer_leader);
+        let config = |config: jeton_client::Config| {
+            config.unary(uses_unary_calls).prefer_leader(prefer_leader)
+        };
         nodes::connect_tenants(cluster, self.connections, config).await
     }
 
@@ -193,27 +194,27 @@ impl LoadArgs {
         mut items: Vec<I>,
     ) -> Result<(Vec<I>, Vec<LoadStepResult>)> {
         let warmup = Duration::from_secs(self.warmup);
-        let time = Duration::from_secs(self.seconds);
-        let steps = self.steps()?;
+        let duration = Duration::from_secs(self.seconds);
+        let steps = self.load_steps()?;
 
         let mut results = Vec::new();
         for (in_flight, rate) in &steps {
             let callers = Caller::distribute(tenants, items, *in_flight);
             let (callers, measurement) =
-                load::measure(cluster, callers, warmup, time, *rate).await?;
+                load::measure(cluster, callers, warmup, duration, *rate).await?;
             items = Caller::gather(callers);
 
-            let figures = LoadSummary::new(&measurement);
+            let summary = LoadSummary::new(&measurement);
             if steps.len() > 1 {
-                let throughput = figures.ops_per_s;
-                let p99 = as_f64(figures.p99_us) / 1_000.0;
+                let throughput = summary.ops_per_s;
+                let p99 = as_f64(summary.p99_us) / 1_000.0;
                 let rate_label = rate.map(|rate| format!(" at {rate}/s")).unwrap_or_default();
                 print_stderr(&format!(
                     "{in_flight} in flight{rate_label}: {throughput:.0}/s, p99 {p99:.1} ms"
                 ));
             }
 
-            results.push(LoadStepResult { in_flight: *in_flight, rate: *rate, figures });
+            results.push(LoadStepResult { in_flight: *in_flight, rate: *rate, figures: summary });
         }
         Ok((items, results))
     }
@@ -231,10 +232,10 @@ async fn run_on_families<I: OperationTarget>(
     let FamiliesArgs { load, families } = args;
     let plot = load.validate(families, "families")?;
     let mut cluster = load.nodes.start().await?;
-    let tenants = load.tenants(&cluster).await?;
+    let tenants = load.connect_tenants(&cluster).await?;
 
     let mut footprint = Footprint::empty(&cluster);
-    let filled = fill::create_families(
+    let fill_result = fill::create_families(
         &tenants,
         families,
         parallel::BULK_CALLERS,
@@ -244,7 +245,7 @@ async fn run_on_families<I: OperationTarget>(
     .await?;
     footprint.record_filled(&cluster);
 
-    let items = rotate::Family::from_fill(filled).into_iter().map(to_item).collect();
+    let items = rotate::Family::from_fill(fill_result).into_iter().map(to_item).collect();
     let (items, steps) = load.measure(&cluster, &tenants, items).await?;
     footprint.record_end(&cluster, families as usize)?;
     rotate::verify_generations(&tenants, items.into_iter().map(to_family).collect(), None).await?;

@@ -25,22 +25,25 @@ mod tests {
     #[test]
     fn each_index_is_visited_once() {
         for count in [0, 1, 2, 3, 16, 1_000, 4_096, 9_973] {
-            let mut seen: Vec<_> = spread(count).collect();
-            seen.sort_unstable();
-            assert_eq!(seen, (0..count).collect::<Vec<_>>(), "{count}");
+            let mut visited_indexes: Vec<_> = spread(count).collect();
+            visited_indexes.sort_unstable();
+            assert_eq!(visited_indexes, (0..count).collect::<Vec<_>>(), "{count}");
         }
     }
 
     #[test]
-    fn short_part_of_the_order_covers_the_whole_range_evenly() {
+    fn first_visited_indexes_are_spread_over_the_whole_range() {
         let count = 100_000;
         for from in [0, 31_000, 98_000] {
-            let mut tenths = [0; 10];
+            let mut counts_per_decile = [0; 10];
             for number in spread(count).skip(from).take(2_000) {
-                tenths[number * 10 / count] += 1;
+                counts_per_decile[number * 10 / count] += 1;
             }
             // Each tenth of the range should get about 200 of the 2,000 visits.
-            assert!(tenths.iter().all(|visits| (180..=220).contains(visits)), "{tenths:?}");
+            assert!(
+                counts_per_decile.iter().all(|visits| (180..=220).contains(visits)),
+                "{counts_per_decile:?}"
+            );
         }
     }
 }

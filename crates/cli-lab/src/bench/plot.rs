@@ -115,8 +115,8 @@ impl PlotFile {
 impl Plot {
     /// Returns the drawing as an SVG document.
     pub fn svg(&self) -> String {
-        let panels = as_f64(self.panels.len() as u64);
-        let height = HEADER_HEIGHT + panels * (PANEL_HEIGHT + PANEL_GAP);
+        let panel_count = as_f64(self.panels.len() as u64);
+        let height = HEADER_HEIGHT + panel_count * (PANEL_HEIGHT + PANEL_GAP);
         let mut svg = String::new();
         let title = escape_xml(&self.title);
 
@@ -144,11 +144,16 @@ impl Plot {
 
 impl Panel {
     fn draw(&self, svg: &mut String, top: f64) {
-        let points = || self.lines.iter().flat_map(|line| &line.points);
-        let x =
-            Axis::new(points().map(|point| point.0), self.x_log, LEFT_MARGIN, WIDTH - RIGHT_MARGIN);
-        let x = x.with_ticks(points().map(|point| point.0).collect());
-        let y = Axis::new(points().map(|point| point.1), self.y_log, top + PANEL_HEIGHT, top);
+        let all_points = || self.lines.iter().flat_map(|line| &line.points);
+        let x_axis = Axis::new(
+            all_points().map(|point| point.0),
+            self.x_log,
+            LEFT_MARGIN,
+            WIDTH - RIGHT_MARGIN,
+        );
+        let x_axis = x_axis.with_ticks(all_points().map(|point| point.0).collect());
+        let y_axis =
+            Axis::new(all_points().map(|point| point.1), self.y_log, top + PANEL_HEIGHT, top);
 
         let left = LEFT_MARGIN;
         let right = WIDTH - RIGHT_MARGIN;
@@ -158,8 +163,8 @@ impl Panel {
         let _ = writeln!(svg, "<text class=\"name\" x=\"20\" y=\"{}\">{title}</text>", top - 14.0);
 
         // Horizontal grid lines, with the labels of the y axis.
-        for tick in &y.ticks {
-            let pixel = y.to_pixel(*tick);
+        for tick in &y_axis.ticks {
+            let pixel = y_axis.to_pixel(*tick);
             let text = format_tick(*tick);
             let _ = writeln!(
                 svg,
@@ -172,8 +177,8 @@ impl Panel {
 
         // The x axis, with its ticks and its name.
         let _ = writeln!(svg, "<path class=\"axis\" d=\"M{left} {bottom}H{right}\"/>");
-        for tick in &x.ticks {
-            let pixel = x.to_pixel(*tick);
+        for tick in &x_axis.ticks {
+            let pixel = x_axis.to_pixel(*tick);
             let text = format_tick(*tick);
             let _ = writeln!(
                 svg,
@@ -183,12 +188,12 @@ impl Panel {
             );
         }
 
-        let middle = f64::midpoint(left, right);
-        let below = bottom + 38.0;
-        let name = escape_xml(self.x);
+        let center_x = f64::midpoint(left, right);
+        let axis_label_y = bottom + 38.0;
+        let axis_label = escape_xml(self.x);
         let _ = writeln!(
             svg,
-            "<text x=\"{middle:.1}\" y=\"{below:.1}\" text-anchor=\"middle\">{name}</text>"
+            "<text x=\"{center_x:.1}\" y=\"{axis_label_y:.1}\" text-anchor=\"middle\">{axis_label}</text>"
         );
 
         // Each series, as a line with a dot at every point.
@@ -196,7 +201,10 @@ impl Panel {
             self.lines.iter().enumerate().filter(|entry| !entry.1.points.is_empty())
         {
             let colour = colour % COLOURS;
-            let pixels = line.points.iter().map(|point| (x.to_pixel(point.0), y.to_pixel(point.1)));
+            let pixels = line
+                .points
+                .iter()
+                .map(|point| (x_axis.to_pixel(point.0), y_axis.to_pixel(point.1)));
             let pixels: Vec<(f64, f64)> = pixels.collect();
             let coordinates: Vec<_> =
                 pixels.iter().map(|(x, y)| format!("{x:.1} {y:.1}")).collect();
@@ -210,20 +218,20 @@ impl Panel {
             }
         }
 
-        self.draw_labels(svg, &x, &y, bottom);
+        self.draw_labels(svg, &x_axis, &y_axis, bottom);
     }
 
     /// Draws each line's label next to its last point, shifted as needed to avoid overlaps.
     fn draw_labels(&self, svg: &mut String, x: &Axis, y: &Axis, bottom: f64) {
-        let ends = self.lines.iter().enumerate().filter_map(|(colour, line)| {
+        let line_ends = self.lines.iter().enumerate().filter_map(|(colour, line)| {
             let (end_x, end_y) = line.points.last()?;
             Some((y.to_pixel(*end_y), x.to_pixel(*end_x), colour % COLOURS, line.name))
         });
-        let mut ends: Vec<_> = ends.collect();
-        ends.sort_by(|a, b| a.0.total_cmp(&b.0));
+        let mut line_ends: Vec<_> = line_ends.collect();
+        line_ends.sort_by(|a, b| a.0.total_cmp(&b.0));
 
-        let heights = spread_labels(ends.iter().map(|end| end.0).collect(), bottom);
-        for ((_, end_x, colour, name), height) in ends.into_iter().zip(heights) {
+        let label_heights = spread_labels(line_ends.iter().map(|end| end.0).collect(), bottom);
+        for ((_, end_x, colour, name), height) in line_ends.into_iter().zip(label_heights) {
             let _ = writeln!(
                 svg,
                 "<text class=\"dot{colour}\" x=\"{:.1}\" y=\"{:.1}\">{}</text>",
@@ -242,10 +250,10 @@ fn spread_labels(mut heights: Vec<f64>, bottom: f64) -> Vec<f64> {
         heights[index] = heights[index].max(heights[index - 1] + LINE_HEIGHT);
     }
 
-    let mut below = bottom + LINE_HEIGHT;
+    let mut lower_label_y = bottom + LINE_HEIGHT;
     for height in heights.iter_mut().rev() {
-        *height = height.min(below - LINE_HEIGHT);
-        below = *height;
+        *height = height.min(lower_label_y - LINE_HEIGHT);
+        lower_label_y = *height;
     }
     heights
 }
@@ -281,8 +289,8 @@ impl Axis {
         };
 
         let from = ticks[0];
-        let to = ticks[ticks.len() - 1];
-        Self { is_logarithmic, from, to, from_pixel, to_pixel, ticks }
+        let last_tick = ticks[ticks.len() - 1];
+        Self { is_logarithmic, from, to: last_tick, from_pixel, to_pixel, ticks }
     }
 
     /// Uses `values` as ticks instead of round numbers, skipping those that would overlap.
@@ -291,11 +299,11 @@ impl Axis {
         let mut next_free = f64::MIN;
         values.retain(|value| {
             let pixel = self.to_pixel(*value);
-            let fits = pixel >= next_free;
-            if fits {
+            let tick_fits = pixel >= next_free;
+            if tick_fits {
                 next_free = pixel + LABEL_WIDTH;
             }
-            fits
+            tick_fits
         });
 
         self.ticks = values;
@@ -303,11 +311,11 @@ impl Axis {
     }
 
     fn to_pixel(&self, value: f64) -> f64 {
-        let scaled =
+        let apply_scale =
             |value: f64| if self.is_logarithmic { value.max(self.from).log10() } else { value };
-        let from = scaled(self.from);
-        let to = scaled(self.to);
-        let fraction = (scaled(value) - from) / (to - from);
+        let from = apply_scale(self.from);
+        let scaled_end = apply_scale(self.to);
+        let fraction = (apply_scale(value) - from) / (scaled_end - from);
         self.from_pixel + fraction * (self.to_pixel - self.from_pixel)
     }
 }
@@ -332,10 +340,10 @@ fn log_ticks(min: f64, max: f64) -> Vec<f64> {
             powers.flat_map(|power| factors.iter().map(move |factor| factor * power)).collect();
 
         // Compare with a small tolerance, because floating-point powers of ten are not exact.
-        let first = ticks.iter().rposition(|tick| *tick <= min * 1.000_001).unwrap_or(0);
-        let last =
+        let first_tick_index = ticks.iter().rposition(|tick| *tick <= min * 1.000_001).unwrap_or(0);
+        let last_tick_index =
             ticks.iter().position(|tick| *tick >= max * 0.999_999).unwrap_or(ticks.len() - 1);
-        ticks[first..=last.max(first + 1)].to_vec()
+        ticks[first_tick_index..=last_tick_index.max(first_tick_index + 1)].to_vec()
     };
     if max / min < 100.0 { ticks_for(&[1.0, 2.0, 5.0]) } else { ticks_for(&[1.0]) }
 }
@@ -397,7 +405,7 @@ mod tests {
 
     #[test]
     fn svg_contains_every_point() {
-        let line = |name, points| Series { name, points };
+        let new_series = |name, points| Series { name, points };
         let plot = Plot {
             title: "Speed & size".into(),
             subtitle: String::new(),
@@ -407,8 +415,8 @@ mod tests {
                 x_log: true,
                 y_log: false,
                 lines: vec![
-                    line("rotations", vec![(1e4, 20_000.0), (1e5, 10_000.0), (1e6, 5_000.0)]),
-                    line("none", Vec::new()),
+                    new_series("rotations", vec![(1e4, 20_000.0), (1e5, 10_000.0), (1e6, 5_000.0)]),
+                    new_series("none", Vec::new()),
                 ],
             }],
         };

@@ -57,16 +57,18 @@ pub struct RegionsArgs {
 
 /// Runs the benchmark.
 pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
-    let trips = &args.round_trips;
+    let round_trips = &args.round_trips;
     let count = usize::from(args.nodes.nodes);
-    let leader = args.leader.map_or_else(|| centre(trips, count), |region| usize::from(region) - 1);
+    let leader = args
+        .leader
+        .map_or_else(|| best_leader_index(round_trips, count), |region| usize::from(region) - 1);
 
-    let problem = if count < trips.regions() {
-        Some(format!("--nodes must be at least {}: one for each region", trips.regions()))
-    } else if leader >= trips.regions() {
-        Some(format!("--leader must be a region from 1 to {}", trips.regions()))
+    let problem = if count < round_trips.regions() {
+        Some(format!("--nodes must be at least {}: one for each region", round_trips.regions()))
+    } else if leader >= round_trips.regions() {
+        Some(format!("--leader must be a region from 1 to {}", round_trips.regions()))
     } else if args.outages > 0
-        && outage::leader_region_nodes(trips, count, leader).len() * 2 >= count
+        && outage::leader_region_nodes(round_trips, count, leader).len() * 2 >= count
     {
         Some("--outages needs a majority of the nodes outside the leader's region".to_owned())
     } else {
@@ -76,28 +78,29 @@ pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
         return Err(UsageError::error(&problem));
     }
 
-    let mut cluster = args.nodes.start_with_latency(Some(trips.clone())).await?;
+    let mut cluster = args.nodes.start_with_latency(Some(round_trips.clone())).await?;
     // Create the tenant, and discard the returned connection: each region connects with its own
     // client.
     nodes::connect_tenants(&cluster, 1, |config| config).await?;
     make_leader(&cluster, leader).await?;
 
-    let regions = (0..trips.regions()).map(|node| RegionClients::new(&cluster, node));
+    let regions = (0..round_trips.regions()).map(|node| RegionClients::new(&cluster, node));
     let regions = regions.collect::<Result<Vec<RegionClients>>>()?;
     let measure = |time| {
         try_join_all(regions.iter().map(move |region| simulate_users(region, args.rate, time)))
     };
     measure(WARMUP).await?;
-    let times = measure(Duration::from_secs(args.seconds)).await?;
+    let latencies = measure(Duration::from_secs(args.seconds)).await?;
 
-    let mut printout = table(&times).json("leader_region", leader + 1);
+    let mut printout = latency_table(&latencies).json("leader_region", leader + 1);
     printout = printout
         .note(format!("\nMedians and 99th percentiles; the leader is in region {}.", leader + 1));
 
     if args.outages > 0 {
         print_stderr(&format!("the leader's region falls silent {} times", args.outages));
-        printout =
-            outage::measure(&mut cluster, trips, leader, args.outages).await?.add_to(printout);
+        printout = outage::measure(&mut cluster, round_trips, leader, args.outages)
+            .await?
+            .add_to(printout);
     }
 
     nodes::stop(&mut cluster).await?;
@@ -107,7 +110,7 @@ pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
 
 /// Returns the index of the node that, as leader, minimizes the total latency of calls at all
 /// nodes. The lowest index wins a tie.
-pub(super) fn centre(trips: &RoundTrips, nodes: usize) -> usize {
+pub(super) fn best_leader_index(trips: &RoundTrips, nodes: usize) -> usize {
     let total_latency = |leader: &usize| {
         let mut round_trips: Vec<Duration> =
             (0..nodes).map(|node| trips.between(*leader, node)).collect();
@@ -144,14 +147,14 @@ pub(super) async fn make_leader(cluster: &Cluster, node: usize) -> Result<()> {
 async fn simulate_users(
     region: &RegionClients,
     rate: u32,
-    time: Duration,
+    duration: Duration,
 ) -> Result<Vec<Vec<Duration>>> {
     let started_at = Instant::now();
-    let count = (time * rate).as_secs().div_ceil(CALLS.len() as u64);
+    let count = (duration * rate).as_secs().div_ceil(CALLS.len() as u64);
     let visits = (0..count).map(async |_| {
         let number = random_seed()?;
         // Each simulated user arrives at a random time during the run.
-        sleep_until(started_at + time / 10_000 * (number % 10_000) as u32).await;
+        sleep_until(started_at + duration / 10_000 * (number % 10_000) as u32).await;
         region.simulate_user(&format!("{TENANT}-{number}-{}", random_seed()?)).await
     });
     let visits = try_join_all(visits).await?;
@@ -170,7 +173,7 @@ pub(super) fn percentile(times: &[Duration], percent: usize) -> Duration {
 }
 
 /// Formats a row for each kind of call, and a column for each region.
-fn table(regions: &[Vec<Vec<Duration>>]) -> Printout {
+fn latency_table(regions: &[Vec<Vec<Duration>>]) -> Printout {
     let headings = (1..=regions.len()).map(|region| format!("REGION {region}"));
     let mut printout = Printout::default().cells(["CALL".to_owned()].into_iter().chain(headings));
 

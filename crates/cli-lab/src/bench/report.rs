@@ -138,9 +138,9 @@ mod tests {
             ],
         };
 
-        let figures = LoadSummary::new(&Measurement { latencies, usage });
+        let summary = LoadSummary::new(&Measurement { latencies, usage });
         assert_eq!(
-            serde_json::to_string(&figures.printout("rotations")).unwrap(),
+            serde_json::to_string(&summary.printout("rotations")).unwrap(),
             "{\"ops_per_s\":2000.0,\"p50_us\":500,\"p99_us\":990,\"p999_us\":999,\
              \"longest_us\":1000,\"standstill_us\":2000,\
              \"server_cpu_s_per_1k\":0.06,\"log_syncs\":30,\"commands_per_entry\":100.5,\

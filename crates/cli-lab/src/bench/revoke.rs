@@ -83,9 +83,9 @@ struct RunResult {
     /// Duration of the sweep, by the cluster's clock.
     sweep_duration: Duration,
     /// The families inside the revoked range, which must be revoked.
-    inside: Vec<Family>,
+    families_in_range: Vec<Family>,
     /// The families outside the revoked range, which must stay active.
-    outside: Vec<Family>,
+    families_outside_range: Vec<Family>,
 }
 
 /// Runs the benchmark.
@@ -98,7 +98,7 @@ pub async fn run(args: RevokeArgs, format: Format) -> Result<Exit> {
     let mut cluster = args.nodes.start().await?;
     let tenants = nodes::connect_tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
     let tenant = tenants[0].clone();
-    let filled = fill::create_families(
+    let fill_result = fill::create_families(
         &tenants,
         args.families,
         parallel::BULK_CALLERS,
@@ -106,7 +106,7 @@ pub async fn run(args: RevokeArgs, format: Format) -> Result<Exit> {
         family_with_address,
     )
     .await?;
-    let (inside, outside) = split(filled);
+    let (inside, outside) = split_by_ip_range(fill_result);
 
     let result = measure(&args, &tenant, inside, outside).await?;
     let findings = check_families(&tenant, &result).await?;
@@ -122,19 +122,23 @@ pub async fn run(args: RevokeArgs, format: Format) -> Result<Exit> {
 
 /// Returns whether the family with this number starts inside the revoked range. Families with even
 /// numbers do.
-fn is_inside(number: u32) -> bool {
+fn is_in_revoked_range(number: u32) -> bool {
     number.is_multiple_of(2)
 }
 
 fn family_with_address(number: u32) -> NewFamily {
-    let ip = if is_inside(number) { load::inside_ip(number) } else { load::outside_ip(number) };
+    let ip = if is_in_revoked_range(number) {
+        load::inside_ip(number)
+    } else {
+        load::outside_ip(number)
+    };
     fill::default_family(number).ip(&ip)
 }
 
 /// Splits the families into those inside and those outside the revoked range.
-fn split(filled: fill::FillResult) -> (Vec<Family>, Vec<Family>) {
+fn split_by_ip_range(filled: fill::FillResult) -> (Vec<Family>, Vec<Family>) {
     let (inside, outside): (Vec<_>, Vec<_>) =
-        filled.families.into_iter().partition(|family| is_inside(family.number));
+        filled.families.into_iter().partition(|family| is_in_revoked_range(family.number));
     let to_families = |created: Vec<fill::CreatedFamily>| {
         created.into_iter().map(|item| Family::new(item.issued)).collect()
     };
@@ -143,41 +147,43 @@ fn split(filled: fill::FillResult) -> (Vec<Family>, Vec<Family>) {
 
 /// Splits `families` round-robin into at most `callers` non-empty shares.
 fn distribute(families: Vec<Family>, callers: usize) -> Vec<Vec<Family>> {
-    let mut shares: Vec<Vec<Family>> = (0..callers).map(|_| Vec::new()).collect();
+    let mut families_per_caller: Vec<Vec<Family>> = (0..callers).map(|_| Vec::new()).collect();
     for (index, family) in families.into_iter().enumerate() {
-        shares[index % callers].push(family);
+        families_per_caller[index % callers].push(family);
     }
-    shares.retain(|share| !share.is_empty());
-    shares
+    families_per_caller.retain(|share| !share.is_empty());
+    families_per_caller
 }
 
 async fn measure(
     args: &RevokeArgs,
     tenant: &Tenant,
-    inside: Vec<Family>,
-    outside: Vec<Family>,
+    families_in_range: Vec<Family>,
+    families_outside_range: Vec<Family>,
 ) -> Result<RunResult> {
     let state = Arc::new(RunState::new());
     let spawn_outside_caller = |share| {
         tokio::spawn(load::rotate_outside_families(tenant.clone(), share, Arc::clone(&state)))
     };
-    let callers: Vec<_> = distribute(outside, args.in_flight as usize)
+    let callers: Vec<_> = distribute(families_outside_range, args.in_flight as usize)
         .into_iter()
         .map(spawn_outside_caller)
         .collect();
     let spawn_inside_caller = |share| {
         tokio::spawn(load::rotate_inside_families(tenant.clone(), share, Arc::clone(&state)))
     };
-    let inside_callers: Vec<_> =
-        distribute(inside, INSIDE_CALLERS).into_iter().map(spawn_inside_caller).collect();
+    let inside_callers: Vec<_> = distribute(families_in_range, INSIDE_CALLERS)
+        .into_iter()
+        .map(spawn_inside_caller)
+        .collect();
 
     sleep(Duration::from_secs(args.warmup)).await;
     let measurement_start = state.elapsed();
     sleep(Duration::from_secs(args.seconds)).await;
 
     let requested_at = state.elapsed();
-    let cut = Cut::of_whole_tenant().ip(REVOKED_RANGE).reason("bench");
-    let revocation = tenant.revoke_matching(cut, STEP_TIMEOUT).await?.revocation;
+    let criteria = Cut::of_whole_tenant().ip(REVOKED_RANGE).reason("bench");
+    let revocation = tenant.revoke_matching(criteria, STEP_TIMEOUT).await?.revocation;
     let acknowledged_at = state.elapsed();
     state.set_revoked(revocation);
     print_stderr(&format!(
@@ -193,19 +199,27 @@ async fn measure(
     state.stop();
 
     let mut samples = Vec::new();
-    let mut inside = Vec::new();
-    let mut outside = Vec::new();
+    let mut families_in_range = Vec::new();
+    let mut families_outside_range = Vec::new();
     for caller in callers {
-        let share = caller.await.context("a caller panicked")??;
-        samples.extend(share.samples);
-        outside.extend(share.families);
+        let caller_result = caller.await.context("a caller panicked")??;
+        samples.extend(caller_result.samples);
+        families_outside_range.extend(caller_result.families);
     }
     for inside_caller in inside_callers {
-        inside.extend(inside_caller.await.context("a caller panicked")??);
+        families_in_range.extend(inside_caller.await.context("a caller panicked")??);
     }
 
     let timeline = Timeline { measurement_start, requested_at, acknowledged_at, swept_at, end };
-    Ok(RunResult { timeline, samples, revocation, sweep, sweep_duration, inside, outside })
+    Ok(RunResult {
+        timeline,
+        samples,
+        revocation,
+        sweep,
+        sweep_duration,
+        families_in_range,
+        families_outside_range,
+    })
 }
 
 /// Waits until the sweep ends, and prints its progress.
@@ -241,28 +255,34 @@ async fn wait_for_sweep(
 /// Verifies the recorded responses, and the final state of every family.
 async fn check_families(tenant: &Tenant, result: &RunResult) -> Result<VerificationResults> {
     let mut findings = VerificationResults::default();
-    let marked = result.sweep.families;
-    if marked != result.inside.len() as u64 {
-        let inside = result.inside.len();
-        let error = format!("the sweep has marked {marked} families, and {inside} matched");
+    let swept_family_count = result.sweep.families;
+    if swept_family_count != result.families_in_range.len() as u64 {
+        let in_range_count = result.families_in_range.len();
+        let error = format!(
+            "the sweep has marked {swept_family_count} families, and {in_range_count} matched"
+        );
         findings.record_error(error);
     }
 
-    let checks =
-        result.inside.iter().map(|family| load::verify_revoked(tenant, family, result.revocation));
+    let checks = result
+        .families_in_range
+        .iter()
+        .map(|family| load::verify_revoked(tenant, family, result.revocation));
     let mut checks = futures::stream::iter(checks).buffer_unordered(CONCURRENCY);
     while let Some(error) = checks.next().await {
         findings.record_inside(error?);
     }
 
-    let checks = result.outside.iter().map(|family| load::verify_active(tenant, family));
+    let checks =
+        result.families_outside_range.iter().map(|family| load::verify_active(tenant, family));
     let mut checks = futures::stream::iter(checks).buffer_unordered(CONCURRENCY);
     while let Some(error) = checks.next().await {
         findings.record_outside(error?);
     }
 
     // Add 1 per family for the refused rotation that `verify_revoked` has just attempted.
-    findings.refused = result.inside.iter().map(|family| family.refused + 1).sum();
-    findings.moved_in = result.outside.iter().filter(|family| family.moved_in).count() as u64;
+    findings.refused = result.families_in_range.iter().map(|family| family.refused + 1).sum();
+    findings.moved_in =
+        result.families_outside_range.iter().filter(|family| family.moved_in).count() as u64;
     Ok(findings)
 }

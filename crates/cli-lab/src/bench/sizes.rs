@@ -91,8 +91,8 @@ struct SizedCluster {
     cluster: Cluster,
     tenants: Vec<Tenant>,
     callers: Vec<Caller<Family>>,
-    families: usize,
-    created: LoadSummary,
+    family_count: usize,
+    creation_summary: LoadSummary,
     last_tenth_per_s: f64,
     footprint: Footprint,
     rounds: Vec<LoadSummary>,
@@ -105,8 +105,8 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
         let problem = "each of --families must be at least --in-flight";
         return Err(UsageError::error(problem));
     }
-    let distinct: BTreeSet<u32> = args.families.iter().copied().collect();
-    if distinct.len() < args.families.len() {
+    let distinct_sizes: BTreeSet<u32> = args.families.iter().copied().collect();
+    if distinct_sizes.len() < args.families.len() {
         return Err(UsageError::error(
             "--families names a size twice: name each once, and add --turns",
         ));
@@ -124,19 +124,19 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
     for round in 1..=args.turns {
         for index in 0..clusters.len() {
             wait_until_idle(&clusters).await;
-            let sized = &mut clusters[index];
-            let figures = sized.rotate(&args, None).await?;
-            let families = format_number(sized.families as u64);
-            let throughput = figures.ops_per_s;
+            let sized_cluster = &mut clusters[index];
+            let summary = sized_cluster.rotate(&args, None).await?;
+            let families = format_number(sized_cluster.family_count as u64);
+            let throughput = summary.ops_per_s;
             let rounds = args.turns;
             print_stderr(&format!(
                 "turn {round} of {rounds}: {families} families, {throughput:.0} rotations/s"
             ));
-            sized.rounds.push(figures);
+            sized_cluster.rounds.push(summary);
 
             if args.rate.is_some() {
-                let figures = sized.rotate(&args, args.rate).await?;
-                sized.steady_rounds.push(figures);
+                let summary = sized_cluster.rotate(&args, args.rate).await?;
+                sized_cluster.steady_rounds.push(summary);
             }
         }
     }
@@ -168,14 +168,18 @@ async fn wait_until_idle(clusters: &[SizedCluster]) {
         || clusters.iter().flat_map(|sized| node_cpu_times(&sized.cluster)).collect::<Vec<_>>();
 
     let started_at = Instant::now();
-    let mut before = all_cpu_times();
+    let mut previous_cpu_times = all_cpu_times();
     while started_at.elapsed() < IDLE_TIMEOUT {
         sleep(IDLE_SAMPLE_INTERVAL).await;
         let now = all_cpu_times();
-        if now.iter().zip(before).all(|(now, before)| *now < before + IDLE_SAMPLE_INTERVAL / 5) {
+        if now
+            .iter()
+            .zip(previous_cpu_times)
+            .all(|(now, before)| *now < before + IDLE_SAMPLE_INTERVAL / 5)
+        {
             return;
         }
-        before = now;
+        previous_cpu_times = now;
     }
     print_stderr(&format!("the nodes were still busy after {} s", IDLE_TIMEOUT.as_secs()));
 }
@@ -191,7 +195,7 @@ impl SizedCluster {
         let mut footprint = Footprint::empty(&cluster);
         let deadline = Instant::now() + Duration::from_secs(args.fill_seconds);
         let meter = UsageMeter::start(&cluster).await?;
-        let filled = fill::create_families(
+        let fill_result = fill::create_families(
             &tenants,
             families,
             parallel::BULK_CALLERS,
@@ -202,18 +206,19 @@ impl SizedCluster {
         let usage = meter.stop(&cluster).await?;
         footprint.record_filled(&cluster);
 
-        let count = filled.families.len();
+        let count = fill_result.families.len();
         ensure!(count > 0, "no family was created within {} s", args.fill_seconds);
-        let (_, last_tenth_per_s) = filled.first_and_last_tenth_per_s();
-        let created = LoadSummary::new(&Measurement { latencies: filled.latencies()?, usage });
+        let (_, last_tenth_per_s) = fill_result.first_and_last_tenth_per_s();
+        let creation_summary =
+            LoadSummary::new(&Measurement { latencies: fill_result.latencies()?, usage });
         let callers = args.in_flight.min(u32::try_from(count)?);
 
         Ok(Self {
-            callers: Caller::distribute(&tenants, Family::from_fill(filled), callers),
+            callers: Caller::distribute(&tenants, Family::from_fill(fill_result), callers),
             cluster,
             tenants,
-            families: count,
-            created,
+            family_count: count,
+            creation_summary,
             last_tenth_per_s,
             footprint,
             rounds: Vec::new(),
@@ -223,17 +228,17 @@ impl SizedCluster {
 
     async fn rotate(&mut self, args: &SizesArgs, rate: Option<u32>) -> Result<LoadSummary> {
         let warmup = Duration::from_secs(args.warmup);
-        let time = Duration::from_secs(args.seconds);
+        let duration = Duration::from_secs(args.seconds);
         let callers = std::mem::take(&mut self.callers);
         let (callers, measurement) =
-            load::measure(&self.cluster, callers, warmup, time, rate).await?;
+            load::measure(&self.cluster, callers, warmup, duration, rate).await?;
         self.callers = callers;
         Ok(LoadSummary::new(&measurement))
     }
 
     /// Measures a node's restart and a new node's join, then verifies every family.
     async fn measure_recovery(mut self, rate: Option<u32>) -> Result<SizeReport> {
-        self.footprint.record_end(&self.cluster, self.families)?;
+        self.footprint.record_end(&self.cluster, self.family_count)?;
         let restart = recovery::restart(&mut self.cluster).await?;
 
         let mut load = LoadGenerator::start(self.callers, rate);
@@ -249,8 +254,8 @@ impl SizedCluster {
         nodes::stop(&mut self.cluster).await?;
 
         Ok(SizeReport {
-            families: self.families as u64,
-            created: self.created,
+            families: self.family_count as u64,
+            created: self.creation_summary,
             created_last_tenth_per_s: self.last_tenth_per_s,
             rounds: self.rounds,
             steady_rounds: self.steady_rounds,

@@ -85,14 +85,14 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
     let list = ListEndpoint { address, path: format!("/t/{TENANT}/status-lists/0") };
 
     let tokens = args.tokens as usize;
-    let started = Instant::now();
-    let tracked_tokens = track(&tenant, tokens).await?;
-    let tracked_s = started.elapsed().as_secs_f64();
+    let started_at = Instant::now();
+    let tracked_tokens = track_tokens(&tenant, tokens).await?;
+    let tracked_s = started_at.elapsed().as_secs_f64();
     print_stderr(&format!("{tokens} tokens are on the list after {tracked_s:.1} s"));
 
-    let started = Instant::now();
+    let started_at = Instant::now();
     let (initial_bytes, _) = list.fetch().await?;
-    let first_fetch_s = started.elapsed().as_secs_f64();
+    let first_fetch_s = started_at.elapsed().as_secs_f64();
 
     // Measure how long each kind of revocation takes to appear in the list.
     let mut delays = Vec::new();
@@ -100,7 +100,7 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
         [("one token", tracked_tokens[tokens / 2]), ("one user", tracked_tokens[tokens / 3])]
     {
         let names = TokenNames::new(token.number);
-        let started = Instant::now();
+        let started_at = Instant::now();
         match scope {
             "one token" => {
                 let jti = &*names.jti;
@@ -109,7 +109,7 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
             }
             _ => drop(tenant.revoke_where(Cut::of_subject(&*names.user), STEP_TIMEOUT).await?),
         }
-        delays.push((scope, list.wait_for(token, started).await?));
+        delays.push((scope, list.wait_for(token, started_at).await?));
     }
 
     // Each OAuth client has a tenth of the tokens. Revoke one client, and suspend another.
@@ -117,24 +117,26 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
         let token = tracked_tokens.iter().find(|token| token.number % CLIENTS == client);
         token.copied().context("each client has tokens")
     };
-    let started = Instant::now();
+    let started_at = Instant::now();
     tenant.revoke_where(Cut::of_client("client-3"), STEP_TIMEOUT).await?;
-    delays.push(("a tenth of all", list.wait_for(token_for_client(3)?, started).await?));
+    delays.push(("a tenth of all", list.wait_for(token_for_client(3)?, started_at).await?));
 
-    let started = Instant::now();
+    let started_at = Instant::now();
     let client = jeton_client::ClientId::new("client-4").context("invalid client id")?;
     tenant.suspend(Suspendable::Client(client), None, STEP_TIMEOUT).await?;
-    delays.push(("another tenth suspended", list.wait_for(token_for_client(4)?, started).await?));
+    delays
+        .push(("another tenth suspended", list.wait_for(token_for_client(4)?, started_at).await?));
 
     let (last_bytes, bits) = list.fetch().await?;
     let mismatches = count_mismatches(&tenant, &tracked_tokens, &bits).await?;
-    let revoked = tracked_tokens.iter().filter(|token| is_set(&bits, token)).count();
-    let resident = cluster.memory().first().copied().flatten().map(|memory| memory.now_bytes);
+    let revoked_count =
+        tracked_tokens.iter().filter(|token| is_status_bit_set(&bits, token)).count();
+    let resident_bytes = cluster.memory().first().copied().flatten().map(|memory| memory.now_bytes);
     cluster.stop_all(Duration::from_secs(20)).await?;
 
     let tracked_per_s = (tokens as f64 / tracked_s).round();
     let delays = delays.iter().map(|(scope, delay_s)| {
-        let delay_s = rounded(*delay_s);
+        let delay_s = round_seconds(*delay_s);
         Printout::default()
             .row(scope, format!("published after {delay_s:.2} s"))
             .json("what", *scope)
@@ -143,12 +145,12 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
 
     let printout = Printout::default()
         .field("tokens", tokens)
-        .field("revoked", revoked)
+        .field("revoked", revoked_count)
         .labelled("wrong", "bits that are wrong", mismatches)
         .json("tracked_per_s", tracked_per_s)
         .row("indexes assigned", format!("{tracked_per_s}/s"))
-        .json("first_s", rounded(first_fetch_s))
-        .row("first list", format!("{:.2} s", rounded(first_fetch_s)))
+        .json("first_s", round_seconds(first_fetch_s))
+        .row("first list", format!("{:.2} s", round_seconds(first_fetch_s)))
         .row("list, nothing revoked", format!("{initial_bytes} B"))
         .row("list at the end", format!("{last_bytes} B"))
         // For each kind of revocation: the seconds from sending it until a fetched status list
@@ -156,7 +158,7 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
         .parts("shown", delays)
         .json("bytes_before", initial_bytes)
         .json("bytes", last_bytes)
-        .json_if("resident_bytes", resident);
+        .json_if("resident_bytes", resident_bytes);
     format.print(&printout)?;
 
     ensure!(
@@ -175,7 +177,7 @@ struct TrackedToken {
 }
 
 /// Adds `tokens` tokens to the status list.
-async fn track(tenant: &Tenant, tokens: usize) -> Result<Vec<TrackedToken>> {
+async fn track_tokens(tenant: &Tenant, tokens: usize) -> Result<Vec<TrackedToken>> {
     let requests = (0..tokens).map(|number| async move {
         let names = TokenNames::new(number);
         let claims = Claims { position: None, ..names.claims(Position::default()) };
@@ -203,14 +205,15 @@ async fn count_mismatches(
         let results = results.value.into_iter().zip(tokens);
         // A set bit means "revoked". So a bit is incorrect if it is set for an active token, or
         // clear for a denied token.
-        let mismatches =
-            results.filter(|(access, token)| (*access == Access::Active) == is_set(bits, token));
+        let mismatches = results.filter(|(access, token)| {
+            (*access == Access::Active) == is_status_bit_set(bits, token)
+        });
         Ok::<_, anyhow::Error>(mismatches.count())
     });
     futures::stream::iter(chunks).buffer_unordered(64).try_fold(0, async |a, b| Ok(a + b)).await
 }
 
-fn is_set(bits: &[u8], token: &TrackedToken) -> bool {
+fn is_status_bit_set(bits: &[u8], token: &TrackedToken) -> bool {
     bits[token.index as usize / 8] & (1 << (token.index % 8)) != 0
 }
 
@@ -225,7 +228,7 @@ impl ListEndpoint {
     async fn wait_for(&self, token: TrackedToken, since: Instant) -> Result<f64> {
         loop {
             let (_, bits) = self.fetch().await?;
-            if is_set(&bits, &token) {
+            if is_status_bit_set(&bits, &token) {
                 return Ok(since.elapsed().as_secs_f64());
             }
             ensure!(since.elapsed() < STEP_TIMEOUT, "the list never showed the revocation");
@@ -252,13 +255,14 @@ impl ListEndpoint {
         // The body is a JWT. Its claim `status_list.lst` holds the compressed bits.
         let claims = token.split('.').nth(1).context("the status list is not a JWT")?;
         let claims: serde_json::Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims)?)?;
-        let compressed = claims["status_list"]["lst"].as_str().context("the JWT has no list")?;
+        let compressed_list =
+            claims["status_list"]["lst"].as_str().context("the JWT has no list")?;
         let mut bits = Vec::new();
-        ZlibDecoder::new(&URL_SAFE_NO_PAD.decode(compressed)?[..]).read_to_end(&mut bits)?;
+        ZlibDecoder::new(&URL_SAFE_NO_PAD.decode(compressed_list)?[..]).read_to_end(&mut bits)?;
         Ok((token.len(), bits))
     }
 }
 
-fn rounded(seconds: f64) -> f64 {
+fn round_seconds(seconds: f64) -> f64 {
     (seconds * 1_000.0).round() / 1_000.0
 }

@@ -18,8 +18,8 @@ pub fn is_ok(drill: &Drill) -> bool {
 pub fn printout(drill: &Drill) -> Printout {
     let verdict = &drill.verdict;
     let totals = drill.totals;
-    let unavailable = millis(drill.unavailable);
-    let slowest = millis(totals.slowest_denial);
+    let unavailable_ms = millis(drill.unavailable);
+    let slowest_denial_ms = millis(totals.slowest_denial);
     let kills = drill.leader_kills;
 
     Printout::default()
@@ -35,8 +35,8 @@ pub fn printout(drill: &Drill) -> Printout {
         .field("false_revocations", verdict.count(Rule::FalseRevocation))
         .json("leader_kills", kills)
         .row("leader killed", format!("{kills} ×"))
-        .json("unavailable_ms", unavailable)
-        .row("longest time without a write", format!("{unavailable} ms"))
+        .json("unavailable_ms", unavailable_ms)
+        .row("longest time without a write", format!("{unavailable_ms} ms"))
         .labelled("codes", "codes redeemed", totals.codes)
         // Besides codes that were redeemed twice, this counts codes that the wrong client redeemed.
         .labelled(
@@ -53,8 +53,8 @@ pub fn printout(drill: &Drill) -> Printout {
         .labelled("view_denied", "denied by the local view", totals.denied)
         // The longest time between the acknowledgement of a revocation and the moment when the view
         // denied the revoked token.
-        .json("view_slowest_ms", slowest)
-        .row("slowest of these", format!("{slowest} ms"))
+        .json("view_slowest_ms", slowest_denial_ms)
+        .row("slowest of these", format!("{slowest_denial_ms} ms"))
         // The number of revoked tokens that the view accepted while it claimed not to be stale.
         .labelled("view_wrong", "wrongly accepted by it", verdict.count(Rule::StaleView))
         .labelled("digests_equal", "digests equal on all nodes", drill.digests_equal)
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn demo_fails_if_an_expected_event_such_as_token_reuse_never_happened() {
+    fn demo_fails_if_an_expected_event_is_missing() {
         let mut drill = passing_drill();
         drill.leader_kills = 0;
         assert!(!is_ok(&drill));

@@ -30,7 +30,7 @@ pub struct NodeLine {
 #[derive(Debug)]
 pub struct ProgressDisplay {
     is_terminal: bool,
-    started: Instant,
+    started_at: Instant,
     drawn_lines: usize,
     last_update: (Instant, Totals),
 }
@@ -41,7 +41,7 @@ impl ProgressDisplay {
         let now = Instant::now();
         Self {
             is_terminal: io::stderr().is_terminal(),
-            started: now,
+            started_at: now,
             drawn_lines: 0,
             last_update: (now, Totals::default()),
         }
@@ -54,7 +54,7 @@ impl ProgressDisplay {
 
     /// Prints an event on a line that later updates don't erase.
     pub fn print_event(&mut self, message: &str) {
-        let line = format!("{} {message}", format_elapsed(self.started.elapsed()));
+        let line = format!("{} {message}", format_elapsed(self.started_at.elapsed()));
         emit(&self.take_erase_sequence());
         jeton_cli_base::output::print_stderr(&line);
     }
@@ -63,24 +63,24 @@ impl ProgressDisplay {
     pub fn update(&mut self, totals: Totals, nodes: &[NodeLine]) {
         let now = Instant::now();
         let (previous_time, previous_totals) = self.last_update;
-        let rate = rate(totals.rotated - previous_totals.rotated, now - previous_time);
+        let rate = rate_per_second(totals.rotated - previous_totals.rotated, now - previous_time);
         self.last_update = (now, totals);
 
         let text = if self.is_terminal {
-            let lines = format_live(self.started.elapsed(), totals, rate, nodes);
-            let erase = self.take_erase_sequence();
+            let lines = format_live(self.started_at.elapsed(), totals, rate, nodes);
+            let erase_sequence = self.take_erase_sequence();
             self.drawn_lines = lines.lines().count();
-            erase + &lines
+            erase_sequence + &lines
         } else {
-            format_plain(self.started.elapsed(), totals, rate)
+            format_plain(self.started_at.elapsed(), totals, rate)
         };
         emit(&text);
     }
 
     /// Erases the lines of the last update from the terminal.
     pub fn finish(&mut self) {
-        let erase = self.take_erase_sequence();
-        emit(&erase);
+        let erase_sequence = self.take_erase_sequence();
+        emit(&erase_sequence);
     }
 
     /// Returns the escape sequence that erases the last update, and resets the count of drawn
@@ -97,9 +97,9 @@ impl ProgressDisplay {
 fn format_live(elapsed: Duration, totals: Totals, rate: u64, nodes: &[NodeLine]) -> String {
     let mut text = String::new();
     for node in nodes {
-        let applied = node.applied.map(|a| format!("applied {a}")).unwrap_or_default();
+        let applied_label = node.applied.map(|a| format!("applied {a}")).unwrap_or_default();
         // Writing to a String can't fail.
-        let _ = writeln!(text, "   {:<8} {:<10} {applied}", node.name, node.role);
+        let _ = writeln!(text, "   {:<8} {:<10} {applied_label}", node.name, node.role);
     }
 
     // Split the counts over two lines, so that the terminal doesn't wrap them. After a wrapped
@@ -123,7 +123,7 @@ fn format_counts(totals: Totals, rate: u64) -> [String; 2] {
     ]
 }
 
-fn rate(count: u64, time: Duration) -> u64 {
+fn rate_per_second(count: u64, time: Duration) -> u64 {
     let millis = jeton_core::ids::millis(time).max(1);
     count.saturating_mul(1_000) / millis
 }
@@ -144,14 +144,14 @@ mod tests {
 
     #[test]
     fn previous_progress_lines_are_erased_from_the_terminal_exactly_once() {
-        let mut view = ProgressDisplay { is_terminal: true, ..ProgressDisplay::new() };
-        assert_eq!(view.take_erase_sequence(), "");
+        let mut progress_display = ProgressDisplay { is_terminal: true, ..ProgressDisplay::new() };
+        assert_eq!(progress_display.take_erase_sequence(), "");
 
         let nodes = [NodeLine { name: "node-1".into(), role: "leader", applied: Some(9) }];
-        view.update(Totals::default(), &nodes);
-        assert_eq!(view.drawn_lines, 3);
-        assert_eq!(view.take_erase_sequence(), "\x1b[3A\x1b[J");
-        assert_eq!(view.take_erase_sequence(), "");
+        progress_display.update(Totals::default(), &nodes);
+        assert_eq!(progress_display.drawn_lines, 3);
+        assert_eq!(progress_display.take_erase_sequence(), "\x1b[3A\x1b[J");
+        assert_eq!(progress_display.take_erase_sequence(), "");
     }
 
     #[test]
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn rate_converts_a_count_and_a_duration_to_events_per_second() {
-        assert_eq!(rate(50, Duration::from_millis(250)), 200);
-        assert_eq!(rate(5, Duration::ZERO), 5_000);
+        assert_eq!(rate_per_second(50, Duration::from_millis(250)), 200);
+        assert_eq!(rate_per_second(5, Duration::ZERO), 5_000);
     }
 }

@@ -100,9 +100,9 @@ pub enum KeyCommand {
 }
 
 fn parse_role(text: &str) -> Result<Role, String> {
-    let found = Role::ALL.into_iter().find(|role| role.name() == text.replace('_', "-"));
+    let matching_role = Role::ALL.into_iter().find(|role| role.name() == text.replace('_', "-"));
     let names: Vec<&str> = Role::ALL.iter().map(|role| role.name()).collect();
-    found.ok_or_else(|| format!("roles are {}", names.join(", ")))
+    matching_role.ok_or_else(|| format!("roles are {}", names.join(", ")))
 }
 
 /// Runs the command.
@@ -118,10 +118,11 @@ pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::
         }
         AccessCommand::Who => {
             let caller = admin.who_am_i(timeout).await?;
-            let anonymous = || "anonymous, and may do everything: access control is off".to_owned();
+            let describe_anonymous =
+                || "anonymous, and may do everything: access control is off".to_owned();
             let printout = Printout::default()
                 .json("name", caller.name.clone())
-                .row("you are", caller.name.unwrap_or_else(anonymous))
+                .row("you are", caller.name.unwrap_or_else(describe_anonymous))
                 .field("roles", format_roles(&caller.grants));
             format.print(&printout)?;
         }
@@ -166,8 +167,8 @@ pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::
         AccessCommand::Delete { name } => {
             let identity = get_identity(&admin, &name, timeout).await?;
             let streams = admin.remove_identity_with_streams(&identity, timeout).await?;
-            let removed = Printout::result("REMOVED").field("name", name);
-            format.print(&removed.and(released_streams::printout(streams)))?;
+            let removal_printout = Printout::result("REMOVED").field("name", name);
+            format.print(&removal_printout.and(released_streams::printout(streams)))?;
         }
         AccessCommand::Key { command } => {
             return run_key_command(&admin, command, timeout, format).await;
@@ -194,12 +195,13 @@ async fn run_key_command(
             let (updated, streams) =
                 store_then_register(options.to.as_deref(), key.reveal(), request).await?;
 
-            let owner = Printout::default().field("name", &*name);
+            let owner_printout = Printout::default().field("name", &*name);
             let file = options.to.as_deref();
             // Print the key only if it wasn't written to a file.
-            let revealed = file.is_none().then(|| key.reveal());
-            let added = key_options::add_new_key(owner, &updated.keys, "key", revealed, file);
-            format.print(&added.and(released_streams::printout(streams)))?;
+            let revealed_key = file.is_none().then(|| key.reveal());
+            let new_key_printout =
+                key_options::add_new_key(owner_printout, &updated.keys, "key", revealed_key, file);
+            format.print(&new_key_printout.and(released_streams::printout(streams)))?;
 
             if is_new {
                 print_stderr(&format!(

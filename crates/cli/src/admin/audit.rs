@@ -110,7 +110,7 @@ pub async fn run(args: ClusterScoped<AuditCommand>, format: Format) -> anyhow::R
             let mut has_reader = true;
             let mut exit = Exit::Ok;
             for source in sources {
-                let read = source.for_each_line(&args.connection, |_, line| {
+                let read_future = source.for_each_line(&args.connection, |_, line| {
                     if let Ok(value) = serde_json::from_slice::<Value>(line)
                         && has_reader
                         && is_match(&value)
@@ -121,7 +121,7 @@ pub async fn run(args: ClusterScoped<AuditCommand>, format: Format) -> anyhow::R
                 });
 
                 // Continue after an unreachable member, but fail on an unreadable file.
-                match (read.await, &source) {
+                match (read_future.await, &source) {
                     (Err(error), LogSource::Member(..)) => {
                         print_stderr(&format!("not checked: {source}: {error:#}"));
                         exit = Exit::Failed;
@@ -171,14 +171,14 @@ async fn verify(
     let mut source_names = Vec::new();
     let mut lines = Vec::new();
     let mut parsed_lines = Vec::new();
-    let mut unchecked = Vec::new();
+    let mut unchecked_lines = Vec::new();
     let mut members = Vec::new();
 
     for source in sources {
         let file = source_names.len();
         let first_index = lines.len();
         source_names.push(source.to_string());
-        let read = source.for_each_line(connection, |line_number, line| {
+        let read_future = source.for_each_line(connection, |line_number, line| {
             let parsed_line = ParsedLine::parse(line);
             lines.push(LogLine {
                 file,
@@ -194,14 +194,14 @@ async fn verify(
             Ok(())
         });
 
-        match (read.await, source) {
+        match (read_future.await, source) {
             (Ok(()), LogSource::Member(node, _)) => members.push(node),
             (Err(error), LogSource::Member(..)) => {
                 // Discard the lines of the partly read log. Otherwise its unread lines would be
                 // reported as removed.
                 lines.truncate(first_index);
                 parsed_lines.retain(|(index, _)| *index < first_index);
-                unchecked.push(format!("{}: {error:#}", source_names[file]));
+                unchecked_lines.push(format!("{}: {error:#}", source_names[file]));
             }
             (read, LogSource::File(_)) => read?,
         }
@@ -211,8 +211,11 @@ async fn verify(
     wait_for_chains(&parsed_lines, &mut chains, &admin, connection).await?;
     for batch in parsed_lines.chunks(Admin::AUDIT_LINES_MAX) {
         let request: Vec<AuditLine> = batch.iter().map(|(_, line)| *line).collect();
-        let genuine = admin.check_audit_lines(&request, connection.timeout).await?.0;
-        batch.iter().zip(genuine).for_each(|((index, _), genuine)| lines[*index].genuine = genuine);
+        let mac_results = admin.check_audit_lines(&request, connection.timeout).await?.0;
+        batch
+            .iter()
+            .zip(mac_results)
+            .for_each(|((index, _), genuine)| lines[*index].genuine = genuine);
     }
 
     // Check a node's MAC chain if the log was read from that node, or if any line that was read
@@ -224,16 +227,16 @@ async fn verify(
     let checked_chains: Vec<AuditChain> = chains.into_iter().filter(was_read).collect();
 
     let faults = find_faults(&lines, &checked_chains, older_are_gone);
-    let (result, exit) = match (faults.is_empty(), unchecked.is_empty()) {
+    let (result, exit) = match (faults.is_empty(), unchecked_lines.is_empty()) {
         (false, _) => ("BROKEN", Exit::Refused),
         (true, false) => ("INCOMPLETE", Exit::Failed),
         (true, true) => ("INTACT", Exit::Ok),
     };
 
     let log = |log: &AuditChain| {
-        let known = format!("the cluster has recorded {} lines", log.sequence);
+        let line_count_note = format!("the cluster has recorded {} lines", log.sequence);
         Printout::default()
-            .rows([(format!("node {}", log.node), known)])
+            .rows([(format!("node {}", log.node), line_count_note)])
             .json("chain", log.chain.to_string())
             .json("node_id", log.node)
             .json("known_lines", log.sequence)
@@ -243,15 +246,15 @@ async fn verify(
         .field("lines", lines.len())
         .parts("logs", checked_chains.iter().map(log))
         .parts("faults", faults.iter().map(|fault| fault_printout(fault, &source_names)))
-        .notes(unchecked.iter().map(|log| format!("not checked: {log}")))
-        .json("unseen", unchecked);
+        .notes(unchecked_lines.iter().map(|log| format!("not checked: {log}")))
+        .json("unseen", unchecked_lines);
     Ok((printout, exit))
 }
 
 /// Formats a tampering fault, with its location, if any, and the affected sequence numbers.
 fn fault_printout(fault: &Fault, names: &[String]) -> Printout {
     let location = fault.location();
-    let numbers = fault.sequence_range();
+    let sequence_range = fault.sequence_range();
     let prefix =
         location.map(|(file, line)| format!("{}:{line}: ", names[file])).unwrap_or_default();
 
@@ -260,8 +263,8 @@ fn fault_printout(fault: &Fault, names: &[String]) -> Printout {
         .json("fault", fault.name())
         .json_if("file", location.map(|(file, _)| names[file].as_str()))
         .json_if("line", location.map(|(_, line)| line))
-        .json_if("first", numbers.map(|(first, _)| first))
-        .json_if("last", numbers.map(|(_, last)| last))
+        .json_if("first", sequence_range.map(|(first, _)| first))
+        .json_if("last", sequence_range.map(|(_, last)| last))
         .json("what", fault.to_string())
 }
 

@@ -37,8 +37,8 @@ pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
     let has_more_endpoints = connection.endpoints.len() > 1;
     connection.endpoints.truncate(1);
     let client = connect::client(&connection).await.map_err(|error| {
-        let scope = "only the first address was tried (jeton status shows the whole cluster)";
-        if has_more_endpoints { error.context(scope) } else { error }
+        let scope_note = "only the first address was tried (jeton status shows the whole cluster)";
+        if has_more_endpoints { error.context(scope_note) } else { error }
     })?;
 
     let mut is_ready = client.admin().serves(connection.timeout).await?;
@@ -114,14 +114,15 @@ mod tests {
     }
 
     #[test]
-    fn tls_server_name_comes_from_node_certificate_if_node_requires_tls() {
+    fn tls_server_name_comes_from_the_node_certificate() {
         let dir = tempfile::tempdir().unwrap();
         let day = std::time::Duration::from_secs(86_400);
         let (authority, _) = jeton_pki::Authority::new("test", day).unwrap();
         let names = ["spiffe://example/node1", "*.example"].map(str::to_owned);
-        let issued = authority.issue(jeton_pki::CertificatePurpose::Node, &names, day).unwrap();
+        let issued_certificate =
+            authority.issue(jeton_pki::CertificatePurpose::Node, &names, day).unwrap();
         let file = dir.path().join("cert.pem");
-        jeton_pki::write(&file, &issued.certificate, true, "").unwrap();
+        jeton_pki::write(&file, &issued_certificate.certificate, true, "").unwrap();
 
         let resolve = |mode: &str| {
             let mut connection = Connection {
@@ -135,13 +136,13 @@ mod tests {
                 tls_name: None,
                 api_key_file: None,
             };
-            let setting = |name: &str| match name {
+            let get_setting = |name: &str| match name {
                 "JETON_CLIENT_TLS" => Some(mode.to_owned()),
                 "JETON_CLIENT_TLS_AUTHORITIES" => Some("ca.pem".to_owned()),
                 "JETON_CLIENT_TLS_CERTIFICATE" => Some(file.display().to_string()),
                 _ => None,
             };
-            apply_node_tls(&mut connection, setting).unwrap();
+            apply_node_tls(&mut connection, get_setting).unwrap();
             (connection.tls, connection.tls_ca, connection.tls_name)
         };
 

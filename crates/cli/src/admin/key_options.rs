@@ -74,13 +74,13 @@ where
 /// client. The new key is the last of `keys`. The printout shows either the key's `text`, which
 /// can't be retrieved later, or the path of the `file` that contains the key.
 pub fn add_new_key(
-    owner: Printout,
+    owner_printout: Printout,
     keys: &[HeldKey],
     label: &'static str,
     text: Option<&str>,
     file: Option<&Path>,
 ) -> Printout {
-    owner
+    owner_printout
         .field("number", keys.last().map_or(0, |key| key.number))
         .field_if(label, text)
         .field_if("file", file.map(|file| file.display().to_string()))

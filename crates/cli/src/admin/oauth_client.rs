@@ -38,7 +38,7 @@ pub enum OauthClientCommand {
         confidential: bool,
         /// The client is a resource server, and its access tokens name this in `aud`. It gets no
         /// answers about others.
-        #[arg(long, value_name = "AUDIENCE", value_parser = trimmed)]
+        #[arg(long, value_name = "AUDIENCE", value_parser = parse_trimmed)]
         audience: Option<String>,
         /// Which tokens the client may revoke: own, any or none. Default for a new client: own.
         #[arg(long, value_name = "WHOSE", value_parser = parse_reach)]
@@ -97,7 +97,7 @@ pub enum SecretCommand {
 #[derive(Debug, Args)]
 pub struct ClientArgs {
     /// The client's client_id.
-    #[arg(value_name = "CLIENT", value_parser = trimmed)]
+    #[arg(value_name = "CLIENT", value_parser = parse_trimmed)]
     id: String,
     /// The tenant whose tokens the client may use.
     #[arg(long, value_name = "NAME", env = "JETON_TENANT", default_value = "default")]
@@ -106,7 +106,7 @@ pub struct ClientArgs {
 
 /// Trims the whitespace around a pasted argument.
 #[allow(clippy::unnecessary_wraps, reason = "a parser of clap")]
-fn trimmed(text: &str) -> Result<String, String> {
+fn parse_trimmed(text: &str) -> Result<String, String> {
     Ok(text.trim().to_owned())
 }
 
@@ -181,9 +181,9 @@ pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Res
         OauthClientCommand::Delete { named } => {
             let client = get_client(&admin, &named, timeout).await?;
             let streams = admin.remove_oauth_client_with_streams(&client, timeout).await?;
-            let removed = Printout::result("REMOVED").field("client", named.id);
-            let removed = removed.field("tenant", named.tenant);
-            format.print(&removed.and(released_streams::printout(streams)))?;
+            let removal_printout = Printout::result("REMOVED").field("client", named.id);
+            let removal_printout = removal_printout.field("tenant", named.tenant);
+            format.print(&removal_printout.and(released_streams::printout(streams)))?;
         }
         OauthClientCommand::Secret { command } => {
             run_secret_command(&admin, command, timeout, format).await?
@@ -209,11 +209,11 @@ async fn run_secret_command(
             let stored_client =
                 store_then_register(options.to.as_deref(), secret.reveal(), registration).await?;
 
-            let owner = Printout::default().field("client", named.id);
+            let owner_printout = Printout::default().field("client", named.id);
             let file = options.to.as_deref();
             let secret_to_print = (file.is_none() && sha256.is_none()).then(|| secret.reveal());
             format.print(&key_options::add_new_key(
-                owner,
+                owner_printout,
                 &stored_client.secrets,
                 "secret",
                 secret_to_print,
@@ -240,10 +240,10 @@ async fn find_or_new_client(
     timeout: Duration,
 ) -> Result<OauthClient> {
     let clients = admin.oauth_clients(timeout).await?;
-    let existing = clients
+    let existing_client = clients
         .into_iter()
         .find(|client| client.id == client_args.id && client.tenant == client_args.tenant);
-    Ok(existing.unwrap_or_else(|| OauthClient::new(&client_args.tenant, &client_args.id)))
+    Ok(existing_client.unwrap_or_else(|| OauthClient::new(&client_args.tenant, &client_args.id)))
 }
 
 /// Fetches a client from the cluster. Fails with a usage error if the client doesn't exist.

@@ -126,24 +126,29 @@ impl CertificateArgs {
             )));
         }
 
-        let issued = authority.issue(purpose, &names, self.lifetime)?;
+        let issued_certificate = authority.issue(purpose, &names, self.lifetime)?;
         let advice = "add --renew to replace it, or name another directory";
-        jeton_pki::write(&output_path(KEY_FILE), &issued.key, self.renew, advice)?;
-        jeton_pki::write(&output_path(CERTIFICATE_FILE), &issued.certificate, self.renew, advice)?;
+        jeton_pki::write(&output_path(KEY_FILE), &issued_certificate.key, self.renew, advice)?;
+        jeton_pki::write(
+            &output_path(CERTIFICATE_FILE),
+            &issued_certificate.certificate,
+            self.renew,
+            advice,
+        )?;
 
         // Add the authority's certificate to ca.pem instead of replacing the file. If the authority
         // is new, the nodes may have to trust the previous authority for a while, too.
-        let authorities = output_path(CA_CERTIFICATE_FILE);
-        let existing = std::fs::read_to_string(&authorities).unwrap_or_default();
-        if !existing.contains(authority.certificate().trim()) {
-            let bundle = format!("{}{existing}", authority.certificate());
-            jeton_pki::write(&authorities, &bundle, true, advice)?;
+        let ca_bundle_path = output_path(CA_CERTIFICATE_FILE);
+        let existing_bundle = std::fs::read_to_string(&ca_bundle_path).unwrap_or_default();
+        if !existing_bundle.contains(authority.certificate().trim()) {
+            let bundle = format!("{}{existing_bundle}", authority.certificate());
+            jeton_pki::write(&ca_bundle_path, &bundle, true, advice)?;
         }
 
         let certificate = output_path(CERTIFICATE_FILE);
         let key = output_path(KEY_FILE);
-        let ends_at = issued.ends_at_unix_ms;
-        Ok(printout(names, &certificate, &key, Some(&authorities), ends_at))
+        let ends_at = issued_certificate.ends_at_unix_ms;
+        Ok(printout(names, &certificate, &key, Some(&ca_bundle_path), ends_at))
     }
 }
 

@@ -79,9 +79,9 @@ pub struct ProfileArgs {
 /// Returns the absolute path of an existing file. Doesn't resolve symlinks, because renewing a
 /// certificate may point a symlink to a new file.
 fn parse_file_path(path: &str) -> Result<String> {
-    let absolute: PathBuf = std::path::absolute(path)?;
-    anyhow::ensure!(absolute.is_file(), "there is no such file");
-    absolute
+    let absolute_path: PathBuf = std::path::absolute(path)?;
+    anyhow::ensure!(absolute_path.is_file(), "there is no such file");
+    absolute_path
         .into_os_string()
         .into_string()
         .map_err(|_| UsageError::error("its folder's name is not UTF-8"))

@@ -113,10 +113,10 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
     let sample = overview.samples.last();
     let traffic = sample.filter(|sample| sample.calls > 0).map(|sample| {
         let calls = format_count(sample.calls, "call");
-        let failed = format_number(sample.failures);
+        let failure_count = format_number(sample.failures);
         let p99 = f64::from(sample.p99_micros) / 1_000.0;
         format!(
-            "Recent traffic: {calls} in {SAMPLE_SECONDS} s, 99 % within {p99:.1} ms, {failed} \
+            "Recent traffic: {calls} in {SAMPLE_SECONDS} s, 99 % within {p99:.1} ms, {failure_count} \
              failed."
         )
     });
@@ -125,14 +125,14 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
         status.problems.iter().map(|problem| ProblemReport::from(problem.clone()).sentence());
     // `status` reports an unresponsive member as a problem only after a few seconds. Add a note for
     // each member that `overview` shows as unresponsive, but that `status` doesn't report yet.
-    let unreported = overview.members.iter().filter(|member| {
+    let unreported_members = overview.members.iter().filter(|member| {
         UNRESPONSIVE_STATES.contains(&&*member.state)
             && status
                 .members
                 .iter()
                 .any(|peer| peer.node_id == member.node_id && peer.silent.is_none())
     });
-    let unreported_notes = unreported
+    let unreported_notes = unreported_members
         .map(|member| format!("Node {} has not answered. Check whether it runs.", member.node_id));
 
     let election_note = (status.problems.is_empty()

@@ -140,8 +140,8 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
             };
 
             let streams = admin.streams(&tenant, timeout).await?;
-            let existing = streams.into_iter().find(|stream| stream.id == id);
-            let mut stream = match (existing, delivery) {
+            let existing_stream = streams.into_iter().find(|stream| stream.id == id);
+            let mut stream = match (existing_stream, delivery) {
                 (Some(mut existing), delivery) => {
                     existing.delivery = delivery.unwrap_or(existing.delivery);
                     existing
@@ -210,23 +210,23 @@ fn printout(stream: Stream) -> Printout {
 
     // The time of the oldest event that the receiver has not acknowledged.
     let behind_since = stream.behind_since.map(|at| at.0);
-    let acknowledged = match behind_since {
+    let acknowledgement_text = match behind_since {
         None => "all".to_owned(),
         Some(since) => {
-            let ago = time::now().0.saturating_sub(since);
-            format!("nothing of the last {}", duration::format_rounded(ago))
+            let elapsed_ms = time::now().0.saturating_sub(since);
+            format!("nothing of the last {}", duration::format_rounded(elapsed_ms))
         }
     };
 
     let owner = Some(&stream.owner).filter(|owner| !owner.is_empty());
     let problem = stream.problem.as_ref().map(|problem| {
-        let refused = match (problem.all_wait, problem.refused) {
+        let refusal_note = match (problem.all_wait, problem.refused) {
             (true, _) => "gets no events".to_owned(),
             (false, 1) => "refuses an event".to_owned(),
             (false, count) => format!("refuses {count} events"),
         };
-        let ago = duration::format_rounded(time::now().0.saturating_sub(problem.at.0));
-        format!("{refused}; {} {ago} ago: {}", problem.event, problem.reason)
+        let elapsed_text = duration::format_rounded(time::now().0.saturating_sub(problem.at.0));
+        format!("{refusal_note}; {} {elapsed_text} ago: {}", problem.event, problem.reason)
     });
     let problem_json = stream.problem.map(|problem| {
         Printout::default()
@@ -247,7 +247,7 @@ fn printout(stream: Stream) -> Printout {
         .json("audience", stream.audience)
         .field("status", stream.status.name())
         .json("events", stream.events)
-        .row("acknowledged", acknowledged)
+        .row("acknowledged", acknowledgement_text)
         .row("owner", or_dash(owner))
         .json("owner", stream.owner)
         .json_if("pairwise", stream.pairwise)

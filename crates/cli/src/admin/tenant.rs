@@ -205,7 +205,7 @@ fn key_printout(result: &'static str, tenant: String, kid: Kid) -> Printout {
 /// Formats a tenant.
 fn printout(view: TenantView) -> Printout {
     let settings = view.settings;
-    let compromised: Vec<u16> = view.compromised.iter().map(|kid| kid.0).collect();
+    let compromised_key_ids: Vec<u16> = view.compromised.iter().map(|kid| kid.0).collect();
     let rotation_limit = match settings.rotations_per_s {
         0 => "no limit".to_owned(),
         rate => format!("{rate}/s, burst {}", settings.rotation_burst),
@@ -215,7 +215,7 @@ fn printout(view: TenantView) -> Printout {
         .field("tenant", view.tenant.to_string())
         .field("version", view.version)
         .labelled("kid", "key id", view.kid.0)
-        .json("compromised_kids", compromised)
+        .json("compromised_kids", compromised_key_ids)
         .duration("grace_default_ms", "grace by default", settings.grace_default.0)
         .field("grace_until_used", settings.grace_until_used)
         .duration("family_lifetime_max_ms", "longest login", settings.family_lifetime_max.0)
@@ -236,7 +236,7 @@ fn printout(view: TenantView) -> Printout {
             format!("the last {} opaque tokens of a login", settings.ancestors_max),
         )
         .json("created_at_unix_ms", view.created_at.0)
-        .part("logins", view.logins.map(logins))
+        .part("logins", view.logins.map(logins_printout))
         .legend(&[(
             "shadow mode",
             "and the other settings are explained by jeton tenant set --help",
@@ -244,8 +244,8 @@ fn printout(view: TenantView) -> Printout {
 }
 
 /// Formats a tenant's counts of active logins and sessions.
-fn logins(logins: ActiveLogins) -> Printout {
-    let clients = logins.clients.iter();
+fn logins_printout(logins_printout: ActiveLogins) -> Printout {
+    let clients = logins_printout.clients.iter();
     let top_clients = clients.clone().take(TOP_CLIENTS_MAX);
     let top_clients: Vec<_> =
         top_clients.map(|(client, count)| format!("{client} {count}")).collect();
@@ -254,10 +254,10 @@ fn logins(logins: ActiveLogins) -> Printout {
     });
 
     Printout::default()
-        .labelled("families", "logins", logins.families)
-        .field("sessions", logins.sessions)
+        .labelled("families", "logins", logins_printout.families)
+        .field("sessions", logins_printout.sessions)
         .json("clients", clients.collect::<Json>())
         .rows((!top_clients.is_empty()).then(|| ("logins of clients", top_clients.join(", "))))
-        .json("position", logins.position.to_string())
-        .json("at_unix_ms", logins.at.0)
+        .json("position", logins_printout.position.to_string())
+        .json("at_unix_ms", logins_printout.at.0)
 }

@@ -14,11 +14,11 @@ use jeton_cli_base::output::Format;
 fn parse_args(words: &[&str]) -> (Arguments, Result<Cli, clap::Error>) {
     let mut root = Cli::command();
     root.build();
-    let line = ["jeton"].iter().chain(words).map(OsString::from);
-    let arguments = Arguments::read(&root, line);
+    let command_line = ["jeton"].iter().chain(words).map(OsString::from);
+    let arguments = Arguments::read(&root, command_line);
     let matches = arguments.parser(Cli::command()).try_get_matches_from(&arguments.words);
-    let parsed = matches.and_then(|matches| Cli::from_arg_matches(&matches));
-    (arguments, parsed)
+    let parse_result = matches.and_then(|matches| Cli::from_arg_matches(&matches));
+    (arguments, parse_result)
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn id_with_leading_dash_is_accepted() {
 }
 
 #[test]
-fn flags_and_misspelled_flags_are_not_mistaken_for_ids_that_begin_with_a_dash() {
+fn flags_are_not_mistaken_for_ids() {
     for words in [
         vec!["revoke", "--subject", "--dry-run"],
         vec!["revoke", "--subject", "--client", "web"],

@@ -22,7 +22,7 @@ fn every_shell_completes_every_command_and_flag() {
     for shell in Shell::value_variants() {
         let script = String::from_utf8(script(*shell, Cli::command())).unwrap();
         // The generator for fish supports only two levels of commands.
-        let levels = if *shell == Shell::Fish { 2 } else { usize::MAX };
-        visit(&Cli::command(), &script, &shell.to_string(), levels);
+        let max_depth = if *shell == Shell::Fish { 2 } else { usize::MAX };
+        visit(&Cli::command(), &script, &shell.to_string(), max_depth);
     }
 }

@@ -53,15 +53,17 @@ pub fn add_advice(error: &mut clap::Error, command: &Command) {
         error.insert(ContextKind::Usage, ContextValue::StyledStr(command.clone().render_usage()));
     }
 
-    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let error_context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let tip = match error.kind() {
-        ErrorKind::InvalidSubcommand if context(ContextKind::InvalidSubcommand) == "logout" => {
+        ErrorKind::InvalidSubcommand
+            if error_context(ContextKind::InvalidSubcommand) == "logout" =>
+        {
             "to log a user out, run jeton revoke --subject USER"
         }
         ErrorKind::UnknownArgument
             if ["revoke", "suspend", "resume"].contains(&command.get_name())
                 && command.get_positionals().next().is_none()
-                && !context(ContextKind::InvalidArg).starts_with('-') =>
+                && !error_context(ContextKind::InvalidArg).starts_with('-') =>
         {
             "put --subject before the name of a user, or --client before an app"
         }
@@ -84,20 +86,21 @@ fn render_group(root: &Command, title: &str, names: &str) -> String {
 fn find_examples(path: &str) -> impl Iterator<Item = &'static str> + use<> {
     let path = path.to_owned();
     EXAMPLES.trim_end().split("\n\n").filter(move |example| {
-        let rest = example.split_once("jeton ").and_then(|(_, words)| words.strip_prefix(&path));
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+        let after_command =
+            example.split_once("jeton ").and_then(|(_, words)| words.strip_prefix(&path));
+        after_command.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
     })
 }
 
 fn render_examples<'a>(examples: impl Iterator<Item = &'a str>) -> String {
-    let line = |line: &str| {
-        if line.starts_with('#') {
-            format!("\n  {FAINT}{line}{FAINT:#}")
+    let format_line = |format_line: &str| {
+        if format_line.starts_with('#') {
+            format!("\n  {FAINT}{format_line}{FAINT:#}")
         } else {
-            format!("\n  {line}")
+            format!("\n  {format_line}")
         }
     };
-    let lines: String = examples.flat_map(str::lines).map(line).collect();
+    let lines: String = examples.flat_map(str::lines).map(format_line).collect();
     format!("{STRONG}Examples:{STRONG:#}{lines}")
 }
 
@@ -138,12 +141,13 @@ mod tests {
 
     #[test]
     fn help_lists_each_command_in_exactly_one_group() {
-        let mut grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
+        let mut grouped_commands: Vec<_> =
+            GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
         let root = command();
-        let mut all: Vec<_> = root.get_subcommands().map(Command::get_name).collect();
-        grouped.sort_unstable();
-        all.sort_unstable();
-        assert_eq!(grouped, all);
+        let mut all_commands: Vec<_> = root.get_subcommands().map(Command::get_name).collect();
+        grouped_commands.sort_unstable();
+        all_commands.sort_unstable();
+        assert_eq!(grouped_commands, all_commands);
     }
 
     #[test]
@@ -151,9 +155,9 @@ mod tests {
         let mut root = command().term_width(DEFAULT_COLUMNS);
         root.build();
 
-        let mut pending = vec![root];
+        let mut pending_commands = vec![root];
         let mut long_lines = Vec::new();
-        while let Some(mut command) = pending.pop() {
+        while let Some(mut command) = pending_commands.pop() {
             let text = format!("{}{}", command.render_help(), command.render_long_help());
             assert!(text.contains("Examples:\n  # "), "{text}");
             long_lines.extend(
@@ -162,7 +166,7 @@ mod tests {
                     .map(str::to_owned),
             );
             let subcommands = command.get_subcommands().filter(|sub| sub.get_name() != "help");
-            pending.extend(subcommands.filter(|sub| !sub.is_hide_set()).cloned());
+            pending_commands.extend(subcommands.filter(|sub| !sub.is_hide_set()).cloned());
         }
 
         // The help indents each example by two columns.

@@ -21,8 +21,8 @@ const CONNECTION_HEADING: &str = "Connection";
 /// Escapes a help text for Markdown, except for its code spans.
 fn escape_markdown(text: &impl ToString) -> String {
     let escape = |part: &str| {
-        let special = ['\\', '<', '*', '[', '|'];
-        special.iter().fold(part.to_owned(), |part, c| part.replace(*c, &format!("\\{c}")))
+        let special_chars = ['\\', '<', '*', '[', '|'];
+        special_chars.iter().fold(part.to_owned(), |part, c| part.replace(*c, &format!("\\{c}")))
     };
 
     // After a split at backticks, the parts with an odd index are code spans.
@@ -35,9 +35,11 @@ fn escape_markdown(text: &impl ToString) -> String {
 
 /// Renders an argument's syntax and help as a list item.
 fn render_argument(arg: &Arg) -> String {
-    let short = arg.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
+    let short_flag =
+        arg.get_short().map(|short_flag| format!("`-{short_flag}`, ")).unwrap_or_default();
     let help = arg.get_long_help().or(arg.get_help()).map(escape_markdown).unwrap_or_default();
-    let mut text = format!("- {short}`{arg}`: {}", help.replace("\n\n", " ").replace('\n', " "));
+    let mut text =
+        format!("- {short_flag}`{arg}`: {}", help.replace("\n\n", " ").replace('\n', " "));
 
     let defaults: Vec<_> =
         arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect();

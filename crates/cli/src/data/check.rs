@@ -87,10 +87,11 @@ pub async fn run(args: CheckArgs, format: Format) -> anyhow::Result<Exit> {
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let consistency = args.max_age.map_or(Consistency::Linearizable, Consistency::Bounded);
     let claims = [args.claims.as_claims()];
-    let read = tenant.check_access(&claims, consistency, args.connection.timeout).await?;
-    let access = read.value.first().copied().context("the node sent no result for the token")?;
+    let response = tenant.check_access(&claims, consistency, args.connection.timeout).await?;
+    let access =
+        response.value.first().copied().context("the node sent no result for the token")?;
 
-    format.print(&printout(access, read.position))?;
+    format.print(&printout(access, response.position))?;
     Ok(if access == Access::Active { Exit::Ok } else { Exit::Refused })
 }
 
@@ -98,7 +99,7 @@ pub async fn run(args: CheckArgs, format: Format) -> anyhow::Result<Exit> {
 fn printout(access: Access, position: Position) -> Printout {
     let printout = match access {
         Access::Denied(denied) => {
-            let basis = basis(denied.basis);
+            let basis = basis_name(denied.basis);
             let cause = cause(denied.cause);
             let revoked_position = denied.position;
             Printout::result("DENIED")
@@ -139,8 +140,8 @@ fn explain_denial(basis: Basis) -> &'static str {
 
 /// Returns the API's name for the rule by which an access token was denied. For example, `JTI`
 /// means that this one token was revoked by its id.
-fn basis(basis: Basis) -> &'static str {
-    match basis {
+fn basis_name(basis_name: Basis) -> &'static str {
+    match basis_name {
         Basis::Jti => "JTI",
         Basis::Suspension => "SUSPENSION",
         Basis::Session => "SESSION",
@@ -158,15 +159,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_of_denied_token_has_the_reason_and_the_revocation_position_as_a_string() {
-        let denied = Denied {
+    fn denied_token_json_has_reason_and_position() {
+        let denial = Denied {
             basis: Basis::IssuedAt,
             cause: RevocationCause::Cutoff,
             position: Position(1 << 60),
             at: UnixMs(5),
         };
 
-        let json = serde_json::to_value(printout(Access::Denied(denied), Position(9))).unwrap();
+        let json = serde_json::to_value(printout(Access::Denied(denial), Position(9))).unwrap();
         assert_eq!(json["result"], "DENIED");
         assert_eq!((&json["basis"], &json["cause"]), (&"IAT".into(), &"CUTOFF".into()));
         assert_eq!(json["revoked_position"], "1152921504606846976");

@@ -248,13 +248,14 @@ pub fn printout(view: FamilyView) -> Printout {
 
 /// Formats the attributes of a family or a session.
 pub fn attributes(pairs: &[(Arc<str>, Arc<str>)]) -> Printout {
-    let sorted: BTreeMap<&str, &str> =
+    let sorted_pairs: BTreeMap<&str, &str> =
         pairs.iter().map(|(name, value)| (&**name, &**value)).collect();
-    let formatted: Vec<String> =
-        sorted.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    Printout::default()
-        .json("attributes", sorted.into_iter().collect::<Value>())
-        .row("attributes", or_dash((!formatted.is_empty()).then(|| formatted.join(", "))))
+    let formatted_pairs: Vec<String> =
+        sorted_pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    Printout::default().json("attributes", sorted_pairs.into_iter().collect::<Value>()).row(
+        "attributes",
+        or_dash((!formatted_pairs.is_empty()).then(|| formatted_pairs.join(", "))),
+    )
 }
 
 #[cfg(test)]

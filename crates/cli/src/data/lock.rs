@@ -118,12 +118,12 @@ pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit
                 Acquisition::Granted(lease) => {
                     let LeaseName { lock, holder, fence } = lease.into_name();
                     let ttl_ms = jeton_core::ids::millis(options.ttl);
-                    let granted = Printout::result("GRANTED")
+                    let grant_printout = Printout::result("GRANTED")
                         .field("lock", lock.as_str())
                         .field("holder", holder.as_str())
                         .field("fence", fence.to_string())
                         .duration("ttl_ms", "ttl", ttl_ms);
-                    format.print(&granted)?;
+                    format.print(&grant_printout)?;
                     Ok(Exit::Ok)
                 }
                 Acquisition::Held { holder, remaining } => {
@@ -175,8 +175,8 @@ async fn acquire(tenant: &Tenant, options: &AcquireArgs, timeout: Duration) -> R
 }
 
 fn held_refusal(holder: HolderId, remaining: Duration) -> Refusal {
-    let remaining = jeton_core::ids::millis(remaining);
-    Refusal::Held { holder, remaining: jeton_core::ids::DurationMs(remaining) }
+    let remaining_ms = jeton_core::ids::millis(remaining);
+    Refusal::Held { holder, remaining: jeton_core::ids::DurationMs(remaining_ms) }
 }
 
 fn print_refusal(refusal: Refusal, format: Format) -> Result<Exit> {
@@ -208,16 +208,16 @@ async fn run_with_lease(
     let ttl = run.ask.ttl;
     let mut command = GuardedCommand::start(&run.command, variables, kill_after, ttl, format)?;
 
-    let mut lost = false;
+    let mut is_lease_lost = false;
     let exit_status = loop {
         tokio::select! {
             biased;
             exit_status = command.wait() => break exit_status?,
-            () = wait_for_lease_loss(&lease, shutdown_timeout(kill_after, ttl)), if !lost => {
+            () = wait_for_lease_loss(&lease, shutdown_timeout(kill_after, ttl)), if !is_lease_lost => {
                 print_stderr(
                     "error: the lease was lost, or can't be renewed: the command is stopped",
                 );
-                lost = true;
+                is_lease_lost = true;
                 command.stop();
             }
             signal = signals.next() => match signal {

@@ -460,9 +460,9 @@ async fn run_delete(tenant: &Tenant, args: DeleteArgs, timeout: Duration) -> Res
         return Ok(Printout::result("DELETED"));
     }
 
-    let existed = tenant.delete_record(&args.kind, key, args.if_version, timeout).await?;
+    let record_existed = tenant.delete_record(&args.kind, key, args.if_version, timeout).await?;
     Ok(revoke::result_printout(
-        if existed { Revocation::Revoked } else { Revocation::Unknown },
+        if record_existed { Revocation::Revoked } else { Revocation::Unknown },
         "DELETED",
     ))
 }

@@ -50,12 +50,13 @@ async fn show(
     tenant: &TenantFlag,
 ) -> anyhow::Result<Printout> {
     let client = connect::client(connection).await?;
-    let name = &tenant.tenant;
+    let tenant_name = &tenant.tenant;
     let timeout = connection.timeout;
 
-    match client.tenant(name)?.revocation(position, Consistency::Linearizable, timeout).await {
+    match client.tenant(tenant_name)?.revocation(position, Consistency::Linearizable, timeout).await
+    {
         Err(error @ Error::Refused(Refusal::NotFound)) => {
-            let message = match list::find(&client.admin(), name, position, timeout).await {
+            let message = match list::find(&client.admin(), tenant_name, position, timeout).await {
                 Ok(Some(event)) => return Ok(event),
                 Ok(None) => NOT_FOUND_MESSAGE.to_owned(),
                 Err(list_error) => format!(
@@ -71,19 +72,22 @@ async fn show(
 
 /// Formats a revocation.
 fn printout(view: RevocationProgress) -> Printout {
-    let matching = view.matching;
+    let match_criteria = view.matching;
     let fields = [
-        ("subject", matching.subject.map(|id| id.to_string())),
-        ("client", matching.client.map(|id| id.to_string())),
-        ("device", matching.device.map(|id| id.to_string())),
-        ("session", matching.session.map(|id| id.to_string())),
-        ("region", matching.region.map(|text| text.to_string())),
-        ("ip", matching.ip.map(|range| range.to_string())),
-        ("created_before_unix_ms", matching.created_before.map(|before| before.0.to_string())),
+        ("subject", match_criteria.subject.map(|id| id.to_string())),
+        ("client", match_criteria.client.map(|id| id.to_string())),
+        ("device", match_criteria.device.map(|id| id.to_string())),
+        ("session", match_criteria.session.map(|id| id.to_string())),
+        ("region", match_criteria.region.map(|text| text.to_string())),
+        ("ip", match_criteria.ip.map(|range| range.to_string())),
+        (
+            "created_before_unix_ms",
+            match_criteria.created_before.map(|before| before.0.to_string()),
+        ),
     ];
     let fields = fields.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
     let attributes =
-        matching.attributes.iter().map(|(name, value)| format!("attribute {name}={value}"));
+        match_criteria.attributes.iter().map(|(name, value)| format!("attribute {name}={value}"));
     let criteria: Vec<String> = fields.chain(attributes).collect();
 
     let state = match &view.sweep {
@@ -103,13 +107,13 @@ fn printout(view: RevocationProgress) -> Printout {
         .field_if("reason", view.reason.as_deref())
         .json("criteria", criteria)
         .and(exceptions_printout(&view.kept))
-        .and(view.sweep.map(sweep).unwrap_or_default())
+        .and(view.sweep.map(sweep_printout).unwrap_or_default())
         .legend(&[("looked at", "and state show how far the nodes have tidied up afterwards")])
         .note("All that matched ended at that time. jeton why USER shows a user's logins.")
 }
 
-fn sweep(sweep: SweepProgress) -> Printout {
-    let SweepProgress { looked, rows_estimate, families, sessions, done_at } = sweep;
+fn sweep_printout(sweep_printout: SweepProgress) -> Printout {
+    let SweepProgress { looked, rows_estimate, families, sessions, done_at } = sweep_printout;
     let estimate_suffix = match rows_estimate {
         rows if rows <= looked || done_at.is_some() => String::new(),
         rows => format!(" of about {rows}"),

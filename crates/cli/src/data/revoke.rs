@@ -146,7 +146,7 @@ impl RevokeCriteria {
             return "the logins of all users".to_owned();
         }
 
-        let before = self.created_before.map(|at| time::format(at.0));
+        let created_before = self.created_before.map(|at| time::format(at.0));
         let clauses = [
             ("of the user", &self.subject),
             ("of the client", &self.client),
@@ -155,7 +155,7 @@ impl RevokeCriteria {
             ("of the grant", &self.grant),
             ("in the region", &self.region),
             ("last seen at", &self.ip),
-            ("created before", &before),
+            ("created before", &created_before),
         ];
         let clauses = clauses
             .iter()
@@ -271,7 +271,7 @@ fn scope_printout(args: &RevokeArgs) -> Printout {
 pub fn build_revocation(args: &RevokeArgs) -> Cut {
     let criteria = &args.what;
     let base_scope = if criteria.all_users { Cut::of_all_users() } else { Cut::of_whole_tenant() };
-    let mut cut = with!(
+    let mut revocation = with!(
         criteria.grant.as_ref().map_or(base_scope, Cut::of_grant),
         subject = &criteria.subject,
         client = &criteria.client,
@@ -284,15 +284,15 @@ pub fn build_revocation(args: &RevokeArgs) -> Cut {
     );
 
     for (name, value) in &criteria.attribute {
-        cut = cut.attribute(name, value);
+        revocation = revocation.attribute(name, value);
     }
     for family in &args.except_family {
-        cut = cut.except_family(*family);
+        revocation = revocation.except_family(*family);
     }
     for session in &args.except_session {
-        cut = cut.except_session(session);
+        revocation = revocation.except_session(session);
     }
-    cut
+    revocation
 }
 
 const REVOKED_NOTE: &str = "Revoked on every node, from this position on.";
@@ -388,10 +388,12 @@ fn matches_printout(count: FullMatchCount) -> Printout {
 /// Returns the ids from `--except-family` and `--except-session` that the cluster did not exempt
 /// from the revocation.
 fn unapplied_exceptions(args: &RevokeArgs, kept: &Except) -> impl Iterator<Item = String> {
-    let families = args.except_family.iter().filter(|family| !kept.families.contains(family));
-    let is_kept = |id: &str| kept.sessions.iter().any(|session| session.as_str() == id);
-    let sessions = args.except_session.iter().filter(move |session| !is_kept(session));
-    families.map(ToString::to_string).chain(sessions.cloned())
+    let unmatched_families =
+        args.except_family.iter().filter(|family| !kept.families.contains(family));
+    let is_session_exempt = |id: &str| kept.sessions.iter().any(|session| session.as_str() == id);
+    let unmatched_sessions =
+        args.except_session.iter().filter(move |session| !is_session_exempt(session));
+    unmatched_families.map(ToString::to_string).chain(unmatched_sessions.cloned())
 }
 
 /// Formats the families and sessions that were exempted from a revocation.
@@ -426,11 +428,11 @@ fn confirmations_printout(pending: Option<Pending>) -> Printout {
         )
     };
 
-    let everywhere = Printout::default()
+    let propagation_printout = Printout::default()
         .json("all", nodes.is_empty())
         .rows(nodes.iter().map(|node| ("pending", format!("node {node}"))))
         .json("pending", nodes)
         .json("bounded_reads_safe_after_ms", safe_ms)
         .note(note);
-    Printout::default().part("everywhere", everywhere)
+    Printout::default().part("everywhere", propagation_printout)
 }

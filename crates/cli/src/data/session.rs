@@ -94,11 +94,11 @@ pub struct ProofArgs {
 
 impl ProofArgs {
     /// Returns the `amr` and `acr` values of the sign-in, or `None` if neither flag is given.
-    fn proof(&self) -> Option<Proof> {
+    fn authentication_proof(&self) -> Option<Proof> {
         let methods: Vec<_> = self.amr.iter().map(|method| method.as_str().into()).collect();
         let context = self.acr.as_deref().map(Into::into);
-        let is_given = !methods.is_empty() || context.is_some();
-        is_given.then_some(Proof { methods, context, at: None })
+        let has_proof = !methods.is_empty() || context.is_some();
+        has_proof.then_some(Proof { methods, context, at: None })
     }
 }
 
@@ -165,7 +165,7 @@ pub async fn run(args: TenantScoped<SessionCommand>, format: Format) -> Result<E
                     change.attributes(pairs.map(|(name, value)| (name.as_str(), value.as_str())));
             }
             let client = args.client.as_deref().map(ClientId::new).transpose()?;
-            change = with!(change, client = client, proof = args.proof.proof());
+            change = with!(change, client = client, proof = args.proof.authentication_proof());
 
             let response = tenant.touch_session(&args.session, change, timeout).await?;
             let printout = Printout::default()
@@ -194,7 +194,7 @@ fn new_session(args: &CreateArgs) -> NewSession {
         lifetime = args.lifetime,
         idle = args.idle,
         authenticated_at = args.authenticated_at.map(Position),
-        proof = args.proof.proof()
+        proof = args.proof.authentication_proof()
     );
 
     for (name, value) in [("ip", &args.ip), ("region", &args.region)] {
@@ -210,25 +210,25 @@ fn new_session(args: &CreateArgs) -> NewSession {
 async fn ended_printout(
     tenant: &Tenant,
     session: &str,
-    ended: SessionEnded,
+    ended_session: SessionEnded,
     timeout: Duration,
 ) -> Result<Printout> {
-    let mut clients = ended.clients;
-    let mut next = ended.next;
-    while let Some(cursor) = next {
+    let mut clients = ended_session.clients;
+    let mut next_cursor = ended_session.next;
+    while let Some(cursor) = next_cursor {
         let page = tenant.list_session_clients(session, Some(&cursor), timeout).await?.value;
         clients.extend(page.rows);
-        next = page.next;
+        next_cursor = page.next;
     }
 
-    let note = match ended.outcome {
+    let note = match ended_session.outcome {
         Revocation::Revoked => "The session and its logins have ended on every node.",
         Revocation::Already => "The session had ended before.",
         Revocation::Unknown => "Nothing to end: no such session is known.",
     };
     let clients_to_notify: Vec<String> = clients.iter().map(ToString::to_string).collect();
-    Ok(revoke::result_printout(ended.outcome, "ENDED")
-        .field("position", ended.position.to_string())
+    Ok(revoke::result_printout(ended_session.outcome, "ENDED")
+        .field("position", ended_session.position.to_string())
         .row(
             "notify",
             or_dash((!clients_to_notify.is_empty()).then(|| clients_to_notify.join(", "))),
@@ -242,8 +242,8 @@ async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Forma
     let mut rows = Vec::new();
     let mut page_token = args.page.clone();
     loop {
-        let remaining = args.limit - u32::try_from(rows.len()).unwrap_or(args.limit);
-        let mut query = Sessions::of_subject(&args.subject).page_size(remaining);
+        let remaining_rows = args.limit - u32::try_from(rows.len()).unwrap_or(args.limit);
+        let mut query = Sessions::of_subject(&args.subject).page_size(remaining_rows);
         if args.ended {
             query = query.include_ended();
         }

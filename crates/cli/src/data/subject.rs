@@ -88,12 +88,12 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
             print_stderr(&format!("{row_count} rows are about {subject}"));
         }
         SubjectCommand::Erase { named: SubjectArgs { subject, tenant } } => {
-            let erased = admin.erase_subject(&tenant, &subject, timeout).await?;
-            let gone_at = erased.gone_at.0;
+            let erasure = admin.erase_subject(&tenant, &subject, timeout).await?;
+            let gone_at = erasure.gone_at.0;
             // The erasure leaves a revocation of the subject, which the cluster deletes at
             // `gone_at`. Compute the hours until then, rounded up.
             let hours = gone_at.saturating_sub(time::now().0).div_ceil(3_600_000);
-            let suspension_note = erased.still_suspended.then(|| {
+            let suspension_note = erasure.still_suspended.then(|| {
                 format!(
                     "{subject} stays suspended, and the store keeps the name for that. To lift the \
                      suspension: jeton resume --subject {subject} --tenant {tenant}"
@@ -103,9 +103,9 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
             let printout = Printout::result("ERASED")
                 .field("subject", subject)
                 .field("tenant", tenant)
-                .field("rows", erased.rows)
+                .field("rows", erasure.rows)
                 .json("gone_at_unix_ms", gone_at)
-                .json("still_suspended", erased.still_suspended)
+                .json("still_suspended", erasure.still_suspended)
                 .note(format!(
                     "\nThe revocation itself is kept for another {}, so that access tokens issued \
                      before it are refused.",

@@ -160,13 +160,13 @@ pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> 
 /// Runs `jeton resume`.
 pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
     let all_users_note = args.what.tenant_wide.then_some(ALL_USERS_NOTE);
-    let logout = args.log_out.then(|| args.what.to_criteria());
+    let logout_criteria = args.log_out.then(|| args.what.to_criteria());
     let scope = args.what.scope_printout(&args.tenant);
     let target = args.what.into_suspendable()?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
 
-    let Some(logout) = logout else {
+    let Some(logout_criteria) = logout_criteria else {
         let response = tenant.resume(target, timeout).await?;
         format.print(&printout("RESUMED", &response).and(scope))?;
         return Ok(Exit::Ok);
@@ -174,16 +174,17 @@ pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
 
     // Revoke the logins before lifting the suspension. The suspension blocks new logins between
     // these two writes, so no login can escape the revocation.
-    let (revoked, count) = tenant.revoke_and_count_all(logout, timeout).await?;
+    let (revoked, count) = tenant.revoke_and_count_all(logout_criteria, timeout).await?;
     let response = tenant.resume(target, timeout).await?;
 
-    let ended = count.as_ref().map_or_else(|| "all logins".to_owned(), describe_matches);
+    let revoked_logins_text =
+        count.as_ref().map_or_else(|| "all logins".to_owned(), describe_matches);
     let printout = Printout::result("RESUMED")
         .json("already", response.already)
         .field("position", response.position.to_string())
         .field("revocation", revoked.revocation.to_string())
         .and(scope)
-        .note(format!("The logout has ended {ended}."))
+        .note(format!("The logout has ended {revoked_logins_text}."))
         .notes(all_users_note)
         .notes(response.already.then_some("There was no such suspension."));
     format.print(&printout)?;

@@ -137,10 +137,10 @@ pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Re
 
             match validation {
                 Validation::Active(read) => {
-                    let active = Printout::default()
+                    let active_printout = Printout::default()
                         .json("result", "ACTIVE")
                         .json("position", read.position.to_string());
-                    (active.and(family::printout(read.value)), Exit::Ok)
+                    (active_printout.and(family::printout(read.value)), Exit::Ok)
                 }
                 Validation::Refused(refusal) => (refused(refusal), Exit::Refused),
             }
@@ -156,11 +156,11 @@ pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Re
             let token = TokenArgument::read(&revoke.token)?;
             let tenant = connect_tenant().await?;
             let client = &revoke.client;
-            let revoked = match &token {
+            let revocation = match &token {
                 TokenArgument::Native(token) => tenant.revoke_token(token, client, timeout).await?,
                 TokenArgument::Opaque(token) => tenant.revoke_token(token, client, timeout).await?,
             };
-            (revoke::printout(revoked), Exit::Ok)
+            (revoke::printout(revocation), Exit::Ok)
         }
     };
 

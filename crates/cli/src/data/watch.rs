@@ -44,14 +44,14 @@ pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
     jeton_server::logging::init(&config.log_filter, config.log_format)?;
 
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
-    let begin = if args.snapshot { Begin::Snapshot } else { Begin::Now };
+    let start_point = if args.snapshot { Begin::Snapshot } else { Begin::Now };
     let probe_interval = Duration::from_millis(500);
     let idle_timeout = Duration::from_secs(2);
-    let mut watcher = tenant.watch(begin, probe_interval, idle_timeout);
+    let mut watcher = tenant.watch(start_point, probe_interval, idle_timeout);
 
-    let mut remaining = args.events.unwrap_or(u64::MAX);
+    let mut remaining_events = args.events.unwrap_or(u64::MAX);
     let mut output_closed = std::pin::pin!(stdout_closed());
-    while remaining > 0 {
+    while remaining_events > 0 {
         let notice = tokio::select! {
             notice = watcher.next() => notice,
             () = &mut output_closed => break,
@@ -63,11 +63,11 @@ pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
         };
 
         for line in entries.iter().flat_map(format_entry) {
-            if remaining == 0 {
+            if remaining_events == 0 {
                 break;
             }
             // `print_next` returns false once standard output is closed.
-            remaining = if format.print_next(&line)? { remaining - 1 } else { 0 };
+            remaining_events = if format.print_next(&line)? { remaining_events - 1 } else { 0 };
         }
     }
     Ok(Exit::Ok)
@@ -80,7 +80,7 @@ fn format_entry(entry: &FeedEntry) -> Vec<Printout> {
 /// Formats one change from the revocation feed as a line of output.
 fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
     // The ids of the families and sessions that are exempt from the revocation.
-    let mut except: Vec<String> = Vec::new();
+    let mut exceptions: Vec<String> = Vec::new();
     let (event, fields) = match change {
         Change::FamilyRevoked { family, cause: by } => {
             let fields = vec![("family", family.to_string()), ("cause", cause(*by).to_owned())];
@@ -90,8 +90,8 @@ fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
             ("SESSION_ENDED", vec![("session", session.to_string())])
         }
         Change::Cutoff { subject, client, device, session, except: spared } => {
-            except.extend(spared.families.iter().map(ToString::to_string));
-            except.extend(spared.sessions.iter().map(ToString::to_string));
+            exceptions.extend(spared.families.iter().map(ToString::to_string));
+            exceptions.extend(spared.sessions.iter().map(ToString::to_string));
             let fields = [
                 ("subject", subject.as_ref().map(ToString::to_string)),
                 ("client", client.as_ref().map(ToString::to_string)),
@@ -113,7 +113,7 @@ fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
 
     let mut details: Vec<String> =
         fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    details.extend(except.iter().map(|name| format!("except={name}")));
+    details.extend(exceptions.iter().map(|name| format!("except={name}")));
     let position = entry.position.to_string();
     let printout = Printout::default()
         .cells([position.clone(), event.to_owned(), details.join(" ")])
@@ -122,7 +122,7 @@ fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
         .json("event", event);
     let printout =
         fields.into_iter().fold(printout, |printout, (name, value)| printout.json(name, value));
-    printout.json_if("except", (!except.is_empty()).then_some(except))
+    printout.json_if("except", (!exceptions.is_empty()).then_some(exceptions))
 }
 
 /// Returns the output fields that identify the target of a suspension. The list is empty if the
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn revocation_is_printed_as_one_line_and_its_json_position_is_a_string() {
+    fn watched_revocation_is_printed_as_one_line() {
         let subject = SubjectId::new("alice").ok();
         let except = jeton_client::Except::default();
         let cutoff = Change::Cutoff { subject, client: None, device: None, session: None, except };

@@ -131,8 +131,9 @@ async fn fetch_criteria(
             && matches!(by.cause, RevocationCause::Cutoff | RevocationCause::Predicate)
             && let Entry::Vacant(entry) = by_position.entry(by.position)
         {
-            let read = tenant.revocation(by.position, Consistency::Linearizable, timeout).await;
-            entry.insert(none_if_refused(read)?.map(|read| read.value));
+            let lookup_result =
+                tenant.revocation(by.position, Consistency::Linearizable, timeout).await;
+            entry.insert(none_if_refused(lookup_result)?.map(|read| read.value));
         }
     }
     Ok(by_position)
@@ -244,12 +245,13 @@ fn build_report(
     let mut entries = Vec::new();
     for login in &logins {
         let events = events_by_family.remove(&login.family).unwrap_or_default();
-        let dead = login.dead.clone().map(|dead| refused(dead).json_only());
+        let refusal_printout =
+            login.dead.clone().map(|refusal_printout| refused(refusal_printout).json_only());
         let json_fields = Printout::default()
             .json("family", login.family.to_string())
             .json("client", login.client.to_string())
             .json("active", login.dead.is_none())
-            .part("dead", dead);
+            .part("dead", refusal_printout);
         entries.push((json_fields, describe_login(login, &events, criteria), events));
     }
 
@@ -298,17 +300,17 @@ fn build_report(
 
 async fn list_all_families(
     tenant: &Tenant,
-    families: Families,
+    query: Families,
     timeout: Duration,
 ) -> Result<Vec<FamilyView>> {
-    let families = families.include_dead();
+    let query = query.include_dead();
     let mut all_families = Vec::new();
-    let mut next = None;
+    let mut next_page_token = None;
     loop {
-        let page = tenant.list_families(&families, next.as_deref(), timeout).await?.value;
+        let page = tenant.list_families(&query, next_page_token.as_deref(), timeout).await?.value;
         all_families.extend(page.families);
-        next = page.next;
-        if next.is_none() {
+        next_page_token = page.next;
+        if next_page_token.is_none() {
             return Ok(all_families);
         }
     }
@@ -359,8 +361,8 @@ fn describe_login(
             } else {
                 "nothing refreshed it in time"
             };
-            let at = time::format(login.expires_at.0.min(idle_expiry));
-            format!("{intro} ended at {at}, because {reason}. {last_refresh}.")
+            let expiry_time = time::format(login.expires_at.0.min(idle_expiry));
+            format!("{intro} ended at {expiry_time}, because {reason}. {last_refresh}.")
         }
         Some(other) => format!("{intro} is not active: {}.", jeton_wire::refusal::message(other)),
     }
@@ -425,13 +427,13 @@ fn describe_reuse(event: &LoginEvent, reuse: &Reuse) -> String {
 
 /// Returns a description of a revocation's cause, and advice for the operator.
 fn describe_cause(
-    by: &RevokedBy,
+    revoked_by: &RevokedBy,
     events: &[&LoginEvent],
     revocation: Option<&RevocationProgress>,
 ) -> (String, String) {
-    if by.cause == RevocationCause::Reuse {
+    if revoked_by.cause == RevocationCause::Reuse {
         let reuse_details = events.iter().find_map(|event| match &event.kind {
-            LoginEventKind::Reused(reuse) if event.position == by.position => {
+            LoginEventKind::Reused(reuse) if event.position == revoked_by.position => {
                 Some(describe_reuse(event, reuse))
             }
             _ => None,
@@ -446,12 +448,12 @@ fn describe_cause(
         return (reason, advice.to_owned());
     }
 
-    let advice = revocation
-        .filter(|progress| !progress.matching.is_exact())
-        .map(|_| format!(" See, with the same --tenant: jeton revocation show {}", by.position));
+    let advice = revocation.filter(|progress| !progress.matching.is_exact()).map(|_| {
+        format!(" See, with the same --tenant: jeton revocation show {}", revoked_by.position)
+    });
     (
         causes::describe_revocation(
-            by,
+            revoked_by,
             revocation.map(|progress| (&progress.matching, &progress.kept)),
         ),
         advice.unwrap_or_default(),

@@ -174,10 +174,10 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
         }
         BackupCommand::Verify { file, under, keys } => {
             let source = BackupSource::open(&file, &under)?;
-            let verified = under
+            let verified_backup = under
                 .read()?
                 .open(&keys.read()?, |candidate| offline::verify(source.path(), candidate))?;
-            printout("WHOLE", &verified).note("The backup is complete and undamaged.")
+            printout("WHOLE", &verified_backup).note("The backup is complete and undamaged.")
         }
         BackupCommand::Restore {
             file,
@@ -192,7 +192,7 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
         } => {
             let proof_lifetime_ms = jeton_core::ids::millis(proofs_live);
             let owner = DataOwner::from_dir(&data_dir);
-            let restore = RestoreOptions {
+            let restore_options = RestoreOptions {
                 data_dir,
                 peer_addr: peer_address,
                 client_addr: client_address,
@@ -205,24 +205,29 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
             let source = BackupSource::open(&file, &under)?;
             let passphrase = under.read()?;
             progress(&format!("reading all of {}", file.display()));
-            let restored = passphrase.open(&restore.encryption_keys, |candidate| {
-                offline::restore(source.path(), candidate, &restore)
-            })?;
-            if restore.encryption_keys.current.is_some() && !restored.backup.encrypted {
+            let restore_result = passphrase
+                .open(&restore_options.encryption_keys, |candidate| {
+                    offline::restore(source.path(), candidate, &restore_options)
+                })?;
+            if restore_options.encryption_keys.current.is_some() && !restore_result.backup.encrypted
+            {
                 let message = "the backup is not encrypted: anyone could have made or changed it";
                 jeton_cli_base::output::errors::warn(message, format);
             }
-            owner.apply_to(&restore.data_dir)?;
+            owner.apply_to(&restore_options.data_dir)?;
 
-            printout("RESTORED", &restored.backup)
-                .field("new_cluster", restored.cluster.to_string())
-                .json("new_node_id", restored.node)
-                .json("restored_at_position", restored.position.to_string())
-                .and(credentials.printout(&restored.backup.survey, restored.restored_at))
-                .and(still_valid_printout(&restored.backup, &restore.keep))
+            printout("RESTORED", &restore_result.backup)
+                .field("new_cluster", restore_result.cluster.to_string())
+                .json("new_node_id", restore_result.node)
+                .json("restored_at_position", restore_result.position.to_string())
+                .and(
+                    credentials.printout(&restore_result.backup.survey, restore_result.restored_at),
+                )
+                .and(still_valid_printout(&restore_result.backup, &restore_options.keep))
                 .notes(
-                    (restored.backup.survey.tenants != restore.keep)
-                        .then(|| restore_report::refused_proofs_note(restore.proof_lifetime)),
+                    (restore_result.backup.survey.tenants != restore_options.keep).then(|| {
+                        restore_report::refused_proofs_note(restore_options.proof_lifetime)
+                    }),
                 )
                 .note("\nStart this node, then add others with jeton cluster add ADDRESS --voter.")
         }
@@ -231,10 +236,10 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
             let tenant = client.tenant(&tenant)?;
 
             let source = BackupSource::open(&file, &under)?;
-            let open = |candidate: Option<&Passphrase>| {
+            let open_backup = |candidate: Option<&Passphrase>| {
                 TenantRecords::open(source.path(), candidate, tenant.id())
             };
-            let records = under.read()?.open(&keys.read()?, open)?;
+            let records = under.read()?.open(&keys.read()?, open_backup)?;
 
             let timeout = args.connection.timeout;
             tenant::restore(records, &client.admin(), &tenant, &selection, timeout).await?
@@ -276,7 +281,7 @@ impl BackupDestination {
 
 async fn create(
     connection: &Connection,
-    to: &Path,
+    destination: &Path,
     passphrase_args: &PassphraseArgs,
     keys: &OperatorKeys,
 ) -> anyhow::Result<Printout> {
@@ -284,11 +289,11 @@ async fn create(
     // With a passphrase, this process encrypts the backup. Otherwise the node encrypts it, if the
     // node has encryption keys.
     let is_encrypted_here = passphrase.is_some();
-    let mut target = if to == Path::new(STDIO_PATH) {
+    let mut target = if destination == Path::new(STDIO_PATH) {
         BackupDestination::PendingPipe(passphrase)
     } else {
-        let _wait = Wait::for_file(to);
-        BackupDestination::File(BackupDownload::create(to, passphrase)?)
+        let _wait = Wait::for_file(destination);
+        BackupDestination::File(BackupDownload::create(destination, passphrase)?)
     };
 
     let admin = connect::client(connection).await?.admin();
@@ -302,13 +307,13 @@ async fn create(
 
     let bar = ProgressBar::new("receiving the backup");
     while let Some(bytes) = stream.next().await? {
-        let _wait = Wait::for_file(to);
-        let written = target.write(&bytes, stream.total())?;
-        bar.show(written, stream.total());
+        let _wait = Wait::for_file(destination);
+        let bytes_written = target.write(&bytes, stream.total())?;
+        bar.show(bytes_written, stream.total());
     }
     drop(bar);
 
-    let verified = match target {
+    let verified_backup = match target {
         BackupDestination::File(download) => {
             progress(&format!("{} bytes have arrived: verifying them", download.bytes()));
             download.finish(keys)?
@@ -319,7 +324,7 @@ async fn create(
         }
     };
 
-    Ok(match verified {
+    Ok(match verified_backup {
         Some(verified) => printout("CREATED", &verified),
         None => Printout::result("CREATED")
             .field("bytes", stream.total())
@@ -381,7 +386,7 @@ fn printout(result: &'static str, verified: &VerifiedBackup) -> Printout {
         None => if *encrypted { "yes" } else { "no" }.to_owned(),
     };
     let tenants: Vec<String> = survey.tenants.iter().map(ToString::to_string).collect();
-    let kinds = || survey.kinds.iter().map(|(kind, rows)| (*kind, *rows));
+    let rows_by_kind = || survey.kinds.iter().map(|(kind, rows)| (*kind, *rows));
 
     Printout::result(result)
         .labelled("cluster", "of cluster", header.cluster.to_string())
@@ -395,8 +400,11 @@ fn printout(result: &'static str, verified: &VerifiedBackup) -> Printout {
         .field("rows", survey.rows)
         .field("digest", format!("{:032x}", survey.digest))
         .field("tenants", tenants)
-        .json("kinds", kinds().collect::<Value>())
-        .rows(kinds().filter_map(|(kind, rows)| Some((row_kind_label(kind)?, rows.to_string()))))
+        .json("kinds", rows_by_kind().collect::<Value>())
+        .rows(
+            rows_by_kind()
+                .filter_map(|(kind, rows)| Some((row_kind_label(kind)?, rows.to_string()))),
+        )
         .legend(&[
             ("rows", "counts all that is stored, including settings and indexes"),
             ("digest", "is a checksum of the rows"),

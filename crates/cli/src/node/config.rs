@@ -108,8 +108,9 @@ fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> ConfigCheckOutput 
         .notes(error_lines)
         .notes(warnings.iter().map(|warning| format!("Note: {warning}")));
 
-    let problem = |(key, message)| Printout::default().json("key", key).json("message", message);
-    let problems: Json = problems.into_iter().map(problem).collect();
+    let problem_printout =
+        |(key, message)| Printout::default().json("key", key).json("message", message);
+    let problems: Json = problems.into_iter().map(problem_printout).collect();
     let diagnostics = diagnostics.json("problems", problems).json("doubts", warnings);
     ConfigCheckOutput { settings, result, exit, diagnostics }
 }
@@ -135,11 +136,12 @@ fn error_messages(error: ConfigError) -> Vec<(Option<String>, String)> {
 /// the sources that it overrides.
 fn setting_printout(source: SettingWithOrigin) -> Printout {
     let from = source.origin.map_or_else(|| "default".to_owned(), |origin| origin.to_string());
-    let overruled: Vec<String> = source.overruled.iter().map(ToString::to_string).collect();
-    let override_suffix = if overruled.is_empty() {
+    let overridden_sources: Vec<String> =
+        source.overruled.iter().map(ToString::to_string).collect();
+    let override_suffix = if overridden_sources.is_empty() {
         String::new()
     } else {
-        format!(", over {}", overruled.join(" and "))
+        format!(", over {}", overridden_sources.join(" and "))
     };
 
     Printout::default()
@@ -147,5 +149,5 @@ fn setting_printout(source: SettingWithOrigin) -> Printout {
         .field("value", source.value)
         .row("from", format!("{from}{override_suffix}"))
         .json("from", from)
-        .json("overruled", overruled)
+        .json("overruled", overridden_sources)
 }

@@ -46,21 +46,21 @@ mod tests {
 
     #[test]
     fn new_directory_gets_owner_of_old_directory() {
-        let home = tempfile::tempdir().unwrap();
-        let old = home.path().join("old");
-        let new = home.path().join("new");
-        fs::create_dir(&old).unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
+        let old_dir = temp_dir.path().join("old");
+        let new = temp_dir.path().join("new");
+        fs::create_dir(&old_dir).unwrap();
         fs::create_dir_all(new.join("state/1")).unwrap();
         // Only root can create a directory for another user.
         let user = if geteuid().is_root() { 7_401 } else { geteuid().as_raw() };
-        lchown(&old, Some(user), None).unwrap();
+        lchown(&old_dir, Some(user), None).unwrap();
 
-        DataOwner::from_dir(&old).apply_to(&new).unwrap();
+        DataOwner::from_dir(&old_dir).apply_to(&new).unwrap();
         for subdir in ["", "state", "state/1"] {
             assert_eq!(fs::metadata(new.join(subdir)).unwrap().uid(), user, "{subdir}");
         }
 
         // A missing source directory is not an error.
-        DataOwner::from_dir(&home.path().join("missing")).apply_to(&new).unwrap();
+        DataOwner::from_dir(&temp_dir.path().join("missing")).apply_to(&new).unwrap();
     }
 }

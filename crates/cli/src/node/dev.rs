@@ -89,7 +89,7 @@ pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
         return Err(UsageError::error(format!("--set {key}: use {flag}")));
     }
 
-    let listen = if args.listen.ends_with(":0") {
+    let listen_address = if args.listen.ends_with(":0") {
         jeton_harness::ports::free_address()?.to_string()
     } else {
         args.listen.clone()
@@ -111,7 +111,7 @@ pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
     ];
     let flags = flags.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
 
-    let setup = DevSetup { args, format, listen, secret, flags };
+    let setup = DevSetup { args, format, listen_address, secret, flags };
     if setup.args.nodes == 1 && !setup.args.control {
         run_node(setup, stop_signals).await
     } else {
@@ -123,7 +123,7 @@ pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
 struct DevSetup {
     args: DevArgs,
     format: Format,
-    listen: String,
+    listen_address: String,
     secret: String,
     /// The default settings of all nodes, which `--set` overrides.
     flags: Vec<(String, String)>,
@@ -131,20 +131,21 @@ struct DevSetup {
 
 /// Runs each node as a process of its own, so that the user can kill one.
 async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::Result<Exit> {
-    let DevSetup { args, format, listen, secret, flags } = setup;
+    let DevSetup { args, format, listen_address, secret, flags } = setup;
     if args.data_dir.is_some() {
         return Err(UsageError::error(
             "--data-dir needs --nodes 1: for a persistent cluster, use jeton server",
         ));
     }
 
-    let first_address =
-        listen.parse().map_err(|_| UsageError::error("--listen needs an IP address and a port"))?;
+    let first_address = listen_address
+        .parse()
+        .map_err(|_| UsageError::error("--listen needs an IP address and a port"))?;
     // Check that the port is free. If an unrelated node were listening there, `jeton dev` would
     // mistake it for the node that it is about to start.
     let bind_result = tokio::net::TcpListener::bind(first_address).await.map(drop);
     bind_result.map_err(|error| {
-        UsageError::error(format!("{listen}: {error}: choose another --listen"))
+        UsageError::error(format!("{listen_address}: {error}: choose another --listen"))
     })?;
 
     let flags =
@@ -160,7 +161,7 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
 
     let serve = async {
         cluster.wait_ready(NODE_READY_TIMEOUT).await?;
-        prepare_tenant(&listen, cluster.authorities(), args.example_data).await?;
+        prepare_tenant(&listen_address, cluster.authorities(), args.example_data).await?;
         if args.control {
             return control::run_commands(&mut cluster, &secret).await;
         }
@@ -196,7 +197,7 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
 
 /// Runs a single node inside this process.
 async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<Exit> {
-    let DevSetup { args, format, listen, secret, flags } = setup;
+    let DevSetup { args, format, listen_address, secret, flags } = setup;
     let (data_dir, _temporary) = match &args.data_dir {
         Some(dir) => (dir.clone(), None),
         None => Scratch::new().map(|scratch| (scratch.path().join("data"), Some(scratch)))?,
@@ -205,7 +206,7 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
 
     let node_flags = [
         ("data-dir", data_dir.clone()),
-        ("client-listen", listen.clone()),
+        ("client-listen", listen_address.clone()),
         ("peer-listen", jeton_harness::ports::free_address()?.to_string()),
         ("bootstrap-expect", "1".to_owned()),
     ];
@@ -218,23 +219,23 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
     let logging = jeton_server::logging::init(&config.log_filter, config.log_format)
         .map_err(StartError::from)?;
 
-    let authorities = tls_setup.as_ref().map(|tls_setup| tls_setup.authorities.clone());
+    let authorities = tls_setup.as_ref().map(|tls_setup| tls_setup.ca_file.clone());
     // In a background task, wait until the node is ready, then create the tenant and print usage
     // hints.
     let setup_task = tokio::spawn(async move {
         let authorities = authorities.as_deref();
-        if let Err(error) = prepare_tenant(&listen, authorities, args.example_data).await {
+        if let Err(error) = prepare_tenant(&listen_address, authorities, args.example_data).await {
             return print_stderr(&format!(
                 "the tenant {TENANT:?} could not be prepared: {error:#}"
             ));
         }
         let retention = if args.data_dir.is_none() { "gone when it stops" } else { "kept" };
         print_stderr(&format!(
-            "One node serves at {listen}; its data is in {data_dir}, {retention}. Ctrl-C stops it."
+            "One node serves at {listen_address}; its data is in {data_dir}, {retention}. Ctrl-C stops it."
         ));
-        print_getting_started(std::slice::from_ref(&listen), &secret, authorities);
+        print_getting_started(std::slice::from_ref(&listen_address), &secret, authorities);
         if format == Format::Json {
-            let node = control::describe_node(&listen, Some(std::process::id()), None);
+            let node = control::describe_node(&listen_address, Some(std::process::id()), None);
             if let Err(error) = format.print(&control::describe(vec![node], &secret, authorities)) {
                 print_stderr(&format!("the node's address could not be printed: {error:#}"));
             }
@@ -256,7 +257,7 @@ struct TlsSetup {
     /// The TLS settings that make the node use the generated certificates.
     flags: Vec<(String, String)>,
     /// The file with the certificate authority that clients must trust.
-    authorities: PathBuf,
+    ca_file: PathBuf,
     _scratch: Scratch,
 }
 
@@ -272,7 +273,7 @@ impl TlsSetup {
             .chunks(2)
             .map(|pair| (text(&pair[0]).trim_start_matches('-').to_owned(), text(&pair[1])));
         let flags = pairs.collect();
-        Ok(Self { flags, authorities: pki.authorities().to_owned(), _scratch: scratch })
+        Ok(Self { flags, ca_file: pki.authorities().to_owned(), _scratch: scratch })
     }
 }
 
@@ -280,12 +281,12 @@ impl TlsSetup {
 /// tenant's issuer. Adds the example data if requested.
 async fn prepare_tenant(
     endpoint: &str,
-    authorities: Option<&Path>,
+    ca_file: Option<&Path>,
     with_examples: bool,
 ) -> anyhow::Result<()> {
     let deadline = Instant::now() + NODE_READY_TIMEOUT;
     let mut config = ClientConfig::new([endpoint]);
-    if let Some(authorities) = authorities {
+    if let Some(authorities) = ca_file {
         config = config.tls(Tls::new().authorities(authorities));
     }
 
@@ -302,7 +303,7 @@ async fn prepare_tenant(
         Err(error) => return Err(error.into()),
     }
 
-    let scheme = if authorities.is_some() { "https" } else { "http" };
+    let scheme = if ca_file.is_some() { "https" } else { "http" };
     let change = IssuerChange::new().url(&format!("{scheme}://{endpoint}"));
     // Retry until the deadline, because a new node briefly rejects `set_issuer` even after it has
     // become ready.

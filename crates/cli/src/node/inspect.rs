@@ -78,17 +78,17 @@ pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
     let scratch_parent = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let error_context = || format!("can't create a directory in {}", scratch_parent.display());
     let scratch = Scratch::new_in(&scratch_parent).with_context(error_context)?;
-    let copies = scratch.path().join("copies");
-    std::fs::create_dir(&copies).with_context(error_context)?;
-    let mut inspection = Inspection::open(&args.dir, &copies, &args.keys.read()?)?;
-    let replayed = if args.replay { Some(inspection.replay()?) } else { None };
+    let copies_dir = scratch.path().join("copies");
+    std::fs::create_dir(&copies_dir).with_context(error_context)?;
+    let mut inspection = Inspection::open(&args.dir, &copies_dir, &args.keys.read()?)?;
+    let replayed_count = if args.replay { Some(inspection.replay()?) } else { None };
 
     if let Some(kind) = &args.rows {
         print_rows(args, &inspection, kind)?;
     } else if args.log {
         print_log(args, &inspection, format)?;
     } else {
-        let (printout, exit) = summarize(&inspection, replayed)?;
+        let (printout, exit) = summarize(&inspection, replayed_count)?;
         format.print(&printout)?;
         return Ok(exit);
     }
@@ -102,24 +102,24 @@ pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
 /// Writes lines to standard output until the limit is reached or the pipe is closed.
 struct LineWriter {
     out: io::BufWriter<io::StdoutLock<'static>>,
-    remaining: u64,
+    remaining_lines: u64,
     error: Option<io::Error>,
 }
 
 impl LineWriter {
     fn new(limit: Option<u64>) -> Self {
         let out = io::BufWriter::new(io::stdout().lock());
-        Self { out, remaining: limit.unwrap_or(u64::MAX), error: None }
+        Self { out, remaining_lines: limit.unwrap_or(u64::MAX), error: None }
     }
 
     /// Prints a line, and returns whether the caller should continue.
     fn print(&mut self, line: &str) -> bool {
-        if self.remaining == 0 {
+        if self.remaining_lines == 0 {
             return false;
         }
-        self.remaining -= 1;
+        self.remaining_lines -= 1;
         self.error = writeln!(self.out, "{}", escape::json(line)).err();
-        self.remaining > 0 && self.error.is_none()
+        self.remaining_lines > 0 && self.error.is_none()
     }
 
     fn finish(mut self) -> anyhow::Result<()> {
@@ -169,14 +169,15 @@ fn print_log(args: &InspectArgs, inspection: &Inspection, format: Format) -> any
 fn command_to_text(command: &CommandInfo) -> String {
     let CommandSummary { id, operation, tenant, bytes, .. } = &command.summary;
     let tenant = tenant.as_ref().map_or("-", TenantId::as_str);
-    let skipped = if command.is_skipped { "  skipped" } else { "" };
-    let revoked = command.revoked.as_ref().map(|json| format!("  {json}")).unwrap_or_default();
-    format!("{id}  {bytes:>8} bytes  tenant {tenant}  {operation}{skipped}{revoked}")
+    let skipped_label = if command.is_skipped { "  skipped" } else { "" };
+    let revocation_text =
+        command.revoked.as_ref().map(|json| format!("  {json}")).unwrap_or_default();
+    format!("{id}  {bytes:>8} bytes  tenant {tenant}  {operation}{skipped_label}{revocation_text}")
 }
 
 fn command_to_json(command: &CommandInfo) -> String {
     let CommandSummary { id, operation, tenant, bytes, may_revoke } = &command.summary;
-    let revoked = command.revoked.as_deref().and_then(|json| json.parse::<Value>().ok());
+    let revocation_json = command.revoked.as_deref().and_then(|json| json.parse::<Value>().ok());
     let line = json!({
         "command": id.to_string(),
         "index": id.index,
@@ -186,7 +187,7 @@ fn command_to_json(command: &CommandInfo) -> String {
         "bytes": bytes,
         "may_revoke": may_revoke,
         "skipped": command.is_skipped,
-        "revoked": revoked,
+        "revoked": revocation_json,
     });
     line.to_string()
 }
@@ -201,8 +202,8 @@ fn entry_to_text(entry: &EntryInfo) -> String {
             format!("members: voters {voters:?}, learners {learners:?}")
         }
         EntryContent::Commands { operations, .. } => {
-            let counted = operations.iter().map(|(name, count)| format!("{count} {name}"));
-            counted.collect::<Vec<_>>().join(", ")
+            let operation_counts = operations.iter().map(|(name, count)| format!("{count} {name}"));
+            operation_counts.collect::<Vec<_>>().join(", ")
         }
         EntryContent::Damaged(reason) => format!("can't be read: {reason}"),
         _ => "something else".to_owned(),
@@ -313,17 +314,17 @@ fn state_printout(state: StateInfo, replayed: Option<u64>) -> Printout {
     let StateInfo { meta, applied, base, members, voters } = state;
     let from_log = replayed.map(|entries| format!(", {entries} of them from the log"));
     let members = members.into_iter().map(|(node, member)| {
-        let voter = voters.contains(&node);
-        let peers = member.peer_addr;
-        let clients = member.client_addr;
-        let role = if voter { "voter" } else { "learner" };
-        let description = format!("{role}, peers {peers}, clients {clients}");
+        let is_voter = voters.contains(&node);
+        let peer_address = member.peer_addr;
+        let client_address = member.client_addr;
+        let role = if is_voter { "voter" } else { "learner" };
+        let description = format!("{role}, peers {peer_address}, clients {client_address}");
         Printout::default()
             .rows([(format!("member {node}"), description)])
             .json("node_id", node)
-            .json("voter", voter)
-            .json("peer_address", peers)
-            .json("client_address", clients)
+            .json("voter", is_voter)
+            .json("peer_address", peer_address)
+            .json("client_address", client_address)
     });
 
     Printout::default()

@@ -65,7 +65,7 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
     let scratch =
         scratch.with_context(|| format!("can't create a directory in {}", parent_dir.display()))?;
 
-    let restore = RestoreOptions {
+    let restore_options = RestoreOptions {
         data_dir: args.data_dir.clone(),
         peer_addr: args.peer_address.clone(),
         client_addr: args.client_address.clone(),
@@ -76,13 +76,13 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
     };
 
     progress(&format!("reading all of {}", args.dir.display()));
-    let recovered = offline::recover(&args.dir, scratch.path(), &restore, args.cut)?;
-    if let Some(warning) = &recovered.plaintext_warning {
+    let recovery_report = offline::recover(&args.dir, scratch.path(), &restore_options, args.cut)?;
+    if let Some(warning) = &recovery_report.plaintext_warning {
         jeton_cli_base::output::errors::warn(warning, format);
     }
 
     DataOwner::from_dir(&args.dir).apply_to(&args.data_dir)?;
-    format.print(&printout(&recovered, args))?;
+    format.print(&printout(&recovery_report, args))?;
     Ok(Exit::Ok)
 }
 

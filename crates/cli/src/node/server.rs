@@ -90,8 +90,9 @@ impl ConfigReloader {
     /// Reloads and returns the configuration. Applies the log filter, and logs the changes that
     /// need a restart. Returns `None` and changes nothing if the configuration is invalid.
     fn reload(&self) -> Option<Config> {
-        let loaded = self.args.layers().and_then(|layers| layers.load()).map_err(StartError::from);
-        let result = loaded.and_then(|config| {
+        let load_result =
+            self.args.layers().and_then(|layers| layers.load()).map_err(StartError::from);
+        let result = load_result.and_then(|config| {
             self.logging.set_filter(&config.log_filter)?;
             Ok(config)
         });
@@ -134,11 +135,11 @@ pub async fn serve(
     // The callback that applies a reloaded configuration to the node. It is unset until the node
     // has been built, because SIGHUP must already be handled during startup.
     let apply_config = Arc::new(OnceLock::<Box<dyn Fn(Option<&Config>) + Send + Sync>>::new());
-    let shared = (Arc::clone(&manager), Arc::clone(&apply_config), Arc::new(reload));
+    let shared_handles = (Arc::clone(&manager), Arc::clone(&apply_config), Arc::new(reload));
     let reload_loop = async {
         loop {
             reload_signals.next().await;
-            let (manager, apply_config, reload) = shared.clone();
+            let (manager, apply_config, reload) = shared_handles.clone();
             // Reload on another thread, so that a blocked file read can't stall requests or
             // shutdown.
             let reload_task = run_detached("reloading", move || {
@@ -155,7 +156,7 @@ pub async fn serve(
         }
     };
 
-    let serving = async {
+    let serve_future = async {
         let app = tokio::select! {
             biased;
             _ = stop_signals.next() => return Ok(Exit::Ok),
@@ -180,7 +181,7 @@ pub async fn serve(
     };
 
     tokio::select! {
-        served = serving => served,
+        served = serve_future => served,
         () = reload_loop => Ok(Exit::Ok),
     }
 }

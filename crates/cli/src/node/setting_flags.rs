@@ -41,12 +41,12 @@ impl Args for SettingFlags {
 
 impl FromArgMatches for SettingFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let given = KEYS.iter().filter_map(|key| {
+        let given_settings = KEYS.iter().filter_map(|key| {
             let values: Vec<&str> =
                 matches.get_many::<String>(key.name)?.map(String::as_str).collect();
             Some((key.name.to_owned(), values.join(",")))
         });
-        Ok(Self(given.collect()))
+        Ok(Self(given_settings.collect()))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_of_list_settings_may_be_repeated_and_flag_aliases_are_accepted() {
+    fn repeated_flags_and_aliases_are_accepted() {
         let flags = parse("server --join a:1 --join b:1,c:1 --listen 0.0.0.0:9").unwrap();
         assert_eq!(value(&flags, "join").as_deref(), Some("a:1,b:1,c:1"));
         assert_eq!(value(&flags, "client_listen").as_deref(), Some("0.0.0.0:9"));

@@ -1,6 +1,6 @@
 //! Tests the commands for access tokens and identities.
 
-use super::{cluster, code, jeton, json, stderr_text};
+use super::{cluster, exit_code, jeton, json, stderr_text};
 
 #[tokio::test]
 async fn revoked_access_token_fails_check() {
@@ -32,7 +32,7 @@ async fn revoked_access_token_fails_check() {
     );
 
     let unknown_tenant = jeton("check --tenant nobody --jti t1 --client web", &endpoints).await;
-    assert_eq!(code(&unknown_tenant), 1, "{}", stderr_text(&unknown_tenant));
+    assert_eq!(exit_code(&unknown_tenant), 1, "{}", stderr_text(&unknown_tenant));
 }
 
 #[tokio::test]
@@ -49,8 +49,13 @@ async fn identity_can_be_created_without_role() {
     let (identity, _) = json("access grant monitor auditor", &endpoints).await;
     assert_eq!(identity["roles"], serde_json::json!(["auditor"]));
 
-    let roleless = jeton("access grant monitor --tenant acme", &endpoints).await;
-    assert_eq!(code(&roleless), 2, "--tenant requires a role: {}", stderr_text(&roleless));
+    let output_without_role = jeton("access grant monitor --tenant acme", &endpoints).await;
+    assert_eq!(
+        exit_code(&output_without_role),
+        2,
+        "--tenant requires a role: {}",
+        stderr_text(&output_without_role)
+    );
 }
 
 #[tokio::test]

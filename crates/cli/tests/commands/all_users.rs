@@ -5,7 +5,7 @@ use std::time::Duration;
 use jeton_client::{Consistency, digest};
 use serde_json::Value;
 
-use super::{cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
+use super::{cluster, exit_code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const LOGIN_COMMAND: &str = "token create --tenant acme --subject alice --client web";
@@ -19,11 +19,11 @@ async fn run(args: &str, endpoints: &str) -> Value {
 async fn has_record(name: &str, endpoints: &str) -> bool {
     let output = jeton(&format!("record --tenant acme get {name} -o json"), endpoints).await;
     assert!(
-        code(&output) == 0 || stderr_text(&output).contains("NOT_FOUND"),
+        exit_code(&output) == 0 || stderr_text(&output).contains("NOT_FOUND"),
         "{}",
         stderr_text(&output)
     );
-    code(&output) == 0
+    exit_code(&output) == 0
 }
 
 async fn can_refresh(login: &Value, endpoints: &str) -> bool {
@@ -37,8 +37,8 @@ async fn logging_out_all_users_keeps_records_that_are_not_logins() {
     let cluster = cluster(1).await;
     let endpoints = &cluster.endpoints().join(",");
     run("tenant create acme", endpoints).await;
-    let listed = run("record --tenant acme kind set lockout --logins false", endpoints).await;
-    assert_eq!(listed["kinds"][0]["logins"], false, "{listed}");
+    let kind_list = run("record --tenant acme kind set lockout --logins false", endpoints).await;
+    assert_eq!(kind_list["kinds"][0]["logins"], false, "{kind_list}");
     run("record --tenant acme put lockout alice --lifetime 1h", endpoints).await;
     run("record --tenant acme put oidc:Client shop", endpoints).await;
     let put_web_session =
@@ -49,8 +49,12 @@ async fn logging_out_all_users_keeps_records_that_are_not_logins() {
     // `--all-users` matches the family and the web session. The lockout and the client registration
     // are not logins, so they don't match.
     for flags in ["--all-users --dry-run", "--all-users"] {
-        let matched = &run(&format!("revoke --tenant acme {flags}"), endpoints).await["matched"];
-        assert!(matched["families"] == 1 && matched["records"] == 1, "{flags}: {matched}");
+        let match_counts =
+            &run(&format!("revoke --tenant acme {flags}"), endpoints).await["matched"];
+        assert!(
+            match_counts["families"] == 1 && match_counts["records"] == 1,
+            "{flags}: {match_counts}"
+        );
     }
     assert!(
         !can_refresh(&login, endpoints).await && !has_record("web/session cookie", endpoints).await
@@ -63,10 +67,12 @@ async fn logging_out_all_users_keeps_records_that_are_not_logins() {
     let tenant = cluster.client(0).unwrap().tenant("acme").unwrap();
     let kind = "web/session";
     let index = digest("browser");
-    let hidden = tenant.find_records(kind, index, None, 9, CALL_TIMEOUT).await.unwrap();
-    assert!(hidden.value.records.is_empty());
-    let found = tenant.find_records_including_suspended(kind, index, None, 9, CALL_TIMEOUT).await;
-    let key = found.unwrap().value.records[0].key;
+    let unsuspended_records =
+        tenant.find_records(kind, index, None, 9, CALL_TIMEOUT).await.unwrap();
+    assert!(unsuspended_records.value.records.is_empty());
+    let records_with_suspended =
+        tenant.find_records_including_suspended(kind, index, None, 9, CALL_TIMEOUT).await;
+    let key = records_with_suspended.unwrap().value.records[0].key;
     let consistency = Consistency::Linearizable;
     assert!(tenant.get_record(kind, key, consistency, CALL_TIMEOUT).await.is_err());
     tenant.get_record_including_suspended(kind, key, consistency, CALL_TIMEOUT).await.unwrap();
@@ -82,7 +88,7 @@ async fn logging_out_all_users_keeps_records_that_are_not_logins() {
 }
 
 #[tokio::test]
-async fn restore_tenant_with_revoked_flag_brings_back_records_of_revoked_or_deleted_tenant() {
+async fn restore_tenant_can_bring_back_revoked_records() {
     let cluster = cluster(1).await;
     let endpoints = &cluster.endpoints().join(",");
     run("tenant create acme", endpoints).await;
@@ -94,7 +100,7 @@ async fn restore_tenant_with_revoked_flag_brings_back_records_of_revoked_or_dele
 
     let restore = format!("backup restore-tenant {backup} acme");
     assert_eq!(
-        code(&jeton(&format!("{restore} --revoked"), endpoints).await),
+        exit_code(&jeton(&format!("{restore} --revoked"), endpoints).await),
         2,
         "--revoked requires --kind"
     );
@@ -117,7 +123,10 @@ async fn restore_tenant_with_revoked_flag_brings_back_records_of_revoked_or_dele
     run("record --tenant acme kind set consent --logins true", endpoints).await;
     run("record --tenant acme delete consent alice", endpoints).await;
     assert_eq!(run(&restore, endpoints).await["restored"], 0, "the kind now holds logins");
-    assert_eq!(code(&jeton(&format!("{restore} --kind consent --revoked"), endpoints).await), 2);
+    assert_eq!(
+        exit_code(&jeton(&format!("{restore} --kind consent --revoked"), endpoints).await),
+        2
+    );
 
     run("revoke --tenant acme --tenant-wide", endpoints).await;
     assert_only_client_restored().await;
@@ -126,8 +135,11 @@ async fn restore_tenant_with_revoked_flag_brings_back_records_of_revoked_or_dele
     run("tenant delete acme", endpoints).await;
     let advice = stderr_text(&jeton(&restore, endpoints).await);
     assert!(advice.contains("--reuse-name"), "{advice}");
-    let created = run("tenant create acme --reuse-name", endpoints).await;
-    assert_eq!(created["kid"], 2, "key id 1 may be cached, so it must not be reused: {created}");
+    let new_tenant = run("tenant create acme --reuse-name", endpoints).await;
+    assert_eq!(
+        new_tenant["kid"], 2,
+        "key id 1 may be cached, so it must not be reused: {new_tenant}"
+    );
     assert_only_client_restored().await;
     assert!(can_refresh(&run(LOGIN_COMMAND, endpoints).await, endpoints).await);
 }

@@ -8,18 +8,18 @@ use std::time::Duration;
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 use serde_json::Value;
 
-use super::{TEST_TIMEOUT, code, jeton, json, stderr_text};
+use super::{TEST_TIMEOUT, exit_code, jeton, json, stderr_text};
 
 /// A defect that `jeton audit verify` reports in an audit log: its name, and the numbers of the
 /// first and last affected lines.
 type AuditLogFault = (String, Option<u64>, Option<u64>);
 
 fn faults(report: &Value) -> Vec<AuditLogFault> {
-    let fault = |entry: &Value| {
+    let parse_fault = |entry: &Value| {
         let name = entry["fault"].as_str().expect("a name").to_owned();
         (name, entry["first"].as_u64(), entry["last"].as_u64())
     };
-    report["faults"].as_array().expect("a list").iter().map(fault).collect()
+    report["faults"].as_array().expect("a list").iter().map(parse_fault).collect()
 }
 
 /// Applies `change` to a copy of the log, and returns the faults that `audit verify` reports.
@@ -69,7 +69,7 @@ async fn tampering_with_an_audit_log_is_detected_even_after_its_node_was_killed(
         jeton("audit search --action CreateTenant --tenant two", &other_endpoints).await;
     let text = String::from_utf8(search_output.stdout.clone()).expect("UTF-8");
     assert_eq!(
-        (text.lines().count(), code(&search_output)),
+        (text.lines().count(), exit_code(&search_output)),
         (1, 0),
         "{text}{}",
         stderr_text(&search_output)
@@ -120,8 +120,8 @@ async fn tampering_with_an_audit_log_is_detected_even_after_its_node_was_killed(
     );
 
     let insert_line = |lines: &mut Vec<String>| lines.insert(2, lines[2].replace("Create", "Get"));
-    let inserted = verify_tampered(&lines, &other_endpoints, &dir, insert_line).await;
-    assert_eq!(inserted, [("INSERTED".to_owned(), None, None)]);
+    let insertion_result = verify_tampered(&lines, &other_endpoints, &dir, insert_line).await;
+    assert_eq!(insertion_result, [("INSERTED".to_owned(), None, None)]);
 
     let drop_last_line = |lines: &mut Vec<String>| drop(lines.pop());
     assert_eq!(

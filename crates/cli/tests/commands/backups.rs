@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::user_input::file;
-use super::{cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
+use super::{cluster, exit_code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
 
 /// Returns the numbers of restored, replaced, already existing and ended records.
 fn counts(report: &Value) -> [u64; 4] {
@@ -46,7 +46,7 @@ async fn restore_tenant_brings_back_deleted_records_and_skips_revoked_records() 
         jeton(&format!("backup create --to {backup} {passphrase_flag}"), &endpoints).await;
     // Standard error must be empty. Otherwise cron would send mail for each successful backup, even
     // if standard output is discarded.
-    assert_eq!((code(&created), stderr_text(&created)), (0, String::new()));
+    assert_eq!((exit_code(&created), stderr_text(&created)), (0, String::new()));
 
     // After the backup, delete, change, consume and revoke some of the data.
     for args in [
@@ -63,7 +63,7 @@ async fn restore_tenant_brings_back_deleted_records_and_skips_revoked_records() 
     }
 
     let restore = format!("backup restore-tenant {backup} acme");
-    assert_eq!(code(&jeton(&restore, &endpoints).await), 2, "the passphrase is required");
+    assert_eq!(exit_code(&jeton(&restore, &endpoints).await), 2, "the passphrase is required");
     let restore = format!("{restore} {passphrase_flag}");
 
     // Simulate an earlier restore that was interrupted after one record.
@@ -71,8 +71,8 @@ async fn restore_tenant_brings_back_deleted_records_and_skips_revoked_records() 
     let dry_run = run(&format!("{restore} --dry-run --kind client")).await;
     assert_eq!(counts(&dry_run), [1, 0, 2, 0], "{dry_run}");
     assert_eq!(dry_run["lasting_records"][0]["kind"], "client", "{dry_run}");
-    let misspelt = jeton(&format!("{restore} --kind clients"), &endpoints).await;
-    assert_eq!(code(&misspelt), 2, "{}", stderr_text(&misspelt));
+    let misspelt_kind_output = jeton(&format!("{restore} --kind clients"), &endpoints).await;
+    assert_eq!(exit_code(&misspelt_kind_output), 2, "{}", stderr_text(&misspelt_kind_output));
 
     assert_eq!(counts(&run(&restore).await), [1, 0, 2, 1]);
     assert_eq!(counts(&run(&restore).await), [0, 0, 3, 1], "a second run restores nothing");
@@ -80,7 +80,7 @@ async fn restore_tenant_brings_back_deleted_records_and_skips_revoked_records() 
     let read_value = async |tenant: &str, record: &str| {
         let found =
             jeton(&format!("record --tenant {tenant} get {record} -o json"), &endpoints).await;
-        if code(&found) == 1 {
+        if exit_code(&found) == 1 {
             assert!(
                 stderr_text(&found).contains("there is no such record"),
                 "{}",
@@ -92,8 +92,8 @@ async fn restore_tenant_brings_back_deleted_records_and_skips_revoked_records() 
     };
     assert_eq!(read_value("acme", "client web").await.as_deref(), Some("first"));
     assert_eq!(read_value("acme", "client app").await.as_deref(), Some("second"));
-    let found = run("record --tenant acme find client alpha").await;
-    assert_eq!(found["records"].as_array().map(Vec::len), Some(1), "{found}");
+    let found_records = run("record --tenant acme find client alpha").await;
+    assert_eq!(found_records["records"].as_array().map(Vec::len), Some(1), "{found_records}");
 
     // The restore must not bring back the deleted invitation, the record that is a login, or the
     // other tenant's record.
@@ -104,11 +104,11 @@ async fn restore_tenant_brings_back_deleted_records_and_skips_revoked_records() 
     }
 
     // The consumed record stays consumed, and the revoked token stays revoked.
-    let consumed = json("record --tenant acme consume pass a", &endpoints).await.0;
-    assert_ne!(consumed["result"], "FIRST", "{consumed}");
+    let consume_result = json("record --tenant acme consume pass a", &endpoints).await.0;
+    assert_ne!(consume_result["result"], "FIRST", "{consume_result}");
     let rotate = "token rotate --tenant acme --client web - -o json";
-    let refused = parse_json_output(&jeton_with_stdin(rotate, &endpoints, &token).await);
-    assert_eq!(refused["reason"], "REVOKED", "{refused}");
+    let refusal = parse_json_output(&jeton_with_stdin(rotate, &endpoints, &token).await);
+    assert_eq!(refusal["reason"], "REVOKED", "{refusal}");
 
     // Give the record a new value and a subject. `--replace` restores the value from the backup,
     // but the record keeps that subject.
@@ -130,15 +130,15 @@ async fn restore_tenant_brings_back_deleted_records_and_skips_revoked_records() 
     let unknown =
         jeton(&format!("backup restore-tenant {backup} nobody {passphrase_flag}"), &endpoints)
             .await;
-    assert_eq!(code(&unknown), 1, "{}", stderr_text(&unknown));
+    assert_eq!(exit_code(&unknown), 1, "{}", stderr_text(&unknown));
     assert!(stderr_text(&unknown).contains("no tenant nobody"), "{}", stderr_text(&unknown));
 }
 
 #[tokio::test]
 async fn restore_tenant_rejects_backup_of_another_cluster() {
-    let old = cluster(1).await;
+    let old_cluster = cluster(1).await;
     let new = cluster(1).await;
-    let endpoints = old.endpoints().join(",");
+    let endpoints = old_cluster.endpoints().join(",");
     for args in ["tenant create acme", "record --tenant acme put client web --value x"] {
         assert_eq!(json(args, &endpoints).await.1, 0, "{args}");
     }
@@ -149,16 +149,16 @@ async fn restore_tenant_rejects_backup_of_another_cluster() {
         json("record --tenant acme put client web --value x", &endpoints).await;
     }
     json("record --tenant acme put client app --value x", &endpoints).await;
-    let backup = old.dir().join("backup").display().to_string();
+    let backup = old_cluster.dir().join("backup").display().to_string();
     json(&format!("backup create --to {backup}"), &endpoints).await;
 
     let endpoints = new.endpoints().join(",");
     json("tenant create acme", &endpoints).await;
-    let refused = jeton(&format!("backup restore-tenant {backup} acme"), &endpoints).await;
-    assert_eq!(code(&refused), 2, "{}", stderr_text(&refused));
+    let restore_output = jeton(&format!("backup restore-tenant {backup} acme"), &endpoints).await;
+    assert_eq!(exit_code(&restore_output), 2, "{}", stderr_text(&restore_output));
     assert!(
-        stderr_text(&refused).contains("a backup of this cluster"),
+        stderr_text(&restore_output).contains("a backup of this cluster"),
         "{}",
-        stderr_text(&refused)
+        stderr_text(&restore_output)
     );
 }

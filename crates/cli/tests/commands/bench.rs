@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use super::stopping::count_nodes_in;
-use super::{cluster, code, jeton, json, parse_json_output, stderr_text};
+use super::{cluster, exit_code, jeton, json, parse_json_output, stderr_text};
 
 #[tokio::test]
-async fn rotate_benchmark_reports_figures_and_verifies_the_acknowledged_generations() {
+async fn rotate_benchmark_reports_and_verifies_its_results() {
     let args = "bench rotate --in-flight 16 --families 200 --seconds 1 --warmup 0 -o json";
     let output = jeton(args, "").await;
-    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
 
     let report = parse_json_output(&output);
     assert!(report["ops_per_s"].as_f64().unwrap() > 0.0, "{report}");
@@ -24,7 +24,7 @@ async fn rotate_benchmark_reports_figures_and_verifies_the_acknowledged_generati
 }
 
 #[tokio::test]
-async fn validate_read_consume_lock_and_mixed_benchmarks_report_throughput() {
+async fn each_operation_benchmark_reports_throughput() {
     for (benchmark, size_field) in [
         ("validate --families 100", "families"),
         ("read --families 100 --unary", "families"),
@@ -35,9 +35,9 @@ async fn validate_read_consume_lock_and_mixed_benchmarks_report_throughput() {
         ("mixed --families 100 --seconds 2", "families"),
     ] {
         let args = format!("bench {benchmark} --in-flight 4 --nodes 1 --warmup 0 -o json");
-        let seconds = if benchmark.contains("--seconds") { "" } else { " --seconds 1" };
-        let output = jeton(&format!("{args}{seconds}"), "").await;
-        assert_eq!(code(&output), 0, "{benchmark}: {}", stderr_text(&output));
+        let seconds_flag = if benchmark.contains("--seconds") { "" } else { " --seconds 1" };
+        let output = jeton(&format!("{args}{seconds_flag}"), "").await;
+        assert_eq!(exit_code(&output), 0, "{benchmark}: {}", stderr_text(&output));
 
         let report = parse_json_output(&output);
         assert!(report["ops_per_s"].as_f64().unwrap() > 0.0, "{benchmark}: {report}");
@@ -75,7 +75,7 @@ async fn benchmark_with_several_request_rates_writes_a_latency_plot() {
         plot.display()
     );
     let output = jeton(&args, "").await;
-    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
 
     let report = parse_json_output(&output);
     let steps = report["steps"].as_array().unwrap();
@@ -104,7 +104,7 @@ async fn invalid_benchmark_flags_are_rejected_before_any_node_starts() {
         ("consume --plot /", "is a directory"),
     ] {
         let output = jeton(&format!("bench {args}"), "").await;
-        assert_eq!(code(&output), 2, "{args}: {}", stderr_text(&output));
+        assert_eq!(exit_code(&output), 2, "{args}: {}", stderr_text(&output));
         assert!(stderr_text(&output).contains(expected), "{args}: {}", stderr_text(&output));
         assert!(!stderr_text(&output).contains("nodes start"), "{args}");
     }
@@ -114,7 +114,7 @@ async fn invalid_benchmark_flags_are_rejected_before_any_node_starts() {
 async fn create_benchmark_reports_initial_and_final_throughput() {
     let args = "bench create --in-flight 16 --families 500 -o json";
     let output = jeton(args, "").await;
-    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
 
     let report = parse_json_output(&output);
     assert_eq!(report["families"], 500);
@@ -134,7 +134,7 @@ async fn sizes_benchmark_reports_and_plots_results_for_each_number_of_families()
         plot.display()
     );
     let output = jeton(&args, "").await;
-    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
 
     let report = parse_json_output(&output);
     let sizes = report["sizes"].as_array().unwrap();
@@ -171,10 +171,11 @@ async fn sizes_benchmark_reports_and_plots_results_for_each_number_of_families()
 
     // The benchmark must have stopped its nodes and deleted their data.
     let stderr = stderr_text(&output);
-    let data = stderr.lines().filter_map(|line| Some(Path::new(line.split_once("data in ")?.1)));
-    let data: Vec<&Path> = data.collect();
-    assert_eq!(data.len(), 2, "{stderr}");
-    for dir in data {
+    let data_dirs =
+        stderr.lines().filter_map(|line| Some(Path::new(line.split_once("data in ")?.1)));
+    let data_dirs: Vec<&Path> = data_dirs.collect();
+    assert_eq!(data_dirs.len(), 2, "{stderr}");
+    for dir in data_dirs {
         assert!(!dir.exists(), "{} was not deleted", dir.display());
         assert_eq!(count_nodes_in(dir), 0, "nodes in {} are still running", dir.display());
     }
@@ -188,7 +189,7 @@ async fn sizes_benchmark_rejects_invalid_flags_before_any_node_starts() {
         ("--families 500 --plot /", "is a directory"),
     ] {
         let output = jeton(&format!("bench sizes {args}"), "").await;
-        assert_eq!(code(&output), 2, "{args}: {}", stderr_text(&output));
+        assert_eq!(exit_code(&output), 2, "{args}: {}", stderr_text(&output));
         assert!(stderr_text(&output).contains(expected), "{args}: {}", stderr_text(&output));
         assert!(!stderr_text(&output).contains("nodes start"), "{args}");
     }
@@ -199,7 +200,7 @@ async fn flood_benchmark_measures_rotations_with_and_without_a_flooding_caller()
     let args = "bench flood --nodes 1 --rate 50 --in-flight 200 --connections 2 --turns 1 \
                  --seconds 1 --set limits=[{identity=\"127.0.0.2\",in_flight=50}] -o json";
     let output = jeton(args, "").await;
-    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
 
     let report = parse_json_output(&output);
     assert!(report["flood_answered_per_s"].as_f64() > Some(0.0), "{report}");
@@ -212,7 +213,7 @@ async fn flood_benchmark_measures_rotations_with_and_without_a_flooding_caller()
 #[tokio::test]
 async fn regions_benchmark_reports_latency_per_call_and_region() {
     let output = jeton("bench regions --round-trips 40,20,30 --seconds 1 -o json", "").await;
-    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
 
     let report = parse_json_output(&output);
     assert_eq!(report["leader_region"], 3, "{report}");
@@ -223,7 +224,11 @@ async fn regions_benchmark_reports_latency_per_call_and_region() {
     assert!(calls.iter().all(|call| call["p50_us"].as_u64() > Some(18_000)), "{report}");
 
     for invalid in ["--nodes 2", "--leader 4", "--round-trips 65 --outages 1"] {
-        assert_eq!(code(&jeton(&format!("bench regions {invalid}"), "").await), 2, "{invalid}");
+        assert_eq!(
+            exit_code(&jeton(&format!("bench regions {invalid}"), "").await),
+            2,
+            "{invalid}"
+        );
     }
 }
 
@@ -231,7 +236,7 @@ async fn regions_benchmark_reports_latency_per_call_and_region() {
 async fn revoke_benchmark_verifies_every_response() {
     let args = "bench revoke --in-flight 8 --families 1000 --seconds 1 --warmup 0 -o json";
     let output = jeton(args, "").await;
-    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
 
     let report = parse_json_output(&output);
     assert_eq!((report["families"].as_u64(), report["revoked"].as_u64()), (Some(1_000), Some(500)));

@@ -44,7 +44,7 @@ async fn assert_waits_for(dir: &Path, args: &str, last_arg: &str, source: &str) 
 }
 
 #[tokio::test]
-async fn process_blocked_on_reading_a_key_logs_the_cause_and_can_still_be_stopped() {
+async fn process_blocked_on_reading_a_key_can_be_stopped() {
     let dir = tempfile::tempdir().expect("a directory");
     // Reading a named pipe that has no writer blocks forever.
     let status = Command::new("mkfifo").arg(dir.path().join("pipe")).status().await;
@@ -53,11 +53,11 @@ async fn process_blocked_on_reading_a_key_logs_the_cause_and_can_still_be_stoppe
     let server = "server --data-dir data --client-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0";
     let command = "the command of entry 1 in encryption_keys";
     let file = "the file pipe";
-    let tls = format!("{server} --client-tls require --client-tls-key pipe");
+    let tls_server_command = format!("{server} --client-tls require --client-tls-key pipe");
     let cases = [
         (server, "--encryption-keys=command:exec sleep 100", command),
         (server, "--encryption-keys=file:pipe", file),
-        (&tls, "--client-tls-certificate=pipe", file),
+        (&tls_server_command, "--client-tls-certificate=pipe", file),
         ("backup verify any", "--passphrase-file=pipe", file),
         ("backup verify any", "--encryption-keys=file:pipe", file),
     ];

@@ -2,7 +2,7 @@
 
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 
-use super::{TEST_TIMEOUT, cluster, code, jeton, json};
+use super::{TEST_TIMEOUT, cluster, exit_code, jeton, json};
 
 #[tokio::test]
 async fn three_nodes_bootstrap_and_transfer_leadership() {
@@ -27,7 +27,7 @@ async fn three_nodes_bootstrap_and_transfer_leadership() {
 
     let table = jeton("cluster status", &endpoints).await;
     let text = String::from_utf8(table.stdout.clone()).unwrap();
-    assert_eq!(code(&table), 0);
+    assert_eq!(exit_code(&table), 0);
     assert!(text.starts_with("NODE") && text.contains("leader"), "{text}");
 }
 
@@ -48,17 +48,17 @@ async fn restarted_node_keeps_its_data() {
 #[tokio::test]
 async fn server_rejects_directory_or_port_in_use() {
     let cluster = cluster(1).await;
-    let free = || jeton_harness::ports::free_address().unwrap();
+    let free_address = || jeton_harness::ports::free_address().unwrap();
 
     // The data directory is in use.
     let args = format!(
         "server --data-dir {} --listen {} --peer-listen {}",
         cluster.data_dir(0).display(),
-        free(),
-        free()
+        free_address(),
+        free_address()
     );
     let output = jeton(&args, "").await;
-    assert_eq!(code(&output), 75, "{}", super::stderr_text(&output));
+    assert_eq!(exit_code(&output), 75, "{}", super::stderr_text(&output));
     assert!(super::stderr_text(&output).contains("in use"), "{}", super::stderr_text(&output));
 
     // The client port is in use.
@@ -67,10 +67,10 @@ async fn server_rejects_directory_or_port_in_use() {
     let args = format!(
         "server --data-dir {} --listen {used_address} --peer-listen {}",
         dir.path().display(),
-        free()
+        free_address()
     );
     let output = jeton(&args, "").await;
-    assert_eq!(code(&output), 75, "{}", super::stderr_text(&output));
+    assert_eq!(exit_code(&output), 75, "{}", super::stderr_text(&output));
     assert!(super::stderr_text(&output).contains("in use"), "{}", super::stderr_text(&output));
 }
 
@@ -78,12 +78,12 @@ async fn server_rejects_directory_or_port_in_use() {
 async fn cluster_check_and_cluster_status_report_nodes_that_are_down() {
     let mut cluster = cluster(3).await;
     let endpoints = cluster.endpoints();
-    let all = endpoints.join(",");
-    let (healthy, exit) = wait_for_result(&all, "OK").await;
+    let all_endpoints = endpoints.join(",");
+    let (healthy, exit) = wait_for_result(&all_endpoints, "OK").await;
     assert_eq!((exit, healthy["problems"].as_array().unwrap().len()), (0, 0), "{healthy}");
 
     // If one follower is down, `jeton cluster check` reports a warning.
-    let release = release().await;
+    let release = release_version().await;
     let leader = cluster.leader(TEST_TIMEOUT).await.unwrap();
     let victim = (leader + 1) % 3;
     let follower = (leader + 2) % 3;
@@ -92,7 +92,7 @@ async fn cluster_check_and_cluster_status_report_nodes_that_are_down() {
 
     // The leader informs its followers that the killed member is unreachable. So checking only one
     // follower gives the same result as checking all nodes.
-    for target in [&all, &endpoints[follower]] {
+    for target in [&all_endpoints, &endpoints[follower]] {
         // Poll until the leader has noticed the killed member (`member_silent`). Before that, the
         // check only reports that a node did not respond.
         let (warned, exit) = wait_for_report(target, |report| {
@@ -125,7 +125,8 @@ async fn cluster_check_and_cluster_status_report_nodes_that_are_down() {
     // Losing a second node breaks the quorum, which is critical.
     cluster.kill(leader).await.unwrap();
     let (down, exit) =
-        wait_for_report(&all, |report| report["problems"][0]["kind"] == "no_majority").await;
+        wait_for_report(&all_endpoints, |report| report["problems"][0]["kind"] == "no_majority")
+            .await;
     assert_eq!((exit, down["result"].as_str()), (2, Some("CRITICAL")), "{down}");
     let summary = down["summary"].as_str().unwrap();
     assert!(!summary.contains("jeton cluster remove"), "a removal needs a quorum: {summary}");
@@ -133,18 +134,22 @@ async fn cluster_check_and_cluster_status_report_nodes_that_are_down() {
     assert_eq!((isolated["ready"].as_bool(), exit), (Some(false), 0), "status needs no quorum");
 
     cluster.kill(follower).await.unwrap();
-    let all_down = jeton("cluster check --timeout 1s", &all).await;
+    let all_down = jeton("cluster check --timeout 1s", &all_endpoints).await;
     let line = String::from_utf8(all_down.stdout.clone()).unwrap();
-    assert_eq!((code(&all_down), line.lines().count()), (2, 1), "{line}");
+    assert_eq!((exit_code(&all_down), line.lines().count()), (2, 1), "{line}");
     assert!(line.starts_with("CRITICAL: ") && line.contains("does not answer"), "{line}");
 
     // With a misspelt flag, `cluster check` must exit with the monitoring status UNKNOWN (3), not
     // CRITICAL (2).
-    assert_eq!(code(&jeton("cluster check --tiemout 1s", &all).await), 3, "nothing was checked");
+    assert_eq!(
+        exit_code(&jeton("cluster check --tiemout 1s", &all_endpoints).await),
+        3,
+        "nothing was checked"
+    );
 }
 
 /// Returns the version that `jeton --version` prints.
-async fn release() -> String {
+async fn release_version() -> String {
     let stdout = String::from_utf8(jeton("--version", "").await.stdout).expect("UTF-8");
     stdout.strip_prefix("jeton ").expect("the output begins with jeton").trim_end().to_owned()
 }
@@ -195,15 +200,15 @@ async fn diagnostics_bundle_has_the_nodes_reports_but_no_secrets_or_user_names()
     json("tenant create acme", &endpoints[0]).await;
     let args = format!("token create --tenant acme --subject {user} --client web");
     let token = json(&args, &endpoints[0]).await.0["token"].as_str().expect("a token").to_owned();
-    let revoked = json(&format!("revoke --tenant acme --subject {user}"), &endpoints[0]).await;
-    assert_eq!(revoked.1, 0, "{}", revoked.0);
+    let revocation = json(&format!("revoke --tenant acme --subject {user}"), &endpoints[0]).await;
+    assert_eq!(revocation.1, 0, "{}", revocation.0);
 
     let leader = cluster.leader(TEST_TIMEOUT).await.expect("a leader");
     let victim = (leader + 1) % 3;
     cluster.kill(victim).await.expect("killed");
 
-    let home = tempfile::tempdir().expect("a directory");
-    let dir = home.path().join("bundle");
+    let temp_dir = tempfile::tempdir().expect("a directory");
+    let dir = temp_dir.path().join("bundle");
     let args = format!("cluster bundle --to {} --timeout 5s", dir.display());
     // A single endpoint suffices, because the command discovers the other members.
     let (bundle, exit) = json(&args, &endpoints[leader]).await;
@@ -211,7 +216,8 @@ async fn diagnostics_bundle_has_the_nodes_reports_but_no_secrets_or_user_names()
     assert_eq!(bundle["unreachable"], serde_json::json!([endpoints[victim]]), "{bundle}");
 
     // Read all files, grouped by name, and check that none contains a secret.
-    let release = format!("jeton_build_info{{version=\"{}\"}} 1", release().await);
+    let build_info_metric =
+        format!("jeton_build_info{{version=\"{}\"}} 1", release_version().await);
     let mut files = std::collections::BTreeMap::new();
     for folder in std::fs::read_dir(&dir).expect("a bundle") {
         let path = folder.expect("an entry").path();
@@ -236,7 +242,7 @@ async fn diagnostics_bundle_has_the_nodes_reports_but_no_secrets_or_user_names()
         ("status.json", "\"version\""),
         ("settings.toml", "client_listen = "),
         ("metrics.txt", "jeton_ready 1"),
-        ("metrics.txt", &release),
+        ("metrics.txt", &build_info_metric),
         ("machine.txt", "processors"),
         ("log.txt", ""),
     ] {
@@ -249,6 +255,6 @@ async fn diagnostics_bundle_has_the_nodes_reports_but_no_secrets_or_user_names()
     }
     assert!(files["settings.toml"][0].contains("command:…"), "{}", files["settings.toml"][0]);
 
-    let again = jeton(&args, &endpoints[leader]).await;
-    assert_ne!(code(&again), 0, "an existing bundle must not be overwritten");
+    let repeat_output = jeton(&args, &endpoints[leader]).await;
+    assert_ne!(exit_code(&repeat_output), 0, "an existing bundle must not be overwritten");
 }

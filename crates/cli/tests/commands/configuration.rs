@@ -9,12 +9,12 @@ use tokio::net::TcpStream;
 
 use super::signals::wait_for_line;
 use super::user_input::{command, file};
-use super::{code, jeton, parse_json_output, stderr_text};
+use super::{exit_code, jeton, parse_json_output, stderr_text};
 
 async fn run_config(args: &[&str], variables: &[(&str, &str)]) -> (Value, i32) {
     let args = [&["config"], args, &["-o", "json"]].concat();
     let output = command(&args, variables).output().await.expect("jeton runs");
-    (parse_json_output(&output), code(&output))
+    (parse_json_output(&output), exit_code(&output))
 }
 
 #[tokio::test]
@@ -27,20 +27,26 @@ async fn explain_shows_source_of_each_setting() {
     let (explained, exit) = run_config(&args, &variables).await;
     assert_eq!((exit, &explained["result"]), (0, &json!("GOOD")), "{explained}");
 
-    let setting = |key: &str| {
-        let all = explained["settings"].as_array().unwrap();
-        let found = all.iter().find(|setting| setting["key"] == key).unwrap();
-        (found["value"].as_str().unwrap().to_owned(), found["from"].as_str().unwrap().to_owned())
+    let find_setting = |key: &str| {
+        let all_settings = explained["settings"].as_array().unwrap();
+        let matching_setting = all_settings.iter().find(|setting| setting["key"] == key).unwrap();
+        (
+            matching_setting["value"].as_str().unwrap().to_owned(),
+            matching_setting["from"].as_str().unwrap().to_owned(),
+        )
     };
-    assert_eq!(setting("drain_ms"), ("2".into(), "the environment variable JETON_DRAIN_MS".into()));
-    assert_eq!(setting("heartbeat_ms"), ("20".into(), format!("the file {path}")));
-    assert_eq!(setting("data_dir"), ("\"/srv/jeton\"".into(), "the flag --data-dir".into()));
-    assert_eq!(setting("election_min_ms").1, "default");
+    assert_eq!(
+        find_setting("drain_ms"),
+        ("2".into(), "the environment variable JETON_DRAIN_MS".into())
+    );
+    assert_eq!(find_setting("heartbeat_ms"), ("20".into(), format!("the file {path}")));
+    assert_eq!(find_setting("data_dir"), ("\"/srv/jeton\"".into(), "the flag --data-dir".into()));
+    assert_eq!(find_setting("election_min_ms").1, "default");
     assert!(explained["doubts"][0].as_str().unwrap().contains("JETON_LOG_FILTER"), "{explained}");
 }
 
 #[tokio::test]
-async fn config_check_reports_all_errors_and_exits_with_the_code_that_the_server_would_use() {
+async fn config_check_reports_all_errors() {
     let dir = tempfile::tempdir().unwrap();
     let text = b"data_dri = \"/srv\"\ndrain_ms = \"soon\"\nlog_format = \"xml\"\n";
     let path = file(dir.path(), "jeton.toml", text);
@@ -63,8 +69,8 @@ async fn config_check_reports_all_errors_and_exits_with_the_code_that_the_server
 async fn syntax_error_is_printed_on_multiple_lines() {
     let dir = tempfile::tempdir().unwrap();
     let path = file(dir.path(), "jeton.toml", b"drain_ms = = 1\n");
-    let checked = command(&["config", "check", &path], &[]).output().await.unwrap();
-    let text = String::from_utf8(checked.stdout).unwrap();
+    let check_output = command(&["config", "check", &path], &[]).output().await.unwrap();
+    let text = String::from_utf8(check_output.stdout).unwrap();
     assert!(text.contains("\n  1 | drain_ms = = 1\n") && !text.contains("\\n"), "{text}");
 }
 
@@ -74,10 +80,14 @@ async fn server_rejects_environment_variable_with_quotes_or_a_carriage_return() 
     let volume = dir.path().join("volume");
     for value in [format!("\"{}\"", volume.display()), format!("{}\r", volume.display())] {
         let variables = [("JETON_DATA_DIR", value.as_str())];
-        let refused =
+        let error_output =
             command(&["server"], &variables).current_dir(dir.path()).output().await.unwrap();
-        assert_eq!(code(&refused), 78, "{}", stderr_text(&refused));
-        assert!(stderr_text(&refused).contains("JETON_DATA_DIR"), "{}", stderr_text(&refused));
+        assert_eq!(exit_code(&error_output), 78, "{}", stderr_text(&error_output));
+        assert!(
+            stderr_text(&error_output).contains("JETON_DATA_DIR"),
+            "{}",
+            stderr_text(&error_output)
+        );
         assert_eq!(dir.path().read_dir().unwrap().count(), 0, "no directory may be created");
     }
 }
@@ -85,43 +95,49 @@ async fn server_rejects_environment_variable_with_quotes_or_a_carriage_return() 
 #[tokio::test]
 async fn jeton_dev_applies_the_settings_given_with_the_set_flag() {
     // A misspelt setting and an invalid value are rejected.
-    let rejected = command(&["dev", "--set", "redis_subject=userId"], &[]).output().await.unwrap();
-    assert!(stderr_text(&rejected).contains("redis_subject"), "{}", stderr_text(&rejected));
-    let rejected =
+    let error_output =
+        command(&["dev", "--set", "redis_subject=userId"], &[]).output().await.unwrap();
+    assert!(stderr_text(&error_output).contains("redis_subject"), "{}", stderr_text(&error_output));
+    let error_output =
         command(&["dev", "--set", "redis_subjects=prefix=s:"], &[]).output().await.unwrap();
-    assert!(stderr_text(&rejected).contains("names no field"), "{}", stderr_text(&rejected));
+    assert!(
+        stderr_text(&error_output).contains("names no field"),
+        "{}",
+        stderr_text(&error_output)
+    );
 
-    let listen = jeton_harness::ports::free_address().unwrap().to_string();
-    let args = ["dev", "--listen", &listen, "--set", "redis_subjects=userId"];
+    let listen_address = jeton_harness::ports::free_address().unwrap().to_string();
+    let args = ["dev", "--listen", &listen_address, "--set", "redis_subjects=userId"];
     let mut dev = command(&args, &[]).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(dev.stderr.take().unwrap()).lines();
     wait_for_line(&mut lines, "One node serves").await;
 
     // The setting `redis_subjects` links Redis keys to their users, so revoking a user deletes the
     // key of that user's web session.
-    let mut redis = BufReader::new(TcpStream::connect(&listen).await.unwrap());
+    let mut redis = BufReader::new(TcpStream::connect(&listen_address).await.unwrap());
     let mut send = async |command: &str| {
         redis.write_all(command.as_bytes()).await.unwrap();
         let mut reply = String::new();
         redis.read_line(&mut reply).await.unwrap();
         reply
     };
-    let set = "*3\r\n$3\r\nSET\r\n$1\r\ns\r\n$18\r\n{\"userId\":\"alice\"}\r\n";
-    assert_eq!(send(set).await, "+OK\r\n");
+    let set_command = "*3\r\n$3\r\nSET\r\n$1\r\ns\r\n$18\r\n{\"userId\":\"alice\"}\r\n";
+    assert_eq!(send(set_command).await, "+OK\r\n");
 
     for (line, expected) in [
         ("subject of-key s --tenant default", "alice"),
         ("subject of-key s --tenant default --db 1", "ABSENT"),
         ("revoke --subject alice", "0 records and 1 Redis key"),
     ] {
-        let output = jeton(line, &listen).await;
-        assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+        let output = jeton(line, &listen_address).await;
+        assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(stdout.contains(expected), "{line}: {stdout}");
     }
     assert_eq!(send("*2\r\n$3\r\nGET\r\n$1\r\ns\r\n").await, "$-1\r\n");
 
     // An import is refused if its source URL points to Jeton itself instead of Redis.
-    let import = jeton(&format!("import redis redis://{listen} --once"), &listen).await;
+    let import =
+        jeton(&format!("import redis redis://{listen_address} --once"), &listen_address).await;
     assert!(stderr_text(&import).contains("is Jeton, not Redis"), "{}", stderr_text(&import));
 }

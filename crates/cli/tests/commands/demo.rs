@@ -1,6 +1,6 @@
 //! Tests `jeton demo` by running it with a small workload.
 
-use super::{code, jeton, parse_json_output, stderr_text};
+use super::{exit_code, jeton, parse_json_output, stderr_text};
 
 #[tokio::test]
 async fn demo_loses_no_writes_when_leader_is_killed() {
@@ -9,7 +9,7 @@ async fn demo_loses_no_writes_when_leader_is_killed() {
 
     let report = parse_json_output(&output);
     assert_eq!(
-        (report["ok"].as_bool(), code(&output)),
+        (report["ok"].as_bool(), exit_code(&output)),
         (Some(true), 0),
         "{}",
         stderr_text(&output)
@@ -18,6 +18,10 @@ async fn demo_loses_no_writes_when_leader_is_killed() {
     assert!(report["reused"].as_u64() >= Some(1));
     assert_eq!(report["lost"], 0);
 
-    let advice = stderr_text(&output).matches("cargo run --release -- demo").count();
-    assert_eq!(advice, usize::from(cfg!(debug_assertions)), "only a debug build warns, and once");
+    let advice_count = stderr_text(&output).matches("cargo run --release -- demo").count();
+    assert_eq!(
+        advice_count,
+        usize::from(cfg!(debug_assertions)),
+        "only a debug build warns, and once"
+    );
 }

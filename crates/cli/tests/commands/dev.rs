@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::stopping::count_nodes_in;
 use super::user_input::command;
-use super::{TEST_TIMEOUT, code, jeton, stderr_text};
+use super::{TEST_TIMEOUT, exit_code, jeton, stderr_text};
 
 struct DevProcess {
     child: Child,
@@ -48,13 +48,13 @@ impl DevProcess {
         let output = output.expect("jeton exits in time").expect("an exit status");
         assert_eq!(count_nodes_in(self.dir.path()), 0);
         assert_eq!(std::fs::read_dir(self.dir.path()).expect("the directory").count(), 0);
-        (code(&output), stderr_text(&output))
+        (exit_code(&output), stderr_text(&output))
     }
 }
 
 async fn assert_serves_default_tenant(node: &Value) {
     let output = jeton("tenant get default", node["address"].as_str().expect("an address")).await;
-    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
 }
 
 #[tokio::test]
@@ -78,10 +78,10 @@ async fn killed_leader_restarts_at_the_same_address() {
     assert_eq!(count_nodes_in(dev.dir.path()), 2);
 
     dev.send("restart").await;
-    let restarted = dev.receive().await["nodes"][index].clone();
-    assert_eq!(restarted["address"], leader);
-    assert_ne!(restarted["pid"].as_u64().unwrap(), nodes[index]["pid"].as_u64().unwrap());
-    assert_serves_default_tenant(&restarted).await;
+    let restarted_node = dev.receive().await["nodes"][index].clone();
+    assert_eq!(restarted_node["address"], leader);
+    assert_ne!(restarted_node["pid"].as_u64().unwrap(), nodes[index]["pid"].as_u64().unwrap());
+    assert_serves_default_tenant(&restarted_node).await;
     assert_eq!(dev.finish().await, (0, String::new()));
 }
 

@@ -8,7 +8,7 @@ use jeton_harness::cluster::{Cluster, ClusterSpec};
 use serde_json::{Value, json as value};
 use tokio::time::Instant;
 
-use super::{TEST_TIMEOUT, code, jeton, json, stderr_text};
+use super::{TEST_TIMEOUT, exit_code, jeton, json, stderr_text};
 
 /// Strings that must not appear in any file of an encrypted node.
 const CANARIES: [&str; 3] = ["alice-4711", "payload-hunter2", "session-of-bob"];
@@ -122,7 +122,7 @@ async fn write_canaries(endpoints: &str) {
         format!("session create --tenant acme {session}-{} --subject bob", next_id()),
     ] {
         let output = jeton(&args, endpoints).await;
-        assert_eq!(code(&output), 0, "{args}: {}", stderr_text(&output));
+        assert_eq!(exit_code(&output), 0, "{args}: {}", stderr_text(&output));
     }
 }
 
@@ -169,8 +169,8 @@ async fn offline_commands_require_encryption_keys() {
     let home = nodes.home.path().display().to_string();
     let keys = format!("--encryption-keys file:{home}/second,file:{home}/first");
     let backup = format!("{home}/backup");
-    let created = jeton(&format!("backup create --to {backup}"), &nodes.endpoints).await;
-    assert_eq!(code(&created), 0, "{}", stderr_text(&created));
+    let backup_output = jeton(&format!("backup create --to {backup}"), &nodes.endpoints).await;
+    assert_eq!(exit_code(&backup_output), 0, "{}", stderr_text(&backup_output));
     let passphrase_backup = format!("{home}/plain");
     let passphrase_flag = format!("--passphrase-file {home}/second");
     let created = jeton(
@@ -178,14 +178,14 @@ async fn offline_commands_require_encryption_keys() {
         &nodes.endpoints,
     )
     .await;
-    assert_eq!(code(&created), 0, "backup with a passphrase: {}", stderr_text(&created));
+    assert_eq!(exit_code(&created), 0, "backup with a passphrase: {}", stderr_text(&created));
 
     // The encrypted audit log can be searched through its node, but not by reading the file.
-    let searched = jeton("audit search --action CreateTenant -o json", &nodes.endpoints).await;
+    let search_output = jeton("audit search --action CreateTenant -o json", &nodes.endpoints).await;
     assert!(
-        String::from_utf8_lossy(&searched.stdout).contains("acme"),
+        String::from_utf8_lossy(&search_output.stdout).contains("acme"),
         "{}",
-        stderr_text(&searched)
+        stderr_text(&search_output)
     );
     assert_eq!(json("audit verify", &nodes.endpoints).await.0["result"], "INTACT");
     let audit_log = nodes.cluster.audit_log(0);
@@ -193,7 +193,7 @@ async fn offline_commands_require_encryption_keys() {
     let text = text.unwrap().unwrap();
     assert!(text.lines().count() > 1 && !text.contains("acme"), "{text}");
     let file_search = jeton(&format!("audit search {}", audit_log.display()), "").await;
-    assert_eq!(code(&file_search), 2, "{}", stderr_text(&file_search));
+    assert_eq!(exit_code(&file_search), 2, "{}", stderr_text(&file_search));
 
     nodes.cluster.kill(0).await.unwrap();
     assert!(find_leaks(nodes.home.path()).is_empty(), "{:?}", find_leaks(nodes.home.path()));
@@ -208,7 +208,7 @@ async fn offline_commands_require_encryption_keys() {
         format!("backup restore {backup} {target_flags}"),
     ] {
         let without_keys = jeton(&args, "").await;
-        assert_eq!(code(&without_keys), 2, "{args}: {}", stderr_text(&without_keys));
+        assert_eq!(exit_code(&without_keys), 2, "{args}: {}", stderr_text(&without_keys));
         assert!(
             stderr_text(&without_keys).contains("encryption"),
             "{args}: {}",
@@ -232,9 +232,9 @@ async fn offline_commands_require_encryption_keys() {
         let config = format!("{home}/jeton.toml");
         let server =
             format!("server --config {config} --data-dir {dir} --client-listen 127.0.0.1:0");
-        let refused = jeton(&format!("{server} --peer-listen 127.0.0.1:0"), "").await;
-        assert_eq!(code(&refused), 78, "{}", stderr_text(&refused));
-        assert!(stderr_text(&refused).contains(expected), "{}", stderr_text(&refused));
+        let server_output = jeton(&format!("{server} --peer-listen 127.0.0.1:0"), "").await;
+        assert_eq!(exit_code(&server_output), 78, "{}", stderr_text(&server_output));
+        assert!(stderr_text(&server_output).contains(expected), "{}", stderr_text(&server_output));
     }
 
     configure(nodes.home.path(), &["first"]);
@@ -245,8 +245,8 @@ async fn offline_commands_require_encryption_keys() {
 }
 
 async fn copy(from: &Path, to: &Path) {
-    let copied = tokio::process::Command::new("cp").arg("-a").arg(from).arg(to).status().await;
-    assert!(copied.unwrap().success());
+    let copy_status = tokio::process::Command::new("cp").arg("-a").arg(from).arg(to).status().await;
+    assert!(copy_status.unwrap().success());
 }
 
 async fn log_in(endpoints: &str, device: &str) {
@@ -257,7 +257,7 @@ async fn log_in(endpoints: &str, device: &str) {
 /// Returns the number of events in the login history of the user `ann`.
 async fn count_login_events(endpoints: &str) -> usize {
     let output = jeton("subject export ann --tenant acme", endpoints).await;
-    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
     String::from_utf8_lossy(&output.stdout).matches("\"kind\":\"login_event\"").count()
 }
 
@@ -274,12 +274,12 @@ impl EncryptedCluster {
 }
 
 #[tokio::test]
-async fn login_history_survives_an_encryption_key_change_and_the_old_key_cannot_read_it() {
+async fn login_history_is_reencrypted_after_a_key_change() {
     let mut nodes = EncryptedCluster::start(1, &[]).await;
     let endpoints = nodes.endpoints.clone();
-    let data = nodes.cluster.data_dir(0);
-    let earlier = nodes.home.path().join("earlier");
-    let current = nodes.home.path().join("current");
+    let data_dir = nodes.cluster.data_dir(0);
+    let earlier_copy = nodes.home.path().join("earlier");
+    let current_copy = nodes.home.path().join("current");
     json("tenant create acme", &endpoints).await;
     log_in(&endpoints, "phone").await;
 
@@ -288,7 +288,7 @@ async fn login_history_survives_an_encryption_key_change_and_the_old_key_cannot_
     {
         // Save a copy of the directory, change the key, and check that the login history survives.
         nodes.stop().await;
-        copy(&data, &earlier).await;
+        copy(&data_dir, &earlier_copy).await;
         nodes.restart(keys).await;
         nodes.wait_for_key_change(keys[0] != "off").await;
         log_in(&endpoints, "laptop").await;
@@ -297,21 +297,21 @@ async fn login_history_survives_an_encryption_key_change_and_the_old_key_cannot_
 
         // Put the current login history files into the copy of the data directory from before the
         // key change. The encryption keys of that copy must not decrypt any event.
-        copy(&data, &current).await;
-        std::fs::remove_dir_all(&data).unwrap();
-        copy(&earlier, &data).await;
-        std::fs::remove_dir_all(data.join("logins")).unwrap();
-        copy(&current.join("logins"), &data.join("logins")).await;
-        copy(&earlier.join("logins/KEY"), &data.join("logins/KEY")).await;
+        copy(&data_dir, &current_copy).await;
+        std::fs::remove_dir_all(&data_dir).unwrap();
+        copy(&earlier_copy, &data_dir).await;
+        std::fs::remove_dir_all(data_dir.join("logins")).unwrap();
+        copy(&current_copy.join("logins"), &data_dir.join("logins")).await;
+        copy(&earlier_copy.join("logins/KEY"), &data_dir.join("logins/KEY")).await;
         nodes.restart(previous_keys).await;
         assert_eq!(count_login_events(&endpoints).await, 0, "{keys:?}");
         nodes.stop().await;
 
         // Put the up-to-date data directory back. The next iteration starts from it, with only the
         // newest encryption key configured.
-        std::fs::remove_dir_all(&data).unwrap();
-        copy(&current, &data).await;
-        [&earlier, &current].iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+        std::fs::remove_dir_all(&data_dir).unwrap();
+        copy(&current_copy, &data_dir).await;
+        [&earlier_copy, &current_copy].iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
         previous_keys = &keys[..1];
         nodes.restart(previous_keys).await;
     }
@@ -324,23 +324,26 @@ async fn login_history_survives_an_encryption_key_change_and_the_old_key_cannot_
 async fn server_and_offline_commands_reject_plaintext_files_in_an_encrypted_directory() {
     let mut nodes = EncryptedCluster::start(1, &[]).await;
     let endpoints = nodes.endpoints.clone();
-    let data = nodes.cluster.data_dir(0);
+    let data_dir = nodes.cluster.data_dir(0);
     let home = nodes.home.path().display().to_string();
     let plaintext_copy = nodes.home.path().join("twin");
     json("tenant create acme", &endpoints).await;
     log_in(&endpoints, "phone").await;
-    assert_eq!(code(&jeton(&format!("backup create --to {home}/backup"), &endpoints).await), 0);
+    assert_eq!(
+        exit_code(&jeton(&format!("backup create --to {home}/backup"), &endpoints).await),
+        0
+    );
 
     nodes.stop().await;
-    copy(&data, &plaintext_copy).await;
+    copy(&data_dir, &plaintext_copy).await;
     nodes.restart(&["first"]).await;
     nodes.wait_for_key_change(true).await;
     nodes.stop().await;
 
     // Replace parts of the encrypted directory with their earlier plaintext versions.
     let replace = async |part: &str| {
-        std::fs::remove_dir_all(data.join(part)).unwrap();
-        copy(&plaintext_copy.join(part), &data.join(part)).await;
+        std::fs::remove_dir_all(data_dir.join(part)).unwrap();
+        copy(&plaintext_copy.join(part), &data_dir.join(part)).await;
     };
     replace("logins").await;
     nodes.restart(&["first"]).await;
@@ -356,28 +359,29 @@ async fn server_and_offline_commands_reject_plaintext_files_in_an_encrypted_dire
 
     let key = format!("--encryption-keys file:{home}/first");
     let target_flags = format!("--data-dir {home}/made --client-address 127.0.0.1:1");
-    let listen = "--client-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0";
+    let listen_flags = "--client-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0";
     let assert_refused = async |args: String, expected: &str| {
         let output = jeton(&format!("{args} {key}"), "").await;
         assert!(
-            code(&output) != 0 && stderr_text(&output).contains(expected),
+            exit_code(&output) != 0 && stderr_text(&output).contains(expected),
             "{args}: {output:?}"
         );
     };
 
-    let data = data.display();
+    let data_dir = data_dir.display();
     let plaintext_copy = plaintext_copy.display();
-    for args in [format!("inspect {data}"), format!("recover {data} {target_flags}")] {
+    for args in [format!("inspect {data_dir}"), format!("recover {data_dir} {target_flags}")] {
         assert_refused(args, "although all files").await;
     }
-    assert_refused(format!("server --data-dir {data} {listen}"), "although all files").await;
+    assert_refused(format!("server --data-dir {data_dir} {listen_flags}"), "although all files")
+        .await;
 
     // Entirely unencrypted data is refused if encryption is required. Otherwise the offline
     // commands accept it with a warning.
-    let required = "encryption_required is set";
+    let expected_error = "encryption_required is set";
     assert_refused(
-        format!("server --data-dir {plaintext_copy} {listen} --encryption-required=true"),
-        required,
+        format!("server --data-dir {plaintext_copy} {listen_flags} --encryption-required=true"),
+        expected_error,
     )
     .await;
     for args in [
@@ -385,10 +389,10 @@ async fn server_and_offline_commands_reject_plaintext_files_in_an_encrypted_dire
         format!("recover {plaintext_copy} {target_flags}"),
         format!("backup restore {home}/backup {target_flags}"),
     ] {
-        assert_refused(format!("{args} --encryption-required"), required).await;
+        assert_refused(format!("{args} --encryption-required"), expected_error).await;
         let output = jeton(&format!("{args} {key}"), "").await;
         let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), stderr_text(&output));
-        assert!(code(&output) == 0 && text.contains("is not encrypted"), "{args}: {text}");
+        assert!(exit_code(&output) == 0 && text.contains("is not encrypted"), "{args}: {text}");
         // Remove the output directory. Ignore errors, because only `recover` and `backup restore`
         // create it.
         let _ = std::fs::remove_dir_all(format!("{home}/made"));

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::user_input::file;
-use super::{cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
+use super::{cluster, exit_code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
 
 const TOKEN_COUNT: u32 = 300;
 
@@ -32,9 +32,10 @@ async fn imported_tokens_rotate_and_reimport_is_idempotent() {
         .collect();
     let dir = tempfile::tempdir().unwrap();
     let valid_file = file(dir.path(), "tokens.jsonl", lines.join("\n").as_bytes());
-    let import = |path: &str, flags: &str| format!("token import --tenant acme {path} {flags}");
+    let import_command =
+        |path: &str, flags: &str| format!("token import --tenant acme {path} {flags}");
 
-    let (dry_run, exit) = json(&import(&valid_file, "--dry-run"), &endpoints).await;
+    let (dry_run, exit) = json(&import_command(&valid_file, "--dry-run"), &endpoints).await;
     assert_eq!(
         (exit, dry_run["would_import"].as_u64()),
         (0, Some(TOKEN_COUNT.into())),
@@ -44,26 +45,27 @@ async fn imported_tokens_rotate_and_reimport_is_idempotent() {
     // With `--all-or-nothing`, no token is imported if even one of the tokens belongs to a
     // suspended user.
     json("suspend --tenant acme --subject user9", &endpoints).await;
-    let (stopped, exit) = json(&import(&valid_file, "--all-or-nothing"), &endpoints).await;
+    let (stopped, exit) = json(&import_command(&valid_file, "--all-or-nothing"), &endpoints).await;
     assert_eq!((exit, &stopped["result"]), (1, &json!("STOPPED")), "{stopped}");
     json("resume --tenant acme --subject user9", &endpoints).await;
     let (count, _) = json("token count --tenant acme --client web", &endpoints).await;
     assert_eq!(count["families"], 0, "neither run imports anything");
 
-    let (first, exit) = json(&import(&valid_file, ""), &endpoints).await;
+    let (first, exit) = json(&import_command(&valid_file, ""), &endpoints).await;
     assert_eq!((exit, counts(&first)), (0, (TOKEN_COUNT.into(), 0, 0, 0)), "{first}");
     let rotate = "token rotate --tenant acme --client web - -o json";
-    let rotated = parse_json_output(&jeton_with_stdin(rotate, &endpoints, &token(7)).await);
-    assert_eq!(rotated["result"], "ROTATED", "{rotated}");
+    let rotation = parse_json_output(&jeton_with_stdin(rotate, &endpoints, &token(7)).await);
+    assert_eq!(rotation["result"], "ROTATED", "{rotation}");
 
     // Revoked families stay revoked, even if they are imported again.
     json("revoke --tenant acme --subject user8", &endpoints).await;
     for again in ["", "--again"] {
-        let (second, exit) = json(&import(&valid_file, again), &endpoints).await;
+        let (second, exit) = json(&import_command(&valid_file, again), &endpoints).await;
         assert_eq!((exit, counts(&second)), (0, (0, TOKEN_COUNT.into(), 0, 0)), "{second}");
     }
-    let revoked = parse_json_output(&jeton_with_stdin(rotate, &endpoints, &token(8)).await);
-    assert_eq!(revoked["reason"], "REVOKED", "{revoked}");
+    let revoked_token_response =
+        parse_json_output(&jeton_with_stdin(rotate, &endpoints, &token(8)).await);
+    assert_eq!(revoked_token_response["reason"], "REVOKED", "{revoked_token_response}");
 
     // Invalid lines are reported, and the other lines are still imported.
     lines.insert(1, "{\"refresh_token\": 5".to_owned());
@@ -71,20 +73,23 @@ async fn imported_tokens_rotate_and_reimport_is_idempotent() {
     lines.push(json!({ "token": token(901), "sub": "x", "client": "web", "exp": 1e9 }).to_string());
     lines.push(json!({ "token": token(902), "sub": "x\u{7}", "client": "web" }).to_string());
     lines.push(json!({ "token": token(903), "sub": "new", "client": "web" }).to_string());
-    let mixed = file(dir.path(), "mixed.jsonl", lines.join("\r\n").as_bytes());
+    let mixed_file = file(dir.path(), "mixed.jsonl", lines.join("\r\n").as_bytes());
 
-    let (stopped, exit) = json(&import(&mixed, "--all-or-nothing"), &endpoints).await;
+    let (stopped, exit) = json(&import_command(&mixed_file, "--all-or-nothing"), &endpoints).await;
     assert_eq!((exit, &stopped["result"]), (1, &json!("STOPPED")), "{stopped}");
-    let imported = jeton(&import(&mixed, ""), &endpoints).await;
-    assert_eq!(code(&imported), 1, "{}", stderr_text(&imported));
+    let import_output = jeton(&import_command(&mixed_file, ""), &endpoints).await;
+    assert_eq!(exit_code(&import_output), 1, "{}", stderr_text(&import_output));
     for expected in ["line 2: it is not a valid", "line 302: it names no subject", "line 304: "] {
         assert!(
-            stderr_text(&imported).contains(expected),
+            stderr_text(&import_output).contains(expected),
             "{expected}: {}",
-            stderr_text(&imported)
+            stderr_text(&import_output)
         );
     }
-    assert!(!stderr_text(&imported).contains("of-another-store"), "errors must not print tokens");
+    assert!(
+        !stderr_text(&import_output).contains("of-another-store"),
+        "errors must not print tokens"
+    );
     let (count, _) = json("token count --tenant acme --subject new", &endpoints).await;
     assert_eq!(count["families"], 1, "valid lines must still be imported");
 }
@@ -112,19 +117,19 @@ async fn spreadsheet_csv_with_token_hashes_is_imported() {
     }
 
     let rotate = "token rotate --client web - -o json";
-    let rotated =
+    let rotation =
         parse_json_output(&jeton_with_stdin(rotate, &endpoints, "tGzv3JOkF0XG5Qx2TlKWIA").await);
-    assert_eq!(rotated["result"], "ROTATED", "{rotated}");
+    assert_eq!(rotation["result"], "ROTATED", "{rotation}");
 }
 
 /// Validates `token(number)` for each of `numbers`, and returns the numbers whose token is active.
 async fn active_tokens(numbers: std::ops::Range<u32>, endpoints: &str) -> Vec<u32> {
-    let mut active = Vec::new();
+    let mut active_tokens = Vec::new();
     for number in numbers {
-        let validated = jeton_with_stdin("token validate -", endpoints, &token(number)).await;
-        active.extend((code(&validated) == 0).then_some(number));
+        let validate_output = jeton_with_stdin("token validate -", endpoints, &token(number)).await;
+        active_tokens.extend((exit_code(&validate_output) == 0).then_some(number));
     }
-    active
+    active_tokens
 }
 
 #[tokio::test]
@@ -141,11 +146,16 @@ async fn repeated_import_applies_new_revocations_and_never_reactivates_a_token()
     };
 
     // Tokens 0 and 1 are valid. Token 2 is revoked, 3 has expired, and the user of 4 is logged out.
-    let first = [(0, "ann,,f"), (1, "bob,,f"), (2, "cy,,t"), (3, "di,2020-01-01,f"), (4, "ed,,f")];
+    let first_export =
+        [(0, "ann,,f"), (1, "bob,,f"), (2, "cy,,t"), (3, "di,2020-01-01,f"), (4, "ed,,f")];
     json("revoke --subject ed", &endpoints).await;
-    let names = ["would_import", "revoked", "expired", "logged_out"];
-    let (dry, exit) = json(&import(&first, "--dry-run"), &endpoints).await;
-    assert_eq!((exit, json!(names.map(|name| &dry[name]))), (0, json!([2, 1, 1, 1])), "{dry}");
+    let counter_names = ["would_import", "revoked", "expired", "logged_out"];
+    let (dry, exit) = json(&import(&first_export, "--dry-run"), &endpoints).await;
+    assert_eq!(
+        (exit, json!(counter_names.map(|name| &dry[name]))),
+        (0, json!([2, 1, 1, 1])),
+        "{dry}"
+    );
     assert_eq!(dry["columns"]["valid_until"], "expires_at");
     assert_eq!(dry["first_rows"][1]["subject"], "bob");
     assert!(
@@ -153,15 +163,15 @@ async fn repeated_import_applies_new_revocations_and_never_reactivates_a_token()
             && active_tokens(0..5, &endpoints).await.is_empty()
     );
 
-    let (real, exit) = json(&import(&first, ""), &endpoints).await;
+    let (real, exit) = json(&import(&first_export, ""), &endpoints).await;
     assert_eq!((exit, &real["imported"], &real["logged_out"]), (0, &json!(2), &json!(1)), "{real}");
     assert_eq!(active_tokens(0..5, &endpoints).await, [0, 1]);
 
     // Two things happen before the second import. Bob logs out in the old token store, and Ann
     // revokes token 5 in Jeton, although that token has not been imported yet.
     jeton_with_stdin("token revoke --client web -", &endpoints, &token(5)).await;
-    let second = [(0, "ann,,f"), (1, "bob,,t"), (5, "ann,,f"), (6, "ann,,f")];
-    let (report, exit) = json(&import(&second, ""), &endpoints).await;
+    let second_export = [(0, "ann,,f"), (1, "bob,,t"), (5, "ann,,f"), (6, "ann,,f")];
+    let (report, exit) = json(&import(&second_export, ""), &endpoints).await;
     assert_eq!((exit, &report["ended"]), (0, &json!(1)), "{report}");
     assert_eq!(active_tokens(0..7, &endpoints).await, [0, 6]);
 
@@ -174,32 +184,33 @@ async fn repeated_import_applies_new_revocations_and_never_reactivates_a_token()
 }
 
 #[tokio::test]
-async fn token_imported_with_idle_flag_gets_a_later_expiry_when_it_is_rotated() {
+async fn rotation_extends_a_token_imported_with_an_idle_lifetime() {
     const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     jeton("tenant create default", &endpoints).await;
 
     let import = "token import - --client web --idle 90d --lifetime 1d -o json";
-    let table = |end: &str| format!("token,sub,exp\n{},a,{end}\n{},b,{end}\n", token(0), token(1));
+    let csv_with_expiry =
+        |end: &str| format!("token,sub,exp\n{},a,{end}\n{},b,{end}\n", token(0), token(1));
     assert_eq!(
-        parse_json_output(&jeton_with_stdin(import, &endpoints, &table("")).await)["imported"],
+        parse_json_output(&jeton_with_stdin(import, &endpoints, &csv_with_expiry("")).await)["imported"],
         2
     );
 
-    let rotated = parse_json_output(
+    let rotation = parse_json_output(
         &jeton_with_stdin("token rotate --client web - -o json", &endpoints, &token(0)).await,
     );
 
     // After its first rotation, the imported family has the tenant's maximum lifetime of 400 days,
     // and the idle lifetime of 90 days from `--idle`.
-    let day = |name: &str| rotated[name].as_u64().expect("a time") / DAY_MS;
-    let days_between = day("expires_at_unix_ms") - day("idle_expires_at_unix_ms");
-    assert!(days_between.abs_diff(400 - 90) <= 1, "{rotated}");
+    let day_number = |name: &str| rotation[name].as_u64().expect("a time") / DAY_MS;
+    let days_between = day_number("expires_at_unix_ms") - day_number("idle_expires_at_unix_ms");
+    assert!(days_between.abs_diff(400 - 90) <= 1, "{rotation}");
 
     // Import both tokens again, this time marked as expired. The import revokes only the family
     // whose token was never rotated in Jeton.
-    let expired_import = jeton_with_stdin(import, &endpoints, &table("2020-01-01")).await;
+    let expired_import = jeton_with_stdin(import, &endpoints, &csv_with_expiry("2020-01-01")).await;
     assert_eq!(parse_json_output(&expired_import)["ended"], 1);
     assert_eq!(json("token count --subject a", &endpoints).await.0["families"], 1);
 }
@@ -221,17 +232,17 @@ async fn empty_or_invalid_import_reports_failure() {
         let path = file(dir.path(), result, table.as_bytes());
         let output = jeton(&format!("token import {path} --client web"), &endpoints).await;
         let stdout = String::from_utf8_lossy(&output.stdout);
-        let first = stdout.lines().next().unwrap();
-        let last = stdout.lines().last().unwrap();
+        let first_line = stdout.lines().next().unwrap();
+        let last_line = stdout.lines().last().unwrap();
         assert!(
-            code(&output) == 1 && first.ends_with(result) && last.contains(expected),
+            exit_code(&output) == 1 && first_line.ends_with(result) && last_line.contains(expected),
             "{stdout}"
         );
     }
 
     let refused =
         jeton_with_stdin("token import - --client web", &endpoints, "token,sub,ttl\nt,7,1\n").await;
-    assert!(code(&refused) == 2 && stderr_text(&refused).contains("--ignore ttl"));
+    assert!(exit_code(&refused) == 2 && stderr_text(&refused).contains("--ignore ttl"));
 }
 
 #[tokio::test]
@@ -256,8 +267,12 @@ async fn token_listed_twice_in_an_import_gets_its_earliest_expiry_or_revocation(
     {
         let import = format!("token import - --client web -o json {flag}");
         let report = parse_json_output(&jeton_with_stdin(&import, &endpoints, &table).await);
-        let names = ["revoked", "expired", "wrong", "repeated", "shortened", "ended"];
-        assert_eq!(json!(names.map(|name| &report[name])), json!([3, 1, 2, 1, 1, 0]), "{report}");
+        let counter_names = ["revoked", "expired", "wrong", "repeated", "shortened", "ended"];
+        assert_eq!(
+            json!(counter_names.map(|name| &report[name])),
+            json!([3, 1, 2, 1, 1, 0]),
+            "{report}"
+        );
         assert_eq!(active_tokens(0..4, &endpoints).await, expected_active);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 use tokio::time::Instant;
 
-use super::{TEST_TIMEOUT, code, jeton, json, stderr_text};
+use super::{TEST_TIMEOUT, exit_code, jeton, json, stderr_text};
 
 /// Starts nodes with automatic bootstrap disabled, and waits until all report `WAITING`.
 async fn start_waiting_nodes(nodes: usize) -> Cluster {
@@ -42,7 +42,7 @@ async fn init_on_one_node_forms_three_node_cluster() {
     let endpoints = cluster.endpoints();
     let table = jeton("cluster status", &endpoints[2]).await;
     let text = String::from_utf8(table.stdout.clone()).unwrap();
-    assert_eq!(code(&table), 0);
+    assert_eq!(exit_code(&table), 0);
     assert!(text.contains("WAITING") && text.contains("jeton cluster init"), "{text}");
 
     // Monitoring must not report the waiting nodes as a healthy cluster.
@@ -53,9 +53,9 @@ async fn init_on_one_node_forms_three_node_cluster() {
     assert!(health["why_not"].as_str().is_some_and(|reason| !reason.is_empty()), "{health}");
 
     // A request to a waiting node fails with a message that the node has not started.
-    let refused = jeton("tenant list --timeout 1s", &endpoints[0]).await;
-    assert_eq!(code(&refused), 3, "{}", stderr_text(&refused));
-    assert!(stderr_text(&refused).contains("not started"), "{}", stderr_text(&refused));
+    let list_output = jeton("tenant list --timeout 1s", &endpoints[0]).await;
+    assert_eq!(exit_code(&list_output), 3, "{}", stderr_text(&list_output));
+    assert!(stderr_text(&list_output).contains("not started"), "{}", stderr_text(&list_output));
 
     let members: Vec<_> = (0..3).map(|node| cluster.peer_address(node)).collect();
     let args = format!("cluster init --timeout 60s --members {}", members.join(","));
@@ -100,14 +100,18 @@ async fn init_on_one_node_forms_three_node_cluster() {
         let listed =
             jeton("tenant list --timeout 10s", &format!("{waiting_endpoint},{}", endpoints[0]))
                 .await;
-        assert_eq!(code(&listed), 0, "{}", stderr_text(&listed));
+        assert_eq!(exit_code(&listed), 0, "{}", stderr_text(&listed));
     }
 
     // `cluster init` accepts only one endpoint, because a retry at another node could form a second
     // cluster.
-    let several = jeton("cluster init", &endpoints.join(",")).await;
-    assert_eq!(code(&several), 2, "{}", stderr_text(&several));
-    assert!(stderr_text(&several).contains("one endpoint"), "{}", stderr_text(&several));
+    let multi_endpoint_output = jeton("cluster init", &endpoints.join(",")).await;
+    assert_eq!(exit_code(&multi_endpoint_output), 2, "{}", stderr_text(&multi_endpoint_output));
+    assert!(
+        stderr_text(&multi_endpoint_output).contains("one endpoint"),
+        "{}",
+        stderr_text(&multi_endpoint_output)
+    );
 
     // A node that restarts with its original flags rejoins the same cluster.
     cluster.stop(1, TEST_TIMEOUT).await.unwrap();
@@ -122,12 +126,12 @@ async fn init_with_unreachable_member_fails_and_can_be_retried() {
     let mut cluster = start_waiting_nodes(1).await;
     let endpoints = cluster.endpoints();
     let peer_address = cluster.peer_address(0);
-    let missing = jeton_harness::ports::free_address().unwrap();
-    let args = format!("cluster init --timeout 5s --members {peer_address},{missing}");
+    let unreachable_address = jeton_harness::ports::free_address().unwrap();
+    let args = format!("cluster init --timeout 5s --members {peer_address},{unreachable_address}");
     let output = jeton(&args, &endpoints[0]).await;
-    assert_ne!(code(&output), 0);
+    assert_ne!(exit_code(&output), 0);
     let stderr = stderr_text(&output);
-    assert!(stderr.contains(&format!("no answer from {missing}")), "{stderr}");
+    assert!(stderr.contains(&format!("no answer from {unreachable_address}")), "{stderr}");
 
     let (created, exit) = json("cluster init --timeout 60s", &endpoints[0]).await;
     assert_eq!((created["result"].as_str(), exit), (Some("CREATED"), 0), "{created}");
@@ -138,8 +142,8 @@ async fn init_with_unreachable_member_fails_and_can_be_retried() {
         let learner = cluster.grow().unwrap();
         wait_for_state(&cluster.endpoints()[learner], "WAITING").await;
         let add = format!("cluster add {} --timeout 60s", cluster.peer_address(learner));
-        let added = jeton(&add, &endpoints[0]).await;
-        assert_eq!(code(&added), 0, "{}", stderr_text(&added));
+        let add_output = jeton(&add, &endpoints[0]).await;
+        assert_eq!(exit_code(&add_output), 0, "{}", stderr_text(&add_output));
     }
 
     let (checked, _) = json("cluster check", &endpoints[0]).await;
@@ -155,7 +159,7 @@ async fn concurrent_inits_form_at_most_one_cluster() {
     let members: Vec<_> = (0..3).map(|node| cluster.peer_address(node)).collect();
     let args = format!("cluster init --timeout 5s --members {}", members.join(","));
     let (first, second) = tokio::join!(jeton(&args, &endpoints[0]), jeton(&args, &endpoints[2]));
-    let succeeded = [&first, &second].map(|output| code(output) == 0);
+    let init_succeeded = [&first, &second].map(|output| exit_code(output) == 0);
 
     let mut cluster_ids = BTreeSet::new();
     for endpoint in &endpoints {
@@ -167,7 +171,7 @@ async fn concurrent_inits_form_at_most_one_cluster() {
     }
     assert!(cluster_ids.len() <= 1, "{cluster_ids:?}");
 
-    if succeeded.contains(&true) {
+    if init_succeeded.contains(&true) {
         cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
     } else {
         for output in [&first, &second] {

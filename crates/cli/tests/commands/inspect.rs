@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{
-    TEST_TIMEOUT, cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text,
+    TEST_TIMEOUT, cluster, exit_code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text,
 };
 
 /// Parses each line of standard output as JSON.
@@ -22,19 +22,19 @@ async fn inspect_shows_state_and_log_of_killed_node() {
     let (first, _) = json(create, &endpoints).await;
     let token = first["token"].as_str().unwrap();
     let rotate = "token rotate --tenant acme --client web -o json -";
-    let second = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
+    let rotation = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
     json("token create --tenant other --subject bob --client web", &endpoints).await;
     json("record put code c --tenant acme --value hunter2 --lifetime 1h", &endpoints).await;
     json("session create --tenant acme s1 --subject alice", &endpoints).await;
 
     // The directory of a running node is locked.
     let dir = cluster.data_dir(0).display().to_string();
-    let running = jeton(&format!("inspect {dir}"), "").await;
-    assert_eq!(code(&running), 3);
+    let output_while_running = jeton(&format!("inspect {dir}"), "").await;
+    assert_eq!(exit_code(&output_while_running), 3);
     assert!(
-        stderr_text(&running).contains("in use by another process"),
+        stderr_text(&output_while_running).contains("in use by another process"),
         "{}",
-        stderr_text(&running)
+        stderr_text(&output_while_running)
     );
     cluster.kill(0).await.unwrap();
 
@@ -67,11 +67,11 @@ async fn inspect_shows_state_and_log_of_killed_node() {
 
     for (kind, tally) in summary["kinds"].as_object().unwrap() {
         let rows = jeton(&format!("inspect {dir} --replay --rows {kind}"), "").await;
-        assert_eq!(code(&rows), 0, "{kind}: {}", stderr_text(&rows));
+        assert_eq!(exit_code(&rows), 0, "{kind}: {}", stderr_text(&rows));
         assert_eq!(tally["rows"], json_lines(&rows).len(), "{kind}");
         let text = String::from_utf8(rows.stdout).unwrap();
         assert!(!text.contains("damaged"), "{text}");
-        for secret in ["hunter2", token, second["token"].as_str().unwrap()] {
+        for secret in ["hunter2", token, rotation["token"].as_str().unwrap()] {
             assert!(!text.contains(secret), "{kind} shows {secret}: {text}");
         }
     }
@@ -84,24 +84,24 @@ async fn inspect_shows_state_and_log_of_killed_node() {
     let single_entry =
         json_lines(&jeton(&format!("inspect {dir} --log --from 2 --to 2 -o json"), "").await);
     assert_eq!((single_entry.len(), &single_entry[0]["index"]), (1, &2.into()));
-    let limited = jeton(&format!("inspect {dir} --log --limit 3"), "").await;
-    assert_eq!(String::from_utf8(limited.stdout).unwrap().lines().count(), 3);
+    let limited_output = jeton(&format!("inspect {dir} --log --limit 3"), "").await;
+    assert_eq!(String::from_utf8(limited_output.stdout).unwrap().lines().count(), 3);
 
     // Inspecting has not changed the directory: the node restarts with its data.
     cluster.restart(0).unwrap();
     cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
     let validate = "token validate --tenant acme -o json -";
-    let newest = second["token"].as_str().unwrap();
+    let newest_token = rotation["token"].as_str().unwrap();
     assert_eq!(
-        parse_json_output(&jeton_with_stdin(validate, &endpoints, newest).await)["result"],
+        parse_json_output(&jeton_with_stdin(validate, &endpoints, newest_token).await)["result"],
         "ACTIVE"
     );
 }
 
 #[tokio::test]
 async fn inspect_reports_an_invalid_data_directory_or_invalid_flags() {
-    let home = tempfile::tempdir().unwrap();
-    let dir = home.path().display();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir.path().display();
     for (args, exit, message) in [
         (format!("inspect {dir}"), 2, "not the data directory of a node"),
         (format!("inspect {dir} --rows nonsense"), 2, "family_index"),
@@ -109,17 +109,17 @@ async fn inspect_reports_an_invalid_data_directory_or_invalid_flags() {
         (format!("inspect {dir} --rows family --log"), 2, "--log"),
     ] {
         let output = jeton(&args, "").await;
-        assert_eq!(code(&output), exit, "{args}: {}", stderr_text(&output));
+        assert_eq!(exit_code(&output), exit, "{args}: {}", stderr_text(&output));
         assert!(stderr_text(&output).contains(message), "{args}: {}", stderr_text(&output));
     }
 
     // `RESTORE` marks a directory whose restore was interrupted.
-    std::fs::create_dir(home.path().join("RESTORE")).unwrap();
-    let unfinished = jeton(&format!("inspect {dir}"), "").await;
-    assert_eq!(code(&unfinished), 1);
+    std::fs::create_dir(temp_dir.path().join("RESTORE")).unwrap();
+    let unfinished_dir_output = jeton(&format!("inspect {dir}"), "").await;
+    assert_eq!(exit_code(&unfinished_dir_output), 1);
     assert!(
-        stderr_text(&unfinished).contains("unfinished restore"),
+        stderr_text(&unfinished_dir_output).contains("unfinished restore"),
         "{}",
-        stderr_text(&unfinished)
+        stderr_text(&unfinished_dir_output)
     );
 }

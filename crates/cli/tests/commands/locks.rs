@@ -6,7 +6,7 @@ use jeton_harness::cluster::Cluster;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use super::{TEST_TIMEOUT, cluster, code, jeton, json, stderr_text};
+use super::{TEST_TIMEOUT, cluster, exit_code, jeton, json, stderr_text};
 
 async fn start_with_tenant() -> (Cluster, String) {
     let cluster = cluster(1).await;
@@ -28,22 +28,22 @@ async fn lock_is_acquired_renewed_and_released() {
     let (held, exit) = json(&format!("{acquire} --holder you --wait 100ms"), &endpoints).await;
     assert_eq!((held["reason"].as_str(), exit), (Some("HELD"), 1), "{held}");
 
-    let name = format!("l --tenant acme --holder me --fence {fence}");
-    let (renewed, exit) = json(&format!("lock renew {name}"), &endpoints).await;
+    let lease_args = format!("l --tenant acme --holder me --fence {fence}");
+    let (renewed, exit) = json(&format!("lock renew {lease_args}"), &endpoints).await;
     assert_eq!((renewed["result"].as_str(), exit), (Some("RENEWED"), 0));
     let (status, _) = json("lock status l --tenant acme", &endpoints).await;
     assert_eq!((status["holder"].as_str(), status["fence"].as_str()), (Some("me"), Some(&*fence)));
 
-    let (released, exit) = json(&format!("lock release {name}"), &endpoints).await;
+    let (released, exit) = json(&format!("lock release {lease_args}"), &endpoints).await;
     assert_eq!((released["result"].as_str(), exit), (Some("RELEASED"), 0));
     for verb in ["renew", "release"] {
-        let (lost, exit) = json(&format!("lock {verb} {name}"), &endpoints).await;
+        let (lost, exit) = json(&format!("lock {verb} {lease_args}"), &endpoints).await;
         assert_eq!((lost["reason"].as_str(), exit), (Some("LOST"), 1), "{verb}");
     }
 
     // The minimum TTL is 100 ms.
-    let usage = jeton("lock acquire l --tenant acme --ttl 99ms", &endpoints).await;
-    assert_eq!(code(&usage), 2, "{}", stderr_text(&usage));
+    let usage_error = jeton("lock acquire l --tenant acme --ttl 99ms", &endpoints).await;
+    assert_eq!(exit_code(&usage_error), 2, "{}", stderr_text(&usage_error));
 }
 
 /// Runs a shell `script` under `jeton lock run` with the lock `l`. Waits for the script's first
@@ -76,16 +76,21 @@ async fn wait_for_exit(mut child: Child) -> i32 {
 async fn lock_run_holds_lock_and_returns_exit_code() {
     let (_cluster, endpoints) = start_with_tenant().await;
     let out = jeton("lock run l --tenant acme -- printenv JETON_FENCE", &endpoints).await;
-    assert_eq!(code(&out), 0, "{}", stderr_text(&out));
-    let first: u64 = String::from_utf8_lossy(&out.stdout).trim().parse().expect("a fence");
+    assert_eq!(exit_code(&out), 0, "{}", stderr_text(&out));
+    let first_fence: u64 = String::from_utf8_lossy(&out.stdout).trim().parse().expect("a fence");
 
     // This holder keeps the lock until its command is stopped.
     let (mut holder, fence) =
         spawn_holder(&endpoints, &["--holder", "me"], "echo $JETON_FENCE; sleep 60").await;
     let fence: u64 = fence.parse().expect("a fence");
-    assert!(fence > first, "each holder must get a larger fence");
-    let refused = jeton("lock run l --tenant acme -- echo never", &endpoints).await;
-    assert_eq!((code(&refused), refused.stdout.len()), (1, 0), "{}", stderr_text(&refused));
+    assert!(fence > first_fence, "each holder must get a larger fence");
+    let busy_lock_output = jeton("lock run l --tenant acme -- echo never", &endpoints).await;
+    assert_eq!(
+        (exit_code(&busy_lock_output), busy_lock_output.stdout.len()),
+        (1, 0),
+        "{}",
+        stderr_text(&busy_lock_output)
+    );
 
     let release = format!("lock release l --tenant acme --holder me --fence {fence}");
     let (released, _) = json(&release, &endpoints).await;
@@ -98,13 +103,13 @@ async fn lock_run_holds_lock_and_returns_exit_code() {
     // The shell expands `${IFS}` to whitespace. A literal space would not work, because the test
     // helper `jeton` splits its arguments at spaces.
     let out = jeton("lock run l --tenant acme -- sh -c exit${IFS}7", &endpoints).await;
-    assert_eq!(code(&out), 7, "{}", stderr_text(&out));
+    assert_eq!(exit_code(&out), 7, "{}", stderr_text(&out));
     let (status, _) = json("lock status l --tenant acme", &endpoints).await;
     assert_eq!(status["state"], "FREE", "the lock must be released: {status}");
 }
 
 #[tokio::test]
-async fn lock_run_kills_a_command_that_ignores_sigterm_when_the_lease_is_lost() {
+async fn lock_run_kills_its_command_when_the_lease_is_lost() {
     let (mut cluster, endpoints) = start_with_tenant().await;
     let script = "trap '' TERM; echo runs; while :; do sleep 1; done";
     let flags = ["--ttl", "1s", "--kill-after", "300ms"];

@@ -21,14 +21,14 @@ async fn cluster(nodes: usize) -> Cluster {
 #[tokio::test]
 async fn node_waiting_for_its_cluster_logs_which_members_are_missing() {
     let dir = tempfile::tempdir().unwrap();
-    let data = dir.path().display().to_string();
+    let data_dir = dir.path().display().to_string();
     let addresses = [(); 3].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
     let [client, peer, missing_peer] = &addresses;
-    let join = format!("{peer},{missing_peer}");
+    let join_addresses = format!("{peer},{missing_peer}");
     let args = [
         "server",
         "--data-dir",
-        &data,
+        &data_dir,
         "--client-listen",
         client,
         "--peer-listen",
@@ -36,7 +36,7 @@ async fn node_waiting_for_its_cluster_logs_which_members_are_missing() {
         "--bootstrap-expect",
         "2",
         "--join",
-        &join,
+        &join_addresses,
     ];
 
     let mut node = command(&args, &[]).stderr(Stdio::piped()).spawn().unwrap();
@@ -65,10 +65,11 @@ async fn security_event_is_not_logged_again_after_restart() {
     let create = "token create --subject alice --client web --grace 0s";
     let (first, _) = json(create, &endpoints).await;
     let rotate = "token rotate --client web - -o json";
-    let stolen = first["token"].as_str().unwrap();
-    jeton_with_stdin(rotate, &endpoints, stolen).await;
-    let reused = parse_json_output(&jeton_with_stdin(rotate, &endpoints, stolen).await);
-    assert_eq!(reused["reason"], "REUSED");
+    let stolen_token = first["token"].as_str().unwrap();
+    jeton_with_stdin(rotate, &endpoints, stolen_token).await;
+    let reuse_response =
+        parse_json_output(&jeton_with_stdin(rotate, &endpoints, stolen_token).await);
+    assert_eq!(reuse_response["reason"], "REUSED");
 
     // On restart, the node applies the token reuse again from its write-ahead log. It must not log
     // the security event a second time.

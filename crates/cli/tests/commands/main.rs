@@ -90,7 +90,7 @@ async fn jeton(args: &str, endpoints: &str) -> Output {
 /// Runs `jeton` with `-o json`, and returns the parsed output and the exit code.
 async fn json(args: &str, endpoints: &str) -> (Value, i32) {
     let output = jeton(&format!("{args} -o json"), endpoints).await;
-    (parse_json_output(&output), code(&output))
+    (parse_json_output(&output), exit_code(&output))
 }
 
 fn parse_json_output(output: &Output) -> Value {
@@ -99,7 +99,7 @@ fn parse_json_output(output: &Output) -> Value {
     serde_json::from_str(&text).expect("JSON")
 }
 
-fn code(output: &Output) -> i32 {
+fn exit_code(output: &Output) -> i32 {
     output.status.code().expect("an exit code")
 }
 

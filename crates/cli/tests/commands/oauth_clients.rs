@@ -1,6 +1,6 @@
 //! Tests `jeton oauth-client`.
 
-use super::{cluster, code, jeton, json, stderr_text};
+use super::{cluster, exit_code, jeton, json, stderr_text};
 
 #[tokio::test]
 async fn old_oauth_client_secret_is_kept_for_a_while_after_a_new_one_is_added() {
@@ -10,12 +10,13 @@ async fn old_oauth_client_secret_is_kept_for_a_while_after_a_new_one_is_added() 
 
     // Two commands must fail: adding a secret to an OAuth client that doesn't exist, and creating a
     // client without any permission.
-    let unknown = jeton("oauth-client secret add web --tenant acme", &endpoints).await;
-    assert_eq!(code(&unknown), 2);
+    let unknown_client_output =
+        jeton("oauth-client secret add web --tenant acme", &endpoints).await;
+    assert_eq!(exit_code(&unknown_client_output), 2);
     assert!(
-        stderr_text(&unknown).contains("`jeton oauth-client set web"),
+        stderr_text(&unknown_client_output).contains("`jeton oauth-client set web"),
         "{}",
-        stderr_text(&unknown)
+        stderr_text(&unknown_client_output)
     );
     let no_permissions =
         jeton("oauth-client set web --tenant acme --revoke none", &endpoints).await;

@@ -8,28 +8,28 @@ use std::path::Path;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-use super::{TEST_TIMEOUT, code, jeton, json, stderr_text};
+use super::{TEST_TIMEOUT, exit_code, jeton, json, stderr_text};
 
 /// The write-ahead log in the test archive uses two features of level 9. Its entries have the
 /// extensible format, and some writes apply only if their record was created at a given position.
 #[tokio::test]
-async fn write_ahead_log_written_by_commit_9aea81b_replays_to_the_same_state() {
+async fn write_ahead_log_of_an_earlier_build_replays_to_the_same_state() {
     let dir = tempfile::tempdir().unwrap();
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kept/data-9aea81b.tar.gz");
     let unpack = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status();
     assert!(unpack.await.unwrap().success());
 
-    let data = dir.path().join("data").display().to_string();
+    let data_dir = dir.path().join("data").display().to_string();
     let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
     let [client, peer] = &addresses;
     let mut server = Command::new(env!("CARGO_BIN_EXE_jeton"))
-        .args(["server", "--data-dir", &data, "--client-listen", client, "--peer-listen", peer])
+        .args(["server", "--data-dir", &data_dir, "--client-listen", client, "--peer-listen", peer])
         .args(["--log-filter", "warn"])
         .kill_on_drop(true)
         .spawn()
         .unwrap();
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while code(&jeton("health", client).await) != 0 {
+    while exit_code(&jeton("health", client).await) != 0 {
         assert!(Instant::now() < deadline, "the node did not become ready");
     }
 
@@ -40,12 +40,12 @@ async fn write_ahead_log_written_by_commit_9aea81b_replays_to_the_same_state() {
     let actual = (lock["value"].as_str(), lock["version"].as_u64(), exit);
     assert_eq!(actual, (Some("ben, still"), Some(2), 0), "{lock}");
 
-    let created = lock["created_position"].as_str().unwrap();
+    let created_position = lock["created_position"].as_str().unwrap();
     let stale_delete = "record --tenant acme delete lock report --if-created 1";
-    assert_eq!(code(&jeton(stale_delete, client).await), 1, "the creation position differs");
-    let delete = format!("record --tenant acme delete lock report --if-created {created}");
-    let deleted = jeton(&delete, client).await;
-    assert_eq!(code(&deleted), 0, "{}", stderr_text(&deleted));
+    assert_eq!(exit_code(&jeton(stale_delete, client).await), 1, "the creation position differs");
+    let delete = format!("record --tenant acme delete lock report --if-created {created_position}");
+    let delete_output = jeton(&delete, client).await;
+    assert_eq!(exit_code(&delete_output), 0, "{}", stderr_text(&delete_output));
     server.kill().await.unwrap();
 }
 
@@ -68,7 +68,7 @@ async fn an_encrypted_directory_of_the_first_format_opens_with_its_key() {
         .spawn()
         .unwrap();
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while code(&jeton("health", client).await) != 0 {
+    while exit_code(&jeton("health", client).await) != 0 {
         assert!(Instant::now() < deadline, "the node did not become ready");
     }
 

@@ -1,6 +1,6 @@
 //! Tests the `jeton record` commands.
 
-use super::{cluster, code, jeton, json, stderr_text};
+use super::{cluster, exit_code, jeton, json, stderr_text};
 
 #[tokio::test]
 async fn authorization_code_can_be_consumed_only_once() {
@@ -12,7 +12,7 @@ async fn authorization_code_can_be_consumed_only_once() {
     let (created, exit) = json(put, &endpoints).await;
     assert_eq!((created["version"].as_u64(), exit), (Some(1), 0));
     assert!(created["position"].is_string(), "positions are strings: {created}");
-    assert_eq!(code(&jeton(put, &endpoints).await), 1, "the record already exists");
+    assert_eq!(exit_code(&jeton(put, &endpoints).await), 1, "the record already exists");
 
     // An attempt with the wrong OAuth client fails the precondition, and leaves the authorization
     // code unused. The right client can then consume the code exactly once.
@@ -31,9 +31,9 @@ async fn authorization_code_can_be_consumed_only_once() {
     }
     let (page, _) = json("record find consent alice --page-size 2", &endpoints).await;
     assert_eq!(page["records"].as_array().unwrap().len(), 2, "{page}");
-    let next = page["next_page"].as_str().unwrap();
+    let next_page_token = page["next_page"].as_str().unwrap();
     let (second_page, _) =
-        json(&format!("record find consent alice --page {next}"), &endpoints).await;
+        json(&format!("record find consent alice --page {next_page_token}"), &endpoints).await;
     assert_eq!(second_page["records"].as_array().unwrap().len(), 1, "{second_page}");
 
     json("record delete --all-of alice consent", &endpoints).await;
@@ -55,21 +55,22 @@ async fn record_commands_limit_failed_lookups_and_refuse_expired_dpop_proofs() {
     // If a kind limits failed look-ups, `record get` is rejected. Its records must be read with
     // `record look-up`, where `--guesser` identifies the requester.
     let without_guesser = jeton("record get device d", &endpoints).await;
-    assert_eq!(code(&without_guesser), 2, "{}", stderr_text(&without_guesser));
+    assert_eq!(exit_code(&without_guesser), 2, "{}", stderr_text(&without_guesser));
     let (found, exit) = json("record look-up device WDJB --index --guesser ip", &endpoints).await;
     assert_eq!((found["value"].as_str(), exit), (Some("grant"), 0));
 
     // After too many failed look-ups, even a look-up with the correct user code is refused.
     for _ in 0..2 {
-        let missed = jeton("record look-up device AAAA --index --guesser ip", &endpoints).await;
-        assert_eq!(code(&missed), 1, "{}", stderr_text(&missed));
+        let failed_lookup =
+            jeton("record look-up device AAAA --index --guesser ip", &endpoints).await;
+        assert_eq!(exit_code(&failed_lookup), 1, "{}", stderr_text(&failed_lookup));
     }
     let rate_limited = jeton("record look-up device WDJB --index --guesser ip", &endpoints).await;
     assert!(stderr_text(&rate_limited).contains("too many"), "{}", stderr_text(&rate_limited));
 
     let seen_once_command = "record seen-once dpop --issuer web --id j --expires-at 9999999999999";
     assert_eq!(
-        code(&jeton(seen_once_command, &endpoints).await),
+        exit_code(&jeton(seen_once_command, &endpoints).await),
         2,
         "the expiry is too far in the future"
     );
@@ -82,15 +83,15 @@ async fn record_commands_limit_failed_lookups_and_refuse_expired_dpop_proofs() {
 }
 
 #[tokio::test]
-async fn record_made_from_an_authorization_code_is_revoked_with_the_codes_grant() {
+async fn revoking_a_grant_revokes_records_made_from_its_code() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
 
     json("record put code c --grant consent-17 --lifetime 1m", &endpoints).await;
     json("record consume code c", &endpoints).await;
-    let created = jeton("record put token t --made-from code c --lifetime 1m", &endpoints).await;
-    assert_eq!(code(&created), 0, "{}", stderr_text(&created));
+    let put_output = jeton("record put token t --made-from code c --lifetime 1m", &endpoints).await;
+    assert_eq!(exit_code(&put_output), 0, "{}", stderr_text(&put_output));
 
     let (before, _) = json("record get token t", &endpoints).await;
     let expires_at = before["expires_at_unix_ms"].as_u64().unwrap() + 60_000;
@@ -101,12 +102,12 @@ async fn record_made_from_an_authorization_code_is_revoked_with_the_codes_grant(
     // The token's record has inherited the authorization code's grant, and the update has not
     // changed that. So revoking the grant revokes the record.
     json("revoke --grant consent-17", &endpoints).await;
-    let gone = jeton("record get token t", &endpoints).await;
-    assert_eq!(code(&gone), 1, "{}", stderr_text(&gone));
+    let get_output = jeton("record get token t", &endpoints).await;
+    assert_eq!(exit_code(&get_output), 1, "{}", stderr_text(&get_output));
 }
 
 #[tokio::test]
-async fn record_written_with_family_root_flag_is_revoked_with_that_family() {
+async fn record_bound_to_a_family_is_revoked_with_it() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create default", &endpoints).await;
@@ -124,6 +125,6 @@ async fn record_written_with_family_root_flag_is_revoked_with_that_family() {
     }
 
     json(&format!("revoke --family {family}"), &endpoints).await;
-    assert_eq!(code(&jeton("record get token family", &endpoints).await), 0);
-    assert_eq!(code(&jeton("record get token family-root", &endpoints).await), 1);
+    assert_eq!(exit_code(&jeton("record get token family", &endpoints).await), 0);
+    assert_eq!(exit_code(&jeton("record get token family-root", &endpoints).await), 1);
 }

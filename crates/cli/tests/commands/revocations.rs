@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 
 use super::{
-    TEST_TIMEOUT, cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text,
+    TEST_TIMEOUT, cluster, exit_code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text,
 };
 
 #[tokio::test]
@@ -27,8 +27,8 @@ async fn revocation_by_region_reports_matches_and_sweep_progress() {
         (&2.into(), &true.into())
     );
 
-    let except = format!("--except-family {} --except-session nobody", family_id(&exempt));
-    let revoke = format!("revoke --tenant acme --region eu {except} --reason law --wait-all");
+    let except_flags = format!("--except-family {} --except-session nobody", family_id(&exempt));
+    let revoke = format!("revoke --tenant acme --region eu {except_flags} --reason law --wait-all");
     let (revoked, exit) = json(&revoke, &endpoints).await;
     assert_eq!((revoked["result"].as_str(), exit), (Some("REVOKED"), 0));
     assert_eq!((&revoked["matched"]["families"], &revoked["predicate"]), (&1.into(), &true.into()));
@@ -65,19 +65,24 @@ async fn revocation_by_region_reports_matches_and_sweep_progress() {
     let show = format!("revocation show --tenant acme {}", cutoff["position"].as_str().unwrap());
     assert_eq!(json(&show, &endpoints).await.0["state"], "CUTOFF");
 
-    let future = jeton("revoke --tenant acme --created-before 99999999999", &endpoints).await;
+    let future_time_output =
+        jeton("revoke --tenant acme --created-before 99999999999", &endpoints).await;
     assert!(
-        code(&future) != 0 && stderr_text(&future).contains("future"),
+        exit_code(&future_time_output) != 0 && stderr_text(&future_time_output).contains("future"),
         "{}",
-        stderr_text(&future)
+        stderr_text(&future_time_output)
     );
 
     // The range has host bits set, so the error suggests the network address.
-    let ambiguous = jeton("revoke --tenant acme --ip 10.1.0.0/8", &endpoints).await;
-    assert!(stderr_text(&ambiguous).contains("10.0.0.0/8"), "{}", stderr_text(&ambiguous));
+    let ambiguous_range_output = jeton("revoke --tenant acme --ip 10.1.0.0/8", &endpoints).await;
+    assert!(
+        stderr_text(&ambiguous_range_output).contains("10.0.0.0/8"),
+        "{}",
+        stderr_text(&ambiguous_range_output)
+    );
 
     let unknown_position = jeton("revocation show --tenant acme 12", &endpoints).await;
-    assert_eq!(code(&unknown_position), 1, "{}", stderr_text(&unknown_position));
+    assert_eq!(exit_code(&unknown_position), 1, "{}", stderr_text(&unknown_position));
     assert!(
         stderr_text(&unknown_position).contains("no revocation is kept"),
         "{}",
@@ -116,7 +121,7 @@ async fn revoke_and_suspend_warn_of_likely_mistakes() {
         let output =
             jeton(&format!("{} --tenant acme", line.replace("ID", family)), &endpoints).await;
         let text = String::from_utf8_lossy(&output.stdout);
-        assert_eq!((code(&output), text.contains(message)), (0, is_printed), "{line}: {text}");
+        assert_eq!((exit_code(&output), text.contains(message)), (0, is_printed), "{line}: {text}");
     }
 }
 

@@ -41,18 +41,19 @@ impl ServiceManager {
 
 /// Starts a server that sends its notifications to `socket`.
 fn spawn_server(socket: &str, dir: &tempfile::TempDir, extra_args: &[&str]) -> Child {
-    let data = dir.path().join("data").display().to_string();
+    let data_dir = dir.path().join("data").display().to_string();
     let addresses =
         [(); 2].map(|()| jeton_harness::ports::free_address().expect("a port").to_string());
     let [client, peer] = &addresses;
-    let args = ["server", "--data-dir", &data, "--client-listen", client, "--peer-listen", peer];
+    let args =
+        ["server", "--data-dir", &data_dir, "--client-listen", client, "--peer-listen", peer];
     let mut server = command(&[&args, extra_args].concat(), &[("NOTIFY_SOCKET", socket)]);
     server.stderr(Stdio::piped()).spawn().expect("jeton starts")
 }
 
-fn signal(server: &Child, signal: Signal) {
+fn send_signal(server: &Child, send_signal: Signal) {
     let pid = server.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("still running");
-    kill_process(pid, signal).expect("the server can be signalled");
+    kill_process(pid, send_signal).expect("the server can be signalled");
 }
 
 #[tokio::test]
@@ -63,35 +64,35 @@ async fn manager_is_notified_of_start_reload_and_stop() {
     let mut server = spawn_server(path.to_str().unwrap(), &dir, &[]);
     assert_eq!(manager.next_state_change(), "READY=1\nSTATUS=");
 
-    signal(&server, Signal::HUP);
-    let reloading = manager.next_message();
-    let since_boot = reloading.strip_prefix("RELOADING=1\nMONOTONIC_USEC=");
-    assert!(since_boot.is_some_and(|us| us.parse::<u64>().is_ok()), "{reloading}");
+    send_signal(&server, Signal::HUP);
+    let reload_message = manager.next_message();
+    let since_boot = reload_message.strip_prefix("RELOADING=1\nMONOTONIC_USEC=");
+    assert!(since_boot.is_some_and(|us| us.parse::<u64>().is_ok()), "{reload_message}");
     assert_eq!(manager.next_message(), "READY=1");
 
-    signal(&server, Signal::TERM);
+    send_signal(&server, Signal::TERM);
     assert_eq!(manager.next_message(), "STOPPING=1");
     assert!(server.wait().await.unwrap().success());
 }
 
 #[tokio::test]
-async fn server_without_a_cluster_reports_why_and_does_not_report_ready_after_a_reload() {
+async fn server_without_a_cluster_stays_unready_after_a_reload() {
     let dir = tempfile::tempdir().unwrap();
-    let name = format!("jeton-test-{}", std::process::id());
-    let address = SocketAddr::from_abstract_name(&name).unwrap();
+    let socket_name = format!("jeton-test-{}", std::process::id());
+    let address = SocketAddr::from_abstract_name(&socket_name).unwrap();
     let manager = ServiceManager::new(UnixDatagram::bind_addr(&address));
 
     // With `--bootstrap-expect 0`, the server waits for `cluster init` and is not ready.
-    let mut server = spawn_server(&format!("@{name}"), &dir, &["--bootstrap-expect", "0"]);
+    let mut server = spawn_server(&format!("@{socket_name}"), &dir, &["--bootstrap-expect", "0"]);
     while !manager.next_message().contains("cluster init") {}
 
-    signal(&server, Signal::HUP);
+    send_signal(&server, Signal::HUP);
     let mut log = BufReader::new(server.stderr.take().unwrap()).lines();
     while !log.next_line().await.unwrap().expect("the server is running").contains("was reloaded") {
     }
 
     // The reload must not have sent `READY=1`, so the next state change is the shutdown.
-    signal(&server, Signal::TERM);
+    send_signal(&server, Signal::TERM);
     assert_eq!(manager.next_state_change(), "STOPPING=1");
     assert!(server.wait().await.unwrap().success());
 }

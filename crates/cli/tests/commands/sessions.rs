@@ -1,6 +1,6 @@
 //! Tests the commands for sessions and suspensions.
 
-use super::{cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
+use super::{cluster, exit_code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
 
 #[tokio::test]
 async fn session_can_be_created_touched_and_ended() {
@@ -12,8 +12,8 @@ async fn session_can_be_created_touched_and_ended() {
     let (created, exit) = json(create, &endpoints).await;
     assert_eq!((created["session"].as_str(), exit), (Some("sid-1"), 0));
     assert!(created["position"].is_string(), "positions are strings: {created}");
-    let again = jeton(create, &endpoints).await;
-    assert_eq!(code(&again), 1, "{}", stderr_text(&again));
+    let repeat_output = jeton(create, &endpoints).await;
+    assert_eq!(exit_code(&repeat_output), 1, "{}", stderr_text(&repeat_output));
 
     let create_bound_token =
         "token create --tenant acme --subject alice --client web --session sid-1";
@@ -29,7 +29,7 @@ async fn session_can_be_created_touched_and_ended() {
     let touch = "session touch --tenant acme sid-1 --at-version 1 --attribute acr=2";
     let (touched, exit) = json(touch, &endpoints).await;
     assert_eq!((touched["version"].as_u64(), exit), (Some(2), 0));
-    assert_eq!(code(&jeton(touch, &endpoints).await), 1, "version 1 is outdated");
+    assert_eq!(exit_code(&jeton(touch, &endpoints).await), 1, "version 1 is outdated");
     let (session, _) = json("session get --tenant acme sid-1", &endpoints).await;
     assert_eq!((session["state"].as_str(), session["clients"].as_u64()), (Some("ACTIVE"), Some(1)));
     assert_eq!(session["attributes"]["acr"], "2");
@@ -40,13 +40,14 @@ async fn session_can_be_created_touched_and_ended() {
 
     // The session's family is revoked, and no new family can be bound to the session.
     let rotate = "token rotate --tenant acme --client web -o json -";
-    let refused = jeton_with_stdin(rotate, &endpoints, token["token"].as_str().unwrap()).await;
+    let rotate_output =
+        jeton_with_stdin(rotate, &endpoints, token["token"].as_str().unwrap()).await;
     assert_eq!(
-        (code(&refused), parse_json_output(&refused)["cause"].as_str()),
+        (exit_code(&rotate_output), parse_json_output(&rotate_output)["cause"].as_str()),
         (1, Some("SESSION"))
     );
     let creation_after_end = jeton(create_bound_token, &endpoints).await;
-    assert_eq!(code(&creation_after_end), 1, "{}", stderr_text(&creation_after_end));
+    assert_eq!(exit_code(&creation_after_end), 1, "{}", stderr_text(&creation_after_end));
 
     // Ending a session that has already ended, or that doesn't exist, is not an error.
     let (again, exit) = json("session end --tenant acme sid-1", &endpoints).await;
@@ -58,7 +59,7 @@ async fn session_can_be_created_touched_and_ended() {
     assert_eq!(active["sessions"].as_array().map(Vec::len), Some(0));
     let (all, _) = json("session list --tenant acme alice --ended", &endpoints).await;
     assert_eq!(all["sessions"][0]["dead"]["cause"], "SESSION");
-    assert_eq!(code(&jeton("session get --tenant acme nobody", &endpoints).await), 1);
+    assert_eq!(exit_code(&jeton("session get --tenant acme nobody", &endpoints).await), 1);
 }
 
 #[tokio::test]
@@ -72,26 +73,26 @@ async fn suspended_token_is_valid_again_after_resume() {
     let token = token["token"].as_str().unwrap();
 
     let validate = "token validate --tenant acme -o json -";
-    let roots = ["--subject alice".into(), "--client web".into(), "--tenant-wide".into()];
-    for root in roots.into_iter().chain([format!("--family {family}")]) {
+    let target_flags = ["--subject alice".into(), "--client web".into(), "--tenant-wide".into()];
+    for root in target_flags.into_iter().chain([format!("--family {family}")]) {
         let suspend = format!("suspend --tenant acme --reason fraud {root}");
         let (response, exit) = json(&suspend, &endpoints).await;
         assert_eq!((response["result"].as_str(), exit), (Some("SUSPENDED"), 0), "{root}");
         assert_eq!(json(&suspend, &endpoints).await.0["already"], true);
-        let refused = jeton_with_stdin(validate, &endpoints, token).await;
+        let validate_output = jeton_with_stdin(validate, &endpoints, token).await;
         assert_eq!(
-            (code(&refused), parse_json_output(&refused)["cause"].as_str()),
+            (exit_code(&validate_output), parse_json_output(&validate_output)["cause"].as_str()),
             (1, Some("SUSPENSION"))
         );
 
         let (response, exit) = json(&format!("resume --tenant acme {root}"), &endpoints).await;
         assert_eq!((response["result"].as_str(), exit), (Some("RESUMED"), 0), "{root}");
-        assert_eq!(code(&jeton_with_stdin(validate, &endpoints, token).await), 0);
+        assert_eq!(exit_code(&jeton_with_stdin(validate, &endpoints, token).await), 0);
     }
 
     let (required, exit) = json("reauthenticate --tenant acme alice", &endpoints).await;
     assert_eq!((required["result"].as_str(), exit), (Some("REQUIRED"), 0));
     // `reauthenticate` doesn't revoke this family, because the family doesn't record when its user
     // authenticated.
-    assert_eq!(code(&jeton_with_stdin(validate, &endpoints, token).await), 0);
+    assert_eq!(exit_code(&jeton_with_stdin(validate, &endpoints, token).await), 0);
 }

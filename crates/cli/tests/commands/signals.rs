@@ -14,14 +14,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::stopping::count_nodes_in;
 use super::user_input::command;
-use super::{TEST_TIMEOUT, cluster, code, jeton, stderr_text};
+use super::{TEST_TIMEOUT, cluster, exit_code, jeton, stderr_text};
 
 /// The validity period of test certificates.
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(86_400);
 
-fn signal(child: &Child, signal: Signal) {
+fn send_signal(child: &Child, send_signal: Signal) {
     let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("still running");
-    kill_process(pid, signal).expect("the process can be signalled");
+    kill_process(pid, send_signal).expect("the process can be signalled");
 }
 
 /// Waits for a line that contains `expected`, and returns the line.
@@ -53,28 +53,28 @@ async fn sighup_reloads_certificates() {
     let file = |name: &str| dir.path().join(name).display().to_string();
     let (authority, _) = Authority::new("jeton", CERTIFICATE_VALIDITY).unwrap();
     let write_certificate = |name: &str| {
-        let issued = authority
+        let issued_certificate = authority
             .issue(CertificatePurpose::Node, &[name.to_owned()], CERTIFICATE_VALIDITY)
             .unwrap();
-        std::fs::write(file("key.pem"), issued.key).unwrap();
-        std::fs::write(file("cert.pem"), issued.certificate).unwrap();
+        std::fs::write(file("key.pem"), issued_certificate.key).unwrap();
+        std::fs::write(file("cert.pem"), issued_certificate.certificate).unwrap();
     };
     write_certificate("old.test");
 
-    let data = file("data");
+    let data_dir = file("data");
     let certificate = file("cert.pem");
     let key = file("key.pem");
     let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
-    let args = ["server", "--data-dir", &data, "--client-tls", "require"];
-    let files = ["--client-tls-certificate", &certificate, "--client-tls-key", &key];
-    let listen = ["--client-listen", &addresses[0], "--peer-listen", &addresses[1]];
-    let mut server = command(&[&args[..], &files, &listen].concat(), &[]);
+    let args = ["server", "--data-dir", &data_dir, "--client-tls", "require"];
+    let tls_flags = ["--client-tls-certificate", &certificate, "--client-tls-key", &key];
+    let listen_flags = ["--client-listen", &addresses[0], "--peer-listen", &addresses[1]];
+    let mut server = command(&[&args[..], &tls_flags, &listen_flags].concat(), &[]);
     let mut server = server.stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(server.stderr.take().unwrap()).lines();
     wait_for_line(&mut lines, "started").await;
 
     write_certificate("new.test");
-    signal(&server, Signal::HUP);
+    send_signal(&server, Signal::HUP);
     // A server also rereads its certificate files every 30 s. This timeout is shorter than that, so
     // the test passes only if SIGHUP causes the reload.
     let wait_for_reload = timeout(
@@ -83,7 +83,7 @@ async fn sighup_reloads_certificates() {
     );
     assert!(wait_for_reload.await.expect("the signal causes a reload").contains("new.test"));
 
-    signal(&server, Signal::TERM);
+    send_signal(&server, Signal::TERM);
     wait_for_line(&mut lines, "stopped").await;
     assert!(server.wait().await.unwrap().success());
 }
@@ -95,28 +95,28 @@ async fn sighup_reloads_the_log_filter_and_limits() {
     let configure = |text: &str| std::fs::write(&file, text).unwrap();
     configure("log_filter = \"warn\"");
 
-    let data = dir.path().join("data").display().to_string();
+    let data_dir = dir.path().join("data").display().to_string();
     let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
     let [client, peer] = &addresses;
-    let args = ["server", "--config", file.to_str().unwrap(), "--data-dir", &data];
-    let listen = ["--client-listen", client, "--peer-listen", peer];
+    let args = ["server", "--config", file.to_str().unwrap(), "--data-dir", &data_dir];
+    let listen_flags = ["--client-listen", client, "--peer-listen", peer];
     let mut server =
-        command(&[&args[..], &listen].concat(), &[]).stderr(Stdio::piped()).spawn().unwrap();
+        command(&[&args[..], &listen_flags].concat(), &[]).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(server.stderr.take().unwrap()).lines();
 
     // Retry until the server is ready.
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let created = jeton("tenant create default --timeout 60s", client).await;
-        if code(&created) == 0 {
+        let create_output = jeton("tenant create default --timeout 60s", client).await;
+        if exit_code(&create_output) == 0 {
             break;
         }
-        assert!(Instant::now() < deadline, "{}", stderr_text(&created));
+        assert!(Instant::now() < deadline, "{}", stderr_text(&create_output));
     }
 
     // `warning` is not a log level, so the server rejects this configuration.
     configure("log_filter = \"warning\"");
-    signal(&server, Signal::HUP);
+    send_signal(&server, Signal::HUP);
     assert!(
         wait_for_line(&mut lines, "is invalid").await.contains("\"warning\""),
         "the error names the invalid filter"
@@ -124,7 +124,7 @@ async fn sighup_reloads_the_log_filter_and_limits() {
 
     // A new log filter takes effect at once, whereas `drain_ms` needs a restart.
     configure("log_filter = \"info\"\ndrain_ms = 7");
-    signal(&server, Signal::HUP);
+    send_signal(&server, Signal::HUP);
     wait_for_line(&mut lines, "was reloaded").await;
     wait_for_line(&mut lines, "drain_ms has changed: it takes effect at the next start").await;
     jeton("revoke --subject alice", client).await;
@@ -132,13 +132,13 @@ async fn sighup_reloads_the_log_filter_and_limits() {
 
     // Set a rate limit, and send requests until one of them fails.
     configure("limits = [{ tenant = \"default\", per_second = 1 }]");
-    signal(&server, Signal::HUP);
+    send_signal(&server, Signal::HUP);
     wait_for_line(&mut lines, "was reloaded").await;
-    while code(&jeton("token count --subject alice --timeout 300ms", client).await) == 0 {
+    while exit_code(&jeton("token count --subject alice --timeout 300ms", client).await) == 0 {
         assert!(Instant::now() < deadline, "the limit is not in force");
     }
 
-    signal(&server, Signal::TERM);
+    send_signal(&server, Signal::TERM);
     wait_for_line(&mut lines, "stopped").await;
     assert!(server.wait().await.unwrap().success());
 }
@@ -184,30 +184,30 @@ async fn signal_sent_to_jeton_lock_run_stops_the_command_that_it_started() {
         })
         .await;
 
-        signal(&holder, kind);
+        send_signal(&holder, kind);
         holder.wait().await.unwrap();
 
         // The shell and its worker process must both have exited by the time that another caller
         // gets the lock.
-        let next = format!("lock run {name} --wait 30s -- true");
-        let next = jeton(&next, &endpoints).await;
-        assert_eq!(code(&next), 0, "{}", stderr_text(&next));
+        let next_holder_command = format!("lock run {name} --wait 30s -- true");
+        let next_holder_output = jeton(&next_holder_command, &endpoints).await;
+        assert_eq!(exit_code(&next_holder_output), 0, "{}", stderr_text(&next_holder_output));
         for file in [&shell_pid_file, &worker_pid_file] {
             assert!(!is_running(read_pid(file).unwrap()), "SIG{name}: {} runs", file.display());
         }
     }
 
-    let missing = jeton("lock run other -- /nonexistent/command", &endpoints).await;
-    assert_eq!(code(&missing), 3);
+    let missing_command_output = jeton("lock run other -- /nonexistent/command", &endpoints).await;
+    assert_eq!(exit_code(&missing_command_output), 3);
     assert!(
-        stderr_text(&missing).contains("can't run /nonexistent/command"),
+        stderr_text(&missing_command_output).contains("can't run /nonexistent/command"),
         "{}",
-        stderr_text(&missing)
+        stderr_text(&missing_command_output)
     );
 }
 
 #[tokio::test]
-async fn nodes_of_a_killed_benchmark_exit_and_the_next_command_deletes_their_files() {
+async fn killed_benchmarks_nodes_and_files_are_cleaned_up() {
     let dir = tempfile::tempdir().unwrap();
     let variables = [("TMPDIR", dir.path().to_str().unwrap())];
     let args = ["bench", "create", "--families", "100000000"];
@@ -216,26 +216,28 @@ async fn nodes_of_a_killed_benchmark_exit_and_the_next_command_deletes_their_fil
     wait_for_line(&mut lines, "creating families").await;
     assert!(count_nodes_in(dir.path()) >= 3);
 
-    signal(&bench, Signal::KILL);
+    send_signal(&bench, Signal::KILL);
     bench.wait().await.unwrap();
     wait_until("the nodes exit by themselves", || count_nodes_in(dir.path()) == 0).await;
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "the nodes' files remain");
 
     // `jeton dev` removes the temporary directory that the killed benchmark left behind, and
     // creates a directory of its own.
-    let listen = jeton_harness::ports::free_address().unwrap().to_string();
-    let mut dev =
-        command(&["dev", "--listen", &listen], &variables).stderr(Stdio::piped()).spawn().unwrap();
+    let listen_address = jeton_harness::ports::free_address().unwrap().to_string();
+    let mut dev = command(&["dev", "--listen", &listen_address], &variables)
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut lines = BufReader::new(dev.stderr.take().unwrap()).lines();
     wait_for_line(&mut lines, "One node serves").await;
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "the old directory is removed");
 
     // `jeton dev` keeps serving after SIGHUP. On SIGQUIT, it exits and removes its directory.
-    signal(&dev, Signal::HUP);
-    let served = jeton("tenant get default", &listen).await;
-    assert_eq!(code(&served), 0, "{}", stderr_text(&served));
+    send_signal(&dev, Signal::HUP);
+    let get_output = jeton("tenant get default", &listen_address).await;
+    assert_eq!(exit_code(&get_output), 0, "{}", stderr_text(&get_output));
 
-    signal(&dev, Signal::QUIT);
+    send_signal(&dev, Signal::QUIT);
     dev.wait().await.unwrap();
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
 }

@@ -4,17 +4,17 @@ use std::path::{Path, PathBuf};
 
 use tokio::time::Instant;
 
-use super::{TEST_TIMEOUT, cluster, code, jeton, json, stderr_text};
+use super::{TEST_TIMEOUT, cluster, exit_code, jeton, json, stderr_text};
 
 /// Returns whether any row of `kind` in the data directory contains `name`.
 async fn rows_contain(kind: &str, name: &str, dir: &str) -> bool {
     let rows = jeton(&format!("inspect {dir} --rows {kind}"), "").await;
-    assert_eq!(code(&rows), 0, "{}", stderr_text(&rows));
+    assert_eq!(exit_code(&rows), 0, "{}", stderr_text(&rows));
     String::from_utf8_lossy(&rows.stdout).contains(name)
 }
 
 #[tokio::test]
-async fn backup_taken_after_an_erasure_names_the_erased_user_only_in_a_revocation() {
+async fn backup_names_an_erased_user_only_in_a_revocation() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     json("tenant create acme", &endpoints).await;
@@ -25,24 +25,27 @@ async fn backup_taken_after_an_erasure_names_the_erased_user_only_in_a_revocatio
         assert_eq!(json(&args, &endpoints).await.1, 0, "{args}");
     }
 
-    let exported = jeton("subject export alice --tenant acme", &endpoints).await;
-    let text = String::from_utf8(exported.stdout.clone()).expect("text");
+    let export_output = jeton("subject export alice --tenant acme", &endpoints).await;
+    let text = String::from_utf8(export_output.stdout.clone()).expect("text");
     assert!(text.lines().count() >= 2 && text.contains("\"kind\":\"session\""), "{text}");
     assert!(text.contains("\"kind\":\"login_event\""), "{text}");
-    assert!(!text.contains("bob") && stderr_text(&exported).contains("are about alice"), "{text}");
+    assert!(
+        !text.contains("bob") && stderr_text(&export_output).contains("are about alice"),
+        "{text}"
+    );
 
     let (erased, exit) = json("subject erase alice --tenant acme", &endpoints).await;
     assert_eq!((erased["result"].as_str(), exit), (Some("ERASED"), 0), "{erased}");
-    let why = json("why --tenant acme --subject alice", &endpoints).await.0;
-    assert_eq!(why["logins"].as_array().map(Vec::len), Some(0), "{why}");
+    let why_report = json("why --tenant acme --subject alice", &endpoints).await.0;
+    assert_eq!(why_report["logins"].as_array().map(Vec::len), Some(0), "{why_report}");
 
     // Restore a new backup into a directory, so that its rows can be inspected.
     let backup = cluster.dir().join("behind.backup").display().to_string();
     let backup_output = jeton(&format!("backup create --to {backup}"), &endpoints).await;
-    assert_eq!(code(&backup_output), 0, "{}", stderr_text(&backup_output));
+    assert_eq!(exit_code(&backup_output), 0, "{}", stderr_text(&backup_output));
     let dir = cluster.dir().join("restored").display().to_string();
-    let restored = jeton(&format!("backup restore {backup} --data-dir {dir}"), "").await;
-    assert_eq!(code(&restored), 0, "{}", stderr_text(&restored));
+    let restore_output = jeton(&format!("backup restore {backup} --data-dir {dir}"), "").await;
+    assert_eq!(exit_code(&restore_output), 0, "{}", stderr_text(&restore_output));
 
     for kind in jeton_core::inspect::kinds() {
         let may_contain_subject = ["cutoff", "erased", "expiry", "feed", "reply"].contains(&kind);
@@ -51,7 +54,7 @@ async fn backup_taken_after_an_erasure_names_the_erased_user_only_in_a_revocatio
     assert!(rows_contain("family", "bob", &dir).await);
 
     let unknown_tenant = jeton("subject erase alice --tenant nobody", &endpoints).await;
-    assert_ne!(code(&unknown_tenant), 0);
+    assert_ne!(exit_code(&unknown_tenant), 0);
 }
 
 /// Reads all files under `dir` recursively. The node may remove files concurrently.
@@ -73,10 +76,10 @@ fn history_bytes(data: &Path) -> usize {
 }
 
 #[tokio::test]
-async fn writing_a_base_file_after_an_erasure_removes_the_subject_from_older_files() {
+async fn new_base_file_removes_an_erased_user_from_disk() {
     let mut cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
-    let data = cluster.data_dir(0);
+    let data_dir = cluster.data_dir(0);
     json("tenant create acme", &endpoints).await;
 
     // Many logins with a long device name make the history large enough to measure.
@@ -87,7 +90,7 @@ async fn writing_a_base_file_after_an_erasure_removes_the_subject_from_older_fil
             assert_eq!(json(&format!("{args} --client web"), &endpoints).await.1, 0);
         }
         let deadline = Instant::now() + TEST_TIMEOUT;
-        while history_bytes(&data) < 2_500 {
+        while history_bytes(&data_dir) < 2_500 {
             assert!(Instant::now() < deadline, "the history is not written");
         }
     };
@@ -100,8 +103,8 @@ async fn writing_a_base_file_after_an_erasure_removes_the_subject_from_older_fil
     cluster.restart(0).expect("the node starts");
     cluster.wait_ready(TEST_TIMEOUT).await.expect("the node gets ready");
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while history_bytes(&data) > 1_500 {
-        assert!(Instant::now() < deadline, "the history keeps {} bytes", history_bytes(&data));
+    while history_bytes(&data_dir) > 1_500 {
+        assert!(Instant::now() < deadline, "the history keeps {} bytes", history_bytes(&data_dir));
     }
 
     // Make the subject's data appear in every type of file: a base file, a checkpoint (`redo`
@@ -110,35 +113,44 @@ async fn writing_a_base_file_after_an_erasure_removes_the_subject_from_older_fil
     for args in ["cluster checkpoint --base", "tenant create other", "cluster checkpoint"] {
         assert_eq!(json(args, &endpoints).await.1, 0, "{args}");
     }
-    let part = std::fs::File::create_new(data.join("state/base-1-1-2-9-from-2.part"));
-    std::io::Write::write_all(&mut part.expect("a file"), b"alice").expect("the write succeeds");
+    let partial_base_file =
+        std::fs::File::create_new(data_dir.join("state/base-1-1-2-9-from-2.part"));
+    std::io::Write::write_all(&mut partial_base_file.expect("a file"), b"alice")
+        .expect("the write succeeds");
 
     assert_eq!(json("subject erase alice --tenant acme", &endpoints).await.1, 0);
     let (written, exit) = json("cluster checkpoint --base", &endpoints).await;
     assert_eq!(exit, 0, "{written}");
-    assert!(history_bytes(&data) < 1_500, "the history keeps {} bytes", history_bytes(&data));
+    assert!(
+        history_bytes(&data_dir) < 1_500,
+        "the history keeps {} bytes",
+        history_bytes(&data_dir)
+    );
 
     // Look for files that may still contain the erased subject. Base files and checkpoints (`redo`
     // files) are compressed and can't be searched, so check that the older ones have been deleted.
     // Skip the newest base file: it has the rows that, as the manual documents, an erasure keeps.
     // Search all other files for the subject's name.
-    let base = written["base_index"].as_u64().expect("an index");
+    let base_index = written["base_index"].as_u64().expect("an index");
     let is_leftover = |(path, content): &(PathBuf, Vec<u8>)| {
         let name = path.file_name().expect("a name").to_string_lossy();
         match name.split_once('-').map(|(kind, index)| (kind, index.parse::<u64>())) {
-            Some(("base", Ok(index))) => index < base,
-            Some(("redo", Ok(index))) => index <= base,
+            Some(("base", Ok(index))) => index < base_index,
+            Some(("redo", Ok(index))) => index <= base_index,
             _ => !name.ends_with(".tmp") && memchr::memmem::find(content, b"alice").is_some(),
         }
     };
     let deadline = Instant::now() + TEST_TIMEOUT;
-    while let Some((path, _)) = read_files(&data).into_iter().find(is_leftover) {
+    while let Some((path, _)) = read_files(&data_dir).into_iter().find(is_leftover) {
         assert!(Instant::now() < deadline, "{} is left", path.display());
     }
 
     cluster.stop(0, TEST_TIMEOUT).await.expect("the node stops");
     for kind in jeton_core::inspect::kinds().filter(|kind| *kind != "reply") {
-        assert!(!rows_contain(kind, "phone-of-alice", &data.display().to_string()).await, "{kind}");
+        assert!(
+            !rows_contain(kind, "phone-of-alice", &data_dir.display().to_string()).await,
+            "{kind}"
+        );
     }
 }
 
@@ -149,14 +161,14 @@ async fn erasing_a_suspended_user_prints_the_command_that_lifts_the_suspension()
     json("tenant create acme", &endpoints).await;
     json("suspend --subject alice --tenant acme --reason fraud", &endpoints).await;
 
-    let erased = jeton("subject erase alice --tenant acme", &endpoints).await;
-    let text = String::from_utf8_lossy(&erased.stdout);
+    let erase_output = jeton("subject erase alice --tenant acme", &endpoints).await;
+    let text = String::from_utf8_lossy(&erase_output.stdout);
     let (_, advice) = text.split_once("lift the suspension: jeton ").expect("advice");
 
     // The erased user is still suspended, and can log in only after the `jeton resume` command that
     // `subject erase` printed has been run.
     let login = "token create --tenant acme --subject alice --client web";
-    assert_ne!(code(&jeton(login, &endpoints).await), 0);
+    assert_ne!(exit_code(&jeton(login, &endpoints).await), 0);
     assert_eq!(json(advice.trim(), &endpoints).await.1, 0, "{advice}");
     assert_eq!(json(login, &endpoints).await.1, 0);
 }

@@ -1,6 +1,6 @@
 //! Tests the `jeton tenant` and `jeton token` commands.
 
-use super::{cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
+use super::{cluster, exit_code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
 
 #[tokio::test]
 async fn token_can_be_created_rotated_and_revoked() {
@@ -9,8 +9,8 @@ async fn token_can_be_created_rotated_and_revoked() {
     let (tenant, exit) =
         json("tenant create acme --grace 0s --rotations-per-s 0", &endpoints).await;
     assert_eq!((tenant["tenant"].as_str(), exit), (Some("acme"), 0));
-    let again = jeton("tenant create acme", &endpoints).await;
-    assert_eq!(code(&again), 1, "{}", stderr_text(&again));
+    let repeat_output = jeton("tenant create acme", &endpoints).await;
+    assert_eq!(exit_code(&repeat_output), 1, "{}", stderr_text(&repeat_output));
 
     let create = "token create --tenant acme --subject alice --client web --grace 30s";
     let (first, exit) = json(create, &endpoints).await;
@@ -20,17 +20,20 @@ async fn token_can_be_created_rotated_and_revoked() {
 
     // The second refresh is within the grace, so it is a replay.
     let rotate = "token rotate --tenant acme --client web - -o json";
-    let second = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
-    let replayed =
+    let rotation = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
+    let replay =
         parse_json_output(&jeton_with_stdin(rotate, &endpoints, &format!("{token}\n")).await);
-    assert_eq!(second["result"], "ROTATED");
-    assert_eq!(replayed["result"], "REPLAYED");
-    assert_eq!(second["token"], replayed["token"], "a replay returns the same successor");
+    assert_eq!(rotation["result"], "ROTATED");
+    assert_eq!(replay["result"], "REPLAYED");
+    assert_eq!(rotation["token"], replay["token"], "a replay returns the same successor");
 
     let validate = "token validate --tenant acme -o json -";
-    let newest = second["token"].as_str().unwrap();
-    let valid = jeton_with_stdin(validate, &endpoints, newest).await;
-    assert_eq!((code(&valid), parse_json_output(&valid)["result"].as_str()), (0, Some("ACTIVE")));
+    let newest_token = rotation["token"].as_str().unwrap();
+    let validate_output = jeton_with_stdin(validate, &endpoints, newest_token).await;
+    assert_eq!(
+        (exit_code(&validate_output), parse_json_output(&validate_output)["result"].as_str()),
+        (0, Some("ACTIVE"))
+    );
 
     let (family, _) = json(
         &format!("family get --tenant acme {}", first["family"].as_str().unwrap()),
@@ -44,9 +47,9 @@ async fn token_can_be_created_rotated_and_revoked() {
 
     let (revoked, exit) = json("revoke --tenant acme --subject alice", &endpoints).await;
     assert_eq!((revoked["result"].as_str(), exit), (Some("REVOKED"), 0));
-    let refusal = jeton_with_stdin(rotate, &endpoints, newest).await;
+    let refusal = jeton_with_stdin(rotate, &endpoints, newest_token).await;
     assert_eq!(
-        (code(&refusal), parse_json_output(&refusal)["reason"].as_str()),
+        (exit_code(&refusal), parse_json_output(&refusal)["reason"].as_str()),
         (1, Some("REVOKED"))
     );
 }
@@ -60,18 +63,22 @@ async fn token_reuse_revokes_the_family() {
     let (first, _) = json(create, &endpoints).await;
 
     let rotate = "token rotate --tenant acme --client web -o json -";
-    let stolen = first["token"].as_str().unwrap();
-    let second = parse_json_output(&jeton_with_stdin(rotate, &endpoints, stolen).await);
-    let third = parse_json_output(
-        &jeton_with_stdin(rotate, &endpoints, second["token"].as_str().unwrap()).await,
+    let stolen_token = first["token"].as_str().unwrap();
+    let first_rotation =
+        parse_json_output(&jeton_with_stdin(rotate, &endpoints, stolen_token).await);
+    let second_rotation = parse_json_output(
+        &jeton_with_stdin(rotate, &endpoints, first_rotation["token"].as_str().unwrap()).await,
     );
-    assert_eq!(third["generation"], 2);
+    assert_eq!(second_rotation["generation"], 2);
 
     // Presenting the first token again revokes the family, including its newest token.
-    let reused = jeton_with_stdin(rotate, &endpoints, stolen).await;
-    assert_eq!((code(&reused), parse_json_output(&reused)["reason"].as_str()), (1, Some("REUSED")));
+    let reuse_output = jeton_with_stdin(rotate, &endpoints, stolen_token).await;
+    assert_eq!(
+        (exit_code(&reuse_output), parse_json_output(&reuse_output)["reason"].as_str()),
+        (1, Some("REUSED"))
+    );
     let owner_refresh =
-        jeton_with_stdin(rotate, &endpoints, third["token"].as_str().unwrap()).await;
+        jeton_with_stdin(rotate, &endpoints, second_rotation["token"].as_str().unwrap()).await;
     assert_eq!(parse_json_output(&owner_refresh)["cause"], "REUSE");
 }
 
@@ -93,8 +100,8 @@ async fn tenant_set_changes_only_the_given_settings() {
     let version = created["version"].as_u64().unwrap();
     let outdated_change =
         jeton(&format!("tenant set acme --shadow false --if-version {version}"), &endpoints).await;
-    assert_eq!(code(&outdated_change), 1, "{}", stderr_text(&outdated_change));
-    assert_eq!(code(&jeton("tenant set acme", &endpoints).await), 2, "nothing to change");
+    assert_eq!(exit_code(&outdated_change), 1, "{}", stderr_text(&outdated_change));
+    assert_eq!(exit_code(&jeton("tenant set acme", &endpoints).await), 2, "nothing to change");
 
     let (key, _) = json("tenant rotate-key acme", &endpoints).await;
     assert_ne!(key["kid"], created["kid"]);
@@ -119,42 +126,52 @@ async fn opaque_tokens_are_minted_rotated_adopted_and_revoked() {
 
     let rotate = "token rotate --tenant acme --client web - -o json";
     let adopt = "token rotate --tenant acme --client web --adopt - -o json";
-    let second = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
+    let rotation = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
     let replay = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
     let adoption = parse_json_output(&jeton_with_stdin(adopt, &endpoints, token).await);
     assert_eq!(
-        (second["result"].as_str(), second["generation"].as_u64()),
+        (rotation["result"].as_str(), rotation["generation"].as_u64()),
         (Some("ROTATED"), Some(1))
     );
-    assert_eq!((replay["result"].as_str(), &replay["token"]), (Some("REPLAYED"), &second["token"]));
+    assert_eq!(
+        (replay["result"].as_str(), &replay["token"]),
+        (Some("REPLAYED"), &rotation["token"])
+    );
     assert_eq!(
         (adoption["result"].as_str(), adoption["generation"].as_u64()),
         (Some("ADOPTED"), Some(1))
     );
-    assert_ne!(adoption["token"], second["token"]);
+    assert_ne!(adoption["token"], rotation["token"]);
 
     let validate = "token validate --tenant acme -o json -";
-    for response in [&second, &adoption] {
-        let valid =
+    for response in [&rotation, &adoption] {
+        let validation =
             jeton_with_stdin(validate, &endpoints, response["token"].as_str().unwrap()).await;
-        assert_eq!(parse_json_output(&valid)["opaque"].as_bool(), Some(true));
+        assert_eq!(parse_json_output(&validation)["opaque"].as_bool(), Some(true));
     }
 
-    let unknown = jeton_with_stdin(rotate, &endpoints, &"0".repeat(64)).await;
+    let unknown_token_output = jeton_with_stdin(rotate, &endpoints, &"0".repeat(64)).await;
     assert_eq!(
-        (code(&unknown), parse_json_output(&unknown)["reason"].as_str()),
+        (
+            exit_code(&unknown_token_output),
+            parse_json_output(&unknown_token_output)["reason"].as_str()
+        ),
         (1, Some("NOT_FOUND"))
     );
-    assert_eq!(code(&jeton_with_stdin(rotate, &endpoints, "short").await), 2, "malformed token");
+    assert_eq!(
+        exit_code(&jeton_with_stdin(rotate, &endpoints, "short").await),
+        2,
+        "malformed token"
+    );
 
     let revoke = "token revoke --tenant acme --client web - -o json";
-    let revoked = parse_json_output(&jeton_with_stdin(revoke, &endpoints, token).await);
-    assert_eq!(revoked["result"], "REVOKED");
+    let revocation = parse_json_output(&jeton_with_stdin(revoke, &endpoints, token).await);
+    assert_eq!(revocation["result"], "REVOKED");
 
-    let native = "token create --tenant acme --subject alice --client web";
-    let (native, _) = json(native, &endpoints).await;
-    let refused = jeton_with_stdin(adopt, &endpoints, native["token"].as_str().unwrap()).await;
-    assert_eq!(code(&refused), 2, "native tokens are not adopted");
+    let create_native_command = "token create --tenant acme --subject alice --client web";
+    let (native, _) = json(create_native_command, &endpoints).await;
+    let adopt_output = jeton_with_stdin(adopt, &endpoints, native["token"].as_str().unwrap()).await;
+    assert_eq!(exit_code(&adopt_output), 2, "native tokens are not adopted");
 }
 
 #[tokio::test]
@@ -166,37 +183,37 @@ async fn cap_limits_a_users_families_and_they_can_be_listed_and_counted() {
     // The tenant's soft quota and the user's cap are both three families. So creating a fourth
     // family reports the exceeded quota, and revokes the oldest family.
     let create = "token create --tenant acme --subject alice --client web --attribute region=eu";
-    let mut created = Vec::new();
+    let mut created_families = Vec::new();
     for n in 0..4 {
         let (family, exit) =
             json(&format!("{create} --cap 3 --cap-scope subject-client"), &endpoints).await;
         assert_eq!(exit, 0);
         assert_eq!(family["over_soft_quota"].as_bool(), (n == 3).then_some(true), "{family}");
-        created.push(family);
+        created_families.push(family);
     }
-    assert_eq!(created[3]["evicted"][0], created[0]["family"]);
+    assert_eq!(created_families[3]["evicted"][0], created_families[0]["family"]);
 
-    let denied = jeton(&format!("{create} --cap 1 --cap-policy deny"), &endpoints).await;
-    assert_eq!(code(&denied), 1);
+    let over_cap_output = jeton(&format!("{create} --cap 1 --cap-policy deny"), &endpoints).await;
+    assert_eq!(exit_code(&over_cap_output), 1);
     assert!(
-        stderr_text(&denied).contains("the cap of 1 active families"),
+        stderr_text(&over_cap_output).contains("the cap of 1 active families"),
         "{}",
-        stderr_text(&denied)
+        stderr_text(&over_cap_output)
     );
 
     assert_eq!(
-        code(&jeton(&format!("{create} --cap-policy deny"), &endpoints).await),
+        exit_code(&jeton(&format!("{create} --cap-policy deny"), &endpoints).await),
         2,
         "--cap-policy requires --cap"
     );
 
     let (page, _) = json("token list --tenant acme --subject alice --limit 2", &endpoints).await;
     assert_eq!(page["families"].as_array().unwrap().len(), 2);
-    let next = page["next_page"].as_str().unwrap();
+    let next_page_token = page["next_page"].as_str().unwrap();
     let list_next_page =
-        format!("token list --tenant acme --subject alice --limit 2 --page {next}");
+        format!("token list --tenant acme --subject alice --limit 2 --page {next_page_token}");
     let (second_page, _) = json(&list_next_page, &endpoints).await;
-    assert_eq!(second_page["families"][0]["family"], created[3]["family"]);
+    assert_eq!(second_page["families"][0]["family"], created_families[3]["family"]);
     assert!(second_page["next_page"].is_null());
 
     let count = async |filter: &str| {
@@ -210,13 +227,13 @@ async fn cap_limits_a_users_families_and_they_can_be_listed_and_counted() {
     assert_eq!(count("--client web --attribute region=eu").await, 3);
 
     assert_eq!(
-        code(&jeton("token count --tenant acme", &endpoints).await),
+        exit_code(&jeton("token count --tenant acme", &endpoints).await),
         2,
         "a count requires a filter"
     );
     // A page holds at most 1,000 families.
     assert_eq!(
-        code(&jeton("token list --tenant acme --client web --limit 1001", &endpoints).await),
+        exit_code(&jeton("token list --tenant acme --client web --limit 1001", &endpoints).await),
         2
     );
 }

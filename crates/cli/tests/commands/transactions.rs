@@ -1,6 +1,6 @@
 //! Tests `jeton record transact`.
 
-use super::{cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
+use super::{cluster, exit_code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
 
 #[tokio::test]
 async fn one_transaction_consumes_an_authorization_code_and_creates_a_family() {
@@ -19,42 +19,52 @@ async fn one_transaction_consumes_an_authorization_code_and_creates_a_family() {
     }"#;
 
     let transact = "record transact - -o json";
-    let done = jeton_with_stdin(transact, &endpoints, exchange).await;
-    assert_eq!(code(&done), 0, "{}", stderr_text(&done));
-    let done = parse_json_output(&done);
-    assert_eq!(done["result"], "DONE", "{done}");
-    assert!(done["position"].is_string() && done["unmet"].is_null(), "{done}");
-    assert_eq!(done["performed"][0]["value"], "grant", "{done}");
-    assert_eq!(done["performed"][2]["version"], 1, "{done}");
+    let exchange_output = jeton_with_stdin(transact, &endpoints, exchange).await;
+    assert_eq!(exit_code(&exchange_output), 0, "{}", stderr_text(&exchange_output));
+    let exchange_result = parse_json_output(&exchange_output);
+    assert_eq!(exchange_result["result"], "DONE", "{exchange_result}");
+    assert!(
+        exchange_result["position"].is_string() && exchange_result["unmet"].is_null(),
+        "{exchange_result}"
+    );
+    assert_eq!(exchange_result["performed"][0]["value"], "grant", "{exchange_result}");
+    assert_eq!(exchange_result["performed"][2]["version"], 1, "{exchange_result}");
 
-    let token = done["performed"][1]["token"].as_str().unwrap();
+    let token = exchange_result["performed"][1]["token"].as_str().unwrap();
     let (valid, _) = json(&format!("token validate {token}"), &endpoints).await;
     assert_eq!(valid["result"], "ACTIVE", "{valid}");
 
     // Repeating the transaction fails. Its condition requires that the consent record is absent,
     // and it defines no operations for the case that the condition is unmet.
-    let again = jeton_with_stdin(transact, &endpoints, exchange).await;
-    assert_eq!((code(&again), parse_json_output(&again)["unmet"].as_u64()), (1, Some(0)));
+    let repeat_output = jeton_with_stdin(transact, &endpoints, exchange).await;
+    assert_eq!(
+        (exit_code(&repeat_output), parse_json_output(&repeat_output)["unmet"].as_u64()),
+        (1, Some(0))
+    );
 
     // If the record write is refused, the rotation in the same transaction has no effect.
-    let rotate = |version: u64| {
+    let rotation_document = |version: u64| {
         format!(
             r#"{{"then": [{{"rotate": {{"token": "{token}", "client": "web"}}}},
                 {{"put_record": {{"kind": "consent", "key": "alice", "value": "x",
                                   "version": {version}}}}}]}}"#
         )
     };
-    let stopped = jeton_with_stdin(transact, &endpoints, &rotate(7)).await;
-    assert_eq!(code(&stopped), 1);
-    let stopped = parse_json_output(&stopped);
-    assert_eq!((&stopped["result"], &stopped["operation"]), (&"STOPPED".into(), &1.into()));
-    assert_eq!(stopped["why"]["reason"], "VERSION_MISMATCH", "{stopped}");
+    let aborted_output = jeton_with_stdin(transact, &endpoints, &rotation_document(7)).await;
+    assert_eq!(exit_code(&aborted_output), 1);
+    let aborted_result = parse_json_output(&aborted_output);
+    assert_eq!(
+        (&aborted_result["result"], &aborted_result["operation"]),
+        (&"STOPPED".into(), &1.into())
+    );
+    assert_eq!(aborted_result["why"]["reason"], "VERSION_MISMATCH", "{aborted_result}");
     let (valid, _) = json(&format!("token validate {token}"), &endpoints).await;
     assert_eq!(valid["result"], "ACTIVE", "{valid}");
 
     // With the record's current version, the transaction succeeds.
-    let rotated = jeton_with_stdin("record transact -", &endpoints, &rotate(1)).await;
-    let text = String::from_utf8_lossy(&rotated.stdout).into_owned();
+    let rotate_output =
+        jeton_with_stdin("record transact -", &endpoints, &rotation_document(1)).await;
+    let text = String::from_utf8_lossy(&rotate_output.stdout).into_owned();
     assert!(text.contains("ROTATED") && text.contains("jrt_"), "{text}");
     assert!(text.contains("Done at position"), "{text}");
 }
@@ -72,10 +82,10 @@ async fn invalid_transaction_json_is_a_usage_error() {
         (r#"{"then": [{"put_record": {"kind": "", "key": "k"}}]}"#, "then[0].kind"),
     ] {
         let output = jeton_with_stdin("record transact -", &endpoints, document).await;
-        assert_eq!(code(&output), 2, "{document}: {}", stderr_text(&output));
+        assert_eq!(exit_code(&output), 2, "{document}: {}", stderr_text(&output));
         assert!(stderr_text(&output).contains(message), "{document}: {}", stderr_text(&output));
     }
 
-    let missing = jeton("record transact /does/not/exist.json", &endpoints).await;
-    assert_eq!(code(&missing), 2, "{}", stderr_text(&missing));
+    let missing_file_output = jeton("record transact /does/not/exist.json", &endpoints).await;
+    assert_eq!(exit_code(&missing_file_output), 2, "{}", stderr_text(&missing_file_output));
 }

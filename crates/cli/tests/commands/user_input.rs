@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 
-use super::{TEST_TIMEOUT, cluster, code, jeton, jeton_with_stdin, parse_json_output, stderr_text};
+use super::{
+    TEST_TIMEOUT, cluster, exit_code, jeton, jeton_with_stdin, parse_json_output, stderr_text,
+};
 
 /// Builds a `jeton` command with `args` and `variables`, without inherited `JETON_` variables.
 pub fn command(args: &[&str], variables: &[(&str, &str)]) -> Command {
@@ -55,7 +57,7 @@ async fn ids_may_begin_with_a_dash() {
             vec!["session", "end", id],
         ] {
             let output = run(&args, &variables).await;
-            assert_eq!(code(&output), 0, "{args:?}: {}", stderr_text(&output));
+            assert_eq!(exit_code(&output), 0, "{args:?}: {}", stderr_text(&output));
         }
     }
 }
@@ -76,20 +78,22 @@ async fn empty_criterion_is_refused_and_revokes_nothing() {
         ["revoke", "--region", "", "--client", "web"],
         ["revoke", "--device", "", "--client", "web"],
     ] {
-        let refused = run(&args, &variables).await;
-        assert_eq!(code(&refused), 2, "{args:?}: {}", stderr_text(&refused));
-        let error: Value = serde_json::from_str(&stderr_text(&refused)).expect("one JSON object");
+        let error_output = run(&args, &variables).await;
+        assert_eq!(exit_code(&error_output), 2, "{args:?}: {}", stderr_text(&error_output));
+        let error: Value =
+            serde_json::from_str(&stderr_text(&error_output)).expect("one JSON object");
         assert_eq!(error["error"]["reason"], "INVALID_REQUEST", "{error}");
         assert_eq!(error["error"]["fields"], json!([args[1].trim_start_matches('-')]));
     }
 
     for args in ["--attribute region=us --attribute region=eu", "--created-before 20261229"] {
-        let refused = jeton(&format!("revoke {args}"), &endpoints).await;
-        assert_eq!(code(&refused), 2, "{args}: {}", stderr_text(&refused));
+        let error_output = jeton(&format!("revoke {args}"), &endpoints).await;
+        assert_eq!(exit_code(&error_output), 2, "{args}: {}", stderr_text(&error_output));
     }
 
-    let valid = run(&["token", "validate", bob["token"].as_str().unwrap()], &variables).await;
-    assert_eq!(code(&valid), 0, "{}", stderr_text(&valid));
+    let validate_output =
+        run(&["token", "validate", bob["token"].as_str().unwrap()], &variables).await;
+    assert_eq!(exit_code(&validate_output), 0, "{}", stderr_text(&validate_output));
 }
 
 #[tokio::test]
@@ -98,14 +102,14 @@ async fn pasted_tokens_may_have_quotes_a_bearer_prefix_or_a_newline() {
     let endpoints = cluster.endpoints().join(",");
     let variables = [("JETON_ENDPOINTS", endpoints.as_str()), ("JETON_OUTPUT", "json")];
     jeton("tenant create default", &endpoints).await;
-    let created =
+    let create_output =
         run(&["token", "create", "--subject", "bob", "--client", "web"], &variables).await;
-    let created = parse_json_output(&created);
-    let token = created["token"].as_str().unwrap();
+    let new_login = parse_json_output(&create_output);
+    let token = new_login["token"].as_str().unwrap();
 
     for pasted in [format!("\"{token}\""), format!("Bearer {token}"), format!("{token}\r\n")] {
-        let valid = run(&["token", "validate", &pasted], &variables).await;
-        assert_eq!(code(&valid), 0, "{}", stderr_text(&valid));
+        let validate_output = run(&["token", "validate", &pasted], &variables).await;
+        assert_eq!(exit_code(&validate_output), 0, "{}", stderr_text(&validate_output));
     }
 }
 
@@ -116,21 +120,27 @@ async fn environment_variables_with_quoted_values_or_misspelt_names_are_reported
     let variables = [("JETON_ENDPOINTS", endpoints.as_str())];
     jeton("tenant create default", &endpoints).await;
 
-    let quoted = [variables[0], ("JETON_TENANT", "\"default\"")];
-    let refused = run(&["token", "count", "--subject", "bob"], &quoted).await;
-    assert_eq!(code(&refused), 2);
+    let quoted_variables = [variables[0], ("JETON_TENANT", "\"default\"")];
+    let error_output = run(&["token", "count", "--subject", "bob"], &quoted_variables).await;
+    assert_eq!(exit_code(&error_output), 2);
     assert!(
-        stderr_text(&refused).contains("JETON_TENANT is between quotes"),
+        stderr_text(&error_output).contains("JETON_TENANT is between quotes"),
         "{}",
-        stderr_text(&refused)
+        stderr_text(&error_output)
     );
 
-    let counted =
-        run(&["token", "count", "--subject", "bob", "--tenant", "default"], &quoted).await;
-    assert_eq!(code(&counted), 0, "a flag overrides the variable: {}", stderr_text(&counted));
+    let count_output =
+        run(&["token", "count", "--subject", "bob", "--tenant", "default"], &quoted_variables)
+            .await;
+    assert_eq!(
+        exit_code(&count_output),
+        0,
+        "a flag overrides the variable: {}",
+        stderr_text(&count_output)
+    );
 
-    let misspelled = [variables[0], ("JETON_TENNANT", "acme")];
-    let output = run(&["token", "count", "--subject", "bob"], &misspelled).await;
+    let misspelled_variables = [variables[0], ("JETON_TENNANT", "acme")];
+    let output = run(&["token", "count", "--subject", "bob"], &misspelled_variables).await;
     assert!(
         stderr_text(&output).contains("did you mean JETON_TENANT?"),
         "{}",
@@ -154,7 +164,7 @@ async fn time_flags_accept_seconds_milliseconds_and_rfc_3339() {
     ] {
         for time in ["1700000000", "1700000000000", "2023-11-14T22:13:20Z"] {
             let output = jeton(&format!("{command} {time}"), &endpoints).await;
-            assert_eq!(code(&output), exit, "{command} {time}: {}", stderr_text(&output));
+            assert_eq!(exit_code(&output), exit, "{command} {time}: {}", stderr_text(&output));
         }
     }
 }
@@ -166,23 +176,28 @@ async fn record_keys_can_come_from_stdin_and_output_escapes_control_characters()
     jeton("tenant create default", &endpoints).await;
 
     let put = "record put code SplxlOBeZQ --value v --lifetime 1m";
-    assert_eq!(code(&jeton(put, &endpoints).await), 0);
+    assert_eq!(exit_code(&jeton(put, &endpoints).await), 0);
     let get_output =
         jeton_with_stdin("record get code - -o json", &endpoints, "SplxlOBeZQ\n").await;
     assert_eq!(parse_json_output(&get_output)["value"], "v", "{}", stderr_text(&get_output));
     let empty_stdin = jeton("record get code -", &endpoints).await;
-    assert_eq!(code(&empty_stdin), 2, "{}", stderr_text(&empty_stdin));
+    assert_eq!(exit_code(&empty_stdin), 2, "{}", stderr_text(&empty_stdin));
 
     let create = "token create --subject alice --client web --code - -o json";
-    let created = jeton_with_stdin(create, &endpoints, "SplxlOBeZQ\r\n").await;
-    assert_eq!(parse_json_output(&created)["result"], "CREATED", "{}", stderr_text(&created));
+    let create_output = jeton_with_stdin(create, &endpoints, "SplxlOBeZQ\r\n").await;
+    assert_eq!(
+        parse_json_output(&create_output)["result"],
+        "CREATED",
+        "{}",
+        stderr_text(&create_output)
+    );
 
     // This attribute has a colour escape, a forged output line and a right-to-left override.
     let agent = "agent=x\u{1b}[31mRED\nstate                DEAD\u{202e}";
     let create = ["token", "create", "--subject", "bob", "--client", "web", "--attribute", agent];
     let variables = [("JETON_ENDPOINTS", endpoints.as_str())];
-    let created = run(&[&create[..], &["-o", "json"]].concat(), &variables).await;
-    let family = parse_json_output(&created)["family"].as_str().unwrap().to_owned();
+    let create_output = run(&[&create[..], &["-o", "json"]].concat(), &variables).await;
+    let family = parse_json_output(&create_output)["family"].as_str().unwrap().to_owned();
 
     let output = run(&["family", "get", &family], &variables).await;
     let text = String::from_utf8(output.stdout).unwrap();
@@ -201,18 +216,21 @@ async fn backup_can_be_piped_and_its_passphrase_file_may_be_utf8_or_utf16() {
     jeton("tenant create acme", &endpoints).await;
 
     let plaintext = jeton("backup create --to -", &endpoints).await;
-    assert_eq!(code(&plaintext), 0, "{}", stderr_text(&plaintext));
+    assert_eq!(exit_code(&plaintext), 0, "{}", stderr_text(&plaintext));
     assert!(stderr_text(&plaintext).contains("CREATED"), "the report: {}", stderr_text(&plaintext));
 
     let dir = tempfile::tempdir().unwrap();
     let path = file(dir.path(), "clear", &plaintext.stdout);
-    assert_eq!(code(&jeton(&format!("backup verify {path}"), "").await), 0);
+    assert_eq!(exit_code(&jeton(&format!("backup verify {path}"), "").await), 0);
 
     let mut verify = command(&["backup", "verify", "-", "-o", "json"], &[]);
     let mut verify = verify.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     verify.stdin.take().unwrap().write_all(&plaintext.stdout).await.unwrap();
-    let verified = parse_json_output(&verify.wait_with_output().await.unwrap());
-    assert_eq!((&verified["result"], &verified["tenants"]), (&json!("WHOLE"), &json!(["acme"])));
+    let verify_report = parse_json_output(&verify.wait_with_output().await.unwrap());
+    assert_eq!(
+        (&verify_report["result"], &verify_report["tenants"]),
+        (&json!("WHOLE"), &json!(["acme"]))
+    );
 
     // Save the same passphrase as plain UTF-8, as UTF-8 with a byte order mark, and as UTF-16.
     let plain_utf8 = file(dir.path(), "typed", "correct hörse\n".as_bytes());
@@ -221,26 +239,29 @@ async fn backup_can_be_piped_and_its_passphrase_file_may_be_utf8_or_utf16() {
         "\u{feff}correct hörse\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     let utf16 = file(dir.path(), "wide", &utf16);
 
-    let sealed =
+    let encrypted_backup =
         jeton(&format!("backup create --to - --passphrase-file {with_bom}"), &endpoints).await;
-    let sealed = file(dir.path(), "sealed", &sealed.stdout);
+    let encrypted_backup_file = file(dir.path(), "sealed", &encrypted_backup.stdout);
     for passphrase_file in [&plain_utf8, &with_bom, &utf16] {
-        let opened =
-            jeton(&format!("backup verify {sealed} --passphrase-file {passphrase_file}"), "").await;
-        assert_eq!(code(&opened), 0, "{passphrase_file}: {}", stderr_text(&opened));
+        let opened = jeton(
+            &format!("backup verify {encrypted_backup_file} --passphrase-file {passphrase_file}"),
+            "",
+        )
+        .await;
+        assert_eq!(exit_code(&opened), 0, "{passphrase_file}: {}", stderr_text(&opened));
     }
 
     // Older releases treated a byte order mark as part of the passphrase. Their backups must still
     // open with the same passphrase file.
-    let old = dir.path().join("old");
+    let old_backup_path = dir.path().join("old");
     let with_mark = Passphrase::new("\u{feff}correct hörse".as_bytes().to_vec());
-    let mut incoming = BackupDownload::create(&old, with_mark).unwrap();
-    incoming.write(&plaintext.stdout).unwrap();
-    incoming.finish(&OperatorKeys::default()).unwrap();
-    let verify = format!("backup verify {} --passphrase-file", old.display());
-    assert_eq!(code(&jeton(&format!("{verify} {with_bom}"), "").await), 0);
+    let mut download = BackupDownload::create(&old_backup_path, with_mark).unwrap();
+    download.write(&plaintext.stdout).unwrap();
+    download.finish(&OperatorKeys::default()).unwrap();
+    let verify = format!("backup verify {} --passphrase-file", old_backup_path.display());
+    assert_eq!(exit_code(&jeton(&format!("{verify} {with_bom}"), "").await), 0);
     let without_bom = jeton(&format!("{verify} {plain_utf8}"), "").await;
-    assert_eq!(code(&without_bom), 1, "{}", stderr_text(&without_bom));
+    assert_eq!(exit_code(&without_bom), 1, "{}", stderr_text(&without_bom));
 }
 
 #[tokio::test]
@@ -281,7 +302,7 @@ async fn command_exits_quietly_on_a_closed_pipe() {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let output = command(args, &[]).stdout(writer).output().await.unwrap();
-        assert_eq!((code(&output), stderr_text(&output)), (0, String::new()), "{args:?}");
+        assert_eq!((exit_code(&output), stderr_text(&output)), (0, String::new()), "{args:?}");
     }
 }
 
@@ -290,8 +311,8 @@ async fn commands_report_that_their_tenant_does_not_exist() {
     let cluster = cluster(1).await;
     let endpoints = cluster.endpoints().join(",");
     for (args, tenant) in [("revoke --subject alice", "default"), ("tenant get acme", "acme")] {
-        let refused = stderr_text(&jeton(args, &endpoints).await);
-        assert!(refused.contains(&format!("there is no tenant {tenant:?}")), "{refused}");
+        let error_text = stderr_text(&jeton(args, &endpoints).await);
+        assert!(error_text.contains(&format!("there is no tenant {tenant:?}")), "{error_text}");
     }
 
     let mut watch = command(&["watch"], &[("JETON_ENDPOINTS", endpoints.as_str())])
@@ -313,9 +334,10 @@ async fn usage_error_is_one_json_object_in_json_mode() {
         &["token", "validate", "short", "--output=json"],
         &["session", "get", "--bogus-flag", "-o", "json"],
     ] {
-        let refused = run(args, &[]).await;
-        assert_eq!((code(&refused), refused.stdout.len()), (2, 0), "{args:?}");
-        let error: Value = serde_json::from_str(&stderr_text(&refused)).expect("one JSON object");
+        let error_output = run(args, &[]).await;
+        assert_eq!((exit_code(&error_output), error_output.stdout.len()), (2, 0), "{args:?}");
+        let error: Value =
+            serde_json::from_str(&stderr_text(&error_output)).expect("one JSON object");
         assert_eq!(error["error"]["reason"], "USAGE", "{error}");
         assert!(!error["error"]["message"].as_str().unwrap().contains("Usage:"), "{error}");
     }

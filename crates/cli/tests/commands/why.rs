@@ -5,7 +5,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
-    TEST_TIMEOUT, cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text,
+    TEST_TIMEOUT, cluster, exit_code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text,
 };
 
 /// Each case has the flags that create a login, the command that ends it, and the expected output
@@ -52,40 +52,49 @@ async fn why_reports_the_reason_for_each_kind_of_logout() {
         json(&format!("session create --tenant acme --subject {subject} {subject}"), &endpoints)
             .await;
         json(&format!("record put --tenant acme code {subject} --lifetime 1h"), &endpoints).await;
-        let create = format!(
+        let create_template = format!(
             "token create --tenant acme --subject {subject} --client web --device phone \
              --session {subject} --region {subject} --grace 0s --ip 203.0.113.7 {flags}"
         );
-        let create = create.replace("SUBJECT", &subject).replace("PARENT", &parent);
-        let (login, exit) = json(&create, &endpoints).await;
+        let create_command =
+            create_template.replace("SUBJECT", &subject).replace("PARENT", &parent);
+        let (login, exit) = json(&create_command, &endpoints).await;
         assert_eq!(exit, 0, "{login}");
 
         let token = login["token"].as_str().unwrap();
-        let before = parse_json_output(
+        let report_while_active = parse_json_output(
             &jeton_with_stdin("why --tenant acme -o json -", &endpoints, token).await,
         );
-        assert!(before["logins"][0]["why"].as_str().unwrap().contains("is active"), "{before}");
+        assert!(
+            report_while_active["logins"][0]["why"].as_str().unwrap().contains("is active"),
+            "{report_while_active}"
+        );
 
         // Rotate the token. The grace is zero, so presenting the token again counts as reuse.
         json(&format!("token rotate --tenant acme --client web {token}"), &endpoints).await;
-        let end = end.replace("rotate", "rotate --ip 198.51.100.9").replace("SUBJECT", &subject);
-        let end = end.replace("PARENT", &parent).replace("TOKEN", token);
-        jeton(&end.replace("FAMILY", &find_family(&endpoints, token).await), &endpoints).await;
+        let logout_template =
+            end.replace("rotate", "rotate --ip 198.51.100.9").replace("SUBJECT", &subject);
+        let logout_command = logout_template.replace("PARENT", &parent).replace("TOKEN", token);
+        jeton(&logout_command.replace("FAMILY", &find_family(&endpoints, token).await), &endpoints)
+            .await;
 
         let report = jeton_with_stdin("why --tenant acme -", &endpoints, token).await;
         let text = String::from_utf8(report.stdout.clone()).unwrap();
-        assert!(code(&report) == 0 && text.contains(reason), "{end}: {text}");
-        let state =
-            if end.starts_with("suspend") { "has been suspended since" } else { "ended at" };
+        assert!(exit_code(&report) == 0 && text.contains(reason), "{logout_command}: {text}");
+        let state = if logout_command.starts_with("suspend") {
+            "has been suspended since"
+        } else {
+            "ended at"
+        };
         assert!(text.contains(&format!("The login of {subject} at web on phone {state} 20")));
         assert!(text.contains("Z  signed in from 203.0.113.7 on phone"), "{text}");
         let from = "presented again from 198.51.100.9 (client web, ";
-        assert_eq!(text.contains(from), end.contains("rotate"), "{text}");
+        assert_eq!(text.contains(from), logout_command.contains("rotate"), "{text}");
     }
 
     let (nobody, exit) = json("why --tenant acme --subject nobody", &endpoints).await;
     assert_eq!((nobody["logins"].as_array().map(Vec::len), exit), (Some(0), 0));
-    assert_eq!(code(&jeton("why --tenant acme", &endpoints).await), 2, "no login is selected");
+    assert_eq!(exit_code(&jeton("why --tenant acme", &endpoints).await), 2, "no login is selected");
 }
 
 /// Returns the id of the token's family.
@@ -112,8 +121,8 @@ async fn why_reports_the_reason_for_each_kind_of_expiry() {
         let subject = format!("user-{index}");
         json(&format!("session create --subject {subject} {subject} {session_flags}"), &endpoints)
             .await;
-        let create = format!("token create --subject {subject} --client web {login_flags}");
-        let (login, exit) = json(&create.replace("SUBJECT", &subject), &endpoints).await;
+        let create_command = format!("token create --subject {subject} --client web {login_flags}");
+        let (login, exit) = json(&create_command.replace("SUBJECT", &subject), &endpoints).await;
         assert_eq!(exit, 0, "{login}");
 
         // Poll until the login has expired.
@@ -146,8 +155,9 @@ async fn count_events_and_complete_nodes(endpoints: &str) -> (usize, usize) {
         |member: &&Value| member["since_unix_ms"].as_u64() <= events[0]["at_unix_ms"].as_u64();
     let members = response["members"].as_array().expect("a list").iter();
     let members = members.filter(|member| member["since_unix_ms"].is_u64());
-    let complete = if events.is_empty() { 0 } else { members.filter(has_full_history).count() };
-    (events.len(), complete)
+    let members_with_full_history =
+        if events.is_empty() { 0 } else { members.filter(has_full_history).count() };
+    (events.len(), members_with_full_history)
 }
 
 #[tokio::test]
@@ -207,7 +217,7 @@ async fn why_prints_the_command_that_lifts_a_suspension() {
 /// family by its id. `jeton why` must work without that permission.
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test writes a configuration file")]
-async fn why_finds_a_login_by_long_subject_token_or_family_id_for_support_and_auditor_roles() {
+async fn support_and_auditor_roles_can_look_up_a_login_with_the_why_command() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str| dir.path().join(name).display().to_string();
     std::fs::write(file("jeton.toml"), "access_control = false").unwrap();
@@ -237,7 +247,7 @@ async fn why_finds_a_login_by_long_subject_token_or_family_id_for_support_and_au
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let output = run(role, args).await;
-            if code(&output) == 0 {
+            if exit_code(&output) == 0 {
                 break parse_json_output(&output);
             }
             assert!(Instant::now() < deadline, "{role}: {}", stderr_text(&output));
@@ -250,15 +260,15 @@ async fn why_finds_a_login_by_long_subject_token_or_family_id_for_support_and_au
                 .await;
         let family = format!("--family {}", login["family"].as_str().unwrap());
         for selector in [user, &family, login["token"].as_str().unwrap()] {
-            let why = format!("why {selector}");
+            let why_command = format!("why {selector}");
             for role in ["support", "auditor"] {
-                let report = &run_with_retries(role, &why).await["logins"][0];
+                let report = &run_with_retries(role, &why_command).await["logins"][0];
                 assert_eq!(
                     (&report["family"], &report["active"]),
                     (&login["family"], &true.into())
                 );
             }
-            assert!(stderr_text(&run("operator", &why).await).contains("DENIED"));
+            assert!(stderr_text(&run("operator", &why_command).await).contains("DENIED"));
         }
     }
 }

@@ -90,17 +90,18 @@ impl ScenarioObjects {
         let timeout = request_timeout.unwrap_or(timeout);
         let tenant = client.tenant(request.text("tenant")?)?;
         let tenant = if request.0["strict"] == true { tenant.strict() } else { tenant };
-        let name = request.text("as")?.to_owned();
+        let handle_name = request.text("as")?.to_owned();
         let handle = request.text("handle")?;
 
         Ok(match request.text("do")? {
             "connect" => {
-                let is_configured = request.0["reach"] == "configured";
-                let reach = if is_configured { Reach::Configured } else { Reach::Members };
+                let uses_only_configured_nodes = request.0["reach"] == "configured";
+                let reach =
+                    if uses_only_configured_nodes { Reach::Configured } else { Reach::Members };
                 let config = Config::new([request.text("endpoints")?]).reach(reach);
                 let connection =
                     Connection::open(config, request_timeout.unwrap_or(CALL_TIMEOUT)).await?;
-                self.clients.borrow_mut().insert(name, connection);
+                self.clients.borrow_mut().insert(handle_name, connection);
                 json!({"outcome": "connected"})
             }
             "close" => {
@@ -116,7 +117,7 @@ impl ScenarioObjects {
             "lock" => {
                 let lease = acquire(&tenant, request, timeout).await?;
                 let fence = lease.fence().0;
-                self.leases.borrow_mut().insert(name, lease);
+                self.leases.borrow_mut().insert(handle_name, lease);
                 json!({"outcome": "granted", "fence": fence})
             }
             "get_lock" => {
@@ -137,17 +138,17 @@ impl ScenarioObjects {
             "single_flight" => run_single_flight(&tenant, request, timeout).await?,
             "view" => {
                 let (view, outcome) = open_view(&tenant, request, timeout).await?;
-                self.views.borrow_mut().insert(name, Rc::new(view));
+                self.views.borrow_mut().insert(handle_name, Rc::new(view));
                 json!({"outcome": outcome})
             }
-            "view_check" => verdict(find(&self.views, handle)?.check(&request.claims()?)),
-            "view_ask" => {
-                verdict(find(&self.views, handle)?.check_or_ask(&request.claims()?, timeout).await?)
-            }
+            "view_check" => verdict_to_json(find(&self.views, handle)?.check(&request.claims()?)),
+            "view_ask" => verdict_to_json(
+                find(&self.views, handle)?.check_or_ask(&request.claims()?, timeout).await?,
+            ),
             "watch" => {
                 let ViewOptions { probe_every, silence_max, .. } = ViewOptions::default();
                 let watcher = tenant.watch(Begin::Snapshot, probe_every, silence_max);
-                self.watchers.borrow_mut().insert(name, Rc::new(Mutex::new(watcher)));
+                self.watchers.borrow_mut().insert(handle_name, Rc::new(Mutex::new(watcher)));
                 json!({"outcome": "watching"})
             }
             "next" => {
@@ -235,8 +236,8 @@ async fn next_notice(watcher: &mut Watcher) -> Result<Value> {
     }
 }
 
-fn verdict(verdict: Verdict) -> Value {
-    let outcome = match verdict {
+fn verdict_to_json(verdict_to_json: Verdict) -> Value {
+    let outcome = match verdict_to_json {
         Verdict::Active => "active",
         Verdict::Denied(_) => "denied",
         Verdict::Stale(_) => "stale",

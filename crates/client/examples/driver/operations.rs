@@ -89,8 +89,8 @@ async fn perform_session_operation(
             outcome("touched")
         }
         "end_session" => {
-            let ended = tenant.end_session(session, None, timeout).await?;
-            json!({"outcome": "ended", "clients": to_strings(&ended.clients)})
+            let end_response = tenant.end_session(session, None, timeout).await?;
+            json!({"outcome": "ended", "clients": to_strings(&end_response.clients)})
         }
         "get_session" => {
             let view = tenant.get_session(session, Linearizable, timeout).await?.value;
@@ -125,9 +125,9 @@ async fn perform_record_operation(
             tenant.update_record(update, timeout).await.map(|_| outcome("updated"))?
         }
         "get" if request.0["include_suspended"] == true => {
-            let read =
+            let record_response =
                 tenant.get_record_including_suspended(kind, key, Linearizable, timeout).await?;
-            value("found", &read.value.value)
+            value("found", &record_response.value.value)
         }
         "get" => {
             value("found", &tenant.get_record(kind, key, Linearizable, timeout).await?.value.value)
@@ -151,13 +151,13 @@ async fn perform_record_operation(
             let issuer = request.text("issuer")?;
             let id = request.text("key")?;
             let expiry = request.time("expires_at_ms")?;
-            let seen = match request.optional("issued_at_ms", Request::time)? {
+            let seen_once_response = match request.optional("issued_at_ms", Request::time)? {
                 Some(issued_at) => {
                     tenant.seen_once_issued(kind, issuer, id, issued_at, expiry, timeout).await?
                 }
                 None => tenant.seen_once(kind, issuer, id, expiry, timeout).await?,
             };
-            match seen {
+            match seen_once_response {
                 Seen::Fresh => outcome("first"),
                 Seen::Replay => outcome("REPLAY"),
                 Seen::Expired => outcome("EXPIRED"),
@@ -215,12 +215,14 @@ async fn perform_access_operation(
             json!({"outcome": "found", "position": position.0})
         }
         "check" => {
-            let checked = tenant.check_access(&[request.claims()?], Linearizable, timeout).await?;
-            outcome(if checked.value == [Access::Active] { "active" } else { "denied" })
+            let check_response =
+                tenant.check_access(&[request.claims()?], Linearizable, timeout).await?;
+            outcome(if check_response.value == [Access::Active] { "active" } else { "denied" })
         }
         "track_access" => {
-            let tracked = tenant.track_access_token(&request.claims()?, None, timeout).await?;
-            json!({"outcome": "tracked", "uri": tracked.value.uri.to_string()})
+            let track_response =
+                tenant.track_access_token(&request.claims()?, None, timeout).await?;
+            json!({"outcome": "tracked", "uri": track_response.value.uri.to_string()})
         }
         "send_signal" => {
             let event = request.text("event")?;
@@ -276,9 +278,9 @@ async fn transact(tenant: &Tenant, request: Request<'_>, timeout: Duration) -> R
         transaction = transaction.then(Step::put_record(parse_record(put)?));
     }
 
-    let done = transaction.send(timeout).await?;
-    match done.outcome.map_err(|stopped| stopped.why) {
-        Ok(_) => Ok(outcome(if done.unmet.is_none() { "done" } else { "unmet" })),
+    let transaction_result = transaction.send(timeout).await?;
+    match transaction_result.outcome.map_err(|stopped| stopped.why) {
+        Ok(_) => Ok(outcome(if transaction_result.unmet.is_none() { "done" } else { "unmet" })),
         Err(StoppedBy::Refused(refusal)) => Err(refusal.into()),
         Err(reason) => Err(DriverError::Other(format!("{reason:?}"))),
     }

@@ -46,7 +46,7 @@ pub struct AuditChain {
 /// The bytes of an audit log, in order. Dropping the stream ends the transfer.
 #[derive(Debug)]
 pub struct AuditLogStream {
-    parts: Streaming<pb::ReadAuditLogResponse>,
+    response_stream: Streaming<pb::ReadAuditLogResponse>,
     silence_max: Duration,
 }
 
@@ -62,11 +62,11 @@ impl Admin {
     /// sends a log. That error reports why the last node failed.
     pub fn audit_log(&self, silence_max: Duration) -> CallFuture<'_, AuditLogStream> {
         Box::pin(async move {
-            let call = |channel| {
+            let start_call = |channel| {
                 AuditServiceClient::new(channel).read_audit_log(pb::ReadAuditLogRequest {})
             };
-            let parts = self.open_stream(silence_max, call).await?;
-            Ok(AuditLogStream { parts, silence_max })
+            let response_stream = self.open_stream(silence_max, start_call).await?;
+            Ok(AuditLogStream { response_stream, silence_max })
         })
     }
 
@@ -80,28 +80,28 @@ impl Admin {
         lines: &[AuditLine],
         deadline: impl Into<Deadline>,
     ) -> Result<(Vec<bool>, Vec<AuditChain>), Error> {
-        let line = |line: &AuditLine| pb::AuditLine {
-            chain: Bytes::copy_from_slice(&line.chain.0),
-            sha256: Bytes::copy_from_slice(&line.sha256),
-            code: Bytes::copy_from_slice(&line.code.0),
+        let encode_line = |encode_line: &AuditLine| pb::AuditLine {
+            chain: Bytes::copy_from_slice(&encode_line.chain.0),
+            sha256: Bytes::copy_from_slice(&encode_line.sha256),
+            code: Bytes::copy_from_slice(&encode_line.code.0),
         };
-        let request = pb::CheckAuditLinesRequest { lines: lines.iter().map(line).collect() };
+        let request = pb::CheckAuditLinesRequest { lines: lines.iter().map(encode_line).collect() };
         let response = self.call(RetryPolicy::Read, deadline, request).await?;
 
-        let chain = |chain: pb::AuditChain| {
-            let chain_id = <[u8; 8]>::try_from(&*chain.chain);
+        let decode_chain = |decode_chain: pb::AuditChain| {
+            let chain_id = <[u8; 8]>::try_from(&*decode_chain.chain);
             let chain_id = chain_id.map_err(|_| Error::protocol("invalid audit chain id"))?;
-            let mac = <[u8; 16]>::try_from(&*chain.code);
+            let mac = <[u8; 16]>::try_from(&*decode_chain.code);
             let mac = mac.map_err(|_| Error::protocol("invalid audit chain MAC"))?;
             Ok(AuditChain {
                 chain: ChainId(chain_id),
-                node: chain.node_id,
-                sequence: chain.sequence,
-                told_at: UnixMs(chain.told_at_unix_ms),
+                node: decode_chain.node_id,
+                sequence: decode_chain.sequence,
+                told_at: UnixMs(decode_chain.told_at_unix_ms),
                 code: Mac(mac),
             })
         };
-        let chains: Result<Vec<_>, Error> = response.chains.into_iter().map(chain).collect();
+        let chains: Result<Vec<_>, Error> = response.chains.into_iter().map(decode_chain).collect();
 
         if response.genuine.len() != lines.len() {
             return Err(Error::protocol("some lines were not checked"));
@@ -116,6 +116,6 @@ impl AuditLogStream {
     /// # Errors
     /// [`Error::Unavailable`] if the transfer failed.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        Ok(next_part(&mut self.parts, self.silence_max).await?.map(|part| part.data))
+        Ok(next_part(&mut self.response_stream, self.silence_max).await?.map(|part| part.data))
     }
 }

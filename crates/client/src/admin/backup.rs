@@ -14,10 +14,10 @@ use crate::error::Error;
 /// The bytes of a backup file, in order. Dropping the stream ends the transfer.
 #[derive(Debug)]
 pub struct BackupStream {
-    parts: Streaming<pb::CreateBackupResponse>,
+    response_stream: Streaming<pb::CreateBackupResponse>,
     silence_max: Duration,
-    total: u64,
-    received: u64,
+    total_bytes: u64,
+    received_bytes: u64,
 }
 
 impl Admin {
@@ -56,11 +56,11 @@ impl Admin {
         encrypt: bool,
     ) -> CallFuture<'_, BackupStream> {
         Box::pin(async move {
-            let call = |channel| {
+            let start_call = |channel| {
                 BackupServiceClient::new(channel).create_backup(pb::CreateBackupRequest { encrypt })
             };
-            let parts = self.open_stream(start_timeout, call).await?;
-            Ok(BackupStream { parts, silence_max, total: 0, received: 0 })
+            let response_stream = self.open_stream(start_timeout, start_call).await?;
+            Ok(BackupStream { response_stream, silence_max, total_bytes: 0, received_bytes: 0 })
         })
     }
 }
@@ -71,15 +71,17 @@ impl BackupStream {
     /// # Errors
     /// [`Error::Unavailable`] if the transfer failed or ended too early.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        match next_part(&mut self.parts, self.silence_max).await? {
+        match next_part(&mut self.response_stream, self.silence_max).await? {
             Some(part) => {
-                self.total = part.total_bytes;
-                self.received += part.data.len() as u64;
+                self.total_bytes = part.total_bytes;
+                self.received_bytes += part.data.len() as u64;
                 Ok(Some(part.data))
             }
-            None if self.received < self.total || self.total == 0 => {
-                let why =
-                    format!("the transfer ended at {} of {} bytes", self.received, self.total);
+            None if self.received_bytes < self.total_bytes || self.total_bytes == 0 => {
+                let why = format!(
+                    "the transfer ended at {} of {} bytes",
+                    self.received_bytes, self.total_bytes
+                );
                 Err(Error::Unavailable { why })
             }
             None => Ok(None),
@@ -89,6 +91,6 @@ impl BackupStream {
     /// Returns the size of the whole backup in bytes, or 0 until the first chunk has arrived.
     #[must_use]
     pub fn total(&self) -> u64 {
-        self.total
+        self.total_bytes
     }
 }

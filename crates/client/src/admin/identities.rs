@@ -91,7 +91,7 @@ impl Identity {
 
     fn from_pb(identity: pb::Identity) -> Result<Self, Error> {
         Ok(Self {
-            grants: grants(&identity.grants)?,
+            grants: decode_grants(&identity.grants)?,
             keys: decode_keys(&identity.keys),
             name: identity.name,
             certificates: identity.certificates,
@@ -115,7 +115,7 @@ pub(super) fn encode_keys(
     keys: &[HeldKey],
     new: Option<(KeyHash, Option<UnixMs>)>,
 ) -> Vec<pb::ApiKey> {
-    let existing = keys.iter().map(|key| pb::ApiKey {
+    let existing_keys = keys.iter().map(|key| pb::ApiKey {
         number: key.number,
         ends_at_unix_ms: key.ends_at.map(|at| at.0),
         ..pb::ApiKey::default()
@@ -125,7 +125,7 @@ pub(super) fn encode_keys(
         ends_at_unix_ms: ends_at.map(|at| at.0),
         ..pb::ApiKey::default()
     });
-    existing.chain(new).collect()
+    existing_keys.chain(new).collect()
 }
 
 /// Decodes keys from the cluster's response.
@@ -138,8 +138,8 @@ pub(super) fn decode_keys(keys: &[pb::ApiKey]) -> Vec<HeldKey> {
     keys.iter().map(decode).collect()
 }
 
-fn grants(grants: &[pb::Grant]) -> Result<Vec<Grant>, Error> {
-    jeton_wire::identity::grants(grants).map_err(Error::protocol)
+fn decode_grants(decode_grants: &[pb::Grant]) -> Result<Vec<Grant>, Error> {
+    jeton_wire::identity::grants(decode_grants).map_err(Error::protocol)
 }
 
 impl Admin {
@@ -228,6 +228,6 @@ impl Admin {
         let request = pb::WhoAmIRequest {};
         let response = self.read(deadline, request).await?;
         let name = Some(response.name).filter(|name| !name.is_empty());
-        Ok(Caller { name, grants: grants(&response.grants)? })
+        Ok(Caller { name, grants: decode_grants(&response.grants)? })
     }
 }

@@ -68,28 +68,29 @@ impl Admin {
         whose: &WhoseLogins,
         deadline: impl Into<Deadline>,
     ) -> Result<LoginHistory, Error> {
-        let whose = match whose {
+        let login_selector = match whose {
             WhoseLogins::Subject(subject) => Whose::Subject(subject.clone()),
             WhoseLogins::Session(session) => Whose::Session(session.clone()),
             WhoseLogins::Family(family) => Whose::FamilyId(Bytes::copy_from_slice(&family.0)),
         };
 
-        let request = v1::GetLoginHistoryRequest { tenant: tenant.to_owned(), whose: Some(whose) };
+        let request =
+            v1::GetLoginHistoryRequest { tenant: tenant.to_owned(), whose: Some(login_selector) };
         let response = self.read(deadline, request).await?;
 
         let events = response.events.into_iter().map(login::decode).collect::<Result<_, _>>();
         let logins =
             response.logins.into_iter().map(token::family::decode).collect::<Result<_, _>>();
-        let member = |member: v1::MemberHistory| MemberHistory {
-            node_id: member.node_id,
-            since: Some(UnixMs(member.since_unix_ms)).filter(|since| since.0 > 0),
-            lost: member.lost,
+        let decode_member_history = |decode_member_history: v1::MemberHistory| MemberHistory {
+            node_id: decode_member_history.node_id,
+            since: Some(UnixMs(decode_member_history.since_unix_ms)).filter(|since| since.0 > 0),
+            lost: decode_member_history.lost,
         };
 
         Ok(LoginHistory {
             events: events.map_err(Error::protocol)?,
             logins: logins.map_err(Error::protocol)?,
-            members: response.members.into_iter().map(member).collect(),
+            members: response.members.into_iter().map(decode_member_history).collect(),
         })
     }
 }

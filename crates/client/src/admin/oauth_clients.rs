@@ -70,12 +70,12 @@ impl OauthClient {
 
     fn from_pb(client: pb::OauthClient) -> Result<Self, Error> {
         let request = oauth_client::from_pb(Some(&client));
-        let decoded = request.map_err(Error::protocol)?.client;
+        let decoded_client = request.map_err(Error::protocol)?.client;
         Ok(Self {
-            kind: decoded.kind,
-            revoke: decoded.revoke,
-            introspect: decoded.introspect,
-            access_token_kind: decoded.access_token_kind.map(|kind| kind.to_string()),
+            kind: decoded_client.kind,
+            revoke: decoded_client.revoke,
+            introspect: decoded_client.introspect,
+            access_token_kind: decoded_client.access_token_kind.map(|kind| kind.to_string()),
             secrets: decode_keys(&client.secrets),
             tenant: client.tenant,
             id: client.id,

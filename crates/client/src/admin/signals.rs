@@ -232,14 +232,19 @@ impl Stream {
     }
 }
 
-fn issuer(issuer: pb::Issuer) -> Issuer {
-    let keys = issuer.keys.into_iter().map(|key| SigningKey {
+fn decode_issuer(decode_issuer: pb::Issuer) -> Issuer {
+    let keys = decode_issuer.keys.into_iter().map(|key| SigningKey {
         id: key.id,
         signs_from: UnixMs(key.signs_from_unix_ms),
         ends_at: key.ends_at_unix_ms.map(UnixMs),
     });
     let keys = keys.collect();
-    Issuer { tenant: issuer.tenant, url: issuer.url, endpoints: issuer.endpoints, keys }
+    Issuer {
+        tenant: decode_issuer.tenant,
+        url: decode_issuer.url,
+        endpoints: decode_issuer.endpoints,
+        keys,
+    }
 }
 
 impl Admin {
@@ -256,7 +261,7 @@ impl Admin {
     ) -> Result<Issuer, Error> {
         let request = pb::SetIssuerRequest { tenant: tenant.to_owned(), ..change.0.clone() };
         let response = self.call(RetryPolicy::Never, deadline, request).await?;
-        Ok(issuer(response.issuer.unwrap_or_default()))
+        Ok(decode_issuer(response.issuer.unwrap_or_default()))
     }
 
     /// Removes a tenant's issuer, so that the cluster no longer signs anything for that tenant.
@@ -279,7 +284,7 @@ impl Admin {
     pub async fn issuers(&self, deadline: impl Into<Deadline>) -> Result<Vec<Issuer>, Error> {
         let request = pb::ListIssuersRequest { tenant: String::new() };
         let response = self.read(deadline, request).await?;
-        Ok(response.issuers.into_iter().map(issuer).collect())
+        Ok(response.issuers.into_iter().map(decode_issuer).collect())
     }
 
     /// Creates or changes a stream, and returns it as stored. `authorization` is the

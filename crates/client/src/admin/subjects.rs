@@ -25,14 +25,14 @@ pub struct KeptRow {
 pub struct SubjectPage {
     /// The rows on this page. The list may be empty.
     pub rows: Vec<KeptRow>,
-    next: Bytes,
+    next_page_token: Bytes,
 }
 
 impl SubjectPage {
     /// Returns whether this is the last page.
     #[must_use]
     pub fn is_last(&self) -> bool {
-        self.next.is_empty()
+        self.next_page_token.is_empty()
     }
 }
 
@@ -66,13 +66,13 @@ impl Admin {
         let request = v1::ExportSubjectRequest {
             tenant: tenant.to_owned(),
             subject: subject.to_owned(),
-            page_token: after.map(|page| page.next.clone()).unwrap_or_default(),
+            page_token: after.map(|page| page.next_page_token.clone()).unwrap_or_default(),
         };
         let page = self.read(deadline, request).await?;
 
         let row = |row: v1::KeptRow| KeptRow { json: row.json, payload: row.payload };
         let rows = page.rows.into_iter().map(row).collect();
-        Ok(SubjectPage { rows, next: page.next_page_token })
+        Ok(SubjectPage { rows, next_page_token: page.next_page_token })
     }
 
     /// Revokes all logins of a subject, and removes the subject's personal data. The erasure may
@@ -94,13 +94,17 @@ impl Admin {
             let subject = subject.to_owned();
             let request = v1::EraseSubjectRequest { tenant, subject, page_token };
             // Each request erases one page of the subject's rows, and is safe to retry.
-            let step = self.call(RetryPolicy::Idempotent, deadline, request).await?;
+            let step_response = self.call(RetryPolicy::Idempotent, deadline, request).await?;
 
-            rows += step.erased;
-            page_token = step.next_page_token;
+            rows += step_response.erased;
+            page_token = step_response.next_page_token;
             if page_token.is_empty() {
-                let gone_at = UnixMs(step.gone_at_unix_ms);
-                return Ok(Erased { rows, gone_at, still_suspended: step.still_suspended });
+                let gone_at = UnixMs(step_response.gone_at_unix_ms);
+                return Ok(Erased {
+                    rows,
+                    gone_at,
+                    still_suspended: step_response.still_suspended,
+                });
             }
         }
     }

@@ -121,9 +121,10 @@ impl Admin {
 
         let mut rows = 0;
         loop {
-            let step = self.call(RetryPolicy::Idempotent, each_call, request.clone()).await?;
-            rows += step.removed;
-            if !step.more {
+            let step_response =
+                self.call(RetryPolicy::Idempotent, each_call, request.clone()).await?;
+            rows += step_response.removed;
+            if !step_response.more {
                 return Ok(rows);
             }
         }

@@ -62,10 +62,10 @@ impl Admin {
             }
 
             if Instant::now() + RETRY_TIME_MIN >= deadline.at() {
-                let nodes = response.pending.into_iter();
+                let pending_nodes = response.pending.into_iter();
                 let safe_after = Duration::from_millis(response.bounded_reads_safe_after_ms);
                 return Ok(Some(Pending {
-                    nodes: nodes.map(|member| (member.node, member.client_addr)).collect(),
+                    nodes: pending_nodes.map(|member| (member.node, member.client_addr)).collect(),
                     bounded_reads_safe_after: safe_after,
                 }));
             }

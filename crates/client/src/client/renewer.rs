@@ -72,34 +72,34 @@ impl Renewer {
         let now = Instant::now();
 
         // Forget dropped and expired leases. If no lease remains, the task exits.
-        let active: Vec<Arc<LeaseState>> = {
+        let active_leases: Vec<Arc<LeaseState>> = {
             let mut queue = self.queue.lock();
             queue
                 .leases
                 .retain(|lease| lease.upgrade().is_some_and(|lease| lease.deadline() > now));
-            let active: Vec<_> = queue.leases.iter().filter_map(Weak::upgrade).collect();
-            queue.is_task_running = !active.is_empty();
-            active
+            let active_leases: Vec<_> = queue.leases.iter().filter_map(Weak::upgrade).collect();
+            queue.is_task_running = !active_leases.is_empty();
+            active_leases
         };
 
-        let next_renewal = active.iter().map(|lease| lease.renew_at()).min()?;
+        let next_renewal = active_leases.iter().map(|lease| lease.renew_at()).min()?;
         if next_renewal > now {
             return Some(next_renewal);
         }
 
         // Group the leases that are due, or nearly due, by tenant.
-        let mut due: BTreeMap<TenantId, Vec<Arc<LeaseState>>> = BTreeMap::new();
-        for lease in active
+        let mut due_leases_by_tenant: BTreeMap<TenantId, Vec<Arc<LeaseState>>> = BTreeMap::new();
+        for lease in active_leases
             .into_iter()
             .filter(|lease| lease.renew_at() <= now + lease.ttl / BATCH_WINDOW_DIVISOR)
         {
             // Postpone the lease's next renewal to its deadline, so that no second renewal starts
             // while this one is in progress.
             lease.set_renew_at(lease.deadline());
-            due.entry(lease.tenant.id().clone()).or_default().push(lease);
+            due_leases_by_tenant.entry(lease.tenant.id().clone()).or_default().push(lease);
         }
 
-        for leases in due.into_values() {
+        for leases in due_leases_by_tenant.into_values() {
             for batch in leases.chunks(limits::RENEW_LEASES_MAX) {
                 let renewer = Arc::clone(self);
                 let batch = batch.to_vec();
@@ -161,7 +161,7 @@ impl Tenant {
             .call_with_timeout(RetryPolicy::Idempotent, attempt_timeout, deadline, build_request)
             .await?;
 
-        let lost = into_value(decode_response::<Renew>(response)?)?;
-        Ok(lost.into_iter().map(|index| index as usize).collect())
+        let lost_leases = into_value(decode_response::<Renew>(response)?)?;
+        Ok(lost_leases.into_iter().map(|index| index as usize).collect())
     }
 }

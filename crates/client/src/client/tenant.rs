@@ -144,13 +144,13 @@ impl Tenant {
     ) -> CallFuture<'a, Response> {
         static WARN_ONCE: Once = Once::new();
         Box::pin(async move {
-            let attempt = |node: Arc<Node>, attempt| {
+            let run_attempt = |node: Arc<Node>, run_attempt| {
                 let request = build_request();
-                async move { node.call(request, attempt).await }
+                async move { node.call(request, run_attempt).await }
             };
             let response = self
                 .client
-                .call_with_retries(Target::Any, policy, attempt_timeout, deadline, attempt)
+                .call_with_retries(Target::Any, policy, attempt_timeout, deadline, run_attempt)
                 .await?;
             self.client.router.start_discovery();
 

@@ -49,8 +49,8 @@ impl Tenant {
         }
         let expires_at = expires_at.filter(|expiry| *expiry >= TIMESTAMP_MIN);
 
-        let revoke = RevokeAccessToken { jti, client, expires_at };
-        into_revoked(self.mutate(self.header(None)?, &revoke, deadline).await?)
+        let revoke_command = RevokeAccessToken { jti, client, expires_at };
+        into_revoked(self.mutate(self.header(None)?, &revoke_command, deadline).await?)
     }
 
     /// Reserves an entry in an OAuth Token Status List for an access token. Call this when you
@@ -67,9 +67,10 @@ impl Tenant {
         expires_at: Option<UnixMs>,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<StatusPlace>, Error> {
-        let track = TrackAccessToken { claims: validate_claims("claims", claims)?, expires_at };
+        let track_command =
+            TrackAccessToken { claims: validate_claims("claims", claims)?, expires_at };
         let (value, position) =
-            into_result(self.mutate(self.header(None)?, &track, deadline).await?)?;
+            into_result(self.mutate(self.header(None)?, &track_command, deadline).await?)?;
         Ok(Read { value, position, age: None })
     }
 

@@ -82,7 +82,7 @@ pub enum RecordSealError {
 }
 
 /// Returns the associated data that binds a sealed value to its record.
-fn context(tenant: &TenantId, kind: &RecordKind, key: &KeyDigest) -> Vec<u8> {
+fn associated_data(tenant: &TenantId, kind: &RecordKind, key: &KeyDigest) -> Vec<u8> {
     [&encode_names(&[tenant.as_str(), kind.as_str()]), &key.0[..]].concat()
 }
 
@@ -133,8 +133,8 @@ fn open(
     let data_key = data_key.and_then(|key| Some(Zeroizing::new(*key.first_chunk()?)));
     let data_key = data_key.ok_or(RecordSealError::Authentication)?;
 
-    let opened = Sealer::from_key(&data_key, context.to_vec()).open(value);
-    opened.ok_or(RecordSealError::Authentication)
+    let decrypted_value = Sealer::from_key(&data_key, context.to_vec()).open(value);
+    decrypted_value.ok_or(RecordSealError::Authentication)
 }
 
 impl Tenant {
@@ -160,7 +160,7 @@ impl Tenant {
         let len = KEY_BYTES + (openers.len() + 1) * NONCE_BYTES;
         let mut random = Zeroizing::new(vec![0; len]);
         self.client.fill_random(&mut random)?;
-        Ok(seal(&context(self.id(), kind, &key), value.as_ref(), openers, &random))
+        Ok(seal(&associated_data(self.id(), kind, &key), value.as_ref(), openers, &random))
     }
 
     /// Decrypts and returns a value that [`Tenant::seal_value`] sealed for the record with this
@@ -175,7 +175,7 @@ impl Tenant {
         sealed: &[u8],
         secret: &RecordSecret,
     ) -> Result<Zeroizing<Vec<u8>>, RecordSealError> {
-        open(&context(self.id(), kind, &key), sealed, secret)
+        open(&associated_data(self.id(), kind, &key), sealed, secret)
     }
 }
 
@@ -187,29 +187,36 @@ mod tests {
     fn record_context(tenant: &str, kind: &str, key: &str) -> Vec<u8> {
         let tenant = TenantId::new(tenant).unwrap();
         let kind = RecordKind::new(kind).unwrap();
-        context(&tenant, &kind, &digest(key))
+        associated_data(&tenant, &kind, &digest(key))
     }
 
-    fn openers() -> [RecordSecret; 2] {
+    fn decryption_secrets() -> [RecordSecret; 2] {
         let pepper = Pepper::new([7; 16]).unwrap();
         [RecordSecret::new("device code"), RecordSecret::peppered(&pepper, "WDJB-MJHT")]
     }
 
     fn sealed_sample() -> Bytes {
-        seal(&record_context("acme", "device", "d"), b"grant", &openers(), &[5; 32 + 3 * 24])
+        seal(
+            &record_context("acme", "device", "d"),
+            b"grant",
+            &decryption_secrets(),
+            &[5; 32 + 3 * 24],
+        )
     }
 
     #[test]
     fn value_is_decrypted_only_by_the_secrets_that_it_was_sealed_with() {
         let aad = record_context("acme", "device", "d");
-        for opener in &openers() {
+        for opener in &decryption_secrets() {
             assert_eq!(open(&aad, &sealed_sample(), opener).unwrap()[..], b"grant"[..]);
         }
 
-        let unpeppered = RecordSecret::new("WDJB-MJHT");
+        let unpeppered_secret = RecordSecret::new("WDJB-MJHT");
         let other_pepper = Pepper::new([8; 16]).unwrap();
-        let other = RecordSecret::peppered(&other_pepper, "WDJB-MJHT");
-        for wrong_secret in [unpeppered, other, RecordSecret::new("device cod")] {
+        let secret_with_other_pepper = RecordSecret::peppered(&other_pepper, "WDJB-MJHT");
+        for wrong_secret in
+            [unpeppered_secret, secret_with_other_pepper, RecordSecret::new("device cod")]
+        {
             assert_eq!(
                 open(&aad, &sealed_sample(), &wrong_secret),
                 Err(RecordSealError::Authentication)
@@ -225,7 +232,7 @@ mod tests {
 
     #[test]
     fn sealed_value_cannot_be_decrypted_as_the_value_of_another_record() {
-        let [opener, _] = openers();
+        let [opener, _] = decryption_secrets();
         for aad in [
             record_context("acmf", "device", "d"),
             record_context("acme", "devicf", "d"),
@@ -239,7 +246,7 @@ mod tests {
     #[test]
     fn bit_flips_and_truncation_are_detected() {
         let aad = record_context("acme", "device", "d");
-        let [opener, _] = openers();
+        let [opener, _] = decryption_secrets();
         let sealed = sealed_sample();
 
         // Don't flip bits in the second secret's copy of the data key. Decrypting with the first
@@ -274,10 +281,10 @@ mod tests {
 
         let aad = record_context("acme", "device", "device code");
         let random: Vec<u8> = (0..KEY_BYTES as u8 + 3 * NONCE_BYTES as u8).collect();
-        let envelope = seal(&aad, b"grant", &openers(), &random);
+        let envelope = seal(&aad, b"grant", &decryption_secrets(), &random);
         assert_eq!(jeton_types::text::hex::encode(&envelope), hex);
 
-        for opener in &openers() {
+        for opener in &decryption_secrets() {
             assert_eq!(open(&aad, &envelope, opener).unwrap()[..], b"grant"[..]);
         }
     }

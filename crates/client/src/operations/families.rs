@@ -59,8 +59,9 @@ impl Tenant {
 
         let (secret, random) = split_secret(&random[..]);
         // `false` selects native rather than opaque tokens.
-        let create = new.into_command(FamilyId(split_random(random).0), secret.digest(), false)?;
-        Ok((create, secret))
+        let create_command =
+            new.into_command(FamilyId(split_random(random).0), secret.digest(), false)?;
+        Ok((create_command, secret))
     }
 
     /// Exchanges a token for its successor. If several callers present the same token at once, one
@@ -75,10 +76,11 @@ impl Tenant {
         context: RotateContext,
         deadline: impl Into<Deadline>,
     ) -> Result<Rotation, Error> {
-        let prepared = self.prepare_native_rotation(token, context)?;
-        let header = self.header(Some(prepared.request))?.mac(Some(&prepared.mac));
-        let response = self.mutate(header, &prepared.rotate, deadline).await?;
-        self.finish_rotation(prepared.parts, response)
+        let prepared_rotation = self.prepare_native_rotation(token, context)?;
+        let header =
+            self.header(Some(prepared_rotation.request))?.mac(Some(&prepared_rotation.mac));
+        let response = self.mutate(header, &prepared_rotation.rotate, deadline).await?;
+        self.finish_rotation(prepared_rotation.parts, response)
     }
 
     /// Generates and seals a successor for `token`, and builds the rotation command.
@@ -93,19 +95,19 @@ impl Tenant {
             return Err(Error::violation("losers", problem.to_owned()));
         }
 
-        let native = token.native();
-        let seal_context = self.seal_context(native, &client);
+        let native_token = token.native();
+        let seal_context = self.seal_context(native_token, &client);
 
         // The random bytes are the successor's secret, the seal's nonce, and a 16-byte request id.
         let mut random = Zeroizing::new([0; SECRET_BYTES + NONCE_BYTES + 16]);
         self.client.fill_random(&mut random[..])?;
         let (successor, random) = split_secret(&random[..]);
         let (nonce, random) = split_random(random);
-        let seal = seal::seal(&native.secret, seal_context, &successor, &nonce);
+        let seal = seal::seal(&native_token.secret, seal_context, &successor, &nonce);
         let request =
             self.preset_request_id(context.request)?.unwrap_or(RequestId(split_random(random).0));
 
-        let (presented, mac) = native.presented();
+        let (presented, mac) = native_token.presented();
         let rotate = Rotate {
             token: presented.into(),
             successor: successor.digest(),
@@ -132,28 +134,32 @@ impl Tenant {
     ) -> Result<Rotation, Error> {
         let WriteOutcome { position, outcome } = response;
         let NativeRotationParts { token, client, successor } = parts;
-        let native = token.native();
-        let seal_context = self.seal_context(native, &client);
+        let native_token = token.native();
+        let seal_context = self.seal_context(native_token, &client);
 
-        let issued = |secret: Secret, issued: &answer::IssuedTokenParts| {
-            if (issued.family, issued.generation) != (native.family, native.generation.next()) {
+        let build_issued_token = |secret: Secret, build_issued_token: &answer::IssuedTokenParts| {
+            if (build_issued_token.family, build_issued_token.generation)
+                != (native_token.family, native_token.generation.next())
+            {
                 return Err(Error::protocol("the successor is not of the next generation"));
             }
-            Issued::new(&self.tenant, secret, issued, position)
+            Issued::new(&self.tenant, secret, build_issued_token, position)
         };
 
         Ok(match outcome {
-            Ok(rotate::Rotated::Rotated(token)) => Rotation::Rotated(issued(successor, &token)?),
+            Ok(rotate::Rotated::Rotated(token)) => {
+                Rotation::Rotated(build_issued_token(successor, &token)?)
+            }
             Ok(rotate::Rotated::Replayed { token, seal }) => {
-                let stored_successor = seal::open(&native.secret, seal_context, &seal)?;
+                let stored_successor = seal::open(&native_token.secret, seal_context, &seal)?;
                 // If the sealed successor is the one that this call generated, an earlier attempt
                 // of this call rotated the token. Report that as a rotation, not as a replay.
                 let is_own_successor = stored_successor == successor;
-                let issued = issued(stored_successor, &token)?;
+                let issued_token = build_issued_token(stored_successor, &token)?;
                 if is_own_successor {
-                    Rotation::Rotated(issued)
+                    Rotation::Rotated(issued_token)
                 } else {
-                    Rotation::Replayed(issued)
+                    Rotation::Replayed(issued_token)
                 }
             }
             Ok(rotate::Rotated::Superseded { head }) => Rotation::Superseded { head, position },

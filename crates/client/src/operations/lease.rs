@@ -74,8 +74,8 @@ impl Lease {
         let state = &self.state;
         let sent_at = Instant::now();
         let names = std::slice::from_ref(&state.name);
-        let lost = state.tenant.renew_leases(names, deadline).await?;
-        if !lost.is_empty() {
+        let lost_leases = state.tenant.renew_leases(names, deadline).await?;
+        if !lost_leases.is_empty() {
             self.release_on_drop.store(false, Ordering::Release);
             state.mark_lost();
             return Ok(false);
@@ -152,12 +152,13 @@ impl Lease {
         // Mark the lease as lost before sending the release, because another caller may acquire the
         // lock before the response to the release arrives.
         self.state.mark_lost();
-        let released = self.state.tenant.release_lease(self.state.name.clone(), deadline).await;
+        let release_result =
+            self.state.tenant.release_lease(self.state.name.clone(), deadline).await;
 
         // Clear `release_on_drop` only after the call above has finished. If this future is
         // cancelled earlier, `Drop` still releases the lock.
         self.release_on_drop.store(false, Ordering::Release);
-        released
+        release_result
     }
 
     /// Stops renewing the lease without releasing the lock, and returns the lease's name. The lease
@@ -182,9 +183,9 @@ impl Drop for Lease {
 
         let state = Arc::clone(&self.state);
         runtime.spawn(async move {
-            let released =
+            let release_result =
                 state.tenant.release_lease(state.name.clone(), DROP_RELEASE_TIMEOUT).await;
-            if let Err(error) = released {
+            if let Err(error) = release_result {
                 tracing::debug!(%error, "a dropped lease was not released");
             }
         });

@@ -48,7 +48,7 @@ impl NewLease {
     /// Creates a request for the lock named `lock`. You can choose any name of 1 to 256 bytes.
     pub fn new(lock: impl IntoId<LockName>) -> Self {
         let mut validator = Validator::default();
-        let lock = validator.required("lock", lock);
+        let lock = validator.validate_required_id("lock", lock);
         Self { validator, lock, holder: None, ttl: LEASE_TTL_DEFAULT, wait: Duration::ZERO }
     }
 }
@@ -161,7 +161,7 @@ impl Tenant {
             };
             let response = self.send_acquire(&acquire, wait, deadline).await?;
 
-            let granted = match response.outcome {
+            let lock_grant = match response.outcome {
                 Ok(granted) => granted,
                 Err(Refusal::Held { holder, remaining }) => {
                     let remaining = Duration::from_millis(remaining.0);
@@ -174,15 +174,15 @@ impl Tenant {
             };
 
             let name =
-                LeaseName { lock: lock.clone(), holder: holder.clone(), fence: granted.fence };
-            let ttl = Duration::from_millis(granted.ttl.0);
+                LeaseName { lock: lock.clone(), holder: holder.clone(), fence: lock_grant.fence };
+            let ttl = Duration::from_millis(lock_grant.ttl.0);
             let lease = Lease::new(self.clone(), name, ttl, sent_at);
 
             // The client counts the lease's TTL from the time at which it sent the request. Waiting
             // for the lock or a slow response may have used up much of the TTL, so in those cases
             // renew the lease before returning it.
             let needs_renewal =
-                granted.waited || sent_at.elapsed() > ttl / SLOW_ACQUISITION_DIVISOR;
+                lock_grant.waited || sent_at.elapsed() > ttl / SLOW_ACQUISITION_DIVISOR;
             if !needs_renewal || lease.renew(deadline).await? {
                 lease.start_renewing();
                 return Ok(Acquisition::Granted(lease));
@@ -199,11 +199,12 @@ impl Tenant {
         wait: Duration,
         deadline: Deadline,
     ) -> Result<WriteOutcome<jeton_types::reply::Granted>, Error> {
-        let name = self.request_name(None)?;
-        let pending_acquisition = Some((self.clone(), acquire.lock.clone(), name.id));
-        let mut withdrawal = WithdrawGuard { pending_acquisition };
+        let request_name = self.request_name(None)?;
+        let pending_acquisition = Some((self.clone(), acquire.lock.clone(), request_name.id));
+        let mut withdraw_guard = WithdrawGuard { pending_acquisition };
 
-        let build_request = Box::new(|| acquire.encode_request(Header::new(self.id(), name)));
+        let build_request =
+            Box::new(|| acquire.encode_request(Header::new(self.id(), request_name)));
         // Extend the attempt's timeout by the whole time that the caller may wait for the lock.
         // Retrying sooner would gain nothing, because a retry keeps the same place in the lock's
         // queue.
@@ -216,7 +217,7 @@ impl Tenant {
         // granted. Only in that case must `withdrawal` still withdraw the request when it is
         // dropped.
         if !response.as_ref().is_err_and(Error::outcome_unknown) {
-            withdrawal.pending_acquisition = None;
+            withdraw_guard.pending_acquisition = None;
         }
         decode_response::<Acquire>(response?)
     }

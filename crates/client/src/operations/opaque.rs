@@ -227,9 +227,9 @@ impl Tenant {
         first: &OpaqueToken,
         deadline: impl Into<Deadline>,
     ) -> Result<Issued<OpaqueToken>, Error> {
-        let create = self.prepare_opaque_family(new, first.into())?;
-        let response = self.mutate(self.header(None)?, &create, deadline).await?;
-        Issued::from_creation(create.family, response, |metadata, position| {
+        let create_command = self.prepare_opaque_family(new, first.into())?;
+        let response = self.mutate(self.header(None)?, &create_command, deadline).await?;
+        Issued::from_creation(create_command.family, response, |metadata, position| {
             first.to_issued(metadata, position)
         })
     }
@@ -252,9 +252,9 @@ impl Tenant {
         first: OpaqueDigest,
         deadline: impl Into<Deadline>,
     ) -> Result<Issued<()>, Error> {
-        let create = self.prepare_opaque_family(new, first)?;
-        let response = self.mutate(self.header(None)?, &create, deadline).await?;
-        Issued::from_creation(create.family, response, |metadata, position| {
+        let create_command = self.prepare_opaque_family(new, first)?;
+        let response = self.mutate(self.header(None)?, &create_command, deadline).await?;
+        Issued::from_creation(create_command.family, response, |metadata, position| {
             Ok(Issued::from_parts((), metadata, position))
         })
     }
@@ -269,7 +269,7 @@ impl Tenant {
             .repeatable_write
             .as_ref()
             .and_then(|write| write.family_secret_and_id.last_chunk().copied());
-        let id: [u8; 16] = preset_id.map_or_else(|| self.client.random(), Ok)?;
+        let id: [u8; 16] = preset_id.map_or_else(|| self.client.random_bytes(), Ok)?;
         // `true` selects opaque rather than native tokens.
         new.into_command(FamilyId(id), first.0, true)
     }
@@ -302,7 +302,7 @@ impl Tenant {
         context: RotateContext,
     ) -> Result<(Rotate, OpaqueRotationParts), Error> {
         let client = context.validate()?.clone();
-        let nonce: [u8; NONCE_BYTES] = self.client.random()?;
+        let nonce: [u8; NONCE_BYTES] = self.client.random_bytes()?;
         let text = successor.expose().as_bytes();
         let seal: Bytes = seal::seal_text(self.text_seal_context(token, &client), text, &nonce);
 
@@ -330,14 +330,15 @@ impl Tenant {
     ) -> Result<OpaqueRotation, Error> {
         let WriteOutcome { position, outcome } = response;
         let OpaqueRotationParts { token, successor, client, losers } = parts;
-        let issued = |token: &OpaqueToken, issued| token.to_issued(issued, position);
+        let build_issued_token =
+            |token: &OpaqueToken, build_issued_token| token.to_issued(build_issued_token, position);
 
         Ok(match outcome {
             Ok(rotate::Rotated::Rotated(metadata)) => {
-                OpaqueRotation::Rotated(issued(successor, &metadata)?)
+                OpaqueRotation::Rotated(build_issued_token(successor, &metadata)?)
             }
             Ok(rotate::Rotated::Adopted(metadata)) if *losers == Losers::Adopt => {
-                OpaqueRotation::Adopted(issued(successor, &metadata)?)
+                OpaqueRotation::Adopted(build_issued_token(successor, &metadata)?)
             }
             Ok(rotate::Rotated::Adopted(_)) => {
                 return Err(Error::protocol("the node adopted a successor without a request"));
@@ -350,11 +351,11 @@ impl Tenant {
                 // If the sealed successor is the one that this call sent, an earlier attempt of
                 // this call rotated the token. Report that as a rotation, not as a replay.
                 let is_own_successor = stored_successor == *successor;
-                let issued = issued(&stored_successor, &metadata)?;
+                let issued_token = build_issued_token(&stored_successor, &metadata)?;
                 if is_own_successor {
-                    OpaqueRotation::Rotated(issued)
+                    OpaqueRotation::Rotated(issued_token)
                 } else {
-                    OpaqueRotation::Replayed(issued)
+                    OpaqueRotation::Replayed(issued_token)
                 }
             }
             Ok(rotate::Rotated::Superseded { head }) => {
@@ -391,8 +392,13 @@ impl Tenant {
         token: &'a OpaqueToken,
         client: &'a ClientId,
     ) -> seal::TextSealContext<'a> {
-        let presented = token.expose().as_bytes();
-        seal::TextSealContext { tenant: self.id(), presented, digest: token.digest(), client }
+        let presented_token_bytes = token.expose().as_bytes();
+        seal::TextSealContext {
+            tenant: self.id(),
+            presented: presented_token_bytes,
+            digest: token.digest(),
+            client,
+        }
     }
 }
 
@@ -410,8 +416,8 @@ mod tests {
             assert!(result.err().is_none_or(|error| !error.to_string().contains("xx")));
         }
 
-        let native = format!("{PREFIX}{}", "x".repeat(40));
-        assert_eq!(OpaqueToken::new(&native), Err(OpaqueTokenError::Native));
+        let token_with_native_prefix = format!("{PREFIX}{}", "x".repeat(40));
+        assert_eq!(OpaqueToken::new(&token_with_native_prefix), Err(OpaqueTokenError::Native));
     }
 
     #[test]

@@ -132,12 +132,12 @@ impl Tenant {
         let consistency = Consistency::Linearizable;
 
         // `false` excludes suspended records.
-        let found = read!(
+        let page_response = read!(
             self,
             FindRecords by find_records(&kind, &index_key, records_max, page, false, consistency),
             deadline
         )?;
-        Ok(found.map(|page| RecordPage { records: page.rows, next: page.next }))
+        Ok(page_response.map(|page| RecordPage { records: page.rows, next: page.next }))
     }
 
     /// Returns a page of the records that have `index_key`, like [`Tenant::find_records`], but
@@ -160,12 +160,12 @@ impl Tenant {
         let consistency = Consistency::Linearizable;
 
         // `true` includes suspended records.
-        let found = read!(
+        let page_response = read!(
             self,
             FindRecords by find_records(&kind, &index_key, records_max, page, true, consistency),
             deadline
         )?;
-        Ok(found.map(|page| RecordPage { records: page.rows, next: page.next }))
+        Ok(page_response.map(|page| RecordPage { records: page.rows, next: page.next }))
     }
 
     /// Returns a record whose kind limits failed look-ups (misses), to prevent guessing of its
@@ -257,11 +257,11 @@ impl Tenant {
         let kind = validate_id("kind", kind)?;
         let deadline = deadline.into();
         let before = before.unwrap_or(UnixMs(u64::MAX));
-        let collect = CollectExpired { kind, before, rows_max: limits::COLLECT_ROWS_MAX };
+        let collect_command = CollectExpired { kind, before, rows_max: limits::COLLECT_ROWS_MAX };
 
         let mut count = 0;
         loop {
-            let batch = match self.mutate(self.new_header()?, &collect, deadline).await {
+            let batch = match self.mutate(self.new_header()?, &collect_command, deadline).await {
                 // Earlier batches have already deleted records, so return their count instead of
                 // the error, and report that more records may remain.
                 Err(_) if count > 0 => return Ok(Collected { count, more: true }),
@@ -311,8 +311,9 @@ impl Tenant {
     ) -> Result<Seen, Error> {
         let issuer = validate_id("issuer", issuer)?;
         let kind = validate_id("kind", kind)?;
-        let proof = SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at: None };
-        self.present_proof(&proof, deadline.into()).await
+        let seen_once_command =
+            SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at: None };
+        self.present_proof(&seen_once_command, deadline.into()).await
     }
 
     /// Detects replays of a client assertion or a DPoP proof, like [`Self::seen_once`]. `issued_at`
@@ -338,8 +339,8 @@ impl Tenant {
         let issuer = validate_id("issuer", issuer)?;
         let kind = validate_id("kind", kind)?;
         let issued_at = Some(issued_at);
-        let proof = SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at };
-        self.present_proof(&proof, deadline.into()).await
+        let seen_once_command = SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at };
+        self.present_proof(&seen_once_command, deadline.into()).await
     }
 
     async fn present_proof(&self, proof: &SeenOnce, deadline: Deadline) -> Result<Seen, Error> {

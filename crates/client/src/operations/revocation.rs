@@ -48,7 +48,7 @@ pub struct Cut {
     validator: Validator,
     pub(crate) revoke: RevokeWhere,
     grant: Option<GrantId>,
-    replaced: CriterionOverwriteDetector,
+    overwrite_detector: CriterionOverwriteDetector,
     pub(crate) request: Option<RequestId>,
 }
 
@@ -60,7 +60,7 @@ impl Cut {
             validator,
             revoke,
             grant: None,
-            replaced: CriterionOverwriteDetector(false),
+            overwrite_detector: CriterionOverwriteDetector(false),
             request: None,
         }
     }
@@ -88,18 +88,18 @@ impl Cut {
     /// Selects everything that belongs to a grant. Can't be combined with other criteria or
     /// exceptions.
     pub fn of_grant(grant: impl IntoId<GrantId>) -> Self {
-        let mut cut = Self::new();
-        cut.grant = cut.validator.id("grant", grant);
-        cut
+        let mut revocation = Self::new();
+        revocation.grant = revocation.validator.id("grant", grant);
+        revocation
     }
 
     /// Selects every login of the tenant. Other records, such as registered clients, consents and
     /// lockouts, are unaffected. Can be combined with exceptions, but not with criteria.
     #[must_use]
     pub fn of_all_users() -> Self {
-        let mut cut = Self::new();
-        cut.revoke.all_users = true;
-        cut
+        let mut revocation = Self::new();
+        revocation.revoke.all_users = true;
+        revocation
     }
 
     /// Selects everything in the tenant, including all records. To revoke only the logins, use
@@ -120,7 +120,9 @@ impl Cut {
         }
 
         let problem = match self.revoke.matching.created_before {
-            _ if self.replaced.0 => "has two values for one criterion: revoke once for each",
+            _ if self.overwrite_detector.0 => {
+                "has two values for one criterion: revoke once for each"
+            }
             Some(before) if before < TIMESTAMP_MIN => "has a time before 2001: give milliseconds",
             _ => return Ok(()),
         };
@@ -155,24 +157,24 @@ impl Cut {
 setters!(self: Cut {
     /// Restricts the revocation to this subject.
     pub fn subject(subject: impl IntoId<SubjectId>) =>
-        self.replaced.set(&mut self.revoke.matching.subject, self.validator.id("subject", subject));
+        self.overwrite_detector.set(&mut self.revoke.matching.subject, self.validator.id("subject", subject));
 
     /// Restricts the revocation to this OAuth client.
     pub fn client(client: impl IntoId<ClientId>) =>
-        self.replaced.set(&mut self.revoke.matching.client, self.validator.id("client", client));
+        self.overwrite_detector.set(&mut self.revoke.matching.client, self.validator.id("client", client));
 
     /// Restricts the revocation to this device.
     pub fn device(device: impl IntoId<DeviceId>) =>
-        self.replaced.set(&mut self.revoke.matching.device, self.validator.id("device", device));
+        self.overwrite_detector.set(&mut self.revoke.matching.device, self.validator.id("device", device));
 
     /// Restricts the revocation to this session, and everything bound to it.
     pub fn session(session: impl IntoId<SessionId>) =>
-        self.replaced.set(&mut self.revoke.matching.session, self.validator.id("session", session));
+        self.overwrite_detector.set(&mut self.revoke.matching.session, self.validator.id("session", session));
 
     /// Restricts the revocation to logins that were created before the given time. That time must
     /// not be in the future.
     pub fn created_before(before: UnixMs) =>
-        self.replaced.set(&mut self.revoke.matching.created_before, Some(before));
+        self.overwrite_detector.set(&mut self.revoke.matching.created_before, Some(before));
 
     /// Exempts an active family from the revocation. If the family is bound to a session that is
     /// revoked, the family is still revoked with it. You can exempt at most 16 families and
@@ -192,14 +194,14 @@ setters!(self: Cut {
         if region.is_empty() {
             self.validator.0.push(Violation::new("region", "is empty: name one, or leave it out"));
         }
-        self.replaced.set(&mut self.revoke.matching.region, Some(region.into()));
+        self.overwrite_detector.set(&mut self.revoke.matching.region, Some(region.into()));
     };
 
     /// Restricts the revocation to logins that were last used from this IP address range, such as
     /// `10.0.0.0/8`, `2001:db8::/32`, or a single address.
     pub fn ip(range: &str) => {
         match range.parse::<IpRange>() {
-            Ok(range) => self.replaced.set(&mut self.revoke.matching.ip, Some(range)),
+            Ok(range) => self.overwrite_detector.set(&mut self.revoke.matching.ip, Some(range)),
             Err(error) => self.validator.0.push(Violation::new("ip", error.to_string())),
         }
     };
@@ -210,7 +212,7 @@ setters!(self: Cut {
         let attributes = &mut self.revoke.matching.attributes;
         match attributes.binary_search_by(|(known, _)| (**known).cmp(name)) {
             Ok(index) => {
-                self.replaced.0 |= *attributes[index].1 != *value;
+                self.overwrite_detector.0 |= *attributes[index].1 != *value;
                 attributes[index].1 = value.into();
             }
             Err(index) => attributes.insert(index, (name.into(), value.into())),
@@ -268,9 +270,9 @@ impl Tenant {
         reason: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<Position, Error> {
-        let mut cut = Cut::of_subject(subject);
-        cut.revoke.reason = reason.map(Into::into);
-        self.strict().revoke_where(cut, deadline).await
+        let mut revocation = Cut::of_subject(subject);
+        revocation.revoke.reason = reason.map(Into::into);
+        self.strict().revoke_where(revocation, deadline).await
     }
 
     /// Logs out all users of the tenant. Records other than logins, such as registered clients,
@@ -286,9 +288,9 @@ impl Tenant {
         reason: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<Position, Error> {
-        let mut cut = Cut::of_all_users();
-        cut.revoke.reason = reason.map(Into::into);
-        self.strict().revoke_where(cut, deadline).await
+        let mut revocation = Cut::of_all_users();
+        revocation.revoke.reason = reason.map(Into::into);
+        self.strict().revoke_where(revocation, deadline).await
     }
 
     /// Atomically revokes everything that exists and matches `cut`. Returns the position from which

@@ -36,8 +36,8 @@ impl NewSession {
     pub fn new(session: impl IntoId<SessionId>, subject: impl IntoId<SubjectId>) -> Self {
         let mut validator = Validator::default();
         let create = CreateSession {
-            session: validator.required("session", session),
-            subject: validator.required("subject", subject),
+            session: validator.validate_required_id("session", session),
+            subject: validator.validate_required_id("subject", subject),
             device: None,
             attributes: Vec::new(),
             payload: Bytes::new(),
@@ -207,7 +207,7 @@ impl Sessions {
     /// Creates a query for the sessions of a subject.
     pub fn of_subject(subject: impl IntoId<SubjectId>) -> Self {
         let mut validator = Validator::default();
-        let subject = validator.required("subject", subject);
+        let subject = validator.validate_required_id("subject", subject);
         let ended = false;
         let page_size = PAGE_SIZE_DEFAULT;
         Self { validator, subject, ended, page_size, consistency: Consistency::Linearizable }
@@ -255,8 +255,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<SessionUsed, Error> {
         let header = self.header(change.request)?;
-        let touch = change.into_command(validate_id("session", session)?);
-        SessionUsed::from_outcome(self.mutate(header, &touch, deadline).await?)
+        let touch_command = change.into_command(validate_id("session", session)?);
+        SessionUsed::from_outcome(self.mutate(header, &touch_command, deadline).await?)
     }
 
     /// Atomically revokes a session and everything bound to it. Returns the OAuth clients to
@@ -271,11 +271,11 @@ impl Tenant {
         reason: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<SessionEnded, Error> {
-        let end = EndSession {
+        let end_command = EndSession {
             session: validate_id("session", session)?,
             reason: reason.map(Into::into),
         };
-        SessionEnded::from_outcome(self.mutate(self.header(None)?, &end, deadline).await?)
+        SessionEnded::from_outcome(self.mutate(self.header(None)?, &end_command, deadline).await?)
     }
 
     /// Returns a session, whether it is active or has ended.

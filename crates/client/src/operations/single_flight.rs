@@ -147,8 +147,9 @@ impl Tenant {
                 Acquisition::Granted(lease) => {
                     // The lock may be free because its previous holder has already published a
                     // result. Check for that result before repeating the work.
-                    let existing = self.await_result(lock, flight.after, Duration::ZERO, deadline);
-                    if let Awaited::Landed { fence, sealed } = existing.await? {
+                    let existing_result =
+                        self.await_result(lock, flight.after, Duration::ZERO, deadline);
+                    if let Awaited::Landed { fence, sealed } = existing_result.await? {
                         // Dropping the lease releases the lock in the background, so the caller
                         // gets the result without waiting for the release.
                         drop(lease);
@@ -160,9 +161,12 @@ impl Tenant {
                     let remaining = deadline.at().saturating_duration_since(Instant::now());
                     // Wait for the other caller's result for nine tenths of the remaining time, and
                     // leave one tenth for the network round trip.
-                    let wait = remaining - remaining / 10;
-                    let margin = Deadline::after(remaining - wait);
-                    match self.await_result(lock, flight.after, wait, margin).await? {
+                    let wait_timeout = remaining - remaining / 10;
+                    let round_trip_deadline = Deadline::after(remaining - wait_timeout);
+                    match self
+                        .await_result(lock, flight.after, wait_timeout, round_trip_deadline)
+                        .await?
+                    {
                         Awaited::Landed { fence, sealed } => {
                             return Ok(self.open_result(flight, fence, &sealed)?);
                         }
@@ -194,7 +198,7 @@ impl Tenant {
         };
 
         let fence = lease.fence();
-        let nonce = self.client.random()?;
+        let nonce = self.client.random_bytes()?;
         let sealed = flight.sealer(self.id(), fence).seal_versioned(VERSION, &nonce, &output);
 
         // Publish the result in a separate task, so that publishing continues even if this call
@@ -245,37 +249,37 @@ mod tests {
 
     #[test]
     fn shared_result_decrypts_only_with_the_same_secret_tenant_lock_and_fence() {
-        let sealer = |secret: &str, tenant: &str, lock: &str, fence: u64| {
+        let build_sealer = |secret: &str, tenant: &str, lock: &str, fence: u64| {
             let flight = SingleFlight::new(lock, secret.as_bytes());
             flight.sealer(&TenantId::new(tenant).unwrap(), Fence(fence))
         };
 
-        let matching = sealer("secret", "acme", "refresh", 7);
-        let sealed = matching.seal_versioned(VERSION, &[9; NONCE_BYTES], b"result");
+        let matching_sealer = build_sealer("secret", "acme", "refresh", 7);
+        let sealed = matching_sealer.seal_versioned(VERSION, &[9; NONCE_BYTES], b"result");
         assert_eq!(sealed.len(), b"result".len() + OVERHEAD_BYTES);
-        assert_eq!(&matching.open_versioned(VERSION, .., &sealed).unwrap()[..], b"result");
+        assert_eq!(&matching_sealer.open_versioned(VERSION, .., &sealed).unwrap()[..], b"result");
 
-        let mismatches = [
-            sealer("secreT", "acme", "refresh", 7).open_versioned(VERSION, .., &sealed),
-            sealer("secret", "acm", "erefresh", 7).open_versioned(VERSION, .., &sealed),
-            sealer("secret", "acme", "refres", 7).open_versioned(VERSION, .., &sealed),
-            sealer("secret", "acme", "refresh", 8).open_versioned(VERSION, .., &sealed),
-            matching.open_versioned(VERSION, .., &[&sealed[..], &[0]].concat()),
+        let mismatched_sealers = [
+            build_sealer("secreT", "acme", "refresh", 7).open_versioned(VERSION, .., &sealed),
+            build_sealer("secret", "acm", "erefresh", 7).open_versioned(VERSION, .., &sealed),
+            build_sealer("secret", "acme", "refres", 7).open_versioned(VERSION, .., &sealed),
+            build_sealer("secret", "acme", "refresh", 8).open_versioned(VERSION, .., &sealed),
+            matching_sealer.open_versioned(VERSION, .., &[&sealed[..], &[0]].concat()),
         ];
         assert!(
-            mismatches.iter().all(|other| *other == Err(SealError::Authentication)),
-            "{mismatches:?}"
+            mismatched_sealers.iter().all(|other| *other == Err(SealError::Authentication)),
+            "{mismatched_sealers:?}"
         );
 
         let newer_version = [&[2][..], &sealed[1..]].concat();
         assert_eq!(
-            matching.open_versioned(VERSION, .., &newer_version),
+            matching_sealer.open_versioned(VERSION, .., &newer_version),
             Err(SealError::Version { version: 2 })
         );
 
         for short in [&sealed[..0], &sealed[..40]] {
             assert!(matches!(
-                matching.open_versioned(VERSION, .., short),
+                matching_sealer.open_versioned(VERSION, .., short),
                 Err(SealError::Length { .. })
             ));
         }
@@ -285,10 +289,13 @@ mod tests {
     fn secrets_and_results_are_never_printed() {
         let flight = SingleFlight::new("refresh", b"the secret");
         let result = Zeroizing::new(b"the result".to_vec());
-        let landed = Landed { result, fence: Fence(7), shared: true };
-        let printed = format!("{flight:?} {landed:?}");
+        let flight_result = Landed { result, fence: Fence(7), shared: true };
+        let debug_output = format!("{flight:?} {flight_result:?}");
         // Check for the secret texts, which begin with "the", both as strings and as byte lists.
         // `116, 104` is how `Debug` would print the bytes of "th".
-        assert!(!printed.contains("the") && !printed.contains("116, 104"), "{printed}");
+        assert!(
+            !debug_output.contains("the") && !debug_output.contains("116, 104"),
+            "{debug_output}"
+        );
     }
 }

@@ -67,7 +67,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Position, Error> {
         let subject = validate_id("subject", subject)?;
-        let require = RequireReauthentication { subject, reason: reason.map(Into::into) };
-        into_position(self.mutate(self.header(None)?, &require, deadline).await?)
+        let reauthentication_command =
+            RequireReauthentication { subject, reason: reason.map(Into::into) };
+        into_position(self.mutate(self.header(None)?, &reauthentication_command, deadline).await?)
     }
 }

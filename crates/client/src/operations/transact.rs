@@ -201,18 +201,23 @@ impl Transaction {
         });
         let compare = compare.collect::<Result<Vec<_>, _>>()?;
 
-        let prepare = |branch: &str, steps: Vec<Step>| {
+        let prepare_branch = |branch: &str, steps: Vec<Step>| {
             let steps = steps.into_iter().enumerate().map(|(index, step)| {
                 step.prepare(&tenant)
                     .map_err(|e| e.with_field_prefix(&format!("{branch}[{index}]")))
             });
             steps.collect::<Result<Vec<PreparedStep>, _>>()
         };
-        let then = prepare("then", then)?;
-        let otherwise = prepare("otherwise", otherwise)?;
+        let then = prepare_branch("then", then)?;
+        let otherwise = prepare_branch("otherwise", otherwise)?;
 
-        let parts = |steps: &[PreparedStep]| steps.iter().map(|step| step.part.clone()).collect();
-        let command = Transact { compare, then: parts(&then), otherwise: parts(&otherwise) };
+        let collect_step_commands =
+            |steps: &[PreparedStep]| steps.iter().map(|step| step.part.clone()).collect();
+        let command = Transact {
+            compare,
+            then: collect_step_commands(&then),
+            otherwise: collect_step_commands(&otherwise),
+        };
         if let Err(violation) = command.check() {
             return Err(Error::InvalidArgument { violations: vec![violation] });
         }
@@ -223,8 +228,8 @@ impl Transaction {
 
         // Select the branch that ran, `then` or `otherwise`. Decoding its responses needs the token
         // secrets that were generated for its steps.
-        let unmet = result.unmet.map(|index| index as usize);
-        let steps = if unmet.is_none() { then } else { otherwise };
+        let unmet_condition_index = result.unmet.map(|index| index as usize);
+        let steps = if unmet_condition_index.is_none() { then } else { otherwise };
         let outcome = match result.ran {
             BranchResult::Committed(responses) => {
                 Ok(results::decode_steps(&tenant, steps, responses)?)
@@ -234,6 +239,6 @@ impl Transaction {
                 why: results::decode_stop_reason(*answer)?,
             }),
         };
-        Ok(Transacted { position, unmet, outcome })
+        Ok(Transacted { position, unmet: unmet_condition_index, outcome })
     }
 }

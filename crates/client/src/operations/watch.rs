@@ -109,7 +109,7 @@ pub struct Watcher {
     /// The send time of the latest acknowledged heartbeat, on [`crate::Config::clock`].
     pub(crate) confirmed_at: Duration,
     /// The start of the cluster's retained revocation history, from the latest heartbeat response.
-    pub(crate) horizon: Horizon,
+    pub(crate) history_start: Horizon,
     /// The time at which the cluster was formed, from the latest heartbeat response. If a token's
     /// `iat` is earlier, its position claim refers to another cluster.
     pub(crate) formed_at: UnixMs,
@@ -136,14 +136,14 @@ impl Tenant {
     /// to another node.
     #[must_use]
     pub fn watch(&self, begin: Begin, probe_interval: Duration, read_timeout: Duration) -> Watcher {
-        let place = match begin {
+        let feed_cursor = match begin {
             Begin::At(place) => Some(place),
             Begin::Snapshot | Begin::Now => None,
         };
 
         Watcher {
             tenant: self.clone(),
-            place,
+            place: feed_cursor,
             needs_snapshot: begin == Begin::Snapshot,
             probe_interval,
             read_timeout,
@@ -154,7 +154,7 @@ impl Tenant {
             stream: None,
             last_error: None,
             confirmed_at: Duration::ZERO,
-            horizon: Horizon::default(),
+            history_start: Horizon::default(),
             formed_at: UnixMs(0),
             is_incomplete: false,
         }
@@ -246,12 +246,13 @@ impl Watcher {
         }
         self.last_error = Some(error_text);
 
-        let rounds = self.failures / router.hints.endpoints().len() as u32;
+        let failed_rounds = self.failures / router.hints.endpoints().len() as u32;
         self.failures = self.failures.saturating_add(1);
-        let bound = RECONNECT_BACKOFF * (1 << rounds.min(BACKOFF_DOUBLINGS_MAX));
+        let backoff_max = RECONNECT_BACKOFF * (1 << failed_rounds.min(BACKOFF_DOUBLINGS_MAX));
         // Add jitter, so that the watchers of a failed node don't reconnect all at once.
-        let jitter = entropy::random_below(&*router.config().entropy, bound.as_micros() as u64 / 2);
-        tokio::time::sleep(bound / 2 + Duration::from_micros(jitter)).await;
+        let jitter =
+            entropy::random_below(&*router.config().entropy, backoff_max.as_micros() as u64 / 2);
+        tokio::time::sleep(backoff_max / 2 + Duration::from_micros(jitter)).await;
 
         match failure.code {
             Code::NotFound => Err(Error::caller_fault("TENANT_UNKNOWN", failure.message.into())),
@@ -297,10 +298,10 @@ impl Watcher {
     ) -> Result<(Vec<FeedEntry>, FeedPlace), Status> {
         let tenant = self.tenant.tenant.as_str().to_owned();
         let request = v1::SnapshotRevocationsRequest { tenant };
-        let mut parts = client.snapshot_revocations(request).await?.into_inner();
+        let mut snapshot_stream = client.snapshot_revocations(request).await?.into_inner();
 
         let mut entries = Vec::new();
-        while let Some(part) = parts.message().await? {
+        while let Some(part) = snapshot_stream.message().await? {
             for event in part.events {
                 entries.push(wire::decode_event(event).map_err(protocol_error)?.1);
             }
@@ -323,9 +324,9 @@ impl Watcher {
         let (requests, queued) = mpsc::channel(PENDING_HEARTBEATS_MAX + 1);
         let tenant = self.tenant.tenant.as_str().to_owned();
         let from = self.place.as_ref().map(wire::encode_cursor);
-        let start = v1::watch_request::Request::Start(v1::WatchStart { tenant, from });
+        let start_request = v1::watch_request::Request::Start(v1::WatchStart { tenant, from });
         // This can't fail: the channel is empty, and its receiver still exists.
-        let _ = requests.try_send(v1::WatchRequest { request: Some(start) });
+        let _ = requests.try_send(v1::WatchRequest { request: Some(start_request) });
 
         let mut responses = client.watch(ReceiverStream::new(queued)).await?.into_inner();
         let first_response = responses.message().await?.and_then(|message| message.response);
@@ -376,9 +377,11 @@ impl Watcher {
                 Ok(Some(Notice::Changed(entry)))
             }
             Some(Response::Echo(echo)) => {
-                let place = echo.at.ok_or_else(|| Status::internal("heartbeat without cursor"))?;
-                let place = wire::decode_cursor("echo.at", &place).map_err(protocol_error)?;
-                self.place = Some(place);
+                let encoded_cursor =
+                    echo.at.ok_or_else(|| Status::internal("heartbeat without cursor"))?;
+                let feed_cursor =
+                    wire::decode_cursor("echo.at", &encoded_cursor).map_err(protocol_error)?;
+                self.place = Some(feed_cursor);
 
                 let Some((_, sent, sent_clock_time)) = stream.acknowledge_heartbeat(echo.nonce)
                 else {
@@ -388,11 +391,11 @@ impl Watcher {
                 self.confirmed_at = sent_clock_time;
                 self.is_incomplete = echo.incomplete;
                 self.formed_at = UnixMs(echo.formed_unix_ms);
-                self.horizon = Horizon {
+                self.history_start = Horizon {
                     issued_at: UnixMs(echo.horizon_unix_ms),
                     position: Position(echo.horizon_position),
                 };
-                Ok(Some(Notice::Fresh { sent, place }))
+                Ok(Some(Notice::Fresh { sent, place: feed_cursor }))
             }
             _ => Err(Status::internal("it sent an unknown message")),
         }
@@ -413,8 +416,9 @@ impl OpenStream {
         }
 
         self.nonce += 1;
-        let probe = v1::watch_request::Request::Probe(v1::WatchProbe { nonce: self.nonce });
-        if self.requests.try_send(v1::WatchRequest { request: Some(probe) }).is_ok() {
+        let heartbeat_request =
+            v1::watch_request::Request::Probe(v1::WatchProbe { nonce: self.nonce });
+        if self.requests.try_send(v1::WatchRequest { request: Some(heartbeat_request) }).is_ok() {
             self.pending_heartbeats.push_back((self.nonce, now, clock_time));
         }
     }

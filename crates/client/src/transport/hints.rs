@@ -54,7 +54,7 @@ struct State {
     verified_at: Option<Instant>,
     leader: Option<KnownLeader>,
     /// The addresses that were recently unreachable.
-    unreachable: HashMap<Arc<str>, ConnectFailure>,
+    unreachable_endpoints: HashMap<Arc<str>, ConnectFailure>,
 }
 
 struct KnownLeader {
@@ -84,7 +84,7 @@ impl LeaderHints {
     /// hints to unknown addresses don't cause a status request for every failure.
     pub fn check_hint(&self, uri: &str, now: Instant) -> HintDecision {
         let mut state = self.state.lock();
-        if state.unreachable.get(uri).is_some_and(|failure| now < failure.expires_at) {
+        if state.unreachable_endpoints.get(uri).is_some_and(|failure| now < failure.expires_at) {
             return HintDecision::Ignore;
         }
         if state.endpoints.iter().any(|known| **known == *uri) {
@@ -146,15 +146,16 @@ impl LeaderHints {
     pub fn mark_unreachable(&self, uri: &Arc<str>, reason: String, now: Instant) {
         self.clear_leader(uri);
         let mut state = self.state.lock();
-        state.unreachable.retain(|_, failure| now < failure.expires_at);
+        state.unreachable_endpoints.retain(|_, failure| now < failure.expires_at);
         let failure = ConnectFailure { expires_at: now + UNREACHABLE_BACKOFF, reason };
-        state.unreachable.insert(Arc::clone(uri), failure);
+        state.unreachable_endpoints.insert(Arc::clone(uri), failure);
     }
 
     /// Returns the latest error from connecting to the leader, if it is recent.
     pub fn unreachable_reason(&self, now: Instant) -> Option<String> {
         let state = self.state.lock();
-        let failures = state.unreachable.iter().filter(|(_, failures)| now < failures.expires_at);
+        let failures =
+            state.unreachable_endpoints.iter().filter(|(_, failures)| now < failures.expires_at);
         let (uri, latest) = failures.max_by_key(|(_, failure)| failure.expires_at)?;
         Some(format!("{uri}, the reported leader, can't be reached: {}", latest.reason))
     }
@@ -168,14 +169,14 @@ mod tests {
     const OTHER: &str = "http://10.0.0.2:7401";
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn hints(reach: Reach) -> LeaderHints {
+    fn new_leader_hints(reach: Reach) -> LeaderHints {
         let config = Config::new(["10.0.0.1:7401"]).reach(reach).hint_lifetime(SECOND * 3);
         LeaderHints::new(&config.validate().unwrap())
     }
 
     #[test]
     fn redirect_is_followed_only_to_a_configured_address_or_a_cluster_member() {
-        let hints = hints(Reach::Members);
+        let hints = new_leader_hints(Reach::Members);
         let now = Instant::now();
 
         assert_eq!(hints.check_hint(CONFIGURED, now), HintDecision::Follow);
@@ -196,7 +197,7 @@ mod tests {
 
     #[test]
     fn client_limited_to_configured_addresses_ignores_redirects_to_other_members() {
-        let hints = hints(Reach::Configured);
+        let hints = new_leader_hints(Reach::Configured);
         let now = Instant::now();
         hints.set_members([OTHER.to_owned()].into_iter());
         assert_eq!(hints.check_hint(OTHER, now), HintDecision::Ignore);
@@ -205,25 +206,25 @@ mod tests {
 
     #[test]
     fn cached_leader_expires_and_can_be_cleared() {
-        let hints = hints(Reach::Members);
+        let hints = new_leader_hints(Reach::Members);
         let now = Instant::now();
-        let configured: Arc<str> = CONFIGURED.into();
-        let other: Arc<str> = OTHER.into();
+        let configured_uri: Arc<str> = CONFIGURED.into();
+        let other_uri: Arc<str> = OTHER.into();
 
-        hints.set_leader(&configured, now);
-        assert_eq!(hints.leader(now + SECOND * 2), Some(Arc::clone(&configured)));
+        hints.set_leader(&configured_uri, now);
+        assert_eq!(hints.leader(now + SECOND * 2), Some(Arc::clone(&configured_uri)));
         assert_eq!(hints.leader(now + SECOND * 3), None);
 
-        hints.set_leader(&configured, now);
-        hints.clear_leader(&other);
-        assert_eq!(hints.leader(now), Some(Arc::clone(&configured)));
-        hints.clear_leader(&configured);
+        hints.set_leader(&configured_uri, now);
+        hints.clear_leader(&other_uri);
+        assert_eq!(hints.leader(now), Some(Arc::clone(&configured_uri)));
+        hints.clear_leader(&configured_uri);
         assert_eq!(hints.leader(now), None);
     }
 
     #[test]
     fn client_forgets_removed_member_both_as_endpoint_and_as_cached_leader() {
-        let hints = hints(Reach::Members);
+        let hints = new_leader_hints(Reach::Members);
         let now = Instant::now();
         hints.set_members([OTHER.to_owned()].into_iter());
         hints.set_leader(&OTHER.into(), now);
@@ -240,12 +241,12 @@ mod tests {
 
     #[test]
     fn unreachable_address_is_skipped_during_the_backoff() {
-        let hints = hints(Reach::Members);
+        let hints = new_leader_hints(Reach::Members);
         let now = Instant::now();
-        let configured: Arc<str> = CONFIGURED.into();
-        hints.set_leader(&configured, now);
+        let configured_uri: Arc<str> = CONFIGURED.into();
+        hints.set_leader(&configured_uri, now);
 
-        hints.mark_unreachable(&configured, "refused".to_owned(), now);
+        hints.mark_unreachable(&configured_uri, "refused".to_owned(), now);
         assert_eq!(hints.leader(now), None);
         assert_eq!(hints.check_hint(CONFIGURED, now), HintDecision::Ignore);
         assert!(hints.unreachable_reason(now).is_some_and(|reason| reason.ends_with(": refused")));

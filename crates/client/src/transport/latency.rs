@@ -49,9 +49,9 @@ impl Latencies {
 
     /// Records an endpoint's latency. `None` marks the endpoint as unavailable.
     pub fn record(&self, uri: &str, latency: Option<Duration>) {
-        let due = Instant::now()
+        let next_measurement_at = Instant::now()
             + if latency.is_some() { MEASUREMENT_INTERVAL } else { MEASUREMENT_RETRY_DELAY };
-        self.0.lock().insert(uri.into(), (latency, due));
+        self.0.lock().insert(uri.into(), (latency, next_measurement_at));
     }
 
     /// Returns the endpoint with the lowest latency, or `None` if `current` is within
@@ -73,7 +73,7 @@ impl Latencies {
 async fn measure(uri: &str, config: &Config) -> Option<Duration> {
     let mut cluster = ClusterServiceClient::new(node::channel(uri, config).await.ok()?);
 
-    let mut lowest = Duration::MAX;
+    let mut lowest_latency = Duration::MAX;
     for _ in 0..SAMPLE_COUNT {
         let sent_at = Instant::now();
         cluster
@@ -81,7 +81,7 @@ async fn measure(uri: &str, config: &Config) -> Option<Duration> {
             .await
             .ok()
             .filter(|response| response.get_ref().ready)?;
-        lowest = lowest.min(sent_at.elapsed());
+        lowest_latency = lowest_latency.min(sent_at.elapsed());
     }
-    Some(lowest)
+    Some(lowest_latency)
 }

@@ -55,12 +55,12 @@ enum Route {
 
 struct PipeConnection {
     pipe: Pipe,
-    reader: AbortHandle,
+    reader_task: AbortHandle,
 }
 
 impl Drop for PipeConnection {
     fn drop(&mut self) {
-        self.reader.abort();
+        self.reader_task.abort();
     }
 }
 
@@ -70,9 +70,9 @@ impl Node {
     /// # Errors
     /// Fails if the node is unreachable, doesn't speak the protocol, or times out.
     pub async fn connect(uri: &Arc<str>, config: &Config) -> Result<Self, String> {
-        let connecting = Self::connect_without_timeout(uri, config);
-        let connected = tokio::time::timeout(config.connect_timeout, connecting).await;
-        connected.map_err(|_| format!("no response within {:?}", config.connect_timeout))?
+        let connect_future = Self::connect_without_timeout(uri, config);
+        let connect_result = tokio::time::timeout(config.connect_timeout, connect_future).await;
+        connect_result.map_err(|_| format!("no response within {:?}", config.connect_timeout))?
     }
 
     async fn connect_without_timeout(uri: &Arc<str>, config: &Config) -> Result<Self, String> {
@@ -146,8 +146,8 @@ impl PipeConnection {
             .pipeline(outbox)
             .await?
             .into_inner();
-        let reader = tokio::spawn(read_responses(inbox, responses)).abort_handle();
-        Ok(Self { pipe, reader })
+        let reader_task = tokio::spawn(read_responses(inbox, responses)).abort_handle();
+        Ok(Self { pipe, reader_task })
     }
 }
 
@@ -236,8 +236,8 @@ pub(crate) async fn channel(uri: &str, config: &Config) -> Result<KeyedChannel, 
         .http2_keep_alive_interval(config.keep_alive)
         .keep_alive_timeout(config.keep_alive);
 
-    let dial = select_dialer(endpoint.uri(), config, key.is_some())?;
-    let connect_result = endpoint.connect_with_connector(dial).await;
+    let dialer = select_dialer(endpoint.uri(), config, key.is_some())?;
+    let connect_result = endpoint.connect_with_connector(dialer).await;
     let channel = connect_result.map_err(|error| error_chain(&error))?;
 
     // A discovered address may now belong to another cluster, so send the expected cluster id.
@@ -264,8 +264,9 @@ pub(crate) fn select_dialer(uri: &Uri, config: &Config, with_key: bool) -> Resul
 /// Returns whether the host of `uri` is a loopback address.
 fn is_loopback(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-    let ip = host.parse::<IpAddr>().map(|ip| ip.to_canonical().is_loopback());
-    ip.unwrap_or_else(|_| host.eq_ignore_ascii_case("localhost"))
+    let is_loopback_ip =
+        host.parse::<IpAddr>().map(|is_loopback_ip| is_loopback_ip.to_canonical().is_loopback());
+    is_loopback_ip.unwrap_or_else(|_| host.eq_ignore_ascii_case("localhost"))
 }
 
 #[cfg(test)]

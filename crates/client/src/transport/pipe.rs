@@ -145,7 +145,7 @@ impl SharedPipeState {
         attempt: Attempt,
     ) -> Result<(SlotGuard, oneshot::Receiver<PipeResult>), CallError> {
         let (sender, receiver) = oneshot::channel();
-        let traceparent = trace::parent();
+        let traceparent = trace::current_traceparent();
 
         let mut state = self.0.lock();
         if let Some(reason) = &state.close_reason {
@@ -315,16 +315,16 @@ pub(crate) struct Inbox {
 impl Inbox {
     /// Delivers each response to its caller, and drops the responses to cancelled calls.
     pub fn deliver(&self, message: PipelineResponse) {
-        let mut completed = Vec::with_capacity(message.results.len());
+        let mut completed_calls = Vec::with_capacity(message.results.len());
         let mut state = self.shared.0.lock();
         for OperationResult { tag, response } in message.results {
             if let Some(slot) = state.slots.remove(&tag) {
-                completed.push((slot.response_tx, response));
+                completed_calls.push((slot.response_tx, response));
             }
         }
         drop(state);
 
-        for (caller, response) in completed {
+        for (caller, response) in completed_calls {
             let result = match response {
                 Some(Response::Failure(failure)) => Err(CallError::Failed(failure.into())),
                 Some(response) => Ok(response),

@@ -156,7 +156,7 @@ impl<'a> RetryState<'a> {
 
         let message = error.to_string();
         let fail_over = !matches!(error, CallError::Full { .. });
-        let next = match error {
+        let next_action = match error {
             CallError::NotSent(_) => self.schedule_retry(None, message, now),
             CallError::ConnectionLost(_) | CallError::TimedOut { sent: true } => {
                 self.mark_outcome_unknown();
@@ -175,7 +175,7 @@ impl<'a> RetryState<'a> {
             CallError::Malformed(what) => RetryAction::Stop(Error::Protocol { what }),
             CallError::Failed(failure) => return self.evaluate_failure(failure, now),
         };
-        RetryDecision { redirect: None, next, fail_over }
+        RetryDecision { redirect: None, next: next_action, fail_over }
     }
 
     /// Decides whether and how to retry after an error response from the cluster.
@@ -207,11 +207,12 @@ impl<'a> RetryState<'a> {
                 self.last_server_error = Some(message.clone());
             }
 
-            let next = self.schedule_retry(failure.retry_after, message, now);
-            let redirect = leader.and_then(|address| self.redirect(address, fail_over, &next, now));
+            let next_action = self.schedule_retry(failure.retry_after, message, now);
+            let redirect =
+                leader.and_then(|address| self.redirect(address, fail_over, &next_action, now));
             // Switch to another node only after a transient error. If the call has hit a limit,
             // switching wouldn't help, because all nodes have the same limits.
-            return RetryDecision { redirect, next, fail_over: is_transient };
+            return RetryDecision { redirect, next: next_action, fail_over: is_transient };
         }
 
         RetryDecision {

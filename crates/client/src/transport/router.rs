@@ -51,7 +51,7 @@ pub(crate) struct Router {
     config: Config,
     pub hints: LeaderHints,
     latencies: Latencies,
-    current: RwLock<Option<Arc<Node>>>,
+    current_node: RwLock<Option<Arc<Node>>>,
     /// The connection pool. It stays locked while connecting, so that waiting tasks share one
     /// attempt.
     pool: Mutex<Pool>,
@@ -63,7 +63,7 @@ pub(crate) struct Router {
 struct Pool {
     nodes: BTreeMap<Arc<str>, Arc<Node>>,
     /// The endpoint to try next.
-    next: usize,
+    next_endpoint_index: usize,
 }
 
 impl Router {
@@ -75,18 +75,19 @@ impl Router {
         // Other clients may have been created from clones of this configuration, which share one
         // cached cluster id. Give this client its own cache.
         config.cluster = Arc::default();
-        let next = entropy::random_below(&*config.entropy, config.endpoints.len() as u64) as usize;
+        let next_endpoint_index =
+            entropy::random_below(&*config.entropy, config.endpoints.len() as u64) as usize;
         let router = Arc::new(Self {
             hints: LeaderHints::new(&config),
             latencies: Latencies::default(),
             config,
-            current: RwLock::default(),
-            pool: Mutex::new(Pool { nodes: BTreeMap::new(), next }),
+            current_node: RwLock::default(),
+            pool: Mutex::new(Pool { nodes: BTreeMap::new(), next_endpoint_index }),
             discovery: Once::new(),
             warned_at: parking_lot::Mutex::default(),
         });
 
-        router.switch().await?;
+        router.switch_node().await?;
         if router.config.prefer_leader {
             router.start_discovery();
         }
@@ -113,8 +114,8 @@ impl Router {
         if let Some(node) = self.usable_current() {
             return Ok(node);
         }
-        let switched = tokio::time::timeout_at(deadline, self.switch()).await;
-        switched.map_err(|_| "no endpoint responded in time".to_owned())?
+        let switch_result = tokio::time::timeout_at(deadline, self.switch_node()).await;
+        switch_result.map_err(|_| "no endpoint responded in time".to_owned())?
     }
 
     /// Returns the leader's address, if the first attempt should go there and it is known.
@@ -189,7 +190,7 @@ impl Router {
     pub fn fail_over(&self, node: &Arc<Node>, reason: &str) {
         self.hints.clear_leader(&node.uri);
         self.latencies.record(&node.uri, None);
-        if self.current.write().take_if(|current| Arc::ptr_eq(current, node)).is_some() {
+        if self.current_node.write().take_if(|current| Arc::ptr_eq(current, node)).is_some() {
             self.log_failover(&node.uri, reason);
         }
     }
@@ -208,13 +209,13 @@ impl Router {
 
     /// Returns the current node, unless its connection is closed.
     fn usable_current(&self) -> Option<Arc<Node>> {
-        self.current.read().as_ref().filter(|node| node.close_reason().is_none()).cloned()
+        self.current_node.read().as_ref().filter(|node| node.close_reason().is_none()).cloned()
     }
 
     /// Tries the endpoints in turn, and makes the first that accepts operations the current node. A
     /// node that rejects operations, for example while it waits for its cluster, is returned only
     /// as a last resort, and doesn't become current.
-    async fn switch(&self) -> Result<Arc<Node>, String> {
+    async fn switch_node(&self) -> Result<Arc<Node>, String> {
         let mut pool = self.pool.lock().await;
         // While this task waited for the connection pool's lock, another task may already have
         // switched to a working node.
@@ -222,7 +223,7 @@ impl Router {
             return Ok(node);
         }
 
-        if let Some(broken) = self.current.write().take() {
+        if let Some(broken) = self.current_node.write().take() {
             self.latencies.record(&broken.uri, None);
             self.log_failover(&broken.uri, &broken.close_reason().unwrap_or_default());
         }
@@ -239,12 +240,12 @@ impl Router {
         let mut errors = Vec::new();
         let mut fallback = None;
         for _ in 0..endpoints.len() {
-            let index = pool.next % endpoints.len();
-            pool.next = index + 1;
+            let index = pool.next_endpoint_index % endpoints.len();
+            pool.next_endpoint_index = index + 1;
             match pool.open(&endpoints[index], &self.config).await {
                 Ok(node) if node.rejects_operations() => fallback = Some(node),
                 Ok(node) => {
-                    *self.current.write() = Some(Arc::clone(&node));
+                    *self.current_node.write() = Some(Arc::clone(&node));
                     return Ok(node);
                 }
                 Err(error) => {
@@ -270,9 +271,9 @@ impl Router {
     }
 
     async fn open_leader_locked(&self, pool: &mut Pool, leader: &Arc<str>) -> Option<Arc<Node>> {
-        let opened = pool.open(leader, &self.config).await;
+        let connect_result = pool.open(leader, &self.config).await;
         // Don't switch from a working node to a leader that is at its connection limit.
-        let opened = opened.and_then(|node| {
+        let connect_result = connect_result.and_then(|node| {
             if node.is_full() {
                 Err("all its client connections are in use".to_owned())
             } else {
@@ -280,7 +281,7 @@ impl Router {
             }
         });
 
-        let node = opened
+        let node = connect_result
             .map_err(|why| {
                 tracing::debug!(%leader, ?why, "the reported leader can't be reached");
                 self.hints.mark_unreachable(leader, why, Instant::now());
@@ -288,7 +289,7 @@ impl Router {
             .ok()?;
 
         if self.config.prefer_leader {
-            *self.current.write() = Some(Arc::clone(&node));
+            *self.current_node.write() = Some(Arc::clone(&node));
         }
         Some(node)
     }
@@ -331,7 +332,7 @@ impl Router {
         // Operations in flight on the previous node still get their responses.
         let mut pool = self.pool.lock().await;
         match pool.open(&uri, &self.config).await {
-            Ok(node) if !node.rejects_operations() => *self.current.write() = Some(node),
+            Ok(node) if !node.rejects_operations() => *self.current_node.write() = Some(node),
             _ => self.latencies.record(&uri, None),
         }
     }

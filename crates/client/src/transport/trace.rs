@@ -5,7 +5,7 @@ use opentelemetry::trace::{TraceContextExt as _, TraceFlags};
 
 /// Returns the `traceparent` header of the current span, or an empty string if there is no span.
 #[cfg(feature = "opentelemetry")]
-pub(crate) fn parent() -> String {
+pub(crate) fn current_traceparent() -> String {
     opentelemetry::Context::map_current(|context| {
         let span = context.span();
         let span = span.span_context();

@@ -52,15 +52,16 @@ pub(crate) async fn call_raw(
 ) -> Result<Bytes, CallError> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(timeout);
-    let parent = trace::parent();
-    if !parent.is_empty()
-        && let Ok(parent) = parent.parse()
+    let traceparent = trace::current_traceparent();
+    if !traceparent.is_empty()
+        && let Ok(parent) = traceparent.parse()
     {
         request.metadata_mut().insert("traceparent", parent);
     }
 
-    let pending = RpcClient::new(channel.clone()).send(PathAndQuery::from_static(path), request);
-    match tokio::time::timeout_at(attempt.deadline, pending).await {
+    let pending_response =
+        RpcClient::new(channel.clone()).send(PathAndQuery::from_static(path), request);
+    match tokio::time::timeout_at(attempt.deadline, pending_response).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(convert_status(&status)),
         Err(_) => Err(CallError::TimedOut { sent: true }),

@@ -126,25 +126,27 @@ impl RevocationIndex {
 
     /// Builds the index from a complete snapshot.
     pub(super) fn from_snapshot(seed: u64, entries: &[FeedEntry]) -> Self {
-        let changes = entries.iter().map(|entry| entry.changes.len()).sum();
-        let marks = Self::with_table(seed, Table::with_capacity(changes));
-        entries.iter().for_each(|entry| marks.for_each_row(entry, |row| marks.table.set(row)));
-        marks
+        let change_count = entries.iter().map(|entry| entry.changes.len()).sum();
+        let revocation_index = Self::with_table(seed, Table::with_capacity(change_count));
+        entries.iter().for_each(|entry| {
+            revocation_index.for_each_row(entry, |row| revocation_index.table.set(row))
+        });
+        revocation_index
     }
 
     /// Applies the changes of one command. If the table is full, returns a larger copy with the
     /// changes, which must replace `self`.
     #[must_use]
     pub(super) fn apply(&self, entry: &FeedEntry) -> Option<Self> {
-        let changes = entry.changes.len();
-        if self.table.has_capacity(changes) {
+        let change_count = entry.changes.len();
+        if self.table.has_capacity(change_count) {
             self.for_each_row(entry, |row| self.table.set(row));
             return None;
         }
 
-        let grown = self.clone_with_table(self.table.rebuild(changes, |_| true));
-        grown.for_each_row(entry, |row| grown.table.set(row));
-        Some(grown)
+        let enlarged_index = self.clone_with_table(self.table.rebuild(change_count, |_| true));
+        enlarged_index.for_each_row(entry, |row| enlarged_index.table.set(row));
+        Some(enlarged_index)
     }
 
     /// Advances the index's time to `clock`. Returns a copy without the expired entries, or `None`
@@ -162,9 +164,9 @@ impl RevocationIndex {
             self.update_exceptions(|map| map.retain(|_, exceptions| !is_expired(exceptions)));
         }
 
-        let expired = self.table.rows().filter(|row| row.expires_at <= clock).count();
+        let expired_count = self.table.rows().filter(|row| row.expires_at <= clock).count();
         let total = usize::try_from(self.len()).unwrap_or(usize::MAX);
-        let should_rebuild = expired > 0 && expired >= total / PRUNE_THRESHOLD_DIVISOR;
+        let should_rebuild = expired_count > 0 && expired_count >= total / PRUNE_THRESHOLD_DIVISOR;
         should_rebuild
             .then(|| self.clone_with_table(self.table.rebuild(0, |row| clock < row.expires_at)))
     }
@@ -174,7 +176,8 @@ impl RevocationIndex {
         let used_cutoff_masks = copy_bits(&self.used_cutoff_masks);
         let used_rare_kinds = copy_bits(&self.used_rare_kinds);
         let exceptions = ArcSwap::new(self.exceptions.load_full());
-        let number = |number: &AtomicU64| AtomicU64::new(number.load(Ordering::Acquire));
+        let copy_atomic =
+            |copy_atomic: &AtomicU64| AtomicU64::new(copy_atomic.load(Ordering::Acquire));
 
         Self {
             seed: self.seed,
@@ -182,10 +185,10 @@ impl RevocationIndex {
             used_cutoff_masks,
             used_rare_kinds,
             exceptions,
-            clock: number(&self.clock),
-            horizon_unix_ms: number(&self.horizon_unix_ms),
-            horizon_position: number(&self.horizon_position),
-            formed_unix_ms: number(&self.formed_unix_ms),
+            clock: copy_atomic(&self.clock),
+            horizon_unix_ms: copy_atomic(&self.horizon_unix_ms),
+            horizon_position: copy_atomic(&self.horizon_position),
+            formed_unix_ms: copy_atomic(&self.formed_unix_ms),
         }
     }
 
@@ -373,8 +376,8 @@ impl RevocationFacts for RevocationIndex {
         let client_mark =
             client.and_then(|id| self.find_rare(RevocationKind::ClientSuspended, Some(id)));
         let tenant_mark = self.find_rare(RevocationKind::TenantSuspended, None);
-        let marks = [subject_mark, client_mark, tenant_mark].into_iter().flatten();
-        Ok(marks.min_by_key(|mark| mark.position))
+        let suspensions = [subject_mark, client_mark, tenant_mark].into_iter().flatten();
+        Ok(suspensions.min_by_key(|mark| mark.position))
     }
 
     fn session(&self, session: &str) -> Result<Option<Mark>, Infallible> {
@@ -385,8 +388,8 @@ impl RevocationFacts for RevocationIndex {
         if let Some(revoked) = self.find(self.family_key(RevocationKind::Family, family)) {
             return Ok(Some(revoked));
         }
-        let suspended = self.has_kind(RevocationKind::FamilySuspended);
-        Ok(suspended
+        let has_suspended_families = self.has_kind(RevocationKind::FamilySuspended);
+        Ok(has_suspended_families
             .then(|| self.find(self.family_key(RevocationKind::FamilySuspended, family)))
             .flatten())
     }
@@ -430,12 +433,15 @@ mod tests {
                 session: SessionId::new(&number.to_string()).unwrap(),
             }],
         };
-        let marks =
+        let revocation_index =
             RevocationIndex::from_snapshot(7, &(1..=100).map(session_end).collect::<Vec<_>>());
 
         // Only one of the 100 session revocations has expired, which is too few to rebuild the
         // table.
-        assert!(marks.prune(UnixMs(15_000)).is_none());
-        assert_eq!(["1", "2"].map(|name| marks.session(name).unwrap().is_some()), [false, true]);
+        assert!(revocation_index.prune(UnixMs(15_000)).is_none());
+        assert_eq!(
+            ["1", "2"].map(|name| revocation_index.session(name).unwrap().is_some()),
+            [false, true]
+        );
     }
 }

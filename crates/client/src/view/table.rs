@@ -126,7 +126,7 @@ pub(super) struct Table {
     tags: Box<[AtomicU64]>,
     rows: Box<[AlignedRow]>,
     /// The number of occupied slots, including those of replaced rows.
-    occupied: AtomicU64,
+    occupied_slots: AtomicU64,
     /// The number of revocations in force.
     len: AtomicU64,
 }
@@ -139,7 +139,7 @@ impl Table {
         Self {
             tags: (0..groups).map(|_| AtomicU64::new(0)).collect(),
             rows: (0..groups * GROUP_SIZE).map(|_| AlignedRow::default()).collect(),
-            occupied: AtomicU64::new(0),
+            occupied_slots: AtomicU64::new(0),
             len: AtomicU64::new(0),
         }
     }
@@ -147,9 +147,9 @@ impl Table {
     /// Builds a new table with spare capacity for `additional` rows. It contains the rows for which
     /// `keep` returns true, except for lifted suspensions.
     pub(super) fn rebuild(&self, additional: usize, keep: impl Fn(&Row) -> bool) -> Self {
-        let retained = || self.rows().filter(|row| row.cause.is_some() && keep(row));
-        let table = Self::with_capacity(retained().count() + additional);
-        retained().for_each(|row| table.set(row));
+        let retained_rows = || self.rows().filter(|row| row.cause.is_some() && keep(row));
+        let table = Self::with_capacity(retained_rows().count() + additional);
+        retained_rows().for_each(|row| table.set(row));
         table
     }
 
@@ -167,35 +167,36 @@ impl Table {
 
     /// Returns whether `additional` rows fit.
     pub(super) fn has_capacity(&self, additional: usize) -> bool {
-        let occupied = usize::try_from(self.occupied.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
-        occupied.saturating_add(additional)
+        let occupied_slots =
+            usize::try_from(self.occupied_slots.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
+        occupied_slots.saturating_add(additional)
             <= self.rows.len() * LOAD_FACTOR_NUMERATOR / LOAD_FACTOR_DENOMINATOR
     }
 
     /// Inserts or replaces a key's row, unless the stored row has a higher position. Only one task
     /// may call this, and the table must have free capacity.
     pub(super) fn set(&self, row: Row) {
-        let existing = self.seek(row.key);
+        let existing = self.find_slot(row.key);
         if existing.is_some_and(|(_, existing)| existing.position > row.position) {
             return;
         }
 
         debug_assert!(self.has_capacity(1));
-        let free = self.groups(row.key).find_map(|(group, tags)| {
+        let free_slot = self.groups_in_probe_order(row.key).find_map(|(group, tags)| {
             let offset = tags.to_le_bytes().into_iter().position(|tag| tag == FREE)?;
             Some(group * GROUP_SIZE + offset)
         });
-        let Some(free) = free else { return };
+        let Some(free_slot) = free_slot else { return };
 
         // This can't fail: there is one writer, and each slot is written once.
-        let _ = self.rows[free].0.set(PackedRow::pack(&row));
-        self.tag(free, hash_tag(row.key));
-        self.occupied.fetch_add(1, Ordering::Relaxed);
+        let _ = self.rows[free_slot].0.set(PackedRow::pack(&row));
+        self.set_tag(free_slot, hash_tag(row.key));
+        self.occupied_slots.fetch_add(1, Ordering::Relaxed);
 
         // Retire the old row only after the new row is visible, so that readers always find a row.
         let was_in_force = existing.is_some_and(|(_, existing)| existing.cause.is_some());
         if let Some((slot, _)) = existing {
-            self.tag(slot, REPLACED);
+            self.set_tag(slot, REPLACED);
         }
 
         // The number of revocations in force changes by -1, 0 or 1. The counter is unsigned, so -1
@@ -204,34 +205,36 @@ impl Table {
         self.len.fetch_add(delta, Ordering::Relaxed);
     }
 
-    fn tag(&self, slot: usize, tag: u8) {
+    fn set_tag(&self, slot: usize, set_tag: u8) {
         let group = &self.tags[slot / GROUP_SIZE];
         let mut tags = group.load(Ordering::Relaxed).to_le_bytes();
-        tags[slot % GROUP_SIZE] = tag;
+        tags[slot % GROUP_SIZE] = set_tag;
         group.store(u64::from_le_bytes(tags), Ordering::Release);
     }
 
     /// Returns the revocation for `key`, unless it was lifted or has expired by the time `clock`.
     pub(super) fn find(&self, key: u128, clock: UnixMs) -> Option<Mark> {
-        self.seek(key).filter(|(_, row)| clock < row.expires_at).and_then(|(_, row)| row.mark())
+        self.find_slot(key)
+            .filter(|(_, row)| clock < row.expires_at)
+            .and_then(|(_, row)| row.mark())
     }
 
     /// Returns the index and the tags of each group, in the linear probing order for `key`.
-    fn groups(&self, key: u128) -> impl Iterator<Item = (usize, u64)> {
+    fn groups_in_probe_order(&self, key: u128) -> impl Iterator<Item = (usize, u64)> {
         // Scale the key's upper 64 bits to a group index, which avoids a division.
         let count = self.tags.len();
-        let first = (((key >> 64) * count as u128) >> 64) as usize;
-        let groups = (first..count).chain(0..first);
+        let first_group = (((key >> 64) * count as u128) >> 64) as usize;
+        let groups = (first_group..count).chain(0..first_group);
         groups.map(|group| (group, self.tags[group].load(Ordering::Acquire)))
     }
 
     /// Returns a key's slot index and row.
-    fn seek(&self, key: u128) -> Option<(usize, Row)> {
+    fn find_slot(&self, key: u128) -> Option<(usize, Row)> {
         let stored_key = truncate_key(key);
         // Repeat the key's tag in all eight bytes. XOR then turns every matching tag into zero.
         let repeated_tag = LOW_BITS * u64::from(hash_tag(key));
 
-        for (group, tags) in self.groups(key) {
+        for (group, tags) in self.groups_in_probe_order(key) {
             let mut candidates = zero_byte_mask(tags ^ repeated_tag);
             while candidates != 0 {
                 let slot = group * GROUP_SIZE + candidates.trailing_zeros() as usize / 8;
@@ -320,8 +323,8 @@ mod tests {
         }
 
         for key in keys {
-            let found = table.find(key, UnixMs(0)).map(|mark| mark.position.0);
-            assert_eq!(found, map.get(&key).copied());
+            let found_position = table.find(key, UnixMs(0)).map(|mark| mark.position.0);
+            assert_eq!(found_position, map.get(&key).copied());
         }
     }
 

@@ -55,7 +55,7 @@ fn random_action() -> impl Strategy<Value = Action> {
     })
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step_strategy() -> impl Strategy<Value = Step> {
     let action = prop_oneof![
         3 => Just(WatcherAction::Reconnect),
         6 => Just(WatcherAction::Receive),
@@ -78,8 +78,8 @@ fn step() -> impl Strategy<Value = Step> {
     })
 }
 
-fn steps(len: usize) -> impl Strategy<Value = Vec<Step>> {
-    prop::collection::vec(step(), len / 2..len)
+fn steps_strategy(len: usize) -> impl Strategy<Value = Vec<Step>> {
+    prop::collection::vec(step_strategy(), len / 2..len)
 }
 
 /// A simulated resource server. It reads the revocation feed from one node at a time, resumes by
@@ -89,12 +89,12 @@ struct Viewer {
     node: usize,
     /// The cursor from which to resume, or `None` if a snapshot is needed.
     cursor: Option<(Position, UnixMs)>,
-    partial: Option<PartialSnapshot>,
-    marks: Option<RevocationIndex>,
+    partial_snapshot: Option<PartialSnapshot>,
+    revocation_index: Option<RevocationIndex>,
     /// The position after which the viewer must receive every event.
     from: Position,
-    received: Vec<(Position, Change)>,
-    snapshots: usize,
+    received_changes: Vec<(Position, Change)>,
+    snapshot_count: usize,
 }
 
 /// A snapshot that is being received in parts, while the cluster continues to apply writes.
@@ -121,35 +121,35 @@ impl Viewer {
         match action {
             WatcherAction::Reconnect => {
                 self.node = usize::from(random_byte) % NODES;
-                self.partial = None;
+                self.partial_snapshot = None;
                 // A real node applies all committed entries before it starts a watch stream, so do
                 // that here, too.
-                nodes[self.node].apply(&history.committed, usize::MAX);
+                nodes[self.node].apply(&history.committed_entries, usize::MAX);
                 let clock = nodes[self.node].machine.meta().clock;
                 if !self.cursor.is_some_and(|(_, at)| feed::reaches_back_to(at, clock)) {
                     self.cursor = None;
                 }
             }
             WatcherAction::Receive => {
-                nodes[self.node].apply(&history.committed, usize::from(random_byte % 3));
+                nodes[self.node].apply(&history.committed_entries, usize::from(random_byte % 3));
                 self.receive(&nodes[self.node], rows_max);
             }
             WatcherAction::Heartbeat => {
-                nodes[self.node].apply(&history.committed, usize::MAX);
+                nodes[self.node].apply(&history.committed_entries, usize::MAX);
                 while !self.receive(&nodes[self.node], rows_max) {}
                 let last_event_position = history.expected_events.last().map(|(last, _)| *last);
                 assert!(last_event_position <= self.cursor.map(|(position, _)| position));
             }
             WatcherAction::Prune => {
-                if let (Some(marks), Some((_, at))) = (&self.marks, self.cursor) {
-                    let pruned = marks.prune(at);
-                    self.marks = pruned.or_else(|| self.marks.take());
+                if let (Some(marks), Some((_, at))) = (&self.revocation_index, self.cursor) {
+                    let pruned_index = marks.prune(at);
+                    self.revocation_index = pruned_index.or_else(|| self.revocation_index.take());
                 }
             }
             WatcherAction::Restart => {
                 let node = self.node;
-                let snapshots = self.snapshots;
-                *self = Self { node, snapshots, ..Self::default() };
+                let snapshot_count = self.snapshot_count;
+                *self = Self { node, snapshot_count, ..Self::default() };
             }
         }
     }
@@ -173,10 +173,10 @@ impl Viewer {
         for entry in entries {
             let entry = wire_round_trip(entry);
             self.cursor = Some((entry.position, entry.at));
-            self.received
+            self.received_changes
                 .extend(entry.changes.iter().map(|change| (entry.position, change.clone())));
-            let grown = self.marks.as_ref().unwrap().apply(&entry);
-            self.marks = grown.or_else(|| self.marks.take());
+            let enlarged_index = self.revocation_index.as_ref().unwrap().apply(&entry);
+            self.revocation_index = enlarged_index.or_else(|| self.revocation_index.take());
         }
 
         if is_complete {
@@ -189,28 +189,28 @@ impl Viewer {
     fn receive_snapshot_part(&mut self, node: &Replica, rows_max: usize) -> bool {
         let meta = node.machine.meta();
         // Abandon a snapshot that has taken longer than the feed's retention period.
-        self.partial = self
-            .partial
+        self.partial_snapshot = self
+            .partial_snapshot
             .take()
             .filter(|snapshot| feed::reaches_back_to(snapshot.since, meta.clock));
-        let partial = self.partial.get_or_insert_with(|| PartialSnapshot {
+        let partial_snapshot = self.partial_snapshot.get_or_insert_with(|| PartialSnapshot {
             snapshot: feed::Snapshot::default(),
             since: meta.clock,
             entries: Vec::new(),
         });
 
-        let part = partial.snapshot.next_part(&node.tables, meta, &tenant(), rows_max);
+        let part = partial_snapshot.snapshot.next_part(&node.tables, meta, &tenant(), rows_max);
         let (part_entries, is_last) = part.unwrap();
-        partial.entries.extend(part_entries.into_iter().map(wire_round_trip));
+        partial_snapshot.entries.extend(part_entries.into_iter().map(wire_round_trip));
 
         if is_last {
-            let entries = std::mem::take(&mut partial.entries);
-            self.partial = None;
-            self.marks = Some(RevocationIndex::from_snapshot(rows_max as u64, &entries));
+            let entries = std::mem::take(&mut partial_snapshot.entries);
+            self.partial_snapshot = None;
+            self.revocation_index = Some(RevocationIndex::from_snapshot(rows_max as u64, &entries));
             self.cursor = Some((meta.position, meta.clock));
             self.from = meta.position;
-            self.received = Vec::new();
-            self.snapshots += 1;
+            self.received_changes = Vec::new();
+            self.snapshot_count += 1;
         }
         is_last
     }
@@ -221,7 +221,7 @@ impl Viewer {
         let expected = history.expected_events.iter();
         expected
             .filter(|(position, _)| self.from < *position && *position <= cursor)
-            .eq(&self.received)
+            .eq(&self.received_changes)
     }
 
     /// Returns whether the viewer has caught up with `node`.
@@ -237,45 +237,46 @@ fn compare_verdicts(
     node: &Replica,
     tokens: &[Token],
 ) -> Vec<(AccessClaims, Access, Access)> {
-    let Some(marks) = &viewer.marks else { return Vec::new() };
+    let Some(revocation_index) = &viewer.revocation_index else { return Vec::new() };
     if !viewer.is_caught_up(node) {
         return Vec::new();
     }
 
     let meta = node.machine.meta();
     let clock = meta.clock;
-    let unexpired = tokens
+    let unexpired_tokens = tokens
         .iter()
         .filter(|token| token.issued_position <= meta.position && clock < token.expires_at);
 
-    let verdicts = unexpired.map(|Token { claims, .. }| {
+    let verdicts = unexpired_tokens.map(|Token { claims, .. }| {
         let cluster =
             read::check_access(&node.tables, clock, &tenant(), std::slice::from_ref(claims));
-        let Ok(view) = access::check_claims(marks, &claims.as_claims());
-        (claims.clone(), cluster.unwrap()[0], view)
+        let Ok(view_verdict) = access::check_claims(revocation_index, &claims.as_claims());
+        (claims.clone(), cluster.unwrap()[0], view_verdict)
     });
     verdicts.collect()
 }
 
 /// Returns only the claims whose bit is set in `mask`.
 fn mask_claims(claims: &AccessClaims, mask: u8) -> AccessClaims {
-    fn keep<T: Clone>(claim: &Option<T>, mask: u8, bit: u8) -> Option<T> {
+    fn keep_claim_if_bit_set<T: Clone>(claim: &Option<T>, mask: u8, bit: u8) -> Option<T> {
         claim.clone().filter(|_| mask & (1 << bit) != 0)
     }
 
-    let client = keep(&claims.client, mask, 0);
+    let client = keep_claim_if_bit_set(&claims.client, mask, 0);
     AccessClaims {
         // A `jti` is always checked together with its client.
-        jti: keep(&claims.jti, mask, 1).filter(|_| client.is_some()),
-        subject: keep(&claims.subject, mask, 2),
+        jti: keep_claim_if_bit_set(&claims.jti, mask, 1).filter(|_| client.is_some()),
+        subject: keep_claim_if_bit_set(&claims.subject, mask, 2),
         client,
-        device: keep(&claims.device, mask, 3),
-        session: keep(&claims.session, mask, 4),
-        family: keep(&claims.family, mask, 5),
-        position: keep(&claims.position, mask, 6),
+        device: keep_claim_if_bit_set(&claims.device, mask, 3),
+        session: keep_claim_if_bit_set(&claims.session, mask, 4),
+        family: keep_claim_if_bit_set(&claims.family, mask, 5),
+        position: keep_claim_if_bit_set(&claims.position, mask, 6),
         // If `mask` removes the position claim, always keep `issued_at`. This test doesn't cover
         // tokens that lack both claims.
-        issued_at: keep(&claims.issued_at, mask, 7).or(claims.issued_at.filter(|_| mask & 64 == 0)),
+        issued_at: keep_claim_if_bit_set(&claims.issued_at, mask, 7)
+            .or(claims.issued_at.filter(|_| mask & 64 == 0)),
     }
 }
 
@@ -289,7 +290,7 @@ impl ViewSimulation {
     fn new() -> Self {
         let history = History::new();
         let mut nodes: Vec<_> = (0..NODES).map(|_| Replica::default()).collect();
-        nodes.iter_mut().for_each(|node| node.apply(&history.committed, usize::MAX));
+        nodes.iter_mut().for_each(|node| node.apply(&history.committed_entries, usize::MAX));
         let viewers = (0..NODES).map(|node| Viewer { node, ..Viewer::default() }).collect();
         Self { history, nodes, viewers }
     }
@@ -323,7 +324,7 @@ proptest! {
     /// For access tokens with all claims, a view decides as `CheckAccess` does at the same
     /// position: the same basis, cause, position and time.
     #[test]
-    fn view_agrees_with_the_cluster(steps in steps(60)) {
+    fn revocation_view_and_cluster_give_the_same_token_check_results(steps in steps_strategy(60)) {
         let mut run = ViewSimulation::new();
         for step in &steps {
             run.step(step);
@@ -337,32 +338,32 @@ proptest! {
     /// the token has a family or session, whose stored row gives the cluster more information.
     #[test]
     fn view_and_cluster_differ_only_as_documented_for_tokens_with_missing_claims(
-        steps in steps(60),
+        steps in steps_strategy(60),
         kept in prop::collection::vec(any::<u8>(), 40),
     ) {
         let mut run = ViewSimulation::new();
         for step in &steps {
             run.step(step);
-            let full = run.history.tokens.iter().zip(kept.iter().cycle());
-            let lacking = full.map(|(token, kept)| {
+            let tokens_with_claim_masks = run.history.tokens.iter().zip(kept.iter().cycle());
+            let tokens_with_missing_claims = tokens_with_claim_masks.map(|(token, kept)| {
                 let claims = mask_claims(&token.claims, *kept);
                 Token { claims, ..token.clone() }
             });
-            let tokens: Vec<_> = lacking.collect();
+            let tokens: Vec<_> = tokens_with_missing_claims.collect();
 
             for (claims, cluster, view) in run.verdicts(&tokens) {
-                let basis = |access| match access {
+                let denial_basis = |access| match access {
                     Access::Denied(denied) => Some(denied.basis),
                     Access::Active => None,
                 };
                 // The cluster found a revocation through the row of the family or session.
-                let by_roots = matches!(basis(cluster), Some(Basis::Family | Basis::Session))
-                    && matches!(basis(view), None | Some(Basis::IssuedAt));
+                let by_roots = matches!(denial_basis(cluster), Some(Basis::Family | Basis::Session))
+                    && matches!(denial_basis(view), None | Some(Basis::IssuedAt));
                 // If a token has no position claim, the view compares its less precise `iat` claim
                 // with the times of revocations. The view may then deny a token that is active.
                 let by_seconds = claims.position.is_none()
                     && cluster == Access::Active
-                    && basis(view) == Some(Basis::IssuedAt);
+                    && denial_basis(view) == Some(Basis::IssuedAt);
 
                 let rows = claims.family.is_some() || claims.session.is_some();
                 prop_assert!(
@@ -376,7 +377,7 @@ proptest! {
     /// A watcher that is disconnected at random, and resumes at another node, receives every event
     /// once and in order.
     #[test]
-    fn a_watcher_receives_every_event_once(steps in steps(120)) {
+    fn a_watcher_receives_every_event_once(steps in steps_strategy(120)) {
         let mut run = ViewSimulation::new();
         for step in &steps {
             run.step(step);
@@ -394,24 +395,25 @@ proptest! {
 #[test]
 fn random_test_histories_produce_every_possible_result_of_a_token_check() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
-    let mut seen: BTreeMap<String, usize> = BTreeMap::new();
-    let mut snapshots = 0;
-    let mut received = 0;
+    let mut verdict_counts: BTreeMap<String, usize> = BTreeMap::new();
+    let mut snapshot_count = 0;
+    let mut received_event_count = 0;
 
     for _ in 0..150 {
         let mut run = ViewSimulation::new();
-        for step in steps(60).new_tree(&mut runner).unwrap().current() {
+        for step in steps_strategy(60).new_tree(&mut runner).unwrap().current() {
             run.step(&step);
             for (_, _, verdict) in run.verdicts(&run.history.tokens) {
                 let verdict = match verdict {
                     Access::Active => "active".to_owned(),
                     Access::Denied(denied) => format!("{:?} {:?}", denied.basis, denied.cause),
                 };
-                *seen.entry(verdict).or_default() += 1;
+                *verdict_counts.entry(verdict).or_default() += 1;
             }
         }
-        snapshots += run.viewers.iter().map(|viewer| viewer.snapshots).sum::<usize>();
-        received += run.viewers.iter().map(|viewer| viewer.received.len()).sum::<usize>();
+        snapshot_count += run.viewers.iter().map(|viewer| viewer.snapshot_count).sum::<usize>();
+        received_event_count +=
+            run.viewers.iter().map(|viewer| viewer.received_changes.len()).sum::<usize>();
     }
 
     let expected = [
@@ -426,10 +428,14 @@ fn random_test_histories_produce_every_possible_result_of_a_token_check() {
         "Suspension Suspension",
         "active",
     ];
-    let missing: Vec<_> = expected.iter().filter(|verdict| !seen.contains_key(**verdict)).collect();
-    assert!(missing.is_empty(), "these verdicts never occurred: {missing:?}; counts: {seen:?}");
+    let missing_verdicts: Vec<_> =
+        expected.iter().filter(|verdict| !verdict_counts.contains_key(**verdict)).collect();
     assert!(
-        seen["active"] > 1_000 && snapshots > 300 && received > 1_000,
-        "{snapshots} snapshots, {received} events, {seen:?}"
+        missing_verdicts.is_empty(),
+        "these verdicts never occurred: {missing_verdicts:?}; counts: {verdict_counts:?}"
+    );
+    assert!(
+        verdict_counts["active"] > 1_000 && snapshot_count > 300 && received_event_count > 1_000,
+        "{snapshot_count} snapshots, {received_event_count} events, {verdict_counts:?}"
     );
 }

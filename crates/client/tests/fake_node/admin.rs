@@ -261,8 +261,9 @@ async fn start_node() -> FakeNode {
 async fn create_tenant_is_retried_with_same_request_id() {
     let node = start_node().await;
     let delay = Duration::from_millis(30);
-    let unknown = failure(Code::Unavailable, reason::OUTCOME_UNKNOWN).retry_after(delay);
-    node.admin.queue_failures([unknown]);
+    let outcome_unknown_failure =
+        failure(Code::Unavailable, reason::OUTCOME_UNKNOWN).retry_after(delay);
+    node.admin.queue_failures([outcome_unknown_failure]);
 
     let settings = SettingsChange::new().rotation_burst(3).grace_default(Duration::from_secs(7));
     let admin = node.client().await.admin();
@@ -326,7 +327,7 @@ async fn status_reports_leader() {
 }
 
 #[tokio::test]
-async fn client_that_prefers_the_leader_finds_it_even_if_its_address_is_not_configured() {
+async fn client_discovers_a_leader_that_is_not_among_its_endpoints() {
     let follower = start_node().await;
     let leader = start_node().await;
     follower.admin.report_leader(&leader);

@@ -75,7 +75,7 @@ async fn leader_hint_causes_immediate_retry_with_same_request_id() {
 }
 
 #[tokio::test]
-async fn redirect_to_unconfigured_leader_is_followed_if_cluster_status_lists_its_address() {
+async fn redirect_to_a_known_cluster_member_is_followed() {
     let leader = start_healthy_node().await;
     let follower = start_follower(leader.address).await;
     follower.admin.report_leader(&leader);
@@ -87,7 +87,7 @@ async fn redirect_to_unconfigured_leader_is_followed_if_cluster_status_lists_its
 }
 
 #[tokio::test]
-async fn leader_at_connection_limit_gets_no_rotations_but_still_serves_admin_calls() {
+async fn leader_at_connection_limit_still_serves_admin_calls() {
     let leader = start_healthy_node().await;
     leader.exhaust_connections();
 
@@ -127,7 +127,7 @@ async fn redirect_to_an_address_that_is_not_a_cluster_member_is_ignored() {
 }
 
 #[tokio::test]
-async fn client_limited_to_configured_nodes_does_not_follow_redirect_to_another_member() {
+async fn client_limited_to_configured_nodes_ignores_redirects_elsewhere() {
     let leader = start_healthy_node().await;
     let follower = start_follower(leader.address).await;
     follower.admin.report_leader(&leader);
@@ -209,19 +209,19 @@ async fn client_reaches_healthy_node_although_two_others_redirect_to_each_other(
 
 #[tokio::test]
 async fn error_explains_why_leader_is_unreachable() {
-    let unreachable = unused_address();
-    let follower = start_follower(unreachable).await;
-    let endpoints = [follower.address.to_string(), unreachable.to_string()];
+    let unreachable_address = unused_address();
+    let follower = start_follower(unreachable_address).await;
+    let endpoints = [follower.address.to_string(), unreachable_address.to_string()];
     let client = Client::connect(Config::new(endpoints)).await.unwrap();
 
     let error = rotate(&client).await.unwrap_err().to_string();
-    let expected = format!("http://{unreachable}, the reported leader, can't be reached: ");
+    let expected = format!("http://{unreachable_address}, the reported leader, can't be reached: ");
     assert!(error.contains(&expected), "{error}");
 }
 
 #[tokio::test]
 async fn call_is_retried_at_the_follower_if_the_reported_leader_is_unreachable() {
-    let unreachable = unused_address();
+    let unreachable_address = unused_address();
 
     // The follower redirects the first attempt of each call, and serves the retry.
     let mut calls = 0;
@@ -231,11 +231,11 @@ async fn call_is_retried_at_the_follower_if_the_reported_leader_is_unreachable()
             return Action::Respond(rotated(operation));
         }
         let failure = failure(Code::Unavailable, reason::NOT_PROPOSED).not_executed();
-        Action::Fail(failure.leader(Some(unreachable.to_string())))
+        Action::Fail(failure.leader(Some(unreachable_address.to_string())))
     })
     .await;
 
-    let endpoints = [follower.address.to_string(), unreachable.to_string()];
+    let endpoints = [follower.address.to_string(), unreachable_address.to_string()];
     let client = Client::connect(Config::new(endpoints)).await.unwrap();
     for _ in 0..2 {
         assert!(matches!(rotate(&client).await, Ok(Rotation::Rotated(_))));

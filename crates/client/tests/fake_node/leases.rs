@@ -15,14 +15,14 @@ use super::node::{Action, FakeNode};
 /// A timeout far longer than any call in these tests takes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-fn grant(fence: u64, ttl_ms: u64, waited: bool) -> Action {
+fn respond_with_lock_grant(fence: u64, ttl_ms: u64, waited: bool) -> Action {
     let granted = v1::LockGrant { fence, ttl_ms, waited };
     let outcome = Some(v1::acquire_response::Outcome::Granted(granted));
     Action::Respond(Response::Acquire(v1::AcquireResponse { position: fence, outcome }))
 }
 
 /// Returns a renewal response that reports the leases at the indexes in `lost` as lost.
-fn renewed(lost: Vec<u32>) -> Action {
+fn respond_to_renewal(lost: Vec<u32>) -> Action {
     Action::Respond(Response::Renew(v1::RenewResponse { position: 9, lost, refusal: None }))
 }
 
@@ -39,9 +39,9 @@ fn acknowledge_release(operation: &v1::Operation) -> Action {
 }
 
 async fn acquire_lease(node: &FakeNode, ttl: Duration) -> Lease {
-    let acquired =
+    let acquire_result =
         node.acme().await.acquire(NewLease::new("l").ttl(ttl), CALL_TIMEOUT).await.unwrap();
-    let Acquisition::Granted(lease) = acquired else { panic!("{acquired:?}") };
+    let Acquisition::Granted(lease) = acquire_result else { panic!("{acquire_result:?}") };
     lease
 }
 
@@ -73,7 +73,7 @@ async fn lease_expires_on_client_before_it_expires_on_cluster() {
     let node = FakeNode::start(move |operation| match operation.request.as_ref().unwrap() {
         Request::Acquire(_) => {
             *arrival_slot.lock() = Some(Instant::now());
-            grant(7, 600, false)
+            respond_with_lock_grant(7, 600, false)
         }
         Request::Renew(_) => Action::Ignore,
         _ => acknowledge_release(operation),
@@ -105,9 +105,9 @@ async fn all_leases_of_a_client_are_renewed_together() {
     let node = FakeNode::start(move |operation| match operation.request.as_ref().unwrap() {
         Request::Acquire(_) => {
             fence += 1;
-            grant(fence, 3_000, false)
+            respond_with_lock_grant(fence, 3_000, false)
         }
-        Request::Renew(_) => renewed(Vec::new()),
+        Request::Renew(_) => respond_to_renewal(Vec::new()),
         _ => acknowledge_release(operation),
     })
     .await;
@@ -149,8 +149,8 @@ async fn all_leases_of_a_client_are_renewed_together() {
 #[tokio::test]
 async fn lease_reported_as_lost_ends_immediately() {
     let node = FakeNode::start(|operation| match operation.request.as_ref().unwrap() {
-        Request::Acquire(_) => grant(7, 3_000, false),
-        Request::Renew(_) => renewed(vec![0]),
+        Request::Acquire(_) => respond_with_lock_grant(7, 3_000, false),
+        Request::Renew(_) => respond_to_renewal(vec![0]),
         _ => acknowledge_release(operation),
     })
     .await;
@@ -167,15 +167,15 @@ async fn lease_granted_after_waiting_is_renewed_before_use() {
     for lost in [false, true] {
         let node = FakeNode::start(move |operation| match operation.request.as_ref().unwrap() {
             // `true` reports that the caller had to wait for the lock.
-            Request::Acquire(_) => grant(7, 60_000, true),
-            Request::Renew(_) => renewed(if lost { vec![0] } else { Vec::new() }),
+            Request::Acquire(_) => respond_with_lock_grant(7, 60_000, true),
+            Request::Renew(_) => respond_to_renewal(if lost { vec![0] } else { Vec::new() }),
             _ => acknowledge_release(operation),
         })
         .await;
 
-        let acquired = node.acme().await.acquire(NewLease::new("l"), CALL_TIMEOUT).await;
+        let acquire_result = node.acme().await.acquire(NewLease::new("l"), CALL_TIMEOUT).await;
         assert_eq!(renewals(&node.operations()).len(), 1);
-        match acquired {
+        match acquire_result {
             Ok(Acquisition::Granted(lease)) if !lost => assert!(lease.is_held()),
             Err(Error::Refused(Refusal::Lost)) if lost => {}
             other => panic!("{other:?}"),
@@ -184,9 +184,9 @@ async fn lease_granted_after_waiting_is_renewed_before_use() {
 }
 
 #[tokio::test]
-async fn dropped_lease_is_released_but_lease_converted_into_its_name_stays_held() {
+async fn dropping_a_lease_releases_it_but_into_name_does_not() {
     let node = FakeNode::start(|operation| match operation.request.as_ref().unwrap() {
-        Request::Acquire(_) => grant(7, 60_000, false),
+        Request::Acquire(_) => respond_with_lock_grant(7, 60_000, false),
         _ => acknowledge_release(operation),
     })
     .await;

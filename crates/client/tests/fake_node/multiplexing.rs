@@ -143,9 +143,13 @@ async fn cancelled_call_does_not_affect_other_calls() {
     let acme = node.acme().await;
     let cancelled_token = token(1);
     let awaited_token = token(2);
-    let first = Box::pin(acme.rotate(&cancelled_token, RotateContext::new("web"), CALL_TIMEOUT));
-    let second = Box::pin(acme.rotate(&awaited_token, RotateContext::new("web"), CALL_TIMEOUT));
-    let futures::future::Either::Right((result, first)) = select(first, second).await else {
+    let cancelled_call =
+        Box::pin(acme.rotate(&cancelled_token, RotateContext::new("web"), CALL_TIMEOUT));
+    let awaited_call =
+        Box::pin(acme.rotate(&awaited_token, RotateContext::new("web"), CALL_TIMEOUT));
+    let futures::future::Either::Right((result, first)) =
+        select(cancelled_call, awaited_call).await
+    else {
         panic!("the first call must still be pending")
     };
 
@@ -178,9 +182,9 @@ async fn oversized_message_fails_only_its_largest_operation() {
     // Each value is within its limit, but together they exceed a node's message size limit.
     let put =
         |key: u8| Step::put_record(NewRecord::new("code", digest([key])).value(vec![7; 65_536]));
-    let large = (0..32)
+    let large_transaction = (0..32)
         .fold(acme.transact(), |transaction, key| transaction.then(put(key)).otherwise(put(key)));
-    let large = large.send(CALL_TIMEOUT);
+    let large_call = large_transaction.send(CALL_TIMEOUT);
 
     let small =
         join_all(
@@ -193,7 +197,7 @@ async fn oversized_message_fails_only_its_largest_operation() {
         );
 
     // Send all calls concurrently, so that they can share a message.
-    let (large, small) = futures::join!(large, small);
+    let (large, small) = futures::join!(large_call, small);
     let Err(Error::Failed { reason, outcome_unknown, .. }) = &large else { panic!("{large:?}") };
     assert_eq!((reason.as_str(), *outcome_unknown), ("TOO_LARGE", false));
     for result in small {

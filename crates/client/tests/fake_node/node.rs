@@ -198,14 +198,14 @@ impl PipelineService for FakeNode {
 
         let (response_sender, response_receiver) = mpsc::channel(16);
         let node = self.clone();
-        let mut down = self.shared.down.subscribe();
+        let mut shutdown_receiver = self.shared.down.subscribe();
         let mut inbound = request.into_inner();
 
         tokio::spawn(async move {
             loop {
                 let message = tokio::select! {
                     biased;
-                    _ = down.wait_for(|down| *down) => break,
+                    _ = shutdown_receiver.wait_for(|down| *down) => break,
                     message = inbound.next() => message,
                 };
                 let message = match message {

@@ -65,7 +65,7 @@ async fn failed_call_reports_no_effect_if_none_of_its_attempts_was_executed() {
 }
 
 #[tokio::test]
-async fn outcome_of_lost_attempt_stays_unknown_if_node_executes_none_of_the_retries() {
+async fn rejected_retries_leave_the_outcome_of_a_lost_call_unknown() {
     let node = start_failing_node(|call| match call {
         1 => Action::BreakStream,
         2 => Action::Fail(not_executed()),
@@ -78,7 +78,7 @@ async fn outcome_of_lost_attempt_stays_unknown_if_node_executes_none_of_the_retr
 }
 
 #[tokio::test]
-async fn outcome_of_lost_attempt_stays_unknown_if_the_retry_is_denied_access() {
+async fn access_denied_on_retry_leaves_the_outcome_unknown() {
     let node = start_failing_node(|call| match call {
         1 => Action::BreakStream,
         _ => Action::Fail(failure(Code::PermissionDenied, reason::REFUSED).not_executed()),
@@ -247,8 +247,8 @@ async fn call_while_all_nodes_are_down_returns_unavailable_error_that_reports_no
     // the call times out. Repeat the call until it fails without being sent.
     let first_other_error = tokio::time::timeout(CALL_TIMEOUT, async {
         loop {
-            let cut = Cut::of_subject("alice");
-            match acme.revoke_where(cut, SHORT_CALL_TIMEOUT).await.unwrap_err() {
+            let revocation = Cut::of_subject("alice");
+            match acme.revoke_where(revocation, SHORT_CALL_TIMEOUT).await.unwrap_err() {
                 Error::DeadlineExceeded { .. } => {}
                 error => return error,
             }

@@ -33,7 +33,7 @@ fn replay_script() -> impl FnMut(&v1::Operation) -> Action + Send + 'static {
 }
 
 #[tokio::test]
-async fn rotation_retried_after_lost_response_is_reported_as_rotated_instead_of_replayed() {
+async fn retry_after_lost_response_is_not_reported_as_a_replay() {
     let mut replay = replay_script();
     let mut calls = 0;
     let node = FakeNode::start(move |operation| {
@@ -55,7 +55,7 @@ async fn rotation_retried_after_lost_response_is_reported_as_rotated_instead_of_
 }
 
 #[tokio::test]
-async fn replay_fails_if_sealed_successor_is_truncated_or_was_sealed_for_another_client() {
+async fn replay_fails_if_the_successor_cannot_be_decrypted() {
     let node = FakeNode::start(replay_script()).await;
     let acme = node.acme().await;
     acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();

@@ -40,32 +40,39 @@ async fn retry_after_lost_response_keeps_request_id_and_successor() {
     let Rotation::Rotated(issued) = outcome else { panic!("{outcome:?}") };
     assert_eq!(issued.generation.0, 5);
 
-    let sent = node.operations();
-    assert_eq!(sent.len(), 2);
-    assert_eq!(request_name(&sent[0]).id, request_name(&sent[1]).id);
-    assert_eq!(rotate_request(&sent[0]).successor, rotate_request(&sent[1]).successor);
-    assert_eq!(rotate_request(&sent[0]).token, rotate_request(&sent[1]).token);
+    let sent_operations = node.operations();
+    assert_eq!(sent_operations.len(), 2);
+    assert_eq!(request_name(&sent_operations[0]).id, request_name(&sent_operations[1]).id);
+    assert_eq!(
+        rotate_request(&sent_operations[0]).successor,
+        rotate_request(&sent_operations[1]).successor
+    );
+    assert_eq!(
+        rotate_request(&sent_operations[0]).token,
+        rotate_request(&sent_operations[1]).token
+    );
 }
 
 #[tokio::test]
 async fn retry_carries_a_higher_request_age_and_less_time_until_its_deadline() {
     const RETRY_DELAY: Duration = Duration::from_millis(40);
-    let busy = || {
+    let fail_as_busy = || {
         let failure = failure(Code::Unavailable, reason::NOT_PROPOSED);
         Action::Fail(failure.retry_after(RETRY_DELAY).not_executed())
     };
-    let node = FakeNode::start(two_phase_script(busy, rotated)).await;
+    let node = FakeNode::start(two_phase_script(fail_as_busy, rotated)).await;
     let acme = node.acme().await;
     acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
 
-    let sent = node.operations();
+    let sent_operations = node.operations();
     let delay_ms = RETRY_DELAY.as_millis() as u64;
     assert!(
-        request_name(&sent[1]).age_ms >= request_name(&sent[0]).age_ms + delay_ms,
+        request_name(&sent_operations[1]).age_ms
+            >= request_name(&sent_operations[0]).age_ms + delay_ms,
         "the client must wait for the retry delay"
     );
-    assert!(sent[1].deadline_ms + delay_ms <= sent[0].deadline_ms);
-    assert!(sent[0].deadline_ms <= 20_000 && sent[1].deadline_ms > 0);
+    assert!(sent_operations[1].deadline_ms + delay_ms <= sent_operations[0].deadline_ms);
+    assert!(sent_operations[0].deadline_ms <= 20_000 && sent_operations[1].deadline_ms > 0);
 }
 
 #[tokio::test]
@@ -107,12 +114,12 @@ async fn create_family_retry_keeps_ids_and_secret() {
 async fn repeated_calls_can_share_one_request_id_for_ten_minutes_but_not_longer() {
     let node = FakeNode::start(|_| Action::Fail(failure(Code::Internal, "INTERNAL"))).await;
     let acme = node.acme().await;
-    let login = acme.repeatable().unwrap();
-    let logout = acme.repeatable().unwrap();
+    let login_handle = acme.repeatable().unwrap();
+    let logout_handle = acme.repeatable().unwrap();
 
     for _ in 0..2 {
-        login.create_family(NewFamily::new("alice", "web"), CALL_TIMEOUT).await.unwrap_err();
-        logout.require_reauthentication("alice", None, CALL_TIMEOUT).await.unwrap_err();
+        login_handle.create_family(NewFamily::new("alice", "web"), CALL_TIMEOUT).await.unwrap_err();
+        logout_handle.require_reauthentication("alice", None, CALL_TIMEOUT).await.unwrap_err();
     }
 
     // `login` and `logout` must each send the same random values both times, but their request ids
@@ -124,14 +131,16 @@ async fn repeated_calls_can_share_one_request_id_for_ten_minutes_but_not_longer(
         Some(Request::RequireReauthentication(require)) => vec![require.request.unwrap().id],
         _ => panic!("unexpected operation"),
     };
-    let sent: Vec<Vec<Bytes>> = node.operations().into_iter().map(random_fields).collect();
-    assert_eq!(sent[..2], sent[2..]);
-    assert_ne!(sent[0][0], sent[1][0]);
+    let sent_random_fields: Vec<Vec<Bytes>> =
+        node.operations().into_iter().map(random_fields).collect();
+    assert_eq!(sent_random_fields[..2], sent_random_fields[2..]);
+    assert_ne!(sent_random_fields[0][0], sent_random_fields[1][0]);
 
     // After ten minutes, the value that `repeatable()` returned refuses to reuse its request id.
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(601)).await;
-    let error = logout.require_reauthentication("alice", None, CALL_TIMEOUT).await.unwrap_err();
+    let error =
+        logout_handle.require_reauthentication("alice", None, CALL_TIMEOUT).await.unwrap_err();
     assert!(error.to_string().contains("10 minutes ago"), "{error}");
 }
 
@@ -143,11 +152,12 @@ async fn separate_calls_have_distinct_request_ids_and_successors() {
         acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
     }
 
-    let sent = node.operations();
-    assert_ne!(request_name(&sent[0]).id, request_name(&sent[1]).id);
-    let successor = |index: usize| rotate_request(&sent[index]).successor.clone().unwrap();
-    assert_ne!(successor(0).secret_digest, successor(1).secret_digest);
-    assert_ne!(successor(0).seal, successor(1).seal);
+    let sent_operations = node.operations();
+    assert_ne!(request_name(&sent_operations[0]).id, request_name(&sent_operations[1]).id);
+    let successor_in_request =
+        |index: usize| rotate_request(&sent_operations[index]).successor.clone().unwrap();
+    assert_ne!(successor_in_request(0).secret_digest, successor_in_request(1).secret_digest);
+    assert_ne!(successor_in_request(0).seal, successor_in_request(1).seal);
 }
 
 #[tokio::test]
@@ -184,9 +194,9 @@ async fn reads_and_revocations_are_retried() {
     let position = acme.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await.unwrap();
     assert_eq!(position.0, 7);
 
-    let revoked =
+    let revoke_response =
         acme.revoke_family(FamilyId([3; 16]), Some("stolen"), CALL_TIMEOUT).await.unwrap();
-    assert_eq!(revoked.position.0, 8);
+    assert_eq!(revoke_response.position.0, 8);
 
     let error = acme.get_family(FamilyId([3; 16]), Consistency::Linearizable, CALL_TIMEOUT).await;
     assert_eq!(error.unwrap_err().refusal(), Some(&jeton_client::Refusal::NotFound));
@@ -223,8 +233,8 @@ async fn revocation_blocked_by_pending_sweeps_is_retried_with_same_request_id() 
     })
     .await;
 
-    let cut = Cut::of_whole_tenant().ip("10.0.0.0/8");
-    let position = node.acme().await.revoke_where(cut, CALL_TIMEOUT).await.unwrap();
+    let revocation = Cut::of_whole_tenant().ip("10.0.0.0/8");
+    let position = node.acme().await.revoke_where(revocation, CALL_TIMEOUT).await.unwrap();
     assert_eq!(position.0, 7);
 
     let ids = node.operations().into_iter().map(|operation| match operation.request {

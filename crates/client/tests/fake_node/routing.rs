@@ -30,12 +30,12 @@ async fn client_stays_with_one_node_until_it_goes_down() {
     }
 
     let request_counts: Vec<_> = nodes.iter().map(|node| node.operations().len()).collect();
-    let mut sorted = request_counts.clone();
-    sorted.sort_unstable();
-    assert_eq!(sorted, [0, 0, 5], "all requests must go to one node");
+    let mut sorted_counts = request_counts.clone();
+    sorted_counts.sort_unstable();
+    assert_eq!(sorted_counts, [0, 0, 5], "all requests must go to one node");
 
-    let selected = request_counts.iter().position(|count| *count == 5).unwrap();
-    nodes[selected].go_down();
+    let selected_node_index = request_counts.iter().position(|count| *count == 5).unwrap();
+    nodes[selected_node_index].go_down();
     for _ in 0..5 {
         assert!(matches!(rotate(&client).await, Rotation::Rotated(_)));
     }
@@ -43,7 +43,7 @@ async fn client_stays_with_one_node_until_it_goes_down() {
     let requests_at_other_nodes: usize = nodes
         .iter()
         .enumerate()
-        .filter(|(index, _)| *index != selected)
+        .filter(|(index, _)| *index != selected_node_index)
         .map(|(_, node)| node.operations().len())
         .sum();
     assert_eq!(requests_at_other_nodes, 5);
@@ -67,8 +67,8 @@ async fn client_fails_over_from_unavailable_node() {
 
 #[tokio::test]
 async fn unresponsive_node_is_tried_only_once() {
-    let silent = FakeNode::start(|_| Action::Ignore).await;
-    let nodes = [silent, healthy_node().await];
+    let unresponsive_node = FakeNode::start(|_| Action::Ignore).await;
+    let nodes = [unresponsive_node, healthy_node().await];
     let config = config(&nodes).attempt_timeout(Duration::from_millis(500));
     let client = Client::connect(config).await.unwrap();
 
@@ -82,7 +82,7 @@ async fn unresponsive_node_is_tried_only_once() {
 #[tokio::test]
 async fn fast_failures_do_not_increase_attempt_timeout() {
     const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
-    let busy = || {
+    let fail_as_busy = || {
         let failure = failure(Code::Unavailable, reason::NOT_PROPOSED).not_executed();
         // The retry delay doesn't count towards the attempt's timeout.
         Action::Fail(failure.retry_after(ATTEMPT_TIMEOUT))
@@ -94,7 +94,7 @@ async fn fast_failures_do_not_increase_attempt_timeout() {
     let node = || {
         let count = Arc::clone(&count);
         FakeNode::start(move |operation| match count.fetch_add(1, Ordering::SeqCst) {
-            ..8 => busy(),
+            ..8 => fail_as_busy(),
             8 => Action::Ignore,
             _ => Action::Respond(rotated(operation)),
         })

@@ -35,7 +35,7 @@ fn put_response() -> Answer {
     Answer::PutRecord(v1::PutRecordResponse { position: 4096, version: 1, refusal: None })
 }
 
-fn rotated(generation: u64) -> Answer {
+fn rotation_response(generation: u64) -> Answer {
     let outcome = Some(v1::rotate_response::Outcome::Rotated(issued_token(generation)));
     Answer::Rotate(v1::RotateResponse { position: 4096, outcome, ..Default::default() })
 }
@@ -52,15 +52,16 @@ async fn after_a_broken_stream_the_identical_transaction_is_sent_again() {
         if attempts < 3 {
             Action::BreakStream
         } else {
-            respond_with(vec![put_response(), rotated(5)])
+            respond_with(vec![put_response(), rotation_response(5)])
         }
     })
     .await;
 
     let transaction = node.acme().await.transact().when(When::record_absent("code", digest("c")));
     let step = Step::rotate(&token(4), RotateContext::new("web"));
-    let transacted = transaction.then(put_step()).then(step).send(CALL_TIMEOUT).await.unwrap();
-    assert_eq!(transacted.outcome.unwrap().len(), 2);
+    let transaction_result =
+        transaction.then(put_step()).then(step).send(CALL_TIMEOUT).await.unwrap();
+    assert_eq!(transaction_result.outcome.unwrap().len(), 2);
 
     // The three attempts may differ only in the request's age.
     let mut operations = node.operations();
@@ -90,8 +91,8 @@ async fn transaction_fails_if_the_responses_do_not_match_its_steps() {
     let bad_responses: [fn() -> Action; 6] = [
         || respond_with(vec![put_response()]),
         || respond_with(vec![put_response(), put_response()]),
-        || respond_with(vec![rotated(5), put_response()]),
-        || respond_with(vec![put_response(), rotated(6)]),
+        || respond_with(vec![rotation_response(5), put_response()]),
+        || respond_with(vec![put_response(), rotation_response(6)]),
         || {
             let superseded = v1::Superseded { head_generation: 9 };
             let outcome = Some(v1::rotate_response::Outcome::Superseded(superseded));
@@ -105,9 +106,10 @@ async fn transaction_fails_if_the_responses_do_not_match_its_steps() {
             ])
         },
         || {
-            let refused = v1::Refusal { code: 1, ..v1::Refusal::default() };
-            let refused = v1::PutRecordResponse { refusal: Some(refused), ..Default::default() };
-            respond_with(vec![Answer::PutRecord(refused), rotated(5)])
+            let refusal = v1::Refusal { code: 1, ..v1::Refusal::default() };
+            let refused_put_response =
+                v1::PutRecordResponse { refusal: Some(refusal), ..Default::default() };
+            respond_with(vec![Answer::PutRecord(refused_put_response), rotation_response(5)])
         },
     ];
 
@@ -124,13 +126,16 @@ async fn transaction_fails_if_the_responses_do_not_match_its_steps() {
 async fn invalid_transaction_reports_field_path_before_sending() {
     let node = FakeNode::start(|_| panic!("an invalid transaction must not be sent")).await;
     let acme = node.acme().await;
-    let rotate = || Step::rotate(&token(4), RotateContext::new("web"));
+    let build_rotate_step = || Step::rotate(&token(4), RotateContext::new("web"));
 
     // Each case is an invalid transaction, and the field that its error must name.
     let invalid_cases = [
         (acme.transact(), "then"),
         (acme.transact().when(When::record_exists("", digest("k"))), "compare[0].kind"),
-        (acme.transact().then(put_step()).then(rotate()).then(rotate()), "then[2].rotate.token"),
+        (
+            acme.transact().then(put_step()).then(build_rotate_step()).then(build_rotate_step()),
+            "then[2].rotate.token",
+        ),
         (
             acme.transact().otherwise(Step::create_family(NewFamily::new("", "web"))),
             "otherwise[0].subject",
@@ -146,6 +151,6 @@ async fn invalid_transaction_reports_field_path_before_sending() {
     }
 
     // The debug output must not reveal the refresh token.
-    let debug_output = format!("{:?}", acme.transact().then(rotate()));
+    let debug_output = format!("{:?}", acme.transact().then(build_rotate_step()));
     assert!(!debug_output.contains("jrt_"), "{debug_output}");
 }

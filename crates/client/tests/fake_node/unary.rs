@@ -75,13 +75,16 @@ async fn broken_unary_call_is_retried_with_same_request_id() {
     let outcome = acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
     assert!(matches!(outcome, Rotation::Rotated(_)));
 
-    let sent = node.operations();
-    assert_eq!(sent.len(), 2);
-    let first = rotate_request(&sent[0]);
-    let second = rotate_request(&sent[1]);
+    let sent_operations = node.operations();
+    assert_eq!(sent_operations.len(), 2);
+    let first = rotate_request(&sent_operations[0]);
+    let second = rotate_request(&sent_operations[1]);
     assert_eq!(first.request.as_ref().unwrap().id, second.request.as_ref().unwrap().id);
     assert_eq!(first.successor, second.successor);
-    assert!(sent.iter().all(|operation| operation.deadline_ms == 1), "grpc-timeout is missing");
+    assert!(
+        sent_operations.iter().all(|operation| operation.deadline_ms == 1),
+        "grpc-timeout is missing"
+    );
     assert!(node.batch_sizes().is_empty(), "unary calls must not use the pipeline");
 }
 

@@ -37,8 +37,9 @@ impl WatchService for StalledWatchService {
         &self,
         request: Request<Streaming<v1::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let first = request.into_inner().message().await?.and_then(|first| first.request);
-        match first {
+        let first_request =
+            request.into_inner().message().await?.and_then(|first_request| first_request.request);
+        match first_request {
             Some(v1::watch_request::Request::Start(start)) if start.tenant == "unknown" => {
                 REFUSED_WATCHES.fetch_add(1, Ordering::Relaxed);
                 Err(Status::not_found("there is no such tenant"))
@@ -47,7 +48,7 @@ impl WatchService for StalledWatchService {
                 Err(Status::unauthenticated("this key is unknown"))
             }
             Some(v1::watch_request::Request::Start(start)) if start.tenant.starts_with("brief") => {
-                let started = v1::watch_response::Response::Started(feed_position());
+                let started_response = v1::watch_response::Response::Started(feed_position());
                 let heartbeat_response = v1::WatchEcho {
                     nonce: 1,
                     at: Some(v1::FeedPosition { position: 10, ..feed_position() }),
@@ -56,7 +57,8 @@ impl WatchService for StalledWatchService {
                     horizon_position: 5,
                     incomplete: start.tenant == "brief-sweeping",
                 };
-                let responses = [started, v1::watch_response::Response::Echo(heartbeat_response)];
+                let responses =
+                    [started_response, v1::watch_response::Response::Echo(heartbeat_response)];
                 let responses =
                     responses.map(|message| Ok(v1::WatchResponse { response: Some(message) }));
                 Ok(Response::new(stream::iter(responses).chain(stream::pending()).boxed()))
@@ -81,8 +83,8 @@ async fn watcher_returns_the_snapshot_even_if_the_event_stream_never_starts() {
     let probe_interval = Duration::from_millis(10);
     let idle_timeout = Duration::from_millis(50);
     let mut watcher = tenant.watch(Begin::Snapshot, probe_interval, idle_timeout);
-    let first = tokio::time::timeout(Duration::from_secs(30), watcher.next()).await;
-    assert!(matches!(first, Ok(Notice::Snapshot { .. })), "{first:?}");
+    let first_notice = tokio::time::timeout(Duration::from_secs(30), watcher.next()).await;
+    assert!(matches!(first_notice, Ok(Notice::Snapshot { .. })), "{first_notice:?}");
 }
 
 #[tokio::test]
@@ -111,7 +113,7 @@ async fn rejected_api_key_fails_initial_view_load() {
 }
 
 #[tokio::test]
-async fn view_allowed_to_be_stale_accepts_no_token_before_loading_or_older_than_its_history() {
+async fn view_that_tolerates_staleness_still_rejects_tokens_it_cannot_check() {
     let node = FakeNode::start(|_| Action::Ignore).await;
     let tenant = node.client().await.tenant("brief-sweeping").unwrap();
     let view = tenant.view(ViewOptions { on_stale: OnStale::Allow, ..Default::default() }).unwrap();
@@ -130,20 +132,20 @@ async fn view_allowed_to_be_stale_accepts_no_token_before_loading_or_older_than_
 
     // The node reported that the cluster was formed at 1,000 ms, and that its retained history
     // starts at 500 ms and position 5. The view can't vouch for older tokens.
-    let allows = |issued_at: Option<u64>, position| {
+    let allows_token = |issued_at: Option<u64>, position| {
         let issued_at = issued_at.map(UnixMs);
         let claims = Claims { issued_at, position: Some(Position(position)), ..Claims::default() };
         view.check(&claims).allows()
     };
-    assert!(allows(Some(1_000), 4) && allows(None, 5));
-    assert!(!allows(Some(999), 5) && !allows(None, 4));
+    assert!(allows_token(Some(1_000), 4) && allows_token(None, 5));
+    assert!(!allows_token(Some(999), 5) && !allows_token(None, 4));
 
     let only_iat = |at| Claims { issued_at: Some(UnixMs(at)), ..Claims::default() };
     assert!(view.check(&only_iat(500)).allows() && !view.check(&only_iat(499)).allows());
 }
 
 #[tokio::test]
-async fn a_view_ages_while_the_machine_is_suspended() {
+async fn view_staleness_includes_time_that_the_computer_was_asleep() {
     static SUSPENDED_SECS: AtomicU64 = AtomicU64::new(0);
     let node = FakeNode::start(|_| Action::Ignore).await;
     let config =

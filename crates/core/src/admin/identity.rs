@@ -63,17 +63,18 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
     }
 
     let key = keys::identity(&command.name);
-    let stored: Option<KeptIdentity> = read_row(ctx.tables, &key)?;
-    let version = stored.as_ref().map_or(0, |stored| stored.version);
+    let stored_identity: Option<KeptIdentity> = read_row(ctx.tables, &key)?;
+    let version = stored_identity.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(command.version), version)?;
 
-    match (&command.identity, stored) {
+    match (&command.identity, stored_identity) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => ctx.remove(&key)?,
         (Some(identity), _) => {
             check_conflicts(ctx, &command.name, identity)?;
-            let stored = KeptIdentity { identity: identity.clone(), version: version + 1 };
-            ctx.write(key, &stored)?;
+            let updated_identity =
+                KeptIdentity { identity: identity.clone(), version: version + 1 };
+            ctx.write(key, &updated_identity)?;
         }
     }
 
@@ -112,14 +113,14 @@ fn check_conflicts(
         }
     }
 
-    let existing = identities(ctx.tables)?;
-    if existing.len() >= limits::IDENTITIES_MAX
-        && existing.iter().all(|(other_name, _)| other_name != name)
+    let existing_identities = identities(ctx.tables)?;
+    if existing_identities.len() >= limits::IDENTITIES_MAX
+        && existing_identities.iter().all(|(other_name, _)| other_name != name)
     {
         return Err(Refusal::limit("IDENTITIES_MAX", limits::IDENTITIES_MAX).into());
     }
 
-    for (other, KeptIdentity { identity: other_identity, .. }) in &existing {
+    for (other, KeptIdentity { identity: other_identity, .. }) in &existing_identities {
         if other == name {
             continue;
         }

@@ -72,10 +72,10 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetLocalChecks) -> Outcome {
     kinds.sort_unstable();
     kinds.dedup();
 
-    let already = (is_on, &kinds) == (old.is_on, &old.kinds);
-    if !already {
+    let is_unchanged = (is_on, &kinds) == (old.is_on, &old.kinds);
+    if !is_unchanged {
         let new = LocalCheckSetting { is_on, kinds, changed: ctx.position };
         ctx.write(keys::local_checks().to_vec(), &new)?;
     }
-    Ok(Done::LocalChecksSet { already })
+    Ok(Done::LocalChecksSet { already: is_unchanged })
 }

@@ -69,11 +69,11 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
 
     let SetOauthClient { tenant, id, client, version } = command;
     let key = keys::oauth_client(tenant, id);
-    let stored: Option<KeptOauthClient> = read_row(ctx.tables, &key)?;
-    let stored_version = stored.as_ref().map_or(0, |stored| stored.version);
+    let stored_client: Option<KeptOauthClient> = read_row(ctx.tables, &key)?;
+    let stored_version = stored_client.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(*version), stored_version)?;
 
-    match (client, &stored) {
+    match (client, &stored_client) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => {
             ctx.remove(&key)?;
@@ -82,12 +82,12 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
         (Some(client), _) => {
             ctx.tenant(tenant)?.ok_or(Refusal::TenantUnknown)?;
             check_secret_conflicts(ctx, command, client)?;
-            if stored.is_none() {
+            if stored_client.is_none() {
                 increment_count(ctx)?;
             }
 
-            let stored = KeptOauthClient { client: client.clone(), version: version + 1 };
-            ctx.write(key, &stored)?;
+            let updated_client = KeptOauthClient { client: client.clone(), version: version + 1 };
+            ctx.write(key, &updated_client)?;
         }
     }
 

@@ -414,8 +414,8 @@ mod tests {
 
     #[test]
     fn delta_encoded_numbers_round_trip_whether_they_increase_or_decrease() {
-        let edges = [0, 1, 127, 128, u64::MAX / 2, u64::MAX / 2 + 1, u64::MAX];
-        let pairs = edges.iter().flat_map(|a| edges.iter().flat_map(move |b| [*a, *b]));
+        let edge_values = [0, 1, 127, 128, u64::MAX / 2, u64::MAX / 2 + 1, u64::MAX];
+        let pairs = edge_values.iter().flat_map(|a| edge_values.iter().flat_map(move |b| [*a, *b]));
         let values: Vec<_> =
             pairs.map(|value| (value, (UnixMs(value), Position(!value)))).collect();
 

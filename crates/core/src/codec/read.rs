@@ -95,20 +95,23 @@ impl<'de> Reader<'de> {
 
     fn begin_struct(
         &mut self,
-        structure: &'static str,
-        names: &'static [&'static str],
+        struct_name: &'static str,
+        field_names: &'static [&'static str],
     ) -> Result<Fields<'_, 'de>, CodecError> {
-        let count =
-            if self.has_field_counts { usize::from(self.number::<u8>()?) } else { names.len() };
-        if count > names.len() {
+        let count = if self.has_field_counts {
+            usize::from(self.number::<u8>()?)
+        } else {
+            field_names.len()
+        };
+        if count > field_names.len() {
             return Err(CodecError::UnknownField);
         }
 
         Ok(Fields {
             reader: self,
-            structure,
-            added_fields: later_fields(structure),
-            names,
+            struct_name,
+            added_fields: later_fields(struct_name),
+            field_names,
             count,
             next_index: 0,
         })
@@ -265,9 +268,9 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
 /// Decodes the fields of a structure, in any version of the encoding.
 struct Fields<'a, 'de> {
     reader: &'a mut Reader<'de>,
-    structure: &'static str,
+    struct_name: &'static str,
     added_fields: &'static [(&'static str, Level)],
-    names: &'static [&'static str],
+    field_names: &'static [&'static str],
     /// The number of fields in the input.
     count: usize,
     next_index: usize,
@@ -282,7 +285,7 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
     ) -> Result<Option<T::Value>, CodecError> {
         let reader = &mut *self.reader;
         let index = self.next_index;
-        let Some(name) = self.names.get(index) else { return Ok(None) };
+        let Some(name) = self.field_names.get(index) else { return Ok(None) };
         self.next_index += 1;
 
         // Read the field in place if the structure has always had it, or if the encoding with field
@@ -298,7 +301,7 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
             if let Some(trailer) = reader.trailer
                 && input_before.len() - reader.input.len() == 1
                 && input_before[0] == 0
-                && old::contains_later_field(self.structure, name)
+                && old::contains_later_field(self.struct_name, name)
             {
                 let main_input = std::mem::replace(&mut reader.input, trailer);
                 reader.number::<bool>()?;

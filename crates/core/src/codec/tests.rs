@@ -73,32 +73,37 @@ fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 
 #[test]
 fn encoding_is_unchanged_if_no_new_field_is_set() {
-    let bincode = bincode::serde::encode_to_vec(old_value(), BINCODE_CONFIG).unwrap();
-    assert_eq!(encode(&old_value()), [&[1][..], &bincode].concat());
+    let bincode_bytes = bincode::serde::encode_to_vec(old_value(), BINCODE_CONFIG).unwrap();
+    assert_eq!(encode(&old_value()), [&[1][..], &bincode_bytes].concat());
     assert_eq!(encode(&current_value()), encode(&old_value()));
     assert_eq!(read::<now::Outer>(&encode(&old_value())).unwrap(), current_value());
     assert_eq!(read::<first::Outer>(&encode(&current_value())).unwrap(), old_value());
 }
 
 #[test]
-fn fields_added_up_to_level_8_are_encoded_after_the_original_fields() {
-    let extended = now::Outer { older: Some(7), ..current_value() };
+fn legacy_extension_fields_are_encoded_after_the_original_fields() {
+    let extended_value = now::Outer { older: Some(7), ..current_value() };
     // Form 2 is the body of form 1, followed by `Some(7)`.
     let body = [&encode(&old_value())[1..], &[1, 7]].concat();
-    assert_eq!(encode(&extended), [&[2][..], &body].concat());
-    assert_eq!(read::<now::Outer>(&encode(&extended)).unwrap(), extended);
+    assert_eq!(encode(&extended_value), [&[2][..], &body].concat());
+    assert_eq!(read::<now::Outer>(&encode(&extended_value)).unwrap(), extended_value);
 }
 
 #[test]
 fn new_fields_round_trip_and_old_decoder_rejects_them() {
-    let inner = |more| Some(now::Inner { text: String::new(), more });
+    let build_inner = |more| Some(now::Inner { text: String::new(), more });
     let choice = now::Choice::More;
 
     for extended in [
         now::Outer { newer: true, ..current_value() },
         now::Outer { list: vec![0, 1, 300], older: Some(0), ..current_value() },
-        now::Outer { inner: inner(9), ..current_value() },
-        now::Outer { inner: inner(9), list: vec![0], choice: choice.clone(), ..current_value() },
+        now::Outer { inner: build_inner(9), ..current_value() },
+        now::Outer {
+            inner: build_inner(9),
+            list: vec![0],
+            choice: choice.clone(),
+            ..current_value()
+        },
     ] {
         let bytes = encode(&extended);
         assert_eq!(bytes[0], 3, "{extended:?}");
@@ -123,11 +128,14 @@ fn trailing_default_fields_are_omitted() {
 #[test]
 fn value_requires_the_highest_level_among_its_non_default_fields() {
     let required_level = |value: &now::Outer| {
-        let counted = write::write::<ByteCounter>(value, 0);
-        let written = write::write::<Vec<u8>>(value, 0);
-        assert_eq!((counted.bytes.bytes, counted.form), (written.bytes.len(), written.form));
-        assert_eq!(counted.level, written.level);
-        counted.level
+        let counter_output = write::write::<ByteCounter>(value, 0);
+        let buffer_output = write::write::<Vec<u8>>(value, 0);
+        assert_eq!(
+            (counter_output.bytes.bytes, counter_output.form),
+            (buffer_output.bytes.len(), buffer_output.form)
+        );
+        assert_eq!(counter_output.level, buffer_output.level);
+        counter_output.level
     };
 
     assert_eq!(required_level(&current_value()), Level::FIRST);

@@ -80,7 +80,7 @@ impl<O: Output> Writer<O> {
             .map_err(ser::Error::custom)
     }
 
-    fn begin_struct(&mut self, structure: &'static str) -> Fields<'_, O> {
+    fn begin_struct(&mut self, struct_name: &'static str) -> Fields<'_, O> {
         let count_offset = self.bytes.end();
         if self.has_field_counts {
             // Reserve a byte for the field count.
@@ -88,8 +88,8 @@ impl<O: Output> Writer<O> {
         }
 
         let end = self.bytes.end();
-        let added_fields = later_fields(structure);
-        Fields { writer: self, structure, added_fields, count_offset, field_count: 0, end }
+        let added_fields = later_fields(struct_name);
+        Fields { writer: self, struct_name, added_fields, count_offset, field_count: 0, end }
     }
 }
 
@@ -268,7 +268,7 @@ elements!(
 /// Encodes the fields of a structure.
 struct Fields<'a, O: Output> {
     writer: &'a mut Writer<O>,
-    structure: &'static str,
+    struct_name: &'static str,
     added_fields: &'static [(&'static str, Level)],
     /// In form 3, the offset of the byte that holds the field count.
     count_offset: O::Offset,
@@ -290,7 +290,7 @@ impl<O: Output> Fields<'_, O> {
         let added_field = self.added_fields.iter().find(|(field, _)| *field == name);
         if added_field.is_none() && !writer.has_field_counts {
             let has_later_field =
-                !self.added_fields.is_empty() && old::contains_later_field(self.structure, name);
+                !self.added_fields.is_empty() && old::contains_later_field(self.struct_name, name);
             if has_later_field && writer.bytes.zeros_since(start) == Some(1) {
                 writer.trailer.push(0);
             }

@@ -114,8 +114,9 @@ pub(crate) fn without_doubted_jump(
     tables: &dyn ReadTables,
     now: UnixMs,
 ) -> RowsResult<Option<UnixMs>> {
-    let certain = certain_time(tables, now)?;
-    Ok((certain < now && level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS).then_some(certain))
+    let certain_now = certain_time(tables, now)?;
+    Ok((certain_now < now && level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS)
+        .then_some(certain_now))
 }
 
 /// Returns the time that the clock would show without the last jump, or `None` if there was no
@@ -189,13 +190,23 @@ pub(crate) fn start_tracking(ctx: &mut Context<'_>) -> RowsResult<()> {
     let tenants: Vec<(_, TenantRow)> =
         read_rows(ctx.tables, keys::all(kind::TENANT), limits::TENANTS_MAX, keys::parse_tenant)?;
     let creation_times = tenants.iter().map(|(_, tenant)| tenant.created_at);
-    let first = creation_times.min().map_or(ctx.now, |first| first.min(ctx.now));
-    if first.passed(JUMP_DOUBT_PERIOD, ctx.now) {
+    let earliest_creation_time = creation_times
+        .min()
+        .map_or(ctx.now, |earliest_creation_time| earliest_creation_time.min(ctx.now));
+    if earliest_creation_time.passed(JUMP_DOUBT_PERIOD, ctx.now) {
         return Ok(());
     }
 
-    let doubted_until = first.plus(JUMP_DOUBT_PERIOD);
-    record_jump(ctx, Jump { from: UnixMs(0), to: first, since: Position::default(), doubted_until })
+    let doubted_until = earliest_creation_time.plus(JUMP_DOUBT_PERIOD);
+    record_jump(
+        ctx,
+        Jump {
+            from: UnixMs(0),
+            to: earliest_creation_time,
+            since: Position::default(),
+            doubted_until,
+        },
+    )
 }
 
 /// Records that the clock has just been set back.

@@ -56,18 +56,21 @@ impl Interruptions {
     }
 
     /// Applies a clock correction to all timestamps. Returns whether any of them changed.
-    pub(crate) fn correct(&mut self, correct: impl Fn(&mut UnixMs) -> bool) -> bool {
+    pub(crate) fn correct_timestamps(
+        &mut self,
+        correct_timestamps: impl Fn(&mut UnixMs) -> bool,
+    ) -> bool {
         let mut has_changed = false;
         for period in &mut self.periods {
-            has_changed |= correct(&mut period.from);
-            has_changed |= correct(&mut period.to);
+            has_changed |= correct_timestamps(&mut period.from);
+            has_changed |= correct_timestamps(&mut period.to);
         }
         has_changed
     }
 }
 
 /// Returns the latest outages.
-pub(crate) fn latest(tables: &dyn ReadTables) -> RowsResult<Interruptions> {
+pub(crate) fn load_recent(tables: &dyn ReadTables) -> RowsResult<Interruptions> {
     Ok(read_row(tables, &keys::outages())?.unwrap_or_default())
 }
 
@@ -81,7 +84,7 @@ pub(crate) fn record_gap(ctx: &mut Context<'_>, previous: UnixMs) -> RowsResult<
         return Ok(());
     }
 
-    let mut outages = latest(ctx.tables)?;
+    let mut outages = load_recent(ctx.tables)?;
     outages.push(Interruption { from: previous, to: ctx.now });
     ctx.write(keys::outages().to_vec(), &outages)
 }

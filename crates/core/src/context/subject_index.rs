@@ -34,17 +34,17 @@ pub(crate) use crate::rows::keys::subject::NameDigest;
 pub(crate) fn update(
     ctx: &mut Context<'_>,
     target: &[u8],
-    before: &[NameDigest],
-    after: &[NameDigest],
+    old_names: &[NameDigest],
+    new_names: &[NameDigest],
 ) -> RowsResult<()> {
     if ctx.level < Level::OF_SUBJECT_INDEX {
         return Ok(());
     }
 
-    for name in before.iter().filter(|name| !after.contains(name)) {
+    for name in old_names.iter().filter(|name| !new_names.contains(name)) {
         ctx.remove(&keys::subject::entry(*name, target))?;
     }
-    for name in after.iter().filter(|name| !before.contains(name)) {
+    for name in new_names.iter().filter(|name| !old_names.contains(name)) {
         ctx.put(keys::subject::entry(*name, target), None, vec![FORMAT]);
     }
     Ok(())

@@ -55,7 +55,7 @@ enum CappedFamilyState {
 /// A cap's list of families, with the row key and the old value that are needed to write it back.
 struct LoadedRoster {
     key: Vec<u8>,
-    old: Option<Bytes>,
+    old_row_bytes: Option<Bytes>,
     roster: Roster,
 }
 
@@ -64,7 +64,7 @@ struct LoadedRoster {
 #[derive(Default)]
 pub(crate) struct EvictionPlan {
     rosters: Vec<LoadedRoster>,
-    evicted: Vec<(FamilyId, LoadedFamily)>,
+    evicted_families: Vec<(FamilyId, LoadedFamily)>,
     recently_expired: Vec<(FamilyId, LoadedFamily)>,
 }
 
@@ -96,16 +96,17 @@ pub(crate) fn plan_evictions(
         let cap = command.cap.filter(|cap| cap.scope == scope);
         let (roster_index, index, names) = index_key_parts(command, scope);
         let key = keys::family_index(rows.id(), roster_index, &names);
-        let old = rows.tables.get(&key)?;
-        let stored: Option<Roster> = old.as_ref().map(|row| decode_row(row)).transpose()?;
+        let old_row_bytes = rows.tables.get(&key)?;
+        let stored_roster: Option<Roster> =
+            old_row_bytes.as_ref().map(|row| decode_row(row)).transpose()?;
 
-        let roster = match (stored.filter(|roster| !roster.given_up), cap) {
+        let roster = match (stored_roster.filter(|roster| !roster.given_up), cap) {
             (Some(roster), _) => roster,
             (None, None) => continue,
             (None, Some(_)) => build_roster(rows, &keys::family_index(rows.id(), index, &names))?,
         };
 
-        let mut loaded_roster = LoadedRoster { key, old, roster };
+        let mut loaded_roster = LoadedRoster { key, old_row_bytes, roster };
         match cap {
             Some(cap) => enforce_cap(rows, cap, &mut loaded_roster, &mut plan)?,
             None if loaded_roster.roster.members.len() >= limits::ROSTER_MEMBERS_MAX => {
@@ -123,13 +124,13 @@ pub(crate) fn plan_evictions(
 /// long and was cleared.
 fn build_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
     let mut roster = Roster::default();
-    let mut scanned = 0;
-    let mut after = None;
+    let mut scanned_count = 0;
+    let mut scan_cursor = None;
     loop {
-        let page = scan(rows.tables, index, after, 1_000)?;
+        let page = scan(rows.tables, index, scan_cursor, 1_000)?;
         let Some(last) = page.last().copied() else { return Ok(roster) };
-        scanned += page.len();
-        if scanned > limits::ROSTER_SEARCH_MAX {
+        scanned_count += page.len();
+        if scanned_count > limits::ROSTER_SEARCH_MAX {
             return Err(Refusal::limit("ROSTER_SEARCH_MAX", limits::ROSTER_SEARCH_MAX).into());
         }
 
@@ -143,20 +144,23 @@ fn build_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
         if roster.members.len() > limits::ROSTER_MEMBERS_MAX {
             return Err(Refusal::limit("ROSTER_MEMBERS_MAX", limits::ROSTER_MEMBERS_MAX).into());
         }
-        after = Some(last);
+        scan_cursor = Some(last);
     }
 }
 
 fn member_state(
     rows: TenantRows<'_>,
-    created: Position,
+    creation_position: Position,
     family: FamilyId,
 ) -> RowsResult<CappedFamilyState> {
-    let state = member_state_at(rows, created, family)?;
+    let state = member_state_at(rows, creation_position, family)?;
     if let CappedFamilyState::Ended = state
         && let Some(time_without_jump) = clock::without_doubted_jump(rows.tables, rows.now)?
-        && let CappedFamilyState::Active(_) =
-            member_state_at(rows.tenant.rows(rows.tables, time_without_jump), created, family)?
+        && let CappedFamilyState::Active(_) = member_state_at(
+            rows.tenant.rows(rows.tables, time_without_jump),
+            creation_position,
+            family,
+        )?
     {
         return Ok(CappedFamilyState::ExpiredByJump);
     }
@@ -165,12 +169,12 @@ fn member_state(
 
 fn member_state_at(
     rows: TenantRows<'_>,
-    created: Position,
+    creation_position: Position,
     family: FamilyId,
 ) -> RowsResult<CappedFamilyState> {
     let loaded = super::load(rows, family)?;
     // A different creation position means that a newer family has reused the id.
-    let Some(loaded) = loaded.filter(|loaded| loaded.row.created == created) else {
+    let Some(loaded) = loaded.filter(|loaded| loaded.row.created == creation_position) else {
         return Ok(CappedFamilyState::Ended);
     };
 
@@ -201,11 +205,11 @@ fn enforce_cap(
 
     // Go from the newest family to the oldest. To limit memory use, keep decoded rows only for the
     // families that will be revoked.
-    let mut survivors = Vec::new();
-    let mut evicted = Vec::new();
+    let mut surviving_families = Vec::new();
+    let mut evicted_families = Vec::new();
     let mut recently_expired = Vec::new();
     let mut active_count = 0;
-    let already_planned = plan.evicted.iter().chain(&plan.recently_expired);
+    let already_planned = plan.evicted_families.iter().chain(&plan.recently_expired);
     let mut write_cost = Work::written(already_planned.map(|(_, loaded)| loaded.bytes.len()).sum());
 
     for entry in std::mem::take(&mut loaded_roster.roster.members).into_iter().rev() {
@@ -214,15 +218,15 @@ fn enforce_cap(
             // cap, too.
             CappedFamilyState::Active(_) if active_count + 1 < max => {
                 active_count += 1;
-                survivors.push(entry);
+                surviving_families.push(entry);
             }
-            CappedFamilyState::ExpiredByJump => survivors.push(entry),
+            CappedFamilyState::ExpiredByJump => surviving_families.push(entry),
             CappedFamilyState::Active(_) if cap.policy == CapPolicy::Deny => {
                 return Err(Refusal::CapReached { max: cap.max }.into());
             }
             CappedFamilyState::Active(loaded) => {
                 write_cost += Work::written(loaded.bytes.len());
-                evicted.push((entry.1, loaded));
+                evicted_families.push((entry.1, loaded));
             }
             CappedFamilyState::RecentlyExpired(loaded) => {
                 write_cost += Work::written(loaded.bytes.len());
@@ -233,10 +237,10 @@ fn enforce_cap(
         check_budget(rows, write_cost)?;
     }
 
-    plan.evicted.extend(evicted.into_iter().rev());
+    plan.evicted_families.extend(evicted_families.into_iter().rev());
     plan.recently_expired.extend(recently_expired.into_iter().rev());
-    survivors.reverse();
-    loaded_roster.roster.members = survivors;
+    surviving_families.reverse();
+    loaded_roster.roster.members = surviving_families;
     Ok(())
 }
 
@@ -254,15 +258,15 @@ fn check_budget(rows: TenantRows<'_>, work: Work) -> Result<(), Error> {
 /// Stopping early is harmless, because each listed family is checked before it counts towards the
 /// cap.
 fn prune_roster(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
-    let mut survivors = Vec::new();
+    let mut surviving_families = Vec::new();
     for entry in &roster.members {
         if rows.tables.is_spent()
             || !matches!(member_state(rows, entry.0, entry.1)?, CappedFamilyState::Ended)
         {
-            survivors.push(*entry);
+            surviving_families.push(*entry);
         }
     }
-    roster.members = survivors;
+    roster.members = surviving_families;
     Ok(())
 }
 
@@ -276,19 +280,19 @@ impl EvictionPlan {
         family: FamilyId,
     ) -> RowsResult<Vec<FamilyId>> {
         let revocation = ctx.revocation(RevocationCause::Evicted, None);
-        let evicted = self.evicted.iter().map(|(family, _)| *family).collect();
-        for (family, mut loaded) in self.evicted.into_iter().chain(self.recently_expired) {
+        let evicted_ids = self.evicted_families.iter().map(|(family, _)| *family).collect();
+        for (family, mut loaded) in self.evicted_families.into_iter().chain(self.recently_expired) {
             super::revoke::mark_revoked(ctx, id, family, &mut loaded, revocation.clone());
         }
 
-        for LoadedRoster { key, old, mut roster } in self.rosters {
+        for LoadedRoster { key, old_row_bytes, mut roster } in self.rosters {
             roster.members.push((ctx.position, family));
             if roster.members.len() > limits::ROSTER_MEMBERS_MAX {
                 roster = Roster { members: Vec::new(), given_up: true };
             }
-            expiry::put(ctx, key, old.as_ref(), &roster, next_visit(ctx.now))?;
+            expiry::put(ctx, key, old_row_bytes.as_ref(), &roster, next_visit(ctx.now))?;
         }
-        Ok(evicted)
+        Ok(evicted_ids)
     }
 }
 

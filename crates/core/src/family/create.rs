@@ -33,8 +33,8 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     // Load the authorization code and the session from which the family is created.
     let code = match &command.code {
         Some(code) => {
-            let checked = consume::check_code(ctx, tenant, code);
-            Some((code, checked.map_err(consume::wrap_code_refusal)?))
+            let code_check_result = consume::check_code(ctx, tenant, code);
+            Some((code, code_check_result.map_err(consume::wrap_code_refusal)?))
         }
         None => None,
     };
@@ -51,8 +51,9 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
         // Inherit the authorization code's origin, so that a revocation after the code's creation
         // also revokes the family.
         row.origin = row.origin.min(code.row.origin);
-        let authentications = row.authenticated_at.into_iter().chain(code.row.authenticated_at);
-        row.authenticated_at = authentications.min();
+        let authentication_times =
+            row.authenticated_at.into_iter().chain(code.row.authenticated_at);
+        row.authenticated_at = authentication_times.min();
         row.links.grant = row.links.grant.or_else(|| code.row.roots.grant.clone());
     }
     if let Some(parent) = command.parent {
@@ -111,7 +112,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     if let Some((code, loaded)) = code {
         consume::spend(ctx, id, code, loaded, Some(command.family))?;
     }
-    let evicted = evictions.apply(ctx, id, command.family)?;
+    let evicted_ids = evictions.apply(ctx, id, command.family)?;
 
     // Store the family and its index entries, replacing those of an earlier family with this id.
     if let Some(old) = &old {
@@ -131,8 +132,12 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
 
     row.emit_login_event(ctx, id, command.family, LoginEventKind::SignedIn(row.expires_at));
     let over_soft_quota = index::increment_count(ctx, id, &tenant.settings)?;
-    let first = row.head_reply(command.family);
-    Ok(Done::FamilyCreated(FamilyCreated { first, evicted, over_soft_quota }))
+    let first_token = row.head_reply(command.family);
+    Ok(Done::FamilyCreated(FamilyCreated {
+        first: first_token,
+        evicted: evicted_ids,
+        over_soft_quota,
+    }))
 }
 
 /// Checks that a new family may use the id in the command. `old` is the stored row of an earlier
@@ -165,10 +170,10 @@ fn check_id_is_free(
 /// Returns when the parent family expires. Refuses if the chain of parents is too long. The caller
 /// checks the parent for revocation together with the other roots.
 fn parent_expiry(rows: TenantRows<'_>, parent: FamilyId) -> Result<UnixMs, Error> {
-    let mut next = Some(parent);
+    let mut next_ancestor = Some(parent);
     let mut direct_parent_expiry = None;
     for _ in 0..limits::PARENTS_MAX {
-        let Some(family) = next else { break };
+        let Some(family) = next_ancestor else { break };
         // If a family in the chain of parents no longer exists, it has ended, and all its
         // descendants have ended with it.
         let Some(row) = rows.tables.get(&keys::family(rows.id(), family))? else {
@@ -176,10 +181,10 @@ fn parent_expiry(rows: TenantRows<'_>, parent: FamilyId) -> Result<UnixMs, Error
         };
         let row = FamilyRow::decode(&row)?;
         direct_parent_expiry = direct_parent_expiry.or(Some(row.expires_at));
-        next = row.links.parent;
+        next_ancestor = row.links.parent;
     }
 
-    match next {
+    match next_ancestor {
         None => Ok(direct_parent_expiry.unwrap_or(rows.now)),
         Some(_) => Err(Refusal::limit("PARENTS_MAX", limits::PARENTS_MAX).into()),
     }

@@ -39,8 +39,8 @@ pub(super) fn effective_start(
         return Ok(rotated_at);
     }
 
-    let mut interruptions = outages::latest(rows.tables)?.periods;
-    let mut suspension_periods = suspensions(rows, family, row)?;
+    let mut interruptions = outages::load_recent(rows.tables)?.periods;
+    let mut suspension_periods = suspension_periods(rows, family, row)?;
 
     // Ignore interruptions that end after `rows.now`. This matters after a clock jump, when a
     // rotation is evaluated a second time with `rows.now` set back by the jump. That second
@@ -80,7 +80,7 @@ pub(super) fn erase_old_seal(
 
 /// Returns the recent periods in which the family, one of its roots, or one of its parent families
 /// was suspended.
-fn suspensions(
+fn suspension_periods(
     rows: TenantRows<'_>,
     family: FamilyId,
     row: &FamilyRow,
@@ -88,13 +88,13 @@ fn suspensions(
     let mut periods = resumed::periods(rows, &Suspendable::Tenant)?;
     periods.extend(direct_suspensions(rows, family, row)?);
 
-    let mut next = row.links.parent;
+    let mut next_ancestor = row.links.parent;
     for _ in 0..limits::PARENTS_MAX {
-        let Some(parent) = next else { break };
+        let Some(parent) = next_ancestor else { break };
         let Some(bytes) = rows.tables.get(&keys::family(rows.id(), parent))? else { break };
         let row = FamilyRow::decode(&bytes)?;
         periods.extend(direct_suspensions(rows, parent, &row)?);
-        next = row.links.parent;
+        next_ancestor = row.links.parent;
     }
     Ok(periods)
 }
@@ -157,15 +157,19 @@ mod tests {
         // expires.
         for (grace_s, end_s) in [(0, 0), (1, 13), (2, 14), (3, 14), (4, 14), (30, 40)] {
             let grace = DurationMs::from_secs(grace_s);
-            let to = UnixMs(10_000).plus(recovery_allowance(grace));
-            let start = start_after(UnixMs(0), grace, vec![Interruption { from: UnixMs(0), to }]);
-            assert_eq!(start.plus(grace), UnixMs(end_s * 1_000));
+            let interruption_end = UnixMs(10_000).plus(recovery_allowance(grace));
+            let grace_start = start_after(
+                UnixMs(0),
+                grace,
+                vec![Interruption { from: UnixMs(0), interruption_end }],
+            );
+            assert_eq!(grace_start.plus(grace), UnixMs(end_s * 1_000));
         }
     }
 
     proptest! {
         #[test]
-        fn spent_token_is_accepted_for_one_to_two_grace_periods_not_counting_interruptions(
+        fn interruptions_do_not_count_against_the_grace_period(
             grace_ms in 0_u64..30,
             periods in prop::collection::vec((0_u64..200, 0_u64..40), 0..12),
         ) {
@@ -175,10 +179,10 @@ mod tests {
                 .map(|(from, span)| Interruption { from: UnixMs(from), to: UnixMs(from + span) })
                 .collect();
 
-            let end = start_after(rotated_at, DurationMs(grace_ms), periods.clone()).0 + grace_ms;
+            let grace_end = start_after(rotated_at, DurationMs(grace_ms), periods.clone()).0 + grace_ms;
             let is_served =
                 |at: &u64| !periods.iter().any(|period| (period.from.0..period.to.0).contains(at));
-            let served_ms = (rotated_at.0..end).filter(is_served).count() as u64;
+            let served_ms = (rotated_at.0..grace_end).filter(is_served).count() as u64;
             prop_assert!((grace_ms..=2 * grace_ms).contains(&served_ms));
         }
     }

@@ -104,9 +104,9 @@ pub(super) fn revoked_since(
     issued_at: UnixMs,
 ) -> Result<Option<RevokedBy>, Error> {
     let key = UnknownTokens::key(rows.id(), row.head.digest);
-    let unknown: Option<UnknownTokens> = read_row(rows.tables, &key)?;
+    let unknown_tokens: Option<UnknownTokens> = read_row(rows.tables, &key)?;
     if let Some(UnknownTokens { at, .. }) =
-        unknown.filter(|tokens| tokens.digests.contains(&row.head.digest))
+        unknown_tokens.filter(|tokens| tokens.digests.contains(&row.head.digest))
     {
         let cause = RevocationCause::Token;
         let position = Position::default();

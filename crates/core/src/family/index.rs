@@ -17,7 +17,7 @@ use crate::rows::keys::{self, index};
 use crate::tables::{ReadTables, RowsResult};
 
 /// Returns the key prefixes of the indexes that contain a family.
-fn indexes(id: &TenantId, row: &FamilyRow) -> Vec<Vec<u8>> {
+fn index_prefixes(id: &TenantId, row: &FamilyRow) -> Vec<Vec<u8>> {
     let subject = row.subject.as_str();
     let client = row.client.as_str();
     let mut indexes = vec![
@@ -57,7 +57,7 @@ pub(crate) fn most_selective(
 
 /// Adds a new family to its indexes.
 pub(crate) fn insert(ctx: &mut Context<'_>, id: &TenantId, family: FamilyId, row: &FamilyRow) {
-    for index in indexes(id, row) {
+    for index in index_prefixes(id, row) {
         ctx.put(keys::index_entry(index, row.created, family), None, vec![FORMAT]);
     }
 }
@@ -69,7 +69,7 @@ pub(crate) fn remove(
     family: FamilyId,
     row: &FamilyRow,
 ) -> RowsResult<()> {
-    for index in indexes(id, row) {
+    for index in index_prefixes(id, row) {
         ctx.remove(&keys::index_entry(index, row.created, family))?;
     }
 

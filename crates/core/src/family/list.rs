@@ -64,11 +64,11 @@ pub(crate) fn open_families(
     let Some(index) = smallest_index(query, rows.id()) else { return Ok((Vec::new(), true)) };
 
     let mut open_ids = Vec::new();
-    let mut after = None;
+    let mut scan_cursor = None;
     for _ in 0..=10 {
-        let entries = index::scan(rows.tables, &index, after, limit)?;
+        let entries = index::scan(rows.tables, &index, scan_cursor, limit)?;
         let is_last_page = entries.len() < limit;
-        after = entries.last().copied();
+        scan_cursor = entries.last().copied();
 
         for IndexedFamily { family, .. } in entries {
             if rows.tables.is_spent() {
@@ -112,7 +112,8 @@ pub fn families(
     let entries = index::scan(tables, &index, after, rows_max)?;
     let has_more = entries.len() == rows_max;
     let last = entries.last().filter(|_| has_more);
-    let next = last.map(|&IndexedFamily { created, family }| FamilyCursor { created, family });
+    let next_cursor =
+        last.map(|&IndexedFamily { created, family }| FamilyCursor { created, family });
 
     let rows = tenant.rows(tables, now);
     let mut views = Vec::new();
@@ -148,7 +149,7 @@ pub fn families(
             views.push(super::view(family, loaded, now));
         }
     }
-    Ok(FamilySlice { families: views, next })
+    Ok(FamilySlice { families: views, next: next_cursor })
 }
 
 #[cfg(test)]

@@ -107,8 +107,8 @@ pub(crate) fn resolve(
             Ok(loaded.map(|loaded| (token, loaded)))
         }
         Presented::Opaque(digest) => {
-            let found = find(rows, digest)?;
-            Ok(found.map(|(Ancestor { family, generation, .. }, loaded)| {
+            let token_lookup = find(rows, digest)?;
+            Ok(token_lookup.map(|(Ancestor { family, generation, .. }, loaded)| {
                 (PresentedToken { kid: NO_KEY, family, generation, digest }, loaded)
             }))
         }
@@ -121,17 +121,17 @@ pub(crate) fn insert_digest(
     ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
-    created: Position,
+    creation_position: Position,
     generation: Generation,
     digest: SecretDigest,
 ) -> RowsResult<()> {
     let position = ctx.position;
     let at = ctx.now;
-    let ancestor = Ancestor { family, created, generation, position, at };
+    let ancestor = Ancestor { family, created: creation_position, generation, position, at };
     // An old row of this digest may still exist if the sweep has not removed it yet.
     ctx.write(keys::ancestor(id, digest), &ancestor)?;
 
-    let links = keys::generation_links(keys::links(id, family, created), generation);
+    let links = keys::generation_links(keys::links(id, family, creation_position), generation);
     ctx.put(keys::link(links, digest), None, vec![FORMAT]);
     Ok(())
 }
@@ -159,25 +159,25 @@ pub(crate) fn record_rotation(
     family: FamilyId,
     row: &mut FamilyRow,
 ) -> RowsResult<()> {
-    let created = row.created;
+    let creation_position = row.created;
     let head = row.head.clone();
     let chain = row.opaque.as_mut().expect("the family must use opaque tokens");
     let obsolete_aliases = std::mem::replace(&mut chain.spent_aliases, chain.aliases);
     chain.aliases = 0;
-    let oldest = head.generation.0.checked_sub(u64::from(chain.ancestors_max) + 1);
+    let generation_to_remove = head.generation.0.checked_sub(u64::from(chain.ancestors_max) + 1);
 
     if obsolete_aliases > 0 {
         // Remove the aliases that are now two generations old. Of that generation, keep only the
         // token that was rotated, which is now the second of the recently spent tokens.
         let retained_digest = row.ring.get(1).map(|spent| spent.digest);
         let generation = Generation(head.generation.0 - 2);
-        remove_generation(ctx, id, family, created, generation, retained_digest)?;
+        remove_generation(ctx, id, family, creation_position, generation, retained_digest)?;
     }
 
-    if let Some(oldest) = oldest {
-        remove_generation(ctx, id, family, created, Generation(oldest), None)?;
+    if let Some(oldest) = generation_to_remove {
+        remove_generation(ctx, id, family, creation_position, Generation(oldest), None)?;
     }
-    insert_digest(ctx, id, family, created, head.generation, head.digest)
+    insert_digest(ctx, id, family, creation_position, head.generation, head.digest)
 }
 
 /// Removes all digests of one generation, except `retained_digest`.
@@ -185,16 +185,16 @@ fn remove_generation(
     ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
-    created: Position,
+    creation_position: Position,
     generation: Generation,
     retained_digest: Option<SecretDigest>,
 ) -> RowsResult<()> {
     let (from, to) =
-        keys::range(keys::generation_links(keys::links(id, family, created), generation));
+        keys::range(keys::generation_links(keys::links(id, family, creation_position), generation));
     let links = ctx.tables.scan(&from, &to, usize::from(limits::ALIASES_MAX) + 1)?;
     for (link, value) in links {
         if keys::link_target(&link) != retained_digest {
-            remove_link(ctx, id, family, created, &link, &value)?;
+            remove_link(ctx, id, family, creation_position, &link, &value)?;
         }
     }
     Ok(())
@@ -207,7 +207,7 @@ fn remove_link(
     ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
-    created: Position,
+    creation_position: Position,
     link: &[u8],
     value: &Bytes,
 ) -> RowsResult<()> {
@@ -217,7 +217,7 @@ fn remove_link(
     let key = keys::ancestor(id, digest);
     if let Some(row) = ctx.tables.get(&key)? {
         let ancestor: Ancestor = decode_row(&row)?;
-        if (ancestor.family, ancestor.created) == (family, created) {
+        if (ancestor.family, ancestor.created) == (family, creation_position) {
             ctx.delete(&key, &row);
         }
     }
@@ -250,6 +250,6 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
 
     // The batch was full, so the family may have more digests to remove. In that case, schedule
     // another visit right away.
-    let next = (links.len() == links_max).then(|| ctx.now.plus(DurationMs(1)));
-    Ok(VisitResult::Bulk { rows, next })
+    let next_sweep_at = (links.len() == links_max).then(|| ctx.now.plus(DurationMs(1)));
+    Ok(VisitResult::Bulk { rows, next: next_sweep_at })
 }

@@ -48,26 +48,26 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
 /// Removes old request ids from `row` and, after the retention period, also its seal, payload and
 /// attributes. Returns whether the row changed.
 fn prune_expired_data(row: &mut FamilyRow, now: UnixMs) -> bool {
-    let mut changed = trail::erase_old(row, now);
+    let mut is_changed = trail::erase_old(row, now);
     if row.ends_at().passed(limits::RETENTION, now) {
-        changed |= row.head.seal.take().is_some();
-        changed |= !row.payload.is_empty() || !row.attributes.is_empty();
+        is_changed |= row.head.seal.take().is_some();
+        is_changed |= !row.payload.is_empty() || !row.attributes.is_empty();
         row.payload = Bytes::new();
         row.attributes = Vec::new();
     }
-    changed
+    is_changed
 }
 
 /// Returns when the sweep should visit the family again, which is always after `now`.
 pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
-    let mut due = row.forgotten_at();
+    let mut next_sweep_at = row.forgotten_at();
     let has_ended = row.ends_at() <= now;
 
     if row.head.seal.is_some() {
         // Visit the family when its seal normally expires. If the seal still exists after that
         // time, an outage or a suspension may have extended its lifetime, so visit periodically.
         let nominal_end = row.seal_ends_at(row.head.made_at);
-        due = due.min(if now < nominal_end {
+        next_sweep_at = next_sweep_at.min(if now < nominal_end {
             nominal_end
         } else {
             now.plus(limits::SEAL_SWEEP_INTERVAL)
@@ -79,11 +79,11 @@ pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
         // time can't be scheduled, because commands don't update the expiry index: a rotation may
         // add a seal at any time, and with a grace that lasts until the successor is used, that use
         // makes the seal obsolete.
-        due = due.min(now.plus(limits::SEAL_SWEEP_INTERVAL));
+        next_sweep_at = next_sweep_at.min(now.plus(limits::SEAL_SWEEP_INTERVAL));
     }
 
     if has_ended && !row.ends_at().passed(limits::RETENTION, now) {
-        due = due.min(row.ends_at().plus(limits::RETENTION));
+        next_sweep_at = next_sweep_at.min(row.ends_at().plus(limits::RETENTION));
     }
-    due
+    next_sweep_at
 }

@@ -88,9 +88,9 @@ pub(crate) fn revoke_token(
     command: &RevokeToken,
 ) -> Outcome {
     let rows = outliving::revocable_rows(ctx, tenant)?;
-    let found = opaque::resolve(rows, &command.token)?;
+    let token_lookup = opaque::resolve(rows, &command.token)?;
     let as_of = rows.now;
-    let Some((token, loaded)) = found else {
+    let Some((token, loaded)) = token_lookup else {
         // The token may be imported later, so remember that it was revoked.
         if let Presented::Opaque(digest) = command.token {
             import::remember_revoked(ctx, &tenant.id, digest)?;
@@ -104,8 +104,12 @@ pub(crate) fn revoke_token(
     }
 
     if command.client != loaded.row.client {
-        let presented = command.client.clone();
-        ctx.event(&tenant.id, Some(family), EventKind::ClientMismatch { presented });
+        let presented_client = command.client.clone();
+        ctx.event(
+            &tenant.id,
+            Some(family),
+            EventKind::ClientMismatch { presented: presented_client },
+        );
         return Err(Refusal::ClientMismatch.into());
     }
 
@@ -120,9 +124,13 @@ pub(crate) fn revoke_token(
         // The MAC is valid, but the token is not in the stored chain. Report the inconsistency, and
         // still revoke the family as the client requested.
         ChainLocation::Foreign => {
-            let presented = token.generation;
-            let head = loaded.row.head.generation;
-            ctx.event(&tenant.id, Some(family), EventKind::Integrity { presented, head });
+            let presented_generation = token.generation;
+            let newest_generation = loaded.row.head.generation;
+            ctx.event(
+                &tenant.id,
+                Some(family),
+                EventKind::Integrity { presented: presented_generation, head: newest_generation },
+            );
         }
     }
 
@@ -140,13 +148,14 @@ fn revoke_loaded(
     mut loaded: LoadedFamily,
     revocation: RevokedBy,
 ) -> Outcome {
-    let already = !needs_revocation(tenant.rows(ctx.tables, as_of), ctx.level, family, &loaded)?;
-    if already {
+    let is_already_revoked =
+        !needs_revocation(tenant.rows(ctx.tables, as_of), ctx.level, family, &loaded)?;
+    if is_already_revoked {
         notify_views(ctx, &tenant.id, family, loaded, revocation)?;
     } else {
         mark_revoked(ctx, &tenant.id, family, &mut loaded, revocation);
     }
-    Ok(Done::Revoked { already })
+    Ok(Done::Revoked { already: is_already_revoked })
 }
 
 /// Returns whether a revocation still has to mark this family as revoked. Besides active families,

@@ -72,11 +72,11 @@ impl RotationInputs {
     fn origin_match(&self, presentation: &RotationRequest<'_>) -> OriginMatch {
         let row = &self.loaded.row;
         let origin = &presentation.command.origin;
-        let device = row.device.as_ref().zip(origin.device.as_ref());
-        let ip = row.ip.as_ref().zip(origin.ip.as_ref());
+        let device_pair = row.device.as_ref().zip(origin.device.as_ref());
+        let ip_pair = row.ip.as_ref().zip(origin.ip.as_ref());
         OriginMatch {
-            same_device: device.map(|(stored, presented)| stored == presented),
-            same_ip: ip.map(|(stored, presented)| stored == presented),
+            same_device: device_pair.map(|(stored, presented)| stored == presented),
+            same_ip: ip_pair.map(|(stored, presented)| stored == presented),
         }
     }
 
@@ -125,17 +125,17 @@ pub(crate) enum RotationDecision {
 
 /// Decides the outcome of a refresh by the rotation table in docs/reference/tokens.md.
 pub(crate) fn apply_table(
-    case: &RotationInputs,
+    inputs: &RotationInputs,
     tenant: &Tenant,
-    presentation: &RotationRequest<'_>,
+    rotation_request: &RotationRequest<'_>,
 ) -> RotationDecision {
-    let row = &case.loaded.row;
-    let command = presentation.command;
-    let presented_at = presentation.presented_at();
+    let row = &inputs.loaded.row;
+    let command = rotation_request.command;
+    let presented_at = rotation_request.presented_at();
 
     // Rows 1 to 3 of the rotation table: the family is revoked or suspended, has expired, or ended
     // so long ago that it counts as unknown.
-    if let Some(refusal) = case.loaded.liveness(presentation.now, presented_at).refusal() {
+    if let Some(refusal) = inputs.loaded.liveness(rotation_request.now, presented_at).refusal() {
         return RotationDecision::Refused(refusal);
     }
 
@@ -151,12 +151,12 @@ pub(crate) fn apply_table(
     // Row 5 of the rotation table: the token's MAC is valid, but the token doesn't match the
     // family's stored tokens. That means that the store was rolled back or forked, so revoking the
     // family would not help.
-    let location = row.locate(&case.token);
+    let location = row.locate(&inputs.token);
     if location == ChainLocation::Foreign {
         return RotationDecision::Integrity;
     }
 
-    if reuses_request_id(case, location, presentation) {
+    if reuses_request_id(inputs, location, rotation_request) {
         return RotationDecision::Refused(Refusal::NameReused);
     }
 
@@ -165,8 +165,8 @@ pub(crate) fn apply_table(
         // Row 6 of the rotation table: the token is the family's newest. Rotate it, unless the
         // request exceeds the rate limit, in which case nothing changes.
         ChainLocation::Head => {
-            return match check_rate_limit(row.arrival, tenant, presentation.now) {
-                Ok(_) if case.existing_successor.is_some() => {
+            return match check_rate_limit(row.arrival, tenant, rotation_request.now) {
+                Ok(_) if inputs.existing_successor.is_some() => {
                     RotationDecision::Refused(Refusal::DigestInUse)
                 }
                 Ok(_) => RotationDecision::Rotate,
@@ -179,14 +179,15 @@ pub(crate) fn apply_table(
     if let Some((index, spent)) = ring_entry {
         // A replay returns the sealed successor, and the family stores a seal only for its newest
         // token. So only the most recently spent token (index 0) can be replayed.
-        let seal = row.replayable_seal(case.grace_start, presentation.now).filter(|_| index == 0);
+        let seal =
+            row.replayable_seal(inputs.grace_start, rotation_request.now).filter(|_| index == 0);
 
         // Row 7 of the rotation table: the request that spent the token is retried. A retry doesn't
         // count as reuse, even after the grace.
-        if is_retry(spent, presentation) {
+        if is_retry(spent, rotation_request) {
             return match seal {
                 Some(seal) => {
-                    RotationDecision::Replay(seal.clone(), case.origin_match(presentation))
+                    RotationDecision::Replay(seal.clone(), inputs.origin_match(rotation_request))
                 }
                 None => RotationDecision::Superseded { older_than_ring: false },
             };
@@ -202,7 +203,7 @@ pub(crate) fn apply_table(
         let has_extended_grace = index == 0
             && !is_successor_settled
             && (row.grace.is_until_used()
-                || !case.grace_start.passed(row.grace.time(), presented_at));
+                || !inputs.grace_start.passed(row.grace.time(), presented_at));
         let grace_began =
             if Fault::SlidingGrace.is_planted() { row.head.made_at } else { spent.rotated_at };
         let within_grace =
@@ -216,7 +217,7 @@ pub(crate) fn apply_table(
         if let Some(seal) = seal
             && within_grace
             && !is_successor_settled
-            && let Some(decision) = decide_for_sibling(case, presentation, spent, seal)
+            && let Some(decision) = decide_for_sibling(inputs, rotation_request, spent, seal)
         {
             return decision;
         }
@@ -226,7 +227,7 @@ pub(crate) fn apply_table(
         if within_grace {
             return RotationDecision::Superseded { older_than_ring: false };
         }
-    } else if case.is_late_retry {
+    } else if inputs.is_late_retry {
         // Row 7 of the rotation table: the request is a retry, but so many rotations have followed
         // that its token is no longer among the recently spent tokens.
         return RotationDecision::Superseded { older_than_ring: false };
@@ -243,7 +244,7 @@ pub(crate) fn apply_table(
 
     // Row 10 of the rotation table: in all remaining cases, presenting a spent token counts as
     // reuse.
-    RotationDecision::Reuse(classify_reuse(case, tenant, presentation, ring_entry))
+    RotationDecision::Reuse(classify_reuse(inputs, tenant, rotation_request, ring_entry))
 }
 
 /// Decides the case in which a second request presents a spent token within its grace (row 8 of the
@@ -252,17 +253,17 @@ pub(crate) fn apply_table(
 /// Either the request gets the existing successor, or its own successor is accepted as an alias of
 /// the existing successor. Returns `None` if the presented token can't open the sealed successor.
 fn decide_for_sibling(
-    case: &RotationInputs,
-    presentation: &RotationRequest<'_>,
-    spent: &Spent,
+    inputs: &RotationInputs,
+    rotation_request: &RotationRequest<'_>,
+    spent_token: &Spent,
     seal: &Bytes,
 ) -> Option<RotationDecision> {
-    let row = &case.loaded.row;
-    let origin_match = case.origin_match(presentation);
+    let row = &inputs.loaded.row;
+    let origin_match = inputs.origin_match(rotation_request);
 
-    if let (Losers::Adopt, Some(chain)) = (presentation.command.losers, &row.opaque) {
-        match &case.existing_successor {
-            Some(alias) if alias.is_head_of(case.token.family, row) => {
+    if let (Losers::Adopt, Some(chain)) = (rotation_request.command.losers, &row.opaque) {
+        match &inputs.existing_successor {
+            Some(alias) if alias.is_head_of(inputs.token.family, row) => {
                 return Some(RotationDecision::Adopted {
                     since: alias.position,
                     at: alias.at,
@@ -277,7 +278,7 @@ fn decide_for_sibling(
         }
     }
 
-    (case.matches_spent(spent) && !seal.is_empty())
+    (inputs.matches_spent(spent_token) && !seal.is_empty())
         .then(|| RotationDecision::Replay(seal.clone(), origin_match))
 }
 
@@ -298,27 +299,28 @@ fn is_retry(spent: &Spent, presentation: &RotationRequest<'_>) -> bool {
 
 /// Whether this request's id was already used to rotate another token of the family.
 fn reuses_request_id(
-    case: &RotationInputs,
+    inputs: &RotationInputs,
     location: ChainLocation,
-    presentation: &RotationRequest<'_>,
+    rotation_request: &RotationRequest<'_>,
 ) -> bool {
-    let ring = case.loaded.row.ring.iter().enumerate();
-    let mut same_request = ring.filter(|(_, spent)| is_retry(spent, presentation));
-    same_request
-        .any(|(index, spent)| location != ChainLocation::Ring(index) || !case.matches_spent(spent))
+    let spent_tokens = inputs.loaded.row.ring.iter().enumerate();
+    let mut same_request = spent_tokens.filter(|(_, spent)| is_retry(spent, rotation_request));
+    same_request.any(|(index, spent)| {
+        location != ChainLocation::Ring(index) || !inputs.matches_spent(spent)
+    })
 }
 
 fn classify_reuse(
-    case: &RotationInputs,
+    inputs: &RotationInputs,
     tenant: &Tenant,
-    presentation: &RotationRequest<'_>,
+    rotation_request: &RotationRequest<'_>,
     ring_entry: Option<(usize, &Spent)>,
 ) -> Reuse {
     // A reused token doesn't revoke its family in two cases: the tenant is in shadow mode, or the
     // token's MAC key has leaked, so that the token may be forged.
-    let is_exempt = tenant.settings.shadow || tenant.is_compromised(case.token.kid);
-    let head = case.loaded.row.head.generation;
-    let OriginMatch { same_device, same_ip } = case.origin_match(presentation);
+    let is_exempt = tenant.settings.shadow || tenant.is_compromised(inputs.token.kid);
+    let newest_generation = inputs.loaded.row.head.generation;
+    let OriginMatch { same_device, same_ip } = inputs.origin_match(rotation_request);
 
     Reuse {
         class: match ring_entry {
@@ -326,8 +328,8 @@ fn classify_reuse(
             Some(_) => ReuseClass::Recent,
             None => ReuseClass::Ancestor,
         },
-        age: ring_entry.map(|(_, spent)| presentation.presented_at().since(spent.rotated_at)),
-        generation_gap: head.0 - case.token.generation.0,
+        age: ring_entry.map(|(_, spent)| rotation_request.presented_at().since(spent.rotated_at)),
+        generation_gap: newest_generation.0 - inputs.token.generation.0,
         same_device,
         same_ip,
         revoked: !is_exempt,
@@ -358,13 +360,13 @@ fn check_rate_limit(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<Uni
 /// exist.
 pub(crate) fn decide(
     rows: TenantRows<'_>,
-    presentation: &RotationRequest<'_>,
+    rotation_request: &RotationRequest<'_>,
 ) -> RowsResult<(Option<RotationInputs>, RotationDecision)> {
-    if let Err(violation) = presentation.command.check() {
+    if let Err(violation) = rotation_request.command.check() {
         return Ok((None, RotationDecision::Refused(violation.into())));
     }
 
-    let evaluation = decide_at(rows, presentation)?;
+    let evaluation = decide_at(rows, rotation_request)?;
 
     // If the family has expired only because the clock jumped, setting the clock back would make it
     // active again. So also check for token reuse as if the clock had not jumped.
@@ -377,7 +379,7 @@ pub(crate) fn decide(
         && let Some(now) = clock::without_recent_jump(rows.tables, rows.now)?
         && let theft @ (_, RotationDecision::Reuse(_)) = decide_at(
             rows.tenant.rows(rows.tables, now),
-            &RotationRequest { now, ..*presentation },
+            &RotationRequest { now, ..*rotation_request },
         )?
     {
         return Ok(theft);
@@ -387,15 +389,15 @@ pub(crate) fn decide(
 
 fn decide_at(
     rows: TenantRows<'_>,
-    presentation: &RotationRequest<'_>,
+    rotation_request: &RotationRequest<'_>,
 ) -> RowsResult<(Option<RotationInputs>, RotationDecision)> {
-    let found = opaque::resolve(rows, &presentation.command.token)?;
-    let Some((token, loaded)) = found else {
+    let token_lookup = opaque::resolve(rows, &rotation_request.command.token)?;
+    let Some((token, loaded)) = token_lookup else {
         return Ok((None, RotationDecision::Refused(Refusal::NotFound)));
     };
 
     let existing_successor = match loaded.row.opaque {
-        Some(_) => opaque::find(rows, presentation.command.successor)?,
+        Some(_) => opaque::find(rows, rotation_request.command.successor)?,
         None => None,
     };
     let existing_successor = existing_successor.map(|(ancestor, _)| ancestor);
@@ -405,53 +407,53 @@ fn decide_at(
         token.family,
         &loaded.row,
         token.generation,
-        presentation.request.id,
+        rotation_request.request.id,
     )?;
 
-    let head = &loaded.row.head;
-    let grace_start = if head.generation.0.checked_sub(1) == Some(token.generation.0) {
+    let newest_token = &loaded.row.head;
+    let grace_start = if newest_token.generation.0.checked_sub(1) == Some(token.generation.0) {
         grace::effective_start(rows, token.family, &loaded.row)?
     } else {
-        head.made_at
+        newest_token.made_at
     };
 
-    let case = RotationInputs { loaded, token, existing_successor, is_late_retry, grace_start };
-    let decision = apply_table(&case, rows.tenant, presentation);
-    Ok((Some(case), decision))
+    let inputs = RotationInputs { loaded, token, existing_successor, is_late_retry, grace_start };
+    let decision = apply_table(&inputs, rows.tenant, rotation_request);
+    Ok((Some(inputs), decision))
 }
 
 /// Builds the reply for a decision. `new_reply` creates a reply at the current position.
 pub(crate) fn build_reply(
-    case: Option<&RotationInputs>,
+    inputs: Option<&RotationInputs>,
     decision: RotationDecision,
     new_reply: impl FnOnce(Result<Done, Refusal>) -> Reply,
 ) -> Reply {
-    let row = case.map(|case| &case.loaded.row);
-    let head = row.map_or(Generation(0), |row| row.head.generation);
+    let row = inputs.map(|case| &case.loaded.row);
+    let newest_generation = row.map_or(Generation(0), |row| row.head.generation);
 
     let outcome = match decision {
         RotationDecision::Refused(refusal) => Err(refusal),
         RotationDecision::ClientMismatch => Err(Refusal::ClientMismatch),
         RotationDecision::BindingMismatch => Err(Refusal::BindingMismatch),
-        RotationDecision::Integrity => Err(Refusal::Integrity { head }),
+        RotationDecision::Integrity => Err(Refusal::Integrity { head: newest_generation }),
         RotationDecision::RateLimited { retry_after } => Err(Refusal::RateLimited { retry_after }),
-        RotationDecision::Superseded { .. } => Ok(Done::Superseded { head }),
+        RotationDecision::Superseded { .. } => Ok(Done::Superseded { head: newest_generation }),
         RotationDecision::Reuse(reuse) => Err(Refusal::Reused(reuse)),
         RotationDecision::Rotate
         | RotationDecision::Replay(..)
         | RotationDecision::Adopt(_)
         | RotationDecision::Adopted { .. } => {
-            let case = case.expect("these decisions require a loaded family");
-            let row = &case.loaded.row;
-            let head = &row.head;
-            let rotated = row.head_reply(case.token.family);
+            let inputs = inputs.expect("these decisions require a loaded family");
+            let row = &inputs.loaded.row;
+            let newest_token = &row.head;
+            let rotated = row.head_reply(inputs.token.family);
 
             // A repeated reply carries the position and time of the original command.
             let (position, at, done) = match decision {
                 RotationDecision::Replay(seal, origin_match) => {
-                    let successor = head.digest;
+                    let successor = newest_token.digest;
                     let replayed = Replayed { rotated, successor, seal, origin_match };
-                    (head.position, head.made_at, Done::Replayed(replayed))
+                    (newest_token.position, newest_token.made_at, Done::Replayed(replayed))
                 }
                 RotationDecision::Adopt(origin_match) => {
                     return new_reply(Ok(Done::Adopted(Adopted { rotated, origin_match })));
@@ -459,7 +461,7 @@ pub(crate) fn build_reply(
                 RotationDecision::Adopted { since, at, origin_match } => {
                     (since, at, Done::Adopted(Adopted { rotated, origin_match }))
                 }
-                _ => (head.position, head.made_at, Done::Rotated(rotated)),
+                _ => (newest_token.position, newest_token.made_at, Done::Rotated(rotated)),
             };
             return Reply { position, at, outcome: Ok(done) };
         }
@@ -474,10 +476,10 @@ pub(crate) fn rotate(
     request: RequestName,
     command: &Rotate,
 ) -> RowsResult<Reply> {
-    let presentation = RotationRequest { command, request, now: ctx.now };
-    let (mut case, decision) = decide(ctx.tenant_rows(tenant), &presentation)?;
+    let rotation_request = RotationRequest { command, request, now: ctx.now };
+    let (mut case, decision) = decide(ctx.tenant_rows(tenant), &rotation_request)?;
     if let Some(case) = &mut case {
-        apply_decision(ctx, tenant, &presentation, case, &decision)?;
+        apply_decision(ctx, tenant, &rotation_request, case, &decision)?;
     }
     Ok(build_reply(case.as_ref(), decision, |outcome| ctx.reply(outcome)))
 }
@@ -486,25 +488,29 @@ pub(crate) fn rotate(
 fn apply_decision(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    presentation: &RotationRequest<'_>,
-    case: &mut RotationInputs,
+    rotation_request: &RotationRequest<'_>,
+    inputs: &mut RotationInputs,
     decision: &RotationDecision,
 ) -> RowsResult<()> {
     let id = &tenant.id;
-    let family = Some(case.token.family);
-    let presented = case.token.generation;
+    let family = Some(inputs.token.family);
+    let presented_generation = inputs.token.generation;
 
     match decision {
-        RotationDecision::Rotate => advance_head(ctx, tenant, presentation, case)?,
-        RotationDecision::Adopt(_) => adopt(ctx, id, presentation, case)?,
+        RotationDecision::Rotate => advance_head(ctx, tenant, rotation_request, inputs)?,
+        RotationDecision::Adopt(_) => adopt(ctx, id, rotation_request, inputs)?,
         RotationDecision::ClientMismatch => {
-            let presented = presentation.command.client.clone();
-            ctx.event(id, family, EventKind::ClientMismatch { presented });
+            let presented_client = rotation_request.command.client.clone();
+            ctx.event(id, family, EventKind::ClientMismatch { presented: presented_client });
         }
         RotationDecision::BindingMismatch => ctx.event(id, family, EventKind::BindingMismatch),
         RotationDecision::Integrity => {
-            let head = case.loaded.row.head.generation;
-            ctx.event(id, family, EventKind::Integrity { presented, head });
+            let newest_generation = inputs.loaded.row.head.generation;
+            ctx.event(
+                id,
+                family,
+                EventKind::Integrity { presented: presented_generation, head: newest_generation },
+            );
         }
         RotationDecision::Superseded { older_than_ring: true } => {
             ctx.event(id, family, EventKind::OldTokenInGrace);
@@ -512,15 +518,15 @@ fn apply_decision(
         RotationDecision::Reuse(reuse) => {
             ctx.event(id, family, EventKind::Reuse(reuse.clone()));
 
-            let row = &case.loaded.row;
-            let origin = &presentation.command.origin;
-            let release = row.attributes.iter().find(|(name, _)| **name == *"release");
+            let row = &inputs.loaded.row;
+            let origin = &rotation_request.command.origin;
+            let release_attribute = row.attributes.iter().find(|(name, _)| **name == *"release");
             let event = LoginEvent {
-                client: presentation.command.client.clone(),
+                client: rotation_request.command.client.clone(),
                 device: origin.device.clone(),
                 ip: origin.ip.clone(),
-                release: release.map(|(_, value)| value.clone()),
-                ..row.login_event(ctx, case.token.family, LoginEventKind::Reused(reuse.clone()))
+                release: release_attribute.map(|(_, value)| value.clone()),
+                ..row.login_event(ctx, inputs.token.family, LoginEventKind::Reused(reuse.clone()))
             };
             ctx.replies.login(id, &row.subject, event);
 
@@ -529,8 +535,8 @@ fn apply_decision(
                 super::revoke::mark_revoked(
                     ctx,
                     id,
-                    case.token.family,
-                    &mut case.loaded,
+                    inputs.token.family,
+                    &mut inputs.loaded,
                     revocation,
                 );
             }
@@ -549,10 +555,10 @@ fn apply_decision(
 fn advance_head(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    presentation: &RotationRequest<'_>,
-    case: &mut RotationInputs,
+    rotation_request: &RotationRequest<'_>,
+    inputs: &mut RotationInputs,
 ) -> RowsResult<()> {
-    let RotationInputs { loaded, token, .. } = case;
+    let RotationInputs { loaded, token, .. } = inputs;
     let row = &mut loaded.row;
     let now = ctx.now;
     assert_eq!(loaded.revoked, None, "a revoked family can't rotate");
@@ -563,26 +569,26 @@ fn advance_head(
         row.arrival = arrival;
     }
 
-    let request = presentation.request.id;
-    let evicted = if row.ring.len() == limits::RING_LEN { row.ring.pop() } else { None };
+    let request = rotation_request.request.id;
+    let evicted_token = if row.ring.len() == limits::RING_LEN { row.ring.pop() } else { None };
     row.ring.insert(0, Spent { digest: token.digest, request, rotated_at: now });
     row.head = super::row::Head {
         generation: old_generation.next(),
-        digest: presentation.command.successor,
+        digest: rotation_request.command.successor,
         kid: if row.opaque.is_some() { opaque::NO_KEY } else { tenant.kid },
         position: ctx.position,
         made_at: now,
         confirmed_at: None,
-        seal: Some(presentation.command.seal.clone()),
+        seal: Some(rotation_request.command.seal.clone()),
     };
     row.is_brief = ctx.level >= Level::OF_BRIEF_FAMILIES;
     row.idle_expires_at = now.plus(row.idle).min(row.expires_at);
-    if presentation.command.origin.ip.is_some() {
-        row.ip = presentation.command.origin.ip.clone();
+    if rotation_request.command.origin.ip.is_some() {
+        row.ip = rotation_request.command.origin.ip.clone();
     }
     assert!(row.head.generation > old_generation, "the generation must increase");
 
-    if let Some(evicted) = evicted {
+    if let Some(evicted) = evicted_token {
         trail::extend(ctx, &tenant.id, token.family, row, &evicted)?;
     }
     if row.opaque.is_some() {
@@ -605,21 +611,21 @@ fn advance_head(
 fn adopt(
     ctx: &mut Context<'_>,
     id: &TenantId,
-    presentation: &RotationRequest<'_>,
-    case: &mut RotationInputs,
+    rotation_request: &RotationRequest<'_>,
+    inputs: &mut RotationInputs,
 ) -> RowsResult<()> {
-    let RotationInputs { loaded, token, .. } = case;
+    let RotationInputs { loaded, token, .. } = inputs;
     assert_eq!(loaded.revoked, None, "a revoked family can't adopt a token");
 
     let family = token.family;
-    let head = loaded.row.head.generation;
+    let newest_generation = loaded.row.head.generation;
     opaque::insert_digest(
         ctx,
         id,
         family,
         loaded.row.created,
-        head,
-        presentation.command.successor,
+        newest_generation,
+        rotation_request.command.successor,
     )?;
 
     let chain = loaded.row.opaque.as_mut().expect("native tokens are never adopted");

@@ -417,7 +417,7 @@ pub(super) fn new(
     // user must have authenticated before then.
     let authenticated_at = authenticated_at.or(command.issued_at.map(|_| ctx.position));
 
-    let idle = command.idle.unwrap_or(settings.idle_default);
+    let idle_lifetime = command.idle.unwrap_or(settings.idle_default);
     FamilyRow {
         is_brief: ctx.level >= Level::OF_BRIEF_FAMILIES,
         head: Head {
@@ -430,7 +430,7 @@ pub(super) fn new(
             seal: None,
         },
         ring: Vec::new(),
-        idle_expires_at: now.plus(idle).min(expires_at),
+        idle_expires_at: now.plus(idle_lifetime).min(expires_at),
         arrival: now,
         ip: command.ip.clone(),
         dead: None,
@@ -452,7 +452,7 @@ pub(super) fn new(
         origin: authenticated_at.unwrap_or(ctx.position),
         authenticated_at,
         expires_at,
-        idle,
+        idle: idle_lifetime,
         grace: command.grace.unwrap_or_else(|| Grace::tenant_default(settings)),
         attributes: command.attributes.clone(),
         payload: command.payload.clone(),
@@ -462,7 +462,7 @@ pub(super) fn new(
 
 /// Returns the public view of a family, including its revocation or suspension.
 pub(crate) fn view(family: FamilyId, loaded: LoadedFamily, now: UnixMs) -> FamilyView {
-    let dead = loaded.liveness(now, now).refusal();
+    let refusal = loaded.liveness(now, now).refusal();
     let row = loaded.row;
     FamilyView {
         family,
@@ -488,6 +488,6 @@ pub(crate) fn view(family: FamilyId, loaded: LoadedFamily, now: UnixMs) -> Famil
         parent: row.links.parent,
         grace: row.grace.time(),
         grace_until_used: row.grace.is_until_used(),
-        dead,
+        dead: refusal,
     }
 }

@@ -21,19 +21,25 @@ pub(crate) fn touch(
     request: RequestName,
     command: &Touch,
 ) -> Outcome {
-    let found = opaque::resolve(ctx.tenant_rows(tenant), &command.token)?;
-    let (token, mut loaded) = found.ok_or(Refusal::NotFound)?;
+    let token_lookup = opaque::resolve(ctx.tenant_rows(tenant), &command.token)?;
+    let (token, mut loaded) = token_lookup.ok_or(Refusal::NotFound)?;
     let presented_at = ctx.now.minus(request.age);
     loaded.liveness(ctx.now, presented_at).require_active()?;
 
-    let head = loaded.row.head.generation;
+    let newest_generation = loaded.row.head.generation;
     match loaded.row.locate(&token) {
         ChainLocation::Foreign => {
-            let presented = token.generation;
-            ctx.event(&tenant.id, Some(token.family), EventKind::Integrity { presented, head });
-            Err(Refusal::Integrity { head }.into())
+            let presented_generation = token.generation;
+            ctx.event(
+                &tenant.id,
+                Some(token.family),
+                EventKind::Integrity { presented: presented_generation, head: newest_generation },
+            );
+            Err(Refusal::Integrity { head: newest_generation }.into())
         }
-        ChainLocation::Ring(_) | ChainLocation::Older => Ok(Done::Superseded { head }),
+        ChainLocation::Ring(_) | ChainLocation::Older => {
+            Ok(Done::Superseded { head: newest_generation })
+        }
         ChainLocation::Head => {
             if loaded.row.head.confirmed_at.is_none() {
                 loaded.row.head.confirmed_at = Some(ctx.now);

@@ -56,11 +56,12 @@ impl TrailPage {
     /// Returns the request hash and the time of one rotation. `offset` counts backwards, so 0 is
     /// the newest rotation in the page.
     fn rotation(&self, offset: usize) -> Option<([u8; 4], UnixMs)> {
-        let marks = self.marks.as_chunks::<TRAIL_ENTRY_BYTES>().0.iter().rev();
-        let mut rotations = marks.scan(self.followed_at, |at, &[a, b, c, d, interval @ ..]| {
-            *at = at.minus(DurationMs(u32::from_le_bytes(interval).into()));
-            Some(([a, b, c, d], *at))
-        });
+        let entries_newest_first = self.marks.as_chunks::<TRAIL_ENTRY_BYTES>().0.iter().rev();
+        let mut rotations =
+            entries_newest_first.scan(self.followed_at, |at, &[a, b, c, d, interval @ ..]| {
+                *at = at.minus(DurationMs(u32::from_le_bytes(interval).into()));
+                Some(([a, b, c, d], *at))
+            });
         rotations.nth(offset)
     }
 }
@@ -85,31 +86,33 @@ pub(super) fn extend(
     id: &TenantId,
     family: FamilyId,
     row: &mut FamilyRow,
-    evicted: &Spent,
+    evicted_token: &Spent,
 ) -> RowsResult<()> {
     let earlier_marks = std::mem::take(&mut row.links.trail);
     let (Some(generation), Some(oldest_in_ring)) = (newest_evicted(row), row.ring.last()) else {
         return Ok(());
     };
-    if ctx.level < Level::OF_ROTATION_TRAILS || evicted.rotated_at.passed(REPLY_RETENTION, ctx.now)
+    if ctx.level < Level::OF_ROTATION_TRAILS
+        || evicted_token.rotated_at.passed(REPLY_RETENTION, ctx.now)
     {
         return Ok(());
     }
 
     // The time between the two rotations is shorter than `REPLY_RETENTION`, so its milliseconds fit
     // in 32 bits.
-    let interval = oldest_in_ring.rotated_at.since(evicted.rotated_at).0 as u32;
-    let marks = Bytes::from(
-        [&earlier_marks[..], &hash_request_id(evicted.request), &interval.to_le_bytes()].concat(),
+    let interval = oldest_in_ring.rotated_at.since(evicted_token.rotated_at).0 as u32;
+    let encoded_entries = Bytes::from(
+        [&earlier_marks[..], &hash_request_id(evicted_token.request), &interval.to_le_bytes()]
+            .concat(),
     );
     if generation % ROTATIONS_PER_PAGE < ROTATIONS_PER_PAGE - 1 {
-        row.links.trail = marks;
+        row.links.trail = encoded_entries;
         return Ok(());
     }
 
     // This rotation is the last of its page. Move the collected request hashes out of the family's
     // row, into a row of their own.
-    let page = TrailPage { followed_at: oldest_in_ring.rotated_at, marks };
+    let page = TrailPage { followed_at: oldest_in_ring.rotated_at, marks: encoded_entries };
     let key = keys::trail_page(id, family, generation / ROTATIONS_PER_PAGE);
     expiry::write(ctx, key, &page, page.forgotten_at())
 }

@@ -46,8 +46,16 @@ pub(crate) fn acquire(
 
     if let Err(violation) = command.check() {
         let reply = ctx.reply(Err(violation.into()));
-        let old = request::reply_row(ctx.tables, id, request_name.id)?;
-        request::store_reply(ctx, id, request_name, digest, operation, &reply, old.as_ref())?;
+        let old_reply_row = request::reply_row(ctx.tables, id, request_name.id)?;
+        request::store_reply(
+            ctx,
+            id,
+            request_name,
+            digest,
+            operation,
+            &reply,
+            old_reply_row.as_ref(),
+        )?;
         return Ok(reply);
     }
 
@@ -68,8 +76,8 @@ pub(crate) fn acquire(
     let reply = grant_or_queue(ctx, request_name, command, &mut lock);
     lock.store(ctx);
 
-    let old = request::reply_row(ctx.tables, id, request_name.id)?;
-    request::store_reply(ctx, id, request_name, digest, operation, &reply, old.as_ref())?;
+    let old_reply_row = request::reply_row(ctx.tables, id, request_name.id)?;
+    request::store_reply(ctx, id, request_name, digest, operation, &reply, old_reply_row.as_ref())?;
     Ok(reply)
 }
 
@@ -112,15 +120,16 @@ fn grant_or_queue(
 ) -> Reply {
     let holder = command.holder.clone();
     let ttl = command.ttl;
-    let asked = ctx.position;
+    let request_position = ctx.position;
     // The time since the request's first attempt counts towards its wait.
     let remaining_wait = DurationMs(command.wait.0.saturating_sub(request_name.age.0));
     let deadline = ctx.lease_now.plus(remaining_wait);
-    let waiter = Waiter { holder, ttl, request: request_name.id, asked, deadline };
+    let waiter =
+        Waiter { holder, ttl, request: request_name.id, asked: request_position, deadline };
 
-    let Some(held) = &lock.row.held else { return lock.grant(ctx, waiter, false) };
+    let Some(current_lease) = &lock.row.held else { return lock.grant(ctx, waiter, false) };
     if remaining_wait.0 == 0 {
-        let refusal = held.refusal(ctx.lease_now);
+        let refusal = current_lease.refusal(ctx.lease_now);
         return ctx.reply(Err(refusal));
     }
     if lock.row.waiters >= limits::LOCK_WAITERS_MAX {
@@ -151,8 +160,10 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
         |attempt: Position| withdraw.asked.is_none_or(|expected| expected == attempt);
     match reply.outcome {
         Ok(Done::Granted(granted)) => {
-            let held = lock.row.held.as_ref();
-            if held.is_some_and(|held| held.fence == granted.fence && is_same_attempt(held.asked)) {
+            let current_lease = lock.row.held.as_ref();
+            if current_lease
+                .is_some_and(|held| held.fence == granted.fence && is_same_attempt(held.asked))
+            {
                 lock.end_lease(ctx);
             }
         }

@@ -23,21 +23,21 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
     let scan_end = LeaseMs(ctx.lease_now.0.saturating_add(1));
     let from = keys::lease_due_from(LeaseMs(0));
-    let to = keys::lease_due_from(scan_end);
+    let end_key = keys::lease_due_from(scan_end);
 
     // Read one extra entry to detect whether more entries are due than this command may visit.
-    let mut due_entries = ctx.tables.scan(&from, &to, rows_max as usize + 1)?;
-    let mut more = due_entries.len() > rows_max as usize;
+    let mut due_entries = ctx.tables.scan(&from, &end_key, rows_max as usize + 1)?;
+    let mut has_more = due_entries.len() > rows_max as usize;
     due_entries.truncate(rows_max as usize);
 
-    let mut visited = 0;
-    let mut reclaimed = 0;
+    let mut visited_count = 0;
+    let mut reclaimed_count = 0;
     for (entry, value) in &due_entries {
         if ctx.tables.is_spent() {
-            more = true;
+            has_more = true;
             break;
         }
-        visited += 1;
+        visited_count += 1;
 
         // Skip an entry of the lease index that an earlier iteration has already removed together
         // with its row.
@@ -64,9 +64,9 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             kind::LOCK_RESULT => visit_result(ctx, due_at, key)?,
             other => unreachable!("rows of kind {other} are never in the lease index"),
         };
-        reclaimed += u32::from(has_expired);
+        reclaimed_count += u32::from(has_expired);
     }
-    Ok(Done::Swept { visited, reclaimed, more })
+    Ok(Done::Swept { visited: visited_count, reclaimed: reclaimed_count, more: has_more })
 }
 
 /// Expires a lease, or reschedules the visit if it was renewed. Returns whether the lease ended.
@@ -83,9 +83,9 @@ fn visit_lock(
         Some(held) if held.expires > now => {
             assert_eq!(held.visit, due_at, "the lock disagrees with the lease index");
             held.visit = held.expires;
-            let due = held.expires;
+            let lease_expiry = held.expires;
             unschedule(ctx, due_at, key);
-            schedule(ctx, due, key);
+            schedule(ctx, lease_expiry, key);
             false
         }
         _ => true,

@@ -18,18 +18,18 @@ use crate::rows::keys;
 pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, command: &Renew) -> Outcome {
     command.check()?;
 
-    let mut lost = Vec::new();
+    let mut lost_leases = Vec::new();
     for (index, lease) in (0..).zip(&command.leases) {
         let mut lock = LoadedLock::load(ctx, id, &lease.lock)?;
         lock.expire_and_grant_next(ctx)?;
         if !lock.is_held_by(ctx, lease) {
-            lost.push(index);
+            lost_leases.push(index);
         } else if let Some(held) = &mut lock.row.held {
             held.expires = held.expires.max(ctx.lease_now.plus(held.ttl));
         }
         lock.store(ctx);
     }
-    Ok(Done::Renewed { lost })
+    Ok(Done::Renewed { lost: lost_leases })
 }
 
 /// Releases a lock. The same command grants it to the next waiter.

@@ -42,7 +42,7 @@ pub fn flight(
     lock: &LockName,
     after: Fence,
 ) -> Result<Flight, Error> {
-    let held = self::lock(tables, meta, tenant, lock)?.held;
+    let current_lease = self::lock(tables, meta, tenant, lock)?.held;
     if let Some(FlightResult { fence, sealed, expires }) =
         read_row(tables, &keys::lock_result(tenant, lock))?
         && fence > after
@@ -51,7 +51,7 @@ pub fn flight(
         return Ok(Flight::Landed { fence, sealed });
     }
 
-    Ok(held.map_or(Flight::Grounded, Flight::Flying))
+    Ok(current_lease.map_or(Flight::Grounded, Flight::Flying))
 }
 
 /// Returns the final reply to an `Acquire` that was queued at `queued_at`. A node calls this if it
@@ -65,7 +65,7 @@ pub fn acquire_result(
     meta: &Meta,
     tenant: &TenantId,
     lock: &LockName,
-    acquire: RequestId,
+    acquire_request_id: RequestId,
     queued_at: Position,
 ) -> Result<Option<Reply>, TablesError> {
     if meta.position < queued_at
@@ -77,10 +77,10 @@ pub fn acquire_result(
     let position = meta.position;
     let at = meta.clock;
     let row: Option<LockRow> = read_row(tables, &keys::lock(tenant, lock))?;
-    let held = row.and_then(|row| row.held);
-    let cached_reply = request::stored_reply(tables, tenant, acquire)?;
+    let current_lease = row.and_then(|row| row.held);
+    let cached_reply = request::stored_reply(tables, tenant, acquire_request_id)?;
 
-    let outcome = match (cached_reply, held) {
+    let outcome = match (cached_reply, current_lease) {
         (Some(reply @ Reply { outcome: Ok(Done::Granted(granted)), .. }), held) => {
             if held.is_some_and(|held| held.fence == granted.fence) {
                 return Ok(Some(reply));

@@ -250,22 +250,22 @@ const CLOCK_BEHIND_MAX: DurationMs = DurationMs::from_secs(10);
 /// [`RestoreError`].
 pub fn check_restorable(
     header: &Header,
-    survey: &BackupSummary,
+    backup_summary: &BackupSummary,
     plan: &Plan,
 ) -> Result<(), RestoreError> {
     let new = Position::new(plan.base, plan.index, 0);
-    let old = header.meta.position;
-    if new <= old || plan.base <= header.meta.base {
-        return Err(RestoreError::PositionTooLow { new, old });
+    let backup_position = header.meta.position;
+    if new <= backup_position || plan.base <= header.meta.base {
+        return Err(RestoreError::PositionTooLow { new, old: backup_position });
     }
 
-    let behind = header.meta.clock.since(plan.now);
-    if behind > CLOCK_BEHIND_MAX {
-        return Err(RestoreError::ClockBehind { behind_ms: behind.0 });
+    let clock_lag = header.meta.clock.since(plan.now);
+    if clock_lag > CLOCK_BEHIND_MAX {
+        return Err(RestoreError::ClockBehind { behind_ms: clock_lag.0 });
     }
 
-    let missing = plan.keep.iter().find(|tenant| !survey.tenants.contains(*tenant));
-    missing.map_or(Ok(()), |tenant| Err(RestoreError::NoTenant(tenant.clone())))
+    let missing_tenant = plan.keep.iter().find(|tenant| !backup_summary.tenants.contains(*tenant));
+    missing_tenant.map_or(Ok(()), |tenant| Err(RestoreError::NoTenant(tenant.clone())))
 }
 
 /// Discards the replies and events of a restore. Watchers learn of the restore from the feed.
@@ -287,15 +287,15 @@ impl Replies for DiscardedReplies {
 pub fn restore(
     tables: &mut dyn Tables,
     header: &Header,
-    survey: &BackupSummary,
+    backup_summary: &BackupSummary,
     plan: &Plan,
 ) -> Result<Meta, RestoreError> {
-    check_restorable(header, survey, plan)?;
+    check_restorable(header, backup_summary, plan)?;
 
     let mut meta = Meta {
         base: plan.base,
         clock: header.meta.clock.max(plan.now),
-        rows: survey.digest,
+        rows: backup_summary.digest,
         position: Position::new(plan.base, plan.index, 0),
         ..header.meta.clone()
     };
@@ -313,7 +313,7 @@ pub fn restore(
         changes: Vec::new(),
     };
 
-    if survey.tenants != plan.keep {
+    if backup_summary.tenants != plan.keep {
         // The restore will set the field `ends_records` in tenants' rows, which older releases
         // can't decode. Raise the level, so that nodes of those releases can't join the cluster.
         let outcome = level::raise(&mut ctx, Level::KNOWN);
@@ -329,7 +329,7 @@ pub fn restore(
     while let Some(page) = tenants.next(ctx.tables)? {
         for (key, row) in &page {
             let Some(id) = keys::parse_tenant(key) else { continue };
-            mark_restored(&mut ctx, &id, decode_row(row)?, survey, plan)?;
+            mark_restored(&mut ctx, &id, decode_row(row)?, backup_summary, plan)?;
             tracked::restore(&mut ctx, &id, header.meta.clock)?;
         }
     }
@@ -340,31 +340,32 @@ fn mark_restored(
     ctx: &mut Context<'_>,
     id: &TenantId,
     tenant: TenantRow,
-    survey: &BackupSummary,
+    backup_summary: &BackupSummary,
     plan: &Plan,
 ) -> Result<(), TablesError> {
-    let kept = plan.keep.contains(id);
-    let one_time = survey.one_time_kinds.get(id).cloned().unwrap_or(Some(BTreeSet::new()));
-    let restored = Restored {
+    let keeps_logins = plan.keep.contains(id);
+    let one_time = backup_summary.one_time_kinds.get(id).cloned().unwrap_or(Some(BTreeSet::new()));
+    let new_restore = Restored {
         position: ctx.position,
         at: ctx.now,
-        kept,
+        kept: keeps_logins,
         proofs_until: plan.proofs_until,
         one_time: one_time.map(Vec::from_iter),
-        ends_records: !kept,
+        ends_records: !keeps_logins,
     };
     let tokens_expire_at = tenant.tokens_expired_at(ctx.now);
 
     // If the tenant is exempt from this restore's revocation, keep what an earlier restore has
     // stored in `restored`. Otherwise the logins that the earlier restore revoked would become
     // active again.
-    let restored = match tenant.restored.clone().filter(|earlier| kept && !earlier.kept) {
-        Some(earlier) => Restored { at: ctx.now, ..earlier },
-        None => restored,
-    };
-    tenant::store(ctx, id, &TenantRow { restored: Some(restored), ..tenant })?;
+    let effective_restore =
+        match tenant.restored.clone().filter(|earlier| keeps_logins && !earlier.kept) {
+            Some(earlier) => Restored { at: ctx.now, ..earlier },
+            None => new_restore,
+        };
+    tenant::store(ctx, id, &TenantRow { restored: Some(effective_restore), ..tenant })?;
 
-    if kept {
+    if keeps_logins {
         return Ok(());
     }
     redis::flush::begin_all(ctx, id)?;

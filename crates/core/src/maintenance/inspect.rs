@@ -169,8 +169,8 @@ mod tests {
                 let line = json(key, &garbage);
                 let row: serde_json::Value = serde_json::from_str(&line).unwrap();
                 assert_eq!(row["kind"], kind_name(key), "{line}");
-                let readable = check(key, &garbage).is_ok();
-                assert_eq!(row.get("damaged").is_none(), readable, "{line}");
+                let is_readable = check(key, &garbage).is_ok();
+                assert_eq!(row.get("damaged").is_none(), is_readable, "{line}");
             }
         }
     }

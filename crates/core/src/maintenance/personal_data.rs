@@ -102,16 +102,16 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
     // The first step, which has no cursor, revokes the subject's logins and records the erasure.
     if place.is_none() {
         ctx.is_erasure = true;
-        let matching = Criteria { subject: Some(subject.clone()), ..Criteria::default() };
-        revocation::revoke_exact(ctx, &tenant, matching)?;
+        let subject_criteria = Criteria { subject: Some(subject.clone()), ..Criteria::default() };
+        revocation::revoke_exact(ctx, &tenant, subject_criteria)?;
         restate_suspension(ctx, &tenant, subject)?;
         ctx.is_erasure = false;
 
         let tokens_expire_at = tenant.tokens_expired_at(ctx.now);
-        let until = feed::retention_end(ctx.now, tokens_expire_at);
+        let retention_end = feed::retention_end(ctx.now, tokens_expire_at);
         let open = ctx.level >= Level::OF_LASTING_REVOCATIONS;
-        let erasure_mark = ErasureMark { cutoff: ctx.position, until, open };
-        expiry::write(ctx, mark_key.clone(), &erasure_mark, until)?;
+        let erasure_mark = ErasureMark { cutoff: ctx.position, until: retention_end, open };
+        expiry::write(ctx, mark_key.clone(), &erasure_mark, retention_end)?;
     }
 
     let Some(ErasureMark { cutoff, until, open }) = read_row(ctx.tables, &mark_key)? else {
@@ -144,16 +144,16 @@ fn erase_indexed(
 ) -> Result<(u32, Option<SubjectCursor>), TablesError> {
     let budget = StepBudget::new(*rows_max as usize);
     let mut scan = SubjectScan::for_erasure(id, subject, place.as_ref());
-    let mut erased = 0;
+    let mut erased_count = 0;
     while let Some((key, bytes)) = &scan.next(ctx.tables, &budget)? {
         if erase_row(ctx, Candidate { id, subject, key, bytes }, cutoff)? {
             // Charge the write to the budget. The old row's size is an upper bound, because
             // anonymizing never makes a row larger.
             budget.count_bytes(bytes.len() + INDEX_ENTRIES_COST_BYTES);
-            erased += 1;
+            erased_count += 1;
         }
     }
-    Ok((erased, scan.into_cursor()))
+    Ok((erased_count, scan.into_cursor()))
 }
 
 /// During an erasure, emits a new event that reports whether the subject is suspended, and
@@ -168,17 +168,17 @@ fn restate_suspension(
         return Ok(());
     }
 
-    let what = Suspendable::Subject(subject.clone());
+    let suspension_target = Suspendable::Subject(subject.clone());
     if ctx.level >= Level::OF_LASTING_SUSPENSIONS
-        && suspension::has_row(ctx.tables, &tenant.id, &what)?
+        && suspension::has_row(ctx.tables, &tenant.id, &suspension_target)?
     {
-        suspension::renew(ctx, &tenant.id, &what)?;
-        ctx.event(&tenant.id, None, EventKind::Suspended { what });
+        suspension::renew(ctx, &tenant.id, &suspension_target)?;
+        ctx.event(&tenant.id, None, EventKind::Suspended { what: suspension_target });
     } else {
         // In release 0.2.0, an erasure lifts the subject's suspension. Do the same below
         // `Level::OF_LASTING_SUSPENSIONS`, so that replicas of both releases agree.
         ctx.remove(&keys::suspension(&tenant.id, suspension::SUBJECT, subject.as_str()))?;
-        ctx.event(&tenant.id, None, EventKind::Resumed { what });
+        ctx.event(&tenant.id, None, EventKind::Resumed { what: suspension_target });
     }
     Ok(())
 }
@@ -231,9 +231,9 @@ fn erase_row(
             ctx.delete(row.key, row.bytes);
         }
         RowErasureAction::Replace(redacted) => {
-            let before = indexed_names(ctx.tables, row.key, row.bytes)?;
-            let after = indexed_names(ctx.tables, row.key, &redacted)?;
-            subject_index::update(ctx, row.key, &before, &after)?;
+            let old_names = indexed_names(ctx.tables, row.key, row.bytes)?;
+            let new_names = indexed_names(ctx.tables, row.key, &redacted)?;
+            subject_index::update(ctx, row.key, &old_names, &new_names)?;
             ctx.put(row.key.to_vec(), Some(row.bytes), redacted);
         }
     }
@@ -256,8 +256,9 @@ pub fn list_erasures(
     let (first, to) = keys::all(kind::ERASED);
     let from =
         after.map_or(first, |((id, subject), _)| keys::successor(&keys::erased(id, subject)));
-    let marks = read_rows::<_, ErasureMark>(tables, (from, to), rows_max, keys::parse_erased)?;
-    Ok(marks.into_iter().map(|(owner, mark)| (owner, mark.cutoff)).collect())
+    let erasure_rows =
+        read_rows::<_, ErasureMark>(tables, (from, to), rows_max, keys::parse_erased)?;
+    Ok(erasure_rows.into_iter().map(|(owner, mark)| (owner, mark.cutoff)).collect())
 }
 
 /// Returns the key of the cutoff that starts a subject's erasure.

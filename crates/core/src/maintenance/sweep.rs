@@ -74,20 +74,20 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
 
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
     let from = keys::expiry_from(UnixMs(0));
-    let to = keys::expiry_from(ctx.now.plus(DurationMs(1)));
+    let end_key = keys::expiry_from(ctx.now.plus(DurationMs(1)));
     // Read one extra entry to detect whether more rows are due than this command may visit.
-    let mut due_entries = ctx.tables.scan(&from, &to, rows_max as usize + 1)?;
-    let mut more = due_entries.len() > rows_max as usize;
+    let mut due_entries = ctx.tables.scan(&from, &end_key, rows_max as usize + 1)?;
+    let mut has_more = due_entries.len() > rows_max as usize;
     due_entries.truncate(rows_max as usize);
 
-    let mut visited = 0;
-    let mut reclaimed = 0;
+    let mut visited_count = 0;
+    let mut reclaimed_count = 0;
     for (entry, value) in &due_entries {
-        if visited >= rows_max || ctx.tables.is_spent() {
-            more = true;
+        if visited_count >= rows_max || ctx.tables.is_spent() {
+            has_more = true;
             break;
         }
-        visited += 1;
+        visited_count += 1;
 
         // Skip an index entry that this sweep has already removed. That can happen because
         // processing a bulk deletion (`RecordCut`) removes many records, together with their
@@ -103,7 +103,7 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
         {
             ctx.delete(entry, value);
             ctx.remove(target)?;
-            reclaimed += 1;
+            reclaimed_count += 1;
             continue;
         }
 
@@ -111,11 +111,11 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
         // which count towards `rows_max`.
         if let Some(target) = target.filter(|key| matches!(key[0], kind::RECORD | kind::RECORD_CUT))
         {
-            let visit = reclaim::visit(ctx, entry, target)?;
-            visited += visit.scanned;
-            reclaimed += visit.reclaimed;
-            if visit.scanned > 0 && visited >= rows_max {
-                more = true;
+            let sweep_counts = reclaim::visit(ctx, entry, target)?;
+            visited_count += sweep_counts.scanned_rows;
+            reclaimed_count += sweep_counts.reclaimed_rows;
+            if sweep_counts.scanned_rows > 0 && visited_count >= rows_max {
+                has_more = true;
                 break;
             }
             continue;
@@ -124,10 +124,10 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
         expiry::remove(ctx, entry, value)?;
         let Some(target) = target else { continue };
         let Some(row) = ctx.tables.get(target)? else { continue };
-        match visit_row(ctx, target, &row, rows_max - visited)? {
+        match visit_row(ctx, target, &row, rows_max - visited_count)? {
             VisitResult::Remove => {
                 ctx.delete(target, &row);
-                reclaimed += 1;
+                reclaimed_count += 1;
             }
             VisitResult::Later(due, new_value) => {
                 assert!(due > ctx.now, "the next visit must be in the future");
@@ -137,16 +137,16 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
                 schedule(ctx, target, due)?;
             }
             VisitResult::Bulk { rows, next } => {
-                visited += rows;
-                reclaimed += rows;
+                visited_count += rows;
+                reclaimed_count += rows;
                 match next {
                     Some(due) => {
                         schedule(ctx, target, due)?;
-                        more = true;
+                        has_more = true;
                     }
                     None => {
                         ctx.delete(target, &row);
-                        reclaimed += 1;
+                        reclaimed_count += 1;
                     }
                 }
             }
@@ -154,5 +154,9 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     }
 
     // If the budget is spent, the last visit may have stopped early, so request another sweep.
-    Ok(Done::Swept { visited, reclaimed, more: more || ctx.tables.is_spent() })
+    Ok(Done::Swept {
+        visited: visited_count,
+        reclaimed: reclaimed_count,
+        more: has_more || ctx.tables.is_spent(),
+    })
 }

@@ -54,8 +54,9 @@ pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
 
     let step =
         remove_next_batch(ctx, &command.tenant, command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX))?;
-    let StepResult { visited, reclaimed, more } = step.ok_or(Refusal::TenantUnknown)?;
-    Ok(Done::Swept { visited, reclaimed, more })
+    let StepResult { visited_count, reclaimed_count, has_more } =
+        step.ok_or(Refusal::TenantUnknown)?;
+    Ok(Done::Swept { visited: visited_count, reclaimed: reclaimed_count, more: has_more })
 }
 
 /// Creates a tenant, even if a deleted tenant had the same name. The old tenant's revocations and
@@ -104,8 +105,8 @@ pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateT
 /// itself is never removed here.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let id = keys::parse_tenant(key).expect("a tombstone's key contains its tenant");
-    Ok(match remove_next_batch(ctx, &id, rows_max.max(1))?.filter(|step| step.more) {
-        Some(step) => VisitResult::Bulk { rows: step.visited, next: Some(ctx.now) },
+    Ok(match remove_next_batch(ctx, &id, rows_max.max(1))?.filter(|step| step.has_more) {
+        Some(step) => VisitResult::Bulk { rows: step.visited_count, next: Some(ctx.now) },
         None => VisitResult::Later(ctx.now.plus(revocation::CUTOFF_LIFETIME), None),
     })
 }
@@ -131,9 +132,9 @@ fn begin_deletion(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
 
 #[derive(Default)]
 struct StepResult {
-    visited: u32,
-    reclaimed: u32,
-    more: bool,
+    visited_count: u32,
+    reclaimed_count: u32,
+    has_more: bool,
 }
 
 /// Removes the next batch of a deleted tenant's rows. Returns `None` if the tenant has no
@@ -151,17 +152,18 @@ fn remove_next_batch(
     // Keep two rows: the tenant's tombstone, and the entry in the revocation feed that reports the
     // revocation of the whole tenant. Watchers still need that entry, so it is left to expire
     // normally.
-    let retained = [tombstone_key.clone(), keys::feed(id, tombstone.position)];
+    let retained_keys = [tombstone_key.clone(), keys::feed(id, tombstone.position)];
 
     let mut step = StepResult::default();
     while let Some(from) = &tombstone.next
-        && (step.visited == 0 || step.visited < rows_max && !ctx.tables.is_spent())
+        && (step.visited_count == 0 || step.visited_count < rows_max && !ctx.tables.is_spent())
     {
-        let page = next_page(ctx, id, from, PAGE_ROWS.min((rows_max - step.visited) as usize))?;
+        let page =
+            next_page(ctx, id, from, PAGE_ROWS.min((rows_max - step.visited_count) as usize))?;
         for (key, value) in &page {
-            step.visited += 1;
-            if belongs_to(id, key, &retained) {
-                step.reclaimed += 1;
+            step.visited_count += 1;
+            if belongs_to(id, key, &retained_keys) {
+                step.reclaimed_count += 1;
                 remove(ctx, key, value)?;
             }
         }
@@ -169,7 +171,7 @@ fn remove_next_batch(
     }
 
     ctx.write(tombstone_key, &tombstone)?;
-    Ok(Some(StepResult { more: tombstone.next.is_some(), ..step }))
+    Ok(Some(StepResult { has_more: tombstone.next.is_some(), ..step }))
 }
 
 fn remove(ctx: &mut Context<'_>, key: &[u8], value: &Bytes) -> RowsResult<()> {

@@ -48,10 +48,10 @@ const NO_EXPIRY_HINT: u32 = 0;
 pub struct LoginCounter {
     tenants: DecodedTenants,
     /// Families and sessions that nothing has revoked or suspended, by the hash of their key.
-    active: ActiveRows,
+    active_rows: ActiveRows,
     /// The number assigned to each owner. An *owner* is a group that is counted separately: the
     /// sessions of a tenant (`None`), or the families of one of its clients.
-    owners: BTreeMap<(TenantId, Option<ClientId>), u32>,
+    owner_indexes: BTreeMap<(TenantId, Option<ClientId>), u32>,
     /// The keys of the rows that have been written, but whose effect on the counts has not been
     /// evaluated yet.
     pending_keys: BTreeSet<Vec<u8>>,
@@ -59,9 +59,9 @@ pub struct LoginCounter {
     scans: VecDeque<PendingScan>,
     /// The families that token exchanges have created. Each pair consists of the hash of the parent
     /// family's row key, and the child family's row key.
-    children: BTreeSet<(u64, Vec<u8>)>,
+    child_families: BTreeSet<(u64, Vec<u8>)>,
     /// Each known tenant, with the position of its last restore.
-    restores: BTreeMap<TenantId, Option<Position>>,
+    restore_positions: BTreeMap<TenantId, Option<Position>>,
     /// The keys of the predicates for which a scan was already queued.
     predicates: BTreeSet<Vec<u8>>,
 }
@@ -71,7 +71,7 @@ struct PendingScan {
     tenant: TenantId,
     source: CandidateSource,
     kind: u8,
-    after: Option<Vec<u8>>,
+    last_scanned_key: Option<Vec<u8>>,
 }
 
 fn hash(key: &[u8]) -> u64 {
@@ -117,7 +117,7 @@ impl LoginCounter {
         // depends on the parent's.
         let is_updated = hint != NO_EXPIRY_HINT
             && self.child_families(key_hash).next().is_none()
-            && self.active.update_expiry(key_hash, hint);
+            && self.active_rows.update_expiry(key_hash, hint);
         if !is_updated && !self.pending_keys.contains(key) {
             self.pending_keys.insert(key.to_vec());
         }
@@ -130,7 +130,7 @@ impl LoginCounter {
     }
 
     fn child_families(&self, key_hash: u64) -> impl Iterator<Item = &(u64, Vec<u8>)> {
-        self.children.range((key_hash, Vec::new())..(key_hash.saturating_add(1), Vec::new()))
+        self.child_families.range((key_hash, Vec::new())..(key_hash.saturating_add(1), Vec::new()))
     }
 
     /// Discards all counts and schedules a full recount.
@@ -177,11 +177,11 @@ impl LoginCounter {
     /// Returns each tenant's active logins at `now`, rounded down to whole seconds.
     pub fn count(&mut self, now: UnixMs, position: Position) -> BTreeMap<TenantId, ActiveLogins> {
         let now_s = (now.0 / 1_000) as u32;
-        let owner_counts = self.active.count(now_s, self.owners.len());
+        let owner_counts = self.active_rows.count(now_s, self.owner_indexes.len());
         let at = UnixMs(u64::from(now_s) * 1_000);
 
         let mut tenants = BTreeMap::new();
-        for ((tenant, client), owner) in &self.owners {
+        for ((tenant, client), owner) in &self.owner_indexes {
             let count = owner_counts[*owner as usize].active;
             let logins = tenants.entry(tenant.clone()).or_insert_with(|| ActiveLogins {
                 position,
@@ -215,23 +215,23 @@ impl LoginCounter {
     /// entries of `owner_indexes` without gaps.
     fn prune_idle_owners(&mut self, totals: &[u64]) {
         let mut new_indexes = vec![0; totals.len()];
-        let mut next = 0;
-        self.owners.retain(|(_, client), owner| {
-            let old = *owner as usize;
-            let is_retained = client.is_none() || totals[old] > 0;
+        let mut next_owner_index = 0;
+        self.owner_indexes.retain(|(_, client), owner| {
+            let old_owner_index = *owner as usize;
+            let is_retained = client.is_none() || totals[old_owner_index] > 0;
             if is_retained {
-                new_indexes[old] = next;
-                *owner = next;
-                next += 1;
+                new_indexes[old_owner_index] = next_owner_index;
+                *owner = next_owner_index;
+                next_owner_index += 1;
             }
             is_retained
         });
-        self.active.renumber(&new_indexes);
+        self.active_rows.renumber_owners(&new_indexes);
     }
 
     fn owner_index(&mut self, tenant: &TenantId, client: Option<&ClientId>) -> u32 {
-        let next = self.owners.len() as u32;
-        *self.owners.entry((tenant.clone(), client.cloned())).or_insert(next)
+        let next_owner_index = self.owner_indexes.len() as u32;
+        *self.owner_indexes.entry((tenant.clone(), client.cloned())).or_insert(next_owner_index)
     }
 
     /// Updates the counts after the row under `key` has changed. A family or session is evaluated
@@ -246,7 +246,11 @@ impl LoginCounter {
         let Some(TenantSnapshot(tenant)) = self.tenants.get(tables, &id)? else {
             // The tenant doesn't exist. If it was counted before, it has been deleted, so recount
             // from scratch.
-            return if self.restores.contains_key(&id) { self.restart(tables) } else { Ok(()) };
+            return if self.restore_positions.contains_key(&id) {
+                self.restart(tables)
+            } else {
+                Ok(())
+            };
         };
 
         let rows = tenant.rows(tables, now);
@@ -255,9 +259,10 @@ impl LoginCounter {
             kind::SESSION => return self.recount_session(rows, &key),
             kind::TENANT => {
                 // Scan all logins of a tenant that is new to this counter, or has been restored.
-                let restored = tenant.restored.as_ref().map(|restored| restored.position);
-                if self.restores.get(&id) != Some(&restored) {
-                    if self.restores.insert(id.clone(), restored).is_none() {
+                let restore_position =
+                    tenant.restored.as_ref().map(|restore_position| restore_position.position);
+                if self.restore_positions.get(&id) != Some(&restore_position) {
+                    if self.restore_positions.insert(id.clone(), restore_position).is_none() {
                         self.owner_index(&id, None);
                         let predicates = tenant.active_predicates.iter();
                         let predicates =
@@ -311,7 +316,7 @@ impl LoginCounter {
                 matches!(scan.source, CandidateSource::All) && scan.tenant == *id
             };
             let is_unstarted =
-                |scan: &PendingScan| scan.kind == kind::SESSION && scan.after.is_none();
+                |scan: &PendingScan| scan.kind == kind::SESSION && scan.last_scanned_key.is_none();
             // Don't queue a scan of all the tenant's sessions if such a scan is already waiting to
             // start.
             if !matches!(source, CandidateSource::All)
@@ -332,8 +337,8 @@ impl LoginCounter {
         mut scan: PendingScan,
         rows_max: usize,
     ) -> RowsResult<usize> {
-        let PendingScan { tenant: id, source, kind, after } = &scan;
-        let (from, to) = source.range(id, *kind, after.as_ref());
+        let PendingScan { tenant: id, source, kind, last_scanned_key } = &scan;
+        let (from, to) = source.range(id, *kind, last_scanned_key.as_ref());
         let entries = tables.scan(&from, &to, rows_max)?;
 
         for (key, _) in &entries {
@@ -349,7 +354,7 @@ impl LoginCounter {
         }
 
         if entries.len() == rows_max {
-            scan.after = entries.last().map(|(key, _)| key.to_vec());
+            scan.last_scanned_key = entries.last().map(|(key, _)| key.to_vec());
             self.scans.push_front(scan);
         }
         Ok(entries.len())
@@ -362,8 +367,8 @@ impl LoginCounter {
         let mut active = None;
         if let Some(loaded) = &loaded {
             if let Some(parent) = loaded.row.links.parent {
-                let parent = hash(&keys::family(rows.id(), parent));
-                self.children.insert((parent, key.clone()));
+                let parent_key_hash = hash(&keys::family(rows.id(), parent));
+                self.child_families.insert((parent_key_hash, key.clone()));
             }
             if is_unblocked(loaded.revoked.as_ref()) {
                 active = Some(ActiveRow {
@@ -378,10 +383,10 @@ impl LoginCounter {
         let is_independent = loaded.as_ref().is_some_and(|loaded| !is_bound(&loaded.row));
         // A child family ends with its parent, so evaluate the children again if the parent has
         // changed.
-        if self.active.set(key_hash, active, is_independent) != active || loaded.is_none() {
+        if self.active_rows.set(key_hash, active, is_independent) != active || loaded.is_none() {
             for child in self.child_families(key_hash).cloned().collect::<Vec<_>>() {
                 if loaded.is_none() {
-                    self.children.remove(&child);
+                    self.child_families.remove(&child);
                 }
                 self.pending_keys.insert(child.1);
             }
@@ -392,12 +397,12 @@ impl LoginCounter {
     fn recount_session(&mut self, rows: TenantRows<'_>, key: &[u8]) -> RowsResult<()> {
         let Some(name) = keys::parse_session(key) else { return Ok(()) };
         let loaded = session::load(rows, &name)?;
-        let active = loaded.filter(|loaded| is_unblocked(loaded.revoked.as_ref()));
+        let active_session = loaded.filter(|loaded| is_unblocked(loaded.revoked.as_ref()));
 
         let owner = self.owner_index(rows.id(), None);
-        let new = active
+        let new = active_session
             .map(|session| ActiveRow { ends_s: ceil_seconds(session.row.idle_expires_at), owner });
-        let old = self.active.set(hash(key), new, true);
+        let old = self.active_rows.set(hash(key), new, true);
 
         // If a session that counted as active has changed, recount the families that are bound to
         // it. A session that was suspended until now needs no scan here: the removal of the
@@ -414,32 +419,32 @@ impl LoginCounter {
 impl PendingScan {
     /// Creates a scan over all families in `source`.
     fn new(tenant: &TenantId, source: CandidateSource) -> Self {
-        Self { tenant: tenant.clone(), source, kind: kind::FAMILY, after: None }
+        Self { tenant: tenant.clone(), source, kind: kind::FAMILY, last_scanned_key: None }
     }
 }
 
 /// Returns the criteria encoded in the key of a cutoff or suspension.
 fn criteria_from_key(key: &[u8]) -> Option<Criteria> {
-    let mut matching = Criteria::default();
+    let mut criteria = Criteria::default();
     match key[0] {
         kind::CUTOFF => {
             let [subject, client, device, session] = keys::parse_cutoff_names(key)?;
-            matching.subject = subject.and_then(|name| SubjectId::new(name).ok());
-            matching.client = client.and_then(|name| ClientId::new(name).ok());
-            matching.device = device.and_then(|name| DeviceId::new(name).ok());
-            matching.session = session.and_then(|name| SessionId::new(name).ok());
+            criteria.subject = subject.and_then(|name| SubjectId::new(name).ok());
+            criteria.client = client.and_then(|name| ClientId::new(name).ok());
+            criteria.device = device.and_then(|name| DeviceId::new(name).ok());
+            criteria.session = session.and_then(|name| SessionId::new(name).ok());
         }
-        kind::REAUTHENTICATION => matching.subject = SubjectId::new(keys::parse_name(key)?.1).ok(),
+        kind::REAUTHENTICATION => criteria.subject = SubjectId::new(keys::parse_name(key)?.1).ok(),
         _ => {
             let (kind, name) = keys::parse_suspension(key)?;
             match suspension::parse_target(kind, name)? {
-                Suspendable::Subject(subject) => matching.subject = Some(subject),
-                Suspendable::Client(client) => matching.client = Some(client),
+                Suspendable::Subject(subject) => criteria.subject = Some(subject),
+                Suspendable::Client(client) => criteria.client = Some(client),
                 _ => {}
             }
         }
     }
-    Some(matching)
+    Some(criteria)
 }
 
 /// Returns whether a login is neither revoked nor suspended. `revoked` may also describe the mere

@@ -25,11 +25,11 @@ const KIND_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// kind.
 #[derive(Debug, Clone)]
 pub struct MatchCounter {
-    matching: Criteria,
+    criteria: Criteria,
     /// Whether the revocation is a logout of all users, which affects only the records that are
     /// logins.
     all_users: bool,
-    logins: LoginMatchCounter,
+    login_counter: LoginMatchCounter,
     /// The running count; `None` until families and sessions have been counted.
     count: Option<MatchCount>,
     /// A stack of the row kinds that remain to be counted. The last element is the current kind.
@@ -42,7 +42,7 @@ struct RowKindScanProgress {
     /// The key prefix of the subject index entries to scan, or `None` to scan all the tenant's rows
     /// of this kind. It is chosen once, before the first page.
     index: Option<Vec<u8>>,
-    after: Option<Vec<u8>>,
+    last_scanned_key: Option<Vec<u8>>,
     rows: u64,
     bytes: usize,
 }
@@ -50,18 +50,18 @@ struct RowKindScanProgress {
 impl MatchCounter {
     /// Creates a counter for the rows that match the criteria.
     #[must_use]
-    pub fn new(matching: Criteria, scope: MatchScope) -> Self {
+    pub fn new(criteria: Criteria, scope: MatchScope) -> Self {
         // A predicate matches neither records nor Redis keys. A Redis key has only a subject, so it
         // can't match criteria that name a client, device or session.
-        let kinds = match matching.keys() {
-            _ if !matching.is_exact() => Vec::new(),
+        let kinds = match criteria.keys() {
+            _ if !criteria.is_exact() => Vec::new(),
             [_, None, None, None] => vec![kind::REDIS_KEY, kind::RECORD],
             _ => vec![kind::RECORD],
         };
 
-        let logins = LoginMatchCounter::new(matching.clone(), scope);
+        let login_counter = LoginMatchCounter::new(criteria.clone(), scope);
         let progress = RowKindScanProgress::default();
-        Self { matching, all_users: false, logins, count: None, kinds, progress }
+        Self { criteria, all_users: false, login_counter, count: None, kinds, progress }
     }
 
     /// Creates a counter for the rows that this revocation would end now.
@@ -86,7 +86,7 @@ impl MatchCounter {
     ) -> Result<Option<MatchCount>, Error> {
         // First count the families and sessions.
         let Some(mut count) = self.count else {
-            let logins = self.logins.count_more(tables, now, tenant, rows_max)?;
+            let logins = self.login_counter.count_more(tables, now, tenant, rows_max)?;
             self.count = logins.map(|logins| MatchCount { others_exact: true, ..logins });
             return Ok(self.count.filter(|_| self.kinds.is_empty()));
         };
@@ -120,22 +120,24 @@ impl MatchCounter {
         count: &mut MatchCount,
     ) -> RowsResult<bool> {
         // Use the subject index if it is complete, and the criteria name a session or a subject.
-        if self.progress.after.is_none() && backfill::is_complete(rows.tables)? {
-            let Criteria { subject, session, .. } = &self.matching;
-            let name = session.as_ref().map(NameDigest::from_session);
-            let name = name.or_else(|| subject.as_ref().map(NameDigest::from_subject));
-            self.progress.index = name.map(|name| keys::subject::entries(rows.id(), name, kind));
+        if self.progress.last_scanned_key.is_none() && backfill::is_complete(rows.tables)? {
+            let Criteria { subject, session, .. } = &self.criteria;
+            let name_digest = session.as_ref().map(NameDigest::from_session);
+            let name_digest =
+                name_digest.or_else(|| subject.as_ref().map(NameDigest::from_subject));
+            self.progress.index =
+                name_digest.map(|name| keys::subject::entries(rows.id(), name, kind));
         }
 
         let (first, to) = match &self.progress.index {
             Some(prefix) => keys::range(prefix.clone()),
             None => keys::tenant_range(kind, rows.id()),
         };
-        let from = self.progress.after.as_deref().map_or(first, keys::successor);
+        let from = self.progress.last_scanned_key.as_deref().map_or(first, keys::successor);
         let page = rows.tables.scan(&from, &to, PAGE_ROWS)?;
 
         for (entry, value) in &page {
-            self.progress.after = Some(entry.to_vec());
+            self.progress.last_scanned_key = Some(entry.to_vec());
             self.progress.rows += 1;
             let (key, row) = match &self.progress.index {
                 // An index entry's key ends with the key of the row that it refers to. `prefix`
@@ -185,13 +187,19 @@ impl MatchCounter {
         expires_at: Option<UnixMs>,
     ) -> RowsResult<bool> {
         let names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
-        let mut pairs = self.matching.keys().into_iter().zip(names);
+        let mut pairs = self.criteria.keys().into_iter().zip(names);
         if pairs.any(|(wanted, name)| wanted.is_some() && wanted != name) {
             return Ok(false);
         }
 
-        let by = roots::revoked_by(rows, roots)?.filter(|by| by.is_permanent());
+        let permanent_revocation = roots::revoked_by(rows, roots)?
+            .filter(|permanent_revocation| permanent_revocation.is_permanent());
         let ends_at = expires_at.unwrap_or(UnixMs(u64::MAX));
-        Ok(self.logins.applies_to(roots, by.is_none() && rows.now < ends_at, by.as_ref(), ends_at))
+        Ok(self.login_counter.applies_to(
+            roots,
+            permanent_revocation.is_none() && rows.now < ends_at,
+            permanent_revocation.as_ref(),
+            ends_at,
+        ))
     }
 }

@@ -72,13 +72,13 @@ pub(crate) fn record_miss(
     ctx: &mut Context<'_>,
     id: &TenantId,
     kind: &RecordKind,
-    guard: Option<AdmittedLookup<'_>>,
+    admitted_lookup: Option<AdmittedLookup<'_>>,
 ) -> RowsResult<()> {
-    let Some(AdmittedLookup { limits, guesser }) = guard else { return Ok(()) };
+    let Some(AdmittedLookup { limits, guesser }) = admitted_lookup else { return Ok(()) };
     for scope in [Some(guesser), None] {
         let key = keys::record::attempts(id, kind, scope);
-        let earlier: Option<Misses> = read_row(ctx.tables, &key)?;
-        let misses = match earlier.filter(|misses| ctx.now < misses.ends_at) {
+        let earlier_misses: Option<Misses> = read_row(ctx.tables, &key)?;
+        let misses = match earlier_misses.filter(|misses| ctx.now < misses.ends_at) {
             Some(misses) => Misses { count: misses.count.saturating_add(1), ..misses },
             None => Misses { count: 1, ends_at: ctx.now.plus(limits.window) },
         };
@@ -109,12 +109,13 @@ fn first_by_index(
     kind: &RecordKind,
     index: &KeyDigest,
 ) -> Result<Option<RecordView>, Error> {
-    let mut after = None;
+    let mut page_cursor = None;
     for _ in 0..limits::NEWEST_RECORDS_MAX.div_ceil(limits::FIND_ROWS_MAX) {
-        let page = view::page(ctx.tenant_rows(tenant), kind, index, after.as_ref(), 1, view::get)?;
-        after = page.next;
+        let page =
+            view::page(ctx.tenant_rows(tenant), kind, index, page_cursor.as_ref(), 1, view::get)?;
+        page_cursor = page.next;
         let record = page.records.into_iter().next();
-        if record.is_some() || after.is_none() || ctx.level < Level::OF_LASTING_REVOCATIONS {
+        if record.is_some() || page_cursor.is_none() || ctx.level < Level::OF_LASTING_REVOCATIONS {
             return Ok(record);
         }
         if ctx.tables.is_spent() {
@@ -126,7 +127,8 @@ fn first_by_index(
 
 /// Applies `LookUpRecord`, and counts a miss if the key is unknown.
 pub(crate) fn look_up(ctx: &mut Context<'_>, tenant: &Tenant, command: &LookUpRecord) -> Outcome {
-    let guard = check_limits(ctx.tenant_rows(tenant), &command.kind, Some(&command.guesser))?;
+    let admitted_lookup =
+        check_limits(ctx.tenant_rows(tenant), &command.kind, Some(&command.guesser))?;
     let record = match &command.by {
         RecordName::Key(key) => view::get(ctx.tenant_rows(tenant), &command.kind, key)?,
         RecordName::Index(index) => first_by_index(ctx, tenant, &command.kind, index)?,
@@ -141,7 +143,7 @@ pub(crate) fn look_up(ctx: &mut Context<'_>, tenant: &Tenant, command: &LookUpRe
             let is_guess =
                 ctx.level < Level::OF_GRANTS || !record_existed(ctx, &tenant.id, command)?;
             if is_guess {
-                record_miss(ctx, &tenant.id, &command.kind, guard)?;
+                record_miss(ctx, &tenant.id, &command.kind, admitted_lookup)?;
             }
             Err(Refusal::NotFound.into())
         }

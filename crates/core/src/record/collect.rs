@@ -25,20 +25,20 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
     } else {
         ctx.now
     };
-    let before = command.before.min(now.plus(DurationMs(1)));
+    let expired_before = command.before.min(now.plus(DurationMs(1)));
 
     let kind = &command.kind;
     let from = keys::record::collectable_from(id, kind, UnixMs(0));
-    let to = keys::record::collectable_from(id, kind, before);
+    let end_key = keys::record::collectable_from(id, kind, expired_before);
     // Read one extra entry to detect whether more records remain.
-    let mut expired_entries = ctx.tables.scan(&from, &to, rows_max + 1)?;
-    let mut more = expired_entries.len() > rows_max;
+    let mut expired_entries = ctx.tables.scan(&from, &end_key, rows_max + 1)?;
+    let mut has_more = expired_entries.len() > rows_max;
     expired_entries.truncate(rows_max);
 
     let mut count = 0;
     for (entry, _) in &expired_entries {
         if ctx.tables.is_spent() {
-            more = true;
+            has_more = true;
             break;
         }
 
@@ -47,10 +47,10 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
             continue;
         };
 
-        count += u32::from(loaded.existing(ctx.now).is_some());
+        count += u32::from(loaded.existing_row(ctx.now).is_some());
         let bytes = &loaded.bytes;
         let row: RecordRow = decode_row(bytes)?;
         super::write(ctx, RecordPath { id, kind, key: &key }, Some((bytes, &row)), None)?;
     }
-    Ok(Done::Collected { count, more })
+    Ok(Done::Collected { count, more: has_more })
 }

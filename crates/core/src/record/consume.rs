@@ -56,14 +56,14 @@ pub(crate) fn check_code(
 ) -> Result<LoadedRecord, Error> {
     let id = &tenant.id;
     let rows = ctx.tenant_rows(tenant);
-    let guard = attempts::check_limits(rows, &command.kind, command.guesser.as_ref())?;
+    let admitted_lookup = attempts::check_limits(rows, &command.kind, command.guesser.as_ref())?;
     let loaded = super::load(rows, &command.kind, &command.key)?;
 
     // Case 1: the record doesn't exist.
     let candidate =
-        loaded.filter(|record| record.unspent().is_some() || record.tombstone().is_some());
+        loaded.filter(|record| record.unspent_row().is_some() || record.tombstone().is_some());
     let Some(loaded) = candidate else {
-        attempts::record_miss(ctx, id, &command.kind, guard)?;
+        attempts::record_miss(ctx, id, &command.kind, admitted_lookup)?;
         return Err(Refusal::NotFound.into());
     };
 
@@ -71,7 +71,7 @@ pub(crate) fn check_code(
     // a PKCE verifier for a code that was issued without a challenge indicates a downgrade attack
     // (RFC 9700 §4.8.2).
     if loaded.row.preconditions != command.preconditions {
-        attempts::record_miss(ctx, id, &command.kind, guard)?;
+        attempts::record_miss(ctx, id, &command.kind, admitted_lookup)?;
         return Err(Refusal::PreconditionFailed.into());
     }
 

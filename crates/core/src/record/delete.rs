@@ -47,8 +47,8 @@ pub(crate) fn is_bulk_deleted(
 pub(crate) fn delete(ctx: &mut Context<'_>, tenant: &Tenant, command: &DeleteRecord) -> Outcome {
     let loaded = super::load(ctx.tenant_rows(tenant), &command.kind, &command.key)?;
     let target = loaded.as_ref().filter(|loaded| loaded.matches_creation(command.created));
-    let existing = target.and_then(|loaded| loaded.existing(ctx.now));
-    let (Some(loaded), Some(row)) = (target, existing) else {
+    let existing_row = target.and_then(|loaded| loaded.existing_row(ctx.now));
+    let (Some(loaded), Some(row)) = (target, existing_row) else {
         if target.is_some() {
             delete_if_hidden_by_jump(ctx, tenant, command)?;
         }
@@ -76,7 +76,7 @@ fn delete_if_hidden_by_jump(
     let earliest = clock::earliest_time(ctx)?;
     if earliest < ctx.now
         && let Some(loaded) = super::load(tenant.rows(ctx.tables, earliest), kind, key)?
-        && let Some(row) = loaded.existing(earliest)
+        && let Some(row) = loaded.existing_row(earliest)
         && version.is_none_or(|version| version == row.version)
     {
         let path = RecordPath { id: &tenant.id, kind, key };
@@ -105,7 +105,7 @@ pub(crate) fn delete_by_index(
     let old: Option<RecordCut> = read_row(ctx.tables, &key)?;
     assert!(old.is_none_or(|old| old.position < ctx.position), "the stored cut must be older");
 
-    let cut = RecordCut { position: ctx.position, swept: None };
-    expiry::write(ctx, key, &cut, ctx.now)?;
+    let bulk_deletion = RecordCut { position: ctx.position, swept: None };
+    expiry::write(ctx, key, &bulk_deletion, ctx.now)?;
     Ok(Done::Cut)
 }

@@ -74,8 +74,8 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetRecordKin
     let mut row = KindRow { on_expiry, attempts, ..old.unwrap_or_default() };
     // Preserve the declaration if the caller omits it, as older clients do.
     if let Some(logins) = command.logins {
-        let previous = row.declaration.unwrap_or_default();
-        row.declaration = Some(previous.redeclare(tenant, logins, ctx.position));
+        let previous_declaration = row.declaration.unwrap_or_default();
+        row.declaration = Some(previous_declaration.redeclare(tenant, logins, ctx.position));
     }
 
     ctx.write(key, &row)?;

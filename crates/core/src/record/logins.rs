@@ -132,8 +132,9 @@ pub(crate) fn record_cutoff(
         None if command.all_users => {
             // This is the first logout of all users. Save the position of the cutoff that it will
             // overwrite.
-            let previous = read_row::<Cutoff>(ctx.tables, &keys::cutoff(&tenant.id, 0, [None; 4]))?;
-            let whole_tenant = previous.map(|cutoff| cutoff.position).unwrap_or_default();
+            let previous_cutoff =
+                read_row::<Cutoff>(ctx.tables, &keys::cutoff(&tenant.id, 0, [None; 4]))?;
+            let whole_tenant = previous_cutoff.map(|cutoff| cutoff.position).unwrap_or_default();
             TenantCutoffs { all_users: ctx.position, whole_tenant, previous: Position::default() }
         }
         None => return Ok(None),
@@ -151,8 +152,9 @@ pub(crate) fn is_login(
     kind: &RecordKind,
     row: &RecordRow,
 ) -> RowsResult<bool> {
-    let declared = declaration(rows, kind)?.logins;
-    Ok(is_bound_to_login(row) || declared.unwrap_or_else(|| is_login_by_default(kind, row)))
+    let declared_as_login = declaration(rows, kind)?.logins;
+    Ok(is_bound_to_login(row)
+        || declared_as_login.unwrap_or_else(|| is_login_by_default(kind, row)))
 }
 
 /// Returns the roots against which a stored record is checked for revocation. If all users were
@@ -190,8 +192,9 @@ pub(super) fn is_ended_by_restore(
     kind: &RecordKind,
     row: &RecordRow,
 ) -> RowsResult<bool> {
-    let restored = rows.tenant.restored.as_ref();
-    if row.is_permanent() || !restored.is_some_and(|restored| restored.ends_record(row.rooted)) {
+    let last_restore = rows.tenant.restored.as_ref();
+    if row.is_permanent() || !last_restore.is_some_and(|restored| restored.ends_record(row.rooted))
+    {
         return Ok(false);
     }
     Ok(!row.roots.is_empty() || row.rooted < declaration(rows, kind)?.last_restore(rows.tenant))

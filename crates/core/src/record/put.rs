@@ -22,10 +22,11 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     let loaded = super::load(ctx.tenant_rows(tenant), &command.kind, &command.key)?;
     check_replaceable(loaded.as_ref(), ctx, command)?;
 
-    let previous = loaded.as_ref().and_then(|loaded| loaded.visible(ctx.now));
-    let keep = kind::settings(ctx.tables, id, &command.kind)?.on_expiry == OnExpiry::Keep;
+    let previous_row = loaded.as_ref().and_then(|loaded| loaded.visible_row(ctx.now));
+    let keep_after_expiry =
+        kind::settings(ctx.tables, id, &command.kind)?.on_expiry == OnExpiry::Keep;
     let ends_at = ends_at(ctx, command.lifetime, command.ends_at)?;
-    let mut row = new_row(ctx, previous, command, keep, ends_at);
+    let mut row = new_row(ctx, previous_row, command, keep_after_expiry, ends_at);
     if let Some(source) = &command.made_from {
         inherit(ctx, tenant, source, &mut row)?;
     }
@@ -41,7 +42,7 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
         row.origin = row.origin.min(session_auth);
     }
 
-    let new_roots = logins::new_roots(ctx.tenant_rows(tenant), &command.kind, &row, previous)?;
+    let new_roots = logins::new_roots(ctx.tenant_rows(tenant), &command.kind, &row, previous_row)?;
     if let Some(by) = roots::revoked_by(ctx.tenant_rows(tenant), &new_roots)? {
         return Err(by.refusal().into());
     }
@@ -50,7 +51,7 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     // before the restore. That code or login may have been revoked after the backup.
     if let Some(restored) =
         tenant.restored.as_ref().filter(|restore| restore.ends_record(row.origin))
-        && previous.is_none()
+        && previous_row.is_none()
         && !row.is_permanent()
     {
         return Err(restored.to_revocation().refusal().into());
@@ -79,11 +80,11 @@ fn check_replaceable(
     {
         return Err(Refusal::Already { at, family: row.family });
     }
-    if let Some(by) = loaded.and_then(|loaded| loaded.suspended(ctx.now)) {
+    if let Some(by) = loaded.and_then(|loaded| loaded.active_suspension(ctx.now)) {
         return Err(Refusal::Suspended(by.clone()));
     }
 
-    match (loaded.and_then(|loaded| loaded.visible(ctx.now)), command.when) {
+    match (loaded.and_then(|loaded| loaded.visible_row(ctx.now)), command.when) {
         (None, _) if command.created.is_some() => Err(Refusal::NotFound),
         (Some(_), PutWhen::Absent) => Err(Refusal::AlreadyExists),
         (None, PutWhen::Version(_)) => Err(Refusal::NotFound),
@@ -119,12 +120,12 @@ pub(super) fn index_keys(
     index: &[KeyDigest],
     position: Position,
 ) -> Vec<IndexKey> {
-    let since = |digest: &KeyDigest| {
+    let indexed_since = |digest: &KeyDigest| {
         let existing =
             previous.and_then(|row| row.index.iter().find(|existing| existing.digest == *digest));
         existing.map_or(position, |existing| existing.since)
     };
-    index.iter().map(|digest| IndexKey { digest: *digest, since: since(digest) }).collect()
+    index.iter().map(|digest| IndexKey { digest: *digest, since: indexed_since(digest) }).collect()
 }
 
 /// Copies the origin and grant of the record `source` to `row`, which is derived from it. Refuses
@@ -153,8 +154,8 @@ fn inherit(
     }
 
     row.origin = row.origin.min(source.origin);
-    let authentications = row.authenticated_at.into_iter().chain(source.authenticated_at);
-    row.authenticated_at = authentications.min();
+    let authentication_times = row.authenticated_at.into_iter().chain(source.authenticated_at);
+    row.authenticated_at = authentication_times.min();
     row.roots.grant = row.roots.grant.take().or(source.roots.grant);
     Ok(())
 }
@@ -163,7 +164,7 @@ fn new_row(
     ctx: &Context<'_>,
     previous: Option<&RecordRow>,
     command: &PutRecord,
-    keep: bool,
+    keep_after_expiry: bool,
     ends_at: Option<UnixMs>,
 ) -> RecordRow {
     let position = ctx.position;
@@ -178,7 +179,7 @@ fn new_row(
         origin: origin.min(command.authenticated_at.unwrap_or(origin)),
         authenticated_at: command.authenticated_at,
         expires_at: ends_at,
-        keep,
+        keep: keep_after_expiry,
         index: index_keys(previous, &command.index, position),
         roots: command.roots.clone(),
         rooted: position,

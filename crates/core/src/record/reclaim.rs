@@ -15,9 +15,9 @@ use crate::tables::RowsResult;
 pub(crate) struct SweepCounts {
     /// The number of records that were read on behalf of a bulk deletion. The row that was due in
     /// the sweep is not counted.
-    pub(crate) scanned: u32,
+    pub(crate) scanned_rows: u32,
     /// Number of rows that were removed.
-    pub(crate) reclaimed: u32,
+    pub(crate) reclaimed_rows: u32,
 }
 
 /// Sweeps the record or bulk deletion whose row key is `target`. `entry` is the key of the row's
@@ -50,7 +50,7 @@ fn reclaim_record(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsRes
 
     let path = RecordPath { id: &id, kind: &kind, key: &key };
     super::write(ctx, path, Some((&bytes, &row)), None)?;
-    Ok(SweepCounts { scanned: 0, reclaimed: 1 })
+    Ok(SweepCounts { scanned_rows: 0, reclaimed_rows: 1 })
 }
 
 /// Removes one batch of the records that a bulk deletion covers. Schedules another visit if records
@@ -66,27 +66,27 @@ fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<S
     else {
         unreachable!("the expiry index refers to a bulk deletion that has no row");
     };
-    let mut cut: RecordCut = decode_row(&bytes)?;
+    let mut bulk_deletion: RecordCut = decode_row(&bytes)?;
 
     // Continue after the last record that an earlier visit processed.
     let (mut from, to) = keys::range(keys::record::index_prefix(&id, &kind, &index));
-    if let Some(swept) = &cut.swept {
+    if let Some(swept) = &bulk_deletion.swept {
         from = keys::successor(&keys::record::index_entry(&id, &kind, &index, swept));
     }
 
-    let mut visit = SweepCounts::default();
+    let mut sweep_counts = SweepCounts::default();
     let entries = ctx.tables.scan(&from, &to, limits::CUT_ROWS_MAX as usize)?;
     let mut has_more = entries.len() == limits::CUT_ROWS_MAX as usize;
     for (entry, _) in &entries {
         // Process at least one record, so that the sweep always makes progress.
-        if visit.scanned > 0 && ctx.tables.is_spent() {
+        if sweep_counts.scanned_rows > 0 && ctx.tables.is_spent() {
             has_more = true;
             break;
         }
 
-        visit.scanned += 1;
+        sweep_counts.scanned_rows += 1;
         let Some(key) = keys::record::indexed_key(entry) else { continue };
-        cut.swept = Some(key);
+        bulk_deletion.swept = Some(key);
         let Some(bytes) = ctx.tables.get(&keys::record(&id, &kind, &key))? else {
             continue;
         };
@@ -96,23 +96,23 @@ fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<S
         if row
             .index
             .iter()
-            .any(|index_key| index_key.digest == index && index_key.since < cut.position)
+            .any(|index_key| index_key.digest == index && index_key.since < bulk_deletion.position)
         {
             let path = RecordPath { id: &id, kind: &kind, key: &key };
-            let remaining = tombstone(&row);
-            visit.reclaimed += u32::from(remaining.is_none());
-            super::write(ctx, path, Some((&bytes, &row)), remaining.as_ref())?;
+            let tombstone_row = tombstone(&row);
+            sweep_counts.reclaimed_rows += u32::from(tombstone_row.is_none());
+            super::write(ctx, path, Some((&bytes, &row)), tombstone_row.as_ref())?;
         }
     }
 
     if !has_more {
         ctx.delete(target, &bytes);
-        visit.reclaimed += 1;
+        sweep_counts.reclaimed_rows += 1;
     } else {
-        ctx.put(target.to_vec(), Some(&bytes), encode(&cut));
+        ctx.put(target.to_vec(), Some(&bytes), encode(&bulk_deletion));
         let next_visit_at = ctx.now.plus(DurationMs(1));
         // An index entry has no content apart from the format byte.
         ctx.put(keys::expiry(next_visit_at, target), None, vec![FORMAT]);
     }
-    Ok(visit)
+    Ok(sweep_counts)
 }

@@ -52,7 +52,8 @@ pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOn
 /// Returns whether a single-use proof may have been presented after a backup was taken and before
 /// it was restored. The restored state has no row for such a proof, so it could be a replay.
 fn may_predate_restore(tenant: &Tenant, proof: &SeenOnce, now: UnixMs) -> bool {
-    let Some(restored) = tenant.restored.as_ref().filter(|restored| !restored.kept) else {
+    let Some(last_restore) = tenant.restored.as_ref().filter(|last_restore| !last_restore.kept)
+    else {
         return false;
     };
 
@@ -60,6 +61,6 @@ fn may_predate_restore(tenant: &Tenant, proof: &SeenOnce, now: UnixMs) -> bool {
     // that accepts such a proof now may have accepted it before the restore, too.
     let issued_at = proof.issued_at.filter(|issued_at| *issued_at <= now.plus(PROOF_SKEW));
     let is_issued_after_restore =
-        issued_at.is_some_and(|issued_at| issued_at > restored.at.plus(PROOF_SKEW));
-    !is_issued_after_restore && proof.expires_at <= restored.proofs_until
+        issued_at.is_some_and(|issued_at| issued_at > last_restore.at.plus(PROOF_SKEW));
+    !is_issued_after_restore && proof.expires_at <= last_restore.proofs_until
 }

@@ -24,10 +24,10 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
     {
         return Err(Refusal::Already { at, family: row.family }.into());
     }
-    if let Some(by) = loaded.as_ref().and_then(|loaded| loaded.suspended(ctx.now)) {
+    if let Some(by) = loaded.as_ref().and_then(|loaded| loaded.active_suspension(ctx.now)) {
         return Err(Refusal::Suspended(by.clone()).into());
     }
-    let Some(loaded) = loaded.filter(|loaded| loaded.visible(ctx.now).is_some()) else {
+    let Some(loaded) = loaded.filter(|loaded| loaded.visible_row(ctx.now).is_some()) else {
         return Err(Refusal::NotFound.into());
     };
 

@@ -41,7 +41,7 @@ pub(crate) fn get(
 ) -> RowsResult<Option<RecordView>> {
     let loaded = super::load(rows, kind, key)?;
     Ok(loaded.and_then(|loaded| {
-        loaded.visible(rows.now).map(|row| build_view(kind, key, row, rows.now))
+        loaded.visible_row(rows.now).map(|row| build_view(kind, key, row, rows.now))
     }))
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn get_deletable(
 ) -> RowsResult<Option<RecordView>> {
     let loaded = super::load(rows, kind, key)?;
     Ok(loaded.and_then(|loaded| {
-        loaded.existing(rows.now).map(|row| build_view(kind, key, row, rows.now))
+        loaded.existing_row(rows.now).map(|row| build_view(kind, key, row, rows.now))
     }))
 }
 
@@ -105,12 +105,12 @@ pub(crate) fn page(
 
     let mut page = RecordPage::default();
     let mut bytes = 0;
-    let mut scanned = 0;
+    let mut scanned_count = 0;
     let mut pages = PagedScan::new((from, to), rows_max.clamp(1, limits::FIND_ROWS_MAX));
     while let Some(entries) = pages.next(rows.tables)? {
         for (entry, _) in &entries {
             let Some(key) = keys::record::indexed_key(entry) else { continue };
-            scanned += 1;
+            scanned_count += 1;
             if let Some(record) = read_record(rows, kind, &key)? {
                 bytes += record.value.len();
                 // The cursor has not passed this record yet, so the next page begins with it.
@@ -121,7 +121,7 @@ pub(crate) fn page(
             }
 
             page.next = Some(key);
-            let is_full = page.records.len() >= rows_max || scanned >= limits::FIND_ROWS_MAX;
+            let is_full = page.records.len() >= rows_max || scanned_count >= limits::FIND_ROWS_MAX;
             if is_full || rows.tables.is_spent() {
                 return Ok(page);
             }

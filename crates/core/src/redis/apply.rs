@@ -148,7 +148,7 @@ fn plan_changes(
         let former_owners = draft.former_owners();
         let paged_sessions = draft.paged_sessions();
         let changes_suspended = draft.changes_suspended_session();
-        let adopted = std::mem::take(&mut draft.adopted);
+        let adopted_keys = std::mem::take(&mut draft.adopted_keys);
         let (flushed, keys) = draft.into_changes();
         let assignment = OwnerAssignment {
             rows,
@@ -156,7 +156,7 @@ fn plan_changes(
             steps,
             former_owners,
             paged_sessions,
-            adopted,
+            adopted: adopted_keys,
             position,
             budget: &budget,
         };

@@ -68,37 +68,38 @@ fn name_digest(name: &[u8]) -> u64 {
 }
 
 fn member_bytes(kind: KeyType, member: &Member) -> usize {
-    let elements = if matches!(kind, KeyType::Hash | KeyType::Sorted) { 2 } else { 1 };
-    member.name.len() + member.value.len() + elements * KEY_ELEMENT_BYTES
+    let elements_per_member = if matches!(kind, KeyType::Hash | KeyType::Sorted) { 2 } else { 1 };
+    member.name.len() + member.value.len() + elements_per_member * KEY_ELEMENT_BYTES
 }
 
 impl Member {
-    pub(super) fn named(name: Bytes) -> Self {
+    pub(super) fn from_name(name: Bytes) -> Self {
         Self { name, ..Self::default() }
     }
 
-    pub(super) fn field((name, value): (Bytes, Bytes)) -> Self {
+    pub(super) fn from_hash_field((name, value): (Bytes, Bytes)) -> Self {
         Self { name, value, ..Self::default() }
     }
 
-    pub(super) fn scored((name, score): (Bytes, f64)) -> Self {
+    pub(super) fn with_score((name, score): (Bytes, f64)) -> Self {
         Self { name, number: encode_score(score), ..Self::default() }
     }
 
-    fn element(value: Bytes) -> Self {
+    fn from_list_element(value: Bytes) -> Self {
         Self { value, ..Self::default() }
     }
 
     /// Decodes a hash field's entry in the `ordered` tree. Returns the field's expiry, and the
     /// position of the command that set the expiry.
     pub(super) fn field_expiry(&self) -> (KeyEnd, Position) {
-        let set = Position(if self.value == ABSOLUTE_EXPIRY_MARKER { 0 } else { self.number });
-        (KeyEnd { at: UnixMs(self.order), set }, Position(self.number))
+        let expiry_set_at =
+            Position(if self.value == ABSOLUTE_EXPIRY_MARKER { 0 } else { self.number });
+        (KeyEnd { at: UnixMs(self.order), set: expiry_set_at }, Position(self.number))
     }
 
     /// Returns the member's entry in the `ordered` tree, if it has a score or an expiry.
     fn ordered_entry(&self) -> Option<Self> {
-        let ordered_entry = || Self { order: self.number, ..Self::named(self.name.clone()) };
+        let ordered_entry = || Self { order: self.number, ..Self::from_name(self.name.clone()) };
         (self.number > 0).then(ordered_entry)
     }
 }
@@ -110,9 +111,17 @@ impl Collection {
             members.into_iter().map(|member| Member { order: 0, ..member }).collect();
         let bytes = members.iter().map(|member| member_bytes(kind, member)).sum();
         let ordered_entries = members.iter().filter_map(Member::ordered_entry);
-        let ordered = Tree::new(ordered_entries.collect());
+        let ordered_tree = Tree::new(ordered_entries.collect());
         let members = Tree::new(members);
-        Self { kind, members, ordered, bytes, field_ends: None, origin: None, last_page: 0 }
+        Self {
+            kind,
+            members,
+            ordered: ordered_tree,
+            bytes,
+            field_ends: None,
+            origin: None,
+            last_page: 0,
+        }
     }
 
     /// Creates a collection from a value that is stored inline in a key's row.
@@ -120,10 +129,12 @@ impl Collection {
         let kind = value.kind();
         match value {
             KeyValue::Text(_) => Self::new(kind, []),
-            KeyValue::Hash(hash) => Self::new(kind, hash.into_iter().map(Member::field)),
-            KeyValue::List(list) => Self::new(kind, list.into_iter().map(Member::element)),
-            KeyValue::Set(set) => Self::new(kind, set.into_iter().map(Member::named)),
-            KeyValue::Sorted(sorted) => Self::new(kind, sorted.into_iter().map(Member::scored)),
+            KeyValue::Hash(hash) => Self::new(kind, hash.into_iter().map(Member::from_hash_field)),
+            KeyValue::List(list) => {
+                Self::new(kind, list.into_iter().map(Member::from_list_element))
+            }
+            KeyValue::Set(set) => Self::new(kind, set.into_iter().map(Member::from_name)),
+            KeyValue::Sorted(sorted) => Self::new(kind, sorted.into_iter().map(Member::with_score)),
         }
     }
 
@@ -152,8 +163,9 @@ impl Collection {
 
     /// Returns whether the collection can be stored inline in its key's row.
     pub(super) fn fits_inline(&self) -> bool {
-        let fits = self.members.len() <= INLINE_MEMBERS_MAX && self.bytes <= INLINE_BYTES_MAX;
-        fits && self.origin.is_none() && self.field_ends.is_none()
+        let fits_inline =
+            self.members.len() <= INLINE_MEMBERS_MAX && self.bytes <= INLINE_BYTES_MAX;
+        fits_inline && self.origin.is_none() && self.field_ends.is_none()
     }
 
     /// Estimates how many bytes are written when the collection is stored. Changes to existing

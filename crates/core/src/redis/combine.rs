@@ -111,16 +111,16 @@ fn combine(
         } else {
             // Look up each member of the result in this set. An intersection retains the members
             // that are present, and a difference retains those that are absent.
-            let mut retained = Vec::new();
+            let mut retained_members = Vec::new();
             for (name, old) in scores {
                 match (set.get(&name)?, operation == Combination::Intersection) {
-                    (Some(member), true) => retained
+                    (Some(member), true) => retained_members
                         .push((name, aggregate_scores(aggregate, old, operand.score(member)))),
-                    (None, false) => retained.push((name, old)),
+                    (None, false) => retained_members.push((name, old)),
                     _ => {}
                 }
             }
-            scores = retained.into_iter().collect();
+            scores = retained_members.into_iter().collect();
         }
     }
 

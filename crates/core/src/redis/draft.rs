@@ -48,7 +48,7 @@ pub trait KeySource {
 
     /// Returns how many subscribers would receive a published message. The default is 0, because
     /// subscriptions belong to a node's connections and the state machine doesn't know them.
-    fn receivers(&self, _: &ChannelMessage) -> usize {
+    fn count_receivers(&self, _: &ChannelMessage) -> usize {
         0
     }
 }
@@ -111,13 +111,13 @@ pub struct Draft<'a> {
     /// The notifications to send to subscribers if the changes are written.
     pub(super) notices: Vec<KeyNotice>,
     /// An empty collection, which commands read in place of a key that doesn't exist.
-    empty: Option<Collection>,
+    empty_collection: Option<Collection>,
     /// The estimated cost of searching Redis hashes for user ids. `None` unless the batch is a
     /// pipeline whose owner rules may require such a search.
     pub(super) search_cost: Option<Work>,
     /// The keys that `JETON.ADOPT` has declared to be existing sessions. Each name maps to the
     /// earliest time at which its session may have begun.
-    pub(super) adopted: BTreeMap<Bytes, UnixMs>,
+    pub(super) adopted_keys: BTreeMap<Bytes, UnixMs>,
     /// The rules that extract a session's user from its value. Empty outside of the state machine.
     pub(super) owner_rules: &'a [OwnerRule],
     /// Whether any key that the draft has read holds the web session of a suspended user.
@@ -172,8 +172,8 @@ impl From<CommandAbort> for Error {
 }
 
 fn check_value_size(bytes: usize) -> Result<(), RedisError> {
-    let fits = bytes <= limits::KEY_VALUE_BYTES_MAX;
-    fits.then_some(()).ok_or(RedisError::ValueTooLarge { bytes: bytes as u64 })
+    let fits_size_limit = bytes <= limits::KEY_VALUE_BYTES_MAX;
+    fits_size_limit.then_some(()).ok_or(RedisError::ValueTooLarge { bytes: bytes as u64 })
 }
 
 impl<'a> Draft<'a> {
@@ -190,9 +190,9 @@ impl<'a> Draft<'a> {
             budget: Budget::new(Work::COMMAND),
             level: Level::KNOWN,
             notices: Vec::new(),
-            empty: None,
+            empty_collection: None,
             search_cost: None,
-            adopted: BTreeMap::new(),
+            adopted_keys: BTreeMap::new(),
             owner_rules: &[],
             has_suspended: false,
         }
@@ -382,13 +382,13 @@ impl<'a> Draft<'a> {
 
         if !self.cached_keys.contains_key(name) {
             let was_read = self.flushed.is_none();
-            let found = if was_read { self.source.find(name)? } else { None };
+            let stored_key = if was_read { self.source.find(name)? } else { None };
             let mut cached = CachedKey { was_read, ..CachedKey::default() };
             self.budget.spend(Work::rows(1) + Work::read(name.len()));
 
-            if let Some(FoundKey { key, state }) = found {
+            if let Some(FoundKey { key, state }) = stored_key {
                 let bytes = key.value.bytes();
-                let elements = key.value.elements();
+                let elements = key.value.element_count();
                 // If the key belongs to a user, also charge for reading two rows: that user's
                 // cutoff and suspension.
                 let roots_cost = Work::rows(if key.owner.is_some() { 2 } else { 0 });
@@ -403,7 +403,7 @@ impl<'a> Draft<'a> {
 
                 // Expired, revoked and suspended keys appear missing to commands.
                 if state == KeyState::Exists {
-                    let changed = key.changed;
+                    let last_change_position = key.changed;
                     let mut key = Key::from_row(name, key);
                     let expired_fields = key.collection.as_mut().map_or(Ok(0), |collection| {
                         collection.open(&*self.source, &self.budget, self.now).expired_count()
@@ -412,7 +412,7 @@ impl<'a> Draft<'a> {
                     self.search_cost = self.search_cost.map(|before| before + key.search_work());
                     self.bytes_read += bytes;
                     cached.bytes = key.written_bytes();
-                    cached.read_version = Some(version(changed, expired_fields));
+                    cached.read_version = Some(version(last_change_position, expired_fields));
                     cached.key = Some(key);
                 }
             }
@@ -440,7 +440,7 @@ impl<'a> Draft<'a> {
 
     /// Creates or replaces a key, and charges the budget for building and writing its value.
     pub(super) fn put(&mut self, name: &Bytes, key: Key) -> Result<(), CommandAbort> {
-        self.charge(Work::built(key.value.elements()))?;
+        self.charge(Work::built(key.value.element_count()))?;
         // The size limit of a value doesn't apply to a collection that can move into pages.
         let may_have_pages = key.collection.is_some() && self.level >= Level::OF_PAGED_COLLECTIONS;
         self.check_sizes(name, if may_have_pages { 0 } else { key.bytes() })?;
@@ -475,15 +475,15 @@ impl<'a> Draft<'a> {
         let cached = self.load_key(name)?;
         // Mark the key as changed even if it appears missing. This removes the row of a suspended
         // session, which would otherwise reappear when its subject is resumed.
-        let taken = cached.key.take();
+        let removed_key = cached.key.take();
         cached.bytes = 0;
         let removal_cost = cached.mark_changed(name);
         self.budget.spend(removal_cost);
 
         // A deleted value takes no memory, so it no longer counts towards the read limit.
-        let inline_key = taken.as_ref().filter(|key| key.origin().is_none());
+        let inline_key = removed_key.as_ref().filter(|key| key.origin().is_none());
         self.bytes_read -= inline_key.map_or(0, Key::bytes).min(self.bytes_read);
-        Ok(taken)
+        Ok(removed_key)
     }
 
     /// Runs `JETON.ADOPT`: records that the session in the key `name` began no earlier than
@@ -504,7 +504,7 @@ impl<'a> Draft<'a> {
             self.charge(write_cost)?;
         }
 
-        self.adopted.insert(name.clone(), since);
+        self.adopted_keys.insert(name.clone(), since);
         Ok(())
     }
 
@@ -513,7 +513,7 @@ impl<'a> Draft<'a> {
     pub(super) fn publish(&mut self, message: &ChannelMessage) -> Result<usize, CommandAbort> {
         self.charge(Work::rows(4) + Work::written(message.channel.len() + message.text.len()))?;
         self.notices.push(KeyNotice::Published(message.clone()));
-        Ok(self.source.receivers(message))
+        Ok(self.source.count_receivers(message))
     }
 
     /// Deletes the row of a key that is hidden because it is expired or suspended.
@@ -553,14 +553,14 @@ impl<'a> Draft<'a> {
     ) -> Result<bool, CommandAbort> {
         self.delete_hidden_if_expiring(name, change)?;
         let Some(old_expiry) = self.get(name)?.map(|key| key.end) else { return Ok(false) };
-        let end = self.resolve_expiry(change, old_expiry);
-        if end == old_expiry {
+        let new_expiry = self.resolve_expiry(change, old_expiry);
+        if new_expiry == old_expiry {
             return Ok(true);
         }
 
         let cached = self.cached_keys.get_mut(name).expect("the key was loaded above");
-        match cached.key.as_mut().filter(|_| end.is_none_or(|end| end.at > self.now)) {
-            Some(key) => key.end = end,
+        match cached.key.as_mut().filter(|_| new_expiry.is_none_or(|end| end.at > self.now)) {
+            Some(key) => key.end = new_expiry,
             None => {
                 // The new expiry has already passed, which deletes the key.
                 cached.key = None;
@@ -598,16 +598,17 @@ impl<'a> Draft<'a> {
 
     /// Returns the pending flush (`Some(true)` for all databases), and the keys to write after it.
     pub(super) fn into_changes(self) -> (Option<bool>, Vec<(Bytes, Option<Key>)>) {
-        let changed = self.cached_keys.into_iter().filter(|(_, cached)| cached.is_changed);
-        let keys = changed.map(|(name, cached)| (name, cached.key.map(|key| key.pack(self.level))));
+        let changed_keys = self.cached_keys.into_iter().filter(|(_, cached)| cached.is_changed);
+        let keys =
+            changed_keys.map(|(name, cached)| (name, cached.key.map(|key| key.pack(self.level))));
         (self.flushed, keys.collect())
     }
 
     /// Returns the owner that each changed key had before the draft, by key name. Omits keys that
     /// had no owner, didn't exist, or were not read from storage.
     pub(super) fn former_owners(&self) -> BTreeMap<Bytes, KeyOwner> {
-        let changed = self.cached_keys.iter().filter(|(_, cached)| cached.is_changed);
-        let owners = changed.filter_map(|(name, cached)| match &cached.owner {
+        let changed_keys = self.cached_keys.iter().filter(|(_, cached)| cached.is_changed);
+        let owners = changed_keys.filter_map(|(name, cached)| match &cached.owner {
             Some((owner, KeyState::Exists)) => Some((name.clone(), owner.clone())),
             _ => None,
         });
@@ -617,8 +618,9 @@ impl<'a> Draft<'a> {
     /// Returns the names of the loaded keys that belong to a user and are split across several rows
     /// (pages).
     pub(super) fn paged_sessions(&self) -> BTreeSet<Bytes> {
-        let paged = self.cached_keys.iter().filter(|(_, key)| key.has_pages && key.owner.is_some());
-        paged.map(|(name, _)| name.clone()).collect()
+        let owned_paged_keys =
+            self.cached_keys.iter().filter(|(_, key)| key.has_pages && key.owner.is_some());
+        owned_paged_keys.map(|(name, _)| name.clone()).collect()
     }
 
     /// Assigns the given owners to changed keys. Used at levels that predate owner rules.
@@ -639,8 +641,8 @@ impl<'a> Draft<'a> {
                 is_same_session && owner.subject == *subject
             });
 
-            let since = continued_owner.map_or(self.position, |(owner, _)| owner.since);
-            key.owner = Some(KeyOwner::new(subject.clone(), since));
+            let owned_since = continued_owner.map_or(self.position, |(owner, _)| owner.since);
+            key.owner = Some(KeyOwner::new(subject.clone(), owned_since));
         }
     }
 }

@@ -70,7 +70,7 @@ impl FieldChange {
                 let (should_change, reply) =
                     field.as_ref().map_or((self == Self::Delete, absent.clone()), &decide);
                 if should_change {
-                    self.write(hash, field.unwrap_or_else(|| Member::named(name.clone())))?;
+                    self.write(hash, field.unwrap_or_else(|| Member::from_name(name.clone())))?;
                 }
                 Ok(reply)
             })
@@ -86,10 +86,11 @@ impl RunnableCommand for FieldCommand {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         match self {
             Self::Time { name, fields, is_left, in_seconds } => {
-                let since = if *is_left { keys.now } else { UnixMs(0) };
-                let unit = if *in_seconds { 1_000 } else { 1 };
-                let expiry_reply =
-                    |end: UnixMs| RedisAnswer::Int(end.since(since).0.div_ceil(unit) as i64);
+                let reference_time = if *is_left { keys.now } else { UnixMs(0) };
+                let millis_per_unit = if *in_seconds { 1_000 } else { 1 };
+                let expiry_reply = |end: UnixMs| {
+                    RedisAnswer::Int(end.since(reference_time).0.div_ceil(millis_per_unit) as i64)
+                };
 
                 let hash = keys.members(name, Hash)?;
                 reply_for_each(fields, |field| {
@@ -136,8 +137,14 @@ impl RunnableCommand for FieldCommand {
                     }
 
                     for pair in pairs {
-                        let number = hash.get(&pair.0)?.map_or(0, |old| old.number);
-                        change.write(hash, Member { number, ..Member::field(pair.clone()) })?;
+                        let field_expiry_ms = hash.get(&pair.0)?.map_or(0, |old| old.number);
+                        change.write(
+                            hash,
+                            Member {
+                                number: field_expiry_ms,
+                                ..Member::from_hash_field(pair.clone())
+                            },
+                        )?;
                     }
                     Ok(true.into())
                 })

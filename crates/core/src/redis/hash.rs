@@ -49,24 +49,24 @@ impl RunnableCommand for HashCommand {
             }
             Self::Random { name, count, with_values, seed } => {
                 let hash = keys.members(name, Hash)?;
-                let chosen = hash.choose(*seed, count.unwrap_or(1))?;
+                let random_fields = hash.choose(*seed, count.unwrap_or(1))?;
                 match count {
-                    None => name_replies(chosen).pop().unwrap_or(RedisAnswer::Nil),
-                    Some(_) if *with_values => RedisAnswer::Pairs(pair_replies(chosen)),
-                    Some(_) => RedisAnswer::List(name_replies(chosen)),
+                    None => name_replies(random_fields).pop().unwrap_or(RedisAnswer::Nil),
+                    Some(_) if *with_values => RedisAnswer::Pairs(pair_replies(random_fields)),
+                    Some(_) => RedisAnswer::List(name_replies(random_fields)),
                 }
             }
             Self::Set { name, pairs, counts } => {
-                let added = pairs.iter().flat_map(|(field, value)| [field, value]);
-                let new_field_count = keys.edit(name, Hash, added, |hash| {
-                    let fields = pairs.iter().cloned().map(Member::field);
+                let added_strings = pairs.iter().flat_map(|(field, value)| [field, value]);
+                let new_field_count = keys.edit(name, Hash, added_strings, |hash| {
+                    let fields = pairs.iter().cloned().map(Member::from_hash_field);
                     fields.map(|field| hash.put(field).map(usize::from)).sum()
                 })?;
                 if *counts { RedisAnswer::count(new_field_count) } else { RedisAnswer::Ok }
             }
             Self::SetNew { name, field, value } => {
                 keys.edit(name, Hash, [field, value], |hash| {
-                    let new = Member::field((field.clone(), value.clone()));
+                    let new = Member::from_hash_field((field.clone(), value.clone()));
                     Ok((!hash.has(field)? && hash.put(new)?).into())
                 })?
             }
@@ -101,8 +101,11 @@ fn set_value(
     value: &Bytes,
 ) -> Result<bool, CommandAbort> {
     keys.edit(name, Hash, [field, value], |hash| {
-        let number = hash.get(field)?.map_or(0, |old| old.number);
-        hash.put(Member { number, ..Member::field((field.clone(), value.clone())) })
+        let field_expiry_ms = hash.get(field)?.map_or(0, |old| old.number);
+        hash.put(Member {
+            number: field_expiry_ms,
+            ..Member::from_hash_field((field.clone(), value.clone()))
+        })
     })
 }
 

@@ -64,7 +64,7 @@ impl KeyHead {
     /// is still charged for each of them.
     pub(crate) fn decode(tables: &dyn ReadTables, row: &[u8]) -> RowsResult<Self> {
         let head: Self = decode_row(row)?;
-        tables.spend(Work::visited(head.elements()));
+        tables.spend(Work::visited(head.element_count()));
         Ok(head)
     }
 
@@ -78,7 +78,7 @@ impl KeyHead {
         ends_at(self.end, self.pages.as_deref())
     }
 
-    fn elements(&self) -> usize {
+    fn element_count(&self) -> usize {
         match &self.value {
             SkippedValue::Text(_) => 0,
             SkippedValue::Hash(pairs) => 2 * pairs.len(),
@@ -119,16 +119,27 @@ mod tests {
             KeyValue::Set([one.clone(), two.clone()].into()),
             KeyValue::Sorted([(one, 1.5), (two, -2.0)].into()),
         ] {
-            let end = Some(KeyEnd { at: UnixMs(5), set: Position(6) });
+            let expiry = Some(KeyEnd { at: UnixMs(5), set: Position(6) });
             let subject = SubjectId::new("alice").unwrap();
             let owner = Some(KeyOwner { closes_name: true, ..KeyOwner::new(subject, Position(3)) });
-            let changed = Position(7);
+            let last_change_position = Position(7);
             let due = Some(UnixMs(9));
             let long_name = Some("long".into());
-            let row = StoredKey { value, end, changed, owner, due, pages: None, long_name };
+            let row = StoredKey {
+                value,
+                end: expiry,
+                changed: last_change_position,
+                owner,
+                due,
+                pages: None,
+                long_name,
+            };
 
             let head = KeyHead::decode(&MemTables::new(), &encode(&row)).unwrap();
-            assert_eq!((head.kind(), head.elements()), (row.value.kind(), row.value.elements()));
+            assert_eq!(
+                (head.kind(), head.element_count()),
+                (row.value.kind(), row.value.element_count())
+            );
             assert_eq!(
                 (head.end, head.changed, head.owner, head.due, head.long_name),
                 (row.end, row.changed, row.owner, row.due, row.long_name)

@@ -30,10 +30,10 @@ fn resolve_index(resolve_index: i64, len: usize) -> Option<usize> {
 fn pop_elements(
     list: &mut Members<'_>,
     count: usize,
-    front: bool,
+    at_front: bool,
 ) -> Result<Vec<Bytes>, CommandAbort> {
     let len = list.len()?;
-    if front {
+    if at_front {
         return list.drain(0..count.min(len));
     }
     Ok(list.drain(len.saturating_sub(count)..len)?.into_iter().rev().collect())
@@ -44,8 +44,9 @@ fn push(list: &mut Members<'_>, value: &Bytes, front: bool) -> Result<(), Comman
 }
 
 fn element_at(list: &Members<'_>, at: i64) -> Result<Option<Bytes>, CommandAbort> {
-    let found = list.range(resolve_index(at, list.len()?).map_or(0..0, |at| at..at + 1))?;
-    Ok(found.first().map(|element| element.value.clone()))
+    let elements_at_index =
+        list.range(resolve_index(at, list.len()?).map_or(0..0, |at| at..at + 1))?;
+    Ok(elements_at_index.first().map(|element| element.value.clone()))
 }
 
 /// Returns the indexes of the elements that equal `value`. Stops after `max` matches, or after
@@ -56,14 +57,14 @@ fn find_indexes(
     reverse: bool,
     (max, compared_max): (u64, u64),
 ) -> Result<Vec<usize>, CommandAbort> {
-    let mut found = Vec::new();
-    let mut compared = 0;
+    let mut matching_indexes = Vec::new();
+    let mut compared_count = 0;
     list.traverse(reverse, &mut |index, element| {
-        found.extend((element.value == value).then_some(index));
-        compared += 1;
-        compared != compared_max && (max == 0 || found.len() as u64 != max)
+        matching_indexes.extend((element.value == value).then_some(index));
+        compared_count += 1;
+        compared_count != compared_max && (max == 0 || matching_indexes.len() as u64 != max)
     })?;
-    Ok(found)
+    Ok(matching_indexes)
 }
 
 impl RunnableCommand for ListCommand {
@@ -75,21 +76,32 @@ impl RunnableCommand for ListCommand {
             }
             Self::Range { name, from, to } => {
                 let list = keys.members(name, List)?;
-                let found = list.range(resolve_range(*from, *to, list.len()?))?;
-                RedisAnswer::texts(found.iter().map(|element| &element.value))
+                let elements_in_range = list.range(resolve_range(*from, *to, list.len()?))?;
+                RedisAnswer::texts(elements_in_range.iter().map(|element| &element.value))
             }
             Self::Find { name, value, rank, count, looks_max } => {
                 // `LPOS` starts at match number `rank`, and searches backwards if it is negative.
-                let skip = rank.unsigned_abs().saturating_sub(1);
-                let wanted = count.unwrap_or(1);
-                let max = if wanted == 0 { 0 } else { skip.saturating_add(wanted) };
-                let found =
-                    find_indexes(&keys.members(name, List)?, value, *rank < 0, (max, *looks_max))?;
+                let matches_to_skip = rank.unsigned_abs().saturating_sub(1);
+                let wanted_count = count.unwrap_or(1);
+                let matches_max = if wanted_count == 0 {
+                    0
+                } else {
+                    matches_to_skip.saturating_add(wanted_count)
+                };
+                let matching_indexes = find_indexes(
+                    &keys.members(name, List)?,
+                    value,
+                    *rank < 0,
+                    (matches_max, *looks_max),
+                )?;
 
-                let mut found = found.into_iter().skip(skip as usize).map(RedisAnswer::count);
+                let mut index_replies = matching_indexes
+                    .into_iter()
+                    .skip(matches_to_skip as usize)
+                    .map(RedisAnswer::count);
                 match count {
-                    None => found.next().unwrap_or(RedisAnswer::Nil),
-                    Some(_) => RedisAnswer::List(found.collect()),
+                    None => index_replies.next().unwrap_or(RedisAnswer::Nil),
+                    Some(_) => RedisAnswer::List(index_replies.collect()),
                 }
             }
             Self::Push { name, values, front, only_existing } => {
@@ -106,65 +118,68 @@ impl RunnableCommand for ListCommand {
                 }
 
                 let pop_count = count.unwrap_or(1) as usize;
-                let popped =
+                let popped_elements =
                     keys.edit(name, List, [], |list| pop_elements(list, pop_count, *front))?;
                 match count {
-                    Some(_) => RedisAnswer::texts(&popped),
-                    None => RedisAnswer::text(popped.first()),
+                    Some(_) => RedisAnswer::texts(&popped_elements),
+                    None => RedisAnswer::text(popped_elements.first()),
                 }
             }
             Self::Move { from, to, from_front, to_front } => {
-                let moved =
+                let moved_element =
                     element_at(&keys.members(from, List)?, if *from_front { 0 } else { -1 })?;
-                let Some(moved) = moved else { return Ok(RedisAnswer::Nil) };
+                let Some(moved_element) = moved_element else { return Ok(RedisAnswer::Nil) };
 
                 if from != to {
                     // Push first, because it fails if the destination has another type.
-                    keys.edit(to, List, [&moved], |list| push(list, &moved, *to_front))?;
+                    keys.edit(to, List, [&moved_element], |list| {
+                        push(list, &moved_element, *to_front)
+                    })?;
                 }
                 keys.edit(from, List, [], |list| {
                     pop_elements(list, 1, *from_front)?;
-                    if from == to { push(list, &moved, *to_front) } else { Ok(()) }
+                    if from == to { push(list, &moved_element, *to_front) } else { Ok(()) }
                 })?;
-                RedisAnswer::Text(moved)
+                RedisAnswer::Text(moved_element)
             }
             Self::Set { name, index: at, value } => keys.edit(name, List, [value], |list| {
                 let len @ 1.. = list.len()? else { return Err(RedisError::NoSuchKey.into()) };
-                let at = resolve_index(*at, len).ok_or(RedisError::NoSuchIndex)?;
-                list.drain(at..at + 1)?;
-                list.insert(at, value).map(|()| RedisAnswer::Ok)
+                let element_index = resolve_index(*at, len).ok_or(RedisError::NoSuchIndex)?;
+                list.drain(element_index..element_index + 1)?;
+                list.insert(element_index, value).map(|()| RedisAnswer::Ok)
             })?,
             Self::Insert { name, before, pivot, value } => {
                 keys.edit(name, List, [value], |list| {
                     // Search from the front for the first occurrence of the pivot.
-                    let Some(at) = find_indexes(list, pivot, false, (1, 0))?.pop() else {
+                    let Some(pivot_index) = find_indexes(list, pivot, false, (1, 0))?.pop() else {
                         return Ok(RedisAnswer::Int(if list.len()? == 0 { 0 } else { -1 }));
                     };
-                    list.insert(if *before { at } else { at + 1 }, value)?;
+                    list.insert(if *before { pivot_index } else { pivot_index + 1 }, value)?;
                     list.len().map(RedisAnswer::count)
                 })?
             }
             Self::Remove { name, count, value } => keys.edit(name, List, [], |list| {
-                let mut found = find_indexes(list, value, *count < 0, (count.unsigned_abs(), 0))?;
+                let mut matching_indexes =
+                    find_indexes(list, value, *count < 0, (count.unsigned_abs(), 0))?;
 
                 // Remove runs of adjacent matches from the back, so that the indexes stay valid.
-                found.sort_unstable();
-                for run in found.chunk_by(|previous, next| previous + 1 == *next).rev() {
+                matching_indexes.sort_unstable();
+                for run in matching_indexes.chunk_by(|previous, next| previous + 1 == *next).rev() {
                     list.drain(run[0]..run[0] + run.len())?;
                 }
-                Ok(RedisAnswer::count(found.len()))
+                Ok(RedisAnswer::count(matching_indexes.len()))
             })?,
             Self::Trim { name, from, to } => keys.edit(name, List, [], |list| {
                 let len = list.len()?;
-                let retained = resolve_range(*from, *to, len);
+                let retained_range = resolve_range(*from, *to, len);
 
                 // Copying an element costs about eight times as much as removing one, so only
                 // rebuild the list if less than an eighth of it remains.
-                if 8 * retained.len() < len {
-                    list.replace(list.range(retained)?.into_iter().cloned().collect());
+                if 8 * retained_range.len() < len {
+                    list.replace(list.range(retained_range)?.into_iter().cloned().collect());
                 } else {
-                    list.drain(retained.end..len)?;
-                    list.drain(0..retained.start)?;
+                    list.drain(retained_range.end..len)?;
+                    list.drain(0..retained_range.start)?;
                 }
                 Ok(RedisAnswer::Ok)
             })?,

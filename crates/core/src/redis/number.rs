@@ -44,7 +44,7 @@ pub(super) struct SeededRandom(pub(super) u64);
 
 impl SeededRandom {
     /// Returns a random number in `0..bound`.
-    fn below(&mut self, bound: usize) -> usize {
+    fn next_below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -59,15 +59,15 @@ impl SeededRandom {
     /// Returns a random permutation of `0..len`, or endless random picks if `repeats` is set.
     pub(super) fn indexes(mut self, len: usize, repeats: bool) -> impl Iterator<Item = usize> {
         // A lazy Fisher-Yates shuffle that stores only the swapped indexes.
-        let mut moved = BTreeMap::new();
+        let mut swapped_indexes = BTreeMap::new();
         (0..if repeats { usize::MAX } else { len }).map(move |index| {
             if repeats {
-                return self.below(len);
+                return self.next_below(len);
             }
 
-            let current = moved.get(&index).copied().unwrap_or(index);
-            let other = index + self.below(len - index);
-            moved.insert(other, current).unwrap_or(other)
+            let current = swapped_indexes.get(&index).copied().unwrap_or(index);
+            let other = index + self.next_below(len - index);
+            swapped_indexes.insert(other, current).unwrap_or(other)
         })
     }
 }
@@ -98,10 +98,12 @@ mod tests {
     fn lazily_drawn_random_indexes_equal_a_full_fisher_yates_shuffle() {
         for seed in 0..100 {
             // Shuffle eagerly with the same seed, to get the expected order.
-            let mut all = Vec::from_iter(0..9);
+            let mut shuffled_indexes = Vec::from_iter(0..9);
             let mut random = SeededRandom(seed);
-            (0..9).for_each(|index| all.swap(index, index + random.below(9 - index)));
-            assert_eq!(Vec::from_iter(SeededRandom(seed).indexes(9, false)), all);
+            (0..9).for_each(|index| {
+                shuffled_indexes.swap(index, index + random.next_below(9 - index))
+            });
+            assert_eq!(Vec::from_iter(SeededRandom(seed).indexes(9, false)), shuffled_indexes);
 
             // With repeats, the iterator yields more indexes than the range has.
             assert!(SeededRandom(seed).indexes(9, true).nth(99).is_some_and(|index| index < 9));

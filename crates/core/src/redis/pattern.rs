@@ -66,26 +66,26 @@ fn match_first_element(pattern: &[u8], byte: u8, budget: &Budget) -> Option<usiz
 fn match_class(rest: &[u8], byte: u8) -> (bool, usize) {
     let is_negated = rest.first() == Some(&b'^');
     let mut offset = usize::from(is_negated);
-    let mut found = false;
+    let mut is_in_class = false;
 
     while let Some(next) = rest.get(offset).filter(|next| **next != b']') {
         match rest[offset..] {
             [b'\\', literal, ..] => {
-                found |= literal == byte;
+                is_in_class |= literal == byte;
                 offset += 2;
             }
             [from, b'-', to, ..] => {
-                found |= (from.min(to)..=from.max(to)).contains(&byte);
+                is_in_class |= (from.min(to)..=from.max(to)).contains(&byte);
                 offset += 3;
             }
             _ => {
-                found |= *next == byte;
+                is_in_class |= *next == byte;
                 offset += 1;
             }
         }
     }
 
-    (found != is_negated, (offset + 1).min(rest.len()))
+    (is_in_class != is_negated, (offset + 1).min(rest.len()))
 }
 
 #[cfg(test)]
@@ -136,14 +136,20 @@ mod tests {
 
     #[test]
     fn budget_stops_only_patterns_with_expensive_backtracking() {
-        let long = "a".repeat(250_000);
+        let long_text = "a".repeat(250_000);
 
         // These patterns take linear time, so they stay within the budget.
-        assert_eq!(match_with_budget(&("a*".repeat(500) + "c"), &long), (false, false));
-        assert_eq!(match_with_budget("*a", &long), (true, false));
+        assert_eq!(match_with_budget(&("a*".repeat(500) + "c"), &long_text), (false, false));
+        assert_eq!(match_with_budget("*a", &long_text), (true, false));
 
         // These patterns take quadratic time, so they exhaust the budget.
-        assert_eq!(match_with_budget(&format!("*{}b", &long[..125_000]), &long), (false, true));
-        assert_eq!(match_with_budget(&format!("*[{}]", "b".repeat(100_000)), &long), (false, true));
+        assert_eq!(
+            match_with_budget(&format!("*{}b", &long_text[..125_000]), &long_text),
+            (false, true)
+        );
+        assert_eq!(
+            match_with_budget(&format!("*[{}]", "b".repeat(100_000)), &long_text),
+            (false, true)
+        );
     }
 }

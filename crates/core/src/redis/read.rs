@@ -27,13 +27,13 @@ pub(super) struct DatabaseRows<'a> {
     pub(super) db: u8,
     /// The position of a `FLUSHDB` or `FLUSHALL` whose keys the sweep has not all removed yet, or
     /// zero. Keys that were last changed before this position count as deleted.
-    flushed: Position,
+    last_flush_position: Position,
 }
 
 impl<'a> DatabaseRows<'a> {
     pub(super) fn open(rows: TenantRows<'a>, db: u8) -> RowsResult<Self> {
-        let flushed = flush::position(rows.tables, rows.id(), db)?;
-        Ok(Self { rows, db, flushed })
+        let last_flush_position = flush::position(rows.tables, rows.id(), db)?;
+        Ok(Self { rows, db, last_flush_position })
     }
 
     pub(super) fn state(&self, key: &StoredKey) -> RowsResult<KeyState> {
@@ -45,7 +45,7 @@ impl<'a> DatabaseRows<'a> {
     }
 
     pub(super) fn is_flushed(&self, head: &KeyHead) -> bool {
-        head.changed < self.flushed
+        head.changed < self.last_flush_position
     }
 
     /// Returns the metadata of the key `name`, even if the key has expired or was revoked.
@@ -67,7 +67,7 @@ impl<'a> DatabaseRows<'a> {
         end: Option<UnixMs>,
         owner: Option<&KeyOwner>,
     ) -> RowsResult<KeyState> {
-        if changed < self.flushed || end.is_some_and(|end| self.rows.now >= end) {
+        if changed < self.last_flush_position || end.is_some_and(|end| self.rows.now >= end) {
             return Ok(KeyState::Expired);
         }
 
@@ -200,8 +200,8 @@ pub fn guard(
     name: &[u8],
 ) -> Result<RedisKeyGuard, Error> {
     let loaded_tenant = Tenant::require(tables, tenant)?;
-    let changed = DatabaseRows::open(loaded_tenant.rows(tables, now), db)?.key_version(name)?;
-    Ok(RedisKeyGuard { name: Bytes::copy_from_slice(name), changed })
+    let key_version = DatabaseRows::open(loaded_tenant.rows(tables, now), db)?.key_version(name)?;
+    Ok(RedisKeyGuard { name: Bytes::copy_from_slice(name), changed: key_version })
 }
 
 /// Loads a key's row and state, for a [`Draft`] that runs outside of the state machine.
@@ -305,8 +305,12 @@ pub fn page(
         // hash, so the next page can't start between them.
         let next_prefix = keys::redis::hash_prefix(tenant, db, hash + 1);
         page.next = if next_prefix.is_some() { hash + 1 } else { 0 };
-        let to = next_prefix.unwrap_or(end);
-        scanned_rows.extend(tables.scan(&keys::successor(last_key), &to, HASH_COLLISIONS_MAX)?);
+        let end_key = next_prefix.unwrap_or(end);
+        scanned_rows.extend(tables.scan(
+            &keys::successor(last_key),
+            &end_key,
+            HASH_COLLISIONS_MAX,
+        )?);
     }
 
     for (key, bytes) in &scanned_rows {

@@ -114,7 +114,7 @@ impl KeyValue {
     }
 
     /// Returns the number of elements. A hash field and its value count as two.
-    pub(super) fn elements(&self) -> usize {
+    pub(super) fn element_count(&self) -> usize {
         match self {
             Self::Text(_) => 0,
             Self::Hash(hash) => 2 * hash.len(),

@@ -32,18 +32,18 @@ impl RunnableCommand for SetCommand {
                 scan_reply(next_cursor, name_replies(members))
             }
             Self::Random { name, count, seed } => {
-                let mut chosen =
+                let mut chosen_members =
                     name_replies(keys.members(name, Set)?.choose(*seed, count.unwrap_or(1))?);
                 match count {
-                    None => chosen.pop().unwrap_or(RedisAnswer::Nil),
-                    Some(_) => RedisAnswer::List(chosen),
+                    None => chosen_members.pop().unwrap_or(RedisAnswer::Nil),
+                    Some(_) => RedisAnswer::List(chosen_members),
                 }
             }
             Self::Combine { names, how, into } => {
-                let combined = combine_sets(keys, names, *how)?.into_keys();
+                let combined_members = combine_sets(keys, names, *how)?.into_keys();
                 match into {
-                    Some(into) => keys.store(into, KeyValue::Set(combined.collect()))?,
-                    None => RedisAnswer::Set(combined.map(RedisAnswer::Text).collect()),
+                    Some(into) => keys.store(into, KeyValue::Set(combined_members.collect()))?,
+                    None => RedisAnswer::Set(combined_members.map(RedisAnswer::Text).collect()),
                 }
             }
             Self::CountCommon { names, max } => {
@@ -60,16 +60,16 @@ impl RunnableCommand for SetCommand {
             }
             Self::Pop { name, count, seed } => keys.edit(name, Set, [], |set| {
                 let pop_count = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
-                let chosen = Vec::from_iter(
+                let chosen_members = Vec::from_iter(
                     set.choose(*seed, pop_count)?.iter().map(|member| member.name.clone()),
                 );
-                set.remove_all(&chosen)?;
+                set.remove_all(&chosen_members)?;
 
                 Ok(match count {
-                    None => RedisAnswer::text(chosen.first()),
-                    Some(_) => {
-                        RedisAnswer::Set(chosen.into_iter().map(RedisAnswer::Text).collect())
-                    }
+                    None => RedisAnswer::text(chosen_members.first()),
+                    Some(_) => RedisAnswer::Set(
+                        chosen_members.into_iter().map(RedisAnswer::Text).collect(),
+                    ),
                 })
             })?,
             Self::Move { from, to, member } => {
@@ -94,5 +94,5 @@ impl RunnableCommand for SetCommand {
 
 /// Adds a member unless it exists, and returns whether it was added.
 fn add(set: &mut Members<'_>, member: &Bytes) -> Result<bool, CommandAbort> {
-    Ok(!set.has(member)? && set.put(Member::named(member.clone()))?)
+    Ok(!set.has(member)? && set.put(Member::from_name(member.clone()))?)
 }

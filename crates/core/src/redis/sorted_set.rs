@@ -26,10 +26,10 @@ enum SelectedMembers {
 }
 
 fn members_at_ranks(
-    sorted: &Members<'_>,
+    sorted_set: &Members<'_>,
     ranks: Range<usize>,
 ) -> Result<ScoredMembers, CommandAbort> {
-    Ok(sorted
+    Ok(sorted_set
         .ranked(ranks)?
         .iter()
         .map(|member| (member.name.clone(), decode_score(member.order)))
@@ -54,7 +54,7 @@ fn ranks_between<T>(
 
 /// Converts a range that counts from the end of `len` members into a range that counts from the
 /// start, if `reverse` is set. Otherwise returns `indexes` unchanged.
-fn mirrored(indexes: Range<usize>, len: usize, reverse: bool) -> Range<usize> {
+fn mirror_range_if_reversed(indexes: Range<usize>, len: usize, reverse: bool) -> Range<usize> {
     if reverse { len - indexes.end..len - indexes.start } else { indexes }
 }
 
@@ -62,26 +62,29 @@ fn mirrored(indexes: Range<usize>, len: usize, reverse: bool) -> Range<usize> {
 /// counts from the highest score. Ranges of scores or names ignore `reverse`.
 fn select(
     bounds: &SortedSpan,
-    sorted: &Members<'_>,
+    sorted_set: &Members<'_>,
     reverse: bool,
 ) -> Result<SelectedMembers, CommandAbort> {
-    let len = sorted.len()?;
+    let len = sorted_set.len()?;
     Ok(SelectedMembers::Ranks(match bounds {
         SortedSpan::Nothing => 0..0,
-        SortedSpan::Ranks(from, to) => mirrored(resolve_range(*from, *to, len), len, reverse),
+        SortedSpan::Ranks(from, to) => {
+            mirror_range_if_reversed(resolve_range(*from, *to, len), len, reverse)
+        }
         SortedSpan::Scores(from, to) => ranks_between((from, to), len, |score, inclusive| {
-            sorted.rank(encode_score(*score).saturating_add(inclusive.into()), b"")
+            sorted_set.rank(encode_score(*score).saturating_add(inclusive.into()), b"")
         })?,
         SortedSpan::Names(from, to) => {
             // The tree is only sorted by name if all scores are equal. Otherwise filter all
             // members.
-            let Some((order, _)) = sorted.order_bounds()?.filter(|(low, high)| low == high) else {
-                let mut all = members_at_ranks(sorted, 0..len)?;
-                all.retain(|(name, _)| (from.as_ref(), to.as_ref()).contains(&name));
-                return Ok(SelectedMembers::Scattered(all));
+            let Some((order, _)) = sorted_set.order_bounds()?.filter(|(low, high)| low == high)
+            else {
+                let mut all_members = members_at_ranks(sorted_set, 0..len)?;
+                all_members.retain(|(name, _)| (from.as_ref(), to.as_ref()).contains(&name));
+                return Ok(SelectedMembers::Scattered(all_members));
             };
             ranks_between((from, to), len, |name, inclusive| {
-                Ok(sorted.rank(order, name)? + usize::from(inclusive && sorted.has(name)?))
+                Ok(sorted_set.rank(order, name)? + usize::from(inclusive && sorted_set.has(name)?))
             })?
         }
     }))
@@ -103,18 +106,19 @@ impl SelectedMembers {
         reverse: bool,
     ) -> Result<ScoredMembers, CommandAbort> {
         let [from, to] = [skip, skip.saturating_add(max)].map(|at| self.len().min(at as usize));
-        let part = mirrored(from..to, self.len(), reverse);
-        let mut selected = match self {
-            Self::Ranks(ranks) => {
-                members_at_ranks(sorted, ranks.start + part.start..ranks.start + part.end)?
-            }
-            Self::Scattered(members) => members[part].to_vec(),
+        let index_range = mirror_range_if_reversed(from..to, self.len(), reverse);
+        let mut selected_members = match self {
+            Self::Ranks(ranks) => members_at_ranks(
+                sorted,
+                ranks.start + index_range.start..ranks.start + index_range.end,
+            )?,
+            Self::Scattered(members) => members[index_range].to_vec(),
         };
 
         if reverse {
-            selected.reverse();
+            selected_members.reverse();
         }
-        Ok(selected)
+        Ok(selected_members)
     }
 
     fn remove(&self, sorted: &mut Members<'_>) -> Result<usize, CommandAbort> {
@@ -124,16 +128,17 @@ impl SelectedMembers {
         if let Self::Ranks(removed) = self
             && 2 * removed.len() > len
         {
-            let retained = [
+            let retained_members = [
                 members_at_ranks(sorted, 0..removed.start)?,
                 members_at_ranks(sorted, removed.end..len)?,
             ];
-            sorted.replace(retained.into_iter().flatten().map(Member::scored).collect());
+            sorted
+                .replace(retained_members.into_iter().flatten().map(Member::with_score).collect());
             return Ok(removed.len());
         }
 
-        let removed = self.read(sorted, (0, u64::MAX), false)?;
-        sorted.remove_all(removed.iter().map(|(name, _)| name))
+        let removed_members = self.read(sorted, (0, u64::MAX), false)?;
+        sorted.remove_all(removed_members.iter().map(|(name, _)| name))
     }
 }
 
@@ -162,8 +167,8 @@ fn score_reply(sorted: &Members<'_>, member: &[u8]) -> CommandResult {
 }
 
 fn rank_reply(sorted: &Members<'_>, member: &[u8], reverse: bool) -> CommandResult {
-    let Some(found) = sorted.get(member)? else { return Ok(RedisAnswer::Nil) };
-    let rank = sorted.rank(found.number, member)?;
+    let Some(stored_member) = sorted.get(member)? else { return Ok(RedisAnswer::Nil) };
+    let rank = sorted.rank(stored_member.number, member)?;
     Ok(RedisAnswer::count(if reverse { sorted.len()? - 1 - rank } else { rank }))
 }
 
@@ -173,27 +178,31 @@ impl RunnableCommand for SortedCommand {
             Self::Count { name } => RedisAnswer::count(keys.members(name, Sorted)?.len()?),
             Self::Score { name, member } => score_reply(&keys.members(name, Sorted)?, member)?,
             Self::Scores { name, members } => {
-                let sorted = keys.members(name, Sorted)?;
-                reply_for_each(members, |member| score_reply(&sorted, member))?
+                let sorted_set = keys.members(name, Sorted)?;
+                reply_for_each(members, |member| score_reply(&sorted_set, member))?
             }
             Self::Rank { name, member, reverse } => {
                 rank_reply(&keys.members(name, Sorted)?, member, *reverse)?
             }
             Self::RankAndScore { name, member, reverse } => {
-                let sorted = keys.members(name, Sorted)?;
-                match rank_reply(&sorted, member, *reverse)? {
+                let sorted_set = keys.members(name, Sorted)?;
+                match rank_reply(&sorted_set, member, *reverse)? {
                     RedisAnswer::Nil => RedisAnswer::NilList,
-                    rank => RedisAnswer::List(vec![rank, score_reply(&sorted, member)?]),
+                    rank => RedisAnswer::List(vec![rank, score_reply(&sorted_set, member)?]),
                 }
             }
             Self::CountRange { name, span } => {
                 RedisAnswer::count(select(span, &keys.members(name, Sorted)?, false)?.len())
             }
             Self::Range(SortedRange { name, span, reverse, skip, max, with_scores }) => {
-                let sorted = keys.members(name, Sorted)?;
-                let limit = (*skip, max.unwrap_or(u64::MAX));
+                let sorted_set = keys.members(name, Sorted)?;
+                let offset_and_count = (*skip, max.unwrap_or(u64::MAX));
                 members_reply(
-                    select(span, &sorted, *reverse)?.read(&sorted, limit, *reverse)?,
+                    select(span, &sorted_set, *reverse)?.read(
+                        &sorted_set,
+                        offset_and_count,
+                        *reverse,
+                    )?,
                     *with_scores,
                 )
             }
@@ -201,15 +210,19 @@ impl RunnableCommand for SortedCommand {
                 Self::ScanFrom(MemberScan::first(name, pattern)).run(keys)?
             }
             Self::ScanFrom(MemberScan { name, pattern, cursor, .. }) => {
-                let sorted = keys.members(name, Sorted)?;
-                let (mut members, next_cursor) = sorted.scan(*cursor, pattern.as_ref())?;
+                let sorted_set = keys.members(name, Sorted)?;
+                let (mut members, next_cursor) = sorted_set.scan(*cursor, pattern.as_ref())?;
                 members.sort_by_key(|member| member.number);
-                let texts = |member: &Member| {
+                let format_name_and_score = |member: &Member| {
                     [member.name.clone(), format_float(decode_score(member.number)).into()]
                 };
                 scan_reply(
                     next_cursor,
-                    members.into_iter().flat_map(texts).map(RedisAnswer::Text).collect(),
+                    members
+                        .into_iter()
+                        .flat_map(format_name_and_score)
+                        .map(RedisAnswer::Text)
+                        .collect(),
                 )
             }
             Self::Combine(combination) => {
@@ -226,9 +239,10 @@ impl RunnableCommand for SortedCommand {
                 keys.edit(name, Sorted, pairs.iter().map(|(_, member)| member), |sorted| {
                     let mut count = 0;
                     for (score, member) in pairs {
-                        let old = sorted.score(member)?;
-                        if old != Some(*score) && replaces_score(*when, old, *score) {
-                            let is_new = sorted.put(Member::scored((member.clone(), *score)))?;
+                        let old_score = sorted.score(member)?;
+                        if old_score != Some(*score) && replaces_score(*when, old_score, *score) {
+                            let is_new =
+                                sorted.put(Member::with_score((member.clone(), *score)))?;
                             count += usize::from(is_new || *changes);
                         }
                     }
@@ -237,17 +251,17 @@ impl RunnableCommand for SortedCommand {
             }
             Self::AddTo { name, member, by, when } => {
                 keys.edit(name, Sorted, [member], |sorted| {
-                    let old = sorted.score(member)?;
+                    let old_score = sorted.score(member)?;
                     // Adding 0.0 turns -0.0 into 0.0.
-                    let new = old.unwrap_or_default() + by + 0.0;
+                    let new = old_score.unwrap_or_default() + by + 0.0;
                     if new.is_nan() {
                         return Err(RedisError::ScoreNotNumber.into());
                     }
-                    if !replaces_score(*when, old, new) {
+                    if !replaces_score(*when, old_score, new) {
                         return Ok(RedisAnswer::Nil);
                     }
 
-                    sorted.put(Member::scored((member.clone(), new)))?;
+                    sorted.put(Member::with_score((member.clone(), new)))?;
                     Ok(RedisAnswer::Float(new))
                 })?
             }
@@ -260,12 +274,14 @@ impl RunnableCommand for SortedCommand {
                 select(span, sorted, false)?.remove(sorted).map(RedisAnswer::count)
             })?,
             Self::Pop { name, count, max } => keys.edit(name, Sorted, [], |sorted| {
-                let all = SelectedMembers::Ranks(0..sorted.len()?);
-                let popped = all.read(sorted, (0, count.unwrap_or(1)), *max)?;
-                sorted.remove_all(popped.iter().map(|(member, _)| member))?;
+                let all_members = SelectedMembers::Ranks(0..sorted.len()?);
+                let popped_members = all_members.read(sorted, (0, count.unwrap_or(1)), *max)?;
+                sorted.remove_all(popped_members.iter().map(|(member, _)| member))?;
                 Ok(match count {
-                    Some(_) => members_reply(popped, true),
-                    None => RedisAnswer::List(popped.into_iter().flat_map(pair_reply).collect()),
+                    Some(_) => members_reply(popped_members, true),
+                    None => {
+                        RedisAnswer::List(popped_members.into_iter().flat_map(pair_reply).collect())
+                    }
                 })
             })?,
         })

@@ -83,17 +83,17 @@ impl RunnableCommand for TextCommand {
                 write_whole(keys, name, new)?
             }
             Self::Add { name, by } => {
-                let old = match read_whole(keys, name)? {
+                let old_value = match read_whole(keys, name)? {
                     Some(text) => integer(&text).ok_or(RedisError::NotInteger)?,
                     None => 0,
                 };
-                let new = old.checked_add(*by).ok_or(RedisError::Overflow)?;
+                let new = old_value.checked_add(*by).ok_or(RedisError::Overflow)?;
                 keys.put_value(name, KeyValue::Text(new.to_string().into()))?;
                 RedisAnswer::Int(new)
             }
             Self::AddFloat { name, by } => {
-                let old = keys.text(name)?.cloned();
-                let new = add_float(keys, old.as_ref(), *by, RedisError::NotFloat)?;
+                let old_text = keys.text(name)?.cloned();
+                let new = add_float(keys, old_text.as_ref(), *by, RedisError::NotFloat)?;
                 keys.put_value(name, KeyValue::Text(new.clone()))?;
                 RedisAnswer::Text(new)
             }
@@ -128,8 +128,8 @@ impl RunnableCommand for SetText {
             SetWhen::Present => old_expiry.is_some(),
         };
         if should_set {
-            let end = keys.resolve_expiry(self.end, old_expiry.flatten());
-            keys.put(&self.name, Key::new(self.value.clone().into(), end))?;
+            let expiry = keys.resolve_expiry(self.end, old_expiry.flatten());
+            keys.put(&self.name, Key::new(self.value.clone().into(), expiry))?;
         }
 
         Ok(match self.answer {

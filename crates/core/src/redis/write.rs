@@ -114,7 +114,7 @@ pub(super) fn write_changes(
             .transpose()?;
         let long_name = (name.len() > limits::KEY_SHORT_NAME_BYTES).then_some(name);
         let mut row = StoredKey { value, end, changed: ctx.position, owner, due, pages, long_name };
-        schedule(ctx, &row_key, &mut row)?;
+        schedule_sweep_visit(ctx, &row_key, &mut row)?;
         ctx.put(row_key, old_row.as_ref(), encode(&row));
     }
     Ok(())
@@ -145,16 +145,16 @@ fn drop_pages(ctx: &mut Context<'_>, key: &[u8], head: &KeyHead) -> RowsResult<(
 fn change_owner(
     ctx: &mut Context<'_>,
     key: &[u8],
-    old: Option<&KeyOwner>,
+    old_owner: Option<&KeyOwner>,
     new: Option<&KeyOwner>,
 ) -> RowsResult<()> {
-    if old == new {
+    if old_owner == new {
         return Ok(());
     }
 
-    let before = old.map(KeyOwner::name);
-    let after = new.map(KeyOwner::name);
-    subject_index::update(ctx, key, before.as_slice(), after.as_slice())
+    let old_owner_name = old_owner.map(KeyOwner::name);
+    let new_owner_name = new.map(KeyOwner::name);
+    subject_index::update(ctx, key, old_owner_name.as_slice(), new_owner_name.as_slice())
 }
 
 /// Returns when the sweep must next visit a key, or `None` if never.
@@ -165,19 +165,22 @@ fn next_visit_at(row: &StoredKey, now: UnixMs) -> Option<UnixMs> {
 
 /// Moves a key's entry in the expiry index to an earlier time, or creates the entry, if the sweep
 /// would otherwise visit the key too late.
-fn schedule(ctx: &mut Context<'_>, key: &[u8], row: &mut StoredKey) -> RowsResult<()> {
+fn schedule_sweep_visit(ctx: &mut Context<'_>, key: &[u8], row: &mut StoredKey) -> RowsResult<()> {
     let slack = if ctx.level >= Level::OF_PUBLISH { EXPIRY_SLACK } else { LEGACY_EXPIRY_SLACK };
     // Don't reschedule a paged hash whose sweep visit is already due. Removing its expired fields
     // can take several visits, and an earlier due time would put this key ahead of the other rows
     // that wait for the sweep.
     let is_due = row.pages.is_some() && row.due.is_some_and(|due| due <= ctx.now);
-    let is_earlier = |at: &UnixMs| !is_due && row.due.is_none_or(|due| due > at.plus(slack));
-    let Some(at) = next_visit_at(row, ctx.now).filter(is_earlier) else { return Ok(()) };
+    let needs_earlier_visit =
+        |at: &UnixMs| !is_due && row.due.is_none_or(|due| due > at.plus(slack));
+    let Some(visit_at) = next_visit_at(row, ctx.now).filter(needs_earlier_visit) else {
+        return Ok(());
+    };
 
-    if let Some(due) = row.due.replace(at) {
+    if let Some(due) = row.due.replace(visit_at) {
         ctx.remove(&keys::expiry(due, key))?;
     }
-    expiry::schedule(ctx, key, at)
+    expiry::schedule(ctx, key, visit_at)
 }
 
 /// Removes a key's row and index entries, and schedules its pages for removal by the sweep.
@@ -219,11 +222,11 @@ fn remove_row(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes, head: &KeyHead) 
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let RedisKey { tenant: id, db, .. } = parse_key(key);
     let mut row: StoredKey = decode_row(bytes)?;
-    ctx.tables.spend(Work::built(row.value.elements()));
+    ctx.tables.spend(Work::built(row.value.element_count()));
     let Some(tenant) = ctx.tenant(&id)? else { return Ok(VisitResult::Remove) };
     let state = DatabaseRows::open(ctx.tenant_rows(&tenant), db)?.state(&row)?;
 
-    let due = match state {
+    let visit_due_at = match state {
         // Keep the row of a revoked key for a short time. A request that is still running may save
         // the session again, and the row shows that this session was revoked.
         KeyState::Revoked(at)
@@ -248,19 +251,20 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         KeyState::Exists | KeyState::Suspended => next_visit_at(&row, ctx.now).unwrap_or(NEVER_DUE),
     };
 
-    row.due = Some(due);
-    Ok(VisitResult::Later(due, Some(encode(&row))))
+    row.due = Some(visit_due_at);
+    Ok(VisitResult::Later(visit_due_at, Some(encode(&row))))
 }
 
 /// Removes expired hash fields up to the work limit, but at least one. Returns their number.
 fn remove_expired_fields(hash: &mut Members<'_>, budget: &Budget) -> Result<u32, CommandAbort> {
-    let mut removed = 0;
-    while hash.expired_count()? > 0 && (removed == 0 || budget.spent() < FIELD_SWEEP_WORK_MAX) {
-        let first = hash.ranked(0..1)?[0].name.clone();
-        hash.remove(&first)?;
-        removed += 1;
+    let mut removed_count = 0;
+    while hash.expired_count()? > 0 && (removed_count == 0 || budget.spent() < FIELD_SWEEP_WORK_MAX)
+    {
+        let expired_field_name = hash.ranked(0..1)?[0].name.clone();
+        hash.remove(&expired_field_name)?;
+        removed_count += 1;
     }
-    Ok(removed)
+    Ok(removed_count)
 }
 
 /// Corrects the expiry of hash fields after the clock was set back. `correct` receives each expiry
@@ -282,8 +286,8 @@ pub(crate) fn correct_field_expiries(
     let mut row: StoredKey = decode_row(bytes)?;
     // At time 0 no field has expired, so all fields are visible.
     edit_fields(ctx, key, &mut row, UnixMs(0), |hash, _| {
-        let expiring = hash.ranked(0..pages.ordered.members as usize)?;
-        for field in Vec::from_iter(expiring.into_iter().cloned()) {
+        let expiring_fields = hash.ranked(0..pages.ordered.members as usize)?;
+        for field in Vec::from_iter(expiring_fields.into_iter().cloned()) {
             let (mut end, set) = field.field_expiry();
             if correct(&mut end, set)
                 && let Some(value) = hash.value(&field.name)?.cloned()
@@ -294,7 +298,7 @@ pub(crate) fn correct_field_expiries(
         Ok(())
     })?;
 
-    schedule(ctx, key, &mut row)?;
+    schedule_sweep_visit(ctx, key, &mut row)?;
     ctx.put(key.to_vec(), Some(bytes), encode(&row));
     Ok(())
 }

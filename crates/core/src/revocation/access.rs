@@ -20,8 +20,8 @@ impl RevocationFacts for TenantRows<'_> {
     type Error = TablesError;
 
     fn denial(&self, jti: &str, client: &str) -> RowsResult<Option<Mark>> {
-        let found = denial::in_force(*self, &keys::denied(self.id(), jti, client))?;
-        Ok(found.map(|denial| denial.mark(RevocationCause::AccessToken)))
+        let active_denial = denial::in_force(*self, &keys::denied(self.id(), jti, client))?;
+        Ok(active_denial.map(|denial| denial.mark(RevocationCause::AccessToken)))
     }
 
     fn family(&self, family: FamilyId) -> RowsResult<Option<Mark>> {
@@ -38,36 +38,38 @@ impl RevocationFacts for TenantRows<'_> {
         };
 
         let row = family::read(self.tenant, family, &row)?;
-        let suspended = row.suspended.clone().map(Suspended::by);
+        let family_suspension = row.suspended.clone().map(Suspended::into_revoked_by);
 
         // The family is past its retention, so the sweep may replace its row with a deny-list entry
         // at any time. Return the same result as that entry would.
         if self.now >= row.forgotten_at() {
-            let denied = outliving::denial(*self, Root::Family(family), row.idle_expires_at)?;
-            let denied = denied.map(|denial| denial.mark(RevocationCause::Family));
-            return Ok(denied.or(suspended.as_ref().map(Mark::from)));
+            let family_denial =
+                outliving::denial(*self, Root::Family(family), row.idle_expires_at)?;
+            let family_denial = family_denial.map(|denial| denial.mark(RevocationCause::Family));
+            return Ok(family_denial.or(family_suspension.as_ref().map(Mark::from)));
         }
 
-        Ok(row.dead.or(suspended).as_ref().map(Mark::from))
+        Ok(row.dead.or(family_suspension).as_ref().map(Mark::from))
     }
 
     fn suspension(&self, subject: Option<&str>, client: Option<&str>) -> RowsResult<Option<Mark>> {
-        let by = suspension::suspended_by(*self, subject, client)?;
-        Ok(by.as_ref().map(Mark::from))
+        let active_suspension = suspension::suspended_by(*self, subject, client)?;
+        Ok(active_suspension.as_ref().map(Mark::from))
     }
 
     fn session(&self, session: &str) -> RowsResult<Option<Mark>> {
         let Ok(session) = SessionId::new(session) else { return Ok(None) };
         let Some(row) = self.tables.get(&keys::session(self.id(), &session))? else {
-            let denied =
+            let session_denial =
                 denial::in_force(*self, &keys::denied_root(self.id(), Root::Session(&session)))?;
-            return Ok(denied.map(|denial| denial.mark(RevocationCause::Session)));
+            return Ok(session_denial.map(|denial| denial.mark(RevocationCause::Session)));
         };
 
         let row = session::read(self.tenant, &session, &row)?;
         if self.now >= row.forgotten_at() {
-            let denied = outliving::denial(*self, Root::Session(&session), row.idle_expires_at)?;
-            return Ok(denied.map(|denial| denial.mark(RevocationCause::Session)));
+            let session_denial =
+                outliving::denial(*self, Root::Session(&session), row.idle_expires_at)?;
+            return Ok(session_denial.map(|denial| denial.mark(RevocationCause::Session)));
         }
         Ok(row.dead.as_ref().map(Mark::from))
     }
@@ -76,10 +78,10 @@ impl RevocationFacts for TenantRows<'_> {
         // Look up the token's family, or else its session. A login's expiry doesn't revoke its
         // access tokens. But an expiry can hide a revocation of the family, so search for one.
         let (basis, revoked) = if let Some(family) = claims.family {
-            let Some(loaded) = family::load(*self, family)? else {
+            let Some(loaded_family) = family::load(*self, family)? else {
                 return Ok(Lineage::Unknown);
             };
-            match loaded.revoked {
+            match loaded_family.revoked {
                 Some(by) if by.is_expiry() => match family::find_revocation(*self, family)? {
                     None => return Ok(Lineage::Unknown),
                     revocation => (Basis::Family, revocation),
@@ -88,10 +90,10 @@ impl RevocationFacts for TenantRows<'_> {
             }
         } else if let Some(session) = claims.session {
             let Ok(session) = SessionId::new(session) else { return Ok(Lineage::Unknown) };
-            let Some(loaded) = session::load(*self, &session)? else {
+            let Some(loaded_session) = session::load(*self, &session)? else {
                 return Ok(Lineage::Unknown);
             };
-            (Basis::Session, loaded.revoked)
+            (Basis::Session, loaded_session.revoked)
         } else {
             return Ok(Lineage::Unknown);
         };
@@ -126,9 +128,11 @@ impl RevocationFacts for TenantRows<'_> {
 
         // The restore of a backup counts as a tenant-wide cutoff (mask 0). If the tenant has both a
         // restore and such a cutoff, return the newer one, which revokes more tokens.
-        let restored = self.tenant.restored.as_ref().filter(|restore| mask == 0 && !restore.kept);
-        let restored = restored.map(|restored| Mark::from(&restored.to_revocation()));
-        Ok(cutoff.into_iter().chain(restored).max_by_key(|mark| mark.position))
+        let revoking_restore =
+            self.tenant.restored.as_ref().filter(|restore| mask == 0 && !restore.kept);
+        let restore_revocation = revoking_restore
+            .map(|restore_revocation| Mark::from(&restore_revocation.to_revocation()));
+        Ok(cutoff.into_iter().chain(restore_revocation).max_by_key(|mark| mark.position))
     }
 
     fn reauthentication(&self, subject: &str) -> RowsResult<Option<Mark>> {

@@ -111,18 +111,20 @@ pub(crate) fn revoke_access_token(
     }
 
     let key = keys::denied(&tenant.id, command.jti.as_str(), command.client.as_str());
-    let old = ctx.tables.get(&key)?;
-    let existing: Option<Denial> = old.as_ref().map(|row| decode_row(row)).transpose()?;
-    let existing = existing.filter(|existing| ctx.now < existing.until);
-    if existing.as_ref().is_some_and(|existing| until <= existing.until) {
+    let old_row = ctx.tables.get(&key)?;
+    let existing_denial: Option<Denial> =
+        old_row.as_ref().map(|row| decode_row(row)).transpose()?;
+    let unexpired_denial =
+        existing_denial.filter(|unexpired_denial| ctx.now < unexpired_denial.until);
+    if unexpired_denial.as_ref().is_some_and(|existing| until <= existing.until) {
         return Ok(Done::Revoked { already: true });
     }
 
     let denial = Denial { position: ctx.position, at: ctx.now, until };
-    expiry::put(ctx, key, old.as_ref(), &denial, until)?;
+    expiry::put(ctx, key, old_row.as_ref(), &denial, until)?;
 
     let jti = command.jti.clone();
     let client = command.client.clone();
     ctx.event(&tenant.id, None, EventKind::AccessTokenRevoked { jti, client, until });
-    Ok(Done::Revoked { already: existing.is_some() })
+    Ok(Done::Revoked { already: unexpired_denial.is_some() })
 }

@@ -78,18 +78,18 @@ pub(super) fn prepare_listing(
     // them.
     let revokes_all_sessions = !has_exceptions && matching.device.is_none();
     let subject = matching.subject.clone().filter(|_| more && revokes_all_sessions);
-    let mut ended =
+    let mut ended_logins =
         Ended { sessions, more, subject, but_for_some: has_exceptions, ..Ended::default() };
 
     if has_exceptions {
         let Criteria { subject, client, device, session, .. } = matching.clone();
         let query = FamilyQuery { subject, client, device, session, ..FamilyQuery::default() };
         let (families, more) = family::list::open_families(rows, &query, max)?;
-        ended.families = families;
-        ended.more |= more;
+        ended_logins.families = families;
+        ended_logins.more |= more;
     }
 
-    Ok(Some(EndedLoginListing::Limited(ended)))
+    Ok(Some(EndedLoginListing::Limited(ended_logins)))
 }
 
 /// Records in the feed which logins the cutoff actually ended.
@@ -98,7 +98,7 @@ pub(super) fn finish_listing(
     id: &TenantId,
     listing: Option<EndedLoginListing>,
 ) -> RowsResult<()> {
-    let mut ended = match listing {
+    let mut ended_logins = match listing {
         None => return Ok(()),
         Some(EndedLoginListing::Report { matching, has_exceptions }) => {
             return super::report::start_for_receivers(ctx, id, &matching, has_exceptions);
@@ -119,12 +119,12 @@ pub(super) fn finish_listing(
             false
         }
     };
-    ended.sessions.retain(|session| has_ended(session::is_live(rows, session)));
-    ended.families.retain(|family| has_ended(family::is_open(rows, *family)));
+    ended_logins.sessions.retain(|session| has_ended(session::is_live(rows, session)));
+    ended_logins.families.retain(|family| has_ended(family::is_open(rows, *family)));
     read_result?;
 
-    if ended.more || !ended.sessions.is_empty() || !ended.families.is_empty() {
-        ctx.changes.push((id.clone(), Change::Ended(Box::new(ended))));
+    if ended_logins.more || !ended_logins.sessions.is_empty() || !ended_logins.families.is_empty() {
+        ctx.changes.push((id.clone(), Change::Ended(Box::new(ended_logins))));
     }
     Ok(())
 }

@@ -50,10 +50,10 @@ impl FeedRow {
     /// Returns the names under which the subject index lists this entry.
     pub(crate) fn names(&self) -> Vec<NameDigest> {
         let subjects = self.changes.iter().filter_map(Change::subject);
-        let mut names: Vec<_> = subjects.map(NameDigest::from_subject).collect();
-        names.sort_unstable();
-        names.dedup();
-        names
+        let mut subject_digests: Vec<_> = subjects.map(NameDigest::from_subject).collect();
+        subject_digests.sort_unstable();
+        subject_digests.dedup();
+        subject_digests
     }
 }
 
@@ -234,18 +234,18 @@ impl Snapshot {
             return Ok((part, false));
         }
 
-        let mut part = entries(tables, tenant, self.after, rows_max)?;
-        let is_last = part.len() < rows_max;
-        self.after = part.last().map_or(self.after, |entry| entry.position);
+        let mut entry_page = entries(tables, tenant, self.after, rows_max)?;
+        let is_last_page = entry_page.len() < rows_max;
+        self.after = entry_page.last().map_or(self.after, |entry| entry.position);
 
         // Skip expired entries, except resumptions. If the token lifetime was shortened, a
         // resumption's entry may expire before the entry of the suspension that it lifts.
         let is_resumption = |change: &Change| matches!(change, Change::Resumed { .. });
-        part.retain(|entry| {
+        entry_page.retain(|entry| {
             let is_relevant = entry.position > start_position || start_time < entry.until;
             entry.is_of_revocations() && (is_relevant || entry.changes.iter().any(is_resumption))
         });
-        Ok((part, is_last))
+        Ok((entry_page, is_last_page))
     }
 }
 
@@ -266,7 +266,7 @@ pub fn suspensions(
     let next_cursor =
         (rows.len() == rows_max).then(|| rows.last().map(|(key, _)| key.to_vec())).flatten();
 
-    let mut found = Vec::new();
+    let mut suspension_entries = Vec::new();
     for (key, row) in rows {
         let Some(what) = keys::parse_suspension(&key)
             .and_then(|(kind, name)| suspension::parse_target(kind, name))
@@ -274,11 +274,16 @@ pub fn suspensions(
             continue;
         };
 
-        let by = decode_row::<Suspended>(&row)?.by();
+        let suspended_by = decode_row::<Suspended>(&row)?.into_revoked_by();
         let changes = vec![Change::Suspended { what }];
         // A suspension never expires.
         let until = UnixMs(u64::MAX);
-        found.push(FeedEntry { position: by.position, at: by.at, until, changes });
+        suspension_entries.push(FeedEntry {
+            position: suspended_by.position,
+            at: suspended_by.at,
+            until,
+            changes,
+        });
     }
-    Ok((found, next_cursor))
+    Ok((suspension_entries, next_cursor))
 }

@@ -74,8 +74,9 @@ fn revoke_with_cause(
 
         // Skip an outdated index entry, whose family is gone or whose id has been reused.
         let rows = tenant.rows(ctx.tables, as_of);
-        let loaded = family::load(rows, entry.family)?;
-        let Some(mut loaded) = loaded.filter(|loaded| loaded.row.created == entry.created) else {
+        let loaded_family = family::load(rows, entry.family)?;
+        let Some(mut loaded) = loaded_family.filter(|loaded| loaded.row.created == entry.created)
+        else {
             continue;
         };
 

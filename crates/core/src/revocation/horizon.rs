@@ -84,10 +84,10 @@ impl HorizonCursor {
         id: &TenantId,
         now: UnixMs,
     ) -> Result<Horizon, TablesError> {
-        let start = FeedStart::load(tables, id)?;
-        self.advance_past(start.removed, start.removed_at);
+        let feed_start = FeedStart::load(tables, id)?;
+        self.advance_past(feed_start.removed, feed_start.removed_at);
         if now >= self.next_search_at {
-            self.search(tables, id, meta.position, now)?;
+            self.skip_expired_entries(tables, id, meta.position, now)?;
         }
 
         // The horizon must also exclude tokens that are older than the maximum access token
@@ -108,7 +108,7 @@ impl HorizonCursor {
 
     /// Moves the cursor past all expired feed entries up to the position `last`. Uses binary
     /// search, because the feed may hold a whole day of expired entries.
-    fn search(
+    fn skip_expired_entries(
         &mut self,
         tables: &dyn ReadTables,
         id: &TenantId,

@@ -44,23 +44,23 @@ impl Liveness {
 /// suspension that applies to it. The expiry times are compared with `at`, the time of the
 /// request's first attempt. The end of the retention period is compared with `now`.
 pub(crate) fn liveness(
-    absolute: UnixMs,
-    idle: UnixMs,
-    revoked: Option<&RevokedBy>,
+    expires_at: UnixMs,
+    idle_expires_at: UnixMs,
+    revoked_by: Option<&RevokedBy>,
     now: UnixMs,
     at: UnixMs,
 ) -> Liveness {
-    let permanent = revoked.filter(|by| by.is_permanent());
-    let ended_at = permanent.map_or(idle, |by| by.at.min(idle));
+    let permanent_revocation = revoked_by.filter(|by| by.is_permanent());
+    let ended_at = permanent_revocation.map_or(idle_expires_at, |by| by.at.min(idle_expires_at));
 
     if ended_at.passed(limits::RETENTION, now) {
         Liveness::Gone
-    } else if let Some(by) = permanent {
+    } else if let Some(by) = permanent_revocation {
         Liveness::Revoked(by.clone())
-    } else if let Some(by) = revoked {
+    } else if let Some(by) = revoked_by {
         Liveness::Suspended(by.clone())
-    } else if at >= idle || at >= absolute {
-        Liveness::Expired { absolute, idle }
+    } else if at >= idle_expires_at || at >= expires_at {
+        Liveness::Expired { absolute: expires_at, idle: idle_expires_at }
     } else {
         Liveness::Active
     }

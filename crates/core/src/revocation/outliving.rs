@@ -42,10 +42,10 @@ pub(crate) fn last_end(mark: Option<&RevokedBy>, ended_at: UnixMs) -> UnixMs {
 pub(crate) fn retained_until(
     ctx: &mut Context<'_>,
     id: &TenantId,
-    mark: Option<&RevokedBy>,
+    revoked_by: Option<&RevokedBy>,
     ended_at: UnixMs,
 ) -> RowsResult<Option<UnixMs>> {
-    let was_revoked_directly = mark.is_some_and(|by| by.at <= ended_at);
+    let was_revoked_directly = revoked_by.is_some_and(|by| by.at <= ended_at);
     if ctx.level < Level::OF_OUTLIVING_TOKENS
         || was_revoked_directly
         || !ended_at.passed(limits::RETENTION, ctx.now)
@@ -55,7 +55,7 @@ pub(crate) fn retained_until(
 
     let until = ctx
         .tenant(id)?
-        .map(|tenant| tenant.tokens_expired_at(last_issued_at(last_end(mark, ended_at))));
+        .map(|tenant| tenant.tokens_expired_at(last_issued_at(last_end(revoked_by, ended_at))));
     Ok(until.filter(|until| ctx.now < *until))
 }
 
@@ -71,16 +71,16 @@ pub(crate) fn revocable_rows<'a>(
         return Ok(ctx.tenant_rows(tenant));
     }
 
-    let earliest = clock::earliest_time(ctx)?;
+    let earliest_time = clock::earliest_time(ctx)?;
     // Tokens from before `access_ttl_max` was lowered may outlive the current setting.
-    let ttl = if earliest < tenant.older_tokens_until.plus(limits::ACCESS_SKEW) {
+    let ttl = if earliest_time < tenant.older_tokens_until.plus(limits::ACCESS_SKEW) {
         limits::ACCESS_TTL_MAX
     } else {
         tenant.settings.access_ttl_max
     };
 
     let oldest_relevant_end =
-        earliest.minus(ttl).minus(limits::ACCESS_SKEW).minus(limits::REQUEST_TTL);
+        earliest_time.minus(ttl).minus(limits::ACCESS_SKEW).minus(limits::REQUEST_TTL);
     Ok(tenant.rows(ctx.tables, oldest_relevant_end.plus(limits::RETENTION).min(ctx.now)))
 }
 
@@ -131,10 +131,10 @@ pub(crate) fn denial(
         Root::Family(family) => family::find_revocation(rows, family)?,
         Root::Session(session) => session::permanent_revocation(rows, session, Position(u64::MAX))?,
     };
-    let Some(by) = revocation else { return Ok(None) };
+    let Some(revoked_by) = revocation else { return Ok(None) };
 
-    let until = rows.tenant.tokens_expired_at(by.at.min(last_token_issued_at));
-    let denial = Denial { position: by.position, at: by.at, until };
+    let until = rows.tenant.tokens_expired_at(revoked_by.at.min(last_token_issued_at));
+    let denial = Denial { position: revoked_by.position, at: revoked_by.at, until };
     Ok(clock::is_in_force(rows.tables, rows.now, until)?.then_some(denial))
 }
 

@@ -86,8 +86,8 @@ pub(crate) struct MatchedFields<'a> {
 
 impl MatchedFields<'_> {
     fn attribute(&self, name: &str) -> Option<&str> {
-        let found = self.attributes.iter().find(|(actual, _)| &**actual == name);
-        found.map(|(_, value)| &**value)
+        let matching_attribute = self.attributes.iter().find(|(actual, _)| &**actual == name);
+        matching_attribute.map(|(_, value)| &**value)
     }
 }
 
@@ -162,7 +162,7 @@ impl Predicate {
 }
 
 /// Returns all active predicates, oldest first.
-pub(crate) fn active(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Vec<Predicate>> {
+pub(crate) fn load_active(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Vec<Predicate>> {
     let (from, to) = keys::tenant_range(kind::PREDICATE, id);
     let rows = tables.scan(&from, &to, limits::PREDICATES_MAX)?;
     rows.iter().map(|(_, row)| decode_row(row)).collect()
@@ -221,7 +221,7 @@ pub(crate) fn check_code(
 /// runs out.
 fn find(
     rows: TenantRows<'_>,
-    first: Position,
+    first_position: Position,
     applies: &dyn Fn(&Predicate) -> bool,
 ) -> Result<Option<RevokedBy>, Error> {
     if let Some(active) = rows.tenant.active_predicates.iter().find(|predicate| applies(predicate))
@@ -229,14 +229,14 @@ fn find(
         return Ok(Some(active.to_revocation()));
     }
 
-    let mut from = keys::revocation(rows.id(), first);
+    let mut from = keys::revocation(rows.id(), first_position);
     let (_, to) = keys::tenant_range(kind::REVOCATION, rows.id());
     while !rows.tables.is_spent() {
         let page = rows.tables.scan(&from, &to, limits::PREDICATES_MAX)?;
         for (_, row) in &page {
-            let finished: Predicate = decode_row(row)?;
-            if applies(&finished) {
-                return Ok(Some(finished.to_revocation()));
+            let finished_predicate: Predicate = decode_row(row)?;
+            if applies(&finished_predicate) {
+                return Ok(Some(finished_predicate.to_revocation()));
             }
         }
 

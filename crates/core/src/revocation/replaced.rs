@@ -55,14 +55,14 @@ pub(super) fn save(
 pub(super) fn find_at(
     tables: &dyn ReadTables,
     id: &TenantId,
-    newest: Cutoff,
+    newest_cutoff: Cutoff,
     position: Position,
 ) -> RowsResult<Option<Cutoff>> {
-    if newest.position == position {
-        return Ok(Some(newest));
+    if newest_cutoff.position == position {
+        return Ok(Some(newest_cutoff));
     }
 
-    let Some(series) = newest.series else { return Ok(None) };
+    let Some(series) = newest_cutoff.series else { return Ok(None) };
     let key = keys::replaced_cutoff(id, series, position);
     Ok(read_row::<ReplacedCutoff>(tables, &key)?.map(|row| row.cutoff))
 }
@@ -76,29 +76,30 @@ pub(super) fn find_at(
 pub(super) fn first_to_revoke(
     tables: &dyn ReadTables,
     id: &TenantId,
-    newest: Cutoff,
-    compared: Position,
+    newest_cutoff: Cutoff,
+    login_position: Position,
     roots: &Roots<'_>,
 ) -> RowsResult<Cutoff> {
-    let Some(series) = newest.series else { return Ok(newest) };
+    let Some(series) = newest_cutoff.series else { return Ok(newest_cutoff) };
     let key = |position| keys::replaced_cutoff(id, series, Position(position));
 
-    let mut low = compared.0 + 1;
-    let mut high = newest.position.0;
-    let mut first = newest;
+    let mut low = login_position.0 + 1;
+    let mut high = newest_cutoff.position.0;
+    let mut first_revoking_cutoff = newest_cutoff;
     // Begin the binary search at the lower bound instead of the middle. Most cutoffs exempt no
     // login, so the oldest candidate is usually the result.
     let mut search_from = low;
     while low < high && !tables.is_spent() {
         // Read the first archived cutoff in `search_from..high`.
-        let mut found = read_rows(tables, (key(search_from), key(high)), 1, |_| Some(()))?;
-        match found.pop().map(|((), row): ((), ReplacedCutoff)| row.cutoff) {
+        let mut archived_cutoffs =
+            read_rows(tables, (key(search_from), key(high)), 1, |_| Some(()))?;
+        match archived_cutoffs.pop().map(|((), row): ((), ReplacedCutoff)| row.cutoff) {
             Some(cutoff) if cutoff.spared.spares(roots) => low = cutoff.position.0 + 1,
-            Some(cutoff) => (first, high) = (cutoff, search_from),
+            Some(cutoff) => (first_revoking_cutoff, high) = (cutoff, search_from),
             None => high = search_from,
         }
         search_from = low.midpoint(high);
     }
 
-    Ok(first)
+    Ok(first_revoking_cutoff)
 }

@@ -271,8 +271,10 @@ fn descendant_prefixes(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
         // except those of the sessions that the cutoff exempts. So only the families of those
         // sessions need to be scanned.
         Change::Cutoff { except, .. } => {
-            let names = except.sessions.iter().map(|session| [session.as_str()]);
-            return names.map(|name| keys::family_index(id, keys::index::SESSION, &name)).collect();
+            let exempt_session_ids = except.sessions.iter().map(|session| [session.as_str()]);
+            return exempt_session_ids
+                .map(|name| keys::family_index(id, keys::index::SESSION, &name))
+                .collect();
         }
         Change::Suspended { what } | Change::Resumed { what } => match what {
             Suspendable::Subject(subject) => AncestorRoot::Subject(subject),
@@ -370,6 +372,10 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
 
     // If the budget ran out, make `visited_count` smaller than `rows_max`. The leader then waits
     // longer before it proposes the next sweep step, which limits the load that large rows cause.
-    let visited = rows_max - (rows_left as u32).max(u32::from(is_step_budget_spent(ctx)));
-    Ok(Done::Swept { visited, reclaimed: 0, more: next_pending(ctx.tables, id)?.is_some() })
+    let visited_count = rows_max - (rows_left as u32).max(u32::from(is_step_budget_spent(ctx)));
+    Ok(Done::Swept {
+        visited: visited_count,
+        reclaimed: 0,
+        more: next_pending(ctx.tables, id)?.is_some(),
+    })
 }

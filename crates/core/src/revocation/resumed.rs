@@ -58,8 +58,10 @@ pub(crate) fn periods(rows: TenantRows<'_>, target: &Suspendable) -> RowsResult<
     let mut periods = past_suspensions(rows, target)?.periods;
     if kind != FAMILY_RESUMED_BIT {
         let (_, key) = suspension::kind_and_key(rows.id(), target);
-        let ongoing: Option<Suspended> = read_row(rows.tables, &key)?;
-        periods.extend(ongoing.map(|suspended| Interruption { from: suspended.at, to: rows.now }));
+        let ongoing_suspension: Option<Suspended> = read_row(rows.tables, &key)?;
+        periods.extend(
+            ongoing_suspension.map(|suspended| Interruption { from: suspended.at, to: rows.now }),
+        );
     }
     Ok(periods)
 }

@@ -92,18 +92,18 @@ impl Roots<'_> {
 /// their timestamps are compared, because an expiry has no position. Timestamps sort like
 /// positions, since the cluster's clock never runs backwards.
 pub(crate) fn earliest(left: Option<RevokedBy>, right: Option<RevokedBy>) -> Option<RevokedBy> {
-    let causes = left.into_iter().chain(right);
-    causes.min_by_key(|by| (!by.is_permanent(), by.at, by.position))
+    let revocations = left.into_iter().chain(right);
+    revocations.min_by_key(|by| (!by.is_permanent(), by.at, by.position))
 }
 
 /// Returns the earliest revocation of any of these roots, or else the earliest suspension. Returns
 /// `None` if all roots are active.
 pub(crate) fn revoked_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Option<RevokedBy>> {
-    let mut revoked = revocation::find_cutoff(rows, roots)?;
+    let mut revoked_by = revocation::find_cutoff(rows, roots)?;
 
     if let Some(session) = roots.session {
-        let ended = session::ended(rows, session, roots.created)?;
-        revoked = earliest(revoked, ended);
+        let session_ended_by = session::ended(rows, session, roots.created)?;
+        revoked_by = earliest(revoked_by, session_ended_by);
 
         // A record may name a session but no subject. It must still be suspended when the session's
         // subject is.
@@ -111,15 +111,15 @@ pub(crate) fn revoked_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<
             && let Some(by) = session::revoked_by(rows, session)?.filter(|by| !by.is_permanent())
             && level::in_force(rows.tables)? >= Level::OF_SESSION_ROOTS
         {
-            revoked = earliest(revoked, Some(by));
+            revoked_by = earliest(revoked_by, Some(by));
         }
     }
 
     if let Some(family) = roots.family {
-        revoked = earliest(revoked, family_ended_by(rows, family, roots.created)?);
+        revoked_by = earliest(revoked_by, family_ended_by(rows, family, roots.created)?);
     }
 
-    Ok(earliest(revoked, suspended_by(rows, roots)?))
+    Ok(earliest(revoked_by, suspended_by(rows, roots)?))
 }
 
 /// Returns the first suspension of the subject, client or tenant that these roots name.
@@ -147,12 +147,14 @@ fn family_ended_by(
     };
 
     // If the family is gone or its id was reused, treat it as having expired long ago.
-    let loaded = family::load(rows, family)?;
-    let Some(loaded) = loaded.filter(|loaded| loaded.row.created <= bound_at) else {
+    let loaded_family = family::load(rows, family)?;
+    let Some(loaded_family) =
+        loaded_family.filter(|loaded_family| loaded_family.row.created <= bound_at)
+    else {
         return Ok(Some(expiry_at(UnixMs::default())));
     };
 
-    Ok(match loaded.liveness(rows.now, rows.now).refusal() {
+    Ok(match loaded_family.liveness(rows.now, rows.now).refusal() {
         None => None,
         Some(Refusal::Revoked(by)) => Some(by),
         Some(Refusal::Expired { idle, .. }) => Some(expiry_at(idle)),

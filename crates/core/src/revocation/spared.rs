@@ -30,9 +30,9 @@ fn replaced_cutoff(rows: TenantRows<'_>, matching: &Criteria) -> RowsResult<Opti
     if !matching.is_exact() || level::in_force(rows.tables)? < Level::OF_LASTING_REVOCATIONS {
         return Ok(None);
     }
-    let names = matching.keys();
+    let root_names = matching.keys();
     let cutoff: Option<Cutoff> =
-        read_row(rows.tables, &keys::cutoff(rows.id(), cutoff_mask(names), names))?;
+        read_row(rows.tables, &keys::cutoff(rows.id(), cutoff_mask(root_names), root_names))?;
     let Some(cutoff) = cutoff else { return Ok(None) };
     Ok(cutoff.is_in_force(rows)?.then_some(cutoff))
 }
@@ -53,7 +53,7 @@ impl Spared {
         matching: &Criteria,
         except: &Except,
     ) -> RowsResult<Self> {
-        let mut spared = Self::default();
+        let mut exempt_logins = Self::default();
         let now = rows.now;
         let earlier_cutoff = replaced_cutoff(rows, matching)?;
         let mut partly_revoked = Vec::new();
@@ -62,16 +62,16 @@ impl Spared {
         // Process the sessions first, because whether a family can be spared depends on whether its
         // session is spared.
         for name in &except.sessions {
-            let Some(loaded) = session::load(rows, name)? else { continue };
-            if loaded.ended(now).is_some() || spared.has_session(name) {
+            let Some(loaded_session) = session::load(rows, name)? else { continue };
+            if loaded_session.ended(now).is_some() || exempt_logins.has_session(name) {
                 continue;
             }
 
-            let authenticated_at = loaded.row.authenticated_at;
+            let authenticated_at = loaded_session.row.authenticated_at;
             match earlier_cutoff.as_ref().filter(|cutoff| {
                 authenticated_at < cutoff.position && !cutoff.spared.has_session(name)
             }) {
-                None => spared.sessions.push((name.clone(), loaded.row.created)),
+                None => exempt_logins.sessions.push((name.clone(), loaded_session.row.created)),
                 // The cutoff that is being replaced revoked part of this session, such as one
                 // client's families. Sparing the whole session would reactivate that part. So spare
                 // only the families that the earlier cutoff spared, too.
@@ -84,10 +84,14 @@ impl Spared {
         }
 
         for (index, family) in except.families.iter().chain(&carried_over).enumerate() {
-            let Some(loaded) = family::load(rows, *family)? else { continue };
-            let in_partly_revoked =
-                loaded.row.session.as_ref().is_some_and(|bound| partly_revoked.contains(&bound));
-            let is_full = spared.families.len() + spared.sessions.len() >= limits::EXCEPTIONS_MAX;
+            let Some(loaded_family) = family::load(rows, *family)? else { continue };
+            let in_partly_revoked = loaded_family
+                .row
+                .session
+                .as_ref()
+                .is_some_and(|bound| partly_revoked.contains(&bound));
+            let is_full = exempt_logins.families.len() + exempt_logins.sessions.len()
+                >= limits::EXCEPTIONS_MAX;
 
             // Families beyond `except.families` come from the exceptions of the replaced cutoff.
             // Keep such a family only if it belongs to a partly revoked session, and the limit on
@@ -96,37 +100,39 @@ impl Spared {
                 continue;
             }
 
-            let loaded = loaded.without_suspension();
-            if loaded.liveness(now, now) != Liveness::Active || spared.has_family(*family) {
+            let loaded_family = loaded_family.without_suspension();
+            if loaded_family.liveness(now, now) != Liveness::Active
+                || exempt_logins.has_family(*family)
+            {
                 continue;
             }
 
             // The earlier cutoff did not match this family, but may have revoked records that are
             // bound to it. Sparing the family now would make those records active again.
             if let Some(earlier_cutoff) = &earlier_cutoff
-                && loaded.row.origin < earlier_cutoff.position
-                && !earlier_cutoff.spared.spares(&loaded.row.roots(*family))
+                && loaded_family.row.origin < earlier_cutoff.position
+                && !earlier_cutoff.spared.spares(&loaded_family.row.roots(*family))
                 && level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS
             {
                 continue;
             }
 
-            if !spared.revokes_session(rows, matching, &loaded.row)? {
-                spared.families.push((*family, loaded.row.created));
+            if !exempt_logins.revokes_session(rows, matching, &loaded_family.row)? {
+                exempt_logins.families.push((*family, loaded_family.row.created));
             }
         }
 
         // A family from a token exchange can't be spared if one of its ancestors is revoked. Check
         // this last, once it is known which ancestors are spared themselves.
         if level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS {
-            for (family, _) in spared.families.clone() {
-                if spared.revokes_ancestor(rows, matching, family)? {
-                    spared.families.retain(|(other, _)| *other != family);
+            for (family, _) in exempt_logins.families.clone() {
+                if exempt_logins.revokes_ancestor(rows, matching, family)? {
+                    exempt_logins.families.retain(|(other, _)| *other != family);
                 }
             }
         }
 
-        Ok(spared)
+        Ok(exempt_logins)
     }
 
     /// Returns whether a revocation with the criteria `matching` and these exceptions revokes the
@@ -172,8 +178,10 @@ impl Spared {
             self.families.iter().any(|(family, created)| *family == wanted && accepts(*created))
         };
         let spares_session = |accepts: &dyn Fn(Position) -> bool| {
-            let named = |name: &SessionId| Some(name) == roots.session;
-            self.sessions.iter().any(|(session, created)| named(session) && accepts(*created))
+            let is_same_session = |name: &SessionId| Some(name) == roots.session;
+            self.sessions
+                .iter()
+                .any(|(session, created)| is_same_session(session) && accepts(*created))
         };
 
         // Ids can be reused, so compare creation positions, too. A family or session is itself

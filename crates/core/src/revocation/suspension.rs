@@ -35,7 +35,7 @@ pub(crate) struct Suspended {
 
 impl Suspended {
     /// Converts the suspension to the [`RevokedBy`] that a refusal reports as its cause.
-    pub(crate) fn by(self) -> RevokedBy {
+    pub(crate) fn into_revoked_by(self) -> RevokedBy {
         let Self { position, at, reason } = self;
         RevokedBy { cause: RevocationCause::Suspension, position, at, reason }
     }
@@ -53,17 +53,18 @@ pub(crate) fn suspended_by(
     subject: Option<&str>,
     client: Option<&str>,
 ) -> RowsResult<Option<RevokedBy>> {
-    let mut first = None;
+    let mut earliest_suspension = None;
     let candidates = [(SUBJECT, subject), (CLIENT, client), (TENANT, Some(""))];
     for (kind, name) in candidates {
         let Some(name) = name else { continue };
         if rows.tenant.suspensions & kind == 0 {
             continue;
         }
-        let suspended = read_row(rows.tables, &keys::suspension(rows.id(), kind, name))?;
-        first = roots::earliest(first, suspended.map(Suspended::by));
+        let suspension_row = read_row(rows.tables, &keys::suspension(rows.id(), kind, name))?;
+        earliest_suspension =
+            roots::earliest(earliest_suspension, suspension_row.map(Suspended::into_revoked_by));
     }
-    Ok(first)
+    Ok(earliest_suspension)
 }
 
 /// Applies `Suspend`, which takes effect immediately. If the root is already suspended, the
@@ -72,10 +73,16 @@ pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend)
     command.check()?;
 
     let reason = command.reason.clone();
-    let suspended = Suspended { position: ctx.position, at: ctx.now, reason };
+    let suspension_row = Suspended { position: ctx.position, at: ctx.now, reason };
     let (kind, key) = match &command.what {
         Suspendable::Family(family) => {
-            return set_family_suspension(ctx, tenant, *family, &command.what, Some(suspended));
+            return set_family_suspension(
+                ctx,
+                tenant,
+                *family,
+                &command.what,
+                Some(suspension_row),
+            );
         }
         target => kind_and_key(&tenant.id, target),
     };
@@ -83,7 +90,7 @@ pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend)
         return Ok(Done::Suspended { already: true });
     }
 
-    ctx.put(key, None, encode(&suspended));
+    ctx.put(key, None, encode(&suspension_row));
     if tenant.suspensions & kind == 0 {
         let suspensions = tenant.suspensions | kind;
         tenant::store(ctx, &tenant.id, &TenantRow { suspensions, ..tenant.row.clone() })?;
@@ -102,12 +109,17 @@ pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -
         }
         target => kind_and_key(&tenant.id, target).1,
     };
-    let Some(old) = ctx.tables.get(&key)? else {
+    let Some(old_row) = ctx.tables.get(&key)? else {
         return Ok(Done::Resumed { already: true });
     };
 
-    ctx.delete(&key, &old);
-    resumed::record_resumption(ctx, &tenant.id, &command.what, decode_row::<Suspended>(&old)?.at)?;
+    ctx.delete(&key, &old_row);
+    resumed::record_resumption(
+        ctx,
+        &tenant.id,
+        &command.what,
+        decode_row::<Suspended>(&old_row)?.at,
+    )?;
     ctx.event(&tenant.id, None, EventKind::Resumed { what: command.what.clone() });
     Ok(Done::Resumed { already: false })
 }
@@ -125,8 +137,8 @@ pub(crate) fn has_row(
 /// Replaces a subject's suspension with one that starts now and has no reason. An erasure only
 /// removes rows that are older than itself, so this keeps the subject suspended through an erasure.
 pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, target: &Suspendable) -> RowsResult<()> {
-    let suspended = Suspended { position: ctx.position, at: ctx.now, reason: None };
-    ctx.write(kind_and_key(id, target).1, &suspended)
+    let suspension_row = Suspended { position: ctx.position, at: ctx.now, reason: None };
+    ctx.write(kind_and_key(id, target).1, &suspension_row)
 }
 
 /// Returns the kind and row key of a subject's, client's or tenant's suspension.
@@ -157,26 +169,26 @@ fn set_family_suspension(
     tenant: &Tenant,
     family: FamilyId,
     what: &Suspendable,
-    suspended: Option<Suspended>,
+    new_suspension: Option<Suspended>,
 ) -> Outcome {
-    let loaded = family::load(ctx.tenant_rows(tenant), family)?;
-    let mut loaded = loaded.ok_or(Refusal::NotFound)?.without_suspension();
-    loaded.liveness(ctx.now, ctx.now).require_active()?;
+    let loaded_family = family::load(ctx.tenant_rows(tenant), family)?;
+    let mut loaded_family = loaded_family.ok_or(Refusal::NotFound)?.without_suspension();
+    loaded_family.liveness(ctx.now, ctx.now).require_active()?;
 
-    let already = loaded.row.suspended.is_some() == suspended.is_some();
-    let suspends = suspended.is_some();
+    let already = loaded_family.row.suspended.is_some() == new_suspension.is_some();
+    let is_suspending = new_suspension.is_some();
     if !already {
-        if let Some(lifted_suspension) = &loaded.row.suspended {
+        if let Some(lifted_suspension) = &loaded_family.row.suspended {
             resumed::record_resumption(ctx, &tenant.id, what, lifted_suspension.at)?;
         }
-        loaded.row.suspended = suspended;
-        ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
+        loaded_family.row.suspended = new_suspension;
+        ctx.put(loaded_family.key, Some(&loaded_family.bytes), loaded_family.row.encode());
 
         let what = what.clone();
         let kind =
-            if suspends { EventKind::Suspended { what } } else { EventKind::Resumed { what } };
+            if is_suspending { EventKind::Suspended { what } } else { EventKind::Resumed { what } };
         ctx.event(&tenant.id, Some(family), kind);
     }
 
-    Ok(if suspends { Done::Suspended { already } } else { Done::Resumed { already } })
+    Ok(if is_suspending { Done::Suspended { already } } else { Done::Resumed { already } })
 }

@@ -132,7 +132,7 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: &SweepRevocation) -> Outcome
 struct SweptPredicate {
     key: Vec<u8>,
     /// The predicate's row before any change.
-    old: Bytes,
+    old_row: Bytes,
     predicate: Predicate,
 }
 
@@ -142,14 +142,14 @@ struct SweepPass(Vec<SweptPredicate>);
 
 impl SweepPass {
     fn load(rows: TenantRows<'_>, oldest: Position) -> RowsResult<Option<Self>> {
-        let mut members: Vec<SweptPredicate> = Vec::new();
+        let mut swept_predicates: Vec<SweptPredicate> = Vec::new();
         for active in &rows.tenant.active_predicates {
             let key = keys::predicate(rows.id(), active.position);
-            let Some(old) = rows.tables.get(&key)? else { continue };
-            let predicate = decode_row(&old)?;
-            members.push(SweptPredicate { key, old, predicate });
+            let Some(old_row) = rows.tables.get(&key)? else { continue };
+            let predicate = decode_row(&old_row)?;
+            swept_predicates.push(SweptPredicate { key, old_row, predicate });
         }
-        let Some(SweptPredicate { predicate: first, .. }) = members.first() else {
+        let Some(SweptPredicate { predicate: first, .. }) = swept_predicates.first() else {
             return Ok(None);
         };
 
@@ -160,17 +160,17 @@ impl SweepPass {
             CandidateSource::for_families(rows.id(), &first.matching),
             CandidateSource::All
         );
-        members.retain(|SweptPredicate { predicate, .. }| {
+        swept_predicates.retain(|SweptPredicate { predicate, .. }| {
             let shares_pass = is_full_scan && (is_starting || predicate.walk == Some(oldest));
             shares_pass || predicate.position == oldest
         });
 
-        members.iter_mut().for_each(|member| member.predicate.walk = Some(oldest));
-        Ok(Some(Self(members)))
+        swept_predicates.iter_mut().for_each(|member| member.predicate.walk = Some(oldest));
+        Ok(Some(Self(swept_predicates)))
     }
 
     /// Returns the oldest predicate of this pass. Its criteria determine which rows the pass scans.
-    fn oldest(&mut self) -> &mut Predicate {
+    fn oldest_predicate(&mut self) -> &mut Predicate {
         &mut self.0[0].predicate
     }
 
@@ -197,46 +197,49 @@ fn step(
         return Ok((0, 0, true));
     };
 
-    let mut remaining = rows_max as usize;
-    let mut marked = 0;
-    while remaining > 0 && pass.oldest().stage != Stage::Done && !ctx.tables.is_spent() {
-        let batch_size = remaining.min(SCAN_BATCH_ROWS);
+    let mut remaining_rows = rows_max as usize;
+    let mut revoked_count = 0;
+    while remaining_rows > 0
+        && pass.oldest_predicate().stage != Stage::Done
+        && !ctx.tables.is_spent()
+    {
+        let batch_size = remaining_rows.min(SCAN_BATCH_ROWS);
         let (scanned, matched) = sweep_rows(ctx, tenant, &mut pass, batch_size)?;
         pass.record_scanned(scanned);
-        marked += matched;
+        revoked_count += matched;
 
         // If the batch was not full although the budget is not exhausted, the current stage has no
         // more rows.
         if scanned < batch_size && !ctx.tables.is_spent() {
             let needs_session_stage =
                 pass.0.iter().any(|member| can_match_sessions(&member.predicate.matching));
-            let oldest = pass.oldest();
-            oldest.stage = match oldest.stage {
+            let oldest_predicate = pass.oldest_predicate();
+            oldest_predicate.stage = match oldest_predicate.stage {
                 Stage::Families if needs_session_stage => Stage::Sessions,
                 _ => Stage::Done,
             };
-            oldest.after = None;
+            oldest_predicate.after = None;
         }
-        remaining -= scanned;
+        remaining_rows -= scanned;
     }
 
-    let done = pass.oldest().stage == Stage::Done;
+    let done = pass.oldest_predicate().stage == Stage::Done;
     if done {
         finish_pass(ctx, tenant, pass)?;
     } else {
-        for SweptPredicate { key, old, predicate } in pass.0 {
-            ctx.put(key, Some(&old), encode(&predicate));
+        for SweptPredicate { key, old_row, predicate } in pass.0 {
+            ctx.put(key, Some(&old_row), encode(&predicate));
         }
     }
-    Ok((rows_max - remaining as u32, marked, done))
+    Ok((rows_max - remaining_rows as u32, revoked_count, done))
 }
 
 /// Deactivates the predicates of a finished pass. Their results can be queried for another
 /// [`limits::RETENTION`].
 fn finish_pass(ctx: &mut Context<'_>, tenant: &Tenant, pass: SweepPass) -> RowsResult<()> {
     let predicates = tenant.predicates.saturating_sub(pass.0.len() as u16);
-    for SweptPredicate { key, old, mut predicate } in pass.0 {
-        ctx.delete(&key, &old);
+    for SweptPredicate { key, old_row, mut predicate } in pass.0 {
+        ctx.delete(&key, &old_row);
         predicate.stage = Stage::Done;
         predicate.progress.done_at = Some(ctx.now);
         let finished_key = keys::revocation(&tenant.id, predicate.position);
@@ -260,31 +263,33 @@ fn sweep_rows(
     rows_max: usize,
 ) -> RowsResult<(usize, u32)> {
     let id = &tenant.id;
-    let oldest = pass.oldest();
-    let (source, kind) = match oldest.stage {
-        Stage::Families => (CandidateSource::for_families(id, &oldest.matching), kind::FAMILY),
-        _ => (CandidateSource::for_sessions(id, &oldest.matching), kind::SESSION),
+    let oldest_predicate = pass.oldest_predicate();
+    let (source, kind) = match oldest_predicate.stage {
+        Stage::Families => {
+            (CandidateSource::for_families(id, &oldest_predicate.matching), kind::FAMILY)
+        }
+        _ => (CandidateSource::for_sessions(id, &oldest_predicate.matching), kind::SESSION),
     };
-    let (from, to) = source.range(id, kind, oldest.after.as_ref());
+    let (from, to) = source.range(id, kind, oldest_predicate.after.as_ref());
     let rows = ctx.tables.scan(&from, &to, rows_max)?;
 
-    let mut scanned = 0;
-    let mut marked = 0;
+    let mut scanned_count = 0;
+    let mut revoked_count = 0;
     for (key, scanned_value) in &rows {
-        marked += u32::from(match kind {
+        revoked_count += u32::from(match kind {
             kind::FAMILY => mark_family(ctx, tenant, pass, &source, key, scanned_value)?,
             _ => mark_session(ctx, tenant, pass, &source, key, scanned_value)?,
         });
-        scanned += 1;
+        scanned_count += 1;
         if ctx.tables.is_spent() {
             break;
         }
     }
 
-    if let Some((key, _)) = rows[..scanned].last() {
-        pass.oldest().after = Some(key.to_vec());
+    if let Some((key, _)) = rows[..scanned_count].last() {
+        pass.oldest_predicate().after = Some(key.to_vec());
     }
-    Ok((scanned, marked))
+    Ok((scanned_count, revoked_count))
 }
 
 /// Returns whether the sweep can skip a login whose retention ends at `at`, because that time has
@@ -314,23 +319,25 @@ fn mark_family(
         return Ok(false);
     }
 
-    let matched = predicate::find_active_match(tenant, &row.matched_fields(), &row.roots(family));
-    let Some(by) = matched else { return Ok(false) };
-    let Some(predicate) = pass.predicate_at(by.position) else { return Ok(false) };
+    let matching_revocation =
+        predicate::find_active_match(tenant, &row.matched_fields(), &row.roots(family));
+    let Some(revoked_by) = matching_revocation else { return Ok(false) };
+    let Some(predicate) = pass.predicate_at(revoked_by.position) else { return Ok(false) };
     predicate.progress.families += 1;
 
     // Avoid a redundant event for stream receivers if the family had already ended.
     if ended::has_streams(ctx, id)? {
-        let earlier = family::find_revocation(ctx.tenant_rows(tenant), family)?;
-        let earlier = earlier.filter(|earlier| earlier.position < by.position);
-        let tokens_expired = tenant.tokens_expired_at(row.idle_expires_at) <= by.at;
-        if earlier.is_some() || tokens_expired {
+        let existing_revocation = family::find_revocation(ctx.tenant_rows(tenant), family)?;
+        let earlier_revocation = existing_revocation
+            .filter(|earlier_revocation| earlier_revocation.position < revoked_by.position);
+        let tokens_expired = tenant.tokens_expired_at(row.idle_expires_at) <= revoked_by.at;
+        if earlier_revocation.is_some() || tokens_expired {
             ended::record_already_ended(ctx, id, true);
         }
     }
 
-    let cause = by.cause;
-    row.mark_revoked(by);
+    let cause = revoked_by.cause;
+    row.mark_revoked(revoked_by);
     ctx.put(key, Some(&bytes), row.encode());
     ctx.event(id, Some(family), EventKind::FamilyRevoked { cause });
     Ok(true)
@@ -354,19 +361,20 @@ fn mark_session(
         return Ok(false);
     }
 
-    let matched =
+    let matching_revocation =
         predicate::find_active_match(tenant, &row.matched_fields(&session), &row.roots(&session));
-    let Some(by) = matched else { return Ok(false) };
-    let Some(predicate) = pass.predicate_at(by.position) else { return Ok(false) };
+    let Some(revoked_by) = matching_revocation else { return Ok(false) };
+    let Some(predicate) = pass.predicate_at(revoked_by.position) else { return Ok(false) };
     predicate.progress.sessions += 1;
 
     // Avoid a redundant event for stream receivers if the session had already ended.
     if ended::has_streams(ctx, id)? {
         let rows = ctx.tenant_rows(tenant);
-        let earlier = session::permanent_revocation(rows, &session, row.created)?;
-        let earlier = earlier.filter(|earlier| earlier.position < by.position);
-        let tokens_expired = tenant.tokens_expired_at(row.idle_expires_at) <= by.at;
-        if let Some(earlier) = earlier {
+        let existing_revocation = session::permanent_revocation(rows, &session, row.created)?;
+        let earlier_revocation = existing_revocation
+            .filter(|earlier_revocation| earlier_revocation.position < revoked_by.position);
+        let tokens_expired = tenant.tokens_expired_at(row.idle_expires_at) <= revoked_by.at;
+        if let Some(earlier) = earlier_revocation {
             let clients_know = ctx.level >= Level::OF_COMPLETE_FEED
                 || revocation::names_session_or_subject(rows, &row.roots(&session), &earlier)?;
             ended::record_already_ended(ctx, id, clients_know);
@@ -375,7 +383,7 @@ fn mark_session(
         }
     }
 
-    row.dead = Some(by);
+    row.dead = Some(revoked_by);
     ctx.put(key, Some(&bytes), encode(&row));
     let subject = row.subject;
     ctx.event(id, None, EventKind::SessionEnded { session, subject });

@@ -35,13 +35,14 @@ pub fn revocation(
     revocation: Position,
 ) -> Result<RevocationView, Error> {
     Tenant::require(tables, tenant)?;
-    let active = read_row(tables, &keys::predicate(tenant, revocation))?;
-    if let Some(active) = active.map(Predicate::view) {
+    let active_predicate = read_row(tables, &keys::predicate(tenant, revocation))?;
+    if let Some(active) = active_predicate.map(Predicate::view) {
         return Ok(active);
     }
 
-    let finished: Option<Predicate> = read_row(tables, &keys::revocation(tenant, revocation))?;
-    if let Some(finished) = finished {
+    let finished_predicate: Option<Predicate> =
+        read_row(tables, &keys::revocation(tenant, revocation))?;
+    if let Some(finished) = finished_predicate {
         let view =
             Some(finished).filter(|finished| now < finished.forgotten_at()).map(Predicate::view);
         return Ok(view.ok_or(Refusal::NotFound)?);
@@ -58,9 +59,9 @@ fn cutoff_view(
     id: &TenantId,
     revocation: Position,
 ) -> RowsResult<Option<RevocationView>> {
-    let before = Position(revocation.0.saturating_sub(1));
-    let found = feed::entries(tables, id, before, 1)?;
-    let Some(entry) = found.into_iter().find(|entry| entry.position == revocation) else {
+    let previous_position = Position(revocation.0.saturating_sub(1));
+    let feed_entries = feed::entries(tables, id, previous_position, 1)?;
+    let Some(entry) = feed_entries.into_iter().find(|entry| entry.position == revocation) else {
         return Ok(None);
     };
     if now >= entry.ends_at() {
@@ -72,10 +73,11 @@ fn cutoff_view(
         let matching = Criteria { subject, client, device, session, ..Criteria::default() };
 
         // The feed doesn't contain the reason, so read it from the cutoff's row.
-        let names = matching.keys();
-        let newest = read_row(tables, &keys::cutoff(id, cutoff_mask(names), names))?;
-        let row =
-            newest.map_or(Ok(None), |newest| replaced::find_at(tables, id, newest, revocation))?;
+        let root_names = matching.keys();
+        let newest_cutoff =
+            read_row(tables, &keys::cutoff(id, cutoff_mask(root_names), root_names))?;
+        let row = newest_cutoff
+            .map_or(Ok(None), |newest| replaced::find_at(tables, id, newest, revocation))?;
         return Ok(Some(RevocationView {
             revocation,
             at: entry.at,
@@ -121,8 +123,9 @@ pub fn next_revocation_sweep(
         let predicate =
             first_key(kind::PREDICATE)?.and_then(|key| keys::revocation::parse_active(&key));
         let report_tenant = first_key(kind::REPORT)?.and_then(|key| keys::parse_tenant(&key));
-        let due = predicate.into_iter().chain(report_tenant.map(|id| (id, report::SWEEP_SENTINEL)));
-        let Some((tenant, revocation)) = due.min_by_key(|(id, _)| keys::tenant(id)) else {
+        let due_sweeps =
+            predicate.into_iter().chain(report_tenant.map(|id| (id, report::SWEEP_SENTINEL)));
+        let Some((tenant, revocation)) = due_sweeps.min_by_key(|(id, _)| keys::tenant(id)) else {
             continue;
         };
 
@@ -168,8 +171,8 @@ pub(crate) struct LoginMatchCounter {
     in_session_stage: bool,
     after: Option<Vec<u8>>,
     /// The number of visited families, or of visited sessions in the second stage.
-    scanned: u64,
-    matched: u64,
+    scanned_count: u64,
+    matched_count: u64,
     count: MatchCount,
 }
 
@@ -185,8 +188,8 @@ impl LoginMatchCounter {
             spared,
             in_session_stage: false,
             after,
-            scanned: 0,
-            matched: 0,
+            scanned_count: 0,
+            matched_count: 0,
             count,
         }
     }
@@ -203,8 +206,8 @@ impl LoginMatchCounter {
         tenant: &TenantId,
         rows_max: usize,
     ) -> Result<Option<MatchCount>, Error> {
-        let loaded = Tenant::require(tables, tenant)?;
-        let rows = loaded.rows(tables, now);
+        let loaded_tenant = Tenant::require(tables, tenant)?;
+        let rows = loaded_tenant.rows(tables, now);
 
         // On the first call, validate a proposed revocation and resolve its exceptions.
         if let (None, MatchScope::Proposed(except)) = (&self.spared, &self.scope) {
@@ -214,9 +217,10 @@ impl LoginMatchCounter {
             self.spared = Some(Spared::resolve(rows, &self.matching, except)?);
         }
 
-        let remaining = limits::COUNT_EXACT_MAX - self.scanned;
-        let rows_max = rows_max.clamp(1, usize::try_from(remaining).unwrap_or(usize::MAX).max(1));
-        let visited = if self.in_session_stage {
+        let remaining_rows = limits::COUNT_EXACT_MAX - self.scanned_count;
+        let rows_max =
+            rows_max.clamp(1, usize::try_from(remaining_rows).unwrap_or(usize::MAX).max(1));
+        let visited_count = if self.in_session_stage {
             self.scan_sessions(rows, rows_max)?
         } else {
             self.scan_families(rows, rows_max)?
@@ -225,9 +229,9 @@ impl LoginMatchCounter {
         // If fewer than `rows_max` rows were visited, the scan has normally reached its end. The
         // exception is a scan of families that stopped because the budget ran out. A scan of
         // sessions never stops for that reason, because sessions have no ancestors to load.
-        let is_cut_short = !self.in_session_stage && visited > 0 && tables.is_spent();
-        let is_complete = visited < rows_max && !is_cut_short;
-        if !is_complete && self.scanned < limits::COUNT_EXACT_MAX {
+        let is_cut_short = !self.in_session_stage && visited_count > 0 && tables.is_spent();
+        let is_complete = visited_count < rows_max && !is_cut_short;
+        if !is_complete && self.scanned_count < limits::COUNT_EXACT_MAX {
             return Ok(None);
         }
 
@@ -235,8 +239,8 @@ impl LoginMatchCounter {
         let needs_session_stage = !self.in_session_stage && can_match_sessions(&self.matching);
         self.in_session_stage = true;
         self.after = None;
-        self.scanned = 0;
-        self.matched = 0;
+        self.scanned_count = 0;
+        self.matched_count = 0;
         Ok((!needs_session_stage).then_some(self.count))
     }
 
@@ -245,11 +249,11 @@ impl LoginMatchCounter {
     fn finish_stage(&mut self, rows: TenantRows<'_>, is_complete: bool) -> RowsResult<()> {
         self.count.exact &= is_complete;
         if self.in_session_stage {
-            self.count.sessions = self.matched;
+            self.count.sessions = self.matched_count;
             return Ok(());
         }
 
-        self.count.families = self.matched;
+        self.count.families = self.matched_count;
         if !is_complete {
             let source = CandidateSource::for_families(rows.id(), &self.matching);
             let total = match source {
@@ -263,16 +267,17 @@ impl LoginMatchCounter {
             // Estimate the total by assuming that the unvisited families match at the same rate as
             // the visited ones. Families are visited in the order of their random ids or of their
             // creation.
-            let scaled = u128::from(self.matched) * u128::from(total.max(self.scanned));
-            let scaled = scaled / u128::from(self.scanned.max(1));
-            self.count.families = u64::try_from(scaled).unwrap_or(u64::MAX);
+            let matches_times_total =
+                u128::from(self.matched_count) * u128::from(total.max(self.scanned_count));
+            let estimated_matches = matches_times_total / u128::from(self.scanned_count.max(1));
+            self.count.families = u64::try_from(estimated_matches).unwrap_or(u64::MAX);
         }
         Ok(())
     }
 
     /// Counts a matching family or session if the revocation applies to it.
     fn add(&mut self, roots: &Roots<'_>, is_live: bool, by: Option<&RevokedBy>, ends_at: UnixMs) {
-        self.matched += u64::from(self.applies_to(roots, is_live, by, ends_at));
+        self.matched_count += u64::from(self.applies_to(roots, is_live, by, ends_at));
     }
 
     /// Returns whether the revocation applies to a matching login that expires at `ends_at`.
@@ -299,31 +304,36 @@ impl LoginMatchCounter {
         let (from, to) = source.range(rows.id(), kind::FAMILY, self.after.as_ref());
         let scanned_rows = rows.tables.scan(&from, &to, rows_max)?;
 
-        let mut visited = 0;
+        let mut visited_count = 0;
         for (key, _) in &scanned_rows {
-            if visited > 0 && rows.tables.is_spent() {
+            if visited_count > 0 && rows.tables.is_spent() {
                 break;
             }
-            visited += 1;
+            visited_count += 1;
 
             let Some((family, created)) = source.family(key) else { continue };
-            let Some(loaded) = family::load(rows, family)? else { continue };
-            let row = &loaded.row;
+            let Some(loaded_family) = family::load(rows, family)? else { continue };
+            let row = &loaded_family.row;
             let is_id_reused = created.is_some_and(|created| created != row.created);
             if is_id_reused || !matches_now(&self.matching, rows, &row.matched_fields())? {
                 continue;
             }
 
-            let liveness = loaded.liveness(rows.now, rows.now);
+            let liveness = loaded_family.liveness(rows.now, rows.now);
             let is_live = matches!(liveness, Liveness::Active | Liveness::Suspended(_));
-            self.add(&row.roots(family), is_live, loaded.revoked.as_ref(), row.idle_expires_at);
+            self.add(
+                &row.roots(family),
+                is_live,
+                loaded_family.revoked.as_ref(),
+                row.idle_expires_at,
+            );
         }
 
-        if let Some((key, _)) = scanned_rows[..visited].last() {
+        if let Some((key, _)) = scanned_rows[..visited_count].last() {
             self.after = Some(key.to_vec());
         }
-        self.scanned += visited as u64;
-        Ok(visited)
+        self.scanned_count += visited_count as u64;
+        Ok(visited_count)
     }
 
     fn scan_sessions(&mut self, rows: TenantRows<'_>, rows_max: usize) -> RowsResult<usize> {
@@ -336,19 +346,24 @@ impl LoginMatchCounter {
             None => {
                 let scanned_rows = rows.tables.scan(&from, &to, rows_max)?;
                 self.after = scanned_rows.last().map(|(key, _)| key.to_vec());
-                let names =
+                let session_ids =
                     scanned_rows.iter().filter_map(|(key, _)| source.session(key)).collect();
-                (names, scanned_rows.len())
+                (session_ids, scanned_rows.len())
             }
         };
-        self.scanned += scanned as u64;
+        self.scanned_count += scanned as u64;
 
         for name in names {
-            let Some(loaded) = session::load(rows, &name)? else { continue };
-            let row = &loaded.row;
+            let Some(loaded_session) = session::load(rows, &name)? else { continue };
+            let row = &loaded_session.row;
             if matches_now(&self.matching, rows, &row.matched_fields(&name))? {
-                let is_live = loaded.ended(rows.now).is_none();
-                self.add(&row.roots(&name), is_live, loaded.revoked.as_ref(), row.idle_expires_at);
+                let is_live = loaded_session.ended(rows.now).is_none();
+                self.add(
+                    &row.roots(&name),
+                    is_live,
+                    loaded_session.revoked.as_ref(),
+                    row.idle_expires_at,
+                );
             }
         }
         Ok(scanned)

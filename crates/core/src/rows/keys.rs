@@ -598,9 +598,9 @@ mod tests {
     /// Covers prefixes that end with 0xff, as one in 256 digests does.
     #[test]
     fn prefix_range_ends_before_the_next_prefix() {
-        let end = |prefix: &[u8]| range(prefix.to_vec()).1;
-        assert_eq!(end(&[0x47, 0x01]), [0x47, 0x02]);
-        assert_eq!(end(&[0x47, 0x01, 0xff, 0xff]), [0x47, 0x02]);
-        assert_eq!(end(&[0x47, 0xff]), [0x48]);
+        let range_end = |prefix: &[u8]| range(prefix.to_vec()).1;
+        assert_eq!(range_end(&[0x47, 0x01]), [0x47, 0x02]);
+        assert_eq!(range_end(&[0x47, 0x01, 0xff, 0xff]), [0x47, 0x02]);
+        assert_eq!(range_end(&[0x47, 0xff]), [0x48]);
     }
 }

@@ -35,15 +35,19 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
     // expired. Its row may still exist, if the sweep has not removed it yet.
     let key = keys::session(&tenant.id, &command.session);
     let bytes = ctx.tables.get(&key)?;
-    let old = bytes.as_ref().map(|old| super::read(tenant, &command.session, old)).transpose()?;
-    let ended_at = old.as_ref().map(|old| outliving::last_end(old.dead.as_ref(), old.ends_at()));
-    if old.as_ref().is_some_and(|old| ctx.now < old.forgotten_at())
+    let old_session = bytes
+        .as_ref()
+        .map(|old_session| super::read(tenant, &command.session, old_session))
+        .transpose()?;
+    let ended_at =
+        old_session.as_ref().map(|old| outliving::last_end(old.dead.as_ref(), old.ends_at()));
+    if old_session.as_ref().is_some_and(|old| ctx.now < old.forgotten_at())
         || outliving::is_id_reserved(ctx, tenant, Root::Session(&command.session), ended_at)?
     {
         return Err(Refusal::AlreadyExists.into());
     }
 
-    if let Some(old) = &old {
+    if let Some(old) = &old_session {
         devices::remove(ctx, &tenant.id, &command.session, old)?;
     }
     devices::insert(ctx, &tenant.id, &command.session, &row)?;

@@ -21,8 +21,8 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
     command.check()?;
 
     let rows = outliving::revocable_rows(ctx, tenant)?;
-    let loaded = super::load(rows, &command.session)?;
-    let Some(mut loaded) = loaded else { return Ok(Done::NothingToRevoke) };
+    let loaded_session = super::load(rows, &command.session)?;
+    let Some(mut loaded) = loaded_session else { return Ok(Done::NothingToRevoke) };
     if loaded.liveness(rows.now) == Liveness::Gone {
         return Ok(Done::NothingToRevoke);
     }
@@ -32,13 +32,13 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
         index::clients(ctx.tables, id, &command.session, loaded.row.created, None, clients_max)?;
 
     // A suspended session doesn't count as already ended, because the suspension can be lifted.
-    let ended = loaded.ended(ctx.now);
-    let already = ended.is_some();
+    let ended_by = loaded.ended(ctx.now);
+    let already = ended_by.is_some();
 
     // A session that has only expired must still be revoked, because its access tokens may outlive
     // it.
     let has_only_expired = ctx.level >= Level::OF_LASTING_REVOCATIONS
-        && ended.is_some_and(|by| by.is_expiry())
+        && ended_by.is_some_and(|by| by.is_expiry())
         && super::permanent_revocation(
             ctx.tenant_rows(tenant),
             &command.session,

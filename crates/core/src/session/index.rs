@@ -52,14 +52,15 @@ pub(super) fn insert_entry(
     session: &SessionRow,
 ) -> RowsResult<bool> {
     // An entry of an earlier session may still exist if the sweep has not removed it yet.
-    let old = ctx.tables.get(&key)?;
-    let existing: Option<IndexRow> = old.as_ref().map(|row| decode_row(row)).transpose()?;
-    if existing.is_some_and(|existing| existing.session == session.created) {
+    let old_row = ctx.tables.get(&key)?;
+    let existing_entry: Option<IndexRow> =
+        old_row.as_ref().map(|row| decode_row(row)).transpose()?;
+    if existing_entry.is_some_and(|existing| existing.session == session.created) {
         return Ok(false);
     }
 
     let row = IndexRow { session: session.created, forgotten_at: session.forgotten_at() };
-    expiry::put(ctx, key, old.as_ref(), &row, row.forgotten_at)?;
+    expiry::put(ctx, key, old_row.as_ref(), &row, row.forgotten_at)?;
     Ok(true)
 }
 

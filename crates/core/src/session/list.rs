@@ -22,8 +22,8 @@ pub fn session(
     tenant: &TenantId,
     session: &SessionId,
 ) -> Result<SessionView, Error> {
-    let loaded = load_retained(tables, now, tenant, session)?;
-    Ok(view(session.clone(), loaded, now))
+    let loaded_session = load_retained(tables, now, tenant, session)?;
+    Ok(view(session.clone(), loaded_session, now))
 }
 
 /// Returns a page of a subject's sessions, without their payloads. `after` is the cursor from the
@@ -52,14 +52,14 @@ pub fn sessions(
 
     let mut rows = Vec::new();
     for session in names {
-        let Some(loaded) = super::load(tenant_rows, &session)? else { continue };
-        let is_listed = match loaded.liveness(now) {
+        let Some(loaded_session) = super::load(tenant_rows, &session)? else { continue };
+        let is_listed = match loaded_session.liveness(now) {
             Liveness::Gone => false,
             Liveness::Active => true,
             _ => include_ended,
         };
         if is_listed {
-            rows.push(SessionView { payload: Bytes::new(), ..view(session, loaded, now) });
+            rows.push(SessionView { payload: Bytes::new(), ..view(session, loaded_session, now) });
         }
     }
 
@@ -73,7 +73,7 @@ pub(crate) fn list_active(
     subject: &SubjectId,
     limit: usize,
 ) -> RowsResult<(Vec<SessionId>, bool)> {
-    let mut active = Vec::new();
+    let mut active_sessions = Vec::new();
     let mut after = None;
     for _ in 0..=10 {
         let (names, more) = index::sessions(rows, subject, after.as_ref(), limit)?;
@@ -81,21 +81,21 @@ pub(crate) fn list_active(
 
         for session in names {
             if rows.tables.is_spent() {
-                return Ok((active, true));
+                return Ok((active_sessions, true));
             }
             if super::is_live(rows, &session)? {
-                if active.len() == limit {
-                    return Ok((active, true));
+                if active_sessions.len() == limit {
+                    return Ok((active_sessions, true));
                 }
-                active.push(session);
+                active_sessions.push(session);
             }
         }
 
         if !more {
-            return Ok((active, false));
+            return Ok((active_sessions, false));
         }
     }
-    Ok((active, true))
+    Ok((active_sessions, true))
 }
 
 /// Returns a page of up to `rows_max` clients of a session. `after` is the cursor from the previous
@@ -112,10 +112,10 @@ pub fn session_clients(
     after: Option<&ClientId>,
     rows_max: u32,
 ) -> Result<Page<ClientId, ClientId>, Error> {
-    let loaded = load_retained(tables, now, tenant, session)?;
+    let loaded_session = load_retained(tables, now, tenant, session)?;
     let limit = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
-    let created = loaded.row.created;
-    let (rows, more) = index::clients(tables, tenant, session, created, after, limit)?;
+    let creation_position = loaded_session.row.created;
+    let (rows, more) = index::clients(tables, tenant, session, creation_position, after, limit)?;
     let next = rows.last().filter(|_| more).cloned();
     Ok(Page { rows, next })
 }
@@ -129,9 +129,10 @@ fn load_retained(
 ) -> Result<LoadedSession, Error> {
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let rows = loaded_tenant.rows(tables, now);
-    let loaded = super::load(rows, session)?;
-    let loaded = loaded.filter(|loaded| loaded.liveness(now) != Liveness::Gone);
-    Ok(loaded.ok_or(Refusal::NotFound)?)
+    let loaded_session = super::load(rows, session)?;
+    let retained_session =
+        loaded_session.filter(|retained_session| retained_session.liveness(now) != Liveness::Gone);
+    Ok(retained_session.ok_or(Refusal::NotFound)?)
 }
 
 fn view(session: SessionId, loaded: LoadedSession, now: UnixMs) -> SessionView {
@@ -171,7 +172,9 @@ pub fn signed_in(
     // Use `load`, because `load_retained` hides sessions that ended more than one retention period
     // ago. An OAuth client that was offline for that long must still receive its logout.
     let loaded_tenant = Tenant::require(tables, tenant)?;
-    let loaded = super::load(loaded_tenant.rows(tables, now), session)?.ok_or(Refusal::NotFound)?;
-    let has_client = index::has_client(tables, tenant, session, loaded.row.created, client)?;
-    Ok(has_client.then_some(loaded.row.subject))
+    let loaded_session =
+        super::load(loaded_tenant.rows(tables, now), session)?.ok_or(Refusal::NotFound)?;
+    let has_client =
+        index::has_client(tables, tenant, session, loaded_session.row.created, client)?;
+    Ok(has_client.then_some(loaded_session.row.subject))
 }

@@ -110,11 +110,11 @@ impl SessionRow {
     /// Returns the session's first revocation or expiry, as reported for its bound families and
     /// records. The cause is always `Session`. A suspension does not end a session.
     pub(crate) fn ended(&self, revoked: Option<&RevokedBy>, now: UnixMs) -> Option<RevokedBy> {
-        let permanent = revoked.filter(|by| by.is_permanent()).cloned();
-        let expired =
+        let permanent_revocation = revoked.filter(|by| by.is_permanent()).cloned();
+        let ended_by_expiry =
             (now >= self.idle_expires_at).then(|| expiry_revocation(self.idle_expires_at));
-        let by = roots::earliest(permanent, expired)?;
-        Some(RevokedBy { cause: RevocationCause::Session, ..by })
+        let ended_by = roots::earliest(permanent_revocation, ended_by_expiry)?;
+        Some(RevokedBy { cause: RevocationCause::Session, ..ended_by })
     }
 }
 
@@ -131,13 +131,13 @@ pub(crate) fn expiry_revocation(at: UnixMs) -> RevokedBy {
 pub(crate) fn clear_expired_data(row: &mut SessionRow, now: UnixMs) -> bool {
     let is_past_retention = row.ends_at().passed(limits::RETENTION, now);
     let has_data = !row.payload.is_empty() || !row.attributes.is_empty() || row.proof.is_some();
-    let changed = is_past_retention && has_data;
-    if changed {
+    let has_changed = is_past_retention && has_data;
+    if has_changed {
         row.payload = Bytes::new();
         row.attributes = Vec::new();
         row.proof = None;
     }
-    changed
+    has_changed
 }
 
 /// Returns when the sweep should next visit the session: first to clear its data, and then to

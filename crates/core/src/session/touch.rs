@@ -15,11 +15,11 @@ use crate::tenant::Tenant;
 
 pub(crate) fn touch(ctx: &mut Context<'_>, tenant: &Tenant, command: &TouchSession) -> Outcome {
     command.check()?;
-    let loaded = super::load(ctx.tenant_rows(tenant), &command.session)?;
-    let mut loaded = loaded.ok_or(Refusal::NotFound)?;
-    loaded.liveness(ctx.now).require_active()?;
+    let loaded_session = super::load(ctx.tenant_rows(tenant), &command.session)?;
+    let mut loaded_session = loaded_session.ok_or(Refusal::NotFound)?;
+    loaded_session.liveness(ctx.now).require_active()?;
 
-    let row = &mut loaded.row;
+    let row = &mut loaded_session.row;
     Refusal::check_version(command.version, row.version)?;
     if command.attributes.is_some() || command.payload.is_some() {
         row.version += 1;
@@ -45,6 +45,6 @@ pub(crate) fn touch(ctx: &mut Context<'_>, tenant: &Tenant, command: &TouchSessi
 
     let version = row.version;
     let idle_expires_at = row.idle_expires_at;
-    ctx.put(loaded.key, Some(&loaded.bytes), encode(row));
+    ctx.put(loaded_session.key, Some(&loaded_session.bytes), encode(row));
     Ok(Done::SessionTouched(SessionTouched { version, idle_expires_at }))
 }

@@ -59,11 +59,11 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> Outcome {
     command.check()?;
 
     let key = keys::issuer(&command.tenant);
-    let stored: Option<StoredIssuer> = read_row(ctx.tables, &key)?;
-    let version = stored.as_ref().map_or(0, |stored| stored.version);
+    let stored_issuer: Option<StoredIssuer> = read_row(ctx.tables, &key)?;
+    let version = stored_issuer.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(command.version), version)?;
 
-    match (&command.issuer, stored) {
+    match (&command.issuer, stored_issuer) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => ctx.remove(&key)?,
         (Some(issuer), _) => {
@@ -83,8 +83,8 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> Outcome {
                 return Err(Refusal::invalid("url", &problem).into());
             }
 
-            let stored = StoredIssuer { issuer: issuer.clone(), version: version + 1 };
-            ctx.write(key, &stored)?;
+            let updated_issuer = StoredIssuer { issuer: issuer.clone(), version: version + 1 };
+            ctx.write(key, &updated_issuer)?;
         }
     }
 

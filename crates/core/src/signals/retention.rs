@@ -33,43 +33,45 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         return Ok(VisitResult::from_expiry(row.ends_at(), ctx.now));
     }
 
-    let names = keys::parse_tenant(key).zip(keys::feed_position(key));
-    let (id, position) = names.expect("the key is a feed entry's row key");
+    let tenant_and_position = keys::parse_tenant(key).zip(keys::feed_position(key));
+    let (id, position) = tenant_and_position.expect("the key is a feed entry's row key");
 
     // If the cached progress shows that a stream has not received this entry, reload the progress
     // of all streams, at most once per `PROGRESS_CHECK_INTERVAL`.
-    let mut start = FeedStart::load(ctx.tables, &id)?;
-    if start.delivered < position && start.checked_at.passed(PROGRESS_CHECK_INTERVAL, ctx.now) {
-        start.delivered = delivered_position(ctx, &id)?;
-        start.checked_at = ctx.now;
+    let mut feed_start = FeedStart::load(ctx.tables, &id)?;
+    if feed_start.delivered < position
+        && feed_start.checked_at.passed(PROGRESS_CHECK_INTERVAL, ctx.now)
+    {
+        feed_start.delivered = delivered_position(ctx, &id)?;
+        feed_start.checked_at = ctx.now;
     }
 
     let retained_until = row.at.plus(UNDELIVERED_RETENTION);
-    let is_needed = start.delivered < position && ctx.now < retained_until;
+    let is_needed = feed_start.delivered < position && ctx.now < retained_until;
     let result = if is_needed && !names_erased_subject(ctx.tables, key, bytes)? {
         VisitResult::Later(retained_until.min(ctx.now.plus(UNDELIVERED_SWEEP_INTERVAL)), None)
     } else {
-        start.removed = start.removed.max(position);
-        start.removed_at = start.removed_at.max(row.at);
+        feed_start.removed = feed_start.removed.max(position);
+        feed_start.removed_at = feed_start.removed_at.max(row.at);
         VisitResult::Remove
     };
 
-    ctx.write(keys::feed_start(&id), &start)?;
+    ctx.write(keys::feed_start(&id), &feed_start)?;
     Ok(result)
 }
 
 /// Returns the position up to which all of the tenant's streams have acknowledged the feed.
 /// Disabled streams are ignored.
 fn delivered_position(ctx: &Context<'_>, id: &TenantId) -> RowsResult<Position> {
-    let mut delivered = ctx.position;
+    let mut delivered_through = ctx.position;
     for (name, stored) in stream::list_for_tenant(ctx.tables, id)? {
         if stored.stream.status != Status::Disabled
             && let Some(progress) = read_row::<Acknowledged>(ctx.tables, &keys::heard(id, &name))?
         {
-            delivered = delivered.min(progress.through.last_complete_command());
+            delivered_through = delivered_through.min(progress.through.last_complete_command());
         }
     }
-    Ok(delivered)
+    Ok(delivered_through)
 }
 
 /// Returns whether a row is a feed entry that names an erased subject. An erasure must remove the

@@ -89,10 +89,13 @@ mod tests {
         let shuffle = Shuffle { from: 0, seed: Hidden(vec![7; 32]) };
         let order = shuffle.list_order(3);
 
-        let mut seen = vec![false; STATUS_LIST_LEN as usize];
+        let mut is_index_used = vec![false; STATUS_LIST_LEN as usize];
         for slot in 0..STATUS_LIST_LEN as u32 {
             let index = order.index(slot);
-            assert!(!std::mem::replace(&mut seen[index as usize], true), "duplicate index {index}");
+            assert!(
+                !std::mem::replace(&mut is_index_used[index as usize], true),
+                "duplicate index {index}"
+            );
 
             // Compare only a sample with the direct computation, which is slow.
             assert!(slot % 4_099 != 0 || index == shuffle.index(3, slot));

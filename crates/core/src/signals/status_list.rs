@@ -35,9 +35,9 @@ pub struct StatusList {
     order: Option<ListPermutation>,
     bits: Vec<u8>,
     /// How often a bit of the status list has changed so far.
-    changes: u64,
+    bit_change_count: u64,
     /// The hashed claims of each token that is already in the list, indexed by slot.
-    names: Vec<IdentifierHashes>,
+    identifier_hashes: Vec<IdentifierHashes>,
     /// The cluster's position, time and predicates when the last completed update began. The next
     /// update reads the revocation feed from that position. `None` until the first update
     /// completes.
@@ -59,7 +59,7 @@ struct UpdateStart {
 #[derive(Debug)]
 struct ListUpdate {
     start: UpdateStart,
-    changed: ChangedIdentifiers,
+    changed_identifiers: ChangedIdentifiers,
     /// The feed cursor, or `None` once the feed has been read to its end.
     after: Option<Position>,
     /// The number of slots that the list already contained when this update started.
@@ -81,8 +81,16 @@ impl StatusList {
     pub fn new(number: u64) -> Self {
         let bytes = (STATUS_LIST_LEN / 8) as usize;
         let bits = vec![0; bytes];
-        let names = Vec::new();
-        Self { number, order: None, bits, changes: 0, names, last_update: None, update: None }
+        let identifier_hashes = Vec::new();
+        Self {
+            number,
+            order: None,
+            bits,
+            bit_change_count: 0,
+            identifier_hashes,
+            last_update: None,
+            update: None,
+        }
     }
 
     /// Returns one bit for each index, starting with the lowest bit of the first byte: 1 if the
@@ -95,7 +103,7 @@ impl StatusList {
     /// Returns a counter that increases whenever the bits change.
     #[must_use]
     pub fn changes(&self) -> u64 {
-        self.changes
+        self.bit_change_count
     }
 
     /// Performs one step of an update: checks up to `rows_max` tokens, or reads up to `rows_max`
@@ -114,7 +122,7 @@ impl StatusList {
         let Some(tenant) = Tenant::load(tables, id)? else {
             // The tenant was deleted, so no token may count as valid.
             self.bits.fill(u8::MAX);
-            self.changes += 1;
+            self.bit_change_count += 1;
             return Ok(true);
         };
 
@@ -126,12 +134,13 @@ impl StatusList {
         // clients and other identifiers that its entries affect.
         if let Some(after) = update.after {
             let entries = feed::entries(tables, id, after, rows_max)?;
-            entries.iter().for_each(|entry| update.changed.add(entry));
+            entries.iter().for_each(|entry| update.changed_identifiers.add(entry));
             let last_position = entries.last().map(|entry| entry.position);
             update.after = last_position.filter(|_| entries.len() == rows_max);
             // If the feed contained no relevant change, skip phase 2, which rechecks the tokens in
             // the list.
-            update.next_slot = if update.changed.is_empty() { update.known_slots } else { 0 };
+            update.next_slot =
+                if update.changed_identifiers.is_empty() { update.known_slots } else { 0 };
             self.update = Some(update);
             return Ok(false);
         }
@@ -154,11 +163,11 @@ impl StatusList {
         // Before adding the first token, load the permutation that maps slots to bit indexes. If
         // the whole list was lost when a backup was restored, mark every token as denied and
         // finish.
-        if self.names.is_empty() {
+        if self.identifier_hashes.is_empty() {
             let slots = tracked::load_slots(tables, id)?;
             if slots.has_lost(self.number) {
                 self.bits.fill(u8::MAX);
-                self.changes = 1;
+                self.bit_change_count = 1;
                 self.last_update = Some(update.start);
                 return Ok(true);
             }
@@ -166,14 +175,19 @@ impl StatusList {
         }
 
         // Phase 3: add the tokens that were issued since the last update.
-        let page =
-            tracked::page(tables, id, first_slot + self.names.len() as u64..end_slot, rows_max)?;
+        let page = tracked::page(
+            tables,
+            id,
+            first_slot + self.identifier_hashes.len() as u64..end_slot,
+            rows_max,
+        )?;
         for (slot, token) in &page {
             let access = access::check_claims(&rows, &token.claims.as_claims())?;
             self.set_denied(*slot, access != Access::Active);
             // The rows of expired tokens are gone, so fill their slots with empty hashes.
-            self.names.resize((*slot - first_slot) as usize, IdentifierHashes::default());
-            self.names.push(IdentifierHashes::from_token(token));
+            self.identifier_hashes
+                .resize((*slot - first_slot) as usize, IdentifierHashes::default());
+            self.identifier_hashes.push(IdentifierHashes::from_token(token));
         }
         if page.len() == rows_max {
             self.update = Some(update);
@@ -204,7 +218,7 @@ impl StatusList {
         let end = update.known_slots.min(update.next_slot + TOKENS_COMPARED_PER_STEP);
         let mut slots = Vec::new();
         while update.next_slot < end && slots.len() < rows_max {
-            if update.changed.may_affect(&self.names[update.next_slot]) {
+            if update.changed_identifiers.may_affect(&self.identifier_hashes[update.next_slot]) {
                 slots.push(self.number * STATUS_LIST_LEN + update.next_slot as u64);
             }
             update.next_slot += 1;
@@ -235,19 +249,20 @@ impl StatusList {
             positions.fold(0, |sum: u64, position| sum.wrapping_mul(31).wrapping_add(position));
         let start = UpdateStart { position: meta.position, clock: meta.clock, predicates_hash };
 
-        let mut changed = ChangedIdentifiers::default();
+        let mut changed_identifiers = ChangedIdentifiers::default();
         if let Some(previous) = self.last_update {
             let is_feed_complete = clock.reaches_back_to(previous.position, previous.clock);
-            changed.affects_all = !is_feed_complete || previous.predicates_hash != predicates_hash;
+            changed_identifiers.affects_all =
+                !is_feed_complete || previous.predicates_hash != predicates_hash;
         }
 
         let after = self.last_update.map(|previous| previous.position);
         ListUpdate {
             start,
-            changed,
+            changed_identifiers,
             after,
-            known_slots: self.names.len(),
-            next_slot: self.names.len(),
+            known_slots: self.identifier_hashes.len(),
+            next_slot: self.identifier_hashes.len(),
         }
     }
 
@@ -258,7 +273,7 @@ impl StatusList {
         let byte = &mut self.bits[index / 8];
         let bit = 1 << (index % 8);
         let new = if denied { *byte | bit } else { *byte & !bit };
-        self.changes += u64::from(new != *byte);
+        self.bit_change_count += u64::from(new != *byte);
         *byte = new;
     }
 }
@@ -309,7 +324,7 @@ struct IdentifierHashes {
 
 impl IdentifierHashes {
     fn from_token(Tracked { claims, hangs_elsewhere, .. }: &Tracked) -> Self {
-        let names = [
+        let identifiers = [
             claims.subject.as_ref().map(TokenIdentifier::Subject),
             claims.client.as_ref().map(TokenIdentifier::Client),
             claims.device.as_ref().map(TokenIdentifier::Device),
@@ -317,7 +332,7 @@ impl IdentifierHashes {
             claims.family.as_ref().map(TokenIdentifier::Family),
             claims.jti.as_ref().map(TokenIdentifier::Token),
         ];
-        let hashes = names.map(|name| name.map_or(0, |name| name.kind_and_hash().1));
+        let hashes = identifiers.map(|name| name.map_or(0, |name| name.kind_and_hash().1));
         Self { hashes, has_unnamed_roots: *hangs_elsewhere }
     }
 }
@@ -338,7 +353,7 @@ impl ChangedIdentifiers {
     #[deny(clippy::wildcard_enum_match_arm, reason = "each new change needs its own arm")]
     fn add(&mut self, entry: &FeedEntry) {
         for change in &entry.changes {
-            let name = match change {
+            let identifier = match change {
                 Change::FamilyRevoked { family, .. } => TokenIdentifier::Family(family),
                 Change::SessionEnded { session } => TokenIdentifier::Session(session),
                 Change::Reauthentication { subject } => TokenIdentifier::Subject(subject),
@@ -360,15 +375,15 @@ impl ChangedIdentifiers {
                 _ => return self.affects_all = true,
             };
 
-            let (kind, hash) = name.kind_and_hash();
+            let (kind, hash) = identifier.kind_and_hash();
             self.hashes[kind].insert(hash);
         }
     }
 
     fn may_affect(&self, names: &IdentifierHashes) -> bool {
-        let mut kinds = self.hashes.iter().zip(&names.hashes);
+        let mut hashes_by_kind = self.hashes.iter().zip(&names.hashes);
         self.affects_all
             || names.has_unnamed_roots
-            || kinds.any(|(changed, name)| !changed.is_empty() && changed.contains(name))
+            || hashes_by_kind.any(|(changed, name)| !changed.is_empty() && changed.contains(name))
     }
 }

@@ -54,8 +54,8 @@ pub fn list_for_tenant(
     tables: &dyn ReadTables,
     tenant: &TenantId,
 ) -> Result<Vec<(StreamId, StoredStream)>, TablesError> {
-    let all = keys::tenant_range(kind::STREAM, tenant);
-    read_rows(tables, all, limits::STREAMS_MAX, keys::parse_stream)
+    let stream_key_range = keys::tenant_range(kind::STREAM, tenant);
+    read_rows(tables, stream_key_range, limits::STREAMS_MAX, keys::parse_stream)
 }
 
 /// A stream with its tenant and id.
@@ -95,12 +95,12 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
     let SetStream { tenant, id, stream, version } = command;
 
     let key = keys::stream(tenant, id);
-    let stored: Option<StoredStream> = read_row(ctx.tables, &key)?;
-    let stored_version = stored.as_ref().map_or(0, |stored| stored.version);
+    let stored_stream: Option<StoredStream> = read_row(ctx.tables, &key)?;
+    let stored_version = stored_stream.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(*version), stored_version)?;
 
     let progress_key = keys::heard(tenant, id);
-    match (stream, &stored) {
+    match (stream, &stored_stream) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => {
             ctx.remove(&key)?;
@@ -108,13 +108,13 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
         }
         (Some(stream), _) => {
             ctx.tenant(tenant)?.ok_or(Refusal::TenantUnknown)?;
-            if stored.is_none() && is_at_capacity(ctx.tables, tenant)? {
+            if stored_stream.is_none() && is_at_capacity(ctx.tables, tenant)? {
                 evict_abandoned(ctx, tenant)?;
             }
 
-            let old_status = stored.map_or(Status::Disabled, |stored| stored.stream.status);
-            let stored = StoredStream { stream: stream.clone(), version: version + 1 };
-            ctx.write(key, &stored)?;
+            let old_status = stored_stream.map_or(Status::Disabled, |stored| stored.stream.status);
+            let updated_stream = StoredStream { stream: stream.clone(), version: version + 1 };
+            ctx.write(key, &updated_stream)?;
 
             // A new or previously disabled stream only receives the events after this command.
             if old_status == Status::Disabled {
@@ -131,19 +131,19 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
 /// events. Fails if no stream has been silent for [`limits::STREAM_ABANDONED_AFTER`]. This is
 /// needed because some receivers create a stream at every start and never delete it.
 fn evict_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error> {
-    let mut oldest: Option<(UnixMs, StreamId)> = None;
+    let mut oldest_stream: Option<(UnixMs, StreamId)> = None;
     for (id, stored) in list_for_tenant(ctx.tables, tenant)? {
         // Never evict a back-channel logout stream, because an operator has created it.
         if !matches!(stored.stream.delivery, Delivery::Logout { .. })
             && let Some((_, acknowledged)) = load(ctx.tables, tenant, &id)?
             && acknowledged.at.passed(limits::STREAM_ABANDONED_AFTER, ctx.now)
-            && oldest.as_ref().is_none_or(|(at, _)| acknowledged.at < *at)
+            && oldest_stream.as_ref().is_none_or(|(at, _)| acknowledged.at < *at)
         {
-            oldest = Some((acknowledged.at, id));
+            oldest_stream = Some((acknowledged.at, id));
         }
     }
 
-    let Some((_, id)) = oldest else {
+    let Some((_, id)) = oldest_stream else {
         return Err(Refusal::limit("STREAMS_MAX", limits::STREAMS_MAX).into());
     };
     ctx.remove(&keys::stream(tenant, &id))?;
@@ -155,13 +155,13 @@ pub(crate) fn acknowledge(
     AcknowledgeEvents { tenant, id, acknowledged }: &AcknowledgeEvents,
 ) -> Outcome {
     let key = keys::heard(tenant, id);
-    let Some(old) = ctx.tables.get(&key)? else { return Err(Refusal::NotFound.into()) };
-    let previous: Acknowledged = decode_row(&old)?;
+    let Some(old_row) = ctx.tables.get(&key)? else { return Err(Refusal::NotFound.into()) };
+    let previous_progress: Acknowledged = decode_row(&old_row)?;
 
     // Merge the acknowledgements with the stored ones, so that progress never moves backwards.
-    let (through, at) =
-        (previous.through, previous.at).max((acknowledged.through, acknowledged.at));
-    let mut ahead = [&previous.ahead[..], &acknowledged.ahead[..]].concat();
+    let (through, at) = (previous_progress.through, previous_progress.at)
+        .max((acknowledged.through, acknowledged.at));
+    let mut ahead = [&previous_progress.ahead[..], &acknowledged.ahead[..]].concat();
     ahead.retain(|event| *event > through);
     ahead.sort_unstable();
     ahead.dedup();
@@ -169,9 +169,9 @@ pub(crate) fn acknowledge(
     // acknowledgements are dropped will be sent again.
     ahead.truncate(limits::ACKNOWLEDGED_AHEAD_MAX);
 
-    let merged = Acknowledged { through, at, ahead };
-    if merged != previous {
-        ctx.put(key, Some(&old), encode(&merged));
+    let merged_progress = Acknowledged { through, at, ahead };
+    if merged_progress != previous_progress {
+        ctx.put(key, Some(&old_row), encode(&merged_progress));
     }
     Ok(Done::Acknowledged)
 }

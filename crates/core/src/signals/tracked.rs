@@ -81,9 +81,9 @@ impl StatusPlaces {
     /// one list is skipped for each second between the tenant's creation and the restore. That is
     /// enough, because a list takes more than a second to fill.
     fn initial(tenant: &Tenant) -> Self {
-        let Some(restored) = &tenant.restored else { return Self::default() };
-        let lists = restored.at.since(tenant.created_at).0 / 1_000 + 2;
-        let next = lists * limits::STATUS_LIST_LEN;
+        let Some(last_restore) = &tenant.restored else { return Self::default() };
+        let skipped_list_count = last_restore.at.since(tenant.created_at).0 / 1_000 + 2;
+        let next = skipped_list_count * limits::STATUS_LIST_LEN;
         Self { next, lost: vec![(0, next)], ..Self::default() }
     }
 
@@ -91,8 +91,8 @@ impl StatusPlaces {
     /// new list for future tokens, because an existing list must keep its URL.
     fn set_base_url(&mut self, endpoints: &Arc<str>) {
         if self.homes.last().is_none_or(|(_, base_url)| base_url != endpoints) {
-            let list = self.start_new_list();
-            self.homes.push((list, Arc::clone(endpoints)));
+            let list_number = self.start_new_list();
+            self.homes.push((list_number, Arc::clone(endpoints)));
             self.homes.drain(..self.homes.len().saturating_sub(BASE_URLS_MAX));
         }
     }
@@ -100,9 +100,9 @@ impl StatusPlaces {
     /// Leaves the remaining slots of the current status list unused, and returns the number of the
     /// next list.
     fn start_new_list(&mut self) -> u64 {
-        let list = self.next.div_ceil(limits::STATUS_LIST_LEN);
-        self.next = list * limits::STATUS_LIST_LEN;
-        list
+        let list_number = self.next.div_ceil(limits::STATUS_LIST_LEN);
+        self.next = list_number * limits::STATUS_LIST_LEN;
+        list_number
     }
 
     /// Returns a status list's permutation, or `None` if the list's tokens are indexed in the order
@@ -115,10 +115,10 @@ impl StatusPlaces {
     /// Returns the list that contains a slot, and the slot's public index in that list.
     #[must_use]
     pub fn index(&self, slot: u64) -> (u64, u32) {
-        let list = slot / limits::STATUS_LIST_LEN;
+        let list_number = slot / limits::STATUS_LIST_LEN;
         let slot = (slot % limits::STATUS_LIST_LEN) as u32;
-        let shuffle = self.shuffle.as_ref().filter(|order| order.from <= list);
-        (list, shuffle.map_or(slot, |order| order.index(list, slot)))
+        let shuffle = self.shuffle.as_ref().filter(|order| order.from <= list_number);
+        (list_number, shuffle.map_or(slot, |order| order.index(list_number, slot)))
     }
 
     /// Returns the URL of a list. `endpoints` is the current base URL.
@@ -139,8 +139,10 @@ impl StatusPlaces {
     /// tokens must be denied.
     #[must_use]
     pub fn has_lost(&self, number: u64) -> bool {
-        let begin = number * limits::STATUS_LIST_LEN;
-        self.lost.iter().any(|(from, to)| *from <= begin && begin + limits::STATUS_LIST_LEN <= *to)
+        let first_slot = number * limits::STATUS_LIST_LEN;
+        self.lost
+            .iter()
+            .any(|(from, to)| *from <= first_slot && first_slot + limits::STATUS_LIST_LEN <= *to)
     }
 }
 
@@ -167,17 +169,18 @@ pub(crate) fn restore(
     backup_at: UnixMs,
 ) -> Result<(), TablesError> {
     let key = keys::tracked_count(id);
-    let Some(old) = ctx.tables.get(&key)? else { return Ok(()) };
-    let mut slots: StatusPlaces = decode_row(&old)?;
+    let Some(old_row) = ctx.tables.get(&key)? else { return Ok(()) };
+    let mut slots: StatusPlaces = decode_row(&old_row)?;
 
     // Skip one list for each second since the backup. Both divisions round down, so add 1 for each
     // of them.
-    let list = slots.next / limits::STATUS_LIST_LEN + ctx.now.since(backup_at).0 / 1_000 + 2;
-    let first_free_slot = list * limits::STATUS_LIST_LEN;
+    let next_list_number =
+        slots.next / limits::STATUS_LIST_LEN + ctx.now.since(backup_at).0 / 1_000 + 2;
+    let first_free_slot = next_list_number * limits::STATUS_LIST_LEN;
     slots.lost.push((slots.next, first_free_slot));
     slots.lost.drain(..slots.lost.len().saturating_sub(RESTORES_MAX));
     slots.next = first_free_slot;
-    ctx.put(key, Some(&old), encode(&slots));
+    ctx.put(key, Some(&old_row), encode(&slots));
     Ok(())
 }
 
@@ -237,8 +240,8 @@ pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAcces
 
     // Allocate the next slot.
     let slots_key = keys::tracked_count(&tenant.id);
-    let old = ctx.tables.get(&slots_key)?;
-    let slots: Option<StatusPlaces> = old.as_ref().map(|row| decode_row(row)).transpose()?;
+    let old_row = ctx.tables.get(&slots_key)?;
+    let slots: Option<StatusPlaces> = old_row.as_ref().map(|row| decode_row(row)).transpose()?;
     let mut slots = slots.unwrap_or_else(|| StatusPlaces::initial(tenant));
     slots.set_base_url(&issuer.issuer.endpoints);
     if slots.shuffle.is_none() && ctx.level >= Level::OF_SHUFFLED_LISTS {
@@ -249,7 +252,7 @@ pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAcces
     }
     let slot = slots.next;
     slots.next += 1;
-    ctx.put(slots_key, old.as_ref(), encode(&slots));
+    ctx.put(slots_key, old_row.as_ref(), encode(&slots));
 
     // Store the claims, from which the token's bit is computed.
     let token = Tracked { claims, until, hangs_elsewhere: has_unnamed_roots };
@@ -298,8 +301,8 @@ fn complete_claims(
     }
 
     if let Some(session) = &claims.session {
-        let loaded = session::load(rows, session)?;
-        let names_all_roots = loaded.is_some_and(|loaded| {
+        let loaded_session = session::load(rows, session)?;
+        let names_all_roots = loaded_session.is_some_and(|loaded| {
             let device = loaded.row.device;
             claims.subject.as_ref() == Some(&loaded.row.subject)
                 && device.is_none_or(|id| claims.device.as_ref() == Some(&id))

@@ -37,7 +37,7 @@ pub(super) fn first_unmet(
     }
 
     for (index, comparison) in (0..).zip(comparisons) {
-        if !holds(ctx, tenant, request, comparison)? {
+        if !is_comparison_met(ctx, tenant, request, comparison)? {
             return Ok(Some(index));
         }
         if ctx.tables.is_spent() {
@@ -56,30 +56,31 @@ fn compared_record(comparison: &Comparison) -> Option<(&RecordKind, &KeyDigest)>
     }
 }
 
-fn holds(
+fn is_comparison_met(
     ctx: &Context<'_>,
     tenant: &Tenant,
     request: RequestName,
     comparison: &Comparison,
 ) -> RowsResult<bool> {
-    let loaded = match compared_record(comparison) {
+    let loaded_record = match compared_record(comparison) {
         Some((kind, key)) => record::load(ctx.tenant_rows(tenant), kind, key)?,
         None => None,
     };
-    let visible = loaded.as_ref().and_then(|loaded| loaded.visible(ctx.now));
+    let visible_record = loaded_record.as_ref().and_then(|loaded| loaded.visible_row(ctx.now));
 
     Ok(match comparison {
-        Comparison::RecordVersion { version, created, .. } => visible.is_some_and(|row| {
+        Comparison::RecordVersion { version, created, .. } => visible_record.is_some_and(|row| {
             row.version == *version && created.is_none_or(|created| created == row.created)
         }),
-        Comparison::RecordExists { .. } => visible.is_some(),
-        Comparison::RecordAbsent { .. } => visible.is_none(),
+        Comparison::RecordExists { .. } => visible_record.is_some(),
+        Comparison::RecordAbsent { .. } => visible_record.is_none(),
         Comparison::FamilyAlive { family } => {
-            let loaded = family::load(ctx.tenant_rows(tenant), *family)?;
+            let loaded_family = family::load(ctx.tenant_rows(tenant), *family)?;
             // Check expiry at the time when the request was first sent, so that a family does not
             // expire while the request waits in a queue.
             let sent_at = ctx.now.minus(request.age);
-            loaded.is_some_and(|loaded| loaded.liveness(ctx.now, sent_at).refusal().is_none())
+            loaded_family
+                .is_some_and(|loaded| loaded.liveness(ctx.now, sent_at).refusal().is_none())
         }
         Comparison::LockHeld { lock, fence } => {
             lock::is_held(ctx.tables, &tenant.id, lock, *fence, ctx.lease_now)?

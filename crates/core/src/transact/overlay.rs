@@ -41,16 +41,17 @@ impl ReadTables for Overlay<'_> {
         }
 
         let range = (Bound::Included(from), Bound::Excluded(to));
-        let changed: Vec<_> = self.changes.range::<[u8], _>(range).collect();
-        if changed.is_empty() {
+        let changes_in_range: Vec<_> = self.changes.range::<[u8], _>(range).collect();
+        if changes_in_range.is_empty() {
             return self.base.scan(from, to, rows_max);
         }
 
         // Each uncommitted change can hide one row of the base store, so read one extra row per
         // change.
-        let base_rows = self.base.scan(from, to, rows_max.saturating_add(changed.len()))?;
+        let base_rows =
+            self.base.scan(from, to, rows_max.saturating_add(changes_in_range.len()))?;
         let mut rows: BTreeMap<Bytes, Bytes> = base_rows.into_iter().collect();
-        for (key, value) in changed {
+        for (key, value) in changes_in_range {
             match value {
                 Some(value) => drop(rows.insert(Bytes::copy_from_slice(key), value.clone())),
                 None => drop(rows.remove(key.as_slice())),
@@ -102,22 +103,22 @@ impl Replies for CollectedEvents {
 pub(super) struct TransactionDraft {
     changes: BTreeMap<Vec<u8>, Option<Bytes>>,
     rows_digest: u128,
-    collected: CollectedEvents,
+    collected_events: CollectedEvents,
     feed: Vec<(TenantId, Change)>,
 }
 
 /// Runs `work` on an overlay of the rows of `ctx`. Returns its result and its buffered changes,
 /// which the caller can commit or drop.
-pub(super) fn draft<W>(
+pub(super) fn run_on_overlay<W>(
     ctx: &Context<'_>,
     work: impl FnOnce(&mut Context<'_>) -> Result<W, Error>,
 ) -> Result<(W, TransactionDraft), Error> {
     let mut tables = Overlay { base: &*ctx.tables, changes: BTreeMap::new() };
-    let mut collected = CollectedEvents::default();
+    let mut collected_events = CollectedEvents::default();
     let mut rows_digest = *ctx.rows_digest;
     let mut draft_ctx = Context {
         tables: &mut tables,
-        replies: &mut collected,
+        replies: &mut collected_events,
         // Use a separate tenant cache, so that the shared cache never holds changes of a
         // transaction that is later discarded.
         tenants: &mut TenantCache::new(),
@@ -132,7 +133,7 @@ pub(super) fn draft<W>(
 
     let output = work(&mut draft_ctx)?;
     let feed = draft_ctx.changes;
-    Ok((output, TransactionDraft { changes: tables.changes, rows_digest, collected, feed }))
+    Ok((output, TransactionDraft { changes: tables.changes, rows_digest, collected_events, feed }))
 }
 
 impl TransactionDraft {
@@ -150,8 +151,8 @@ impl TransactionDraft {
         // change. That copy therefore matches the rows after the commit.
         *ctx.rows_digest = self.rows_digest;
         ctx.changes.extend(self.feed);
-        self.collected.events.into_iter().for_each(|event| ctx.replies.event(event));
-        for (tenant, subject, event) in self.collected.logins {
+        self.collected_events.events.into_iter().for_each(|event| ctx.replies.event(event));
+        for (tenant, subject, event) in self.collected_events.logins {
             ctx.replies.login(&tenant, &subject, event);
         }
     }
@@ -169,11 +170,11 @@ mod tests {
         prop::collection::vec(0_u8..4, 0..3)
     }
 
-    fn changes() -> impl Strategy<Value = Vec<(Vec<u8>, Option<u8>)>> {
+    fn arbitrary_changes() -> impl Strategy<Value = Vec<(Vec<u8>, Option<u8>)>> {
         prop::collection::vec((key(), any::<Option<u8>>()), 0..24)
     }
 
-    fn change(tables: &mut dyn Tables, changes: &[(Vec<u8>, Option<u8>)]) {
+    fn apply_changes(tables: &mut dyn Tables, changes: &[(Vec<u8>, Option<u8>)]) {
         for (key, value) in changes {
             match value {
                 Some(value) => tables.put(key.clone(), vec![*value]),
@@ -186,35 +187,35 @@ mod tests {
         /// Reading through an overlay gives the same results as applying its writes to the rows.
         #[test]
         fn reading_through_an_overlay_gives_the_same_rows_as_applying_its_writes(
-            first in changes(), then in changes(), from in key(), to in key(), max in 0_usize..30,
+            first in arbitrary_changes(), then in arbitrary_changes(), from in key(), to in key(), max in 0_usize..30,
         ) {
             let mut base = MemTables::new();
-            change(&mut base, &first);
-            let untouched = base.clone();
+            apply_changes(&mut base, &first);
+            let original_base = base.clone();
 
             // Apply the same writes to a plain copy of the rows (the model) and to an overlay.
             let mut model = base.clone();
-            change(&mut model, &then);
+            apply_changes(&mut model, &then);
             let mut overlay = Overlay { base: &base, changes: BTreeMap::new() };
-            change(&mut overlay, &then);
+            apply_changes(&mut overlay, &then);
 
             for max in [max, usize::MAX] {
-                let ours = overlay.scan(&from, &to, max);
-                let theirs = model.scan(&from, &to, max);
-                prop_assert_eq!(ours.unwrap(), theirs.unwrap());
+                let overlay_rows = overlay.scan(&from, &to, max);
+                let model_rows = model.scan(&from, &to, max);
+                prop_assert_eq!(overlay_rows.unwrap(), model_rows.unwrap());
             }
             prop_assert_eq!(overlay.get(&from).unwrap(), model.get(&from).unwrap());
 
             // Committing the overlay gives the model's rows. The base itself is unchanged.
-            let mut after = base.clone();
+            let mut committed_tables = base.clone();
             for (key, value) in overlay.changes {
                 match value {
-                    Some(value) => after.put(key, value.into()),
-                    None => after.delete(&key),
+                    Some(value) => committed_tables.put(key, value.into()),
+                    None => committed_tables.delete(&key),
                 }
             }
-            prop_assert_eq!(after, model);
-            prop_assert_eq!(base, untouched);
+            prop_assert_eq!(committed_tables, model);
+            prop_assert_eq!(base, original_base);
         }
     }
 }

@@ -21,8 +21,8 @@ pub fn check_reply_waits(
 ) -> String {
     // Find the setting for local checks in the sorted rows.
     let (from, to) = inspect::kind_range("local_checks").unwrap();
-    let first = rows.partition_point(|(key, _)| key.as_ref() < &from[..]);
-    let row = rows.get(first).filter(|(key, _)| key.as_ref() < &to[..]);
+    let first_row_index = rows.partition_point(|(key, _)| key.as_ref() < &from[..]);
+    let row = rows.get(first_row_index).filter(|(key, _)| key.as_ref() < &to[..]);
     let setting: LocalCheckSetting =
         row.map(|(_, value)| codec::decode(value, value.len()).unwrap()).unwrap_or_default();
 

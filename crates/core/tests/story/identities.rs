@@ -61,22 +61,22 @@ fn chain_key(number: u64) -> KeyMaterial {
 
 /// Parses `roles=auth-server:acme,operator certificates=web.example keys=one,two`.
 fn parse_identity(words: &StoryCommand) -> Identity {
-    let list = |name: &str| words.get(name).into_iter().flat_map(|text| text.split(','));
-    let grant = |text: &str| {
+    let list_argument = |name: &str| words.get(name).into_iter().flat_map(|text| text.split(','));
+    let parse_grant = |text: &str| {
         let (role, tenant) = text.split_once(':').unwrap_or((text, ""));
         let role = Role::ALL.into_iter().find(|known| known.name() == role).unwrap();
         Grant { role, tenant: TenantId::new(tenant).ok() }
     };
 
     Identity {
-        certificates: list("certificates").map(Arc::from).collect(),
-        keys: keys(list("keys")),
-        grants: list("roles").map(grant).collect(),
+        certificates: list_argument("certificates").map(Arc::from).collect(),
+        keys: parse_api_keys(list_argument("keys")),
+        grants: list_argument("roles").map(parse_grant).collect(),
     }
 }
 
 /// Builds API keys, numbered from 1, whose hashes are the given texts padded with zeros.
-fn keys<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<ApiKey> {
+fn parse_api_keys<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<ApiKey> {
     let key = |(number, text): (u32, &str)| {
         let mut hash = [0; 32];
         hash[..text.len()].copy_from_slice(text.as_bytes());
@@ -88,7 +88,7 @@ fn keys<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<ApiKey> {
 /// Parses `kind=public revoke=own introspect=any access=at secrets=one`. Any other `kind` is the
 /// audience of a resource server.
 fn parse_oauth_client(words: &StoryCommand) -> OauthClient {
-    let reach = |name: &str| words.get(name).and_then(Reach::named).unwrap_or_default();
+    let parse_reach = |name: &str| words.get(name).and_then(Reach::named).unwrap_or_default();
     let secrets = words.get("secrets").into_iter().flat_map(|text| text.split(','));
 
     OauthClient {
@@ -97,10 +97,10 @@ fn parse_oauth_client(words: &StoryCommand) -> OauthClient {
             Some("public") => OauthKind::Public,
             Some(audience) => OauthKind::ResourceServer { audience: audience.into() },
         },
-        revoke: reach("revoke"),
-        introspect: reach("introspect"),
+        revoke: parse_reach("revoke"),
+        introspect: parse_reach("introspect"),
         access_token_kind: words.get("access").map(|kind| RecordKind::new(kind).unwrap()),
-        secrets: keys(secrets),
+        secrets: parse_api_keys(secrets),
     }
 }
 

@@ -125,9 +125,9 @@ fn format_lease(held: &HeldView) -> String {
 pub fn write_result(out: &mut String, write_result: &Done) -> bool {
     match write_result {
         Done::Granted(granted) => {
-            let waited = if granted.waited { ", after a wait" } else { "" };
+            let wait_suffix = if granted.waited { ", after a wait" } else { "" };
             let fence = format_position(Position(granted.fence.0));
-            writeln!(out, "GRANTED fence {fence} for {}{waited}", format_duration(granted.ttl))
+            writeln!(out, "GRANTED fence {fence} for {}{wait_suffix}", format_duration(granted.ttl))
         }
         Done::Queued { asked } => writeln!(out, "QUEUED, asked at {}", format_position(*asked)),
         Done::Renewed { lost } if lost.is_empty() => writeln!(out, "renewed"),

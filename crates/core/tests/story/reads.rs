@@ -10,7 +10,7 @@ use jeton_core::reply::Refusal;
 
 use super::store::unwrap_refusal;
 use super::words::{self, StoryCommand};
-use super::{Store, Story, binding, id_from_name, records, signals};
+use super::{Store, Story, id_from_name, parse_binding, records, signals};
 
 impl<S: Store> Story<S> {
     /// Executes a command that needs no log entry, and returns its output. Returns `None` for
@@ -19,9 +19,9 @@ impl<S: Store> Story<S> {
         let mut out = String::new();
         match words.verb() {
             "clock" => {
-                let span = words::parse_duration(words.noun());
-                self.now = self.now.plus(span);
-                self.pending_lease_time.0 += span.0;
+                let duration = words::parse_duration(words.noun());
+                self.now = self.now.plus(duration);
+                self.pending_lease_time.0 += duration.0;
                 writeln!(out, "now {}", words::format_time(self.now)).unwrap();
             }
             "in" => self.tenant = TenantId::new(words.noun()).unwrap(),
@@ -40,7 +40,7 @@ impl<S: Store> Story<S> {
             "validate" => {
                 let token = self.token(words);
                 let client = words.get("client").map(|name| ClientId::new(name).unwrap());
-                let binding = words.get("jkt").map(|_| binding(words));
+                let binding = words.get("jkt").map(|_| parse_binding(words));
 
                 let result = read::validate(
                     &self.store,
@@ -70,8 +70,9 @@ impl<S: Store> Story<S> {
                 let claims = words.claims(id_from_name);
                 let store = &self.store;
                 let tenant = &self.tenant;
-                let times = words.number("times").unwrap_or(1) as usize;
-                let result = read::check_access(store, self.now, tenant, &vec![claims; times]);
+                let repeat_count = words.number("times").unwrap_or(1) as usize;
+                let result =
+                    read::check_access(store, self.now, tenant, &vec![claims; repeat_count]);
                 match result.map_err(unwrap_refusal) {
                     Ok(results) => results.iter().for_each(|access| {
                         self.coverage.record_access(access);
@@ -124,10 +125,14 @@ impl<S: Store> Story<S> {
         while !is_last_part {
             let store = &self.store;
             let meta = self.store.meta();
-            let part = snapshot.next_part(store, meta, &self.tenant, 2).unwrap();
-            part.0.iter().for_each(|entry| words::write_feed_entry(out, entry));
-            self.coverage.record_listing("SnapshotRevocations", "FeedEntry", !part.0.is_empty());
-            is_last_part = part.1;
+            let snapshot_chunk = snapshot.next_part(store, meta, &self.tenant, 2).unwrap();
+            snapshot_chunk.0.iter().for_each(|entry| words::write_feed_entry(out, entry));
+            self.coverage.record_listing(
+                "SnapshotRevocations",
+                "FeedEntry",
+                !snapshot_chunk.0.is_empty(),
+            );
+            is_last_part = snapshot_chunk.1;
         }
     }
 
@@ -183,27 +188,27 @@ impl<S: Store> Story<S> {
         loop {
             let store = &self.store;
             let tenant = &self.tenant;
-            let slice = read::families(store, self.now, tenant, &query, after, rows_max)
+            let family_page = read::families(store, self.now, tenant, &query, after, rows_max)
                 .map_err(unwrap_refusal);
-            self.coverage.record_read("ListFamilies", "FamilySlice", &slice);
+            self.coverage.record_read("ListFamilies", "FamilySlice", &family_page);
             // `CountFamilies` uses the same scan as `ListFamilies`, so this read counts as test
             // coverage for both operations.
-            self.coverage.record_read("CountFamilies", "Count", &slice);
+            self.coverage.record_read("CountFamilies", "Count", &family_page);
 
-            let slice = match slice {
+            let family_page = match family_page {
                 Ok(slice) => slice,
                 Err(refusal) => return words::refusal(out, &refusal),
             };
 
-            for view in slice.families {
+            for view in family_page.families {
                 let name = self.tokens.keys().find(|(name, _)| view.family.0 == id_from_name(name));
-                let dead = if view.dead.is_some() { " (dead)" } else { "" };
-                write!(out, "{}{dead} ", name.unwrap().0).unwrap();
+                let ended_suffix = if view.dead.is_some() { " (dead)" } else { "" };
+                write!(out, "{}{ended_suffix} ", name.unwrap().0).unwrap();
                 assert!(view.payload.is_empty(), "payloads are not listed");
                 count += 1;
             }
 
-            after = slice.next;
+            after = family_page.next;
             if after.is_none() {
                 return writeln!(out, "= {count}").unwrap();
             }
@@ -222,7 +227,7 @@ impl<S: Store> Story<S> {
             *counts.entry((key[0], subtype >= 0x10)).or_insert(0) += 1;
         }
 
-        let kind = |(kind, roster): &(u8, bool)| match kind {
+        let row_kind_label = |(row_kind_label, roster): &(u8, bool)| match row_kind_label {
             0 => "levels",
             1 => "tenants",
             2 => "keys",
@@ -261,7 +266,7 @@ impl<S: Store> Story<S> {
             _ => "others",
         };
 
-        let counts = counts.iter().map(|(byte, count)| format!("{}={count}", kind(byte)));
+        let counts = counts.iter().map(|(byte, count)| format!("{}={count}", row_kind_label(byte)));
         let counts = counts.collect::<Vec<_>>().join(" ");
         writeln!(out, "{}", if counts.is_empty() { "none" } else { &counts }).unwrap();
     }

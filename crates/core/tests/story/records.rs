@@ -32,7 +32,7 @@ pub fn digest(name: &str) -> KeyDigest {
     KeyDigest(id_from_name(name))
 }
 
-fn kind(words: &StoryCommand) -> RecordKind {
+fn parse_record_kind(words: &StoryCommand) -> RecordKind {
     RecordKind::new(words.noun().split('/').next().unwrap()).unwrap()
 }
 
@@ -44,17 +44,17 @@ fn family(words: &StoryCommand, name: &str) -> Option<FamilyId> {
     words.get(name).map(|name| FamilyId(id_from_name(name)))
 }
 
-fn preconditions(words: &StoryCommand) -> Vec<Precondition> {
+fn parse_preconditions(words: &StoryCommand) -> Vec<Precondition> {
     let pairs = words.get("if").into_iter().flat_map(|text| text.split(','));
     let pairs = pairs.map(|pair| pair.split_once(':').expect("name:value"));
     pairs.map(|(name, value)| Precondition { name: name.into(), digest: digest(value) }).collect()
 }
 
 fn settings(words: &StoryCommand) -> RecordKindSettings {
-    let number = |name| words.number(name).map(|number| number as u32);
-    let attempts = number("misses").map(|misses| AttemptLimits {
+    let number_argument = |name| words.number(name).map(|number_argument| number_argument as u32);
+    let attempts = number_argument("misses").map(|misses| AttemptLimits {
         misses_per_guesser: misses,
-        misses_per_tenant: number("tenant").unwrap_or(100),
+        misses_per_tenant: number_argument("tenant").unwrap_or(100),
         window: words.get("window").map_or(DurationMs(60_000), parse_duration),
     });
     let keep = words.get("keep").is_some();
@@ -74,7 +74,7 @@ fn parse_put(words: &StoryCommand) -> PutRecord {
     };
 
     PutRecord {
-        kind: kind(words),
+        kind: parse_record_kind(words),
         key: key(words),
         when: match words.get("when") {
             Some("new") => PutWhen::Absent,
@@ -93,7 +93,7 @@ fn parse_put(words: &StoryCommand) -> PutRecord {
             grant: words.get("grant").map(|name| GrantId::new(name).unwrap()),
         },
         family: family(words, "for"),
-        preconditions: preconditions(words),
+        preconditions: parse_preconditions(words),
         authenticated_at: words.get("authenticated").map(parse_position),
         ends_at: ends_at(words),
         idle: words.get("idle").map(parse_duration),
@@ -111,7 +111,7 @@ fn ends_at(words: &StoryCommand) -> Option<UnixMs> {
 
 fn parse_update(words: &StoryCommand) -> UpdateRecord {
     UpdateRecord {
-        kind: kind(words),
+        kind: parse_record_kind(words),
         key: key(words),
         version: words.number("version"),
         value: words.get("value").map(|text| Bytes::from(text.to_owned())),
@@ -128,9 +128,9 @@ fn parse_update(words: &StoryCommand) -> UpdateRecord {
 
 fn parse_consume(words: &StoryCommand) -> Consume {
     Consume {
-        kind: kind(words),
+        kind: parse_record_kind(words),
         key: key(words),
-        preconditions: preconditions(words),
+        preconditions: parse_preconditions(words),
         guesser: words.get("who").map(digest),
         family: family(words, "for"),
         revoke_on_replay: words.get("revoke").is_some(),
@@ -144,7 +144,7 @@ pub fn parse_code(words: &StoryCommand) -> Option<Box<Consume>> {
     Some(Box::new(Consume {
         kind: RecordKind::new(code_kind).unwrap(),
         key: digest(name),
-        preconditions: preconditions(words),
+        preconditions: parse_preconditions(words),
         guesser: words.get("who").map(digest),
         family: None,
         revoke_on_replay: words.get("revoke").is_some(),
@@ -157,29 +157,30 @@ pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
     let index = || digest(words.get("index").expect("missing index="));
     Some(match words.verb() {
         "kind" => Operation::SetRecordKind(SetRecordKind {
-            kind: kind(words),
+            kind: parse_record_kind(words),
             settings: settings(words),
             logins: words.get("logins").map(|flag| flag == "yes"),
         }),
         "put" => parse_put(words).into(),
         "change" => Operation::UpdateRecord(Box::new(parse_update(words))),
         "delete" => Operation::DeleteRecord(DeleteRecord {
-            kind: kind(words),
+            kind: parse_record_kind(words),
             key: key(words),
             version: words.number("version"),
             created: words.get("created").map(parse_position),
         }),
-        "cut-records" => {
-            Operation::DeleteRecords(DeleteRecords { kind: kind(words), index: index() })
-        }
+        "cut-records" => Operation::DeleteRecords(DeleteRecords {
+            kind: parse_record_kind(words),
+            index: index(),
+        }),
         "collect" => Operation::CollectExpired(CollectExpired {
-            kind: kind(words),
+            kind: parse_record_kind(words),
             before: words.get("before").map_or(UnixMs(u64::MAX), |at| T0.plus(parse_duration(at))),
             rows_max: words.number("max").unwrap_or(1_000) as u32,
         }),
         "consume" => parse_consume(words).into(),
         "look-up" => Operation::LookUpRecord(LookUpRecord {
-            kind: kind(words),
+            kind: parse_record_kind(words),
             by: match words.get("index") {
                 Some(_) => RecordName::Index(index()),
                 None => RecordName::Key(key(words)),
@@ -187,7 +188,7 @@ pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
             guesser: digest(words.get("who").expect("missing who=")),
         }),
         "seen" => Operation::SeenOnce(SeenOnce {
-            kind: kind(words),
+            kind: parse_record_kind(words),
             issuer: IssuerId::new(words.get("issuer").unwrap_or("web")).unwrap(),
             key: digest(words.get("key").expect("missing key=")),
             expires_at: T0.plus(parse_duration(words.get("expires").expect("missing expires="))),
@@ -210,23 +211,35 @@ impl<S: Store> Story<S> {
             let tenant = &self.tenant;
             let include_suspended = words.get("suspended").is_some();
 
-            let found = match words.get("index") {
-                Some(index) if include_suspended => {
-                    read::newest_record_to_delete(store, now, tenant, &kind(words), &digest(index))
-                }
-                None if include_suspended => {
-                    read::record_to_delete(store, now, tenant, &kind(words), &key(words))
-                }
-                Some(index) => {
-                    read::newest_record(store, now, tenant, &kind(words), &digest(index))
-                }
-                None => read::record(store, now, tenant, &kind(words), &key(words)),
+            let lookup_result = match words.get("index") {
+                Some(index) if include_suspended => read::newest_record_to_delete(
+                    store,
+                    now,
+                    tenant,
+                    &parse_record_kind(words),
+                    &digest(index),
+                ),
+                None if include_suspended => read::record_to_delete(
+                    store,
+                    now,
+                    tenant,
+                    &parse_record_kind(words),
+                    &key(words),
+                ),
+                Some(index) => read::newest_record(
+                    store,
+                    now,
+                    tenant,
+                    &parse_record_kind(words),
+                    &digest(index),
+                ),
+                None => read::record(store, now, tenant, &parse_record_kind(words), &key(words)),
             };
 
-            let found = found.map_err(unwrap_refusal);
-            self.coverage.record_read("GetRecord", "RecordView", &found);
-            match found {
-                Ok(found) => view(out, &found),
+            let lookup_result = lookup_result.map_err(unwrap_refusal);
+            self.coverage.record_read("GetRecord", "RecordView", &lookup_result);
+            match lookup_result {
+                Ok(found) => write_record_view(out, &found),
                 Err(refusal) => words::refusal(out, &refusal),
             }
             return;
@@ -236,7 +249,7 @@ impl<S: Store> Story<S> {
         if words.verb() == "find" {
             let index = digest(words.get("index").expect("missing index="));
             let max = words.number("max").unwrap_or(100) as u32;
-            self.listing = Some((kind(words), index, max, None));
+            self.listing = Some((parse_record_kind(words), index, max, None));
         }
 
         let (kind, index, max, after) = self.listing.as_mut().expect("`more` must follow `find`");
@@ -248,7 +261,7 @@ impl<S: Store> Story<S> {
 
         match page {
             Ok(page) => {
-                page.records.iter().for_each(|found| view(out, found));
+                page.records.iter().for_each(|found| write_record_view(out, found));
                 *after = page.next;
                 writeln!(out, "{}", if page.next.is_some() { "and more" } else { "that is all" })
                     .unwrap();
@@ -278,31 +291,40 @@ fn format_value(value: &[u8]) -> String {
     }
 }
 
-fn view(out: &mut String, view: &RecordView) {
-    write!(out, "{}, version {}", format_value(&view.value), view.version).unwrap();
+fn write_record_view(out: &mut String, write_record_view: &RecordView) {
+    write!(
+        out,
+        "{}, version {}",
+        format_value(&write_record_view.value),
+        write_record_view.version
+    )
+    .unwrap();
     write!(
         out,
         ", created {}, origin {}",
-        format_position(view.created),
-        format_position(view.origin)
+        format_position(write_record_view.created),
+        format_position(write_record_view.origin)
     )
     .unwrap();
 
-    match view.expires_at {
-        Some(at) if view.expired => write!(out, ", EXPIRED {}", format_time(at)).unwrap(),
+    match write_record_view.expires_at {
+        Some(at) if write_record_view.expired => {
+            write!(out, ", EXPIRED {}", format_time(at)).unwrap()
+        }
         Some(at) => write!(out, ", ends {}", format_time(at)).unwrap(),
         None => {}
     }
-    if let Some(at) = view.consumed_at {
+    if let Some(at) = write_record_view.consumed_at {
         write!(out, ", consumed {}", format_time(at)).unwrap();
     }
-    if let Some(grant) = &view.roots.grant {
+    if let Some(grant) = &write_record_view.roots.grant {
         write!(out, ", grant {grant}").unwrap();
     }
-    if view.to_renew {
+    if write_record_view.to_renew {
         write!(out, ", this read renews it").unwrap();
     }
-    writeln!(out, "{}", if view.family.is_some() { ", has a family" } else { "" }).unwrap();
+    writeln!(out, "{}", if write_record_view.family.is_some() { ", has a family" } else { "" })
+        .unwrap();
 }
 
 /// Writes the result of a record operation. Returns `false` for other results.
@@ -311,7 +333,7 @@ pub fn done(out: &mut String, done: &Done) -> bool {
         Done::RecordPut { version } => writeln!(out, "put, version {version}"),
         Done::RecordFound(found) => {
             write!(out, "found ").unwrap();
-            view(out, found);
+            write_record_view(out, found);
             Ok(())
         }
         Done::RecordDeleted { existed: true } => writeln!(out, "deleted"),

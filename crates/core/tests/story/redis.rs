@@ -34,21 +34,21 @@ fn parse_argument(word: &str) -> Bytes {
     Bytes::from(if word == "\"\"" { String::new() } else { word.to_owned() })
 }
 
-fn rule(entry: &str) -> OwnerRule {
+fn parse_owner_rule(entry: &str) -> OwnerRule {
     OwnerRule::parse(&entry.replace(',', " ")).unwrap().1
 }
 
 /// Parses a Redis command. Also returns whether it is a write command.
 pub fn parse(line: &str, seed: u64) -> (Result<RedisCommand, String>, bool) {
-    let words: Vec<_> = line.split_whitespace().map(parse_argument).collect();
-    let name = String::from_utf8(words[0].to_ascii_lowercase()).unwrap();
+    let arguments: Vec<_> = line.split_whitespace().map(parse_argument).collect();
+    let name = String::from_utf8(arguments[0].to_ascii_lowercase()).unwrap();
     let spec = RedisCommandSpec::find(&name).unwrap_or_else(|| panic!("no such command: {name}"));
-    (spec.parse(&words[1..], seed).map_err(|error| error.to_string()), spec.writes)
+    (spec.parse(&arguments[1..], seed).map_err(|error| error.to_string()), spec.writes)
 }
 
 impl<S: Store> Story<S> {
     /// Executes the rest of a line that starts with `redis`, and returns its output.
-    pub(super) fn redis(&mut self, line: &str) -> String {
+    pub(super) fn run_redis_line(&mut self, line: &str) -> String {
         let (options, line): (Vec<_>, Vec<_>) =
             line.split(' ').partition(|word| word.contains('=') && word.is_ascii());
         let options = StoryCommand::new(&format!("redis {}", options.join(" ")));
@@ -57,10 +57,10 @@ impl<S: Store> Story<S> {
         // Handle the options `watch`, `subscribe` and `scan`, which occur on a line without a Redis
         // command.
         if let Some(name) = options.get("watch") {
-            let found =
+            let found_key =
                 redis::find(&self.store, self.now, &self.tenant, db, name.as_bytes()).unwrap();
-            let changed = found.as_ref().and_then(|entry| entry.key()).map(|key| key.changed);
-            self.watched.push(RedisKeyGuard { name: parse_argument(name), changed });
+            let changed = found_key.as_ref().and_then(|entry| entry.key()).map(|key| key.changed);
+            self.watched_keys.push(RedisKeyGuard { name: parse_argument(name), changed });
             return String::new();
         }
         if options.get("subscribe").is_some() {
@@ -97,14 +97,14 @@ impl<S: Store> Story<S> {
             let (name, subject) = owner.split_once(':').unwrap();
             (parse_argument(name), SubjectId::new(subject).unwrap())
         });
-        let guards = options.get("guard").map(|_| std::mem::take(&mut self.watched));
+        let guards = options.get("guard").map(|_| std::mem::take(&mut self.watched_keys));
         let run = RunKeys {
             db,
             guards: guards.unwrap_or_default(),
             steps,
             whole: options.get("whole").is_some(),
             owners: owners.into_iter().collect(),
-            owner_rules: options.get("rule").map(rule).into_iter().collect(),
+            owner_rules: options.get("rule").map(parse_owner_rule).into_iter().collect(),
         };
 
         let request = self.request(&options);
@@ -169,16 +169,17 @@ pub fn notice(notice: &KeyNotice) -> String {
 
 fn write_replies(out: &mut String, replies: &[RedisAnswer]) {
     let replies: Vec<_> = replies.iter().map(format_reply).collect();
-    let all = if replies.is_empty() { "(nothing)".to_owned() } else { replies.join(" ; ") };
-    writeln!(out, "{all}").unwrap();
+    let joined_replies =
+        if replies.is_empty() { "(nothing)".to_owned() } else { replies.join(" ; ") };
+    writeln!(out, "{joined_replies}").unwrap();
 }
 
 /// Formats a Redis reply compactly.
 pub fn format_reply(reply: &RedisAnswer) -> String {
     let format_all =
         |replies: &[RedisAnswer]| replies.iter().map(format_reply).collect::<Vec<_>>().join(" ");
-    let pairs = |pairs: &[(RedisAnswer, RedisAnswer)]| {
-        let pairs = pairs
+    let format_pairs = |format_pairs: &[(RedisAnswer, RedisAnswer)]| {
+        let pairs = format_pairs
             .iter()
             .map(|(key, value)| format!("{}: {}", format_reply(key), format_reply(value)));
         pairs.collect::<Vec<_>>().join(", ")
@@ -195,8 +196,8 @@ pub fn format_reply(reply: &RedisAnswer) -> String {
         RedisAnswer::Word(word) => word.to_string(),
         RedisAnswer::List(replies) => format!("[{}]", format_all(replies)),
         RedisAnswer::Set(replies) => format!("{{{}}}", format_all(replies)),
-        RedisAnswer::Map(entries) => format!("{{{}}}", pairs(entries)),
-        RedisAnswer::Pairs(entries) => format!("[{}]", pairs(entries)),
+        RedisAnswer::Map(entries) => format!("{{{}}}", format_pairs(entries)),
+        RedisAnswer::Pairs(entries) => format!("[{}]", format_pairs(entries)),
         RedisAnswer::Error(error) => error.to_string(),
     }
 }

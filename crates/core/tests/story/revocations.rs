@@ -22,7 +22,7 @@ use super::store::unwrap_refusal;
 use super::words::{self, StoryCommand};
 use super::{Store, Story, T0, id_from_name, sessions};
 
-fn criteria(words: &StoryCommand) -> Criteria {
+fn parse_criteria(words: &StoryCommand) -> Criteria {
     Criteria {
         subject: words.get("subject").map(|name| SubjectId::new(name).unwrap()),
         client: words.get("client").map(|name| ClientId::new(name).unwrap()),
@@ -36,19 +36,19 @@ fn criteria(words: &StoryCommand) -> Criteria {
 }
 
 /// Parses the exempt families (`except=`) and the exempt sessions (`spare=`).
-fn except(words: &StoryCommand) -> Except {
-    let list = |name| words.get(name).into_iter().flat_map(|text| text.split(','));
+fn parse_exceptions(words: &StoryCommand) -> Except {
+    let list_argument = |name| words.get(name).into_iter().flat_map(|text| text.split(','));
     Except {
-        families: list("except").map(|name| FamilyId(id_from_name(name))).collect(),
-        sessions: list("spare").map(sessions::session).collect(),
+        families: list_argument("except").map(|name| FamilyId(id_from_name(name))).collect(),
+        sessions: list_argument("spare").map(sessions::session).collect(),
     }
 }
 
 /// Parses the script command `cut`, which revokes all logins that match the given criteria.
 pub fn parse_operation(words: &StoryCommand) -> Operation {
     let reason = words.get("reason").map(Arc::from);
-    let matching = criteria(words);
-    let except = except(words);
+    let matching = parse_criteria(words);
+    let except = parse_exceptions(words);
     let all_users = words.get("users") == Some("all");
     Operation::RevokeWhere(Box::new(RevokeWhere { matching, except, reason, all_users }))
 }
@@ -72,9 +72,9 @@ impl<S: Store> Story<S> {
 
         match words.verb() {
             "count" | "hits" => {
-                let matching = criteria(words);
+                let matching = parse_criteria(words);
                 let scope = match words.verb() {
-                    "count" => MatchScope::Proposed(except(words)),
+                    "count" => MatchScope::Proposed(parse_exceptions(words)),
                     _ => MatchScope::Applied(words::parse_position(words.noun())),
                 };
                 let count = count_matches(store, now, tenant, matching, scope);
@@ -82,8 +82,9 @@ impl<S: Store> Story<S> {
 
                 match count {
                     Ok(MatchCount { families, sessions, exact, records, redis_keys, .. }) => {
-                        let about = if exact { "" } else { "about " };
-                        write!(out, "{about}{families} families, {sessions} sessions").unwrap();
+                        let estimate_prefix = if exact { "" } else { "about " };
+                        write!(out, "{estimate_prefix}{families} families, {sessions} sessions")
+                            .unwrap();
                         if records + redis_keys > 0 {
                             write!(out, ", {records} records, {redis_keys} keys").unwrap();
                         }
@@ -103,9 +104,9 @@ impl<S: Store> Story<S> {
             }
             _ => match read::next_revocation_sweep(store, None).unwrap() {
                 Some(due) => {
-                    let crowd = if due.crowded { ", crowded" } else { "" };
+                    let crowded_suffix = if due.crowded { ", crowded" } else { "" };
                     let position = words::format_position(due.revocation);
-                    writeln!(out, "{} {position}{crowd}", due.tenant).unwrap();
+                    writeln!(out, "{} {position}{crowded_suffix}", due.tenant).unwrap();
                 }
                 None => writeln!(out, "none").unwrap(),
             },
@@ -120,9 +121,11 @@ fn count_matches<T: ReadTables>(
     matching: Criteria,
     scope: MatchScope,
 ) -> Result<MatchCount, Refusal> {
-    let mut scan = MatchCounter::new(matching, scope);
+    let mut match_counter = MatchCounter::new(matching, scope);
     loop {
-        if let Some(count) = scan.count_more(tables, now, tenant, 2).map_err(unwrap_refusal)? {
+        if let Some(count) =
+            match_counter.count_more(tables, now, tenant, 2).map_err(unwrap_refusal)?
+        {
             return Ok(count);
         }
     }
@@ -130,11 +133,12 @@ fn count_matches<T: ReadTables>(
 
 fn write_view(out: &mut String, view: &RevocationView) {
     let reason = view.reason.as_ref().map(|text| format!(", reason {text}"));
-    let kept = view.kept.families.len() + view.kept.sessions.len();
-    let kept = if kept > 0 { format!(", but for {kept}") } else { String::new() };
+    let exception_count = view.kept.families.len() + view.kept.sessions.len();
+    let exceptions_suffix =
+        if exception_count > 0 { format!(", but for {exception_count}") } else { String::new() };
     write!(out, "{} at {}", words::format_position(view.revocation), words::format_time(view.at))
         .unwrap();
-    write!(out, "{}{kept}: ", reason.unwrap_or_default()).unwrap();
+    write!(out, "{}{exceptions_suffix}: ", reason.unwrap_or_default()).unwrap();
 
     match view.sweep {
         None => writeln!(out, "a cutoff").unwrap(),
@@ -143,8 +147,8 @@ fn write_view(out: &mut String, view: &RevocationView) {
                 Some(at) => format!("done {}", words::format_time(at)),
                 None => "active".to_owned(),
             };
-            let marked = format!("marked {families} families, {sessions} sessions");
-            writeln!(out, "{state}, looked at {looked} of about {rows_estimate}, {marked}")
+            let progress_text = format!("marked {families} families, {sessions} sessions");
+            writeln!(out, "{state}, looked at {looked} of about {rows_estimate}, {progress_text}")
                 .unwrap();
         }
     }
@@ -154,8 +158,12 @@ fn write_view(out: &mut String, view: &RevocationView) {
 pub fn done(done: &Done) -> Option<String> {
     let Done::RevokedWhere(revoked) = done else { return None };
     let label = if revoked.predicate { "Predicate" } else { "Cut" };
-    let kept = revoked.kept.families.len() + revoked.kept.sessions.len();
-    Some(if kept > 0 { format!("{label}, but for {kept}") } else { label.to_owned() })
+    let exception_count = revoked.kept.families.len() + revoked.kept.sessions.len();
+    Some(if exception_count > 0 {
+        format!("{label}, but for {exception_count}")
+    } else {
+        label.to_owned()
+    })
 }
 
 /// Formats an event of a predicate. Returns `None` for other events.

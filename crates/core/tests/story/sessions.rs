@@ -98,7 +98,7 @@ impl<S: Store> Story<S> {
                 match page {
                     Ok(page) => {
                         page.rows.iter().for_each(|view| write_session(out, view));
-                        writeln!(out, "{}", next(page.next)).unwrap();
+                        writeln!(out, "{}", format_next_cursor(page.next)).unwrap();
                     }
                     Err(refusal) => words::refusal(out, &refusal),
                 }
@@ -113,8 +113,14 @@ impl<S: Store> Story<S> {
 
                 match page {
                     Ok(page) => {
-                        let names: Vec<_> = page.rows.iter().map(ClientId::as_str).collect();
-                        writeln!(out, "{}; {}", names.join(" "), next(page.next)).unwrap();
+                        let client_ids: Vec<_> = page.rows.iter().map(ClientId::as_str).collect();
+                        writeln!(
+                            out,
+                            "{}; {}",
+                            client_ids.join(" "),
+                            format_next_cursor(page.next)
+                        )
+                        .unwrap();
                     }
                     Err(refusal) => words::refusal(out, &refusal),
                 }
@@ -124,8 +130,8 @@ impl<S: Store> Story<S> {
 }
 
 /// Formats the cursor of the next page, or `end` after the last page.
-fn next(next: Option<impl std::fmt::Display>) -> String {
-    next.map_or("end".to_owned(), |next| format!("next {next}"))
+fn format_next_cursor(format_next_cursor: Option<impl std::fmt::Display>) -> String {
+    format_next_cursor.map_or("end".to_owned(), |next| format!("next {next}"))
 }
 
 fn write_session(out: &mut String, view: &SessionView) {
@@ -134,13 +140,17 @@ fn write_session(out: &mut String, view: &SessionView) {
         write!(out, " on {device}").unwrap();
     }
 
-    let created = words::format_position(view.created);
+    let creation_position = words::format_position(view.created);
     let authenticated_at = words::format_position(view.authenticated_at);
-    write!(out, ", version {}, created {created}, authenticated {authenticated_at}", view.version)
-        .unwrap();
-    let idle = words::format_time(view.idle_expires_at);
-    let ends = words::format_time(view.expires_at);
-    write!(out, ", idle {idle}, ends {ends}, clients {}", view.clients).unwrap();
+    write!(
+        out,
+        ", version {}, created {creation_position}, authenticated {authenticated_at}",
+        view.version
+    )
+    .unwrap();
+    let idle_expiry = words::format_time(view.idle_expires_at);
+    let expiry = words::format_time(view.expires_at);
+    write!(out, ", idle {idle_expiry}, ends {expiry}, clients {}", view.clients).unwrap();
 
     for (name, value) in &view.attributes {
         write!(out, ", {name}: {value}").unwrap();
@@ -169,20 +179,21 @@ fn write_session(out: &mut String, view: &SessionView) {
 pub fn done(done: &Done) -> Option<String> {
     Some(match done {
         Done::SessionCreated(created) => {
-            let ends = words::format_time(created.expires_at);
-            let idle = words::format_time(created.idle_expires_at);
-            format!("session created, ends {ends}, idle {idle}")
+            let expiry = words::format_time(created.expires_at);
+            let idle_expiry = words::format_time(created.idle_expires_at);
+            format!("session created, ends {expiry}, idle {idle_expiry}")
         }
         Done::SessionTouched(touched) => {
-            let idle = words::format_time(touched.idle_expires_at);
-            format!("session touched, version {}, idle {idle}", touched.version)
+            let idle_expiry = words::format_time(touched.idle_expires_at);
+            format!("session touched, version {}, idle {idle_expiry}", touched.version)
         }
         Done::SessionEnded(ended) => {
             let status = if ended.already { "was dead already" } else { "session ended" };
-            let names: Vec<_> = ended.clients.iter().map(ClientId::as_str).collect();
-            let more = if ended.more { " and more" } else { "" };
-            let names = if names.is_empty() { "nobody".to_owned() } else { names.join(" ") };
-            format!("{status}: notify {names}{more}")
+            let client_ids: Vec<_> = ended.clients.iter().map(ClientId::as_str).collect();
+            let more_suffix = if ended.more { " and more" } else { "" };
+            let client_list =
+                if client_ids.is_empty() { "nobody".to_owned() } else { client_ids.join(" ") };
+            format!("{status}: notify {client_list}{more_suffix}")
         }
         Done::Suspended { already: false } => "suspended".to_owned(),
         Done::Suspended { already: true } => "was suspended already".to_owned(),

@@ -36,7 +36,7 @@ impl ReplyCoverage {
 
     /// Records a refusal.
     pub fn record_refusal(&mut self, operation: &str, reason: &Refusal) {
-        self.insert(operation, refusal(reason));
+        self.insert(operation, refusal_label(reason));
     }
 
     /// Records the reply of a listing operation, which is never refused. An empty listing doesn't
@@ -89,7 +89,7 @@ impl ReplyCoverage {
 
     fn outcome(&mut self, operation: &str, outcome: &Result<Done, Refusal>) {
         match outcome {
-            Ok(result) => self.insert(operation, done(result)),
+            Ok(result) => self.insert(operation, success_label(result)),
             Err(reason) => self.record_refusal(operation, reason),
         }
     }
@@ -108,8 +108,8 @@ fn variant_name(value: &impl Debug) -> String {
 }
 
 /// Returns the label of a successful reply.
-fn done(done: &Done) -> String {
-    let qualifier = match done {
+fn success_label(success_label: &Done) -> String {
+    let qualifier = match success_label {
         Done::Revoked { already: true }
         | Done::Suspended { already: true }
         | Done::Resumed { already: true } => "already",
@@ -123,14 +123,14 @@ fn done(done: &Done) -> String {
         {
             "stopped"
         }
-        _ => return variant_name(done),
+        _ => return variant_name(success_label),
     };
-    format!("{}({qualifier})", variant_name(done))
+    format!("{}({qualifier})", variant_name(success_label))
 }
 
 /// Returns the API code of a refusal.
-fn refusal(refusal: &Refusal) -> String {
-    match refusal {
+fn refusal_label(refusal_label: &Refusal) -> String {
+    match refusal_label {
         Refusal::Code(reason) => api_code(&format!("Code{}", variant_name(reason))),
         other => api_code(&variant_name(other)),
     }

@@ -108,12 +108,12 @@ fn parse_stream(words: &StoryCommand) -> Stream {
 
 /// Formats the stored streams, issuers or tracked tokens. Returns `None` for other commands.
 pub fn execute_read(
-    words: &StoryCommand,
+    story_command: &StoryCommand,
     store: &impl ReadTables,
     tenant: &TenantId,
 ) -> Option<String> {
     let mut out = String::new();
-    match words.verb() {
+    match story_command.verb() {
         "streams" => {
             for (id, stored) in stream::list_for_tenant(store, tenant).unwrap() {
                 let (_, acknowledged) = stream::load(store, tenant, &id).unwrap().unwrap();
@@ -137,13 +137,14 @@ pub fn execute_read(
         }
         "tracked" => {
             for (index, token) in tracked::page(store, tenant, 0..u64::MAX, 100).unwrap() {
-                let name = |text: Option<&str>| text.unwrap_or("-").to_owned();
+                let text_or_dash = |text: Option<&str>| text.unwrap_or("-").to_owned();
                 let claims = token.claims.as_claims();
                 let jti = claims.jti;
                 let subject = claims.subject;
                 let client = claims.client;
-                let names = [jti, subject, client, claims.session].map(name).join(" ");
-                writeln!(out, "  {index}: {names}").unwrap();
+                let claims_text =
+                    [jti, subject, client, claims.session].map(text_or_dash).join(" ");
+                writeln!(out, "  {index}: {claims_text}").unwrap();
             }
         }
         _ => return None,

@@ -33,14 +33,14 @@ fn parse_comparison(text: &str) -> Comparison {
             Comparison::RecordExists { kind, key }
         }
         "version" => {
-            let mut words = noun.split(':');
-            let (kind, key) = parse_record_name(words.next().expect("a record"));
-            let version = words.next().expect("a version").parse().unwrap();
+            let mut fields = noun.split(':');
+            let (kind, key) = parse_record_name(fields.next().expect("a record"));
+            let version = fields.next().expect("a version").parse().unwrap();
             Comparison::RecordVersion {
                 kind,
                 key,
                 version,
-                created: words.next().map(parse_position),
+                created: fields.next().map(parse_position),
             }
         }
         "alive" => Comparison::FamilyAlive { family: FamilyId(id_from_name(noun)) },
@@ -92,12 +92,12 @@ impl<S: Store> Story<S> {
 
         // Match each reply with its story command in the branch that was executed.
         let is_then_branch = transacted.unmet.is_none();
-        let parts = words.parts();
-        let mut branches = parts.split(|words| words.verb() == "else");
-        let words = branches.nth(usize::from(!is_then_branch)).unwrap_or_default();
+        let subcommands = words.parts();
+        let mut branches = subcommands.split(|words| words.verb() == "else");
+        let branch_commands = branches.nth(usize::from(!is_then_branch)).unwrap_or_default();
 
         for ((reply, words), part) in
-            replies.iter().zip(words).zip(operation.branch(is_then_branch))
+            replies.iter().zip(branch_commands).zip(operation.branch(is_then_branch))
         {
             let operation = part.clone().into();
             self.record_token(reply, words, &Command { operation, ..command.clone() });

@@ -18,24 +18,25 @@ pub struct StoryCommand {
     verb: String,
     noun: String,
     options: BTreeMap<String, String>,
-    parts: Vec<Self>,
+    subcommands: Vec<Self>,
 }
 
 impl StoryCommand {
     pub fn new(text: &str) -> Self {
-        let mut parts = text.split(" & ");
-        let mut words = parts.next().expect("split yields a part").split_whitespace().peekable();
+        let mut command_texts = text.split(" & ");
+        let mut words =
+            command_texts.next().expect("split yields a part").split_whitespace().peekable();
         let verb = words.next().expect("a command").to_owned();
         let noun = words.next_if(|word| !word.contains('=')).unwrap_or_default().to_owned();
         let options = words.map(|word| word.split_once('=').expect("name=value"));
         let options = options.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        Self { verb, noun, options, parts: parts.map(Self::new).collect() }
+        Self { verb, noun, options, subcommands: command_texts.map(Self::new).collect() }
     }
 
     /// Returns the subcommands of this script command, such as the operations of a transaction. In
     /// the script, ` & ` precedes each subcommand.
     pub fn parts(&self) -> &[Self] {
-        &self.parts
+        &self.subcommands
     }
 
     pub fn verb(&self) -> &str {
@@ -63,14 +64,14 @@ impl StoryCommand {
 
     /// Parses a cap such as `cap=3:subject:evict` or `cap=1:client:deny`.
     pub fn cap(&self) -> Option<FamilyCap> {
-        let mut parts = self.get("cap")?.split(':');
-        let max = parts.next()?.parse().expect("a number");
-        let scope = match parts.next()? {
+        let mut cap_fields = self.get("cap")?.split(':');
+        let max = cap_fields.next()?.parse().expect("a number");
+        let scope = match cap_fields.next()? {
             "subject" => CapScope::Subject,
             "client" => CapScope::SubjectClient,
             other => panic!("no such scope: {other}"),
         };
-        let policy = match parts.next()? {
+        let policy = match cap_fields.next()? {
             "evict" => CapPolicy::EvictOldest,
             "deny" => CapPolicy::Deny,
             other => panic!("no such policy: {other}"),
@@ -94,17 +95,17 @@ impl StoryCommand {
 
     /// Parses the options that change a tenant's settings.
     pub fn settings(&self) -> SettingsChange {
-        let number = |name| self.number(name).map(|value| value as u32);
+        let number_argument = |name| self.number(name).map(|value| value as u32);
         SettingsChange {
             grace_default: self.get("grace").map(parse_duration),
             family_lifetime_max: self.get("lifetime").map(parse_duration),
             idle_default: self.get("idle").map(parse_duration),
             access_ttl_max: self.get("access").map(parse_duration),
-            rotation_burst: number("burst"),
-            rotations_per_s: number("rate"),
+            rotation_burst: number_argument("burst"),
+            rotations_per_s: number_argument("rate"),
             shadow: self.get("shadow").map(|value| value == "on"),
             families_max_soft: self.number("quota"),
-            ancestors_max: number("ancestors"),
+            ancestors_max: number_argument("ancestors"),
             grace_until_used: self.get("until").map(|value| value == "used"),
         }
     }
@@ -135,12 +136,12 @@ pub fn parse_position(text: &str) -> Position {
 }
 
 pub fn format_duration(span: DurationMs) -> String {
-    let mut remaining = span.0;
+    let mut remaining_ms = span.0;
     let mut out = String::new();
     for (unit, ms) in DURATION_UNITS_MS {
-        if remaining >= ms {
-            write!(out, "{}{unit}", remaining / ms).unwrap();
-            remaining %= ms;
+        if remaining_ms >= ms {
+            write!(out, "{}{unit}", remaining_ms / ms).unwrap();
+            remaining_ms %= ms;
         }
     }
     if out.is_empty() { "0s".to_owned() } else { out }
@@ -160,23 +161,25 @@ pub fn format_position(position: Position) -> String {
 pub fn reply(out: &mut String, reply: &Reply) {
     write!(out, "{} ", format_position(reply.position)).unwrap();
     match &reply.outcome {
-        Ok(result) => done(out, result),
+        Ok(result) => write_success_reply(out, result),
         Err(reason) => refusal(out, reason),
     }
 }
 
 /// Writes the result of a successful command.
-fn done(out: &mut String, done: &Done) {
-    let formatted = super::sessions::done(done).or_else(|| super::revocations::done(done));
+fn write_success_reply(out: &mut String, write_success_reply: &Done) {
+    let formatted = super::sessions::done(write_success_reply)
+        .or_else(|| super::revocations::done(write_success_reply));
     if let Some(text) = formatted {
         return writeln!(out, "{text}").unwrap();
     }
 
-    match done {
+    match write_success_reply {
         Done::FamilyCreated(created) => {
-            let first = &created.first;
-            let ends = (format_time(first.expires_at), format_time(first.idle_expires_at));
-            write!(out, "created, ends {}, idle {}", ends.0, ends.1).unwrap();
+            let first_token = &created.first;
+            let expiries =
+                (format_time(first_token.expires_at), format_time(first_token.idle_expires_at));
+            write!(out, "created, ends {}, idle {}", expiries.0, expiries.1).unwrap();
             if !created.evicted.is_empty() {
                 write!(out, ", evicted {}", created.evicted.len()).unwrap();
             }
@@ -202,8 +205,8 @@ fn done(out: &mut String, done: &Done) {
         Done::Revoked { already: false } => writeln!(out, "revoked"),
         Done::Revoked { already: true } => writeln!(out, "was dead already"),
         Done::Swept { visited, reclaimed, more } => {
-            let more = if *more { ", more to do" } else { "" };
-            writeln!(out, "swept: visited {visited}, reclaimed {reclaimed}{more}")
+            let more_suffix = if *more { ", more to do" } else { "" };
+            writeln!(out, "swept: visited {visited}, reclaimed {reclaimed}{more_suffix}")
         }
         Done::Digest(_) => writeln!(out, "digest"),
         Done::ClockSetBack(by) => writeln!(out, "clock set back by {}", format_duration(*by)),
@@ -212,8 +215,8 @@ fn done(out: &mut String, done: &Done) {
         Done::OauthClientSet { version: 0 } => writeln!(out, "no client any more"),
         Done::OauthClientSet { version } => writeln!(out, "a client, version {version}"),
         Done::SubjectErased { next, erased, until } => {
-            let more = if next.is_some() { ", more to do" } else { "" };
-            writeln!(out, "erased {erased} rows{more}, gone at {}", format_time(*until))
+            let more_suffix = if next.is_some() { ", more to do" } else { "" };
+            writeln!(out, "erased {erased} rows{more_suffix}, gone at {}", format_time(*until))
         }
         Done::MemberNamed => writeln!(out, "named"),
         Done::AuditNoted => writeln!(out, "noted"),
@@ -235,9 +238,9 @@ fn origin_suffix(origin_match: OriginMatch) -> &'static str {
 
 fn write_rotation(out: &mut String, rotated: &Rotated) -> std::fmt::Result {
     let generation = rotated.generation.0;
-    let idle = format_time(rotated.idle_expires_at);
+    let idle_expiry = format_time(rotated.idle_expires_at);
     let key = rotated.kid.map(|kid| format!(", key {}", kid.0)).unwrap_or_default();
-    writeln!(out, "generation {generation}{key}, idle {idle}")
+    writeln!(out, "generation {generation}{key}, idle {idle_expiry}")
 }
 
 /// Writes a refusal as one line of a transcript.
@@ -285,8 +288,12 @@ fn write_cause(out: &mut String, refusal: &str, by: &RevokedBy) -> std::fmt::Res
     let reason = by.reason.as_ref().map(|text| format!(", reason {text}"));
     let cause = by.cause;
     let position = format_position(by.position);
-    let when = format_time(by.at);
-    writeln!(out, "{refusal} by {cause:?} at {position}, {when}{}", reason.unwrap_or_default())
+    let revoked_at = format_time(by.at);
+    writeln!(
+        out,
+        "{refusal} by {cause:?} at {position}, {revoked_at}{}",
+        reason.unwrap_or_default()
+    )
 }
 
 /// Writes the result of an access token check.
@@ -357,11 +364,16 @@ pub fn event(out: &mut String, event: &Event) {
                 ("device", device.as_ref().map(DeviceId::as_str)),
                 ("session", session.as_ref().map(SessionId::as_str)),
             ];
-            let named = names.into_iter().filter_map(|(kind, name)| Some((kind, name?)));
-            let text: String = named.map(|(kind, name)| format!(" {kind}={name}")).collect();
+            let present_names = names.into_iter().filter_map(|(kind, name)| Some((kind, name?)));
+            let text: String =
+                present_names.map(|(kind, name)| format!(" {kind}={name}")).collect();
 
-            let spared = except.families.len() + except.sessions.len();
-            let exceptions = if spared > 0 { format!(", but for {spared}") } else { String::new() };
+            let exception_count = except.families.len() + except.sessions.len();
+            let exceptions = if exception_count > 0 {
+                format!(", but for {exception_count}")
+            } else {
+                String::new()
+            };
             writeln!(
                 out,
                 "cutoff{}{exceptions}",

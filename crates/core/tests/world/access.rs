@@ -31,7 +31,7 @@ impl ModelFamily {
 
 impl World {
     /// Checks whether an access token is active.
-    pub(super) fn access(&self, tenant: u8, claims: AccessClaims) -> Access {
+    pub(super) fn check_access(&self, tenant: u8, claims: AccessClaims) -> Access {
         let tenant = tenant_id(tenant);
         let results = read::check_access(&self.tables, self.now, &tenant, &[claims]);
         results.unwrap()[0]
@@ -52,7 +52,7 @@ impl World {
             (bits >> 2, AccessClaims { jti, client, ..Default::default() })
         });
 
-        claims.chain(jti_claims).map(|(tenant, claims)| self.access(tenant, claims)).collect()
+        claims.chain(jti_claims).map(|(tenant, claims)| self.check_access(tenant, claims)).collect()
     }
 }
 
@@ -81,8 +81,8 @@ impl StatusListChecker {
             let url = "https://i".into();
             let endpoints = "https://j".into();
             let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
-            let set = SetIssuer { tenant: tenant_id(tenant), issuer, version: 0 };
-            world.maintain(Operation::SetIssuer(Box::new(set)));
+            let set_issuer = SetIssuer { tenant: tenant_id(tenant), issuer, version: 0 };
+            world.maintain(Operation::SetIssuer(Box::new(set_issuer)));
         }
 
         let lists = [0, 1].map(|_| [0, 1].map(StatusList::new));

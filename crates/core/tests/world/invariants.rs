@@ -46,7 +46,8 @@ impl World {
             {
                 let jti = Some(operation.jti.clone());
                 let client = Some(operation.client.clone());
-                let access = self.access(key.0, AccessClaims { jti, client, ..Default::default() });
+                let access =
+                    self.check_access(key.0, AccessClaims { jti, client, ..Default::default() });
                 assert!(matches!(access, Access::Denied(by) if by.basis == Basis::Jti));
             }
             (Operation::RevokeWhere(operation), Ok(_)) if reply.position == position => {
@@ -102,7 +103,7 @@ impl World {
             assert!(!(is_revoked_in_model && is_active), "a revoked family is active");
 
             if family.0 == step.tenant {
-                let access = self.access(step.tenant, model.claims(Some(family.1)));
+                let access = self.check_access(step.tenant, model.claims(Some(family.1)));
                 let family_view = read::family(&self.tables, self.now, &tenant, family.1);
                 // A revocation with position 0 stands for the expiry of the family's session or
                 // parent. Unlike an explicit revocation, an expiry leaves the family's access

@@ -22,10 +22,11 @@ impl World {
         let mut family_ids = Vec::new();
         loop {
             let tenant = tenant_id(tenant);
-            let slice = read::families(&self.tables, self.now, &tenant, query, cursor, rows_max);
-            let slice = slice.unwrap();
-            family_ids.extend(slice.families.iter().map(|view| view.family));
-            cursor = slice.next;
+            let family_page =
+                read::families(&self.tables, self.now, &tenant, query, cursor, rows_max);
+            let family_page = family_page.unwrap();
+            family_ids.extend(family_page.families.iter().map(|view| view.family));
+            cursor = family_page.next;
             if cursor.is_none() {
                 return family_ids;
             }
@@ -76,8 +77,8 @@ impl World {
                 let client = ClientId::new(&name_from_bit("client", bits, 0)).unwrap();
 
                 let keys = self.families.keys().filter(|key| key.0 == tenant);
-                let known = keys.map(|(_, family)| *family);
-                let mut active_views: Vec<_> = known
+                let known_families = keys.map(|(_, family)| *family);
+                let mut active_views: Vec<_> = known_families
                     .filter_map(|family| {
                         let view = read::family(&self.tables, self.now, &tenant_id(tenant), family);
                         view.ok().filter(|view| view.dead.is_none())
@@ -99,9 +100,9 @@ impl World {
     pub(super) fn check_cap(&mut self, tenant: u8, command: &CreateFamily, reply: &Reply) {
         let Ok(Done::FamilyCreated(created)) = &reply.outcome else { return };
         for family in &created.evicted {
-            let evicted = self.families.get_mut(&(tenant, *family)).unwrap();
-            assert_eq!(evicted.revoked_position, None, "only active families are evicted");
-            evicted.revoked_position = Some(reply.position);
+            let evicted_family = self.families.get_mut(&(tenant, *family)).unwrap();
+            assert_eq!(evicted_family.revoked_position, None, "only active families are evicted");
+            evicted_family.revoked_position = Some(reply.position);
         }
 
         let Some(cap) = command.cap else { return };

@@ -27,7 +27,7 @@ struct ModelLock {
     /// acquired, or the state machine has reported the end of the lease.
     lease: Option<(LeaseName, LeaseMs, DurationMs)>,
     /// The deadline of each waiter, by queue position.
-    waiting: BTreeMap<Position, LeaseMs>,
+    waiter_deadlines: BTreeMap<Position, LeaseMs>,
 }
 
 #[derive(Default)]
@@ -83,8 +83,9 @@ impl LockModel {
             (Operation::Renew(operation), Ok(Done::Renewed { lost })) => {
                 for (index, lease) in (0..).zip(&operation.leases) {
                     let key = (tenant.clone().unwrap(), lease.lock.clone());
-                    let held = self.locks.get_mut(&key).and_then(|model| model.lease.as_mut());
-                    match held {
+                    let held_lease =
+                        self.locks.get_mut(&key).and_then(|model| model.lease.as_mut());
+                    match held_lease {
                         Some((model, deadline, ttl)) if model == lease && *deadline > now => {
                             assert!(!lost.contains(&index), "{lease:?} was wrongly reported lost");
                             *deadline = now.plus(*ttl).max(*deadline);
@@ -117,11 +118,12 @@ impl LockModel {
         for notice in output.1 {
             if let LeaseNotice::Settled { place, reply } = notice {
                 let (lock_key, holder) = self.waiters.remove(place).expect("unknown waiter");
-                let waiting = &mut self.locks.get_mut(&lock_key).unwrap().waiting;
-                waiting.remove(place);
+                let waiter_deadlines = &mut self.locks.get_mut(&lock_key).unwrap().waiter_deadlines;
+                waiter_deadlines.remove(place);
                 if reply.outcome.is_ok() {
-                    let ahead = waiting.range(..place).find(|(_, deadline)| **deadline > now);
-                    assert_eq!(ahead, None, "an earlier waiter was skipped");
+                    let earlier_waiter =
+                        waiter_deadlines.range(..place).find(|(_, deadline)| **deadline > now);
+                    assert_eq!(earlier_waiter, None, "an earlier waiter was skipped");
                     self.record_grant(&lock_key, holder, reply, now);
                 }
             }
@@ -145,7 +147,7 @@ impl LockModel {
                     let age = command.request.unwrap().age.0;
                     let deadline = now.plus(DurationMs(operation.wait.0 - age));
                     let model = self.locks.entry(lock_key.clone()).or_default();
-                    model.waiting.insert(reply.position, deadline);
+                    model.waiter_deadlines.insert(reply.position, deadline);
                     self.waiters.insert(reply.position, (lock_key, operation.holder.clone()));
                 }
                 _ => {}
@@ -156,8 +158,12 @@ impl LockModel {
 
     fn record_release(&mut self, tenant: &Option<TenantId>, lease: &LeaseName) {
         let lock_key = (tenant.clone().unwrap(), lease.lock.clone());
-        let held = self.locks.get_mut(&lock_key).and_then(|model| model.lease.take());
-        assert_eq!(held.map(|(held, ..)| held).as_ref(), Some(lease), "released by a non-holder");
+        let held_lease = self.locks.get_mut(&lock_key).and_then(|model| model.lease.take());
+        assert_eq!(
+            held_lease.map(|(held, ..)| held).as_ref(),
+            Some(lease),
+            "released by a non-holder"
+        );
     }
 }
 
@@ -167,11 +173,12 @@ impl World {
         let lock = LockName::new(&format!("lock{}", step.family % LOCK_COUNT)).unwrap();
         let holder = HolderId::new(&name_from_bit("holder", step.name_bits, 0)).unwrap();
         let model = self.locks.locks.get(&(tenant, lock.clone()));
-        let held = model.and_then(|model| model.lease.as_ref()).map(|(lease, ..)| lease.clone());
+        let held_lease =
+            model.and_then(|model| model.lease.as_ref()).map(|(lease, ..)| lease.clone());
 
         // Choose the lease that the operation refers to: usually the lock's current lease, and
         // otherwise a made-up lease with an invalid fence.
-        let lease = match held {
+        let lease = match held_lease {
             Some(held) if step.name_bits & 2 == 0 => held,
             _ => LeaseName { lock: lock.clone(), holder: holder.clone(), fence: Fence(9) },
         };

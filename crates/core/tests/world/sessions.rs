@@ -22,7 +22,7 @@ pub struct ModelSession {
 #[derive(Default)]
 pub struct SessionModel {
     by_id: BTreeMap<(u8, SessionId), ModelSession>,
-    suspended: BTreeSet<(u8, String)>,
+    suspended_targets: BTreeSet<(u8, String)>,
 }
 
 /// Returns the id of the session that a random step acts on. The test uses two sessions per
@@ -31,7 +31,7 @@ pub fn session_id(step: &Step) -> SessionId {
     SessionId::new(&format!("s{}-{}", (step.name_bits >> 1) % 2, step.family)).unwrap()
 }
 
-fn suspendable(step: &Step, family: FamilyId) -> Suspendable {
+fn suspension_target(step: &Step, family: FamilyId) -> Suspendable {
     match step.selector % 8 {
         7 => Suspendable::Tenant,
         5 | 6 => {
@@ -82,9 +82,11 @@ pub fn operation(action: SessionAction, step: &Step, family: FamilyId) -> Operat
         })),
         SessionAction::End => Operation::EndSession(EndSession { session, reason: None }),
         SessionAction::Suspend => {
-            Operation::Suspend(Suspend { what: suspendable(step, family), reason: None })
+            Operation::Suspend(Suspend { what: suspension_target(step, family), reason: None })
         }
-        SessionAction::Resume => Operation::Resume(Resume { what: suspendable(step, family) }),
+        SessionAction::Resume => {
+            Operation::Resume(Resume { what: suspension_target(step, family) })
+        }
         SessionAction::Reauthenticate => {
             Operation::RequireReauthentication(RequireReauthentication { subject, reason: None })
         }
@@ -123,16 +125,16 @@ impl World {
                 self.reauthenticate(tenant, operation.subject.as_str(), position);
             }
             (Operation::Suspend(operation), Ok(_)) if is_new => {
-                self.sessions.suspended.insert((tenant, suspension_key(&operation.what)));
+                self.sessions.suspended_targets.insert((tenant, suspension_key(&operation.what)));
             }
             (Operation::Resume(operation), Ok(_)) if is_new => {
-                self.sessions.suspended.remove(&(tenant, suspension_key(&operation.what)));
+                self.sessions.suspended_targets.remove(&(tenant, suspension_key(&operation.what)));
             }
             // A new family may reuse the id of a removed family. The new family is not suspended,
             // even if the removed family was.
             (Operation::CreateFamily(operation), Ok(_)) if is_new => {
                 let target = Suspendable::Family(operation.family);
-                self.sessions.suspended.remove(&(tenant, suspension_key(&target)));
+                self.sessions.suspended_targets.remove(&(tenant, suspension_key(&target)));
             }
             _ => {}
         }
@@ -147,9 +149,9 @@ impl World {
             let is_active = view.is_ok_and(|view| view.dead.is_none());
             let subject = Some(model.subject.as_str());
             let is_revoked = model.is_revoked;
-            let suspended = self.is_suspended(tenant, subject, None, None);
+            let is_suspended = self.is_suspended(tenant, subject, None, None);
             assert!(
-                !(is_active && (is_revoked || suspended)),
+                !(is_active && (is_revoked || is_suspended)),
                 "an ended or suspended session is active"
             );
         }
@@ -189,7 +191,9 @@ impl World {
             family.map(Suspendable::Family),
         ];
         let mut roots = roots.into_iter().flatten();
-        roots.any(|target| self.sessions.suspended.contains(&(tenant, suspension_key(&target))))
+        roots.any(|target| {
+            self.sessions.suspended_targets.contains(&(tenant, suspension_key(&target)))
+        })
     }
 
     /// Returns the session's origin, which is the position at which it began, and asserts that the
@@ -240,15 +244,15 @@ impl World {
         position: Position,
         is_match: impl Fn(&ModelSession) -> bool,
     ) {
-        let mut revoked = Vec::new();
+        let mut revoked_sessions = Vec::new();
         for ((tenant, session), model) in &mut self.sessions.by_id {
             if *tenant == tenant_number && is_match(model) && model.origin < position {
                 model.is_revoked = true;
-                revoked.push(session.clone());
+                revoked_sessions.push(session.clone());
             }
         }
 
-        revoked
+        revoked_sessions
             .iter()
             .for_each(|session| self.revoke_bound_families(tenant_number, session, position));
     }

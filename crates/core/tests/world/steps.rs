@@ -94,7 +94,7 @@ fn delay_ms() -> impl Strategy<Value = u64> {
     ]
 }
 
-fn action() -> impl Strategy<Value = Action> {
+fn arbitrary_action() -> impl Strategy<Value = Action> {
     prop_oneof![
         1 => Just(Action::CreateTenant),
         1 => Just(Action::SetTenant),
@@ -131,7 +131,7 @@ fn lock_action() -> impl Strategy<Value = Action> {
 
 /// Generates fewer than `max` steps of all kinds, most of which are rotations.
 pub fn steps(max: usize) -> impl Strategy<Value = Vec<Step>> {
-    steps_with_actions(action(), max)
+    steps_with_actions(arbitrary_action(), max)
 }
 
 /// Generates random sequences of lock operations, mixed with session operations.

@@ -45,7 +45,7 @@ impl World {
     /// that a step acts on, such as a record. Every type of `Comparison` can occur.
     pub fn comparisons(&mut self, steps: &[Step]) -> Vec<Comparison> {
         let operations = steps.iter().map(|step| self.operation(step)).collect::<Vec<_>>();
-        let compared = operations.into_iter().filter_map(|operation| {
+        let comparisons = operations.into_iter().filter_map(|operation| {
             Some(match operation {
                 Operation::PutRecord(operation) => {
                     Comparison::RecordAbsent { kind: operation.kind, key: operation.key }
@@ -69,7 +69,7 @@ impl World {
                 _ => return None,
             })
         });
-        compared.collect()
+        comparisons.collect()
     }
 
     /// Applies commands in one entry, and returns their replies and events.
@@ -104,15 +104,16 @@ impl World {
     /// positions, which differ between a transaction and separate commands.
     pub fn observable_state(&self) -> Vec<String> {
         let records = self.records().into_iter().map(|found| {
-            let found = found.map(|view| (view.value, view.version, view.consumed_at, view.family));
-            format!("{:?}", found.map_err(|refusal| format!("{refusal:?}").len()))
+            let record_summary =
+                found.map(|view| (view.value, view.version, view.consumed_at, view.family));
+            format!("{:?}", record_summary.map_err(|refusal| format!("{refusal:?}").len()))
         });
 
         let families = self.family_views().into_iter().map(|found| {
-            let found = found.map(|view| {
+            let family_summary = found.map(|view| {
                 (view.generation, view.version, view.payload, view.grace, view.dead.is_some())
             });
-            format!("{:?}", found.map_err(drop))
+            format!("{:?}", family_summary.map_err(drop))
         });
 
         records.chain(families).collect()

@@ -30,10 +30,10 @@ impl Evidence<'_> {
             |name: &str, write_contents: &dyn Fn(&mut BufWriter<File>) -> io::Result<()>| {
                 let path = dir.join(name);
                 let file = OpenOptions::new().create_new(true).write(true).open(&path);
-                let written = file.map(BufWriter::new).and_then(|mut writer| {
+                let write_result = file.map(BufWriter::new).and_then(|mut writer| {
                     write_contents(&mut writer).and_then(|()| writer.flush())
                 });
-                written.with_context(|| format!("can't write {}", path.display()))
+                write_result.with_context(|| format!("can't write {}", path.display()))
             };
 
         for (name, lines) in [("violations.txt", self.violations), ("faults.txt", self.faults)] {
@@ -50,10 +50,10 @@ impl Evidence<'_> {
 
         for node in nodes {
             let from = run_dir.join(node);
-            let to = destination.path().join(node);
-            let copied = std::fs::create_dir(&to)
-                .and_then(|()| std::fs::copy(from.join("log"), to.join("log")));
-            copied.with_context(|| format!("can't copy the log of {node}"))?;
+            let node_destination = destination.path().join(node);
+            let copy_result = std::fs::create_dir(&node_destination)
+                .and_then(|()| std::fs::copy(from.join("log"), node_destination.join("log")));
+            copy_result.with_context(|| format!("can't copy the log of {node}"))?;
         }
 
         destination.keep()

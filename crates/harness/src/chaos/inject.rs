@@ -81,7 +81,7 @@ impl Injector<'_> {
         match fault {
             Fault::Kill => self.kill(cluster).await,
             Fault::Pause => self.pause(cluster).await,
-            Fault::Outage => self.outage(cluster).await,
+            Fault::Outage => self.inject_outage(cluster).await,
             Fault::Clock => self.set_clock(cluster).await,
             Fault::Member => self.replace_member(cluster).await,
             Fault::Bit => self.flip_bit(cluster).await,
@@ -131,7 +131,7 @@ impl Injector<'_> {
     }
 
     /// Kills all nodes, or all but the leader, while apps refresh their logins.
-    async fn outage(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
+    async fn inject_outage(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
         super::wait_for_level(cluster).await?;
         let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
         let survivor = self.rng.random_bool(0.5).then_some(leader);
@@ -270,7 +270,7 @@ impl Injector<'_> {
         let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
         let target = if self.rng.random_bool(0.5) { leader } else { self.choose_node(cluster) };
 
-        let distance = move |from: usize, to: usize| (from + count - to) % count;
+        let ring_distance = move |from: usize, to: usize| (from + count - to) % count;
         let (shape, is_cut): (_, Box<dyn Fn(usize, usize) -> bool>) =
             match self.rng.random_range(0..5) {
                 0 => ("alone", Box::new(move |from, to| from == target || to == target)),
@@ -279,7 +279,7 @@ impl Injector<'_> {
                 3 => {
                     // Cut a minority off from the other nodes. The minority consists of `target`
                     // and the nodes with the next indexes.
-                    let is_in_minority = move |node| distance(node, target) < count / 2;
+                    let is_in_minority = move |node| ring_distance(node, target) < count / 2;
                     (
                         "in the smaller half",
                         Box::new(move |a, b| is_in_minority(a) != is_in_minority(b)),
@@ -288,8 +288,9 @@ impl Injector<'_> {
                 // With five or more nodes, cut links so that the nodes form a ring, in which each
                 // node reaches only its two neighbours.
                 _ if count > 4 => {
-                    let is_far = move |a, b| distance(a, b) > 1 && distance(b, a) > 1;
-                    ("in a ring", Box::new(is_far))
+                    let are_not_neighbours =
+                        move |a, b| ring_distance(a, b) > 1 && ring_distance(b, a) > 1;
+                    ("in a ring", Box::new(are_not_neighbours))
                 }
                 _ => {
                     // Cut a single link. One end must be the leader, because two followers may
@@ -433,8 +434,8 @@ impl Injector<'_> {
 /// Kills nodes with SIGKILL. Fails if a node had already exited, which is a violation.
 async fn kill(cluster: &mut Cluster, nodes: &[usize]) -> Result<()> {
     let statuses = cluster.kill_together(nodes).await?;
-    let crashed = statuses.iter().find(|status| status.signal().is_none());
-    ensure!(crashed.is_none(), "a node had exited before it was killed: {crashed:?}");
+    let crash_status = statuses.iter().find(|status| status.signal().is_none());
+    ensure!(crash_status.is_none(), "a node had exited before it was killed: {crash_status:?}");
     Ok(())
 }
 
@@ -483,7 +484,7 @@ impl FileBit {
     /// may be free space, as well as temporary files and state files that the newest base file
     /// supersedes.
     fn choose(data_dir: &Path, rng: &mut StdRng) -> Result<Self> {
-        let list = |part: &str| -> Result<Vec<PathBuf>> {
+        let list_files = |part: &str| -> Result<Vec<PathBuf>> {
             let entries =
                 std::fs::read_dir(data_dir.join(part)).context("can't list a directory")?;
             let paths = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
@@ -492,15 +493,16 @@ impl FileBit {
 
         // State files are named `base-INDEX` or `redo-INDEX`. The index has a fixed number of
         // digits, so it can be compared as a string.
-        let name = |path: &PathBuf| Some(path.file_name()?.to_str()?.to_owned());
-        let index = |path: &PathBuf| Some(name(path)?.split_once('-')?.1.to_owned());
-        let state_files = list("state")?;
-        let is_base = |path: &&PathBuf| name(path).is_some_and(|name| name.starts_with("base-"));
+        let file_name = |path: &PathBuf| Some(path.file_name()?.to_str()?.to_owned());
+        let index = |path: &PathBuf| Some(file_name(path)?.split_once('-')?.1.to_owned());
+        let state_files = list_files("state")?;
+        let is_base =
+            |path: &&PathBuf| file_name(path).is_some_and(|name| name.starts_with("base-"));
         let newest_base = state_files.iter().filter(is_base).max().cloned();
         let base_index = newest_base.as_ref().and_then(index);
 
         let mut files = vec![data_dir.join("STAMP")];
-        files.extend(list("log")?);
+        files.extend(list_files("log")?);
         files.extend(state_files.into_iter().filter(|path| {
             Some(path) == newest_base.as_ref()
                 || index(path).is_none_or(|index| Some(index) > base_index)

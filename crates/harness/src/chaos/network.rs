@@ -70,8 +70,10 @@ impl Network {
 
         // Turn IP forwarding off, or the switch would deliver the packets of cut links. Container
         // hosts enable it, and new namespaces inherit the setting.
-        let forward = OpenOptions::new().write(true).open("/proc/sys/net/ipv4/ip_forward");
-        forward.and_then(|mut file| file.write_all(b"0")).context("can't set ip_forward")?;
+        let ip_forward_file = OpenOptions::new().write(true).open("/proc/sys/net/ipv4/ip_forward");
+        ip_forward_file
+            .and_then(|mut file| file.write_all(b"0"))
+            .context("can't set ip_forward")?;
 
         let mut network = Self { namespaces: Vec::new() };
         for node in 0..nodes {
@@ -111,8 +113,8 @@ impl Network {
     /// Cuts all links for which `is_cut(from, to)` is true, and repairs all others.
     pub fn cut(&self, is_cut: impl Fn(usize, usize) -> bool) -> Result<(), ToolError> {
         for (from, namespace) in self.namespaces.iter().enumerate() {
-            let others = (0..self.namespaces.len()).filter(|to| *to != from);
-            let neighbours = others.map(|to| {
+            let other_nodes = (0..self.namespaces.len()).filter(|to| *to != from);
+            let neighbours = other_nodes.map(|to| {
                 // To cut a link, resolve the peer's IP address to the switch's MAC address.
                 let mac = mac_address(if is_cut(from, to) { SWITCH_INDEX } else { to });
                 format!("neighbour replace {} lladdr {mac} dev eth0 nud permanent\n", address(to))

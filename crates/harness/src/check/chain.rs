@@ -11,7 +11,7 @@ use crate::history::{ObservedRotation, Successor};
 /// successor, created at the same position. Positions must grow along the chain.
 pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     let mut successors: BTreeMap<Generation, Successor> = BTreeMap::new();
-    let mut winners: BTreeMap<Generation, u32> = BTreeMap::new();
+    let mut winner_counts: BTreeMap<Generation, u32> = BTreeMap::new();
     let mut add_violation = |at_generation, rule, detail| {
         report.violations.push(trace.violation_at(at_generation, rule, detail))
     };
@@ -19,42 +19,48 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     for rotation in &trace.family.rotations {
         let Some(successor) = rotation.seen.successor() else { continue };
         if matches!(rotation.seen, ObservedRotation::Rotated(_)) {
-            *winners.entry(rotation.presented).or_default() += 1;
+            *winner_counts.entry(rotation.presented).or_default() += 1;
         }
 
-        let presented = rotation.presented.0;
+        let presented_generation = rotation.presented.0;
         let generation = successor.generation.0;
         let position = successor.position;
         if successor.generation != rotation.presented.next() {
-            let detail = format!("generation {presented} was rotated to generation {generation}");
+            let detail =
+                format!("generation {presented_generation} was rotated to generation {generation}");
             add_violation(rotation.presented, Rule::WrongAnswer, detail);
         }
 
         // Every response must agree with the first one that returned this generation.
-        let first = *successors.entry(successor.generation).or_insert(*successor);
-        if first.digest != successor.digest || first.position != successor.position {
+        let first_successor = *successors.entry(successor.generation).or_insert(*successor);
+        if first_successor.digest != successor.digest
+            || first_successor.position != successor.position
+        {
             let detail = format!(
                 "two tokens of generation {generation}, made at {} and {position}",
-                first.position
+                first_successor.position
             );
             add_violation(rotation.presented, Rule::DoubleSuccessor, detail);
         }
     }
 
     // Only one caller may get `Rotated` for a token. The others must get a replay.
-    for (Generation(generation), winners) in winners.into_iter().filter(|(_, count)| *count > 1) {
+    for (Generation(generation), winners) in
+        winner_counts.into_iter().filter(|(_, count)| *count > 1)
+    {
         let detail = format!("{winners} callers each won the rotation of generation {generation}");
         add_violation(Generation(generation), Rule::DoubleSuccessor, detail);
     }
 
     // Each generation must have been created after its predecessor.
-    let mut previous: Position = trace.creation.position;
+    let mut previous_position: Position = trace.creation.position;
     for (Generation(generation), Successor { position, .. }) in successors {
-        if position <= previous {
-            let detail =
-                format!("generation {generation} was made at {position}, not after {previous}");
+        if position <= previous_position {
+            let detail = format!(
+                "generation {generation} was made at {position}, not after {previous_position}"
+            );
             add_violation(Generation(generation), Rule::WrongAnswer, detail);
         }
-        previous = position;
+        previous_position = position;
     }
 }

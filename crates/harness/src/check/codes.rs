@@ -10,16 +10,16 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
     for code in &history.codes {
         check_responses(history, code, report);
 
-        let winners = code.families().count();
-        if winners > 1 {
-            let detail = format!("{winners} callers redeemed the same code");
+        let winner_count = code.families().count();
+        if winner_count > 1 {
+            let detail = format!("{winner_count} callers redeemed the same code");
             report.violations.push(violation(Rule::DoubleRedemption, code, detail));
         }
 
         let is_inconclusive = |seen: &RedemptionOutcome| {
             matches!(seen, RedemptionOutcome::Unknown | RedemptionOutcome::Gone)
         };
-        if winners == 0
+        if winner_count == 0
             && !code.redemptions.iter().any(|redemption| is_inconclusive(&redemption.seen))
         {
             let detail = "no caller could redeem a code".to_owned();
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn code_is_redeemed_once_and_only_by_its_client() {
         use Redeemer::{Client, OtherClient, Thief};
-        let valid = vec![
+        let valid_redemptions = vec![
             (OtherClient, RedemptionOutcome::Mismatch),
             (Client, RedemptionOutcome::Already),
             (Client, first_redemption(1)),
@@ -137,7 +137,7 @@ mod tests {
         ];
         // The checker always reports `Undecided` here, because these test histories include no
         // state digests of nodes to compare.
-        assert_eq!(violated_rules(valid, false), [Rule::Undecided]);
+        assert_eq!(violated_rules(valid_redemptions, false), [Rule::Undecided]);
 
         let redeemed_twice = vec![(Client, first_redemption(1)), (Client, first_redemption(2))];
         assert_eq!(
@@ -157,8 +157,11 @@ mod tests {
 
     #[test]
     fn missing_code_is_a_violation_unless_its_user_was_logged_out() {
-        let gone = || vec![(Redeemer::Client, RedemptionOutcome::Gone)];
-        assert_eq!(violated_rules(gone(), true), [Rule::Undecided]);
-        assert_eq!(violated_rules(gone(), false), [Rule::WrongAnswer, Rule::Undecided]);
+        let missing_code_redemptions = || vec![(Redeemer::Client, RedemptionOutcome::Gone)];
+        assert_eq!(violated_rules(missing_code_redemptions(), true), [Rule::Undecided]);
+        assert_eq!(
+            violated_rules(missing_code_redemptions(), false),
+            [Rule::WrongAnswer, Rule::Undecided]
+        );
     }
 }

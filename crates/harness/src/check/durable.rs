@@ -10,30 +10,31 @@ use crate::history::{Caller, ObservedFamily, ObservedRotation};
 /// rotation's response was lost. Unless the head is newer, the node must also accept the newest
 /// token that the legitimate client holds.
 pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
-    let newest = newest_acknowledged(trace);
+    let newest_generation = newest_acknowledged(trace);
 
     // The cluster may have rotated the newest acknowledged token without the caller's knowledge.
     // That is possible even if the call returned `Revoked`: its first attempt succeeded, the
     // response was lost, and the family was revoked before the retry.
     let may_have_rotated = trace.family.rotations.iter().any(|rotation| {
-        rotation.presented == newest
+        rotation.presented == newest_generation
             && matches!(rotation.seen, ObservedRotation::Unknown | ObservedRotation::Revoked { .. })
     });
 
     for (node, family_state) in &trace.node_states {
         let problem = match family_state {
             None => Some((Rule::Undecided, format!("{node} was not queried"))),
-            Some(ObservedFamily::Missing) => {
-                Some((Rule::Lost, format!("{node} lost the family at generation {}", newest.0)))
-            }
+            Some(ObservedFamily::Missing) => Some((
+                Rule::Lost,
+                format!("{node} lost the family at generation {}", newest_generation.0),
+            )),
             Some(ObservedFamily::Present { head, newest_valid, .. }) => {
-                check_head(node, *head, newest, may_have_rotated, *newest_valid)
+                check_head(node, *head, newest_generation, may_have_rotated, *newest_valid)
             }
         };
         report.violations.extend(problem.map(|(rule, detail)| trace.violation(rule, detail)));
     }
 
-    check_responses(trace, newest, report);
+    check_responses(trace, newest_generation, report);
 }
 
 /// Returns the highest generation that any caller has received.
@@ -46,23 +47,31 @@ fn newest_acknowledged(trace: &FamilyTrace<'_>) -> Generation {
 /// Returns the violated rule and a description, if any.
 fn check_head(
     node: &str,
-    head: Generation,
-    newest: Generation,
+    node_generation: Generation,
+    acknowledged_generation: Generation,
     may_have_rotated: bool,
     newest_valid: Option<bool>,
 ) -> Option<(Rule, String)> {
-    if head < newest {
-        let detail = format!("{node} has head {}, {} was acknowledged", head.0, newest.0);
+    if node_generation < acknowledged_generation {
+        let detail = format!(
+            "{node} has head {}, {} was acknowledged",
+            node_generation.0, acknowledged_generation.0
+        );
         return Some((Rule::Lost, detail));
     }
 
-    if head > newest && !(may_have_rotated && head == newest.next()) {
-        let detail = format!("{node} has head {}, but callers only received {}", head.0, newest.0);
+    if node_generation > acknowledged_generation
+        && !(may_have_rotated && node_generation == acknowledged_generation.next())
+    {
+        let detail = format!(
+            "{node} has head {}, but callers only received {}",
+            node_generation.0, acknowledged_generation.0
+        );
         return Some((Rule::WrongAnswer, detail));
     }
 
-    if head == newest && newest_valid == Some(false) {
-        let detail = format!("{node} refuses the issued token of generation {}", head.0);
+    if node_generation == acknowledged_generation && newest_valid == Some(false) {
+        let detail = format!("{node} refuses the issued token of generation {}", node_generation.0);
         return Some((Rule::Lost, detail));
     }
     None

@@ -51,11 +51,12 @@ fn check_guarded_writes(history: &History, report: &mut CheckReport) {
         BTreeMap::new();
     for write in &history.guarded {
         let lock = &write.lock;
-        let Some(written) = write.written else { continue };
+        let Some(written_version) = write.written else { continue };
         fences.entry(lock).or_default().insert(write.fence.0);
         let versions = records.entry(lock).or_default();
-        if let Some((other, _)) = versions.insert(written.version, (write, written)) {
-            let detail = format!("{lock}: version {} was written twice", written.version);
+        if let Some((other, _)) = versions.insert(written_version.version, (write, written_version))
+        {
+            let detail = format!("{lock}: version {} was written twice", written_version.version);
             report.add(Rule::StaleWrite, detail, &[other, write]);
         }
     }
@@ -82,9 +83,9 @@ fn check_guarded_writes(history: &History, report: &mut CheckReport) {
 
             // Search for a newer fence that was granted before the write. `max` prevents an
             // inverted range, which would panic, if the write's position is not above its fence.
-            let newer = fences[lock].range(fence + 1..position.max(fence + 1)).next();
-            if position <= fence || newer.is_some() {
-                let detail = format!("{lock}: {fence} wrote at {position}, after {newer:?}");
+            let newer_fence = fences[lock].range(fence + 1..position.max(fence + 1)).next();
+            if position <= fence || newer_fence.is_some() {
+                let detail = format!("{lock}: {fence} wrote at {position}, after {newer_fence:?}");
                 report.add(Rule::StaleWrite, detail, &[write]);
             }
         }
@@ -134,7 +135,7 @@ mod tests {
     fn stale_writes(writes: &[WriteCase]) -> usize {
         let lock = LockName::new("upstream").unwrap();
         let call = Call::since(Tick::now());
-        let hold = |fence| Hold { lock: lock.clone(), fence: Fence(fence), held: None };
+        let hold_with_fence = |fence| Hold { lock: lock.clone(), fence: Fence(fence), held: None };
         let guarded = writes.iter().map(|(fence, written)| GuardedWrite {
             lock: lock.clone(),
             fence: Fence(*fence),
@@ -145,7 +146,11 @@ mod tests {
             }),
         });
         let guarded = guarded.collect();
-        let history = History { holds: vec![hold(10), hold(20)], guarded, ..History::default() };
+        let history = History {
+            holds: vec![hold_with_fence(10), hold_with_fence(20)],
+            guarded,
+            ..History::default()
+        };
 
         let mut report = CheckReport::default();
         check(&history, &mut report);
@@ -155,10 +160,10 @@ mod tests {
 
     #[test]
     fn guarded_write_with_stale_fence_is_a_violation() {
-        let first = (10, Some((1, 12)));
-        assert_eq!(stale_writes(&[first, (20, Some((2, 22))), (10, None)]), 0);
+        let first_write = (10, Some((1, 12)));
+        assert_eq!(stale_writes(&[first_write, (20, Some((2, 22))), (10, None)]), 0);
         assert_eq!(
-            stale_writes(&[first, (10, Some((2, 21)))]),
+            stale_writes(&[first_write, (10, Some((2, 21)))]),
             1,
             "written after fence 20 was granted"
         );
@@ -167,7 +172,7 @@ mod tests {
             1,
             "overwrites a newer fence"
         );
-        assert_eq!(stale_writes(&[first, (20, Some((1, 22)))]), 1, "a version written twice");
+        assert_eq!(stale_writes(&[first_write, (20, Some((1, 22)))]), 1, "a version written twice");
         assert_eq!(stale_writes(&[(20, Some((1, 19)))]), 1, "written before its fence was granted");
     }
 }

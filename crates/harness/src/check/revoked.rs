@@ -94,13 +94,14 @@ fn has_cause_in_history(
     trace: &FamilyTrace<'_>,
     cause: RevocationCause,
     position: Position,
-    refused: Option<Call>,
+    refused_call: Option<Call>,
 ) -> bool {
     if position <= trace.creation.position {
         return false;
     }
 
-    let began_in_time = |call: Call| refused.is_none_or(|refused| call.invoked < refused.returned);
+    let began_in_time =
+        |call: Call| refused_call.is_none_or(|refused| call.invoked < refused.returned);
     if cause == RevocationCause::Reuse {
         return trace
             .family

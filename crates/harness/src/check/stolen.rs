@@ -8,14 +8,14 @@ use crate::history::{Caller, ObservedFamily, ObservedRotation};
 /// on every node, and no later call on the family may succeed.
 pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     for theft in trace.family.rotations.iter().filter(|r| r.caller == Caller::Thief) {
-        let is_caught = match &theft.seen {
+        let is_theft_detected = match &theft.seen {
             ObservedRotation::Reused { revoked: true } | ObservedRotation::Revoked { .. } => true,
             // An unknown outcome or an unexpected refusal doesn't show whether the cluster detected
             // the reuse, so skip this theft. The module `durable` reports unexpected refusals.
             ObservedRotation::Unknown | ObservedRotation::Refused(_) => continue,
             _ => false,
         };
-        if !is_caught {
+        if !is_theft_detected {
             let detail = format!(
                 "the stolen generation {} got the response {:?}",
                 theft.presented.0, theft.seen

@@ -74,7 +74,12 @@ impl Scenario {
 
     /// Records that `caller` presented the token of generation `presented`, with the response
     /// `seen`.
-    fn present(&mut self, presented: u64, caller: Caller, seen: ObservedRotation) -> &mut Self {
+    fn present_token(
+        &mut self,
+        presented: u64,
+        caller: Caller,
+        seen: ObservedRotation,
+    ) -> &mut Self {
         let call = self.next_call();
         let rotation = Rotation { presented: Generation(presented), caller, call, seen };
         self.history.families.entry(family_key()).or_default().rotations.push(rotation);
@@ -83,7 +88,7 @@ impl Scenario {
 
     fn rotate(&mut self, presented: u64) -> &mut Self {
         let successor = self.successor(presented + 1, 0);
-        self.present(presented, Caller::Owner, ObservedRotation::Rotated(successor))
+        self.present_token(presented, Caller::Owner, ObservedRotation::Rotated(successor))
     }
 
     /// Creates a successor at the next position. Different salts give different tokens of the same
@@ -127,7 +132,7 @@ fn valid_history_has_no_violations() {
     scenario.rotate(0).rotate(1);
     let last_response = scenario.history.families[&family_key()].rotations[1].seen.clone();
     let ObservedRotation::Rotated(successor) = last_response else { panic!("not rotated") };
-    scenario.present(1, Caller::Owner, ObservedRotation::Replayed(successor));
+    scenario.present_token(1, Caller::Owner, ObservedRotation::Replayed(successor));
     scenario.set_on_all_nodes(&active_family(2));
 
     assert_eq!(scenario.violated_rules(), []);
@@ -154,31 +159,32 @@ fn family_missing_on_one_node_is_detected() {
 fn node_that_rejects_the_owners_newest_token_is_detected() {
     let mut scenario = Scenario::new();
     scenario.rotate(0).set_on_all_nodes(&active_family(1));
-    let other =
+    let family_with_rejected_token =
         ObservedFamily::Present { head: Generation(1), dead: None, newest_valid: Some(false) };
-    scenario.nodes[0].families.insert(family_key(), other);
+    scenario.nodes[0].families.insert(family_key(), family_with_rejected_token);
     assert_eq!(scenario.violated_rules(), [Rule::Lost]);
 }
 
 #[test]
-fn unacknowledged_successor_is_a_violation_unless_a_rotation_has_an_unknown_outcome() {
+fn successor_that_no_rotation_explains_is_a_violation() {
     let mut scenario = Scenario::new();
     scenario.rotate(0).set_on_all_nodes(&active_family(2));
     assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
 
     // One rotation with an unknown outcome explains one extra generation, but not two.
-    scenario.present(1, Caller::Owner, ObservedRotation::Unknown);
+    scenario.present_token(1, Caller::Owner, ObservedRotation::Unknown);
     assert_eq!(scenario.violated_rules(), []);
     scenario.set_on_all_nodes(&active_family(3));
     assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
 }
 
 #[test]
-fn checker_allows_that_a_rotation_succeeded_before_its_retry_was_refused_as_revoked() {
+fn rotation_may_have_succeeded_even_if_its_retry_was_refused() {
     let mut scenario = Scenario::new();
     let revoked_at = scenario.revoke(subject_target("alice"));
-    let seen = ObservedRotation::Revoked { cause: RevocationCause::Cutoff, position: revoked_at };
-    scenario.present(0, Caller::Owner, seen);
+    let observed_rotation =
+        ObservedRotation::Revoked { cause: RevocationCause::Cutoff, position: revoked_at };
+    scenario.present_token(0, Caller::Owner, observed_rotation);
 
     // The call was refused, but an earlier attempt of it may have rotated the token. So the nodes
     // may report generation 1, but not generation 2.
@@ -192,9 +198,9 @@ fn checker_allows_that_a_rotation_succeeded_before_its_retry_was_refused_as_revo
 fn two_different_successors_of_one_token_are_detected() {
     let mut scenario = Scenario::new();
     scenario.rotate(0);
-    let fork = scenario.successor(1, 9);
+    let conflicting_successor = scenario.successor(1, 9);
     scenario
-        .present(0, Caller::Owner, ObservedRotation::Replayed(fork))
+        .present_token(0, Caller::Owner, ObservedRotation::Replayed(conflicting_successor))
         .set_on_all_nodes(&active_family(1));
     assert_eq!(scenario.violated_rules(), [Rule::DoubleSuccessor]);
 }
@@ -204,7 +210,7 @@ fn two_rotated_responses_for_one_token_are_detected() {
     let mut scenario = Scenario::new();
     scenario.rotate(0);
     let first_response = scenario.history.families[&family_key()].rotations[0].seen.clone();
-    scenario.present(0, Caller::Owner, first_response).set_on_all_nodes(&active_family(1));
+    scenario.present_token(0, Caller::Owner, first_response).set_on_all_nodes(&active_family(1));
     assert_eq!(scenario.violated_rules(), [Rule::DoubleSuccessor]);
 }
 
@@ -212,10 +218,10 @@ fn two_rotated_responses_for_one_token_are_detected() {
 fn successors_with_decreasing_positions_are_detected() {
     let mut scenario = Scenario::new();
     // Generation 2 is created first, so it gets a lower position than generation 1.
-    let early = scenario.successor(2, 0);
+    let early_successor = scenario.successor(2, 0);
     scenario.rotate(0);
     scenario
-        .present(1, Caller::Owner, ObservedRotation::Rotated(early))
+        .present_token(1, Caller::Owner, ObservedRotation::Rotated(early_successor))
         .set_on_all_nodes(&active_family(2));
     assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
 }
@@ -252,7 +258,7 @@ fn replay_invoked_after_revocation_is_detected() {
     scenario.set_on_all_nodes(&revoked_family(1, RevocationCause::Family, revoked_at));
     assert_eq!(scenario.violated_rules(), []);
 
-    scenario.present(0, Caller::Owner, ObservedRotation::Replayed(old));
+    scenario.present_token(0, Caller::Owner, ObservedRotation::Replayed(old));
     assert_eq!(scenario.violated_rules(), [Rule::SucceededWhenDead]);
 }
 
@@ -292,8 +298,8 @@ fn cutoff_does_not_cover_families_created_later() {
 fn refusing_a_token_as_revoked_before_the_revocation_was_sent_is_a_violation() {
     let mut scenario = Scenario::new();
     let position = Position(99);
-    let seen = ObservedRotation::Revoked { cause: RevocationCause::Cutoff, position };
-    scenario.present(0, Caller::Owner, seen);
+    let observed_rotation = ObservedRotation::Revoked { cause: RevocationCause::Cutoff, position };
+    scenario.present_token(0, Caller::Owner, observed_rotation);
 
     // Add a revocation at position 99, which the refusal has named as its cause. But the revocation
     // call starts only after the refusal, so it can't be that cause.
@@ -307,7 +313,7 @@ fn refusing_a_token_as_revoked_before_the_revocation_was_sent_is_a_violation() {
 #[test]
 fn reporting_token_reuse_to_the_legitimate_client_is_a_violation() {
     let mut scenario = Scenario::new();
-    scenario.present(0, Caller::Owner, ObservedRotation::Reused { revoked: true });
+    scenario.present_token(0, Caller::Owner, ObservedRotation::Reused { revoked: true });
     let revoked_at = scenario.next_position();
     scenario.set_on_all_nodes(&revoked_family(0, RevocationCause::Reuse, revoked_at));
     assert_eq!(scenario.violated_rules(), [Rule::FalseRevocation]);
@@ -317,7 +323,7 @@ fn reporting_token_reuse_to_the_legitimate_client_is_a_violation() {
 fn theft_is_a_violation_unless_it_is_refused_and_revokes_the_family() {
     let mut scenario = Scenario::new();
     scenario.rotate(0).rotate(1);
-    scenario.present(0, Caller::Thief, ObservedRotation::Reused { revoked: true });
+    scenario.present_token(0, Caller::Thief, ObservedRotation::Reused { revoked: true });
     let revoked_at = scenario.next_position();
     scenario.set_on_all_nodes(&revoked_family(2, RevocationCause::Reuse, revoked_at));
     assert_eq!(scenario.violated_rules(), []);
@@ -335,7 +341,7 @@ fn theft_is_a_violation_unless_it_is_refused_and_revokes_the_family() {
         panic!("not rotated")
     };
     scenario
-        .present(0, Caller::Thief, ObservedRotation::Replayed(stolen))
+        .present_token(0, Caller::Thief, ObservedRotation::Replayed(stolen))
         .set_on_all_nodes(&active_family(1));
     assert_eq!(scenario.violated_rules(), [Rule::MissedTheft]);
 }
@@ -345,8 +351,9 @@ fn after_a_revocation_with_unknown_outcome_the_family_may_be_active_or_revoked()
     for seen in [active_family(0), revoked_family(0, RevocationCause::Cutoff, Position(50))] {
         let mut scenario = Scenario::new();
         let call = scenario.next_call();
-        let unknown = Revocation { target: subject_target("alice"), call, acknowledged: None };
-        scenario.history.revocations.push(unknown);
+        let unacknowledged_revocation =
+            Revocation { target: subject_target("alice"), call, acknowledged: None };
+        scenario.history.revocations.push(unacknowledged_revocation);
         scenario.set_on_all_nodes(&seen);
         assert_eq!(scenario.violated_rules(), []);
     }
@@ -355,7 +362,7 @@ fn after_a_revocation_with_unknown_outcome_the_family_may_be_active_or_revoked()
 #[test]
 fn not_found_for_an_existing_family_is_a_violation() {
     let mut scenario = Scenario::new();
-    scenario.present(0, Caller::Owner, ObservedRotation::Refused("NOT_FOUND".into()));
+    scenario.present_token(0, Caller::Owner, ObservedRotation::Refused("NOT_FOUND".into()));
     scenario.set_on_all_nodes(&active_family(0));
     assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
 }
@@ -385,7 +392,7 @@ fn check_is_undecided_if_a_node_was_not_queried_for_a_family() {
 /// The family in this test is revoked for reuse, although no thief presented a token. That would
 /// happen if the cluster treated a delayed duplicate of a legitimate request as theft.
 #[test]
-fn report_of_a_family_wrongly_revoked_for_reuse_lists_only_its_latest_rotations() {
+fn violation_report_lists_only_the_latest_rotations() {
     let mut scenario = Scenario::new();
     for generation in 0..20 {
         scenario.rotate(generation);
@@ -394,11 +401,15 @@ fn report_of_a_family_wrongly_revoked_for_reuse_lists_only_its_latest_rotations(
     scenario.set_on_all_nodes(&revoked_family(20, RevocationCause::Reuse, revoked_at));
 
     let report = check_history(&scenario.history, &scenario.nodes);
-    let printed = report.violations[0].to_string();
+    let violation_text = report.violations[0].to_string();
     assert!(
-        printed.starts_with("FalseRevocation") && printed.contains("by Reuse at 22: by nobody")
+        violation_text.starts_with("FalseRevocation")
+            && violation_text.contains("by Reuse at 22: by nobody")
     );
     let last_line =
         "00:00:00.000042 to 00:00:00.000043  Owner presents generation 19: rotated at 21";
-    assert!(printed.ends_with(last_line) && !printed.contains("generation 10:"), "{printed}");
+    assert!(
+        violation_text.ends_with(last_line) && !violation_text.contains("generation 10:"),
+        "{violation_text}"
+    );
 }

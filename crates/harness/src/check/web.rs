@@ -44,10 +44,15 @@ pub fn check_login(login: &LoginHistory) -> CheckReport {
 
     let mut report = CheckReport::default();
     if let Some((rule, description)) = violation {
-        let end = login.ended.map(|(ending, call)| format!("{call}  {ending:?}"));
+        let logout_line = login.ended.map(|(ending, call)| format!("{call}  {ending:?}"));
         let uses = login.uses.iter().map(|login_use| login_use as &dyn Display);
-        let involved: Vec<_> = end.iter().map(|line| line as &dyn Display).chain(uses).collect();
-        report.add(rule, format!("{:?} {} {description}", login.kind, login.name), &involved);
+        let involved_operations: Vec<_> =
+            logout_line.iter().map(|line| line as &dyn Display).chain(uses).collect();
+        report.add(
+            rule,
+            format!("{:?} {} {description}", login.kind, login.name),
+            &involved_operations,
+        );
     }
     report
 }
@@ -58,12 +63,12 @@ pub fn check_login(login: &LoginHistory) -> CheckReport {
 fn may_see_new_login(login: &LoginHistory, end: Call, read: &LoginUse) -> bool {
     let is_late = |save: &LoginUse| {
         // The latest time at which the save can have taken effect and been visible to the read.
-        let latest = match save.seen {
+        let latest_effect_at = match save.seen {
             ObservedLogin::Unknown => read.call.returned,
             _ => save.call.returned.min(read.call.returned),
         };
         save.call.invoked < read.call.returned
-            && latest.since(end.invoked) > LATE_SET_REFUSAL_WINDOW
+            && latest_effect_at.since(end.invoked) > LATE_SET_REFUSAL_WINDOW
     };
 
     login.kind == LoginKind::RedisSession
@@ -103,37 +108,49 @@ mod tests {
 
     #[test]
     fn login_reported_as_active_after_it_has_ended_is_a_violation() {
-        let resurrected = Some(Rule::SucceededWhenDead);
+        let resurrection_violation = Some(Rule::SucceededWhenDead);
         for kind in [WebSession, RedisSession, Family] {
             // The last read is concurrent with the erasure, so it may still see the login.
-            let good = [(1, 2, Read, Active), (11, 12, Read, Ended), (11, 17, Read, Active)];
-            assert_eq!(first_violated_rule(kind, true, &good), None);
-            assert_eq!(first_violated_rule(kind, true, &[(16, 17, Read, Active)]), resurrected);
+            let valid_uses = [(1, 2, Read, Active), (11, 12, Read, Ended), (11, 17, Read, Active)];
+            assert_eq!(first_violated_rule(kind, true, &valid_uses), None);
+            assert_eq!(
+                first_violated_rule(kind, true, &[(16, 17, Read, Active)]),
+                resurrection_violation
+            );
             assert_eq!(
                 first_violated_rule(kind, true, &[(11, 12, Read, Ended), (13, 14, Read, Active)]),
-                resurrected
+                resurrection_violation
             );
         }
-        assert_eq!(first_violated_rule(WebSession, true, &[(16, 17, Save, Active)]), resurrected);
+        assert_eq!(
+            first_violated_rule(WebSession, true, &[(16, 17, Save, Active)]),
+            resurrection_violation
+        );
     }
 
     #[test]
     fn ended_redis_session_may_reappear_only_through_a_save_long_after_the_logout() {
-        let resurrected = Some(Rule::SucceededWhenDead);
+        let resurrection_violation = Some(Rule::SucceededWhenDead);
         let check_read_after =
             |kind, save| first_violated_rule(kind, true, &[save, (30, 31, Read, Active)]);
 
         // Neither save justifies an active session at second 30. The first save is within
         // `LATE_SET_REFUSAL_WINDOW` of the logout, and the second save starts after the read.
-        assert_eq!(check_read_after(RedisSession, (16, 17, Save, Accepted)), resurrected);
-        assert_eq!(check_read_after(RedisSession, (32, 33, Save, Accepted)), resurrected);
+        assert_eq!(
+            check_read_after(RedisSession, (16, 17, Save, Accepted)),
+            resurrection_violation
+        );
+        assert_eq!(
+            check_read_after(RedisSession, (32, 33, Save, Accepted)),
+            resurrection_violation
+        );
 
         // Each of these saves may have taken effect after `LATE_SET_REFUSAL_WINDOW` had passed, but
         // before the read. The read may therefore see a new login.
         assert_eq!(check_read_after(RedisSession, (16, 25, Save, Accepted)), None);
         assert_eq!(check_read_after(RedisSession, (16, 17, Save, Unknown)), None);
 
-        assert_eq!(check_read_after(WebSession, (16, 25, Save, Unknown)), resurrected);
+        assert_eq!(check_read_after(WebSession, (16, 25, Save, Unknown)), resurrection_violation);
     }
 
     #[test]

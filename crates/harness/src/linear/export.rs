@@ -28,9 +28,9 @@ pub(super) fn write<O: Operation>(History(calls): &History<O>, verdict: &Lineari
     };
     let history = json!({ "model": model, "linearizable": linearizable, "calls": calls });
 
-    let process = std::process::id();
+    let process_id = std::process::id();
     let number = NEXT_FILE_NUMBER.fetch_add(1, Ordering::Relaxed);
-    let path = Path::new(&dir).join(format!("{process}-{number}.json"));
+    let path = Path::new(&dir).join(format!("{process_id}-{number}.json"));
     if let Err(error) = std::fs::write(&path, history.to_string()) {
         panic!("can't write {} (JETON_LINEAR_HISTORIES): {error}", path.display());
     }

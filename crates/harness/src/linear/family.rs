@@ -55,7 +55,7 @@ pub enum RotateOutcome {
 /// State of a family.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct FamilyState {
-    newest: u64,
+    newest_generation: u64,
     /// The digest of the newest token, or `None` if no response has revealed it yet.
     digest: Option<SecretDigest>,
     revoked: bool,
@@ -67,41 +67,46 @@ impl Operation for Family {
     fn apply(&self, family: &FamilyState) -> Vec<FamilyState> {
         let unchanged_if =
             |possible: bool| if possible { vec![family.clone()] } else { Vec::new() };
-        let with_head = |newest, digest| vec![FamilyState { newest, digest, revoked: false }];
+        let with_head =
+            |newest, digest| vec![FamilyState { newest_generation, digest, revoked: false }];
 
         match *self {
             Self::Revoke => vec![FamilyState { revoked: true, ..family.clone() }],
             Self::Validate { presented, valid } => {
-                unchanged_if(valid == (presented == family.newest && !family.revoked))
+                unchanged_if(valid == (presented == family.newest_generation && !family.revoked))
             }
             Self::Rotate { answer, .. } if family.revoked => {
                 unchanged_if(matches!(answer, None | Some(RotateOutcome::Revoked)))
             }
-            Self::Rotate { presented, answer } if presented == family.newest => match answer {
-                // The caller received no successor. Model the case in which the call's first
-                // attempt rotated the token, and the response to that attempt was lost.
-                None | Some(RotateOutcome::Superseded { .. } | RotateOutcome::Revoked) => {
-                    with_head(presented + 1, None)
+            Self::Rotate { presented, answer } if presented == family.newest_generation => {
+                match answer {
+                    // The caller received no successor. Model the case in which the call's first
+                    // attempt rotated the token, and the response to that attempt was lost.
+                    None | Some(RotateOutcome::Superseded { .. } | RotateOutcome::Revoked) => {
+                        with_head(presented + 1, None)
+                    }
+                    Some(RotateOutcome::Rotated(digest)) => with_head(presented + 1, Some(digest)),
+                    Some(_) => Vec::new(),
                 }
-                Some(RotateOutcome::Rotated(digest)) => with_head(presented + 1, Some(digest)),
-                Some(_) => Vec::new(),
-            },
+            }
             // The presented token is the predecessor of the newest token, so the only valid
             // response is a replay that returns the newest token.
-            Self::Rotate { presented, answer } if presented + 1 == family.newest => match answer {
-                None => unchanged_if(true),
-                Some(RotateOutcome::Replayed(digest))
-                    if family.digest.is_none_or(|known| known == digest) =>
-                {
-                    with_head(family.newest, Some(digest))
+            Self::Rotate { presented, answer } if presented + 1 == family.newest_generation => {
+                match answer {
+                    None => unchanged_if(true),
+                    Some(RotateOutcome::Replayed(digest))
+                        if family.digest.is_none_or(|known| known == digest) =>
+                    {
+                        with_head(family.newest_generation, Some(digest))
+                    }
+                    Some(_) => Vec::new(),
                 }
-                Some(_) => Vec::new(),
-            },
+            }
             // A token that is two or more generations older than the newest token must be reported
             // as superseded.
             Self::Rotate { answer, .. } => unchanged_if(match answer {
                 None => true,
-                Some(RotateOutcome::Superseded { newest }) => newest == family.newest,
+                Some(RotateOutcome::Superseded { newest }) => newest == family.newest_generation,
                 Some(_) => false,
             }),
         }

@@ -77,10 +77,10 @@ impl Operation for Lock {
                 (None, Some(_)) => unchanged_if(true),
             },
             Self::Release { holder, held } => {
-                let holds = lock.held_by.is_some_and(|(by, _)| by == holder);
+                let is_holder = lock.held_by.is_some_and(|(by, _)| by == holder);
                 match held {
-                    Some(held) if held != holds => Vec::new(),
-                    _ if holds => released_state(),
+                    Some(held) if held != is_holder => Vec::new(),
+                    _ if is_holder => released_state(),
                     _ => unchanged_if(true),
                 }
             }

@@ -69,7 +69,7 @@ pub enum RecordRefusal {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Register {
     /// The record's version and value, if it exists.
-    stored: Option<(u64, u32)>,
+    version_and_value: Option<(u64, u32)>,
     consumed: bool,
 }
 
@@ -77,7 +77,7 @@ impl Register {
     /// Returns the version that a write with the condition `when` would create, or the reason why
     /// it would be refused.
     fn evaluate_put(&self, when: PutCondition) -> Result<u64, RecordRefusal> {
-        match (when, self.stored) {
+        match (when, self.version_and_value) {
             _ if self.consumed => Err(RecordRefusal::Consumed),
             (PutCondition::Always | PutCondition::Absent, None) => Ok(1),
             (PutCondition::Always, Some((version, _))) => Ok(version + 1),
@@ -100,32 +100,33 @@ impl Operation for Record {
         let (is_possible, after) = match self {
             Self::Put { when, value, answer } => {
                 let result = record.evaluate_put(*when);
-                let stored = result.ok().map(|version| (version, *value)).or(record.stored);
+                let version_and_value =
+                    result.ok().map(|version| (version, *value)).or(record.version_and_value);
                 (
                     answer.is_none_or(|observed| observed == result),
-                    Register { stored, ..record.clone() },
+                    Register { version_and_value, ..record.clone() },
                 )
             }
             Self::Consume { answer } => {
-                let result = match record.stored {
+                let result = match record.version_and_value {
                     _ if record.consumed => Err(RecordRefusal::Consumed),
                     None => Err(RecordRefusal::Missing),
                     Some((_, value)) => Ok(value),
                 };
-                let after = match record.stored {
+                let record_after = match record.version_and_value {
                     Some((version, _)) if result.is_ok() => {
-                        Register { stored: Some((version + 1, 0)), consumed: true }
+                        Register { version_and_value: Some((version + 1, 0)), consumed: true }
                     }
                     _ => record.clone(),
                 };
-                (answer.is_none_or(|observed| observed == result), after)
+                (answer.is_none_or(|observed| observed == result), record_after)
             }
             Self::Delete { existed } => {
                 let matches_state =
-                    existed.is_none_or(|observed| observed == record.stored.is_some());
-                (matches_state, Register { stored: None, ..record.clone() })
+                    existed.is_none_or(|observed| observed == record.version_and_value.is_some());
+                (matches_state, Register { version_and_value: None, ..record.clone() })
             }
-            Self::Get { found } => (*found == record.stored, record.clone()),
+            Self::Get { found } => (*found == record.version_and_value, record.clone()),
         };
 
         if is_possible { vec![after] } else { Vec::new() }

@@ -35,9 +35,9 @@ impl Operation for Subject {
     fn apply(&self, active_logins: &BTreeSet<u32>) -> Vec<BTreeSet<u32>> {
         match self {
             Self::LogIn { login } => {
-                let mut updated = active_logins.clone();
-                updated.insert(*login);
-                vec![updated]
+                let mut updated_logins = active_logins.clone();
+                updated_logins.insert(*login);
+                vec![updated_logins]
             }
             Self::LogOutEverywhere => vec![BTreeSet::new()],
             Self::Look { login, active } if active_logins.contains(login) == *active => {

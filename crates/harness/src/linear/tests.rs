@@ -127,10 +127,10 @@ fn lock_history_with_two_holders_or_a_decreasing_fence_is_not_linearizable() {
     // An `Acquire` with an unknown outcome can explain why later calls find the lock held. It can't
     // explain why a lock that another holder has acquired is found free.
     let unknown_acquire = Lock::Acquire { holder: 3, answer: None };
-    let refused = Lock::Acquire { holder: 4, answer: Some(AcquireOutcome::HeldBy(3)) };
+    let refused_acquire = Lock::Acquire { holder: 4, answer: Some(AcquireOutcome::HeldBy(3)) };
     assert_linearizable([
         (0, 0, unknown_acquire.clone()),
-        (1, 2, refused),
+        (1, 2, refused_acquire),
         (3, 4, Lock::Look { held: Some((3, 7)) }),
     ]);
     let read = Lock::Look { held: None };
@@ -246,16 +246,19 @@ fn random_history(rng: &mut StdRng, calls: u64) -> Vec<(u64, u64, Record)> {
             _ => Record::Consume { answer: None },
         };
 
-        let completed = with_response(&request, &register);
-        register = completed.apply(&register).remove(0);
+        let completed_operation = with_response(&request, &register);
+        register = completed_operation.apply(&register).remove(0);
 
         // The operation takes effect at `tick`. Let the call start a random time before `tick`, and
         // return a random time after it. Simulate a lost response for 5 % of the writes.
         let request_delay = rng.random_range(0..25);
         let response_delay = rng.random_range(1..25);
         let is_response_lost = rng.random_bool(0.05) && request.without_response().is_some();
-        let end_and_operation =
-            if is_response_lost { (0, request) } else { (tick + response_delay, completed) };
+        let end_and_operation = if is_response_lost {
+            (0, request)
+        } else {
+            (tick + response_delay, completed_operation)
+        };
         history.push((
             tick.saturating_sub(request_delay),
             end_and_operation.0,
@@ -271,26 +274,30 @@ fn random_history(rng: &mut StdRng, calls: u64) -> Vec<(u64, u64, Record)> {
 fn with_response(request: &Record, register: &Register) -> Record {
     // List all candidate responses. Versions and values stay below 60 in these short histories.
     let versions = 0..60;
-    let refused =
+    let refusals =
         [RecordRefusal::Exists, RecordRefusal::Missing, RecordRefusal::Consumed].into_iter();
-    let refused = refused.chain(versions.clone().map(RecordRefusal::Changed));
+    let refusals = refusals.chain(versions.clone().map(RecordRefusal::Changed));
     let candidates: Vec<Record> = match *request {
         Record::Get { .. } => {
-            let all = versions.flat_map(|version| (0..60).map(move |value| Some((version, value))));
-            all.chain([None])
+            let possible_responses =
+                versions.flat_map(|version| (0..60).map(move |value| Some((version, value))));
+            possible_responses
+                .chain([None])
                 .map(|counterexample_count| Record::Get { found: counterexample_count })
                 .collect()
         }
         Record::Put { when, value, .. } => {
-            let all = versions.map(Ok).chain(refused.map(Err));
-            all.map(|response| Record::Put { when, value, answer: Some(response) }).collect()
+            let possible_responses = versions.map(Ok).chain(refusals.map(Err));
+            possible_responses
+                .map(|response| Record::Put { when, value, answer: Some(response) })
+                .collect()
         }
         Record::Delete { .. } => {
             [true, false].map(|response| Record::Delete { existed: Some(response) }).into()
         }
         Record::Consume { .. } => {
-            let all = (0..60).map(Ok).chain(refused.map(Err));
-            all.map(|response| Record::Consume { answer: Some(response) }).collect()
+            let possible_responses = (0..60).map(Ok).chain(refusals.map(Err));
+            possible_responses.map(|response| Record::Consume { answer: Some(response) }).collect()
         }
     };
 

@@ -34,9 +34,9 @@ impl Operation for Watch {
     fn apply(&self, revoked: &Vec<u32>) -> Vec<Vec<u32>> {
         match self {
             Self::Revoke { subject } => {
-                let mut updated = revoked.clone();
-                updated.push(*subject);
-                vec![updated]
+                let mut revoked_subjects = revoked.clone();
+                revoked_subjects.push(*subject);
+                vec![revoked_subjects]
             }
             Self::Receive { place, subject } if revoked.get(*place) == subject.as_ref() => {
                 vec![revoked.clone()]

@@ -36,12 +36,12 @@ const RESTARTED_GRACE_MAX: Duration = SHORT_GRACE.saturating_mul(4);
 
 pub(crate) struct Caller {
     workload: Arc<Workload>,
-    number: usize,
+    caller_index: usize,
     rng: StdRng,
     families: Vec<OwnedFamily>,
     /// Families that stay idle until a thief presents one of their tokens, ordered by the time of
     /// the theft.
-    victims: VecDeque<(Instant, OwnedFamily)>,
+    planned_thefts: VecDeque<(Instant, OwnedFamily)>,
     /// The latest period in which the cluster certainly had no outage, because this caller's
     /// successful rotations were at most `OUTAGE_THRESHOLD` apart.
     outage_free: Range<Instant>,
@@ -54,19 +54,31 @@ enum FamilyStatus {
 }
 
 impl Caller {
-    pub(crate) fn new(workload: Arc<Workload>, number: usize, families: Vec<OwnedFamily>) -> Self {
+    pub(crate) fn new(
+        workload: Arc<Workload>,
+        caller_index: usize,
+        families: Vec<OwnedFamily>,
+    ) -> Self {
         // Derive a different seed for each caller; the constant only spreads the bits.
-        let seed = workload.plan.seed ^ (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let seed =
+            workload.plan.seed ^ (caller_index as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let rng = StdRng::seed_from_u64(seed);
         let now = Instant::now();
-        Self { workload, number, rng, families, victims: VecDeque::new(), outage_free: now..now }
+        Self {
+            workload,
+            caller_index,
+            rng,
+            families,
+            planned_thefts: VecDeque::new(),
+            outage_free: now..now,
+        }
     }
 
     /// Runs until the workload stops. Returns the families that are considered active.
     pub(crate) async fn run(mut self) -> Vec<OwnedFamily> {
         while !self.workload.is_stopped() {
-            if self.victims.front().is_some_and(|(due, _)| *due <= Instant::now()) {
-                if let Some((due, victim)) = self.victims.pop_front() {
+            if self.planned_thefts.front().is_some_and(|(due, _)| *due <= Instant::now()) {
+                if let Some((due, victim)) = self.planned_thefts.pop_front() {
                     self.simulate_theft(victim, due - THEFT_DELAY).await;
                 }
                 continue;
@@ -85,25 +97,25 @@ impl Caller {
 
         self.families
             .into_iter()
-            .chain(self.victims.into_iter().map(|(_, family)| family))
+            .chain(self.planned_thefts.into_iter().map(|(_, family)| family))
             .collect()
     }
 
     async fn run_scenario(&mut self, mut family: OwnedFamily) {
-        let roll = self.rng.random_range(0..1_000);
+        let random_per_mille = self.rng.random_range(0..1_000);
         let has_thieves = TENANTS[family.tenant].has_thieves;
-        let status = if roll < LOST_REPLIES_PER_MILLE {
+        let status = if random_per_mille < LOST_REPLIES_PER_MILLE {
             self.lose_reply(&mut family).await
-        } else if roll < LOST_REPLIES_PER_MILLE + STAMPEDES_PER_MILLE && !has_thieves {
-            self.stampede(&mut family).await
-        } else if roll < LOST_REPLIES_PER_MILLE + THEFTS_PER_MILLE
+        } else if random_per_mille < LOST_REPLIES_PER_MILLE + STAMPEDES_PER_MILLE && !has_thieves {
+            self.rotate_concurrently(&mut family).await
+        } else if random_per_mille < LOST_REPLIES_PER_MILLE + THEFTS_PER_MILLE
             && has_thieves
-            && !family.spent.is_empty()
+            && !family.spent_tokens.is_empty()
         {
             // Leave the family unused until the grace of its spent tokens has expired. `run` then
             // presents one of those tokens as a thief.
-            return self.victims.push_back((Instant::now() + THEFT_DELAY, family));
-        } else if roll >= 1_000 - LOGOUTS_PER_MILLE {
+            return self.planned_thefts.push_back((Instant::now() + THEFT_DELAY, family));
+        } else if random_per_mille >= 1_000 - LOGOUTS_PER_MILLE {
             self.log_out(&family).await
         } else {
             self.rotate(&mut family).await
@@ -152,22 +164,22 @@ impl Caller {
         let token = &family.token;
         let rotate = |client| calls::rotate(client, tenant, token, &family.roots, request_id);
 
-        let invoked = recorder.invoke();
+        let invoked_at = recorder.invoke();
         let owner = history::Caller::Owner;
         if let Ok((seen, _)) = timeout(reply_timeout, rotate(self.client(0))).await {
             // The response did arrive, so the retry must return the same result.
-            recorder.record_rotation(invoked, &family.key, token.generation(), owner, seen);
+            recorder.record_rotation(invoked_at, &family.key, token.generation(), owner, seen);
         }
 
         let (seen, successor) = rotate(self.client(1)).await;
-        recorder.record_rotation(invoked, &family.key, token.generation(), owner, seen.clone());
+        recorder.record_rotation(invoked_at, &family.key, token.generation(), owner, seen.clone());
         apply_response(family, seen, successor)
     }
 
     /// Presents one token many times at once, through all nodes.
-    async fn stampede(&mut self, family: &mut OwnedFamily) -> FamilyStatus {
+    async fn rotate_concurrently(&mut self, family: &mut OwnedFamily) -> FamilyStatus {
         let workload = Arc::clone(&self.workload);
-        let Ok(_permit) = workload.stampedes.try_acquire() else {
+        let Ok(_permit) = workload.stampede_permits.try_acquire() else {
             return self.rotate(family).await;
         };
 
@@ -199,13 +211,13 @@ impl Caller {
         // unless the cluster has since been available long enough for the grace to expire.
         let may_have_grace =
             self.outage_free.end < self.outage_free.start.max(unused_since) + RESTARTED_GRACE_MAX;
-        let stealable_count = family.spent.len() - usize::from(may_have_grace);
+        let stealable_count = family.spent_tokens.len() - usize::from(may_have_grace);
         if stealable_count == 0 {
             return self.families.push(family);
         }
 
         let stolen_index = self.rng.random_range(0..stealable_count);
-        let Some(stolen) = family.spent.get(stolen_index).cloned() else { return };
+        let Some(stolen_token) = family.spent_tokens.get(stolen_index).cloned() else { return };
         let owner_rotates = self.rng.random_bool(0.5);
         let thief_request_id = RequestId(self.rng.random());
         let owner_request_id = RequestId(self.rng.random());
@@ -215,7 +227,7 @@ impl Caller {
             workload,
             self.client(1),
             &family,
-            &stolen,
+            &stolen_token,
             thief_request_id,
             history::Caller::Thief,
         );
@@ -256,11 +268,11 @@ impl Caller {
         let key = family.key.clone();
         let target = if by_token { Target::Token(key) } else { Target::Family(key) };
 
-        let invoked = self.workload.recorder.invoke();
+        let invoked_at = self.workload.recorder.invoke();
         let token = by_token.then_some(&family.token);
         let position =
             calls::revoke_family(self.client(0), &family.key, token, &family.roots).await;
-        self.workload.recorder.record_revocation(invoked, target, position);
+        self.workload.recorder.record_revocation(invoked_at, target, position);
         if position.is_some() { FamilyStatus::Ended } else { FamilyStatus::Active }
     }
 
@@ -285,7 +297,7 @@ impl Caller {
     /// client, and higher offsets select the following clients.
     fn client(&self, offset: usize) -> &Client {
         let clients = &self.workload.clients;
-        &clients[(self.number + offset) % clients.len()]
+        &clients[(self.caller_index + offset) % clients.len()]
     }
 }
 
@@ -298,11 +310,11 @@ async fn rotate_and_record(
     request_id: RequestId,
     caller: history::Caller,
 ) -> (ObservedRotation, Option<RefreshToken>) {
-    let invoked = workload.recorder.invoke();
+    let invoked_at = workload.recorder.invoke();
     let tenant = &workload.tenants[family.tenant];
     let response = calls::rotate(client, tenant, token, &family.roots, request_id).await;
     workload.recorder.record_rotation(
-        invoked,
+        invoked_at,
         &family.key,
         token.generation(),
         caller,

@@ -65,13 +65,13 @@ pub(crate) async fn put_code(
         .subject(&roots.subject)
         .client(&roots.client)
         .precondition(CLIENT_PRECONDITION, roots.client.as_str());
-    let put = client.tenant(tenant).ok()?.put_record(request, CALL_TIMEOUT).await;
-    put.ok().map(|put| put.position)
+    let put_result = client.tenant(tenant).ok()?.put_record(request, CALL_TIMEOUT).await;
+    put_result.ok().map(|put| put.position)
 }
 
 /// Creates a family from a code, as the client `as_client`. With `revoke_on_replay`, a code that
 /// was already redeemed revokes the family created from it.
-pub(crate) async fn redeem(
+pub(crate) async fn redeem_code(
     client: &Client,
     tenant: &TenantId,
     code: &str,
@@ -94,7 +94,7 @@ pub(crate) async fn redeem(
         Err(error) => Err(error),
     };
 
-    let seen = match response {
+    let observed_outcome = match response {
         Ok(issued) => {
             let key = FamilyKey { tenant: tenant.clone(), family: issued.family };
             return (RedemptionOutcome::First(key), issued.position);
@@ -114,7 +114,7 @@ pub(crate) async fn redeem(
         }
         Err(_) => RedemptionOutcome::Unknown,
     };
-    (seen, Position::default())
+    (observed_outcome, Position::default())
 }
 
 /// Refreshes with `token`, retrying for up to [`ROTATION_TIMEOUT`]. Returns the outcome, and the

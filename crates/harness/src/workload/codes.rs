@@ -51,8 +51,9 @@ async fn exercise_code(
     let mut redemptions =
         vec![redeem(workload, 0, tenant, &roots, code, Redeemer::OtherClient).await];
     let attempts = (0..=CLIENT_INSTANCES).map(|nth| {
-        let by = if nth == CLIENT_INSTANCES / 2 { Redeemer::OtherClient } else { Redeemer::Client };
-        redeem(workload, nth, tenant, &roots, code, by)
+        let redeemer =
+            if nth == CLIENT_INSTANCES / 2 { Redeemer::OtherClient } else { Redeemer::Client };
+        redeem(workload, nth, tenant, &roots, code, redeemer)
     });
     redemptions.extend(join_all(attempts).await);
 
@@ -67,27 +68,27 @@ async fn exercise_code(
 
 async fn redeem(
     workload: &Workload,
-    nth: usize,
+    attempt_index: usize,
     tenant: usize,
     roots: &Roots,
     code: &str,
-    by: Redeemer,
+    redeemer: Redeemer,
 ) -> Redemption {
-    let client = &workload.pinned_clients[nth % workload.pinned_clients.len()];
-    let as_client = match by {
+    let client = &workload.pinned_clients[attempt_index % workload.pinned_clients.len()];
+    let as_client = match redeemer {
         Redeemer::OtherClient => OTHER_CLIENT,
         Redeemer::Client | Redeemer::Thief => roots.client.as_str(),
     };
-    let revoke_on_replay = by == Redeemer::Thief;
+    let revoke_on_replay = redeemer == Redeemer::Thief;
 
     let recorder = &workload.recorder;
-    let invoked = recorder.invoke();
+    let invoked_at = recorder.invoke();
     let tenant_id = &workload.tenants[tenant];
     let (seen, position) =
-        calls::redeem(client, tenant_id, code, roots, as_client, revoke_on_replay).await;
+        calls::redeem_code(client, tenant_id, code, roots, as_client, revoke_on_replay).await;
 
-    if let (RedemptionOutcome::First(key), Redeemer::Client) = (&seen, by) {
-        recorder.record_creation(invoked, key.clone(), roots.clone(), position);
+    if let (RedemptionOutcome::First(key), Redeemer::Client) = (&seen, redeemer) {
+        recorder.record_creation(invoked_at, key.clone(), roots.clone(), position);
     }
-    recorder.finish_redemption(invoked, by, seen)
+    recorder.finish_redemption(invoked_at, redeemer, seen)
 }

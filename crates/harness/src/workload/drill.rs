@@ -94,20 +94,20 @@ impl Drill {
         inject_faults: impl AsyncFnOnce(&mut Cluster) -> Result<u32>,
     ) -> Result<Self> {
         let clients = cluster.callers().await?;
-        let pinned = cluster.pinned_clients()?;
-        let workload = Workload::new(plan, clients, pinned, recorder.clone())?;
+        let pinned_clients = cluster.pinned_clients()?;
+        let workload = Workload::new(plan, clients, pinned_clients, recorder.clone())?;
 
-        let started = Instant::now();
+        let started_at = Instant::now();
         let families_by_caller = workload.setup().await.context("setup failed")?;
         notify(DrillProgress::Ready {
             families: recorder.totals().created,
-            took: started.elapsed(),
+            took: started_at.elapsed(),
         });
 
         let workload_task = tokio::spawn(Arc::clone(&workload).run(families_by_caller));
         let faults_result = inject_faults(cluster).await;
         workload.stop();
-        let unavailable = recorder.stop_gap_measurement();
+        let longest_write_gap = recorder.stop_gap_measurement();
         let newest_tokens = workload_task.await.context("the workload panicked")??;
         let leader_kills = faults_result?;
 
@@ -122,7 +122,7 @@ impl Drill {
         recorder.restore(history);
         let (verdict, nodes) = check_result?;
         let digests_equal = verdict.digests_equal(&nodes);
-        Ok(Self { totals, leader_kills, unavailable, digests_equal, verdict })
+        Ok(Self { totals, leader_kills, unavailable: longest_write_gap, digests_equal, verdict })
     }
 }
 
@@ -134,31 +134,31 @@ async fn kill_periodically(
     recorder: &Recorder,
     notify: &impl Fn(DrillProgress),
 ) -> Result<u32> {
-    let end = Instant::now() + plan.duration;
+    let ends_at = Instant::now() + plan.duration;
     let mut kills = 0;
     if let Some(interval) = plan.kill_interval {
         // Kill a node no later than 40 % into the run, so that even a short run includes a kill.
         let mut next_kill_at = Instant::now() + interval.min(plan.duration * 2 / 5);
-        while kills == 0 || next_kill_at + plan.downtime + TIME_AFTER_KILL_MIN < end {
+        while kills == 0 || next_kill_at + plan.downtime + TIME_AFTER_KILL_MIN < ends_at {
             sleep_until(next_kill_at).await;
             let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
-            let victims = match plan.kill {
+            let nodes_to_kill = match plan.kill {
                 Kill::Leader => vec![leader],
                 Kill::All => (0..cluster.len()).collect(),
             };
-            let names: Vec<&str> = victims.iter().map(|node| cluster.name(*node)).collect();
+            let names: Vec<&str> = nodes_to_kill.iter().map(|node| cluster.name(*node)).collect();
             let node = names.join(", ");
 
             recorder.start_gap_measurement();
-            cluster.kill_together(&victims).await?;
+            cluster.kill_together(&nodes_to_kill).await?;
             kills += 1;
             notify(DrillProgress::Killed { node: node.clone() });
 
             tokio::time::sleep(plan.downtime).await;
-            for victim in &victims {
+            for victim in &nodes_to_kill {
                 cluster.restart(*victim)?;
             }
-            for victim in victims {
+            for victim in nodes_to_kill {
                 cluster.wait_node_ready(victim, Instant::now() + RECOVERY_TIMEOUT).await?;
             }
             notify(DrillProgress::Recovered { node, unavailable: recorder.stop_gap_measurement() });
@@ -166,10 +166,11 @@ async fn kill_periodically(
         }
     }
 
-    sleep_until(end).await;
+    sleep_until(ends_at).await;
     // Extend the run until the workload has produced each kind of event (rotation, reuse and so on)
     // at least once, but by no more than `coverage_timeout`.
-    while !recorder.totals().covers_all_events() && Instant::now() < end + plan.coverage_timeout {
+    while !recorder.totals().covers_all_events() && Instant::now() < ends_at + plan.coverage_timeout
+    {
         sleep(COVERAGE_POLL_INTERVAL).await;
     }
     Ok(kills)

@@ -21,7 +21,7 @@ pub struct OwnedFamily {
     /// The newest refresh token that the family's legitimate client has received.
     pub(crate) token: RefreshToken,
     /// Spent tokens, oldest first.
-    pub(crate) spent: VecDeque<RefreshToken>,
+    pub(crate) spent_tokens: VecDeque<RefreshToken>,
 }
 
 impl OwnedFamily {
@@ -32,10 +32,10 @@ impl OwnedFamily {
             return;
         }
 
-        let spent = std::mem::replace(&mut self.token, token);
-        self.spent.push_back(spent);
-        if self.spent.len() > SPENT_TOKENS_MAX {
-            self.spent.pop_front();
+        let spent_token = std::mem::replace(&mut self.token, token);
+        self.spent_tokens.push_back(spent_token);
+        if self.spent_tokens.len() > SPENT_TOKENS_MAX {
+            self.spent_tokens.pop_front();
         }
     }
 }

@@ -40,11 +40,11 @@ const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs `CONTENDERS` concurrent callers that compete for the locks, until the workload stops.
 pub(crate) async fn run(workload: Arc<Workload>) {
-    let contenders = (0..CONTENDERS).map(|number| contend(&workload, number));
+    let contenders = (0..CONTENDERS).map(|number| contend_for_lock(&workload, number));
     join_all(contenders).await;
 }
 
-async fn contend(workload: &Workload, number: usize) {
+async fn contend_for_lock(workload: &Workload, number: usize) {
     let mut rng = StdRng::seed_from_u64(workload.plan.seed ^ 0x6c6f_636b ^ (number as u64) << 32);
     let client = &workload.clients[number % workload.clients.len()];
     let Ok(tenant) = client.tenant(&workload.tenants[0]) else { return };
@@ -72,8 +72,12 @@ async fn contend(workload: &Workload, number: usize) {
         } else {
             Duration::from_millis(rng.random_range(1..HOLD_MS_MAX))
         };
-        let held = hold(|| lease.is_held(), work_duration).await;
-        workload.recorder.record_hold(Hold { lock: lock.clone(), fence: lease.fence(), held });
+        let held_period = work_while_lock_is_held(|| lease.is_held(), work_duration).await;
+        workload.recorder.record_hold(Hold {
+            lock: lock.clone(),
+            fence: lease.fence(),
+            held: held_period,
+        });
 
         // In two cases out of three, release the lock explicitly. Otherwise just drop the lease.
         if !rng.random_ratio(1, 3) {
@@ -114,20 +118,24 @@ fn written_version(result: &Transacted) -> Option<GuardedVersion> {
 
 /// Simulates work for `work_duration`, or until the lock is lost. Returns the interval in which the
 /// lock was known to be held, or `None` if it was lost before the work began.
-async fn hold(is_held: impl Fn() -> bool, work_duration: Duration) -> Option<Call> {
+async fn work_while_lock_is_held(
+    is_held: impl Fn() -> bool,
+    work_duration: Duration,
+) -> Option<Call> {
     let end = Instant::now() + work_duration;
-    let mut held = None::<Call>;
+    let mut held_period = None::<Call>;
     loop {
         // Read the clock before checking the lease. If the check succeeds, the lock was also held
         // at `now`.
         let now = Tick::now();
         if !is_held() {
-            return held;
+            return held_period;
         }
 
-        held = Some(Call { invoked: held.map_or(now, |held| held.invoked), returned: now });
+        held_period =
+            Some(Call { invoked: held_period.map_or(now, |held| held.invoked), returned: now });
         if Instant::now() >= end {
-            return held;
+            return held_period;
         }
         sleep(LEASE_POLL_INTERVAL).await;
     }
@@ -143,21 +151,25 @@ mod tests {
     /// protected record. A second holder then acquires and releases the lock. The first holder
     /// never began its work, so the checker must not report two holders at once.
     #[tokio::test(start_paused = true)]
-    async fn caller_that_loses_its_lock_before_starting_work_is_not_reported_as_a_second_holder() {
-        let second = hold(|| true, LEASE_POLL_INTERVAL * 3).await;
-        assert!(second.is_some_and(|held| held.invoked < held.returned));
+    async fn lock_lost_before_use_is_not_reported_as_held_twice() {
+        let second_holder_period = work_while_lock_is_held(|| true, LEASE_POLL_INTERVAL * 3).await;
+        assert!(second_holder_period.is_some_and(|held| held.invoked < held.returned));
 
-        let overlaps = |first| {
+        let count_overlaps = |first| {
             let lock = LockName::new("upstream-0").unwrap();
-            let hold = |fence, held| Hold { lock: lock.clone(), fence: Fence(fence), held };
-            let holds = vec![hold(2, second), hold(1, first)];
+            let new_hold = |fence, held| Hold { lock: lock.clone(), fence: Fence(fence), held };
+            let holds = vec![new_hold(2, second_holder_period), new_hold(1, first)];
             check_history(&History { holds, ..History::default() }, &[]).count(Rule::LockOverlap)
         };
 
-        assert_eq!(overlaps(hold(|| false, LEASE_POLL_INTERVAL).await), 0);
+        assert_eq!(count_overlaps(work_while_lock_is_held(|| false, LEASE_POLL_INTERVAL).await), 0);
 
         let now = Tick::now();
         let without_length = Some(Call { invoked: now, returned: now });
-        assert_eq!(overlaps(without_length), 1, "a hold of zero duration must count as a hold");
+        assert_eq!(
+            count_overlaps(without_length),
+            1,
+            "a hold of zero duration must count as a hold"
+        );
     }
 }

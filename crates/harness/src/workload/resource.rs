@@ -44,14 +44,15 @@ impl ResourceServer {
         subject: SubjectId,
         position: Position,
     ) -> ViewDelay {
-        let acknowledged = Instant::now();
+        let acknowledged_at = Instant::now();
         let tick = Tick::now();
         let view = &self.views[tenant];
 
         let issued_at = Position(position.0.saturating_sub(1));
-        let claims = |subject| Claims { subject, position: Some(issued_at), ..Claims::default() };
-        let revoked_claims = claims(Some(subject.as_str()));
-        let bystander_claims = claims(Some(BYSTANDER));
+        let claims_for_subject =
+            |subject| Claims { subject, position: Some(issued_at), ..Claims::default() };
+        let revoked_claims = claims_for_subject(Some(subject.as_str()));
+        let bystander_claims = claims_for_subject(Some(BYSTANDER));
 
         let mut wrongly_allowed = 0;
         let denied_after = loop {
@@ -59,14 +60,15 @@ impl ResourceServer {
             // only become more recent in between, so the check sees every revocation that the
             // staleness guarantees.
             let now = Instant::now();
-            let must_know_revocation = view.staleness().is_some_and(|age| now - age > acknowledged);
+            let must_know_revocation =
+                view.staleness().is_some_and(|age| now - age > acknowledged_at);
             match view.check(&revoked_claims) {
-                Verdict::Denied(_) => break Some(acknowledged.elapsed()),
+                Verdict::Denied(_) => break Some(acknowledged_at.elapsed()),
                 Verdict::Active => wrongly_allowed += u64::from(must_know_revocation),
                 Verdict::Stale(_) => {}
             }
 
-            if acknowledged.elapsed() > PROPAGATION_TIMEOUT {
+            if acknowledged_at.elapsed() > PROPAGATION_TIMEOUT {
                 break None;
             }
             sleep(VIEW_POLL_INTERVAL).await;

@@ -32,26 +32,27 @@ pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<ResourceServer>) 
             device: device.clone(),
         };
 
-        let mut cut = Cut::of_subject(&user.subject).reason("logged out everywhere");
+        let mut cutoff_request = Cut::of_subject(&user.subject).reason("logged out everywhere");
         if let Some(device) = &device {
-            cut = cut.device(device);
+            cutoff_request = cutoff_request.device(device);
         }
 
         let client = &workload.clients[rng.random_range(0..workload.clients.len())];
         let Ok(tenant) = client.tenant(tenant) else { continue };
-        let invoked = workload.recorder.invoke();
+        let invoked_at = workload.recorder.invoke();
         // After an error the outcome is unknown, which the history records as `None`.
-        let position = tenant.revoke_where(cut, CALL_TIMEOUT).await.ok();
-        workload.recorder.record_revocation(invoked, target, position);
+        let position = tenant.revoke_where(cutoff_request, CALL_TIMEOUT).await.ok();
+        workload.recorder.record_revocation(invoked_at, target, position);
 
         // If the cluster acknowledged a logout of all the user's devices, measure how long the
         // resource server's view takes to deny the user's access tokens.
         if let (Some(position), None) = (position, device) {
             let workload = Arc::clone(&workload);
-            let resource = Arc::clone(&resource);
+            let resource_server = Arc::clone(&resource);
             view_checks.spawn(async move {
-                let delay =
-                    resource.await_denial(&workload, user.tenant, user.subject, position).await;
+                let delay = resource_server
+                    .await_denial(&workload, user.tenant, user.subject, position)
+                    .await;
                 workload.recorder.record_view_delay(delay);
             });
         }

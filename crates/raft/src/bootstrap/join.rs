@@ -110,14 +110,14 @@ fn check_target(
 ) -> Result<Option<NodeId>, JoinError> {
     let address = address.to_owned();
     if response.member.peer_addr != address {
-        let advertised = response.member.peer_addr.clone();
-        return Err(JoinError::OtherAddress { address, advertised });
+        let advertised_address = response.member.peer_addr.clone();
+        return Err(JoinError::OtherAddress { address, advertised: advertised_address });
     }
 
     if response.level < invitation.level {
-        let known = response.level;
+        let supported_level = response.level;
         let in_force = invitation.level;
-        return Err(JoinError::TooOld { address, known, in_force });
+        return Err(JoinError::TooOld { address, known: supported_level, in_force });
     }
 
     // Compare the identity that the node has stored with the member listed at its address.

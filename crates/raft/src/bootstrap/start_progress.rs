@@ -153,21 +153,27 @@ impl StartProgress {
                         .to_owned(),
                 };
 
-                let missing = (!state.missing.is_empty())
+                let missing_members_text = (!state.missing.is_empty())
                     .then(|| format!("no answer from {}", state.missing.join(", ")));
-                let foreign = state.foreign.map(|(cluster, address)| {
+                let foreign_cluster_text = state.foreign.map(|(cluster, address)| {
                     format!(
                         "cluster {cluster} at {address} does not know it: jeton cluster add \
                          {own_address} --voter"
                     )
                 });
-                let unresolved = (!state.unresolved.is_empty()).then(|| {
+                let unresolved_names_text = (!state.unresolved.is_empty()).then(|| {
                     let names = state.unresolved.join(", ");
                     format!("it can't resolve {names}: check --join and the name servers")
                 });
 
-                let parts = [Some(summary), unresolved, missing, foreign, state.refusal];
-                parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
+                let message_parts = [
+                    Some(summary),
+                    unresolved_names_text,
+                    missing_members_text,
+                    foreign_cluster_text,
+                    state.refusal,
+                ];
+                message_parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
             }
         }
     }
@@ -202,18 +208,18 @@ impl StartProgress {
             let _waiter_guard = self.submit_request(&members)?;
 
             loop {
-                let current = states.borrow_and_update().clone();
+                let current_state = states.borrow_and_update().clone();
                 if let (StartupPhase::Started(cluster), Some(forming)) =
-                    (current.phase, &current.forming)
+                    (current_state.phase, &current_state.forming)
                     && *forming == members
                 {
                     return Ok(cluster);
                 }
-                if let StartupPhase::Started(_) = current.phase {
+                if let StartupPhase::Started(_) = current_state.phase {
                     return Err(InitError::Started);
                 }
                 if let Some(message) =
-                    current.refusal.filter(|_| current.refusals > earlier_refusals)
+                    current_state.refusal.filter(|_| current_state.refusals > earlier_refusals)
                 {
                     return Err(InitError::Refused(message));
                 }
@@ -251,23 +257,27 @@ impl StartProgress {
         let flags = BootstrapFlags { expect: 0, join: requested.to_vec() };
         let list = sorted_addresses(&flags, &self.own_address);
 
-        let invalid = |message: String| Err(InitError::Members(message));
+        let invalid_members_error = |message: String| Err(InitError::Members(message));
         if list.len() as u64 > super::FIRST_MEMBERS_MAX {
-            return invalid(format!(
+            return invalid_members_error(format!(
                 "a cluster starts with at most {} nodes",
                 super::FIRST_MEMBERS_MAX
             ));
         }
         if list.iter().any(|address| !address.contains(':') || address.contains(char::is_control)) {
-            return invalid("a member is not host:port: name the peer addresses".to_owned());
+            return invalid_members_error(
+                "a member is not host:port: name the peer addresses".to_owned(),
+            );
         }
         if let Some(corrected) = list.iter().find_map(|address| with_brackets(address)) {
-            return invalid(format!("an IPv6 address needs brackets: write {corrected}"));
+            return invalid_members_error(format!(
+                "an IPv6 address needs brackets: write {corrected}"
+            ));
         }
         if !list.contains(&self.own_address) {
             let own_address = &self.own_address;
             let list = list.join(", ");
-            return invalid(format!(
+            return invalid_members_error(format!(
                 "this node, {own_address}, is not among the members {list}: name it too"
             ));
         }
@@ -279,29 +289,29 @@ impl StartProgress {
     /// pending. The caller counts as waiting for the request's result until it drops the returned
     /// guard.
     fn submit_request(&self, members: &[String]) -> Result<InitWaiterGuard<'_>, InitError> {
-        let refused = |message: String| Err(InitError::Refused(message));
+        let refusal_error = |message: String| Err(InitError::Refused(message));
         let mut request = self.request.lock();
         let state = self.state();
-        let forming = state.forming.as_deref().or(request.members.as_deref());
-        match (forming, state.identity) {
+        let members_in_progress = state.forming.as_deref().or(request.members.as_deref());
+        match (members_in_progress, state.identity) {
             // The node already has a cluster. `init` reports the result once the node has started.
             _ if matches!(state.phase, StartupPhase::Started(_) | StartupPhase::Recovering) => {}
             (Some(forming), _) if forming != members => {
-                return refused(format!(
+                return refusal_error(format!(
                     "this node already forms a cluster of {}: repeat the call with the same \
                      members, or empty the data directories of all of them and begin again",
                     forming.join(", ")
                 ));
             }
             (None, _) if self.flags.expect > 0 => {
-                return refused(format!(
+                return refusal_error(format!(
                     "this node was started with --bootstrap-expect {}, and forms its cluster by \
                      itself: jeton cluster status shows what it waits for",
                     self.flags.expect
                 ));
             }
             (None, Some(Identity { cluster, node })) => {
-                return refused(already_stamped_message(cluster, node));
+                return refusal_error(already_stamped_message(cluster, node));
             }
             _ => {}
         }
@@ -366,9 +376,9 @@ impl StartProgress {
     /// Updates the state, and notifies watchers if it changed.
     pub(crate) fn update(&self, update: impl FnOnce(&mut StartState)) {
         self.state.send_if_modified(|state| {
-            let before = state.clone();
+            let previous_state = state.clone();
             update(state);
-            *state != before
+            *state != previous_state
         });
     }
 

@@ -153,16 +153,24 @@ struct Node {
 struct FakeResolver(parking_lot::Mutex<Vec<String>>);
 
 impl Resolver for FakeResolver {
-    fn host(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+    fn resolve_host(
+        &self,
+        host: String,
+        port: u16,
+    ) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         assert_eq!(host, "jeton");
-        let known = self.0.lock().iter().map(|address| address.parse().unwrap()).collect();
-        let found: Vec<SocketAddr> = known;
+        let configured_addresses =
+            self.0.lock().iter().map(|address| address.parse().unwrap()).collect();
+        let socket_addresses: Vec<SocketAddr> = configured_addresses;
         Box::pin(async move {
-            Ok(found.into_iter().filter(|address| port == 0 || address.port() == port).collect())
+            Ok(socket_addresses
+                .into_iter()
+                .filter(|address| port == 0 || address.port() == port)
+                .collect())
         })
     }
 
-    fn service(&self, name: String) -> BoxFuture<'static, io::Result<Vec<(String, u16)>>> {
+    fn resolve_srv(&self, name: String) -> BoxFuture<'static, io::Result<Vec<(String, u16)>>> {
         assert_eq!(name, "_peer._tcp.jeton");
         let ports = self
             .0
@@ -211,13 +219,13 @@ impl Node {
     ) -> (Arc<StartProgress>, JoinHandle<Result<BootstrapOutcome, BootstrapError>>) {
         let join_handler = self.join_handler.clone();
         let progress = StartProgress::new(join_handler.member().peer_addr.clone(), flags);
-        let shared = progress.clone();
+        let shared_progress = progress.clone();
         let connector = Arc::new(TcpConnector);
         let resolver = self.resolver.clone();
         let clock = Arc::new(crate::time::clock::SystemClock);
 
         let bootstrap_task = tokio::spawn(async move {
-            bootstrap_node(&join_handler, connector, resolver, clock, &shared).await
+            bootstrap_node(&join_handler, connector, resolver, clock, &shared_progress).await
         });
         (progress, bootstrap_task)
     }

@@ -37,21 +37,24 @@ pub struct Backlog {
 
 impl Backlog {
     fn measure(rows: &dyn ReadTables, now: UnixMs) -> Result<Self, TablesError> {
-        let age = |since: Option<UnixMs>| Duration::from_millis(now.since(since.unwrap_or(now)).0);
+        let age_since =
+            |since: Option<UnixMs>| Duration::from_millis(now.since(since.unwrap_or(now)).0);
         let mut revocations = Duration::ZERO;
         let mut previous_tenant = None;
         for _ in 0..TENANTS_MAX {
             // The lookup starts again at the first tenant after it has passed the last one. Stop if
             // it returns the same tenant twice in a row.
             let next = read::next_revocation_sweep(rows, previous_tenant.as_ref())?;
-            let Some(due) = next.filter(|due| Some(&due.tenant) != previous_tenant.as_ref()) else {
+            let Some(due_sweep) =
+                next.filter(|due_sweep| Some(&due_sweep.tenant) != previous_tenant.as_ref())
+            else {
                 break;
             };
-            revocations = revocations.max(age(read::sweep_due_since(rows, &due)?));
-            previous_tenant = Some(due.tenant);
+            revocations = revocations.max(age_since(read::sweep_due_since(rows, &due_sweep)?));
+            previous_tenant = Some(due_sweep.tenant);
         }
 
-        Ok(Self { expiry: age(read::next_expiry_due(rows)?), revocations })
+        Ok(Self { expiry: age_since(read::next_expiry_due(rows)?), revocations })
     }
 }
 
@@ -100,11 +103,12 @@ impl HealthMonitor {
     pub(crate) async fn run_backlog(&self) {
         loop {
             // Ignore errors in reading the state here, because other components report them.
-            let measure =
+            let measure_backlog =
                 || self.replica.with_view(|rows, meta| Backlog::measure(rows, meta.clock));
             // Sweeps are deliberately suspended after a clock jump, so a backlog is expected then.
             let is_sweeping = self.replica.leads() && self.replica.clock_jump().is_none();
-            self.backlog.record(is_sweeping.then(measure).and_then(|result| result.flatten().ok()));
+            self.backlog
+                .record(is_sweeping.then(measure_backlog).and_then(|result| result.flatten().ok()));
             sleep(BACKLOG_POLL_INTERVAL).await;
         }
     }
@@ -116,16 +120,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lagging_sweep_is_reported_only_after_the_lag_has_persisted() {
-        let watch = BacklogMonitor::default();
-        let long = Some(Backlog { expiry: BACKLOG_AGE_MAX * 4, ..Backlog::default() });
-        watch.record(long);
-        assert_eq!(watch.trouble(), None);
+        let monitor = BacklogMonitor::default();
+        let overdue_backlog = Some(Backlog { expiry: BACKLOG_AGE_MAX * 4, ..Backlog::default() });
+        monitor.record(overdue_backlog);
+        assert_eq!(monitor.trouble(), None);
 
         sleep(BACKLOG_AGE_MAX * 2).await;
-        watch.record(long);
-        assert!(watch.trouble().unwrap().description.contains("expired 20 minutes ago"));
+        monitor.record(overdue_backlog);
+        assert!(monitor.trouble().unwrap().description.contains("expired 20 minutes ago"));
 
-        watch.record(Some(Backlog::default()));
-        assert_eq!(watch.trouble(), None);
+        monitor.record(Some(Backlog::default()));
+        assert_eq!(monitor.trouble(), None);
     }
 }

@@ -27,7 +27,7 @@ impl HealthMonitor {
         let now = Instant::now();
         let members = leadership.members.iter();
         ClusterHealth {
-            writes_refused: self.space.full_disk_node(),
+            writes_refused: self.disk_space.full_disk_node(),
             members: members.map(|(node, _)| self.member_health(*node, now)).collect(),
             troubles: self.replica.liveness().troubles(),
         }
@@ -41,23 +41,23 @@ impl HealthMonitor {
                 node_id: node,
                 lag_entries: Some(0),
                 silent_ms: None,
-                clock_skew_ms: self.replica.stamps().local_skew(),
-                level: Some(self.replica.progress().levels.known.0),
-                disk_full: Some(self.space.is_out_of_space()),
+                clock_skew_ms: self.replica.timestamp_source().local_skew(),
+                level: Some(self.replica.progress().levels.highest_supported.0),
+                disk_full: Some(self.disk_space.is_out_of_space()),
                 release: release::name().to_owned(),
                 report: liveness.last_report(node, |last| last.report.clone()).unwrap_or_default(),
                 candidacy: Some(self.candidacy(true)),
             };
         }
 
-        let reported =
+        let release_and_report =
             liveness.last_report(node, |last| (last.release.clone(), last.report.clone()));
-        let (release, report) = reported.unwrap_or_default();
+        let (release, report) = release_and_report.unwrap_or_default();
         MemberHealth {
             node_id: node,
             lag_entries: self.replica.lag(node),
             silent_ms: liveness.reachability(node, now).1.map(millis),
-            clock_skew_ms: self.replica.stamps().skew(node),
+            clock_skew_ms: self.replica.timestamp_source().skew(node),
             level: liveness.last_report(node, |report| report.level.0),
             disk_full: liveness.disk_full(node),
             release,
@@ -69,14 +69,14 @@ impl HealthMonitor {
     /// Returns the data that determines how suitable this node is as leader.
     pub(super) fn candidacy(&self, ready: bool) -> Candidacy {
         let priority = self.replica.config().leader_priority;
-        Candidacy { priority, ready, round_trips: self.replica.distances().round_trips() }
+        Candidacy { priority, ready, round_trips: self.replica.round_trip_times().round_trips() }
     }
 
     /// Returns the node whose full disk makes the leader refuse writes, if this node knows of one.
     pub(super) fn node_blocking_writes(&self, leadership: &Leadership) -> Option<NodeId> {
         let liveness = self.replica.liveness();
         if leadership.is_leader() {
-            self.space.full_disk_node()
+            self.disk_space.full_disk_node()
         } else {
             liveness.leader_report().and_then(|(_, cluster)| cluster.writes_refused)
         }
@@ -111,9 +111,9 @@ impl HealthMonitor {
             };
 
             let member = member.clone();
-            let name = self.names.get(*id);
-            let voter = leadership.is_voter(*id);
-            MemberStatus { id: *id, member, name, voter, reachable, health }
+            let name = self.member_names.get(*id);
+            let is_voter = leadership.is_voter(*id);
+            MemberStatus { id: *id, member, name, voter: is_voter, reachable, health }
         });
         members.collect()
     }
@@ -121,14 +121,19 @@ impl HealthMonitor {
     /// Returns the problems that members have reported about themselves, starting with this node's.
     pub(super) fn troubles(&self, leadership: &Leadership) -> Vec<(NodeId, Trouble)> {
         let liveness = self.replica.liveness();
-        let others = if leadership.is_leader() {
+        let other_members_troubles = if leadership.is_leader() {
             liveness.troubles()
         } else {
             liveness.leader_report().map_or_else(Vec::new, |(_, cluster)| cluster.troubles)
         };
 
-        let own = self.own_troubles().into_iter().map(|trouble| (self.replica.id(), trouble));
-        own.chain(others.into_iter().filter(|(node, _)| *node != self.replica.id())).collect()
+        let local_troubles =
+            self.own_troubles().into_iter().map(|trouble| (self.replica.id(), trouble));
+        local_troubles
+            .chain(
+                other_members_troubles.into_iter().filter(|(node, _)| *node != self.replica.id()),
+            )
+            .collect()
     }
 
     /// Keeps the list of monitored members up to date. While no leader responds to this node, polls
@@ -154,9 +159,10 @@ impl HealthMonitor {
     }
 
     async fn poll_members(&self, leadership: &Leadership) {
-        let others = leadership.members.iter().filter(|(node, _)| *node != self.replica.id());
+        let other_members =
+            leadership.members.iter().filter(|(node, _)| *node != self.replica.id());
         let leader_hints =
-            join_all(others.map(|(node, member)| self.query_leader(*node, member))).await;
+            join_all(other_members.map(|(node, member)| self.query_leader(*node, member))).await;
 
         // The members may have named a leader that this node doesn't know, because that leader was
         // added while this node had no contact. Query that leader, too.

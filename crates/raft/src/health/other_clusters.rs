@@ -50,29 +50,29 @@ impl HealthMonitor {
     /// Searches for other clusters as long as the node runs.
     pub(crate) async fn run_cluster_search(&self) {
         let client = self.introductions.new_client();
-        join(self.search(&client), self.watch_member_reports(&client)).await;
+        join(self.search_for_other_clusters(&client), self.watch_member_reports(&client)).await;
     }
 
-    async fn search(&self, client: &JoinClient) {
+    async fn search_for_other_clusters(&self, client: &JoinClient) {
         let has_older_cluster = |troubles: &[Trouble]| {
             troubles.iter().any(|trouble| trouble.kind == TroubleKind::OlderCluster)
         };
         let mut consecutive_misses = 0;
         loop {
-            let detected = self.probe_join_addresses(client).await;
+            let detected_troubles = self.probe_join_addresses(client).await;
             consecutive_misses =
-                if has_older_cluster(&detected) { 0 } else { consecutive_misses + 1 };
+                if has_older_cluster(&detected_troubles) { 0 } else { consecutive_misses + 1 };
 
             // Replace the reported problems with the result of this search. But if an older cluster
             // is being reported, keep that report until several consecutive searches have failed to
             // detect the cluster.
             {
-                let mut reported = self.other_clusters.lock();
+                let mut reported_troubles = self.other_clusters.lock();
                 if consecutive_misses == 0
                     || consecutive_misses >= MISSED_PROBES_MAX
-                    || !has_older_cluster(&reported)
+                    || !has_older_cluster(&reported_troubles)
                 {
-                    *reported = detected;
+                    *reported_troubles = detected_troubles;
                 }
             }
 
@@ -109,8 +109,9 @@ impl HealthMonitor {
 
     /// Returns the older clusters that this node or other members have reported.
     fn older_clusters(&self) -> Vec<Trouble> {
-        let all = self.troubles(&self.replica.leadership()).into_iter().map(|(_, trouble)| trouble);
-        all.filter(|trouble| trouble.kind == TroubleKind::OlderCluster).collect()
+        let all_troubles =
+            self.troubles(&self.replica.leadership()).into_iter().map(|(_, trouble)| trouble);
+        all_troubles.filter(|trouble| trouble.kind == TroubleKind::OlderCluster).collect()
     }
 
     /// Refuses new logins if any older cluster has been detected, as listed in `older_clusters`. If
@@ -184,8 +185,8 @@ impl HealthMonitor {
         // A node of an older release doesn't report `begins_at`, so the ages of the two clusters
         // can't be compared.
         let Some(begins_at) = other.begins_at else { return false };
-        let base = self.replica.progress().base.load(Ordering::Acquire);
-        let own_age = ClusterAge::new(self.replica.cluster(), base);
+        let position_base = self.replica.progress().position_base.load(Ordering::Acquire);
+        let own_age = ClusterAge::new(self.replica.cluster(), position_base);
 
         let has_served = self.has_served();
         let tenants = self.replica.with_view(|rows, _| read::tenants(rows, None, 1));
@@ -210,7 +211,7 @@ impl HealthMonitor {
         // Only a cluster that was neither restored nor recovered can be an accidental duplicate. In
         // such a cluster `base`, the offset of all positions, is 0.
         let is_duplicate = must_defer
-            && self.replica.progress().base.load(Ordering::Acquire) == 0
+            && self.replica.progress().position_base.load(Ordering::Acquire) == 0
             && (response.view.has_logins || self.has_no_logins());
         if is_duplicate {
             self.replica.yield_state().yield_to(cluster);

@@ -242,27 +242,34 @@ impl Problem {
 
 /// Returns all problems, the most severe first.
 pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem> {
-    let unready = readiness_problem(status, config.timers.readiness_timeout());
-    if let Some(fatal @ (Problem::Removed | Problem::Failed(_) | Problem::Fenced(_))) = unready {
+    let not_ready_problem = readiness_problem(status, config.timers.readiness_timeout());
+    if let Some(fatal @ (Problem::Removed | Problem::Failed(_) | Problem::Fenced(_))) =
+        not_ready_problem
+    {
         // The node no longer takes part in the cluster, so its data on other members is stale.
         return vec![fatal];
     }
 
-    let refused = status.writes_refused.map(Problem::WritesRefused);
+    let writes_refused_problem = status.writes_refused.map(Problem::WritesRefused);
 
     // Report only one of three problems for each other member. The order of precedence is:
     // unreachable, replication lag, clock skew.
     let voters = || status.members.iter().filter(|member| member.voter);
-    let reachable = voters().filter(|member| member.health.silent_ms.is_none());
-    let has_majority = reachable.count() * 2 > voters().count();
+    let reachable_voters = voters().filter(|member| member.health.silent_ms.is_none());
+    let has_majority = reachable_voters.count() * 2 > voters().count();
     let other_members = status.members.iter().filter(|member| member.id != status.node);
     let member_problems = other_members.filter_map(|member| {
         let node = member.id;
         let is_skewed = |ms: &i64| ms.unsigned_abs() > millis(config.clock_skew_max);
         if let Some(silent_ms) = member.health.silent_ms {
             let addr = member.member.peer_addr.clone();
-            let silent = Duration::from_millis(silent_ms);
-            return Some(Problem::MemberSilent { node, addr, silent, has_majority });
+            let silence_duration = Duration::from_millis(silent_ms);
+            return Some(Problem::MemberSilent {
+                node,
+                addr,
+                silent: silence_duration,
+                has_majority,
+            });
         }
 
         let excessive_lag = member.health.lag_entries.filter(|lag| *lag > LAG_ENTRIES_MAX);
@@ -294,9 +301,9 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
     let has_jumped = status.clock_jump > PLANNED_STOP_MAX;
     let clock_jumped = has_jumped.then_some(Problem::ClockJumped(status.clock_jump));
 
-    let mut problems: Vec<Problem> = unready
+    let mut problems: Vec<Problem> = not_ready_problem
         .into_iter()
-        .chain(refused)
+        .chain(writes_refused_problem)
         .chain(member_problems)
         .chain(full_disk_members.map(|member| Problem::DiskFull(member.id)))
         .chain(few_voters)
@@ -380,7 +387,7 @@ mod tests {
             trouble: Trouble::new(kind, String::new(), ""),
         });
         let reason: Arc<str> = "why".into();
-        let mut all = vec![
+        let mut all_problems = vec![
             Problem::Stopping,
             Problem::Failed(Arc::clone(&reason)),
             Problem::Fenced(reason),
@@ -405,9 +412,10 @@ mod tests {
             Problem::FewVoters { voters: 1, members: 3 },
             Problem::ConnectionsExhausted { connections_max: 1 },
         ];
-        all.extend(self_reported);
-        all.extend([Problem::ClocksApart { ahead_ms: 1 }, Problem::ClockJumped(DurationMs(1))]);
-        all
+        all_problems.extend(self_reported);
+        all_problems
+            .extend([Problem::ClocksApart { ahead_ms: 1 }, Problem::ClockJumped(DurationMs(1))]);
+        all_problems
     }
 
     #[test]

@@ -30,7 +30,7 @@ const DIGESTS_PER_REPORT: usize = 16;
 #[derive(Default)]
 struct AbsentMembers {
     /// When this node became the leader.
-    since: Option<Instant>,
+    leader_since: Option<Instant>,
     nodes: BTreeSet<NodeId>,
 }
 
@@ -39,7 +39,7 @@ impl HealthMonitor {
     /// changes or the disk fills up.
     pub(crate) async fn run_reports(&self) {
         let mut leadership = self.replica.watch_leadership();
-        let mut log_full = self.space.watch_log_full();
+        let mut log_full = self.disk_space.watch_log_full();
         let mut absent = AbsentMembers::default();
         let mut round_trips = RoundTrips::default();
         loop {
@@ -73,7 +73,9 @@ impl HealthMonitor {
                     match &response {
                         Ok(response) => {
                             if let Some(median) = response.median {
-                                self.replica.stamps().update_from_leader(median, response.clock);
+                                self.replica
+                                    .timestamp_source()
+                                    .update_from_leader(median, response.clock);
                             }
                             round_trips.record(sent_at, &self.replica.config().timers);
                             let cluster = response.cluster.clone();
@@ -113,7 +115,7 @@ impl HealthMonitor {
     /// Logs a warning when a member stops sending health reports, and a notice when it resumes.
     fn log_absent_members(&self, absent: &mut AbsentMembers) {
         let now = Instant::now();
-        let leader_since = *absent.since.get_or_insert(now);
+        let leader_since = *absent.leader_since.get_or_insert(now);
         let members = self.replica.leadership().members;
         absent.nodes.retain(|node| members.iter().any(|(id, _)| id == node));
 
@@ -122,7 +124,7 @@ impl HealthMonitor {
             // node's election at the earliest.
             let last_contact = self
                 .replica
-                .stamps()
+                .timestamp_source()
                 .reported_at(*node)
                 .map_or(leader_since, |reported_at| reported_at.max(leader_since));
             let peer = member.peer_addr.as_str();
@@ -146,20 +148,20 @@ impl HealthMonitor {
             self.replica.chosen_leader().chosen_term(self.replica.id(), &self.replica.leadership());
         let own_status = status.members.into_iter().find(|member| member.id == self.replica.id());
         let report = own_status.map(|own_status| own_status.health.report).unwrap_or_default();
-        let wall = self.replica.wall_clock();
+        let wall_time = self.replica.wall_clock();
         let troubles = self.own_troubles();
-        let applied = self.replica.applied_index();
+        let applied_index = self.replica.applied_index();
 
         let digests = self.replica.progress().digests.lock();
         let older_digest_count = digests.len().saturating_sub(DIGESTS_PER_REPORT);
         HealthReport {
             node: self.replica.id(),
-            wall,
-            clock: self.replica.stamps().certain_cluster_time(),
-            applied,
+            wall: wall_time,
+            clock: self.replica.timestamp_source().certain_cluster_time(),
+            applied: applied_index,
             digests: digests.iter().skip(older_digest_count).copied().collect(),
-            level: self.replica.progress().levels.known,
-            disk_full: self.space.is_out_of_space(),
+            level: self.replica.progress().levels.highest_supported,
+            disk_full: self.disk_space.is_out_of_space(),
             wants_vote: self.membership.wants_vote(),
             incarnation: Some(self.introductions.incarnation()),
             certificate: None,
@@ -177,18 +179,18 @@ impl HealthMonitor {
         let now = Instant::now();
         let node = report.node;
         let leadership = self.replica.leadership();
-        let configs = Arc::clone(&leadership.configs);
+        let voter_sets = Arc::clone(&leadership.voter_sets);
 
-        self.replica.stamps().record_clocks(node, report.wall, report.clock, now);
+        self.replica.timestamp_source().record_clocks(node, report.wall, report.clock, now);
         // Record the names in the sender's certificate only if the report's `incarnation` (the
         // random id of a data directory) doesn't conflict with the one on record for this member.
         if let (Some(incarnation), Some(names)) = (report.incarnation, &report.certificate)
             && self.introductions.accepts_incarnation(node, incarnation)
         {
-            self.names.record_presented(node, names.clone());
+            self.member_names.record_presented(node, names.clone());
         }
 
-        let (agreed, dispute) = self.replica.record_digests(&report, &configs);
+        let (agreed, dispute) = self.replica.record_digests(&report, &voter_sets);
         self.replica.chosen_leader().record_report(
             self.replica.id(),
             &leadership,
@@ -199,20 +201,26 @@ impl HealthMonitor {
         self.replica.liveness().record_report(report, now);
         let disk_full_by_node =
             self.replica.liveness().recent_reports(now, |report| report.disk_full);
-        self.space.record_reports(&disk_full_by_node, &configs);
-        self.replica.progress().levels.reported.notify_one();
+        self.disk_space.record_reports(&disk_full_by_node, &voter_sets);
+        self.replica.progress().levels.level_reported.notify_one();
 
         // The leader adjusts the cluster's clock only when it takes a timestamp, and the clock
         // stops a minute after its last adjustment. So take a timestamp even without traffic.
         self.replica.leader_timestamp(now);
 
-        let median = self.replica.stamps().median(&configs);
+        let median_wall_time = self.replica.timestamp_source().median_wall_time(&voter_sets);
         let known_address =
             self.replica.peers().addresses().get(node).map(|member| member.peer_addr);
         let cluster = (node != self.replica.id()).then(|| self.cluster_health(&leadership));
-        let clock = self.replica.stamps().certain_cluster_time();
-        let response =
-            ReportResponse { median, clock, agreed, known_address, cluster, base_turn_taken };
+        let cluster_time = self.replica.timestamp_source().certain_cluster_time();
+        let response = ReportResponse {
+            median: median_wall_time,
+            clock: cluster_time,
+            agreed,
+            known_address,
+            cluster,
+            base_turn_taken,
+        };
 
         // The leader compares its own state and clock with the majority's, just as a follower does
         // when it receives this response.
@@ -228,7 +236,7 @@ impl HealthMonitor {
     /// and stops the node from serving if a digest differs.
     fn compare_with_majority(&self, response: &ReportResponse) {
         if response.median.is_some()
-            && let Some(skew_ms) = self.replica.stamps().local_skew()
+            && let Some(skew_ms) = self.replica.timestamp_source().local_skew()
         {
             self.replica.record_clock_skew(skew_ms);
         }

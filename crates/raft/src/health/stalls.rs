@@ -46,13 +46,13 @@ fn update_average(share: f64, delay: Duration) -> f64 {
 impl HealthMonitor {
     /// Measures the share of stalled time as long as the node runs.
     pub(crate) async fn run_stalls(&self) {
-        let mut share = 0.0;
+        let mut stalled_fraction = 0.0;
         loop {
-            let due = Instant::now() + STALL_SAMPLE_INTERVAL;
-            sleep_until(due).await;
-            self.replica.stalls().poll();
-            share = update_average(share, due.elapsed());
-            self.stalls.0.store((share * 100.0) as u32, Ordering::Relaxed);
+            let next_sample_at = Instant::now() + STALL_SAMPLE_INTERVAL;
+            sleep_until(next_sample_at).await;
+            self.replica.stall_detector().poll();
+            stalled_fraction = update_average(stalled_fraction, next_sample_at.elapsed());
+            self.stall_percentage.0.store((stalled_fraction * 100.0) as u32, Ordering::Relaxed);
         }
     }
 }

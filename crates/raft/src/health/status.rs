@@ -168,25 +168,27 @@ impl HealthMonitor {
             let metrics = metrics.borrow_watched();
             // Either commit index may be missing or behind, for example on a follower, so use the
             // higher one.
-            let committed = metrics.cluster_committed.max(metrics.local_committed);
-            let committed = committed.map_or(0, |id| id.index());
-            (metrics.last_log_index.unwrap_or(0), committed)
+            let committed_log_id = metrics.cluster_committed.max(metrics.local_committed);
+            let committed_index = committed_log_id.map_or(0, |id| id.index());
+            (metrics.last_log_index.unwrap_or(0), committed_index)
         };
         let members = self.member_statuses(&leadership);
 
         // Take each lock in a separate statement. A temporary guard inside the struct literal below
         // would be held until the literal ends, and could deadlock with the threads that apply
         // entries and send reports.
-        let applied = self.replica.applied_index();
+        let applied_index = self.replica.applied_index();
         let digests = self.replica.progress().digests.lock().iter().copied().collect();
         let health = self.replica.health();
         let clock_jump = self.replica.clock_jump().map_or(DurationMs(0), |jump| jump.span());
         let log_first = self.replica.log().state().first;
-        let base = self.replica.state().base().map(|base| (base.marker.index, base.bytes));
+        let base_index_and_size = self.replica.state().base().map(|base_index_and_size| {
+            (base_index_and_size.marker.index, base_index_and_size.bytes)
+        });
         let (last_read_at, leader_confirmed_at) = self.reads.readiness_times();
         let key_state = self.replica.disk().encryption().and_then(|encrypted| encrypted.change());
         let pending_key_change = key_state.filter(|change| !change.is_complete());
-        let [batches, commands, collapsed] = self.writes.counts();
+        let [batches, commands, collapsed] = self.writes.proposal_counts();
         let (bases, base_time) = self.compaction.bases_built();
         let local_checks = self.writes.local_checks().status();
 
@@ -198,10 +200,10 @@ impl HealthMonitor {
             first_log: log_first.unwrap_or(last_log + 1),
             last_log,
             committed,
-            applied,
+            applied: applied_index,
             position: Position(self.replica.progress().position.load(Ordering::Acquire)),
             members,
-            changing: leadership.is_changing(),
+            changing: leadership.is_membership_changing(),
             level: self.replica.progress().levels.in_force(),
             digests,
             health,
@@ -212,13 +214,13 @@ impl HealthMonitor {
             leader_confirmation_age: leader_confirmed_at.map(|instant| instant.elapsed()),
             leader_response_age: self.replica.liveness().leader_response_age(),
             writes_refused: self.node_blocking_writes(&leadership),
-            disk_full: self.space.full_disk_node(),
+            disk_full: self.disk_space.full_disk_node(),
             log_has_capacity: self.replica.log().has_capacity(0),
-            clock_skew_ms: self.replica.stamps().local_skew(),
-            cluster_clock_ahead_ms: self.replica.stamps().cluster_ahead_ms(),
+            clock_skew_ms: self.replica.timestamp_source().local_skew(),
+            cluster_clock_ahead_ms: self.replica.timestamp_source().cluster_ahead_ms(),
             clock_jump,
             log: self.replica.log().stats(),
-            disk_free: self.space.free(),
+            disk_free: self.disk_space.free_bytes(),
             encrypted: key_state.is_some_and(|change| change.operator_key().is_some()),
             // A change of encryption keys is complete only when the old keys have been deleted,
             // which happens after the last file is rewritten. Until then, report at least one
@@ -226,12 +228,12 @@ impl HealthMonitor {
             files_to_replace: pending_key_change.map_or(0, |change| change.outdated().max(1)),
             overlay_bytes: self.replica.state().overlay_bytes(),
             checkpoint: self.replica.state().checkpointed(),
-            base,
+            base: base_index_and_size,
             backlog: self.backlog.latest(),
-            waiting: self.writes.queued(),
+            waiting: self.writes.queued_count(),
             batches,
             commands,
-            commands_applied: self.replica.progress().commands.load(Ordering::Relaxed),
+            commands_applied: self.replica.progress().applied_command_count.load(Ordering::Relaxed),
             collapsed,
             bases,
             base_time,
@@ -242,7 +244,7 @@ impl HealthMonitor {
 
         // The problems and the server's description are derived from the rest of the status.
         status.problems = problem::find_problems(&status, self.replica.config());
-        let report = self.describe.get().map(|describe| describe(&status));
+        let report = self.describe_node.get().map(|describe| describe(&status));
         let own_status = status.members.iter_mut().find(|member| member.id == self.replica.id());
         if let (Some(own_status), Some(report)) = (own_status, report) {
             own_status.health.report = report;

@@ -72,9 +72,9 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
     // kept after this node loses the leadership, until another leader is known.
     let mut own_election: Option<(Vote, Instant)> = None;
     loop {
-        let current = leadership.borrow_and_update().clone();
-        let vote = Vote::new_committed(current.term, replica.id());
-        own_election = match current.role {
+        let current_leadership = leadership.borrow_and_update().clone();
+        let vote = Vote::new_committed(current_leadership.term, replica.id());
+        own_election = match current_leadership.role {
             Role::Leader => {
                 own_election.filter(|election| election.0 == vote).or(Some((vote, Instant::now())))
             }
@@ -85,8 +85,8 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
 
         let failover = async {
             // As a voting follower, wait for the leader to fail, and then campaign.
-            if let Role::Follower { leader, member } = &current.role
-                && current.is_voter(replica.id())
+            if let Role::Follower { leader, member } = &current_leadership.role
+                && current_leadership.is_voter(replica.id())
             {
                 loop {
                     tokio::select! {
@@ -101,7 +101,7 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
                     );
                     replica.liveness().set_leader_is_back(false);
                     let started_at = Instant::now();
-                    replace_leader(replica, &current, *leader).await;
+                    replace_leader(replica, &current_leadership, *leader).await;
 
                     // No new leader was elected. Leave further elections to openraft's timers, and
                     // wait until the old leader makes contact again.
@@ -123,7 +123,7 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
 
             // Check whether this node lost the leadership just after it was elected, probably
             // because another node's election overlapped with its own.
-            if current.role == Role::Nobody
+            if current_leadership.role == Role::Nobody
                 && let Some((vote, elected_at)) = own_election
                 && replica
                     .config()
@@ -132,15 +132,17 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
                     .is_some_and(|timeout| elected_at.elapsed() < timeout)
                 && !Fault::IdleWinner.is_planted()
             {
-                campaign_again(replica, &current, vote).await;
+                campaign_again(replica, &current_leadership, vote).await;
                 own_election = None;
             }
             std::future::pending::<()>().await;
         };
 
         // Start over when the leader, the term or the set of voters changes.
-        let has_changed =
-            |new: &Leadership| new.has_leader_changed(&current) || new.configs != current.configs;
+        let has_changed = |new: &Leadership| {
+            new.has_leader_changed(&current_leadership)
+                || new.voter_sets != current_leadership.voter_sets
+        };
         let leadership_change = async { leadership.wait_for(has_changed).await.map(drop) };
         tokio::select! {
             biased;
@@ -201,8 +203,8 @@ async fn replace_leader(replica: &Replica, current: &Leadership, lost_leader: No
     // openraft a request to transfer the leadership from the failed leader to that same leader. The
     // request has no other effect.
     let vote = replica.raft().metrics().borrow_watched().vote;
-    let release = TransferLeaderRequest::new(vote, lost_leader, None);
-    if replica.raft().handle_transfer_leader(release).await.is_err() {
+    let transfer_request = TransferLeaderRequest::new(vote, lost_leader, None);
+    if replica.raft().handle_transfer_leader(transfer_request).await.is_err() {
         return;
     }
 

@@ -32,14 +32,17 @@ pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
         // For each eligible voter that is better suited to lead than this node, track since when
         // that has been true without interruption.
         let candidates = replica.candidates();
-        let better =
+        let better_candidates =
             candidates.better_than(replica.id()).filter(|node| is_eligible(replica, *node));
-        let since = |node| better_since.get(&node).copied().unwrap_or_else(Instant::now);
-        better_since = better.map(|node| (node, since(node))).collect();
+        let better_since_or_now =
+            |node| better_since.get(&node).copied().unwrap_or_else(Instant::now);
+        better_since = better_candidates.map(|node| (node, better_since_or_now(node))).collect();
 
-        let best =
+        let best_candidate =
             better_since.iter().min_by_key(|(node, since)| (candidates.rank(**node), **since));
-        if let Some((&heir, _)) = best.filter(|(_, since)| since.elapsed() >= PLACEMENT_DELAY) {
+        if let Some((&heir, _)) =
+            best_candidate.filter(|(_, since)| since.elapsed() >= PLACEMENT_DELAY)
+        {
             tracing::info!(
                 heir,
                 "the leader hands over to a voter with lower latency or higher priority"
@@ -54,15 +57,16 @@ pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
 fn may_transfer(replica: &Replica) -> bool {
     let leadership = replica.leadership();
     if !leadership.is_leader()
-        || leadership.is_changing()
+        || leadership.is_membership_changing()
         || replica.chosen_leader().chosen_term(replica.id(), &leadership).is_some()
     {
         return false;
     }
 
     // All voters that have reported must run the same release.
-    let release = |node| replica.liveness().last_report(node, |report| report.release.clone());
-    leadership.voters().into_iter().filter_map(release).collect::<BTreeSet<_>>().len() == 1
+    let reported_release =
+        |node| replica.liveness().last_report(node, |report| report.release.clone());
+    leadership.voters().into_iter().filter_map(reported_release).collect::<BTreeSet<_>>().len() == 1
 }
 
 fn is_eligible(replica: &Replica, node: NodeId) -> bool {

@@ -26,12 +26,16 @@ pub(super) const SUCCESSOR_LAG_MAX: u64 = 256;
 pub(crate) struct LeaderTransfer {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
-    space: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
 }
 
 impl LeaderTransfer {
     pub(crate) fn new(replica: &Arc<Replica>, reads: &Arc<Reads>, space: &Arc<DiskSpace>) -> Self {
-        Self { replica: Arc::clone(replica), reads: Arc::clone(reads), space: Arc::clone(space) }
+        Self {
+            replica: Arc::clone(replica),
+            reads: Arc::clone(reads),
+            disk_space: Arc::clone(space),
+        }
     }
 
     /// Transfers leadership to the node that an operator has chosen, and waits until it leads.
@@ -73,7 +77,7 @@ impl LeaderTransfer {
         // unhealthy leader allows the transfer, because it must step down and there may be no
         // better voter.
         let is_healthy = self.replica.health() == Health::Serving
-            && !self.space.is_full()
+            && !self.disk_space.is_full()
             && !self.reads.has_lost_readiness();
         if is_healthy && self.replica.liveness().disk_full(node) == Some(true) {
             return Err(MembersError::DiskFull(node));
@@ -112,9 +116,9 @@ impl LeaderTransfer {
         let is_stopping = self.replica.health() == Health::Stopping;
         let has_space = |node: NodeId| self.replica.liveness().disk_full(node) == Some(false);
         let is_eligible = |node: NodeId| {
-            let skew = self.replica.stamps().skew(node);
+            let skew = self.replica.timestamp_source().skew(node);
             skew.is_some_and(|ms| ms.unsigned_abs() <= skew_max)
-                && (has_space(node) || !self.space.is_full())
+                && (has_space(node) || !self.disk_space.is_full())
         };
 
         let other_voters = voters.intersection(&responsive).copied().filter(|node| *node != own_id);
@@ -152,26 +156,26 @@ impl LeaderTransfer {
         let mut health = self.replica.watch_health();
         let timeout = self.replica.config().timers.readiness_timeout();
         // The latest term in which this node has led, and when that leadership began.
-        let mut tenure = (0, Instant::now());
+        let mut term_and_start_time = (0, Instant::now());
         loop {
             let (is_leader, term) = {
                 let current = leadership.borrow_and_update();
                 (current.is_leader(), current.term)
             };
-            if is_leader && tenure.0 != term {
-                tenure = (term, Instant::now());
+            if is_leader && term_and_start_time.0 != term {
+                term_and_start_time = (term, Instant::now());
             }
 
             // Wait a while after the election before treating this leader as unhealthy, because its
             // health data is outdated at first. No node was ready during the election, and the last
             // clock skew was measured by the previous leader.
-            let time_as_leader = tenure.1.elapsed();
+            let time_as_leader = term_and_start_time.1.elapsed();
             let is_unhealthy = match *health.borrow_and_update() {
                 Health::Fenced(_) => true,
                 Health::ClockSkewed { .. } => time_as_leader >= REPORT_INTERVAL,
                 _ => time_as_leader >= timeout && self.reads.has_lost_readiness(),
             };
-            if is_leader && (is_unhealthy || self.space.is_full()) {
+            if is_leader && (is_unhealthy || self.disk_space.is_full()) {
                 self.hand_over().await;
             }
 

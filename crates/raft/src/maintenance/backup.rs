@@ -47,8 +47,9 @@ impl Backup {
         // Unlink the file at once, so that its space is freed when the handle is dropped.
         disk.remove(&path)?;
 
-        let opened = BackupWriter::new(path, Arc::clone(&file), Some(BackupSecret::NodeKey(key)));
-        let mut writer = opened.map_err(io::Error::other)?;
+        let writer_result =
+            BackupWriter::new(path, Arc::clone(&file), Some(BackupSecret::NodeKey(key)));
+        let mut writer = writer_result.map_err(io::Error::other)?;
         while writer.bytes < self.bytes {
             let remaining = usize::try_from(self.bytes - writer.bytes).unwrap_or(usize::MAX);
             let mut chunk = vec![0; remaining.min(CHUNK_BYTES)];
@@ -85,12 +86,12 @@ pub fn stream_file(
         while offset < bytes {
             let remaining = usize::try_from(bytes - offset).unwrap_or(usize::MAX);
             let mut chunk = vec![0; remaining.min(CHUNK_BYTES)];
-            let read = file.read_exact_at(&mut chunk, offset);
+            let read_result = file.read_exact_at(&mut chunk, offset);
             offset += chunk.len() as u64;
 
-            let failed = read.is_err();
+            let failed = read_result.is_err();
             // Stop if the receiver was dropped, or after sending an error.
-            if sender.blocking_send(read.map(|()| chunk.into())).is_err() || failed {
+            if sender.blocking_send(read_result.map(|()| chunk.into())).is_err() || failed {
                 return;
             }
         }
@@ -118,16 +119,16 @@ pub(crate) async fn create(replica: &Replica, encrypt: bool) -> io::Result<Backu
     let log_reserve = replica.state().reserved_disk_bytes().load(Ordering::Relaxed)
         + replica.config().segment_bytes;
 
-    let work = move || {
-        let header = |marker: &Marker, rows| {
+    let write_backup = move || {
+        let build_header = |marker: &Marker, rows| {
             build_header(marker, Path::new("base"), identity, created_at, rows)
         };
         let encode_header =
-            |marker: &Marker, rows: u64| header(marker, rows).map(|header| header.encode());
+            |marker: &Marker, rows: u64| build_header(marker, rows).map(|header| header.encode());
 
         let disk = disk.as_ref();
-        let change = disk.encryption().and_then(|encrypted| encrypted.change());
-        let key = change.and_then(|change| change.operator_key()).filter(|_| encrypt);
+        let encryption_change = disk.encryption().and_then(|encrypted| encrypted.change());
+        let key = encryption_change.and_then(|change| change.operator_key()).filter(|_| encrypt);
         // Encryption writes a second copy of the backup.
         let copies = if key.is_some() { 2 } else { 1 };
         check_free_space(disk, &dir, copies * base.bytes + log_reserve).map_err(|error| {
@@ -137,12 +138,12 @@ pub(crate) async fn create(replica: &Replica, encrypt: bool) -> io::Result<Backu
 
         let (file, bytes) = write_backup(disk, &base.path, &path, &backup::strip, &encode_header)
             .map_err(io::Error::other)?;
-        let header = header(&base.marker, 0).map_err(io::Error::other)?;
+        let header = build_header(&base.marker, 0).map_err(io::Error::other)?;
         let backup = Backup { header, bytes, file };
         match key {
             Some(key) => backup.encrypt(disk, path, key),
             None => Ok(backup),
         }
     };
-    worker::run("jeton-backup", work).await?
+    worker::run("jeton-backup", write_backup).await?
 }

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_one_member_may_write_a_base_file_until_it_finishes_or_stops_sending_reports() {
+    async fn only_one_member_writes_a_base_file_at_a_time() {
         let leader = BasePermit::default();
         let members = <[BasePermit; 3]>::default();
         // Simulates eight seconds of health reports, and returns the members that may then write a

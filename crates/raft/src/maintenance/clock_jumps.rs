@@ -48,12 +48,12 @@ struct LoggedClockWarnings {
 /// Periodically logs clock problems. On the leader, also reverts a jump of the cluster's clock once
 /// the hosts' clocks have been corrected.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
-    let mut logged = LoggedClockWarnings::default();
+    let mut logged_warnings = LoggedClockWarnings::default();
     let mut corrected_since = None;
     loop {
         tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;
         let jump = replica.clock_jump();
-        log_clocks(replica, &mut logged, jump);
+        log_clocks(replica, &mut logged_warnings, jump);
 
         let Some((jump, host_time)) =
             jump.and_then(|jump| Some((jump, corrected_host_time(replica, &jump)?)))
@@ -80,7 +80,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
 }
 
 fn log_clocks(replica: &Replica, logged: &mut LoggedClockWarnings, jump: Option<Jump>) {
-    let ahead_ms = replica.stamps().cluster_ahead_ms().unwrap_or_default();
+    let ahead_ms = replica.timestamp_source().cluster_ahead_ms().unwrap_or_default();
     let has_offset = ahead_ms.unsigned_abs() >= CLOCK_OFFSET_THRESHOLD_MS;
     if has_offset && !logged.has_offset {
         tracing::warn!(
@@ -110,8 +110,9 @@ fn log_clocks(replica: &Replica, logged: &mut LoggedClockWarnings, jump: Option<
 /// corrected since they caused `jump` in the cluster's clock. Returns `None` otherwise, or if this
 /// node is not the leader.
 fn corrected_host_time(replica: &Replica, jump: &Jump) -> Option<UnixMs> {
-    let leads = replica.leads_and_serves();
-    let (now, host_time) = replica.stamps().cluster_and_voter_time().filter(|_| leads)?;
+    let is_serving_leader = replica.leads_and_serves();
+    let (now, host_time) =
+        replica.timestamp_source().cluster_and_voter_time().filter(|_| is_serving_leader)?;
     // The real time is at least the time that the cluster's clock would show if it had not jumped.
     // So host clocks that show an earlier time are still incorrect.
     let is_plausible = host_time.plus(CLOCK_CORRECTION_MIN) >= jump.time_without_jump(now);
@@ -132,7 +133,8 @@ pub(crate) async fn set_clock_back(
     writes.propose_internal(Operation::DigestAt).await.map_err(MembersError::refused)?;
     let jump = replica.with_view(|view, _| Jump::last(view)).and_then(|jump| jump);
     let jump = jump.map_err(MembersError::refused)?;
-    let Some((jump, (now, _))) = jump.zip(replica.stamps().cluster_and_voter_time()) else {
+    let Some((jump, (now, _))) = jump.zip(replica.timestamp_source().cluster_and_voter_time())
+    else {
         return Err(MembersError::refused(
             "the clock has not jumped since it was last set back: there is nothing to undo",
         ));
@@ -151,14 +153,14 @@ pub(crate) async fn set_clock_back(
 }
 
 async fn revert_jump(replica: &Replica, writes: &Writes, to: UnixMs) -> MembersResult<DurationMs> {
-    if !replica.stamps().set_back(to) {
+    if !replica.timestamp_source().set_back(to) {
         return Err(MembersError::InProgress);
     }
 
     let operation = Operation::SetClockBack(SetClockBack { to });
     let command = Command { tenant: None, request: None, operation };
     let reply = writes.propose(command, Instant::now() + REVERT_TIMEOUT).await;
-    replica.stamps().finish_set_back();
+    replica.timestamp_source().finish_set_back();
 
     match reply.map(|reply| reply.outcome) {
         Ok(Ok(Done::ClockSetBack(by))) => Ok(by),

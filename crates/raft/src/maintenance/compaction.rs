@@ -56,9 +56,9 @@ const SEAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Builds base files, and purges the log entries that they cover.
 pub(crate) struct Compaction {
     replica: Arc<Replica>,
-    space: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     pub(crate) permit: BasePermit,
-    bases: AtomicU64,
+    base_files_built: AtomicU64,
     /// The total time spent building base files, in microseconds.
     base_micros: AtomicU64,
 }
@@ -66,28 +66,28 @@ pub(crate) struct Compaction {
 impl Compaction {
     pub(crate) fn new(replica: &Arc<Replica>, space: &Arc<DiskSpace>) -> Arc<Self> {
         let replica = Arc::clone(replica);
-        let space = Arc::clone(space);
+        let disk_space = Arc::clone(space);
         Arc::new(Self {
             replica,
-            space,
+            disk_space,
             permit: BasePermit::default(),
-            bases: 0.into(),
+            base_files_built: 0.into(),
             base_micros: 0.into(),
         })
     }
 
     /// Returns the number of base files built since the start, and the total time spent.
     pub(crate) fn bases_built(&self) -> (u64, Duration) {
-        let time = Duration::from_micros(self.base_micros.load(Ordering::Relaxed));
-        (self.bases.load(Ordering::Relaxed), time)
+        let base_build_time = Duration::from_micros(self.base_micros.load(Ordering::Relaxed));
+        (self.base_files_built.load(Ordering::Relaxed), base_build_time)
     }
 
     /// Monitors the disk space, builds a base file whenever one is due, and purges the log entries
     /// that the base file covers.
     pub(crate) async fn run(&self, is_lagging: impl Fn() -> bool) {
         let mut disk_full_period = DiskFullPeriod::default();
-        let mut log_full = self.space.watch_log_full();
-        self.space.measure();
+        let mut log_full = self.disk_space.watch_log_full();
+        self.disk_space.measure();
 
         loop {
             tokio::select! {
@@ -117,22 +117,23 @@ impl Compaction {
             }
 
             self.finish_key_change().await;
-            self.space.measure();
-            self.space.update_full_state(&mut disk_full_period);
+            self.disk_space.measure();
+            self.disk_space.update_full_state(&mut disk_full_period);
         }
     }
 
     /// After the encryption keys have changed, deletes the old keys as soon as no file needs them.
     async fn finish_key_change(&self) {
-        let change = self.replica.disk().encryption().and_then(|encrypted| encrypted.change());
-        if change.is_none_or(|change| change.is_complete()) {
+        let encryption_change =
+            self.replica.disk().encryption().and_then(|encrypted| encrypted.change());
+        if encryption_change.is_none_or(|change| change.is_complete()) {
             return;
         }
 
         let disk = Arc::clone(self.replica.disk());
         let finish = move || {
-            let change = disk.encryption().and_then(|encrypted| encrypted.change());
-            change.map_or(Ok(true), |change| change.finish())
+            let encryption_change = disk.encryption().and_then(|encrypted| encrypted.change());
+            encryption_change.map_or(Ok(true), |change| change.finish())
         };
         match worker::run("jeton-keys", finish).await {
             Ok(Ok(true)) => tracing::info!("the change of encryption_keys is complete"),
@@ -162,7 +163,7 @@ impl Compaction {
             return Ok(());
         }
 
-        let build_result = self.rebase().await;
+        let build_result = self.build_base_and_purge_log().await;
         self.permit.release();
         match build_result {
             // A full disk is not fatal, and the storage layer has already logged it.
@@ -260,13 +261,13 @@ impl Compaction {
             tracing::warn!("entries are not applied yet: their segment stays until the next base");
         }
 
-        self.rebase().await?;
+        self.build_base_and_purge_log().await?;
         let replica = Arc::clone(&self.replica);
         worker::run("jeton-forget", move || remove_older_files(&replica)).await?
     }
 
     /// Builds a base file, and purges the log entries that the file covers.
-    pub(crate) async fn rebase(&self) -> io::Result<()> {
+    pub(crate) async fn build_base_and_purge_log(&self) -> io::Result<()> {
         let started_at = Instant::now();
         let previous_base = self.replica.state().base();
         let build_result = match self.replica.machine().build_base().await {
@@ -285,7 +286,7 @@ impl Compaction {
         if previous_base.as_ref() != Some(&base) {
             let micros = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
             self.base_micros.fetch_add(micros, Ordering::Relaxed);
-            self.bases.fetch_add(1, Ordering::Relaxed);
+            self.base_files_built.fetch_add(1, Ordering::Relaxed);
         }
 
         // openraft purges only entries that a snapshot covers, so register the base file as a
@@ -307,12 +308,12 @@ impl Compaction {
     /// Purges the log entries that the base file covers, except those retained for lagging members.
     async fn purge(&self) -> io::Result<()> {
         let Some(base) = self.replica.state().base() else { return Ok(()) };
-        let upto = self.purge_upto(base.marker.index);
-        if self.replica.log().state().first.is_none_or(|first| first > upto) {
+        let purge_index = self.purge_upto(base.marker.index);
+        if self.replica.log().state().first.is_none_or(|first| first > purge_index) {
             return Ok(());
         }
-        let purged = self.replica.raft().trigger().purge_log(upto).await;
-        purged.map_err(|error| io::Error::other(error.to_string()))
+        let purge_result = self.replica.raft().trigger().purge_log(purge_index).await;
+        purge_result.map_err(|error| io::Error::other(error.to_string()))
     }
 
     /// Returns the index up to which the log may be purged. A leader retains some entries for

@@ -33,7 +33,7 @@ const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) async fn run(replica: &Replica, writes: &Writes, membership: &Membership) {
     loop {
         // Every health report wakes this loop, including the leader's own report once a second.
-        replica.progress().levels.reported.notified().await;
+        replica.progress().levels.level_reported.notified().await;
         raise_level(replica, writes, membership).await;
     }
 }
@@ -90,32 +90,32 @@ mod tests {
     use crate::replica::liveness::Liveness;
 
     #[test]
-    fn level_supported_by_all_members_is_unknown_until_each_has_reported_recently() {
+    fn common_feature_level_is_unknown_until_all_members_report() {
         let liveness = Liveness::default();
         let now = Instant::now();
-        let report = |node, level, reported_at| {
+        let report_level = |node, level, reported_at| {
             liveness.record_report(
                 HealthReport { node, level, ..HealthReport::default() },
                 reported_at,
             );
         };
-        let common = |members: &[NodeId], now| {
+        let common_level_at = |members: &[NodeId], now| {
             let members: Vec<_> = members.iter().map(|node| (*node, Member::default())).collect();
             common_level(&liveness.recent_reports(now, |report| report.level), &members)
         };
 
-        report(1, Level(3), now);
-        report(2, Level(2), now);
-        assert_eq!(common(&[1, 2], now), Some(Level(2)));
-        assert_eq!(common(&[1, 2, 3], now), None, "node 3 has not reported its level");
+        report_level(1, Level(3), now);
+        report_level(2, Level(2), now);
+        assert_eq!(common_level_at(&[1, 2], now), Some(Level(2)));
+        assert_eq!(common_level_at(&[1, 2, 3], now), None, "node 3 has not reported its level");
 
-        report(3, Level(0), now);
-        assert_eq!(common(&[1, 2, 3], now), Some(Level(0)));
+        report_level(3, Level(0), now);
+        assert_eq!(common_level_at(&[1, 2, 3], now), Some(Level(0)));
 
         let later = now + Duration::from_secs(2);
         let much_later = now + Duration::from_secs(6);
-        assert_eq!(common(&[1, 2], much_later), None, "the reports are too old");
-        report(2, Level(3), later);
-        assert_eq!(common(&[1, 2], later), Some(Level(3)));
+        assert_eq!(common_level_at(&[1, 2], much_later), None, "the reports are too old");
+        report_level(2, Level(3), later);
+        assert_eq!(common_level_at(&[1, 2], later), Some(Level(3)));
     }
 }

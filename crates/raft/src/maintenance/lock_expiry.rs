@@ -91,8 +91,8 @@ fn reload_next_expiry(replica: &Replica) {
 
 /// Returns the time until the next expiry, or `None` if no expiry is pending.
 fn time_to_next_expiry(replica: &Replica) -> Option<Duration> {
-    let due = replica.progress().lease_due.load(Ordering::Acquire);
-    if due == u64::MAX {
+    let next_lease_expiry = replica.progress().lease_due.load(Ordering::Acquire);
+    if next_lease_expiry == u64::MAX {
         return None;
     }
 
@@ -100,11 +100,12 @@ fn time_to_next_expiry(replica: &Replica) -> Option<Duration> {
     // elapsed since that entry. Read the two in this order: if an entry is applied in between, the
     // sum is too small rather than too large, so no expiry is proposed early.
     let applied_clock_ms = replica.progress().lease_clock.load(Ordering::Acquire);
-    let uncounted = replica.stamps().uncounted_lease_time(Instant::now());
+    let uncounted_lease_time = replica.timestamp_source().uncounted_lease_time(Instant::now());
     // The clock that times lock leases doesn't run until this leader has proposed its first entry.
     // Return zero, so that the caller proposes an entry now.
-    let Some(uncounted) = uncounted else { return Some(Duration::ZERO) };
+    let Some(uncounted_lease_time) = uncounted_lease_time else { return Some(Duration::ZERO) };
     Some(Duration::from_millis(
-        due.saturating_sub(applied_clock_ms.saturating_add(millis(uncounted))),
+        next_lease_expiry
+            .saturating_sub(applied_clock_ms.saturating_add(millis(uncounted_lease_time))),
     ))
 }

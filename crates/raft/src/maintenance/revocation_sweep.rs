@@ -33,17 +33,17 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let mut tenant_cursor = None;
     let mut checked_index = None;
     loop {
-        let applied = replica.applied_index();
-        let leads = replica.leads_and_serves();
+        let applied_index = replica.applied_index();
+        let is_serving_leader = replica.leads_and_serves();
         // No new predicate can exist unless an entry has been applied since the last check.
-        if !leads || checked_index == Some(applied) {
+        if !is_serving_leader || checked_index == Some(applied_index) {
             tokio::time::sleep(PREDICATE_POLL_INTERVAL).await;
             continue;
         }
 
-        checked_index = Some(applied);
-        let step = || sweep_step(replica, writes, next_due(replica, &mut tenant_cursor));
-        let delay = steps::repeat(replica, step).await;
+        checked_index = Some(applied_index);
+        let run_step = || sweep_step(replica, writes, next_due(replica, &mut tenant_cursor));
+        let delay = steps::repeat(replica, run_step).await;
         // A delay other than the normal poll interval means that a sweep step failed. Clear
         // `checked_index`, so that the step is retried even if no new entry is applied.
         if delay != PREDICATE_POLL_INTERVAL {
@@ -63,9 +63,9 @@ fn next_due(replica: &Replica, tenant_cursor: &mut Option<TenantId>) -> Result<D
         STEP_RETRY_DELAY
     })?;
 
-    let due = next.filter(|_| replica.leads_and_serves()).ok_or(PREDICATE_POLL_INTERVAL)?;
-    *tenant_cursor = Some(due.tenant.clone());
-    Ok(due)
+    let due_sweep = next.filter(|_| replica.leads_and_serves()).ok_or(PREDICATE_POLL_INTERVAL)?;
+    *tenant_cursor = Some(due_sweep.tenant.clone());
+    Ok(due_sweep)
 }
 
 /// Proposes one step of the revocation sweep that `due_sweep` identifies. If no sweep is due or the
@@ -73,9 +73,9 @@ fn next_due(replica: &Replica, tenant_cursor: &mut Option<TenantId>) -> Result<D
 async fn sweep_step(
     replica: &Replica,
     writes: &Writes,
-    due: Result<DueSweep, Duration>,
+    due_sweep: Result<DueSweep, Duration>,
 ) -> StepOutcome<Duration> {
-    let DueSweep { tenant, revocation, crowded } = match due {
+    let DueSweep { tenant, revocation, crowded } = match due_sweep {
         Ok(due) => due,
         Err(delay) => return StepOutcome::Done(delay),
     };

@@ -40,20 +40,20 @@ const STEP_REVIEW_INTERVAL: Duration = Duration::from_secs(45);
 /// if any entry has been applied since the last digest.
 pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
     let interval = replica.config().digest_interval;
-    let mut due = Instant::now() + interval;
+    let mut next_digest_at = Instant::now() + interval;
     let mut digested_index = 0;
 
     // An interval of zero disables digests.
     while !interval.is_zero() {
-        sleep_until(due).await;
-        due = Instant::now() + interval;
+        sleep_until(next_digest_at).await;
+        next_digest_at = Instant::now() + interval;
 
-        let applied = replica.applied_index();
-        if replica.leads_and_serves() && applied > digested_index {
+        let applied_index = replica.applied_index();
+        if replica.leads_and_serves() && applied_index > digested_index {
             let result = writes.propose_internal(Operation::DigestAt).await;
             // The digest command takes a log entry itself. Count that entry as covered, or it would
             // trigger another digest even in an idle cluster.
-            digested_index = applied + u64::from(result.is_ok());
+            digested_index = applied_index + u64::from(result.is_ok());
         }
     }
 }
@@ -79,12 +79,16 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             deferrals += 1;
         } else {
             deferrals = 0;
-            let growth = || replica.state().view().expiry_growth();
+            let read_expiry_growth = || replica.state().view().expiry_growth();
             // `counts()[1]` is the number of commands that this node has proposed.
-            let mut size = SweepStepSize::new(writes.counts()[1], growth());
+            let mut size = SweepStepSize::new(writes.proposal_counts()[1], read_expiry_growth());
             let next_step = || {
-                if replica.distances().call_latency() < REMOTE_ROUND_TRIP_MIN {
-                    sweep_step(replica, writes, size.next(writes.counts()[1], growth))
+                if replica.round_trip_times().call_latency() < REMOTE_ROUND_TRIP_MIN {
+                    sweep_step(
+                        replica,
+                        writes,
+                        size.next_row_limit(writes.proposal_counts()[1], read_expiry_growth),
+                    )
                 } else {
                     // If the quorum is in another region, always sweep the maximum number of rows
                     // per step. Even such a step takes little time compared with a round trip.
@@ -99,8 +103,9 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
 /// Returns whether any expired row awaits removal. If so, the next sweep should not be postponed,
 /// because subscribers may be waiting for the row's expiry event.
 fn has_expired_row(replica: &Replica) -> bool {
-    let due = replica.with_view(|rows, _| read::next_expiry_due(rows)).flatten().ok().flatten();
-    due.is_some() && due <= replica.stamps().estimate()
+    let next_expiry =
+        replica.with_view(|rows, _| read::next_expiry_due(rows)).flatten().ok().flatten();
+    next_expiry.is_some() && next_expiry <= replica.timestamp_source().estimate_cluster_time()
 }
 
 /// Chooses the number of rows for each sweep step: few while clients write, and more while the
@@ -115,11 +120,11 @@ struct SweepStepSize {
     last_client_write: Option<Instant>,
     rows: u32,
     /// Number of commands proposed up to and including the last step.
-    commands: u64,
+    proposed_command_count: u64,
 }
 
 impl SweepStepSize {
-    fn new(commands: u64, growth: i64) -> Self {
+    fn new(proposed_command_count: u64, growth: i64) -> Self {
         let now = Instant::now();
         let rows = STEP_ROWS_MIN;
         Self {
@@ -128,7 +133,7 @@ impl SweepStepSize {
             last_step: now,
             last_client_write: None,
             rows,
-            commands,
+            proposed_command_count,
         }
     }
 
@@ -141,14 +146,14 @@ impl SweepStepSize {
     }
 
     /// Returns the row limit for the next step, and whether clients are writing.
-    fn next(&mut self, commands: u64, growth: impl FnOnce() -> i64) -> (u32, bool) {
+    fn next_row_limit(&mut self, commands: u64, growth: impl FnOnce() -> i64) -> (u32, bool) {
         if self.last_review.0.elapsed() >= STEP_REVIEW_INTERVAL {
             self.adjust_rows_min(growth());
         }
 
         let rows_min = u64::from(self.rows_min);
         let now = Instant::now();
-        let client_commands = commands.saturating_sub(self.commands);
+        let client_commands = commands.saturating_sub(self.proposed_command_count);
         let elapsed = now - std::mem::replace(&mut self.last_step, now);
         self.last_client_write = if client_commands > 0 {
             Some(now)
@@ -164,7 +169,8 @@ impl SweepStepSize {
 
         // Add one to `commands` for the sweep step that is about to be proposed. Otherwise the next
         // call would count that step as a client's command.
-        (self.rows, self.commands) = (rows.min(limits::SWEEP_ROWS_MAX.into()) as u32, commands + 1);
+        (self.rows, self.proposed_command_count) =
+            (rows.min(limits::SWEEP_ROWS_MAX.into()) as u32, commands + 1);
         (self.rows, self.last_client_write.is_some())
     }
 }
@@ -206,26 +212,31 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn rows_per_sweep_step_grow_with_client_commands_and_double_while_idle() {
+    async fn sweep_batch_size_adapts_to_client_load() {
         let mut size = SweepStepSize::new(0, 0);
-        let mut next = |client_commands| size.next(size.commands + client_commands, || 0).0;
+        let mut next_row_limit = |client_commands| {
+            size.next_row_limit(size.proposed_command_count + client_commands, || 0).0
+        };
         // The inputs are the numbers of client commands since the previous step, and the outputs
         // are the step sizes in rows. The size doubles while the cluster is idle. Under load, it is
         // 16 rows plus one row per client command, up to 1,000.
-        assert_eq!([0, 0, 0, 1, 0, 20, 5_000].map(&mut next), [32, 64, 128, 17, 16, 36, 1_000]);
+        assert_eq!(
+            [0, 0, 0, 1, 0, 20, 5_000].map(&mut next_row_limit),
+            [32, 64, 128, 17, 16, 36, 1_000]
+        );
 
         // After a step that took too long, the next step examines half as many rows.
         sleep(STEP_TIME_MAX * 2).await;
-        assert_eq!([0, 0].map(&mut next), [500, 1_000]);
+        assert_eq!([0, 0].map(&mut next_row_limit), [500, 1_000]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn minimum_rows_per_sweep_step_double_until_the_number_of_expiring_rows_falls() {
+    async fn sweep_batch_size_grows_with_the_expiry_backlog() {
         let mut size = SweepStepSize::new(0, 0);
         let mut rows = Vec::new();
         for growth in [-1, -2, 5, 5, 6, 7, 8, 9, 10, 4, 3] {
             sleep(STEP_REVIEW_INTERVAL).await;
-            rows.push(size.next(size.commands + 1, || growth).0);
+            rows.push(size.next_row_limit(size.proposed_command_count + 1, || growth).0);
         }
         assert_eq!(rows, [17, 17, 33, 65, 129, 257, 513, 1_000, 1_000, 501, 251]);
     }

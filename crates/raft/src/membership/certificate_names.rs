@@ -77,7 +77,7 @@ pub(crate) async fn check_required_tls(
     names: &MemberNames,
     dir: &Arc<DataDir>,
 ) -> Result<(), StartError> {
-    let is_tls_required = names.is_required();
+    let is_tls_required = names.is_certificate_required();
     if let Ok(Ok(stored_names)) = replica.with_view(|rows, _| member_names(rows)) {
         names.set_stored(stored_names, replica.id());
     }
@@ -87,10 +87,12 @@ pub(crate) async fn check_required_tls(
 
     // Look for a member that has no stored certificate name. That member would be locked out once
     // TLS is required.
-    let effective =
+    let membership_result =
         replica.raft().with_raft_state(|state| state.membership_state.effective().clone());
-    let effective = effective.await.map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
-    let others = effective.membership().nodes().filter(|(node, _)| **node != replica.id());
+    let effective_membership =
+        membership_result.await.map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
+    let others =
+        effective_membership.membership().nodes().filter(|(node, _)| **node != replica.id());
     let member_without_name = others.into_iter().find(|(node, _)| names.get(**node).is_none());
     let dir = Arc::clone(dir);
     let refusal = member_without_name.map(|(node, member)| {

@@ -58,8 +58,9 @@ impl Membership {
 
     /// Allocates a node id that has never been used. Needs a quorum.
     async fn allocate_id(&self) -> Result<NodeId, String> {
-        let written = self.replica.raft().write_blank().await.map_err(|error| error.to_string())?;
-        Ok(node_id_at(written.log_id.index()))
+        let write_response =
+            self.replica.raft().write_blank().await.map_err(|error| error.to_string())?;
+        Ok(node_id_at(write_response.log_id.index()))
     }
 
     /// Acquires the membership change lock, and finishes any interrupted change.
@@ -70,14 +71,14 @@ impl Membership {
         let guard = timeout_at(deadline, self.change_lock.lock()).await?;
         let mut leadership = self.replica.watch_leadership();
         let current = self.replica.require_leader()?;
-        if !current.is_changing() {
+        if !current.is_membership_changing() {
             return Ok((guard, current));
         }
 
         // Complete the interrupted change, and wait until this node sees the result.
         self.finish_change(deadline).await?;
-        let wait_for_completion =
-            leadership.wait_for(|current| !current.is_leader() || !current.is_changing());
+        let wait_for_completion = leadership
+            .wait_for(|current| !current.is_leader() || !current.is_membership_changing());
         let current = timeout_at(deadline, wait_for_completion).await?;
         let current = current.map_err(|_| MembersError::DeadlineExceeded)?.clone();
         if current.is_leader() {

@@ -131,8 +131,8 @@ impl Introductions {
     /// is on record.
     fn previous_boot_id(&self, peer: &Introduction) -> Option<u64> {
         let boot_history = self.boot_history.lock();
-        let known = boot_history.peers.get(&peer.identity.node)?;
-        (peer.boot_ids.last() != Some(&known.boot_id)).then_some(known.boot_id)
+        let known_peer = boot_history.peers.get(&peer.identity.node)?;
+        (peer.boot_ids.last() != Some(&known_peer.boot_id)).then_some(known_peer.boot_id)
     }
 
     /// Verifies that the peer runs on the member's current data directory, and records its boot id.
@@ -171,8 +171,8 @@ impl Introductions {
     async fn persist_boot_history(&self) {
         let Some(dir) = self.dir.upgrade() else { return };
         let boot_history = self.boot_history.lock().clone();
-        let written = worker::run("jeton-lives", move || boot_history.write(&dir)).await;
-        if let Err(error) = written.and_then(|written| written) {
+        let write_result = worker::run("jeton-lives", move || boot_history.write(&dir)).await;
+        if let Err(error) = write_result.and_then(|written| written) {
             tracing::debug!(%error, "the incarnations of the members were not written");
         }
     }
@@ -204,7 +204,7 @@ impl Introductions {
         match leadership.role {
             Role::Leader => {
                 let timeout = self.replica.config().timers.election_max * QUORUM_TIMEOUT_ELECTIONS;
-                self.replica.has_quorum(&leadership.configs, timeout)
+                self.replica.has_quorum(&leadership.voter_sets, timeout)
             }
             Role::Follower { .. } => self.known_to_leader.load(Ordering::Acquire),
             Role::Nobody => false,
@@ -274,12 +274,12 @@ impl Introductions {
         result: IntroductionResult,
         logged_reasons: &mut BTreeSet<String>,
     ) {
-        let why = match result {
+        let reason = match result {
             IntroductionResult::Accepted(peer) => match self.accept_peer(&peer).await {
                 Ok(()) => return,
                 Err(reason) => format!("{} is not a member: {reason}", peer.member.peer_addr),
             },
-            IntroductionResult::Removed => return self.retire().await,
+            IntroductionResult::Removed => return self.mark_as_removed().await,
             IntroductionResult::Impostor(why) => {
                 tracing::error!(why, "another member refuses this node");
                 self.replica.fail(why);
@@ -288,8 +288,8 @@ impl Introductions {
             IntroductionResult::RetryLater(reason) => reason,
         };
 
-        if logged_reasons.insert(why.clone()) {
-            tracing::info!(why, "a member has not answered yet");
+        if logged_reasons.insert(reason.clone()) {
+            tracing::info!(why = reason, "a member has not answered yet");
         }
     }
 
@@ -307,8 +307,9 @@ impl Introductions {
 
         // If a member has started at a new address while its previous process still runs at the old
         // address, the new process must be using a copy of the member's data directory. Refuse it.
-        let previous = self.replica.peers().addresses().get(node);
-        let moved_from = previous.filter(|previous| previous.peer_addr != member.peer_addr);
+        let previous_addresses = self.replica.peers().addresses().get(node);
+        let moved_from =
+            previous_addresses.filter(|previous| previous.peer_addr != member.peer_addr);
         if let (Some(boot_id), Some(previous)) = (self.previous_boot_id(peer), &moved_from)
             && self.is_still_running(previous, boot_id).await
         {
@@ -326,9 +327,9 @@ impl Introductions {
             && let Some(previous) = moved_from
         {
             let from = previous.peer_addr;
-            let to = &member.peer_addr;
+            let new_address = &member.peer_addr;
             self.replica.peers().drop_connections(&from);
-            tracing::info!(node, from, to, "a member has moved");
+            tracing::info!(node, from, to = new_address, "a member has moved");
         }
         Ok(())
     }
@@ -379,8 +380,8 @@ impl Introductions {
             // The caller is not in this node's member list, but that list may be stale. So only the
             // leader responds that the caller was removed, and only after it has confirmed its
             // leadership with a quorum and checked the list again.
-            let leads = self.replica.leads();
-            if leads
+            let is_leader = self.replica.leads();
+            if is_leader
                 && self.reads.linearizable_point(Instant::now() + CONFIRM_TIMEOUT).await.is_ok()
             {
                 if !self.has_member(node) {
@@ -408,7 +409,7 @@ impl Introductions {
     }
 
     /// Marks this node as removed from its cluster, which stops its calls to the other members.
-    async fn retire(&self) {
+    async fn mark_as_removed(&self) {
         let Identity { cluster, node } = self.replica.identity();
         let reason = format!(
             "node {node} was removed from cluster {cluster}: stop it. To use this machine again, \

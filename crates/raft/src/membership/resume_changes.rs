@@ -54,7 +54,7 @@ impl Membership {
         let Some(_guard) = self.try_lock_changes() else { return Ok(()) };
         let deadline = Instant::now() + STEP_TIMEOUT;
 
-        if leadership.is_changing() {
+        if leadership.is_membership_changing() {
             self.finish_change(deadline).await?;
             tracing::info!("an interrupted change of members was completed");
             return Ok(());
@@ -84,8 +84,9 @@ impl Membership {
     /// be lost with its leader.
     fn is_committed_voter(&self) -> bool {
         let metrics = self.replica.raft().metrics();
-        let committed = Arc::clone(&metrics.borrow_watched().committed_membership_config);
-        committed.voter_ids().any(|voter| voter == self.replica.id())
+        let committed_membership =
+            Arc::clone(&metrics.borrow_watched().committed_membership_config);
+        committed_membership.voter_ids().any(|voter| voter == self.replica.id())
     }
 
     /// Removes the promotion request from the data directory, once this node is a voter.

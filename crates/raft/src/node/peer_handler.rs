@@ -168,20 +168,22 @@ impl PeerHandler for NodeComponents {
             .map_err(|error: StateError| error.to_string())?;
 
         // The snapshot must use a supported level, and match the metadata that the leader sent.
-        let form = MarkerForm::decode(&marker.opaque).map_err(|error| error.to_string())?;
-        let membership = form.membership().map_err(|error| error.to_string())?;
-        if let Err(unsupported) = form.level().check_supported(self.replica.progress().levels.known)
+        let decoded_marker =
+            MarkerForm::decode(&marker.opaque).map_err(|error| error.to_string())?;
+        let membership = decoded_marker.membership().map_err(|error| error.to_string())?;
+        if let Err(unsupported) =
+            decoded_marker.level().check_supported(self.replica.progress().levels.highest_supported)
         {
             // This node can catch up only through this snapshot, but its release can't read it. So
             // the node has to stop.
             self.replica.fail(unsupported.to_string());
             return Err(unsupported.to_string());
         }
-        if form.applied() != meta.last_log_id || membership != meta.last_membership {
+        if decoded_marker.applied() != meta.last_log_id || membership != meta.last_membership {
             return Err("the snapshot file does not match its metadata".to_owned());
         }
 
-        *file.received.lock() = received;
+        *file.received_base.lock() = received;
         Ok(())
     }
 
@@ -198,7 +200,7 @@ impl PeerHandler for NodeComponents {
         ClusterView {
             members: leadership.members.as_ref().clone(),
             leader: leadership.role.leader(self.replica.id()),
-            begins_at: Some(self.replica.progress().base.load(Ordering::Acquire)),
+            begins_at: Some(self.replica.progress().position_base.load(Ordering::Acquire)),
             serves: self.reads.readiness_times().0.is_some()
                 && !self.reads.has_lost_readiness()
                 && is_used,

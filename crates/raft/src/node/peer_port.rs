@@ -56,19 +56,19 @@ pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> Connecti
     let incoming = futures::stream::unfold((listener, names, connections), |state| async move {
         let (listener, names, connections) = &state;
         let socket = connections.acquire_socket().await;
-        let accepted = listener.accept().await.and_then(|(stream, remote_addr)| {
+        let accept_result = listener.accept().await.and_then(|(stream, remote_addr)| {
             stream.set_nodelay(true)?;
             Ok(names.accept(stream).on_probation(connections.admit(Some(remote_addr.ip()), socket)))
         });
 
         // `accept` usually fails because the process has run out of file descriptors, so close the
         // oldest connection of an unidentified caller.
-        if accepted.is_err() {
+        if accept_result.is_err() {
             connections.evict_oldest();
             tokio::time::sleep(ACCEPT_BACKOFF).await;
         }
 
-        Some((accepted, state))
+        Some((accept_result, state))
     });
     incoming.boxed()
 }

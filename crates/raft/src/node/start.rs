@@ -49,7 +49,7 @@ pub(super) struct OpenedNode {
     config: NodeConfig,
     pub(super) seams: Seams,
     dir: Arc<DataDir>,
-    port: ConnectionSource,
+    connection_source: ConnectionSource,
     pub(super) progress: Arc<StartProgress>,
 }
 
@@ -70,18 +70,18 @@ pub(super) async fn open_node(
     }
 
     let progress = StartProgress::new(config.peer_addr.clone(), flags);
-    let port = match seams.peer_connections.take() {
+    let connection_source = match seams.peer_connections.take() {
         Some(connections) => ConnectionSource::Simulated(connections),
         None => ConnectionSource::Tcp(peer_port::listen(&config, &mut seams).await?),
     };
-    Ok(OpenedNode { config, seams, dir, port, progress })
+    Ok(OpenedNode { config, seams, dir, connection_source, progress })
 }
 
 impl OpenedNode {
     /// Completes the start: forms or joins a cluster, replays the log, and spawns the background
     /// tasks on the caller's Tokio runtime.
     pub(super) async fn finish(self) -> Result<(Arc<NodeComponents>, NodeResources), StartError> {
-        let Self { config, mut seams, dir, port, progress } = self;
+        let Self { config, mut seams, dir, connection_source, progress } = self;
 
         // If the data directory already has a cluster id and a node id, it may contain a log. Open
         // the log now, because a node with a log must refuse offers of membership.
@@ -108,7 +108,7 @@ impl OpenedNode {
         let server =
             PeerServer::<NodeComponents>::with_names(Arc::clone(&join_handler), Arc::clone(&names));
         let (stop_server, stop_signal) = oneshot::channel();
-        let incoming = match port {
+        let incoming = match connection_source {
             ConnectionSource::Tcp(listener) => peer_port::accept(listener, Arc::clone(&names)),
             ConnectionSource::Simulated(connections) => ReceiverStream::new(connections).boxed(),
         };
@@ -149,15 +149,17 @@ impl OpenedNode {
 
         let (replica, checkpointer) =
             Replica::start(config, &seams, identity, stores, &names).await?;
-        let parts = assemble_parts(replica, log_full, &seams, &join_handler, boot_history, names);
-        certificate_names::check_required_tls(&parts.replica, &parts.names, &dir).await?;
+        let components =
+            assemble_parts(replica, log_full, &seams, &join_handler, boot_history, names);
+        certificate_names::check_required_tls(&components.replica, &components.member_names, &dir)
+            .await?;
 
-        server.run(RunningNode::new(Arc::clone(&parts)));
+        server.run(RunningNode::new(Arc::clone(&components)));
         if let Some(members) = first_members {
-            initialize_membership(parts.replica.raft(), members).await?;
+            initialize_membership(components.replica.raft(), members).await?;
         }
 
-        let mut tasks = tasks::spawn(&parts, &join_handler);
+        let mut tasks = tasks::spawn(&components, &join_handler);
         tasks.push(server_task);
         progress.update(|state| state.phase = StartupPhase::Started(identity.cluster));
 
@@ -168,7 +170,7 @@ impl OpenedNode {
             apply_watchdog: watchdog,
             data_dir: dir,
         };
-        Ok((parts, resources))
+        Ok((components, resources))
     }
 }
 
@@ -180,19 +182,19 @@ pub fn is_member_dir(data_dir: &Path) -> bool {
 }
 
 fn validate_config(config: &NodeConfig) -> Result<(), StartError> {
-    let invalid = |message: &str| Err(StartError::Config(message.to_owned()));
+    let config_error = |message: &str| Err(StartError::Config(message.to_owned()));
     let Timers { heartbeat, election_min, election_max } = config.timers;
     if heartbeat.as_millis() < 10 {
-        return invalid("heartbeat_ms must be at least 10");
+        return config_error("heartbeat_ms must be at least 10");
     }
     if election_min < heartbeat * 3 {
-        return invalid("election_min must be at least three heartbeats");
+        return config_error("election_min must be at least three heartbeats");
     }
     if election_max <= election_min {
-        return invalid("election_max must be above election_min");
+        return config_error("election_max must be above election_min");
     }
     if config.overlay_bytes_max < config.checkpoint_bytes.saturating_mul(2) {
-        return invalid("overlay_bytes_max must be at least twice checkpoint_bytes");
+        return config_error("overlay_bytes_max must be at least twice checkpoint_bytes");
     }
     Ok(())
 }
@@ -240,14 +242,14 @@ fn assemble_parts(
     seams: &Seams,
     join_handler: &JoinHandler,
     boot_history: BootHistory,
-    names: Arc<MemberNames>,
+    member_names: Arc<MemberNames>,
 ) -> Arc<NodeComponents> {
     let reads = Reads::new(&replica);
-    let space = DiskSpace::new(&replica, log_full);
-    let writes = Writes::new(&replica, &reads, &space);
+    let disk_space = DiskSpace::new(&replica, log_full);
+    let writes = Writes::new(&replica, &reads, &disk_space);
     let membership = Membership::new(&replica, &reads, &seams.connector, join_handler);
     let introductions = Introductions::new(&replica, &reads, seams, join_handler, boot_history);
-    let compaction = Compaction::new(&replica, &space);
+    let compaction = Compaction::new(&replica, &disk_space);
     let monitor = HealthMonitor::new(
         &replica,
         &reads,
@@ -255,9 +257,9 @@ fn assemble_parts(
         &compaction,
         &membership,
         &introductions,
-        &names,
+        &member_names,
     );
-    let transfer = LeaderTransfer::new(&replica, &reads, &space);
+    let transfer = LeaderTransfer::new(&replica, &reads, &disk_space);
 
     let relay = OnceLock::new();
     Arc::new(NodeComponents {
@@ -266,7 +268,7 @@ fn assemble_parts(
         writes,
         membership,
         introductions,
-        names,
+        member_names,
         compaction,
         monitor,
         transfer,

@@ -27,7 +27,7 @@ const TASKS: [fn(&NodeComponents) -> BoxFuture<'_, ()>; 28] = [
     |parts| revocation_sweep::run(&parts.replica, &parts.writes).boxed(),
     |parts| lock_expiry::run(&parts.replica, &parts.writes).boxed(),
     |parts| level_upgrade::run(&parts.replica, &parts.writes, &parts.membership).boxed(),
-    |parts| certificate_names::run(&parts.replica, &parts.writes, &parts.names).boxed(),
+    |parts| certificate_names::run(&parts.replica, &parts.writes, &parts.member_names).boxed(),
     |parts| parts.introductions.run().boxed(),
     |parts| parts.membership.run_resuming().boxed(),
     |parts| clock_jumps::run(&parts.replica, &parts.writes).boxed(),
@@ -46,16 +46,16 @@ const TASKS: [fn(&NodeComponents) -> BoxFuture<'_, ()>; 28] = [
 
 /// Spawns the task that tracks this node's Raft role, and then all of [`TASKS`].
 pub(super) fn spawn(
-    parts: &Arc<NodeComponents>,
+    components: &Arc<NodeComponents>,
     join_handler: &Arc<JoinHandler>,
 ) -> Vec<JoinHandle<()>> {
-    let replica = Arc::clone(&parts.replica);
+    let replica = Arc::clone(&components.replica);
     let join_handler = Arc::clone(join_handler);
     let consensus_task = tokio::spawn(async move { replica.follow_consensus(&join_handler).await });
 
     let other_tasks = TASKS.into_iter().map(|task| {
-        let parts = Arc::clone(parts);
-        tokio::spawn(async move { task(&parts).await })
+        let components = Arc::clone(components);
+        tokio::spawn(async move { task(&components).await })
     });
     std::iter::once(consensus_task).chain(other_tasks).collect()
 }

@@ -63,7 +63,7 @@ fn create_family() -> Operation {
 }
 
 /// Returns a rotation that presents the first token of the family from [`create_family`].
-fn rotate() -> Operation {
+fn rotate_operation() -> Operation {
     let token = PresentedToken {
         kid: Kid(1),
         family: FamilyId([1; 16]),
@@ -91,8 +91,8 @@ async fn propose_ok(node: &Node, command: Command) -> Reply {
 /// Starts a single node and rotates a family's first token. Also returns the rotation time.
 async fn node_with_rotated_token() -> (tempfile::TempDir, Node, Arc<ManualClock>, UnixMs) {
     let dir = tempfile::TempDir::new().unwrap();
-    let listen = "127.0.0.1:0".parse().unwrap();
-    let mut config = NodeConfig::new(dir.path().join("data"), listen);
+    let listen_address = "127.0.0.1:0".parse().unwrap();
+    let mut config = NodeConfig::new(dir.path().join("data"), listen_address);
     config.sweep_interval = Duration::from_millis(10);
 
     let clock = Arc::new(ManualClock(AtomicU64::new(1_700_000_000_000)));
@@ -107,31 +107,31 @@ async fn node_with_rotated_token() -> (tempfile::TempDir, Node, Arc<ManualClock>
     let tenant = CreateTenant { settings, key: KeyMaterial([7; 32]), reuse_name: false };
     propose_ok(&node, command(1, Operation::CreateTenant(tenant))).await;
     propose_ok(&node, command(2, create_family())).await;
-    let rotated_at = propose_ok(&node, command(3, rotate())).await.at;
+    let rotated_at = propose_ok(&node, command(3, rotate_operation())).await.at;
     (dir, node, clock, rotated_at)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn spent_token_presented_after_its_grace_is_reuse_despite_a_long_wait_for_the_read_index() {
+async fn slow_read_index_does_not_hide_token_reuse() {
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
     // The grace is one second. The spent token was presented half a second after the grace ended.
     // The request then waited for two seconds, until this node had applied the log up to the read
     // index.
     let confirmed_at = rotated_at.plus(DurationMs(1_500));
-    let sent = Instant::now().checked_sub(Duration::from_secs(2)).unwrap();
+    let sent_at = Instant::now().checked_sub(Duration::from_secs(2)).unwrap();
     clock.0.store(confirmed_at.plus(DurationMs(2_000)).0, Ordering::Release);
 
     let (sender, mut replies) = mpsc::unbounded_channel();
     let deadline = Instant::now() + TEST_TIMEOUT;
-    let rotation = Arc::new(command(4, rotate()));
+    let rotation = Arc::new(command(4, rotate_operation()));
     let mut pending =
         PendingCommand::new(rotation, deadline, 0, Arc::new(ReplyChannel(sender)), None);
-    pending.age_updated_at = sent;
+    pending.age_updated_at = sent_at;
     let index = ConfirmedIndex { index: 0, term: 0, stamp: confirmed_at };
     node.inner
-        .parts
+        .components
         .writes
-        .decide_rotation(pending, ConfirmedRound { index, sent, leader_reached_quorum: false });
+        .decide_rotation(pending, ConfirmedRound { index, sent_at, leader_reached_quorum: false });
 
     let reply = replies.recv().await.unwrap().unwrap();
     assert!(matches!(reply.outcome, Err(Refusal::Reused(_))), "{reply:?}");
@@ -139,16 +139,22 @@ async fn spent_token_presented_after_its_grace_is_reuse_despite_a_long_wait_for_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn spent_token_received_within_its_grace_is_not_reuse_after_waiting_in_a_queue() {
+async fn queueing_delay_does_not_turn_a_replay_into_reuse() {
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
     // The token was presented within its grace of one second, but the request then waited in a
     // queue for two seconds before it was submitted.
     clock.0.store(rotated_at.plus(DurationMs(2_500)).0, Ordering::Release);
-    let received = Instant::now().checked_sub(Duration::from_secs(2)).unwrap();
+    let received_at = Instant::now().checked_sub(Duration::from_secs(2)).unwrap();
 
     let (sender, mut replies) = mpsc::unbounded_channel();
     let deadline = Instant::now() + TEST_TIMEOUT;
-    node.submit(command(4, rotate()), received, deadline, 0, Arc::new(ReplyChannel(sender)));
+    node.submit(
+        command(4, rotate_operation()),
+        received_at,
+        deadline,
+        0,
+        Arc::new(ReplyChannel(sender)),
+    );
 
     let reply = replies.recv().await.unwrap().unwrap();
     assert!(matches!(reply.outcome, Ok(Done::Replayed(_))), "{reply:?}");
@@ -156,14 +162,15 @@ async fn spent_token_received_within_its_grace_is_not_reuse_after_waiting_in_a_q
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn spent_token_must_be_resent_before_it_counts_as_reuse_if_node_stalled_during_its_grace() {
+async fn node_stall_during_grace_defers_reuse_detection() {
     let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
-    let present = async || node.propose(command(4, rotate()), Instant::now() + TEST_TIMEOUT).await;
+    let present_spent_token =
+        async || node.propose(command(4, rotate_operation()), Instant::now() + TEST_TIMEOUT).await;
 
     // Advance the clock by five seconds at once. The node concludes that its process was stalled,
     // and that the stall began within the token's grace.
     clock.0.store(rotated_at.plus(DurationMs(5_000)).0, Ordering::Release);
-    let Err(ProposeError::NotProposed { retry_after }) = present().await else {
+    let Err(ProposeError::NotProposed { retry_after }) = present_spent_token().await else {
         panic!("a request that may have arrived within the grace must be deferred");
     };
 
@@ -171,7 +178,7 @@ async fn spent_token_must_be_resent_before_it_counts_as_reuse_if_node_stalled_du
     // Simulate a second stall of the node. The token's grace ended before this stall began, so the
     // stall can't have made the token late, and the node reports reuse.
     clock.0.store(rotated_at.plus(DurationMs(10_000)).0, Ordering::Release);
-    let reply = present().await.unwrap();
+    let reply = present_spent_token().await.unwrap();
     assert!(matches!(&reply.outcome, Err(Refusal::Reused(reuse)) if reuse.revoked), "{reply:?}");
     node.shutdown().await;
 }
@@ -189,7 +196,7 @@ async fn sweeps_reclaim_space_under_constant_load() {
     assert!(cached_reply_count(&node) > 0);
 
     // Simulate constant load, and advance the clock until the cached replies have expired.
-    node.inner.parts.writes.start_endless_batch();
+    node.inner.components.writes.start_endless_batch();
     clock.0.store(rotated_at.plus(DurationMs::from_secs(3_600)).0, Ordering::Release);
 
     let deadline = Instant::now() + Duration::from_secs(5);

@@ -41,9 +41,9 @@ impl BackupInput {
         let file = match (encrypted, passphrase) {
             (false, None) => file,
             (true, Some(passphrase)) => {
-                let opened = DecryptingReader::open(file, passphrase);
+                let reader_result = DecryptingReader::open(file, passphrase);
                 let path = path.to_owned();
-                Arc::new(opened.map_err(|source| match (source, key) {
+                Arc::new(reader_result.map_err(|source| match (source, key) {
                     (EncryptedFileError::Passphrase, Some(key)) => {
                         OfflineError::WrongKey { path, key }
                     }
@@ -88,31 +88,31 @@ impl BackupWriter {
     ) -> Result<Self, OfflineError> {
         let begin_encryption =
             |key, salt, cost| EncryptingWriter::begin(Arc::clone(&file), key, salt, cost);
-        let sealed = match secret {
+        let encryptor_result = match secret {
             None => None,
             Some(BackupSecret::Passphrase(passphrase)) => {
                 Some(begin_encryption(passphrase, random()?, ScryptCost::default()))
             }
             Some(BackupSecret::NodeKey(key)) => {
                 let salt = random()?;
-                let cost = OperatorKeys::default().cost;
+                let scrypt_cost = OperatorKeys::default().cost;
                 Some(
                     KeyId::from_key(key)
-                        .and_then(|id| begin_encryption(key, id.into_salt(salt), cost)),
+                        .and_then(|id| begin_encryption(key, id.into_salt(salt), scrypt_cost)),
                 )
             }
         };
 
-        let encryptor = sealed.transpose().map_err(io_error("write", &path))?;
+        let encryptor = encryptor_result.transpose().map_err(io_error("write", &path))?;
         Ok(Self { path, file, encryptor, bytes: 0 })
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), OfflineError> {
-        let written = match &mut self.encryptor {
+        let write_result = match &mut self.encryptor {
             None => self.file.write_at(bytes, self.bytes),
             Some(writer) => writer.write(bytes),
         };
-        written.map_err(io_error("write", &self.path))?;
+        write_result.map_err(io_error("write", &self.path))?;
         self.bytes += bytes.len() as u64;
         Ok(())
     }
@@ -144,20 +144,20 @@ impl BackupDownload {
     pub fn create(path: &Path, passphrase: Option<Passphrase>) -> Result<Self, OfflineError> {
         let mut name = path.as_os_str().to_owned();
         name.push(".partial");
-        let partial = PathBuf::from(name);
+        let partial_path = PathBuf::from(name);
         if RealDisk.exists(path).map_err(io_error("look for", path))? {
             return Err(OfflineError::Exists(path.to_owned()));
         }
 
         // Don't reuse a leftover file: other users may have access to it, whereas a new file is
         // accessible only to its owner.
-        if RealDisk.exists(&partial).map_err(io_error("look for", &partial))? {
-            RealDisk.remove(&partial).map_err(io_error("remove", &partial))?;
+        if RealDisk.exists(&partial_path).map_err(io_error("look for", &partial_path))? {
+            RealDisk.remove(&partial_path).map_err(io_error("remove", &partial_path))?;
         }
 
-        let file = RealDisk.create_new(&partial).map_err(io_error("create", &partial))?;
+        let file = RealDisk.create_new(&partial_path).map_err(io_error("create", &partial_path))?;
         let secret = passphrase.as_ref().map(BackupSecret::Passphrase);
-        let writer = BackupWriter::new(partial, Arc::clone(&file), secret)?;
+        let writer = BackupWriter::new(partial_path, Arc::clone(&file), secret)?;
         Ok(Self { path: path.to_owned(), file, writer, passphrase })
     }
 
@@ -183,10 +183,11 @@ impl BackupDownload {
     /// `.partial` file is not removed then.
     pub fn finish(self, keys: &OperatorKeys) -> Result<Option<VerifiedBackup>, OfflineError> {
         let Self { path, file, writer, passphrase } = self;
-        let partial = writer.finish()?;
-        file.sync().map_err(io_error("sync", &partial))?;
+        let partial_path = writer.finish()?;
+        file.sync().map_err(io_error("sync", &partial_path))?;
 
-        let verified = match with_keys(passphrase.as_ref(), keys, |key| verify(&partial, key)) {
+        let verified = match with_keys(passphrase.as_ref(), keys, |key| verify(&partial_path, key))
+        {
             Err(OfflineError::Encrypted { .. }) => None,
             // The node that sent the backup encrypted it with a key that is not in `keys`, so the
             // backup can't be verified here.
@@ -198,7 +199,7 @@ impl BackupDownload {
         if RealDisk.exists(&path).map_err(io_error("look for", &path))? {
             return Err(OfflineError::Exists(path));
         }
-        publish_backup(&RealDisk, &partial, &path).map_err(OfflineError::File)?;
+        publish_backup(&RealDisk, &partial_path, &path).map_err(OfflineError::File)?;
         Ok(verified)
     }
 }

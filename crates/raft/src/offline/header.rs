@@ -18,12 +18,12 @@ pub(crate) fn build_header(
     made_at: UnixMs,
     rows: u64,
 ) -> Result<Header, StateError> {
-    let form = MarkerForm::decode(&marker.opaque)
+    let decoded_marker = MarkerForm::decode(&marker.opaque)
         .map_err(|error| StateError::Damaged { path: path.into(), reason: error.to_string() })?;
     Ok(Header {
         cluster: identity.cluster,
         node: identity.node,
-        meta: form.meta().clone(),
+        meta: decoded_marker.meta().clone(),
         made_at,
         rows,
         release: jeton_core::release::name().to_owned(),

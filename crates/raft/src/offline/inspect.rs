@@ -376,13 +376,13 @@ impl Inspection {
     /// entries are missing between the state and the log. Adds each violation to the problems.
     fn check_consistency(&mut self, node_dirs: &NodeDirs<'_>) -> Result<(), InspectError> {
         let (Some(log), Some(state)) = (&self.log, &self.state) else { return Ok(()) };
-        let base = state.base().map(|base| base.marker.index);
-        let applied = state.marker().map(|marker| marker.index);
+        let base_index = state.base().map(|base_index| base_index.marker.index);
+        let applied_index = state.marker().map(|marker| marker.index);
 
-        if let Err(error) = node_dirs.check(log, applied.is_some() || base.is_some()) {
+        if let Err(error) = node_dirs.check(log, applied_index.is_some() || base_index.is_some()) {
             self.problems.push(describe_ownership_error(error)?);
         }
-        if let Err(error) = stores::check_continuity(&log.state(), applied, base) {
+        if let Err(error) = stores::check_continuity(&log.state(), applied_index, base_index) {
             self.problems.push(error_chain(&error));
         }
         Ok(())
@@ -540,8 +540,8 @@ impl Inspection {
         let Some(last_index) = self.log()?.and_then(select_last_index) else { return Ok(0) };
         let (Some(log), Some(state)) = (&self.log, &self.state) else { return Ok(0) };
 
-        let applied = state.marker().map(|marker| marker.index);
-        let from = applied.map_or(0, |index| index + 1).max(log.state().first.unwrap_or(0));
+        let applied_index = state.marker().map(|marker| marker.index);
+        let from = applied_index.map_or(0, |index| index + 1).max(log.state().first.unwrap_or(0));
         if !self.is_complete() || from > last_index {
             return Ok(0);
         }
@@ -550,12 +550,13 @@ impl Inspection {
         let _checkpoints =
             Checkpointer::start(state, Arc::new(|_| Ok(()))).map_err(InspectError::Replay)?;
 
-        let mut next = from;
-        while next <= last_index {
-            let page =
-                log.read(next, last_index + 1, LOG_READ_BYTES_MAX).map_err(InspectError::Log)?;
+        let mut next_index = from;
+        while next_index <= last_index {
+            let page = log
+                .read(next_index, last_index + 1, LOG_READ_BYTES_MAX)
+                .map_err(InspectError::Log)?;
             let Some((last, _)) = page.last() else { break };
-            next = last + 1;
+            next_index = last + 1;
 
             let decode = |(index, record)| {
                 let mut entry = decode_record(index, record).map_err(io::Error::other)?;
@@ -565,7 +566,7 @@ impl Inspection {
             applier::replay(state, entries).map_err(InspectError::Replay)?;
         }
 
-        Ok(next - from)
+        Ok(next_index - from)
     }
 
     /// Describes the state; `None` if it can't be opened.
@@ -574,13 +575,13 @@ impl Inspection {
     /// Returns [`InspectError::Form`] if the state's metadata can't be decoded.
     pub fn state(&self) -> Result<Option<StateInfo>, InspectError> {
         let Some(state) = &self.state else { return Ok(None) };
-        let form = MarkerForm::from_marker(state.marker().as_ref())?;
-        let membership = form.membership()?;
+        let decoded_marker = MarkerForm::from_marker(state.marker().as_ref())?;
+        let membership = decoded_marker.membership()?;
         let membership = membership.membership();
 
         Ok(Some(StateInfo {
-            meta: form.meta().clone(),
-            applied: form.applied().map(|id| id.index()),
+            meta: decoded_marker.meta().clone(),
+            applied: decoded_marker.applied().map(|id| id.index()),
             base: state.base().map(|base| base.marker.index),
             members: membership.nodes().map(|(id, member)| (*id, member.clone())).collect(),
             voters: membership.voter_ids().collect(),
@@ -707,11 +708,11 @@ fn copy_dir(from: &Path, to: &Path) -> Result<(), InspectError> {
     for entry in std::fs::read_dir(from).map_err(copy_error(from))? {
         let entry = entry.map_err(copy_error(from))?;
         let path = entry.path();
-        let to = to.join(entry.file_name());
+        let target_path = to.join(entry.file_name());
         if path.is_dir() {
-            copy_dir(&path, &to)?;
+            copy_dir(&path, &target_path)?;
         } else {
-            std::fs::copy(&path, &to).map_err(copy_error(&path))?;
+            std::fs::copy(&path, &target_path).map_err(copy_error(&path))?;
         }
     }
     Ok(())

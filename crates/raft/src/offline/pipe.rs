@@ -43,7 +43,7 @@ impl BackupPipe {
     pub fn begin(
         out: Box<dyn Write + Send>,
         name: &str,
-        total: u64,
+        total_bytes: u64,
         passphrase: Option<&Passphrase>,
     ) -> Result<Self, OfflineError> {
         let path = PathBuf::from(name);
@@ -53,9 +53,11 @@ impl BackupPipe {
 
         // The verifier thread reads a copy of each chunk, as if the chunks were a file.
         let (chunks, receiver) = sync_channel(VERIFIER_QUEUE_CAPACITY);
-        let file = Arc::new(ChunkReader { total, chunks: Mutex::new((receiver, Bytes::new())) });
+        let file =
+            Arc::new(ChunkReader { total_bytes, chunks: Mutex::new((receiver, Bytes::new())) });
         let encrypted = passphrase.is_some();
-        let source = BackupInput { path: path.clone(), file, bytes: total, encrypted, key: None };
+        let source =
+            BackupInput { path: path.clone(), file, bytes: total_bytes, encrypted, key: None };
 
         let (result_sender, result_receiver) = sync_channel(1);
         let verify = move || {
@@ -94,20 +96,20 @@ impl BackupPipe {
     pub fn finish(self) -> Result<Option<VerifiedBackup>, OfflineError> {
         let Self { out, writer, chunks, verifier, is_encrypted_by_node, result_receiver } = self;
         let path = writer.finish()?;
-        let written = out.flush().map_err(io_error("write", &path))?;
+        let bytes_written = out.flush().map_err(io_error("write", &path))?;
 
         // Closing the channel signals the end of the file to the verifier.
         drop(chunks);
         let result =
             result_receiver.recv().map_err(|_| io::Error::other("the reader has panicked"));
-        let verified = result.map_err(io_error("verify", &path))?;
+        let verified_backup = result.map_err(io_error("verify", &path))?;
         // The thread has sent its result, and is ending.
         let _ = verifier.join();
 
         if is_encrypted_by_node {
             return Ok(None);
         }
-        verified.map(|verified| Some(VerifiedBackup { bytes: written, ..verified }))
+        verified_backup.map(|verified| Some(VerifiedBackup { bytes: bytes_written, ..verified }))
     }
 }
 
@@ -160,7 +162,7 @@ impl DiskFile for PipeOutput {
 
 /// Presents the streamed chunks as a file that can be read once, sequentially.
 struct ChunkReader {
-    total: u64,
+    total_bytes: u64,
     /// The incoming chunks, and the unread remainder of the current chunk.
     chunks: Mutex<(Receiver<Bytes>, Bytes)>,
 }
@@ -168,7 +170,7 @@ struct ChunkReader {
 impl fmt::Debug for ChunkReader {
     /// Omits the data, which contains tenants' keys.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ChunkReader").field("total", &self.total).finish_non_exhaustive()
+        f.debug_struct("ChunkReader").field("total", &self.total_bytes).finish_non_exhaustive()
     }
 }
 
@@ -196,7 +198,7 @@ impl DiskFile for ChunkReader {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.total)
+        Ok(self.total_bytes)
     }
 }
 
@@ -208,7 +210,7 @@ mod tests {
     fn debug_output_omits_backup_data() {
         let (_sender, chunks) = sync_channel(1);
         let chunks = Mutex::new((chunks, Bytes::from_static(b"a tenant's key")));
-        let printed = format!("{:?}", ChunkReader { total: 14, chunks });
-        assert!(printed.contains("14") && !printed.contains("key"), "{printed}");
+        let debug_output = format!("{:?}", ChunkReader { total_bytes: 14, chunks });
+        assert!(debug_output.contains("14") && !debug_output.contains("key"), "{debug_output}");
     }
 }

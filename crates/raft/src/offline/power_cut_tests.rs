@@ -78,8 +78,8 @@ fn create_backup() -> BackupInput {
     for dir in ["/old", "/operator"] {
         disk.create_dir_all(Path::new(dir)).unwrap();
     }
-    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let (state, _) = State::open(shared, Path::new("/old"), StateOptions::default()).unwrap();
+    let shared_disk: Arc<dyn Disk> = Arc::new(disk.clone());
+    let (state, _) = State::open(shared_disk, Path::new("/old"), StateOptions::default()).unwrap();
 
     // Apply each operation as a log entry of its own.
     let mut machine = Machine::new();
@@ -93,15 +93,16 @@ fn create_backup() -> BackupInput {
         machine.apply(&mut changes, LogIndex(index), &entry, &mut AssertSuccess).unwrap();
         let meta = machine.meta().clone();
         let level = Level::FIRST;
-        let applied = log_id(1, 7, index);
-        let (rows, form) = MarkerForm::for_restored_state(meta, level, applied, &membership());
+        let applied_log_id = log_id(1, 7, index);
+        let (rows, form) =
+            MarkerForm::for_restored_state(meta, level, applied_log_id, &membership());
         changes.commit(Marker { index, rows, opaque: form.encode() });
     }
 
     // Write a backup of the resulting state.
     state.checkpoint(&|_| Ok(())).unwrap();
     let base = state.build_base().unwrap().unwrap();
-    let header = |marker: &Marker, rows: u64| {
+    let build_header = |marker: &Marker, rows: u64| {
         let meta = MarkerForm::decode(&marker.opaque).unwrap().meta().clone();
         let cluster = ClusterId([1; 16]);
         let release = "test".to_owned();
@@ -109,7 +110,8 @@ fn create_backup() -> BackupInput {
     };
 
     let path = Path::new("/operator/made");
-    let (written, _) = write_backup(&disk, &base.path, path, &backup::strip, &header).unwrap();
+    let (written, _) =
+        write_backup(&disk, &base.path, path, &backup::strip, &build_header).unwrap();
     let file = disk.create_new(Path::new(FILE)).unwrap();
     file.write_at(&written.read_all().unwrap(), 0).unwrap();
     BackupInput::open(&disk, Path::new(FILE), None).unwrap()
@@ -168,17 +170,19 @@ impl RestoreHost {
         let (state, report) = State::open(disk, &state_dir, StateOptions::default()).unwrap();
         assert_eq!(report.findings, [], "the state must need no repair");
         node_dirs.check(&log, true).unwrap();
-        let base = state.base().map(|base| base.marker.index);
-        check_continuity(&log.state(), state.marker().map(|marker| marker.index), base).unwrap();
+        let base_index = state.base().map(|base_index| base_index.marker.index);
+        check_continuity(&log.state(), state.marker().map(|marker| marker.index), base_index)
+            .unwrap();
         assert!(log.state().vote.is_some(), "the log must contain a vote");
 
-        let form = MarkerForm::from_marker(state.marker().as_ref()).unwrap();
-        assert_eq!(form.meta().base, RestoreClock.wall().0 * 1_000);
+        let decoded_marker = MarkerForm::from_marker(state.marker().as_ref()).unwrap();
+        assert_eq!(decoded_marker.meta().base, RestoreClock.wall().0 * 1_000);
         let rows = state.view().scan(&[], &[0xff], usize::MAX).unwrap();
         let digests = rows.iter().map(|(key, value)| row_digest(key, value));
-        assert_eq!(digests.fold(0, u128::wrapping_add), form.meta().rows);
-        let proofs = rows.iter().filter(|(key, _)| jeton_core::inspect::kind_name(key) == "seen");
-        assert_eq!(proofs.count(), usize::from(SEEN_ONCE_ROWS));
+        assert_eq!(digests.fold(0, u128::wrapping_add), decoded_marker.meta().rows);
+        let seen_once_rows =
+            rows.iter().filter(|(key, _)| jeton_core::inspect::kind_name(key) == "seen");
+        assert_eq!(seen_once_rows.count(), usize::from(SEEN_ONCE_ROWS));
     }
 }
 
@@ -225,9 +229,10 @@ const LOSSES: [CrashLoss; 4] = [
 #[test]
 fn power_cut_during_restore_never_leaves_a_usable_partial_directory() {
     let key = Passphrase::new(b"key".to_vec()).map(Arc::new);
-    let encrypted = OperatorKeys { current: key, cost: ScryptCost(1), ..OperatorKeys::default() };
+    let encryption_keys =
+        OperatorKeys { current: key, cost: ScryptCost(1), ..OperatorKeys::default() };
     cut_power_at_every_disk_operation(&OperatorKeys::default(), &LOSSES);
-    cut_power_at_every_disk_operation(&encrypted, &LOSSES[2..3]);
+    cut_power_at_every_disk_operation(&encryption_keys, &LOSSES[2..3]);
 }
 
 /// Cuts the power after 0, 1, 2, … disk operations, until a restore runs to completion.
@@ -235,7 +240,7 @@ fn cut_power_at_every_disk_operation(keys: &OperatorKeys, losses: &[CrashLoss]) 
     let source = create_backup();
     let mut observed_states = BTreeSet::new();
     for loss in losses.iter().copied() {
-        let mut last = RestoreState::Nothing;
+        let mut previous_state = RestoreState::Nothing;
         for calls in 0.. {
             let target = RestoreHost { keys: keys.clone(), ..RestoreHost::default() };
             target.disk.stop_after(calls);
@@ -259,9 +264,12 @@ fn cut_power_at_every_disk_operation(keys: &OperatorKeys, losses: &[CrashLoss]) 
             let outcome = inspect_and_retry_restore(target, &source);
             // The later the power is cut, the further the restore must have progressed, or at least
             // equally far.
-            assert!(outcome >= last, "{outcome:?} after {calls} calls, {last:?} before");
-            last = outcome;
-            observed_states.insert(format!("{last:?}"));
+            assert!(
+                outcome >= previous_state,
+                "{outcome:?} after {calls} calls, {previous_state:?} before"
+            );
+            previous_state = outcome;
+            observed_states.insert(format!("{previous_state:?}"));
         }
     }
 

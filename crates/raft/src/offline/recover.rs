@@ -79,9 +79,12 @@ pub fn recover(
 ) -> Result<RecoveryReport, OfflineError> {
     let mut survivor = Inspection::open(from, scratch, &restore.encryption_keys)?;
     let plaintext_warning = survivor.plaintext_warning.take();
-    let repaired = survivor.problems().to_vec();
+    let detected_problems = survivor.problems().to_vec();
     if !survivor.is_complete() {
-        return Err(OfflineError::NotWhole { dir: from.to_owned(), reason: repaired.join("; ") });
+        return Err(OfflineError::NotWhole {
+            dir: from.to_owned(),
+            reason: detected_problems.join("; "),
+        });
     }
 
     let stamp = survivor.stamp().filter(|stamp| stamp.incarnation.is_some());
@@ -115,18 +118,18 @@ pub fn recover(
         keep: if revoke_all { BTreeSet::new() } else { all_tenants()? },
         ..restore.clone()
     };
-    let restored = restore_to_target(&RestoreTarget::default(), &source, &restore, &clock)?;
+    let restore_report = restore_to_target(&RestoreTarget::default(), &source, &restore, &clock)?;
 
-    let meta = &restored.backup.header.meta;
+    let meta = &restore_report.backup.header.meta;
     Ok(RecoveryReport {
         cluster: stamp.cluster,
         node: stamp.node,
         last_index: base.marker.index,
         position: meta.position,
         clock: meta.clock,
-        repaired,
+        repaired: detected_problems,
         plaintext_warning,
-        restored,
+        restored: restore_report,
     })
 }
 

@@ -16,7 +16,7 @@ pub(crate) struct MemberAddresses(Mutex<BTreeMap<NodeId, KnownAddress>>);
 struct KnownAddress {
     /// The address in the log; `None` until the log was read.
     in_log: Option<Member>,
-    current: Member,
+    current_addresses: Member,
 }
 
 impl MemberAddresses {
@@ -25,38 +25,42 @@ impl MemberAddresses {
         &self,
         members: impl Iterator<Item = (&'a NodeId, &'a Member)>,
     ) {
-        let mut known = self.0.lock();
-        let mut previous = std::mem::take(&mut *known);
+        let mut known_addresses = self.0.lock();
+        let mut previous_addresses = std::mem::take(&mut *known_addresses);
 
         for (node, member) in members {
             // If the member's address in the log has changed, use that new address. Otherwise keep
             // the current address, which the member may have announced itself.
-            let current = match previous.remove(node) {
-                Some(KnownAddress { in_log, current })
+            let current_addresses = match previous_addresses.remove(node) {
+                Some(KnownAddress { in_log, current_addresses })
                     if in_log.as_ref().is_none_or(|address| address == member) =>
                 {
-                    current
+                    current_addresses
                 }
                 _ => member.clone(),
             };
-            known.insert(*node, KnownAddress { in_log: Some(member.clone()), current });
+            known_addresses
+                .insert(*node, KnownAddress { in_log: Some(member.clone()), current_addresses });
         }
     }
 
     /// Records an address that the member reported. Returns whether the address changed.
     pub(crate) fn record_move(&self, node: NodeId, to: &Member) -> bool {
-        let mut known = self.0.lock();
-        match known.get_mut(&node) {
-            Some(known) if known.current == *to => return false,
-            Some(known) => known.current = to.clone(),
-            None => drop(known.insert(node, KnownAddress { in_log: None, current: to.clone() })),
+        let mut known_addresses = self.0.lock();
+        match known_addresses.get_mut(&node) {
+            Some(known) if known.current_addresses == *to => return false,
+            Some(known) => known.current_addresses = to.clone(),
+            None => drop(
+                known_addresses
+                    .insert(node, KnownAddress { in_log: None, current_addresses: to.clone() }),
+            ),
         }
         true
     }
 
     /// The current addresses of a member.
     pub(crate) fn get(&self, node: NodeId) -> Option<Member> {
-        self.0.lock().get(&node).map(|known| known.current.clone())
+        self.0.lock().get(&node).map(|known| known.current_addresses.clone())
     }
 
     /// Returns a member's addresses as recorded in the Raft log, or `None` if the latest membership
@@ -67,16 +71,18 @@ impl MemberAddresses {
 
     /// The peer addresses of all members.
     pub(crate) fn all(&self) -> Vec<String> {
-        self.0.lock().values().map(|known| known.current.peer_addr.clone()).collect()
+        self.0.lock().values().map(|known| known.current_addresses.peer_addr.clone()).collect()
     }
 
     /// Returns the members that have announced a new address which is not yet in the Raft log.
     pub(crate) fn uncommitted_moves(&self) -> BTreeMap<NodeId, Member> {
-        let known = self.0.lock();
-        let changed = known.iter().filter(|(_, address)| {
-            address.in_log.as_ref().is_some_and(|logged| *logged != address.current)
+        let known_addresses = self.0.lock();
+        let changed_addresses = known_addresses.iter().filter(|(_, address)| {
+            address.in_log.as_ref().is_some_and(|logged| *logged != address.current_addresses)
         });
-        changed.map(|(node, address)| (*node, address.current.clone())).collect()
+        changed_addresses
+            .map(|(node, address)| (*node, address.current_addresses.clone()))
+            .collect()
     }
 }
 
@@ -112,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn address_announced_by_a_member_is_kept_when_addresses_are_first_read_from_the_log() {
+    fn announced_address_survives_loading_addresses_from_the_log() {
         let addresses = MemberAddresses::default();
         assert!(addresses.record_move(3, &member_at("b")));
         addresses.update_from_log([(&3, &member_at("a"))].into_iter());

@@ -71,7 +71,7 @@ pub struct Peers {
     connections: Arc<Connections>,
     addresses: Arc<MemberAddresses>,
     recipients: Arc<LogRecipients>,
-    votes: Arc<VoteStreams>,
+    vote_streams: Arc<VoteStreams>,
     identity: Identity,
     disk: Arc<dyn Disk>,
     /// Tracks whether any request is waiting for followers to apply entries.
@@ -92,7 +92,7 @@ impl Peers {
             connections: Arc::new(Connections::new(connector)),
             addresses: Arc::default(),
             recipients: Arc::default(),
-            votes: Arc::default(),
+            vote_streams: Arc::default(),
             identity,
             disk,
             waiters: Arc::default(),
@@ -204,7 +204,7 @@ impl Peers {
             .map_err(|reason| PeerCallError::malformed(address, reason))
     }
 
-    fn network(&self, target: NodeId, member: &Member, lane: Lane) -> PeerNetwork {
+    fn new_peer_network(&self, target: NodeId, member: &Member, lane: Lane) -> PeerNetwork {
         PeerNetwork::new(self.clone(), target, member.peer_addr.clone(), lane)
     }
 }
@@ -213,15 +213,15 @@ impl RaftNetworkFactory<TypeConfig> for Peers {
     type Network = PeerNetwork;
 
     async fn new_client(&mut self, target: NodeId, node: &Member) -> PeerNetwork {
-        self.network(target, node, Lane::Log)
+        self.new_peer_network(target, node, Lane::Log)
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &Member) -> PeerNetwork {
-        self.network(target, node, Lane::Liveness)
+        self.new_peer_network(target, node, Lane::Liveness)
     }
 
     async fn new_snapshot_client(&mut self, target: NodeId, node: &Member) -> PeerNetwork {
-        self.network(target, node, Lane::Bulk)
+        self.new_peer_network(target, node, Lane::Bulk)
     }
 }
 
@@ -245,8 +245,9 @@ impl Peers {
         let remaining = deadline.saturating_duration_since(Instant::now());
         let mut client = self.leader_client(to, address, Lane::Log).map_err(attach_node_id(to))?;
 
-        let counted = counted.map(leadership_to_pb);
-        let message = pb::ReadIndexRequest { timeout_ms: millis(remaining), counted };
+        let counted_leadership = counted.map(leadership_to_pb);
+        let message =
+            pb::ReadIndexRequest { timeout_ms: millis(remaining), counted: counted_leadership };
         let call = client.read_index(self.request_to(message, to));
         let response =
             call_with_timeout(remaining, address, call).await.map_err(attach_node_id(to))?;
@@ -259,10 +260,10 @@ impl Peers {
             }),
             Some(Case::NotLeader(not_leader)) => Err(not_leader_from_pb(not_leader).into()),
             Some(Case::NoQuorum(_)) => {
-                Err(refused(to, "no quorum confirmed its leadership in time"))
+                Err(refusal_error(to, "no quorum confirmed its leadership in time"))
             }
-            Some(Case::Stopping(_)) => Err(refused(to, "it is stopping")),
-            None => Err(refused(to, "the read index response has no result")),
+            Some(Case::Stopping(_)) => Err(refusal_error(to, "it is stopping")),
+            None => Err(refusal_error(to, "the read index response has no result")),
         }
     }
 
@@ -294,7 +295,8 @@ impl Peers {
     ) -> Option<Duration> {
         let sent_at = Instant::now();
         let response =
-            tokio::time::timeout_at(deadline, self.votes.query(self, to, &member.peer_addr)).await;
+            tokio::time::timeout_at(deadline, self.vote_streams.query(self, to, &member.peer_addr))
+                .await;
         matches!(response, Ok(Ok(PersistedVote::Vote(_)))).then(|| sent_at.elapsed())
     }
 
@@ -342,7 +344,7 @@ impl Peers {
         lost_vote: Vote,
         rpc_timeout: Duration,
     ) {
-        let mut network = self.network(to, member, Lane::Liveness);
+        let mut network = self.new_peer_network(to, member, Lane::Liveness);
         // A leadership transfer from the leader to itself has only one effect: it ends the lease.
         let request = TransferLeaderRequest::new(lost_vote, lost_vote.leader_id.node_id, None);
         if let Err(error) = network.transfer_leader(request, RPCOption::new(rpc_timeout)).await {
@@ -358,7 +360,12 @@ impl Peers {
         member: &Member,
         vote: &Vote,
     ) -> CallResult<Option<bool>> {
-        match self.votes.query(self, to, &member.peer_addr).await.map_err(attach_node_id(to))? {
+        match self
+            .vote_streams
+            .query(self, to, &member.peer_addr)
+            .await
+            .map_err(attach_node_id(to))?
+        {
             PersistedVote::Vote(persisted) => {
                 Ok(Some(persisted.is_none_or(|persisted| *vote >= persisted)))
             }
@@ -411,13 +418,13 @@ impl Peers {
                 median: accepted.median_unix_ms.map(UnixMs),
                 clock: accepted.clock_unix_ms.map(UnixMs),
                 agreed: digests_from_pb(accepted.agreed)
-                    .map_err(|error| refused(to, &error.to_string()))?,
+                    .map_err(|error| refusal_error(to, &error.to_string()))?,
                 known_address: Some(accepted.known_address).filter(|address| !address.is_empty()),
                 cluster: accepted.cluster.map(health_from_pb),
                 base_turn_taken: accepted.base_turn_taken,
             }),
             Some(Case::NotLeader(not_leader)) => Err(not_leader_from_pb(not_leader).into()),
-            None => Err(refused(to, "the response to the health report has no result")),
+            None => Err(refusal_error(to, "the response to the health report has no result")),
         }
     }
 
@@ -533,6 +540,6 @@ fn attach_node_id(node: NodeId) -> impl FnOnce(PeerCallError) -> CallError {
     }
 }
 
-fn refused(node: NodeId, reason: &str) -> CallError {
+fn refusal_error(node: NodeId, reason: &str) -> CallError {
     CallError::Refused { node, reason: reason.to_owned() }
 }

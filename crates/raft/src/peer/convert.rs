@@ -105,22 +105,24 @@ pub(crate) fn append_to_pb(request: &AppendRequest) -> pb::AppendRequest {
 
 /// Decodes an append request. Rejects non-consecutive entries, which would leave a gap in the log.
 pub(crate) fn append_from_pb(request: pb::AppendRequest) -> DecodeResult<AppendRequest> {
-    let previous = request.previous.map(log_id_from_pb);
-    let first_index = previous.as_ref().map_or(0, |id| id.index.saturating_add(1));
+    let previous_log_id = request.previous.map(log_id_from_pb);
+    let first_index = previous_log_id.as_ref().map_or(0, |id| id.index.saturating_add(1));
 
     let mut entries = Vec::with_capacity(request.entries.len());
     for (next, entry) in (first_index..).zip(request.entries) {
         let entry = entry_from_pb(entry)?;
         if entry.log_id.index != next {
-            let found = entry.log_id.index;
-            return Err(MalformedMessage::new(format!("entry {found} is where {next} should be")));
+            let actual_index = entry.log_id.index;
+            return Err(MalformedMessage::new(format!(
+                "entry {actual_index} is where {next} should be"
+            )));
         }
         entries.push(entry);
     }
 
     Ok(AppendRequest {
         vote: vote_from_pb(request.vote)?,
-        prev_log_id: previous,
+        prev_log_id: previous_log_id,
         entries,
         leader_commit: request.committed.map(log_id_from_pb),
     })
@@ -251,11 +253,15 @@ pub(crate) fn snapshot_begin_to_pb(
 pub(crate) fn snapshot_begin_from_pb(
     begin: pb::SnapshotBegin,
 ) -> DecodeResult<(Vote, SnapshotMeta, String, u64)> {
-    let stored = required(begin.membership, "a snapshot without membership")?;
-    let membership = decode_membership(&stored.membership).map_err(MalformedMessage::new)?;
+    let stored_membership = required(begin.membership, "a snapshot without membership")?;
+    let membership =
+        decode_membership(&stored_membership.membership).map_err(MalformedMessage::new)?;
     let meta = SnapshotMeta {
         last_log_id: begin.last.map(log_id_from_pb),
-        last_membership: StoredMembership::new(stored.log_id.map(log_id_from_pb), membership),
+        last_membership: StoredMembership::new(
+            stored_membership.log_id.map(log_id_from_pb),
+            membership,
+        ),
     };
     Ok((vote_from_pb(begin.vote)?, meta, begin.file_id, begin.bytes_total))
 }

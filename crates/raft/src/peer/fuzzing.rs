@@ -16,28 +16,31 @@ use crate::types::{
 /// Decodes a message from a peer. The first byte selects the message type. Returns whether the
 /// remaining bytes are a valid message of that type.
 pub fn peer_message(bytes: &[u8]) -> bool {
-    fn decodes<M: Message + Default, T, E>(bytes: &[u8], read: impl Fn(M) -> Result<T, E>) -> bool {
+    fn is_decodable<M: Message + Default, T, E>(
+        bytes: &[u8],
+        read: impl Fn(M) -> Result<T, E>,
+    ) -> bool {
         M::decode(bytes).is_ok_and(|message| read(message).is_ok())
     }
 
     let Some((kind, bytes)) = bytes.split_first() else { return false };
     match kind {
-        0 => decodes(bytes, convert::append_from_pb),
-        1 => decodes(bytes, convert::snapshot_begin_from_pb),
-        2 => decodes(bytes, convert::append_result_from_pb),
-        3 => decodes(bytes, convert::vote_request_from_pb),
-        4 => decodes(bytes, convert::vote_response_from_pb),
-        5 => decodes(bytes, convert::transfer_from_pb),
-        6 => decodes(bytes, convert::transfer_result_from_pb),
-        7 => decodes(bytes, convert::probe_response_from_pb),
-        8 => decodes(bytes, convert::offer_from_pb),
-        9 => decodes(bytes, convert::introduction_response_from_pb),
-        10 => decodes(bytes, |request: pb::IntroduceRequest| {
+        0 => is_decodable(bytes, convert::append_from_pb),
+        1 => is_decodable(bytes, convert::snapshot_begin_from_pb),
+        2 => is_decodable(bytes, convert::append_result_from_pb),
+        3 => is_decodable(bytes, convert::vote_request_from_pb),
+        4 => is_decodable(bytes, convert::vote_response_from_pb),
+        5 => is_decodable(bytes, convert::transfer_from_pb),
+        6 => is_decodable(bytes, convert::transfer_result_from_pb),
+        7 => is_decodable(bytes, convert::probe_response_from_pb),
+        8 => is_decodable(bytes, convert::offer_from_pb),
+        9 => is_decodable(bytes, convert::introduction_response_from_pb),
+        10 => is_decodable(bytes, |request: pb::IntroduceRequest| {
             convert::introduction_from_pb(request.caller)
         }),
-        11 => {
-            decodes(bytes, |request: pb::ReportRequest| convert::digests_from_pb(request.digests))
-        }
+        11 => is_decodable(bytes, |request: pb::ReportRequest| {
+            convert::digests_from_pb(request.digests)
+        }),
         _ => false,
     }
 }
@@ -48,8 +51,9 @@ pub fn peer_message(bytes: &[u8]) -> bool {
 pub fn peer_messages(entry: &[u8]) -> Vec<Vec<u8>> {
     let vote = vote(3, 1, true);
     let id_at = |index| log_id(3, 1, index);
-    let member = |id| (id, Member { peer_addr: format!("node{id}:7402"), ..Member::default() });
-    let members = BTreeMap::from([1, 2, 3].map(member));
+    let member_with_id =
+        |id| (id, Member { peer_addr: format!("node{id}:7402"), ..Member::default() });
+    let members = BTreeMap::from([1, 2, 3].map(member_with_id));
     let membership = RaftMembership::new(vec![BTreeSet::from([1, 2])], members).unwrap_or_default();
     let proposal = Proposal::from(Bytes::copy_from_slice(entry));
 

@@ -41,18 +41,18 @@ pub(super) fn check_headers(
     cluster: ClusterId,
     node: NodeId,
 ) -> Result<NodeId, Status> {
-    let target = text_header(headers, CLUSTER_HEADER)?;
-    if target != cluster.to_string() {
+    let target_cluster = text_header(headers, CLUSTER_HEADER)?;
+    if target_cluster != cluster.to_string() {
         return Err(Status::failed_precondition(format!(
-            "this node belongs to cluster {cluster}, but the call was for cluster {target}: two \
+            "this node belongs to cluster {cluster}, but the call was for cluster {target_cluster}: two \
              clusters are mixed up, so check the peer addresses"
         )));
     }
 
-    let to = node_id_header(headers, RECEIVER_HEADER)?;
-    if to != node {
+    let receiver_id = node_id_header(headers, RECEIVER_HEADER)?;
+    if receiver_id != node {
         return Err(Status::failed_precondition(format!(
-            "this is node {node}, but the call was for node {to}: another node listens at its \
+            "this is node {node}, but the call was for node {receiver_id}: another node listens at its \
              address now"
         )));
     }

@@ -137,7 +137,7 @@ pub struct JoinHandler {
     boot_id: u64,
     level: Level,
     dir: Arc<DataDir>,
-    formed: AtomicBool,
+    is_cluster_formed: AtomicBool,
     wants_vote: Arc<AtomicBool>,
     /// Ensures that only one offer is processed at a time.
     offer_lock: Mutex<()>,
@@ -159,19 +159,20 @@ impl JoinHandler {
         // Ignore a read error here, because opening the data directory already reports an
         // unreadable directory.
         let wants_vote = dir.wants_vote().unwrap_or(false);
-        let stamp = dir.current_stamp().map(|s| Identity { cluster: s.cluster, node: s.node });
+        let identity_on_disk =
+            dir.current_stamp().map(|s| Identity { cluster: s.cluster, node: s.node });
         Self {
             member,
             boot_id,
             level: Level::KNOWN,
             dir,
-            formed: AtomicBool::new(formed),
+            is_cluster_formed: AtomicBool::new(formed),
             wants_vote: Arc::new(AtomicBool::new(wants_vote)),
             offer_lock: Mutex::new(()),
             expected_members: Mutex::default(),
             foreign_cluster: Mutex::default(),
             view_source: Mutex::default(),
-            stored_identity: watch::Sender::new(stamp),
+            stored_identity: watch::Sender::new(identity_on_disk),
         }
     }
 
@@ -205,13 +206,13 @@ impl JoinHandler {
 
     /// Returns whether this node has a log, which shows that its cluster has been formed.
     pub fn is_formed(&self) -> bool {
-        self.formed.load(Ordering::Acquire)
+        self.is_cluster_formed.load(Ordering::Acquire)
     }
 
     /// Records that the cluster was formed. Called as soon as consensus is initialised or the first
     /// leader is known.
     pub fn set_formed(&self) {
-        self.formed.store(true, Ordering::Release);
+        self.is_cluster_formed.store(true, Ordering::Release);
     }
 
     /// Sets the callback that returns the cluster's members and leader for responses to the `Probe`
@@ -324,11 +325,11 @@ impl JoinHandler {
 
     /// Checks that the offer was made for this node's address and for its current process.
     fn check_receiver(&self, offer: &Offer) -> Result<(), OfferRefused> {
-        let own = &self.member.peer_addr;
-        if offer.address != *own {
-            let meant = offer.address.clone();
-            let own = own.clone();
-            return Err(OfferRefused::OtherAddress { meant, own });
+        let own_address = &self.member.peer_addr;
+        if offer.address != *own_address {
+            let offered_address = offer.address.clone();
+            let own_address = own_address.clone();
+            return Err(OfferRefused::OtherAddress { meant: offered_address, own: own_address });
         }
         if offer.boot_id != self.boot_id {
             return Err(OfferRefused::Restarted);

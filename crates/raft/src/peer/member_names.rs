@@ -80,14 +80,18 @@ impl MemberNames {
     }
 
     /// Checks that the certificate in `handshake` allows the caller to act as member `node`.
-    pub(crate) fn check(&self, node: NodeId, handshake: Option<&Handshake>) -> Result<(), String> {
+    pub(crate) fn check_member_certificate(
+        &self,
+        node: NodeId,
+        handshake: Option<&Handshake>,
+    ) -> Result<(), String> {
         // If certificates are required, a caller without one has already been refused.
         let certificate = handshake.and_then(Handshake::certificate);
         certificate.map_or(Ok(()), |certificate| self.check_names(node, &certificate.names))
     }
 
     fn check_names(&self, node: NodeId, names: &Names) -> Result<(), String> {
-        if !self.is_required() {
+        if !self.is_certificate_required() {
             return Ok(());
         }
         let find_member = |node| self.addresses.get().and_then(|all| all.get_from_log(node));
@@ -95,7 +99,7 @@ impl MemberNames {
     }
 
     /// Whether callers need a certificate.
-    pub(crate) fn is_required(&self) -> bool {
+    pub(crate) fn is_certificate_required(&self) -> bool {
         self.port.as_ref().is_some_and(|port| port.mode() == Mode::Require)
     }
 
@@ -124,7 +128,7 @@ impl MemberNames {
     /// Replaces the cached names with those that the cluster has stored.
     pub(crate) fn set_stored(&self, stored: StoredNames, local_id: NodeId) {
         if let Some(port) = &self.port {
-            let local_name = stored.get(&local_id).filter(|_| self.is_required());
+            let local_name = stored.get(&local_id).filter(|_| self.is_certificate_required());
             port.set_required_name(local_name.map(|name| &**name));
         }
         *self.stored_names.write() = stored;
@@ -135,20 +139,20 @@ impl MemberNames {
     /// contains the stored name. A removed member's name may be reassigned.
     pub(crate) fn pending_assignments(&self, members: &[(NodeId, Member)]) -> Vec<NameMember> {
         let all_names = self.stored_names.read().clone();
-        let presented = self.presented_names.lock();
+        let presented_names = self.presented_names.lock();
         let is_member = |node: &NodeId| members.iter().any(|(member, _)| member == node);
         let (mut stored, removed_names): (StoredNames, StoredNames) =
             all_names.into_iter().partition(|(node, _)| is_member(node));
 
         let mut commands = Vec::new();
         for (node, member) in members {
-            let Some(names) = presented.get(node) else { continue };
+            let Some(names) = presented_names.get(node) else { continue };
 
             // Keep a member's stored name if its certificate contains that name. If the certificate
             // doesn't, the name may be replaced only while TLS is optional.
             let has_stored_name = stored.get(node).map(|name| names.covers(name));
             if has_stored_name == Some(true)
-                || (has_stored_name == Some(false) && self.is_required())
+                || (has_stored_name == Some(false) && self.is_certificate_required())
             {
                 continue;
             }
@@ -221,19 +225,20 @@ fn check_identity(
     // - The certificate of a node that is not a known member must not match any stored name.
     let (members, removed): (Vec<_>, Vec<_>) =
         stored.iter().partition(|(id, _)| find_member(**id).is_some());
-    let covers = |taken: &[(&NodeId, &Arc<str>)]| taken.iter().any(|(_, name)| names.covers(name));
+    let covers_any_name =
+        |taken: &[(&NodeId, &Arc<str>)]| taken.iter().any(|(_, name)| names.covers(name));
 
     let is_allowed = match find_member(node) {
         Some(member) => {
-            let taken = |name: &str| members.iter().any(|(_, taken)| &***taken == name);
-            names.all().any(|name| !taken(name))
-                && (!covers(&removed) || names.covers(host(&member)))
+            let is_taken = |name: &str| members.iter().any(|(_, is_taken)| &***is_taken == name);
+            names.all().any(|name| !is_taken(name))
+                && (!covers_any_name(&removed) || names.covers(host(&member)))
         }
         // Accept an unknown node whose certificate matches a member's name only through a wildcard.
         // The unknown node may be a leader that was added while this node was lagging. This adds no
         // risk: the holder of a shared wildcard certificate can act as any member anyway.
         None if members.iter().any(|(_, name)| names.covers(name) && !names.has(name)) => true,
-        None => !covers(&members) && !covers(&removed),
+        None => !covers_any_name(&members) && !covers_any_name(&removed),
     };
 
     if is_allowed {
@@ -289,23 +294,33 @@ mod tests {
             registry.record_presented(node, names(&["a.example", "b.example", "c.example"]));
         }
 
-        let name = |name: &str| Some(name.to_owned());
-        let first = assignments(&registry, &members);
-        assert_eq!(first, [(1, name("a.example")), (2, name("b.example")), (3, name("c.example"))]);
+        let some_name = |some_name: &str| Some(some_name.to_owned());
+        let first_assignments = assignments(&registry, &members);
+        assert_eq!(
+            first_assignments,
+            [(1, some_name("a.example")), (2, some_name("b.example")), (3, some_name("c.example"))]
+        );
 
         // Node 9 was removed, and node 2 now presents a certificate with the name that node 9 had.
         *registry.stored_names.write() =
             StoredNames::from([(1, "a.example".into()), (9, "b.example".into())]);
-        let second = assignments(&registry, &members);
-        assert_eq!(second[0], (9, None), "the removed member's name must be released first");
-        assert_eq!(second[1..], [(2, name("b.example")), (3, name("c.example"))]);
+        let second_assignments = assignments(&registry, &members);
+        assert_eq!(
+            second_assignments[0],
+            (9, None),
+            "the removed member's name must be released first"
+        );
+        assert_eq!(
+            second_assignments[1..],
+            [(2, some_name("b.example")), (3, some_name("c.example"))]
+        );
 
         registry.record_presented(1, names(&["d.example"]));
         *registry.stored_names.write() =
             StoredNames::from([(1, "a.example".into()), (9, "x.example".into())]);
         assert_eq!(
             assignments(&registry, &members[..1]),
-            [(1, name("d.example"))],
+            [(1, some_name("d.example"))],
             "a member with a new certificate gets a new name"
         );
     }
@@ -313,34 +328,42 @@ mod tests {
     #[test]
     fn member_cannot_impersonate_another_member() {
         let stored = [(1, "a.example"), (2, "b.example"), (4, "gone.example")];
-        let known = StoredNames::from(stored.map(|(node, name)| (node, name.into())));
+        let stored_names = StoredNames::from(stored.map(|(node, name)| (node, name.into())));
         let find_member = |host| move |node| (node <= 3).then(|| member_at(host));
-        let check_at =
-            |host, node, names: &Names| check_identity(&known, find_member(host), node, names);
+        let check_at = |host, node, names: &Names| {
+            check_identity(&stored_names, find_member(host), node, names)
+        };
         let check_identity =
             |_: &StoredNames, node, names: &Names| check_at("10.0.0.3:7402", node, names);
 
-        assert!(check_identity(&known, 1, &names(&["a.example"])).is_ok());
-        assert!(check_identity(&known, 1, &names(&["*.example"])).is_ok());
-        assert!(check_identity(&known, 1, &names(&["b.example"])).is_err());
-        assert!(check_identity(&known, 1, &names(&[])).is_err());
-        assert!(check_identity(&known, 3, &names(&["c.example"])).is_ok(), "the name is unused");
-        assert!(check_identity(&known, 3, &names(&["b.example"])).is_err());
+        assert!(check_identity(&stored_names, 1, &names(&["a.example"])).is_ok());
+        assert!(check_identity(&stored_names, 1, &names(&["*.example"])).is_ok());
+        assert!(check_identity(&stored_names, 1, &names(&["b.example"])).is_err());
+        assert!(check_identity(&stored_names, 1, &names(&[])).is_err());
+        assert!(
+            check_identity(&stored_names, 3, &names(&["c.example"])).is_ok(),
+            "the name is unused"
+        );
+        assert!(check_identity(&stored_names, 3, &names(&["b.example"])).is_err());
 
         let removed_names = names(&["gone.example", "all.example"]);
         assert!(check_at("gone.example:7402", 3, &removed_names).is_ok(), "it replaces node 4");
         assert!(check_at("c.example:7402", 3, &removed_names).is_err(), "not node 4's host");
         for removed in [&["gone.example"][..], &["gone.example", "all.example"]] {
-            assert!(check_identity(&known, 5, &names(removed)).is_err(), "node 4 was removed");
+            assert!(
+                check_identity(&stored_names, 5, &names(removed)).is_err(),
+                "node 4 was removed"
+            );
         }
-        assert!(check_identity(&known, 5, &names(&["a.example"])).is_err());
+        assert!(check_identity(&stored_names, 5, &names(&["a.example"])).is_err());
     }
 
     #[test]
     fn unknown_node_is_accepted_if_its_wildcard_certificate_matches_a_current_member() {
-        let known = StoredNames::from([(1, "a.example".into()), (2, "gone.elsewhere".into())]);
+        let stored_names =
+            StoredNames::from([(1, "a.example".into()), (2, "gone.elsewhere".into())]);
         let find_member = |node| (node == 1).then(|| member_at("a.example:7402"));
-        assert!(check_identity(&known, find_member, 384, &names(&["*.example"])).is_ok());
-        assert!(check_identity(&known, find_member, 384, &names(&["*.elsewhere"])).is_err());
+        assert!(check_identity(&stored_names, find_member, 384, &names(&["*.example"])).is_ok());
+        assert!(check_identity(&stored_names, find_member, 384, &names(&["*.elsewhere"])).is_err());
     }
 }

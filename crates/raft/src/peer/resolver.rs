@@ -20,10 +20,14 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A DNS resolver, which tests can replace.
 pub trait Resolver: Send + Sync + 'static {
     /// Resolves `host` to all its IP addresses, and combines each with `port`.
-    fn host(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
+    fn resolve_host(
+        &self,
+        resolve_host: String,
+        port: u16,
+    ) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 
     /// Returns the hosts and ports in the SRV records of `name`, which must be fully qualified.
-    fn service(&self, name: String) -> BoxFuture<'static, io::Result<Vec<(String, u16)>>>;
+    fn resolve_srv(&self, name: String) -> BoxFuture<'static, io::Result<Vec<(String, u16)>>>;
 }
 
 /// The default resolver. It resolves host names through the operating system, and queries the name
@@ -32,11 +36,15 @@ pub trait Resolver: Send + Sync + 'static {
 pub struct SystemResolver;
 
 impl Resolver for SystemResolver {
-    fn host(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+    fn resolve_host(
+        &self,
+        host: String,
+        port: u16,
+    ) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         Box::pin(async move { jeton_tls::addresses::resolve(&host, port).await })
     }
 
-    fn service(&self, name: String) -> BoxFuture<'static, io::Result<Vec<(String, u16)>>> {
+    fn resolve_srv(&self, name: String) -> BoxFuture<'static, io::Result<Vec<(String, u16)>>> {
         Box::pin(async move { services::look_up(&services::name_servers()?, &name).await })
     }
 }
@@ -104,7 +112,7 @@ pub(crate) async fn resolve_all(resolver: &dyn Resolver, join: &[String]) -> Res
 async fn resolve_entry(resolver: &dyn Resolver, entry: &str) -> Vec<Result<Vec<String>, String>> {
     let hosts = match (entry.strip_prefix(SRV_PREFIX), split_host_port(entry)) {
         (Some(service), _) => {
-            match with_timeout(service, resolver.service(service.to_owned())).await {
+            match with_timeout(service, resolver.resolve_srv(service.to_owned())).await {
                 Ok(hosts) => hosts,
                 Err(failure) => return vec![Err(failure)],
             }
@@ -114,7 +122,7 @@ async fn resolve_entry(resolver: &dyn Resolver, entry: &str) -> Vec<Result<Vec<S
     };
 
     let lookups = hosts.into_iter().map(|(host, port)| async move {
-        let addresses = with_timeout(&host, resolver.host(host.clone(), port)).await?;
+        let addresses = with_timeout(&host, resolver.resolve_host(host.clone(), port)).await?;
         Ok(addresses.iter().map(SocketAddr::to_string).collect())
     });
     join_all(lookups).await
@@ -134,7 +142,7 @@ async fn with_timeout<T>(
 mod tests {
     use super::*;
 
-    fn discovers(expect: usize, join: &[&str]) -> bool {
+    fn uses_discovery(expect: usize, join: &[&str]) -> bool {
         uses_dns_discovery(expect, &join.iter().map(ToString::to_string).collect::<Vec<_>>())
     }
 
@@ -142,11 +150,15 @@ mod tests {
     struct HangingResolver;
 
     impl Resolver for HangingResolver {
-        fn host(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        fn resolve_host(
+            &self,
+            host: String,
+            port: u16,
+        ) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
             respond(&host, vec![SocketAddr::from(([127, 0, 0, 1], port))])
         }
 
-        fn service(&self, name: String) -> BoxFuture<'static, io::Result<Vec<(String, u16)>>> {
+        fn resolve_srv(&self, name: String) -> BoxFuture<'static, io::Result<Vec<(String, u16)>>> {
             respond(&name, vec![("stuck-host".to_owned(), 1), ("good".to_owned(), 2)])
         }
     }
@@ -162,20 +174,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn lookup_timeout_is_reported_and_other_names_still_resolve() {
         let join = ["dns+srv://peers", "dns+srv://stuck-service", "good:3"].map(str::to_owned);
-        let found = resolve_all(&HangingResolver, &join).await;
-        assert_eq!(Vec::from_iter(found.addresses), ["127.0.0.1:2", "127.0.0.1:3"]);
+        let resolved_names = resolve_all(&HangingResolver, &join).await;
+        assert_eq!(Vec::from_iter(resolved_names.addresses), ["127.0.0.1:2", "127.0.0.1:3"]);
         let failures =
             ["stuck-host (no answer within 2 s)", "stuck-service (no answer within 2 s)"];
-        assert_eq!(Vec::from_iter(found.failures), failures);
-        assert_eq!(found.node_count, 2, "a host without an address is a node, too");
+        assert_eq!(Vec::from_iter(resolved_names.failures), failures);
+        assert_eq!(resolved_names.node_count, 2, "a host without an address is a node, too");
     }
 
     #[test]
-    fn dns_discovery_is_used_only_if_join_has_an_srv_name_or_one_host_name_for_all_nodes() {
-        assert!(discovers(3, &["jeton:7402"]));
-        assert!(discovers(3, &["dns+srv://_peer._tcp.jeton"]));
-        assert!(!discovers(1, &["jeton:7402"]), "a single node needs no discovery");
-        assert!(!discovers(3, &["10.0.0.1:7402"]) && !discovers(3, &["[::1]:7402"]));
-        assert!(!discovers(3, &["a:1", "b:1", "c:1"]) && !discovers(3, &["a:1", "b:1"]));
+    fn dns_discovery_is_used_for_srv_names_and_shared_host_names() {
+        assert!(uses_discovery(3, &["jeton:7402"]));
+        assert!(uses_discovery(3, &["dns+srv://_peer._tcp.jeton"]));
+        assert!(!uses_discovery(1, &["jeton:7402"]), "a single node needs no discovery");
+        assert!(!uses_discovery(3, &["10.0.0.1:7402"]) && !uses_discovery(3, &["[::1]:7402"]));
+        assert!(!uses_discovery(3, &["a:1", "b:1", "c:1"]) && !uses_discovery(3, &["a:1", "b:1"]));
     }
 }

@@ -155,15 +155,18 @@ impl<H: PeerHandler> PeerServer<H> {
 
     /// Checks that a request is addressed to this node, and that its sender's certificate is
     /// accepted. Returns the running node and the sender's id.
-    fn admit<T>(&self, request: &Request<T>) -> Result<(&RunningNode<H>, NodeId), Status> {
-        let running = self.running_node()?;
-        let (cluster, node) = running.handler.identity();
+    fn authorize_request<T>(
+        &self,
+        request: &Request<T>,
+    ) -> Result<(&RunningNode<H>, NodeId), Status> {
+        let running_node = self.running_node()?;
+        let (cluster, node) = running_node.handler.identity();
         let from = headers::check_headers(request.metadata(), cluster, node)?;
-        let name_check = self.shared.names.check(from, tls_handshake(request));
+        let name_check = self.shared.names.check_member_certificate(from, tls_handshake(request));
         name_check.map_err(Status::permission_denied)?;
 
         end_probation(request);
-        Ok((running, from))
+        Ok((running_node, from))
     }
 
     /// Resolves when the server stops.
@@ -191,7 +194,7 @@ fn end_probation<T>(request: &Request<T>) {
     }
 }
 
-fn unavailable(stopped: ConsensusStopped) -> Status {
+fn unavailable_status(stopped: ConsensusStopped) -> Status {
     Status::unavailable(stopped.to_string())
 }
 
@@ -202,8 +205,8 @@ fn decode_stream<M: Send + 'static, T: Send + 'static>(
     convert: impl Fn(M) -> Result<T, Status> + Send + Sync + 'static,
 ) -> (BoxStream<'static, T>, Arc<Mutex<Option<Status>>>) {
     let first_error = Arc::new(Mutex::new(None));
-    let converted = stream.map(move |message| message.and_then(&convert));
-    let state = (converted, first_error.clone());
+    let converted_messages = stream.map(move |message| message.and_then(&convert));
+    let state = (converted_messages, first_error.clone());
     let messages = stream::unfold(state, |(mut converted, first_error)| async move {
         match converted.next().await? {
             Ok(message) => Some((message, (converted, first_error))),
@@ -226,7 +229,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> RpcResult<Self::AppendStream> {
-        let (node, _) = self.admit(&request)?;
+        let (node, _) = self.authorize_request(&request)?;
         let handler = node.handler.clone();
         let (requests, fault) = decode_stream(request.into_inner(), move |request| {
             let bytes = request.entries.iter().map(|entry| entry.payload.len()).sum();
@@ -238,34 +241,34 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
 
         let responses = node.raft.append(requests).map(|result| match result {
             Ok(result) => Ok(append_result_to_pb(&result)),
-            Err(stopped) => Err(unavailable(stopped)),
+            Err(stopped) => Err(unavailable_status(stopped)),
         });
 
         // If an error ended the request stream, send it after the last response.
-        let end = stream::once(async move { fault.lock().take() })
+        let final_error = stream::once(async move { fault.lock().take() })
             .filter_map(|status| async move { status.map(Err) });
-        Ok(Response::new(responses.chain(end).take_until(self.wait_for_stop()).boxed()))
+        Ok(Response::new(responses.chain(final_error).take_until(self.wait_for_stop()).boxed()))
     }
 
     async fn heartbeat(
         &self,
         request: Request<pb::HeartbeatRequest>,
     ) -> RpcResult<pb::HeartbeatResponse> {
-        let (node, _) = self.admit(&request)?;
+        let (node, _) = self.authorize_request(&request)?;
         let append = required(request.into_inner().append, "a heartbeat without its append")?;
         let request = append_from_pb(append)?;
 
         let mut responses = node.raft.append(stream::iter([request]).boxed());
         let response = responses.next().await;
         let response = response.ok_or_else(|| Status::unavailable("consensus did not respond"))?;
-        let append = Some(append_result_to_pb(&response.map_err(unavailable)?));
+        let append = Some(append_result_to_pb(&response.map_err(unavailable_status)?));
         Ok(Response::new(pb::HeartbeatResponse { append }))
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteResponse> {
-        let (node, _) = self.admit(&request)?;
+        let (node, _) = self.authorize_request(&request)?;
         let request = vote_request_from_pb(request.into_inner())?;
-        let response = node.raft.vote(request).await.map_err(unavailable)?;
+        let response = node.raft.vote(request).await.map_err(unavailable_status)?;
         Ok(Response::new(vote_response_to_pb(&response)))
     }
 
@@ -273,14 +276,14 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         &self,
         request: Request<pb::PreVoteRequest>,
     ) -> RpcResult<pb::PreVoteResponse> {
-        let (node, _) = self.admit(&request)?;
+        let (node, _) = self.authorize_request(&request)?;
         let vote = required(request.into_inner().vote, "a pre-vote without its vote")?;
         let request = vote_request_from_pb(vote)?;
 
         // Reject the pre-vote if the current leader is known to be reachable.
         let response = match node.handler.protected_vote() {
             Some(vote) => VoteResponse::new(vote, None, false),
-            None => node.raft.pre_vote(request).await.map_err(unavailable)?,
+            None => node.raft.pre_vote(request).await.map_err(unavailable_status)?,
         };
 
         let vote = Some(vote_response_to_pb(&response));
@@ -291,9 +294,9 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         &self,
         request: Request<pb::TransferLeaderRequest>,
     ) -> RpcResult<pb::TransferLeaderResponse> {
-        let (node, _) = self.admit(&request)?;
+        let (node, _) = self.authorize_request(&request)?;
         let request = transfer_from_pb(request.into_inner())?;
-        let response = node.raft.transfer_leader(request).await.map_err(unavailable)?;
+        let response = node.raft.transfer_leader(request).await.map_err(unavailable_status)?;
         Ok(Response::new(transfer_result_to_pb(&response)))
     }
 
@@ -301,7 +304,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         &self,
         request: Request<Streaming<pb::HeldVoteRequest>>,
     ) -> RpcResult<Self::HeldVoteStream> {
-        let (node, _) = self.admit(&request)?;
+        let (node, _) = self.authorize_request(&request)?;
         let handler = node.handler.clone();
         let responses = request.into_inner().map(move |query| {
             query?;
@@ -316,15 +319,16 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         &self,
         request: Request<Streaming<pb::SnapshotRequest>>,
     ) -> RpcResult<Self::SnapshotStream> {
-        let (node, _) = self.admit(&request)?;
-        let slot = node.snapshot_lock.clone().try_lock_owned();
-        let mut slot = slot.map_err(|_| Status::unavailable("another base file is arriving"))?;
+        let (node, _) = self.authorize_request(&request)?;
+        let lock_result = node.snapshot_lock.clone().try_lock_owned();
+        let mut snapshot_guard =
+            lock_result.map_err(|_| Status::unavailable("another base file is arriving"))?;
 
         let handler = node.handler.clone();
         let raft = node.raft.clone();
         let (responses, body) = mpsc::channel(PROGRESS_QUEUE_CAPACITY);
         tokio::spawn(async move {
-            receive(handler, raft, request.into_inner(), responses, &mut slot).await;
+            receive(handler, raft, request.into_inner(), responses, &mut snapshot_guard).await;
         });
         Ok(Response::new(ReceiverStream::new(body).take_until(self.wait_for_stop()).boxed()))
     }
@@ -339,7 +343,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         &self,
         request: Request<Streaming<pb::ForwardRequest>>,
     ) -> RpcResult<Self::ForwardStream> {
-        let (node, from) = self.admit(&request)?;
+        let (node, from) = self.authorize_request(&request)?;
         let handler = node.handler.clone();
         let commands = ForwardedStream::new(request.into_inner(), move |commands, replies| {
             handler.handle_forwarded(from, commands, replies);
@@ -352,12 +356,13 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         request: Request<pb::ReadIndexRequest>,
     ) -> RpcResult<pb::ReadIndexResponse> {
         use pb::read_index_response::Result as Case;
-        let (node, _) = self.admit(&request)?;
+        let (node, _) = self.authorize_request(&request)?;
         let timeout = Duration::from_millis(request.get_ref().timeout_ms).min(RPC_TIMEOUT_MAX);
         let deadline = Instant::now() + timeout;
-        let counted = request.into_inner().counted.map(leadership_from_pb).transpose()?;
+        let counted_leadership =
+            request.into_inner().counted.map(leadership_from_pb).transpose()?;
 
-        let result = match node.handler.read_index(counted, deadline).await {
+        let result = match node.handler.read_index(counted_leadership, deadline).await {
             Ok(confirmed) => Case::Confirmed(pb::ReadIndexConfirmed {
                 index: confirmed.index,
                 stamp_unix_ms: confirmed.stamp.0,
@@ -377,7 +382,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         &self,
         request: Request<pb::PromisesRequest>,
     ) -> RpcResult<Self::PromisesStream> {
-        let (node, from) = self.admit(&request)?;
+        let (node, from) = self.authorize_request(&request)?;
         let promises = node.handler.promises(from);
         let promises =
             promises.map(|id| Ok(pb::PromisesResponse { entry: Some(log_id_to_pb(&id)) }));
@@ -385,7 +390,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
     }
 
     async fn read(&self, request: Request<pb::ReadRequest>) -> RpcResult<pb::ReadResponse> {
-        let (node, _) = self.admit(&request)?;
+        let (node, _) = self.authorize_request(&request)?;
         let pb::ReadRequest { operation, timeout_ms } = request.into_inner();
         let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(RPC_TIMEOUT_MAX);
         let result = node.handler.serve_relayed_read(operation, deadline).await.unwrap_or_default();
@@ -396,7 +401,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         &self,
         request: Request<pb::AppliedRequest>,
     ) -> RpcResult<pb::AppliedResponse> {
-        let (node, _) = self.admit(&request)?;
+        let (node, _) = self.authorize_request(&request)?;
         let pb::AppliedRequest { position, timeout_ms } = *request.get_ref();
         let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(RPC_TIMEOUT_MAX);
         let applied = node.handler.wait_applied(Position(position), deadline).await;
@@ -405,7 +410,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
 
     async fn report(&self, request: Request<pb::ReportRequest>) -> RpcResult<pb::ReportResponse> {
         use pb::report_response::Result as Case;
-        let (node, from) = self.admit(&request)?;
+        let (node, from) = self.authorize_request(&request)?;
         let certificate = tls_handshake(&request)
             .and_then(Handshake::certificate)
             .map(|presented| presented.names.clone());
@@ -463,12 +468,13 @@ impl<H: PeerHandler> DoorService for PeerServer<H> {
             .map(|connection| Arc::clone(&connection.handshake));
 
         let caller = introduction_from_pb(request.into_inner().caller)?;
-        let name_check = self.shared.names.check(caller.identity.node, handshake.as_deref());
+        let name_check =
+            self.shared.names.check_member_certificate(caller.identity.node, handshake.as_deref());
         name_check.map_err(Status::permission_denied)?;
 
-        let running = self.running_node()?;
-        let introduced = running.handler.handle_introduction(caller).await;
-        Ok(Response::new(introduction_response_to_pb(&introduced)))
+        let running_node = self.running_node()?;
+        let introduction_result = running_node.handler.handle_introduction(caller).await;
+        Ok(Response::new(introduction_response_to_pb(&introduction_result)))
     }
 
     async fn offer(&self, request: Request<pb::OfferRequest>) -> RpcResult<pb::OfferResponse> {

@@ -50,7 +50,7 @@ use crate::types::{
 
 /// Returns a `ClusterHealth` with every field set.
 fn full_cluster_health(node: NodeId) -> ClusterHealth {
-    let full = MemberHealth {
+    let detailed_health = MemberHealth {
         node_id: node,
         lag_entries: Some(7),
         silent_ms: Some(9_000),
@@ -65,12 +65,12 @@ fn full_cluster_health(node: NodeId) -> ClusterHealth {
             round_trips: vec![RoundTrip { node_id: 99, micros: 65_000 }],
         }),
     };
-    let unknown = MemberHealth { node_id: 99, ..MemberHealth::default() };
+    let unknown_health = MemberHealth { node_id: 99, ..MemberHealth::default() };
     let trouble =
         Trouble::new(TroubleKind::DiskLow, "its disk has 3 MiB left".to_owned(), "tidy up");
     ClusterHealth {
         writes_refused: Some(3),
-        members: vec![full, unknown],
+        members: vec![detailed_health, unknown_health],
         troubles: vec![(99, trouble)],
     }
 }
@@ -164,15 +164,22 @@ impl PeerHandler for FakeNode {
         }
 
         // Copy the report's values into the response, so that tests can check what arrived.
-        let mut agreed = report.digests;
-        agreed.push((Position(report.applied), StateDigest(u128::from(report.node))));
+        let mut agreed_digests = report.digests;
+        agreed_digests.push((Position(report.applied), StateDigest(u128::from(report.node))));
         let known_address = Some("first:1".to_owned());
         let mut cluster = full_cluster_health(report.node);
         cluster.members[0].report = report.report;
         let cluster = Some(cluster);
-        let median = Some(report.wall);
+        let median_wall_time = Some(report.wall);
         let clock = report.clock;
-        Ok(ReportResponse { median, clock, agreed, known_address, cluster, base_turn_taken: false })
+        Ok(ReportResponse {
+            median_wall_time,
+            clock,
+            agreed_digests,
+            known_address,
+            cluster,
+            base_turn_taken: false,
+        })
     }
 
     fn has_log_space(&self, bytes: usize) -> bool {
@@ -229,27 +236,30 @@ struct FakeRaft {
 impl RaftRpc for FakeRaft {
     fn append(&self, requests: AppendRequests) -> AppendResults {
         let appended = self.appended.clone();
-        let hold = self.requests_before_response;
+        let requests_before_response = self.requests_before_response;
 
         // Consume the requests in a separate task, as openraft does.
         let (sender, responses) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             let mut requests = requests;
             while let Some(request) = requests.next().await {
-                let last = request.entries.last().map(|e| e.log_id).or(request.prev_log_id);
-                appended.send_modify(|seen| seen.push(last.map_or(0, |id| id.index)));
-                if sender.send(last).is_err() {
+                let last_log_id = request.entries.last().map(|e| e.log_id).or(request.prev_log_id);
+                appended.send_modify(|seen| seen.push(last_log_id.map_or(0, |id| id.index)));
+                if sender.send(last_log_id).is_err() {
                     break;
                 }
             }
         });
 
-        let seen = self.appended.subscribe();
-        futures::stream::unfold((responses, seen), move |(mut responses, mut seen)| async move {
-            let last = responses.recv().await?;
-            seen.wait_for(|seen| seen.len() >= hold).await.ok()?;
-            Some((Ok(Ok(last)), (responses, seen)))
-        })
+        let appended_receiver = self.appended.subscribe();
+        futures::stream::unfold(
+            (responses, appended_receiver),
+            move |(mut responses, mut seen)| async move {
+                let last = responses.recv().await?;
+                seen.wait_for(|seen| seen.len() >= requests_before_response).await.ok()?;
+                Some((Ok(Ok(last)), (responses, seen)))
+            },
+        )
         .boxed()
     }
 
@@ -302,15 +312,15 @@ struct TestServer {
 impl TestServer {
     /// Starts a server with a running fake node. It withholds its append responses until
     /// `requests_before_response` requests have arrived.
-    async fn running(requests_before_response: usize) -> Self {
-        let fixture = Self::starting(requests_before_response).await;
+    async fn with_running_node(requests_before_response: usize) -> Self {
+        let fixture = Self::with_starting_node(requests_before_response).await;
         let running = RunningNode::with_raft(fixture.handler.clone(), fixture.raft.clone());
         fixture.server.run(running);
         fixture
     }
 
     /// Starts a server without attaching the node, as during a node's startup.
-    async fn starting(requests_before_response: usize) -> Self {
+    async fn with_starting_node(requests_before_response: usize) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let disk = MemDisk::new();
@@ -323,10 +333,10 @@ impl TestServer {
         let server = PeerServer::new(join_handler);
 
         let (stop, stopped) = oneshot::channel::<()>();
-        let serving = server.clone();
+        let server_handle = server.clone();
         let task = tokio::spawn(async move {
             let stopped = async { drop(stopped.await) };
-            serving.serve(TcpListenerStream::new(listener), stopped).await.unwrap();
+            server_handle.serve(TcpListenerStream::new(listener), stopped).await.unwrap();
         });
 
         let (sender, batches) = mpsc::unbounded_channel();
@@ -335,9 +345,9 @@ impl TestServer {
         let node_disk = disk.clone();
         let vote = Mutex::new(None);
         let synced = watch::Sender::new(u64::MAX);
-        let fake =
+        let fake_node =
             FakeNode { disk: node_disk, batches: sender, verify_result, log_space, vote, synced };
-        let handler = Arc::new(fake);
+        let handler = Arc::new(fake_node);
         let raft = Arc::new(FakeRaft {
             requests_before_response,
             disk: Some(disk),
@@ -386,7 +396,7 @@ fn entry(index: u64, bytes: usize) -> Entry {
 }
 
 /// Returns an append request with one entry at `index`, whose payload has `bytes` bytes.
-fn append(index: u64, bytes: usize) -> AppendEntriesRequest<TypeConfig> {
+fn append_request(index: u64, bytes: usize) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest {
         vote: leader_vote(),
         prev_log_id: previous_log_id(index),

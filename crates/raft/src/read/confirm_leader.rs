@@ -169,8 +169,8 @@ impl Reads {
                 is_known(node) || others[..*count].iter().any(|voter| voter.node == *node)
             })
         };
-        let needed = (1..others.len()).find(are_enough).unwrap_or(others.len());
-        (others, needed)
+        let needed_count = (1..others.len()).find(are_enough).unwrap_or(others.len());
+        (others, needed_count)
     }
 
     /// Queries a voter until it responds. Returns its id, and whether `vote` is at least as new as

@@ -56,7 +56,7 @@ pub struct LocalChecks {
     visible_position: watch::Sender<Position>,
     answered_locally: AtomicU64,
     answered_by_round: AtomicU64,
-    waits: Mutex<MemberWaits>,
+    member_waits: Mutex<MemberWaits>,
 }
 
 /// The setting for local checks (token checks without a quorum), and this node's statistics on
@@ -102,7 +102,7 @@ impl LocalChecks {
             visible_position: watch::Sender::default(),
             answered_locally: AtomicU64::default(),
             answered_by_round: AtomicU64::default(),
-            waits: Mutex::default(),
+            member_waits: Mutex::default(),
         })
     }
 
@@ -147,7 +147,7 @@ impl LocalChecks {
             setting: self.setting(Clone::clone),
             answered_locally: self.answered_locally.load(Ordering::Relaxed),
             answered_by_round: self.answered_by_round.load(Ordering::Relaxed),
-            waits: self.waits.lock().clone(),
+            waits: self.member_waits.lock().clone(),
         }
     }
 
@@ -157,14 +157,14 @@ impl LocalChecks {
         let mut checks = self.replica.progress().checks.subscribe();
         while checks.wait_for(|checks| checks.setting.is_on).await.is_ok() {
             let mut rounds = FuturesUnordered::new();
-            let mut next = Instant::now();
+            let mut next_round_at = Instant::now();
             while self.setting(|setting| setting.is_on) {
                 tokio::select! {
                     biased;
                     Some(()) = rounds.next() => {}
-                    () = sleep_until(next) => {
-                        rounds.push(self.refresh());
-                        next = Instant::now() + ROUND_INTERVAL;
+                    () = sleep_until(next_round_at) => {
+                        rounds.push(self.renew_local_check_window());
+                        next_round_at = Instant::now() + ROUND_INTERVAL;
                     }
                 }
             }
@@ -173,12 +173,12 @@ impl LocalChecks {
 
     /// Fetches a confirmed read index, and waits until it is applied. On success, this node may
     /// check tokens locally for [`LOCAL_CHECK_WINDOW`], counted from the start of this call.
-    async fn refresh(&self) {
+    async fn renew_local_check_window(&self) {
         // Unlike `Instant`, the uptime includes a suspension of the machine.
         let sent_at = self.replica.uptime();
         if let Ok(round) = self.reads.confirmed_round(Instant::now() + LOCAL_CHECK_WINDOW).await {
-            let mut newest = self.latest_round.lock();
-            *newest = (*newest).max(Some((sent_at, round.index.stamp)));
+            let mut latest_round = self.latest_round.lock();
+            *latest_round = (*latest_round).max(Some((sent_at, round.index.stamp)));
         }
     }
 }

@@ -81,8 +81,12 @@ impl Reads {
     /// Returns this leader's read index, or `None` while it doesn't know the cluster time. Without
     /// that time, tokens that expired while there was no leader would look active.
     fn leader_read_index(&self, leader_state: &LeaderState) -> Option<ConfirmedIndex> {
-        let stamp = self.replica.leader_timestamp(Instant::now())?;
-        Some(ConfirmedIndex { index: leader_state.index, term: leader_state.term(), stamp })
+        let timestamp = self.replica.leader_timestamp(Instant::now())?;
+        Some(ConfirmedIndex {
+            index: leader_state.index,
+            term: leader_state.term(),
+            stamp: timestamp,
+        })
     }
 
     /// Returns a confirmed read index without contacting any node. Returns `None` unless this node
@@ -92,7 +96,7 @@ impl Reads {
             return None;
         }
 
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         let local_id = self.replica.id();
         let leader_state = self
             .replica
@@ -100,8 +104,8 @@ impl Reads {
             .filter(|state| state.is_quorum(|node| *node == local_id))?;
 
         let index = self.leader_read_index(&leader_state)?;
-        self.record_confirmation(sent);
-        Some(ConfirmedRound { index, sent, leader_reached_quorum: true })
+        self.record_confirmation(sent_at);
+        Some(ConfirmedRound { index, sent_at, leader_reached_quorum: true })
     }
 
     /// Queues a read for the next read-index round, and waits for that round's result.
@@ -116,7 +120,7 @@ impl Reads {
         let counter = if is_shared { VoteCounter::Reader } else { counter };
 
         let (sender, receiver) = oneshot::channel();
-        self.pending.lock()[counter as usize].push(sender);
+        self.waiting_reads.lock()[counter as usize].push(sender);
         self.read_queued.notify_one();
 
         match tokio::time::timeout_at(deadline, receiver).await {
@@ -134,15 +138,15 @@ impl Reads {
         loop {
             let capacity = self
                 .replica
-                .distances()
-                .window(CONCURRENT_ROUNDS_MIN)
+                .round_trip_times()
+                .pipeline_window(CONCURRENT_ROUNDS_MIN)
                 .wait_for_capacity(rounds.len(), last_sent_at);
             tokio::select! {
                 () = async { capacity.await; self.read_queued.notified().await } => {
-                    let readers = std::mem::take(&mut *self.pending.lock());
-                    let groups =
+                    let readers = std::mem::take(&mut *self.waiting_reads.lock());
+                    let readers_by_counter =
                         [VoteCounter::Reader, VoteCounter::Leader].into_iter().zip(readers);
-                    for (counter, readers) in groups.filter(|(_, readers)| !readers.is_empty()) {
+                    for (counter, readers) in readers_by_counter.filter(|(_, readers)| !readers.is_empty()) {
                         rounds.push(self.run_round(counter, readers));
                         last_sent_at = Instant::now();
                     }
@@ -162,9 +166,9 @@ impl Reads {
         let start = Instant::now();
         let mut leadership = self.replica.watch_leadership();
         loop {
-            let sent = Instant::now();
+            let sent_at = Instant::now();
             let current = leadership.borrow_and_update().clone();
-            let deadline = sent + ROUND_TIMEOUT.max(self.replica.config().timers.election_max);
+            let deadline = sent_at + ROUND_TIMEOUT.max(self.replica.config().timers.election_max);
             let attempt =
                 tokio::time::timeout_at(deadline, self.try_read_index(&current, counter, deadline));
             let result = tokio::select! {
@@ -179,12 +183,12 @@ impl Reads {
                 self.rounds.fetch_add(1, Ordering::Relaxed);
                 self.replica.stage_latencies().read.add(start.elapsed());
                 if leader_reached_quorum {
-                    self.record_confirmation(sent);
+                    self.record_confirmation(sent_at);
                 }
 
                 for reader in readers {
                     // The reader's deadline may have passed meanwhile.
-                    let _ = reader.send(ConfirmedRound { index, sent, leader_reached_quorum });
+                    let _ = reader.send(ConfirmedRound { index, sent_at, leader_reached_quorum });
                 }
                 return;
             }
@@ -227,11 +231,12 @@ impl Reads {
                     .vote_count_failed_at
                     .lock()
                     .is_none_or(|at| at.elapsed() > VOTE_COUNT_BACKOFF);
-                let counted =
+                let leadership_to_confirm =
                     followed_leader.filter(|_| counter == VoteCounter::Reader && can_count);
                 // Box this large future. Otherwise it would enlarge the enclosing future, which is
                 // copied even on a leader, where this branch never runs.
-                Box::pin(self.request_read_index(*leader, member, counted, deadline)).await
+                Box::pin(self.request_read_index(*leader, member, leadership_to_confirm, deadline))
+                    .await
             }
             Role::Nobody => None,
         }
@@ -259,9 +264,9 @@ impl Reads {
             // for a second attempt, in which the leader queries the voters.
             let deadline =
                 deadline.min(Instant::now() + self.replica.config().timers.heartbeat * 2);
-            let confirmed =
+            let confirmation_result =
                 tokio::time::timeout_at(deadline, self.confirm_by_votes(leader_state)).await;
-            if confirmed != Ok(Some(true)) {
+            if confirmation_result != Ok(Some(true)) {
                 *self.vote_count_failed_at.lock() = Some(Instant::now());
                 return Err(());
             }
@@ -274,8 +279,8 @@ impl Reads {
     /// Records that a quorum has confirmed the read index that this node requested at the time
     /// `sent`.
     fn record_confirmation(&self, sent: Instant) {
-        let mut confirmed = self.confirmed_at.lock();
-        *confirmed = (*confirmed).max(Some(sent));
+        let mut confirmed_at = self.confirmed_at.lock();
+        *confirmed_at = (*confirmed_at).max(Some(sent));
     }
 
     /// Returns the number of successful read-index rounds since this node started.

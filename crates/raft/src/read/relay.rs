@@ -19,11 +19,11 @@ use crate::types::leadership::Role;
 /// Relays a read to the leader. Returns `None` if there is no leader, or it can't serve the read.
 pub(crate) async fn query_leader(
     replica: &Replica,
-    read: Bytes,
+    encoded_request: Bytes,
     deadline: Instant,
 ) -> Option<Bytes> {
     let Role::Follower { leader, member } = replica.leadership().role else { return None };
-    let response = replica.peers().relay_read(leader, &member, read, deadline).await;
+    let response = replica.peers().relay_read(leader, &member, encoded_request, deadline).await;
     let response = response.inspect_err(|error| tracing::debug!(%error, "a relayed read failed"));
     response.ok().filter(|result| !result.is_empty())
 }
@@ -32,11 +32,11 @@ pub(crate) async fn query_leader(
 /// call certainly did not run, and fails if its outcome is unknown.
 pub(crate) async fn run_at_leader(
     replica: &Replica,
-    call: Bytes,
+    encoded_request: Bytes,
     deadline: Instant,
 ) -> Result<Option<Bytes>, ProposeError> {
     let Role::Follower { leader, member } = replica.leadership().role else { return Ok(None) };
-    match replica.peers().relay_read(leader, &member, call, deadline).await {
+    match replica.peers().relay_read(leader, &member, encoded_request, deadline).await {
         Ok(response) => Ok(Some(response).filter(|response| !response.is_empty())),
         Err(CallError::Closed { .. } | CallError::Refused { .. }) => Ok(None),
         Err(_) => Err(ProposeError::Unknown { why: "the leader did not answer" }),
@@ -46,14 +46,16 @@ pub(crate) async fn run_at_leader(
 /// Sends a read to all other members concurrently. Returns each member's response, if any.
 pub(crate) async fn query_peers(
     replica: &Replica,
-    read: Bytes,
+    encoded_request: Bytes,
     deadline: Instant,
 ) -> Vec<(NodeId, Option<Bytes>)> {
     let membership = replica.progress().members();
     let others = membership.membership().nodes().filter(|(node, _)| **node != replica.id());
     join_all(others.map(async |(node, member)| {
-        let response =
-            timeout_at(deadline, replica.peers().relay_read(*node, member, read.clone(), deadline));
+        let response = timeout_at(
+            deadline,
+            replica.peers().relay_read(*node, member, encoded_request.clone(), deadline),
+        );
         let response = response.await.ok().and_then(Result::ok);
         (*node, response.filter(|result| !result.is_empty()))
     }))

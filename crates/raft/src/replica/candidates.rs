@@ -79,11 +79,11 @@ impl LeaderCandidates {
     /// Returns the round-trip time between two voters. If both have measured it, returns the
     /// shorter time.
     fn round_trip_between(&self, a: NodeId, b: NodeId) -> Option<Duration> {
-        let measured = |from: NodeId, to: NodeId| {
+        let measured_round_trip = |from: NodeId, to: NodeId| {
             let trips = &self.reports.get(&from)?.as_ref()?.round_trips;
             trips.iter().find(|trip| trip.node_id == to).map(|trip| trip.micros)
         };
-        let micros = [measured(a, b), measured(b, a), (a == b).then_some(0)];
+        let micros = [measured_round_trip(a, b), measured_round_trip(b, a), (a == b).then_some(0)];
         micros.into_iter().flatten().min().map(|micros| Duration::from_micros(micros.into()))
     }
 }
@@ -115,17 +115,17 @@ mod tests {
     /// Builds voters 1, 2, … in the given `regions`, which are numbered 0 to 2. `a`, `b` and `c`
     /// are the round-trip times in microseconds between regions 0 and 1, 0 and 2, and 1 and 2.
     fn candidates(regions: &[usize], [a, b, c]: [u32; 3], priorities: &[u32]) -> LeaderCandidates {
-        let between = [[300, a, b], [a, 300, c], [b, c, 300]];
-        let report = |(region, priority): (&usize, &u32)| {
-            let trip = |(node_id, other): (NodeId, &usize)| RoundTrip {
+        let round_trip_matrix = [[300, a, b], [a, 300, c], [b, c, 300]];
+        let build_report = |(region, priority): (&usize, &u32)| {
+            let round_trip_to = |(node_id, other): (NodeId, &usize)| RoundTrip {
                 node_id,
-                micros: between[*region][*other],
+                micros: round_trip_matrix[*region][*other],
             };
-            let round_trips = (1..).zip(regions).map(trip).collect();
+            let round_trips = (1..).zip(regions).map(round_trip_to).collect();
             Some(Candidacy { priority: *priority, ready: true, round_trips })
         };
 
-        let reports = (1..).zip(regions.iter().zip(priorities).map(report)).collect();
+        let reports = (1..).zip(regions.iter().zip(priorities).map(build_report)).collect();
         LeaderCandidates { reports, voter_count: regions.len() }
     }
 
@@ -136,43 +136,48 @@ mod tests {
     }
 
     #[test]
-    fn central_voter_counts_as_better_leader_only_if_current_leader_is_in_another_region() {
-        let three = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]);
+    fn voter_in_lower_latency_region_is_preferred_as_leader() {
+        let three_voters = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]);
         assert_eq!(
-            [1, 2, 3].map(|leader| better_leaders(&three, leader)),
+            [1, 2, 3].map(|leader| better_leaders(&three_voters, leader)),
             [vec![], vec![1], vec![1, 2]]
         );
 
-        let five = candidates(&[0, 0, 1, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 5]);
+        let five_voters = candidates(&[0, 0, 1, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 5]);
         assert_eq!(
-            [1, 2, 3].map(|leader| better_leaders(&five, leader)),
+            [1, 2, 3].map(|leader| better_leaders(&five_voters, leader)),
             [vec![], vec![], vec![1, 2]]
         );
     }
 
     #[test]
-    fn priority_outranks_latency_and_small_latency_differences_are_ignored() {
-        let equal = candidates(&[0, 1, 2], [200, 900, 3_000], &[1; 3]);
-        assert!(better_leaders(&equal, 3).is_empty() && equal.rank(1) == equal.rank(3));
+    fn leader_choice_ranks_priority_above_latency() {
+        let nearby_voters = candidates(&[0, 1, 2], [200, 900, 3_000], &[1; 3]);
+        assert!(
+            better_leaders(&nearby_voters, 3).is_empty()
+                && nearby_voters.rank(1) == nearby_voters.rank(3)
+        );
 
-        let chosen = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[0, 1, 2]);
+        let prioritized_voters = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[0, 1, 2]);
         assert_eq!(
-            [1, 2, 3].map(|leader| better_leaders(&chosen, leader)),
+            [1, 2, 3].map(|leader| better_leaders(&prioritized_voters, leader)),
             [vec![2, 3], vec![3], vec![]]
         );
     }
 
     #[test]
-    fn remaining_two_voters_are_equally_good_leaders_when_the_central_voter_is_down() {
-        let two = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]).without(1);
-        assert!(better_leaders(&two, 3).is_empty() && two.rank(2) == two.rank(3));
+    fn last_two_voters_rank_equally_as_leader_candidates() {
+        let two_voters = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]).without(1);
+        assert!(
+            better_leaders(&two_voters, 3).is_empty() && two_voters.rank(2) == two_voters.rank(3)
+        );
     }
 
     #[test]
-    fn voter_that_is_not_ready_or_runs_older_release_is_never_preferred() {
-        let mut all = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]);
-        all.reports.insert(1, None);
-        all.reports.get_mut(&2).unwrap().as_mut().unwrap().ready = false;
-        assert!(better_leaders(&all, 3).is_empty());
+    fn unready_or_outdated_voter_is_not_preferred_as_leader() {
+        let mut three_voters = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]);
+        three_voters.reports.insert(1, None);
+        three_voters.reports.get_mut(&2).unwrap().as_mut().unwrap().ready = false;
+        assert!(better_leaders(&three_voters, 3).is_empty());
     }
 }

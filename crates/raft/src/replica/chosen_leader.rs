@@ -51,20 +51,24 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn operators_choice_of_leader_expires_after_an_hour_or_when_the_term_ends() {
-        let leads = |term| Leadership { role: Role::Leader, term, ..Leadership::default() };
-        let chosen = ChosenLeader::default();
+        let leadership_in_term =
+            |term| Leadership { role: Role::Leader, term, ..Leadership::default() };
+        let chosen_leader = ChosenLeader::default();
 
         // The leader of term 5 ignores a report that an operator chose it for term 4.
-        chosen.record_report(2, &leads(5), 4);
-        assert_eq!(chosen.chosen_term(2, &leads(5)), None);
+        chosen_leader.record_report(2, &leadership_in_term(5), 4);
+        assert_eq!(chosen_leader.chosen_term(2, &leadership_in_term(5)), None);
 
-        chosen.record_report(2, &leads(5), 5);
-        assert_eq!([5, 6].map(|term| chosen.chosen_term(2, &leads(term))), [Some(5), None]);
+        chosen_leader.record_report(2, &leadership_in_term(5), 5);
+        assert_eq!(
+            [5, 6].map(|term| chosen_leader.chosen_term(2, &leadership_in_term(term))),
+            [Some(5), None]
+        );
 
         // Once the operator's choice of leader has expired, reporting the same choice again doesn't
         // renew it.
         tokio::time::sleep(LEADER_CHOICE_TTL).await;
-        chosen.record_report(2, &leads(5), 5);
-        assert_eq!(chosen.chosen_term(2, &leads(5)), None);
+        chosen_leader.record_report(2, &leadership_in_term(5), 5);
+        assert_eq!(chosen_leader.chosen_term(2, &leadership_in_term(5)), None);
     }
 }

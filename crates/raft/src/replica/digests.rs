@@ -43,8 +43,9 @@ impl ReportedDigests {
     ) -> Vec<(Position, StateDigest)> {
         let majority_digest = |reported: &BTreeMap<NodeId, StateDigest>| {
             reported.values().copied().find(|digest| {
-                let matches = |node: &NodeId| reported.get(node) == Some(digest);
-                !configs.is_empty() && configs.iter().all(|config| is_majority(config, matches))
+                let has_same_digest = |node: &NodeId| reported.get(node) == Some(digest);
+                !configs.is_empty()
+                    && configs.iter().all(|config| is_majority(config, has_same_digest))
             })
         };
 
@@ -57,12 +58,12 @@ impl ReportedDigests {
     /// Returns the newest position at which every voter has reported a digest of its state, but no
     /// majority has reported the same digest.
     pub(crate) fn disputed_position(&self, configs: &[BTreeSet<NodeId>]) -> Option<Position> {
-        let agreed: BTreeSet<Position> =
+        let agreed_positions: BTreeSet<Position> =
             self.agreed_digests(configs).into_iter().map(|(position, _)| position).collect();
         self.by_position
             .iter()
             .filter(|(position, reported)| {
-                !agreed.contains(position)
+                !agreed_positions.contains(position)
                     && configs.iter().flatten().all(|node| reported.contains_key(node))
             })
             .map(|(position, _)| *position)
@@ -125,10 +126,10 @@ mod tests {
 
         digests.record(2, &[(Position(10), A)]);
         digests.record(3, &[(Position(10), B)]);
-        let agreed = digests.agreed_digests(&three_voters());
-        assert_eq!(agreed, [(Position(10), A)]);
-        assert_eq!(first_mismatch([(Position(10), B)], &agreed), Some(Position(10)));
-        assert_eq!(first_mismatch([(Position(10), A), (Position(11), B)], &agreed), None);
+        let agreed_digests = digests.agreed_digests(&three_voters());
+        assert_eq!(agreed_digests, [(Position(10), A)]);
+        assert_eq!(first_mismatch([(Position(10), B)], &agreed_digests), Some(Position(10)));
+        assert_eq!(first_mismatch([(Position(10), A), (Position(11), B)], &agreed_digests), None);
         assert_eq!(digests.disputed_position(&three_voters()), None);
     }
 

@@ -47,7 +47,7 @@ pub(crate) struct RoundTripTimes {
 pub(crate) struct PipelineWindow {
     /// While fewer than this many requests are in flight, the next request is sent without waiting
     /// for `interval`.
-    unpaced: usize,
+    unpaced_requests_max: usize,
     /// The maximum number of requests in flight. For remote members, it is high enough to send one
     /// request per `interval` until the first response arrives.
     pub(crate) capacity: usize,
@@ -56,17 +56,17 @@ pub(crate) struct PipelineWindow {
 }
 
 impl PipelineWindow {
-    fn new(round_trip: Duration, unpaced: usize) -> Self {
+    fn new(round_trip: Duration, unpaced_requests_max: usize) -> Self {
         let interval = PACING_INTERVAL_MIN.max(round_trip / IN_FLIGHT_MAX);
         // Count the requests that are sent during one round trip. Add one, because the sender and
         // the receiver also need time to process a request.
         let per_round_trip = (round_trip.as_micros() / interval.as_micros()) as usize + 1;
         Self {
-            unpaced,
+            unpaced_requests_max,
             capacity: if round_trip < REMOTE_ROUND_TRIP_MIN {
-                unpaced
+                unpaced_requests_max
             } else {
-                per_round_trip.max(unpaced)
+                per_round_trip.max(unpaced_requests_max)
             },
             interval,
         }
@@ -79,9 +79,9 @@ impl PipelineWindow {
             std::future::pending::<()>().await;
         }
 
-        let next = last_sent_at + self.interval;
-        if in_flight >= self.unpaced && next > Instant::now() {
-            sleep_until(next).await;
+        let next_send_at = last_sent_at + self.interval;
+        if in_flight >= self.unpaced_requests_max && next_send_at > Instant::now() {
+            sleep_until(next_send_at).await;
         }
     }
 }
@@ -109,15 +109,15 @@ impl RoundTripTimes {
 
     /// Returns the limits on requests in flight that suit the current network latency. Up to
     /// `unpaced` concurrent requests may always be sent without a delay.
-    pub(crate) fn window(&self, unpaced: usize) -> PipelineWindow {
+    pub(crate) fn pipeline_window(&self, unpaced: usize) -> PipelineWindow {
         PipelineWindow::new(self.call_latency(), unpaced)
     }
 
     /// Records a measured round-trip time to `node`. Returns the shortest of the recent
     /// measurements, or `None` while there are too few.
     fn record(&self, node: NodeId, elapsed: Duration) -> Option<Duration> {
-        let mut all = self.samples.lock();
-        let samples = all.entry(node).or_default();
+        let mut samples_by_node = self.samples.lock();
+        let samples = samples_by_node.entry(node).or_default();
         samples.truncate(SAMPLES_MAX - 1);
         samples.push_front(elapsed);
         shortest_sample(samples)
@@ -140,7 +140,7 @@ impl RoundTripTimes {
         // Find the shortest time within which a majority of the voters responds.
         let reaches_majority = |limit: &Duration| {
             let is_near = |node: &NodeId| trips.get(node).is_some_and(|trip| trip <= limit);
-            leadership.configs.iter().all(|voters| is_majority(voters, is_near))
+            leadership.voter_sets.iter().all(|voters| is_majority(voters, is_near))
         };
         let majority_round_trip = trips.values().copied().filter(reaches_majority).min();
         let leader = leadership.role.leader(local_id).and_then(|leader| self.round_trip_to(leader));
@@ -172,7 +172,7 @@ impl Replica {
             .await;
 
             let reachable = results.into_iter().flatten().collect();
-            self.distances.update_call_latency(self.id(), &self.leadership(), reachable);
+            self.round_trip_times.update_call_latency(self.id(), &self.leadership(), reachable);
             sleep_until(deadline).await;
         }
     }
@@ -187,7 +187,7 @@ impl Replica {
         // Repeat until there are enough samples for this member.
         loop {
             let elapsed = self.peers.measure_round_trip(node, member, deadline).await?;
-            if let Some(shortest) = self.distances.record(node, elapsed) {
+            if let Some(shortest) = self.round_trip_times.record(node, elapsed) {
                 self.response_times.record_round_trip(node, elapsed, shortest);
                 return Some(node);
             }
@@ -207,37 +207,41 @@ mod tests {
     }
 
     #[test]
-    fn longer_round_trip_allows_more_requests_in_flight_except_within_a_data_centre() {
-        let window = |trip| {
+    fn longer_round_trip_allows_more_requests_in_flight() {
+        let window_for_round_trip = |trip| {
             (PipelineWindow::new(ms(trip), 2).capacity, PipelineWindow::new(ms(trip), 2).interval)
         };
         assert_eq!(
-            [0, 5, 80, 640].map(window),
+            [0, 5, 80, 640].map(window_for_round_trip),
             [(2, ms(2)), (2, ms(2)), (41, ms(2)), (65, ms(10))]
         );
     }
 
     #[test]
     fn call_latency_is_max_of_leader_and_quorum_round_trips() {
-        let distances = RoundTripTimes::default();
+        let round_trip_times = RoundTripTimes::default();
         for (node, trip) in [(2, 1), (3, 65), (4, 66), (5, 80)] {
             for elapsed in [trip + 300, trip, trip + 9] {
-                distances.record(node, ms(elapsed));
+                round_trip_times.record(node, ms(elapsed));
             }
         }
 
         let call_latency = |role, reachable: &[NodeId]| {
             let members = Arc::new((1..=5).map(|node| (node, Member::default())).collect());
-            let configs = Arc::new(vec![(1..=5).collect()]);
-            let leadership = Leadership { role, term: 1, configs, members };
-            distances.update_call_latency(1, &leadership, reachable.iter().copied().collect());
-            distances.call_latency()
+            let voter_sets = Arc::new(vec![(1..=5).collect()]);
+            let leadership = Leadership { role, term: 1, voter_sets, members };
+            round_trip_times.update_call_latency(
+                1,
+                &leadership,
+                reachable.iter().copied().collect(),
+            );
+            round_trip_times.call_latency()
         };
-        let follows = |leader| Role::Follower { leader, member: Member::default() };
+        let follower_role = |leader| Role::Follower { leader, member: Member::default() };
 
         assert_eq!(call_latency(Role::Leader, &[2, 3, 4, 5]), ms(65));
         assert_eq!(call_latency(Role::Leader, &[2, 5]), ms(80));
-        assert_eq!(call_latency(follows(2), &[2, 3, 4, 5]), ms(65));
-        assert_eq!(call_latency(follows(5), &[2, 3, 4, 5]), ms(80));
+        assert_eq!(call_latency(follower_role(2), &[2, 3, 4, 5]), ms(65));
+        assert_eq!(call_latency(follower_role(5), &[2, 3, 4, 5]), ms(80));
     }
 }

@@ -171,8 +171,8 @@ impl Liveness {
     ) -> (Option<bool>, Option<Duration>) {
         let inner = self.inner.lock();
         let last_seen = inner.last_seen.get(&node);
-        let since = last_seen.or_else(|| inner.member_since.get(&node));
-        let silent = since.map(|since| now.saturating_duration_since(*since));
+        let silent_since = last_seen.or_else(|| inner.member_since.get(&node));
+        let silence_duration = silent_since.map(|since| now.saturating_duration_since(*since));
 
         let is_recent = |at: Instant| now.saturating_duration_since(at) < LIVENESS_TIMEOUT;
         // A leader of an older release responds, but sends no information about the other members.
@@ -180,7 +180,7 @@ impl Liveness {
         let leader_runs_older_release = inner.leader_responded_at.is_some_and(is_recent)
             && !inner.leader_report.as_ref().is_some_and(|(at, _)| is_recent(*at));
 
-        match silent.filter(|silent| *silent >= LIVENESS_TIMEOUT) {
+        match silence_duration.filter(|silent| *silent >= LIVENESS_TIMEOUT) {
             Some(_) if leader_runs_older_release => (None, None),
             Some(silent) => (Some(false), Some(silent)),
             None => (last_seen.map(|_| true), None),

@@ -47,7 +47,7 @@ const RESUBSCRIBE_INTERVAL: Duration = Duration::from_millis(500);
 /// as soon as it has fsynced the entry.
 #[derive(Default)]
 pub(crate) struct CommitPromises {
-    newest: Mutex<Option<LogId>>,
+    newest_promised_entry: Mutex<Option<LogId>>,
     /// Counts the followers that have subscribed to early commit notifications. The stream to each
     /// such follower holds a clone of this `Arc`.
     subscriptions: Arc<()>,
@@ -57,7 +57,8 @@ impl CommitPromises {
     /// Returns the index of the newest entry that the leader elected by `vote` has allowed a
     /// follower to commit early.
     pub(super) fn newest_index(&self, vote: &Vote) -> Option<u64> {
-        let newest = self.newest.lock().filter(|_| !Fault::IgnoredPromise.is_planted());
+        let newest =
+            self.newest_promised_entry.lock().filter(|_| !Fault::IgnoredPromise.is_planted());
         newest.filter(|id| is_proposed_by(id, vote)).map(|id| id.index())
     }
 
@@ -68,7 +69,7 @@ impl CommitPromises {
     }
 
     fn record(&self, promised: LogId) {
-        let mut newest = self.newest.lock();
+        let mut newest = self.newest_promised_entry.lock();
         *newest = (*newest).max(Some(promised));
     }
 }
@@ -90,38 +91,39 @@ fn newest_entry_to_promise(metrics: &RaftMetrics<TypeConfig>, node: NodeId) -> O
     }
 
     // This map holds each node's last fsynced entry, including that of the leader itself.
-    let synced = metrics.replication.as_ref()?;
+    let synced_log_ids = metrics.replication.as_ref()?;
     let makes_quorum = |entry: &LogId| {
-        let holders =
-            synced.iter().filter(|(_, last)| **last >= Some(*entry)).map(|(node, _)| *node);
-        let holders: BTreeSet<NodeId> = holders.chain([node]).collect();
-        is_majority(voters, |voter| holders.contains(voter))
+        let nodes_with_entry =
+            synced_log_ids.iter().filter(|(_, last)| **last >= Some(*entry)).map(|(node, _)| *node);
+        let nodes_with_entry: BTreeSet<NodeId> = nodes_with_entry.chain([node]).collect();
+        is_majority(voters, |voter| nodes_with_entry.contains(voter))
     };
 
     let current_term_entries =
-        synced.values().flatten().filter(|entry| is_proposed_by(entry, &metrics.vote));
-    let newest = current_term_entries.copied().filter(makes_quorum).max()?;
+        synced_log_ids.values().flatten().filter(|entry| is_proposed_by(entry, &metrics.vote));
+    let newest_entry = current_term_entries.copied().filter(makes_quorum).max()?;
 
-    let keeps_up = newest.index() <= synced.get(&node)?.as_ref()?.index() + PROMISE_LAG_MAX;
-    (keeps_up && Some(newest) > metrics.local_committed).then_some(newest)
+    let keeps_up =
+        newest_entry.index() <= synced_log_ids.get(&node)?.as_ref()?.index() + PROMISE_LAG_MAX;
+    (keeps_up && Some(newest_entry) > metrics.local_committed).then_some(newest_entry)
 }
 
 impl Replica {
     /// Streams the ids of entries that are committed as soon as `node` has fsynced them. The stream
     /// ends when this node loses its leadership.
     pub(crate) fn promises_to(self: &Arc<Self>, node: NodeId) -> BoxStream<'static, LogId> {
-        let subscription = Arc::clone(&self.promises.subscriptions);
-        let initial = (Arc::clone(self), self.raft.metrics(), None, subscription);
+        let subscription = Arc::clone(&self.commit_promises.subscriptions);
+        let initial_state = (Arc::clone(self), self.raft.metrics(), None, subscription);
         let promises = stream::unfold(
-            initial,
+            initial_state,
             move |(replica, mut metrics, last_promised, subscription)| async move {
                 loop {
-                    let next = {
-                        let current = metrics.borrow_watched();
-                        if current.state != ServerState::Leader {
+                    let next_promise = {
+                        let current_metrics = metrics.borrow_watched();
+                        if current_metrics.state != ServerState::Leader {
                             return None;
                         }
-                        newest_entry_to_promise(&current, node)
+                        newest_entry_to_promise(&current_metrics, node)
                             .filter(|next| Some(*next) > last_promised)
                     };
 
@@ -129,9 +131,9 @@ impl Replica {
                     // The read index would include the promised entry, so reads would have to wait
                     // for that voter.
                     if let Some(next) =
-                        next.filter(|_| replica.liveness.disk_full(node) == Some(false))
+                        next_promise.filter(|_| replica.liveness.disk_full(node) == Some(false))
                     {
-                        replica.promises.record(next);
+                        replica.commit_promises.record(next);
                         return Some((next, (replica, metrics, Some(next), subscription)));
                     }
                     metrics.changed().await.ok()?;
@@ -167,7 +169,7 @@ impl Replica {
 
     async fn subscribe_to_promises(&self, leader: NodeId, member: &Member) {
         loop {
-            if self.distances.round_trip_to(leader) >= Some(REMOTE_ROUND_TRIP_MIN) {
+            if self.round_trip_times.round_trip_to(leader) >= Some(REMOTE_ROUND_TRIP_MIN) {
                 match self.peers.promises(leader, member).await {
                     Ok(promises) => drop(self.commit_promised(promises).await),
                     Err(error) => tracing::debug!(%error, "can't subscribe to commit promises"),
@@ -182,16 +184,16 @@ impl Replica {
     /// Runs until the stream ends or Raft stops.
     async fn commit_promised(&self, mut promises: impl Stream<Item = LogId> + Unpin) -> Option<()> {
         let mut log = self.raft.watch_log_progress();
-        let mut promised = promises.next().await?;
-        let mut committed = None;
+        let mut promised_log_id = promises.next().await?;
+        let mut committed_log_id = None;
         // The loop passes each new commit index to openraft in an empty append. It doesn't wait for
         // those appends, because openraft responds only after its next fsync.
         let mut appends = FuturesUnordered::new();
 
         loop {
-            let vote = Vote { leader_id: *promised.committed_leader_id(), committed: true };
-            let synced = if Fault::UnsyncedPromise.is_planted() {
-                Some(promised)
+            let vote = Vote { leader_id: *promised_log_id.committed_leader_id(), committed: true };
+            let synced_log_id = if Fault::UnsyncedPromise.is_planted() {
+                Some(promised_log_id)
             } else {
                 log.get()
                     .filter(|progress| progress.vote == vote)
@@ -200,9 +202,10 @@ impl Replica {
 
             // Commit up to the newest entry that the leader allows this node to commit early, and
             // that this node has fsynced.
-            let leader_commit = synced.min(Some(promised)).filter(|id| is_proposed_by(id, &vote));
-            if leader_commit > committed {
-                committed = leader_commit;
+            let leader_commit =
+                synced_log_id.min(Some(promised_log_id)).filter(|id| is_proposed_by(id, &vote));
+            if leader_commit > committed_log_id {
+                committed_log_id = leader_commit;
                 // Pass the new commit index to the local openraft in an empty append. Without a
                 // `prev_log_id`, the append can't conflict with the log, and has no other effect.
                 let entries = Vec::new();
@@ -213,8 +216,8 @@ impl Replica {
             tokio::select! {
                 biased;
                 Some(_) = appends.next() => {}
-                next = promises.next() => promised = next?,
-                changed = log.changed(), if committed < Some(promised) => changed.ok()?,
+                next = promises.next() => promised_log_id = next?,
+                changed = log.changed(), if committed_log_id < Some(promised_log_id) => changed.ok()?,
             }
         }
     }
@@ -258,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn commit_ahead_of_leader_is_denied_for_earlier_terms_learners_and_lagging_voters() {
+    fn ineligible_member_may_not_commit_before_the_leader() {
         assert_eq!(promised_index(&[9, 5, 5], 2), None);
         assert_eq!(promised_index(&[11 + PROMISE_LAG_MAX, 10, 10], 2), None);
         assert_eq!(
@@ -272,14 +275,17 @@ mod tests {
 
     #[test]
     fn follower_may_not_commit_before_the_leader_during_a_membership_change() {
-        let old = BTreeSet::from([1, 2, 3]);
+        let old_voters = BTreeSet::from([1, 2, 3]);
         let new = BTreeSet::from([1, 2]);
         assert_eq!(
-            newest_entry_to_promise(&leader_metrics(&[20, 12, 12], vec![old.clone()], 15), 2),
+            newest_entry_to_promise(
+                &leader_metrics(&[20, 12, 12], vec![old_voters.clone()], 15),
+                2
+            ),
             None
         );
         assert_eq!(
-            newest_entry_to_promise(&leader_metrics(&[20, 12, 12], vec![old, new], 0), 2),
+            newest_entry_to_promise(&leader_metrics(&[20, 12, 12], vec![old_voters, new], 0), 2),
             None
         );
     }

@@ -67,9 +67,9 @@ impl LeaderState {
         let vote = *state.vote_ref();
         // Until a leader has committed an entry of its own term, it doesn't know which earlier
         // entries are committed. All of them may be, so the read index is then its last entry.
-        let committed =
+        let committed_in_term =
             state.local_committed().filter(|id| id.committed_leader_id() == vote.leader_id());
-        let index = committed.or(state.log_ids.last())?.index();
+        let index = committed_in_term.or(state.log_ids.last())?.index();
 
         let membership = Arc::clone(state.membership_state.effective());
         let since_election = state.vote_last_modified().map(|at| at.elapsed());
@@ -112,20 +112,25 @@ impl Replica {
     /// because they might change the membership.
     pub(crate) fn idle_leader_state(&self) -> Option<LeaderState> {
         let vote = self.log_store.persisted_vote()?;
-        let leads = {
+        let is_leader = {
             let leadership = self.leadership.borrow();
             leadership.is_leader() && leadership.term == vote.leader_id().term
         };
-        if !leads || !vote.is_committed() || vote.leader_id().node_id != self.id() {
+        if !is_leader || !vote.is_committed() || vote.leader_id().node_id != self.id() {
             return None;
         }
 
         // Read the end of the log before the applied index. An entry is in the log before it is
         // committed, so `last_index` covers everything that was committed before this call.
-        let last = self.log.state().last?;
+        let last_index = self.log.state().last?;
         let index = self.applied_index();
         let membership = Arc::clone(&self.progress.membership.lock());
-        (index >= last).then_some(LeaderState { vote, membership, index, since_election: None })
+        (index >= last_index).then_some(LeaderState {
+            vote,
+            membership,
+            index,
+            since_election: None,
+        })
     }
 
     /// Returns this leader's vote, membership and read index, or `None` if this node is not the
@@ -135,8 +140,9 @@ impl Replica {
             self.raft.with_raft_state(LeaderState::from_raft_state).await.ok()??;
         // This leader may have allowed a follower to commit an entry early, and that follower may
         // already have replied to its caller. So the read index must include that entry.
-        leader_state.index =
-            leader_state.index.max(self.promises.newest_index(&leader_state.vote).unwrap_or(0));
+        leader_state.index = leader_state
+            .index
+            .max(self.commit_promises.newest_index(&leader_state.vote).unwrap_or(0));
         Some(leader_state)
     }
 
@@ -146,15 +152,15 @@ impl Replica {
     pub(crate) fn followed_leader_state(&self, leader: NodeId) -> Option<LeaderState> {
         let vote = self.log_store.persisted_vote()?;
         let membership = Arc::clone(&self.progress.membership.lock());
-        let follows = vote.is_committed() && vote.leader_id().node_id == leader;
-        follows.then_some(LeaderState { vote, membership, index: 0, since_election: None })
+        let follows_leader = vote.is_committed() && vote.leader_id().node_id == leader;
+        follows_leader.then_some(LeaderState { vote, membership, index: 0, since_election: None })
     }
 
     /// Returns whether a quorum of `voters` has acknowledged this leader within `max_age`.
     pub(crate) fn has_quorum(&self, voters: &[BTreeSet<NodeId>], max_age: Duration) -> bool {
-        let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
+        let last_quorum_ack = self.raft.metrics().borrow_watched().last_quorum_acked;
         voters.iter().flatten().all(|voter| *voter == self.id())
-            || acked.is_some_and(|acked| acked.elapsed() < max_age)
+            || last_quorum_ack.is_some_and(|acked| acked.elapsed() < max_age)
     }
 
     /// Returns whether a quorum has followed this leader recently enough that its lease may still
@@ -236,7 +242,7 @@ impl Replica {
         };
         let can_write = |responders: &BTreeSet<NodeId>| {
             leadership
-                .configs
+                .voter_sets
                 .iter()
                 .chain([new_voters])
                 .all(|voters| has_majority(voters, responders))
@@ -253,7 +259,7 @@ impl Replica {
         // already, or would only lose its majority through the change.
         let unresponsive =
             |voters: &BTreeSet<NodeId>| voters.difference(&responders).copied().collect();
-        match leadership.configs.iter().find(|voters| !has_majority(voters, &responders)) {
+        match leadership.voter_sets.iter().find(|voters| !has_majority(voters, &responders)) {
             Some(voters) => Err(MembersError::NoMajority { silent: unresponsive(voters) }),
             None => Err(MembersError::WouldStop {
                 silent: unresponsive(new_voters),

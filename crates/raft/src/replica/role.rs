@@ -50,9 +50,9 @@ impl Replica {
     pub(crate) fn lag(&self, node: NodeId) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let last = metrics.last_log_index.unwrap_or(0);
-        let matched = metrics.replication.as_ref()?.get(&node)?.as_ref()?.index();
-        Some(last.saturating_sub(matched))
+        let last_index = metrics.last_log_index.unwrap_or(0);
+        let matched_index = metrics.replication.as_ref()?.get(&node)?.as_ref()?.index();
+        Some(last_index.saturating_sub(matched_index))
     }
 
     /// Publishes each change of this node's role until openraft stops. Then marks the node as
@@ -83,18 +83,21 @@ impl Replica {
 
         let mut metrics = raft.server_metrics();
         loop {
-            let current = {
-                let latest = metrics.borrow_watched();
-                recipients.update(&latest.membership_config, &latest.committed_membership_config);
-                let membership = latest.membership_config.membership();
+            let new_leadership = {
+                let latest_metrics = metrics.borrow_watched();
+                recipients.update(
+                    &latest_metrics.membership_config,
+                    &latest_metrics.committed_membership_config,
+                );
+                let membership = latest_metrics.membership_config.membership();
 
                 addresses.update_from_log(membership.nodes());
                 addresses.record_move(id, join_handler.member());
                 let members =
                     membership.nodes().map(|(id, in_log)| (*id, current_address(*id, in_log)));
 
-                let role = match latest.current_leader {
-                    Some(leader) if leader == id && latest.state == ServerState::Leader => {
+                let role = match latest_metrics.current_leader {
+                    Some(leader) if leader == id && latest_metrics.state == ServerState::Leader => {
                         Role::Leader
                     }
                     Some(leader) if leader != id => match membership.get_node(&leader) {
@@ -108,24 +111,26 @@ impl Replica {
 
                 Leadership {
                     role,
-                    term: latest.vote.leader_id().term,
-                    configs: Arc::new(membership.get_joint_config().clone()),
+                    term: latest_metrics.vote.leader_id().term,
+                    voter_sets: Arc::new(membership.get_joint_config().clone()),
                     members: Arc::new(members.collect()),
                 }
             };
 
             // A known leader shows that the cluster has been formed.
-            if current.role != Role::Nobody {
+            if new_leadership.role != Role::Nobody {
                 join_handler.set_formed();
             }
 
             self.leadership.send_if_modified(|old| {
-                let changed = *old != current;
+                let changed = *old != new_leadership;
                 if changed {
-                    if (old.role.leader(id), old.term) != (current.role.leader(id), current.term) {
-                        current.log(id);
+                    if (old.role.leader(id), old.term)
+                        != (new_leadership.role.leader(id), new_leadership.term)
+                    {
+                        new_leadership.log(id);
                     }
-                    *old = current;
+                    *old = new_leadership;
                 }
                 changed
             });

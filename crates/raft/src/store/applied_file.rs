@@ -169,9 +169,9 @@ impl AppliedFile {
 
         let is_exact = self.is_exact.load(Ordering::Acquire);
         let stopped_at = self.stopped_at.load(Ordering::Acquire);
-        let current =
+        let current_record =
             AppliedIndex { index: self.index.load(Ordering::Acquire), is_exact, stopped_at };
-        if current == *stored || file.write_at(&current.encode(), 0).is_err() {
+        if current_record == *stored || file.write_at(&current_record.encode(), 0).is_err() {
             return;
         }
 
@@ -179,7 +179,7 @@ impl AppliedFile {
         // doesn't. Otherwise a power cut could bring the old content back.
         let needs_fsync = stored.is_exact && !is_exact || stored.stopped_at > stopped_at;
         if !needs_fsync || file.sync().is_ok() {
-            *stored = current;
+            *stored = current_record;
         }
     }
 }
@@ -204,24 +204,24 @@ mod tests {
     #[test]
     fn recorded_applied_index_is_not_lowered_by_an_interrupted_log_replay() {
         let dir = open(&MemDisk::new());
-        let serving = AppliedFile::open(&dir, false);
-        serving.advance(9, false);
-        serving.write();
+        let file_while_serving = AppliedFile::open(&dir, false);
+        file_while_serving.advance(9, false);
+        file_while_serving.write();
         assert_eq!(
             AppliedIndex::read(&dir),
             AppliedIndex { index: 9, is_exact: false, stopped_at: 0 }
         );
-        serving.advance(10, false);
+        file_while_serving.advance(10, false);
 
-        let replay = AppliedFile::open(&dir, true);
+        let file_during_replay = AppliedFile::open(&dir, true);
         assert!(!AppliedIndex::read(&dir).is_exact, "entry 10 was applied, but not recorded");
 
         // The watchdog suspects that a command of entry 4 will stop the node, but the entry is then
         // applied successfully.
-        replay.record_suspect(4, true);
+        file_during_replay.record_suspect(4, true);
         assert!(!AppliedIndex::read(&dir).is_exact, "entry 10 must not become skippable");
-        replay.advance(4, true);
-        replay.close(true);
+        file_during_replay.advance(4, true);
+        file_during_replay.close(true);
         assert_eq!(
             AppliedIndex::read(&dir),
             AppliedIndex { index: 9, is_exact: false, stopped_at: 0 }
@@ -275,9 +275,9 @@ mod tests {
         let bytes = AppliedIndex { index: 258, is_exact: true, stopped_at: 0 }.encode();
         assert_eq!(bytes[..10], [1, 1, 0, 0, 0, 0, 0, 0, 1, 2]);
         for offset in 0..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[offset] ^= 1;
-            assert_eq!(AppliedIndex::decode(&damaged), None);
+            let mut corrupt_bytes = bytes.clone();
+            corrupt_bytes[offset] ^= 1;
+            assert_eq!(AppliedIndex::decode(&corrupt_bytes), None);
             assert_eq!(AppliedIndex::decode(&bytes[..offset]), None);
         }
     }

@@ -53,7 +53,7 @@ pub(crate) enum ApplyJob {
 /// Applies committed entries to the state machine, and publishes their rows and replies.
 pub(crate) struct Applier {
     machine: Machine,
-    applied: Option<LogId>,
+    last_applied: Option<LogId>,
     membership: StoredMembership,
     membership_bytes: Bytes,
     /// The term of the last entry with commands. Lease time only advances within a term.
@@ -94,7 +94,7 @@ impl Applier {
     ) -> io::Result<Self> {
         let mut applier = Self {
             machine: Machine::new(),
-            applied: None,
+            last_applied: None,
             membership: StoredMembership::default(),
             membership_bytes: Bytes::new(),
             lease_term: None,
@@ -115,7 +115,7 @@ impl Applier {
     pub(crate) fn with_watchdog(self, watchdog: Option<Arc<ApplyWatchdog>>) -> Self {
         let next_index = |id: Option<LogId>| id.map_or(0, |id| id.index() + 1);
         let entries_to_replay =
-            next_index(self.reported_up_to).saturating_sub(next_index(self.applied));
+            next_index(self.reported_up_to).saturating_sub(next_index(self.last_applied));
         let inline_backoff =
             watchdog.as_ref().map_or(0, |_| u32::try_from(entries_to_replay).unwrap_or(u32::MAX));
         Self { inline_backoff, watchdog, ..self }
@@ -135,7 +135,8 @@ impl Applier {
                 let _ = done.send(reload_result.and_then(|()| self.install(&file)));
             }
             ApplyJob::GetAppliedState(done) => {
-                let _ = done.send(reload_result.map(|()| (self.applied, self.membership.clone())));
+                let _ =
+                    done.send(reload_result.map(|()| (self.last_applied, self.membership.clone())));
             }
         }
     }
@@ -143,23 +144,24 @@ impl Applier {
     /// Reloads the state machine's counters and the membership from the metadata stored with the
     /// state, and publishes them.
     fn reload_from_state(&mut self) -> io::Result<()> {
-        let form = {
+        let decoded_marker = {
             let view = self.state.view();
             MarkerForm::from_marker(view.marker()).map_err(io::Error::other)?
         };
-        let supported_level = self.progress.levels.known;
-        form.level.check_supported(supported_level).map_err(io::Error::other)?;
+        let supported_level = self.progress.levels.highest_supported;
+        decoded_marker.level.check_supported(supported_level).map_err(io::Error::other)?;
 
-        self.machine = Machine::restore(form.meta()).with_supported_level(supported_level);
-        self.progress.levels.set_in_force(form.level);
-        self.applied = form.applied();
-        self.membership = form.membership().map_err(io::Error::other)?;
-        self.membership_bytes = form.membership;
-        self.lease_term = form.leased_in;
+        self.machine =
+            Machine::restore(decoded_marker.meta()).with_supported_level(supported_level);
+        self.progress.levels.set_in_force(decoded_marker.level);
+        self.last_applied = decoded_marker.applied();
+        self.membership = decoded_marker.membership().map_err(io::Error::other)?;
+        self.membership_bytes = decoded_marker.membership;
+        self.lease_term = decoded_marker.leased_in;
 
         self.publish_members(self.membership.log_id() != self.progress.members().log_id());
         self.publish_checks()?;
-        self.publish_progress(self.applied.map_or(0, |id| id.index()));
+        self.publish_progress(self.last_applied.map_or(0, |id| id.index()));
         Ok(())
     }
 
@@ -187,7 +189,7 @@ impl Applier {
     /// only after the entry's rows are visible.
     fn publish_progress(&self, index: u64) {
         let meta = self.machine.meta();
-        self.progress.base.store(meta.base, Ordering::Release);
+        self.progress.position_base.store(meta.base, Ordering::Release);
         let previous_clock = self.progress.clock.swap(meta.clock.0, Ordering::AcqRel);
         if meta.clock.0 < previous_clock {
             self.progress.clock_set_back_from.store(previous_clock, Ordering::Release);
@@ -198,7 +200,7 @@ impl Applier {
         if let Some(level) = self.machine.level() {
             self.progress.levels.set_in_force(level);
         }
-        let term = self.applied.map_or(0, |id| id.committed_leader_id().term);
+        let term = self.last_applied.map_or(0, |id| id.committed_leader_id().term);
         self.progress.term.store(term, Ordering::Release);
 
         // Publish the index last, because it wakes the readers.
@@ -257,7 +259,7 @@ impl Applier {
         entry: &mut Entry,
         wants_replies: bool,
     ) -> io::Result<Option<Applied>> {
-        if self.needs_reload || self.inline_backoff > 0 || !is_short(entry)? {
+        if self.needs_reload || self.inline_backoff > 0 || !can_apply_inline(entry)? {
             return Ok(None);
         }
 
@@ -338,7 +340,7 @@ impl Applier {
             }
         }
 
-        self.applied = Some(id);
+        self.last_applied = Some(id);
         Ok(self.build_marker(&id))
     }
 
@@ -350,12 +352,12 @@ impl Applier {
         let meta = self.machine.meta();
         let first_position = Position::new(meta.base, LogIndex(id.index()), 0);
         let offset = meta.position.0.checked_sub(first_position.0).map(|offset| offset as usize);
-        let suspect = self.watchdog.as_ref().zip(offset);
-        let suspect = suspect.and_then(|(watchdog, offset)| {
+        let watchdog_and_offset = self.watchdog.as_ref().zip(offset);
+        let suspect_command = watchdog_and_offset.and_then(|(watchdog, offset)| {
             watchdog.log_suspect(id, batch, offset, format_args!("{reason}"))
         });
 
-        io::Error::other(match suspect {
+        io::Error::other(match suspect_command {
             Some(command) => format!("command {command} can't be applied: {reason}"),
             None => format!("entry {} can't be applied: {reason}", id.index()),
         })
@@ -363,12 +365,21 @@ impl Applier {
 
     /// Publishes the results of an entry whose rows are now visible. Returns the replies.
     fn publish_entry(&self, id: LogId, output: EntryOutput) -> Applied {
-        let EntryOutput { replies, costly, digest, lease_notices, lease_due, has_events, .. } =
-            output;
+        let EntryOutput {
+            replies,
+            costly_command_work,
+            digest,
+            lease_notices,
+            lease_due,
+            has_events,
+            ..
+        } = output;
         if let Some(watchdog) = &self.watchdog {
             watchdog.record_applied(id.index());
         }
-        self.progress.commands.fetch_add(output.command_count as u64, Ordering::Relaxed);
+        self.progress
+            .applied_command_count
+            .fetch_add(output.command_count as u64, Ordering::Relaxed);
 
         if has_events && let Some(events) = &self.events {
             events.visible();
@@ -377,8 +388,8 @@ impl Applier {
             self.remember_digest(digest);
         }
         if let (Some(timeline), Some(start)) = (&self.progress.timeline, output.start) {
-            let applied = Some((start, Instant::now()));
-            timeline.record(id.index()..id.index() + 1, |times| times.applied = applied);
+            let apply_period = Some((start, Instant::now()));
+            timeline.record(id.index()..id.index() + 1, |times| times.applied = apply_period);
         }
 
         // Subscribers are notified before the reads that wait for this entry resume.
@@ -401,7 +412,7 @@ impl Applier {
         }
         if let Some(sink) = &self.events {
             lease_notices.into_iter().for_each(|notice| sink.lease(notice));
-            for (tenant, subject, event) in output.logins {
+            for (tenant, subject, event) in output.login_events {
                 sink.login(&tenant, &subject, event);
             }
         }
@@ -410,11 +421,11 @@ impl Applier {
             self.progress.awaited_replies.deliver(id, entry, &replies);
         }
         let elapsed = output.first_command_start.map(|start| start.elapsed()).unwrap_or_default();
-        Applied { replies, costly, elapsed }
+        Applied { replies, costly: costly_command_work, elapsed }
     }
 
     fn build_marker(&self, id: &LogId) -> Marker {
-        let form = MarkerForm {
+        let marker_fields = MarkerForm {
             meta: self.machine.meta().clone(),
             applied: Some(log_id_to_parts(id)),
             membership_at: self.membership.log_id().as_ref().map(log_id_to_parts),
@@ -422,7 +433,7 @@ impl Applier {
             leased_in: self.lease_term,
             level: self.machine.level().unwrap_or(self.progress.levels.in_force()),
         };
-        Marker { index: id.index(), rows: self.machine.meta().rows, opaque: form.encode() }
+        Marker { index: id.index(), rows: self.machine.meta().rows, opaque: marker_fields.encode() }
     }
 
     fn remember_digest(&self, digest: (Position, StateDigest)) {
@@ -434,8 +445,8 @@ impl Applier {
     }
 
     fn install(&mut self, file: &SnapshotFile) -> io::Result<()> {
-        let received = file.received.lock().take();
-        let result = match received {
+        let received_base = file.received_base.lock().take();
+        let result = match received_base {
             Some(received) => self.state.install_received(*received),
             None => self.state.install(&file.path),
         };
@@ -467,7 +478,7 @@ fn decode_cached(proposal: &mut Proposal) -> io::Result<Arc<CoreEntry>> {
 
 /// Returns whether an entry touches so few rows that the Raft task may apply it directly, instead
 /// of passing it to the apply thread.
-fn is_short(entry: &mut Entry) -> io::Result<bool> {
+fn can_apply_inline(entry: &mut Entry) -> io::Result<bool> {
     match &mut entry.payload {
         Payload::Blank => Ok(true),
         Payload::Normal(proposal) if proposal.bytes.len() <= SHORT_ENTRY_BYTES_MAX => {
@@ -489,7 +500,7 @@ struct EntryOutput {
     /// entry's commands, and computes the replies for its waiting callers itself.
     awaited_entry: Option<Arc<CoreEntry>>,
     replies: Vec<Reply>,
-    costly: Vec<(usize, Work)>,
+    costly_command_work: Vec<(usize, Work)>,
     /// When the state machine began to apply the entry's first command. Only measured if a caller
     /// waits for the entry's replies.
     first_command_start: Option<Instant>,
@@ -500,7 +511,7 @@ struct EntryOutput {
     digest: Option<(Position, StateDigest)>,
     lease_notices: Vec<LeaseNotice>,
     key_notices: Vec<(TenantId, u8, KeyNotice)>,
-    logins: Vec<(TenantId, SubjectId, LoginEvent)>,
+    login_events: Vec<(TenantId, SubjectId, LoginEvent)>,
     lease_due: Option<LeaseMs>,
     start: Option<Instant>,
     /// Whether the entry may have changed the setting for local checks (token checks without a
@@ -544,7 +555,7 @@ impl Replies for EntryOutput {
 
     fn report_work(&mut self, offset: usize, work: Work) {
         let elapsed = self.command_start.map(|start| start.elapsed()).unwrap_or_default();
-        self.costly.push((offset, timed_work(work, elapsed)));
+        self.costly_command_work.push((offset, timed_work(work, elapsed)));
     }
 
     fn digest(&mut self, position: Position, digest: StateDigest) {
@@ -567,7 +578,7 @@ impl Replies for EntryOutput {
             // The Raft task is applying this entry, and may still abort it. So hold the event back
             // until the entry's rows are committed to the state.
             Some(_) if self.is_inline => {
-                self.logins.push((tenant.clone(), subject.clone(), event));
+                self.login_events.push((tenant.clone(), subject.clone(), event));
             }
             Some(sink) => sink.login(tenant, subject, event),
             None => {}

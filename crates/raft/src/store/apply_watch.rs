@@ -214,7 +214,7 @@ struct ReplayCursor {
     previous_stop: Option<(u64, u64)>,
     /// The command that the `APPLYING` file currently names: its entry's log index, and its offset
     /// in that entry.
-    stored: Option<(u64, u64)>,
+    stored_location: Option<(u64, u64)>,
     /// Whether the `APPLYING` file also records commands that touch few rows, which are normally
     /// left out. True if the previous start did not finish its log replay.
     records_short_commands: bool,
@@ -248,13 +248,13 @@ impl ReplayCursor {
             file,
             last_index,
             previous_stop,
-            stored: previous_stop,
+            stored_location: previous_stop,
             records_short_commands,
         })
     }
 
     fn write(&mut self, location: Option<(u64, u64)>) {
-        let changed = std::mem::replace(&mut self.stored, location) != location;
+        let changed = std::mem::replace(&mut self.stored_location, location) != location;
         if changed && let Some(file) = &self.file {
             // Write index 0 and offset 0 if no command is running. That is unambiguous, because the
             // log entry at index 0 has no commands.
@@ -281,16 +281,17 @@ impl CommandCost {
     /// `None`.
     fn record_poll(&mut self, interval: Duration, resident_mib: u64) -> Option<u64> {
         self.running_time += interval;
-        let growth = resident_mib.saturating_sub(self.baseline_mib);
+        let memory_growth_mib = resident_mib.saturating_sub(self.baseline_mib);
         let is_due = match self.logged_at {
             Some(logged_at) => self.running_time >= logged_at + LOG_REPEAT_INTERVAL,
             None => {
-                self.running_time >= SLOW_COMMAND_THRESHOLD || growth >= MEMORY_GROWTH_THRESHOLD_MIB
+                self.running_time >= SLOW_COMMAND_THRESHOLD
+                    || memory_growth_mib >= MEMORY_GROWTH_THRESHOLD_MIB
             }
         };
         is_due.then(|| {
             self.logged_at = Some(self.running_time);
-            growth
+            memory_growth_mib
         })
     }
 }
@@ -302,9 +303,9 @@ fn watch_until_dropped(watchdog: &Weak<ApplyWatchdog>) {
         match (watchdog.running_command(), &mut cost) {
             (Some(command), Some(cost)) if cost.command == command => {
                 if let Some(mib) = cost.record_poll(interval, resident_mib()) {
-                    let ms = cost.running_time.as_millis();
+                    let running_ms = cost.running_time.as_millis();
                     let reason =
-                        format_args!("it has taken {ms} ms and {mib} MiB of memory so far");
+                        format_args!("it has taken {running_ms} ms and {mib} MiB of memory so far");
                     watchdog.log_if_running(command.0, command.1, reason);
                 }
             }
@@ -351,27 +352,29 @@ mod tests {
     /// Replays entries that each have one cheap and one expensive command, and simulates a crash at
     /// `crash_at`. Returns the index and offset of the first command that was logged in each entry.
     fn replay(dir: &DataDir, crash_at: Option<(u64, usize)>) -> Vec<(u64, usize)> {
-        let short = Operation::Touch(Touch { token: Presented::Opaque(SecretDigest([0; 16])) });
+        let cheap_operation =
+            Operation::Touch(Touch { token: Presented::Opaque(SecretDigest([0; 16])) });
         let command = |operation| Arc::new(Command { tenant: None, request: None, operation });
-        let commands = vec![command(short), command(Operation::DigestAt)];
-        let core = Arc::new(CoreEntry { stamp: UnixMs(1), lease_advance: DurationMs(0), commands });
+        let commands = vec![command(cheap_operation), command(Operation::DigestAt)];
+        let core_entry =
+            Arc::new(CoreEntry { stamp: UnixMs(1), lease_advance: DurationMs(0), commands });
         let watchdog = ApplyWatchdog::new(dir, ClusterId([1; 16]), Some(LAST_INDEX));
 
-        let mut logged = Vec::new();
+        let mut logged_commands = Vec::new();
         for index in 1..=LAST_INDEX + 1 {
-            watchdog.begin_entry(log_id(1, 1, index), Arc::clone(&core));
+            watchdog.begin_entry(log_id(1, 1, index), Arc::clone(&core_entry));
             let is_logged = || watchdog.entry.lock().as_ref().unwrap().is_logged;
             for offset in 0..2 {
                 let was_logged = is_logged();
                 watchdog.begin_command(offset);
-                logged.extend((is_logged() && !was_logged).then_some((index, offset)));
+                logged_commands.extend((is_logged() && !was_logged).then_some((index, offset)));
                 if crash_at == Some((index, offset)) {
-                    return logged;
+                    return logged_commands;
                 }
             }
             watchdog.end_entry(index);
         }
-        logged
+        logged_commands
     }
 
     fn dir(disk: &MemDisk) -> DataDir {
@@ -421,10 +424,10 @@ mod tests {
                 running_time: Duration::ZERO,
                 logged_at: None,
             };
-            let second = Duration::from_secs(1);
-            let logged =
-                (1..130).filter(|s| cost.record_poll(second, 500 + s * mib_per_second).is_some());
-            logged.collect::<Vec<u64>>()
+            let one_second = Duration::from_secs(1);
+            let logged_seconds = (1..130)
+                .filter(|s| cost.record_poll(one_second, 500 + s * mib_per_second).is_some());
+            logged_seconds.collect::<Vec<u64>>()
         };
 
         assert_eq!(logged_after(0), [5, 65, 125]);

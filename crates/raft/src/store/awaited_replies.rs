@@ -37,10 +37,14 @@ impl AwaitedReplies {
         request: RequestId,
         deliver: ReplyCallback,
     ) {
-        let mut awaited = self.0.lock();
-        awaited.entry(location.entry).or_default().push((location.offset, request, deliver));
-        if awaited.len() > AWAITED_ENTRIES_MAX {
-            awaited.pop_first();
+        let mut awaited_replies = self.0.lock();
+        awaited_replies.entry(location.entry).or_default().push((
+            location.offset,
+            request,
+            deliver,
+        ));
+        if awaited_replies.len() > AWAITED_ENTRIES_MAX {
+            awaited_replies.pop_first();
         }
     }
 
@@ -53,9 +57,9 @@ impl AwaitedReplies {
     /// all earlier entries.
     pub(crate) fn deliver(&self, id: LogId, entry: &Entry, replies: &[Reply]) {
         let callers = {
-            let mut awaited = self.0.lock();
-            *awaited = awaited.split_off(&id);
-            awaited.remove(&id).unwrap_or_default()
+            let mut awaited_replies = self.0.lock();
+            *awaited_replies = awaited_replies.split_off(&id);
+            awaited_replies.remove(&id).unwrap_or_default()
         };
 
         for (offset, request, deliver) in callers {

@@ -10,10 +10,10 @@ use tokio::sync::Notify;
 /// The supported and the active feature level of this node.
 pub(crate) struct Levels {
     /// The highest level that this release can read and apply.
-    pub(crate) known: Level,
+    pub(crate) highest_supported: Level,
     in_force: AtomicU32,
     /// Notified when a member reports the highest level that it supports.
-    pub(crate) reported: Notify,
+    pub(crate) level_reported: Notify,
     /// Set if this node had to stop because its release doesn't support the cluster's current
     /// level.
     unsupported: Mutex<Option<UnsupportedLevel>>,
@@ -27,11 +27,11 @@ impl Default for Levels {
 
 impl Levels {
     /// Creates the level tracker of a node whose release supports levels up to the given level.
-    pub(crate) fn new(known: Level) -> Self {
+    pub(crate) fn new(highest_supported: Level) -> Self {
         Self {
-            known,
+            highest_supported,
             in_force: AtomicU32::new(0),
-            reported: Notify::new(),
+            level_reported: Notify::new(),
             unsupported: Mutex::default(),
         }
     }

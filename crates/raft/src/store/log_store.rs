@@ -64,7 +64,7 @@ pub struct LogStore {
 struct SharedLogState {
     vote: Option<Vote>,
     committed: Option<LogId>,
-    purged: Option<LogId>,
+    last_purged: Option<LogId>,
     decoded_cache: VecDeque<(LogId, Arc<CoreEntry>)>,
 }
 
@@ -81,7 +81,7 @@ impl LogStore {
         let shared = SharedLogState {
             vote: vote.map_err(io::Error::other)?,
             committed: state.committed.map(log_id).transpose()?,
-            purged: state.purged.map(|(_, bytes)| log_id(bytes)).transpose()?,
+            last_purged: state.purged.map(|(_, bytes)| log_id(bytes)).transpose()?,
             decoded_cache: VecDeque::new(),
         };
 
@@ -137,15 +137,16 @@ impl LogStore {
     /// entry.
     pub(crate) fn last_log_id(&self) -> io::Result<Option<LogId>> {
         let state = self.log.state();
-        let purged = self.shared.lock().purged;
-        let Some(last) = state.last else { return Ok(purged) };
-        if purged.is_some_and(|purged| purged.index() >= last) {
-            return Ok(purged);
+        let last_purged = self.shared.lock().last_purged;
+        let Some(last) = state.last else { return Ok(last_purged) };
+        if last_purged.is_some_and(|purged| purged.index() >= last) {
+            return Ok(last_purged);
         }
 
         let records = self.log.read(last, last + 1, READ_BYTES_MAX).map_err(io::Error::other)?;
-        let missing = || format!("the last log entry, {last}, is missing");
-        let (index, record) = records.first().ok_or_else(|| io::Error::other(missing()))?;
+        let missing_entry_message = || format!("the last log entry, {last}, is missing");
+        let (index, record) =
+            records.first().ok_or_else(|| io::Error::other(missing_entry_message()))?;
         decode_record_header(*index, record).map(|(_, id)| Some(id)).map_err(io::Error::other)
     }
 }
@@ -172,14 +173,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
         range: RB,
     ) -> io::Result<Vec<Entry>> {
         let (mut from, to) = bounds(&range);
-        let mut all = Vec::new();
+        let mut all_entries = Vec::new();
         while from < to {
             let batch = self.read_entries(from, to)?;
             let Some(last) = batch.last() else { break };
             from = last.log_id.index() + 1;
-            all.extend(batch);
+            all_entries.extend(batch);
         }
-        Ok(all)
+        Ok(all_entries)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -206,13 +207,17 @@ impl RaftLogReader<TypeConfig> for LogStore {
             match store.read_entries(from, to) {
                 Err(error) => Some((vec![Err(error)], None)),
                 Ok(batch) => {
-                    let next = batch.last()?.log_id.index() + 1;
+                    let next_index = batch.last()?.log_id.index() + 1;
                     let mut shared = store.shared.lock();
-                    while shared.decoded_cache.front().is_some_and(|(id, _)| id.index() < next) {
+                    while shared
+                        .decoded_cache
+                        .front()
+                        .is_some_and(|(id, _)| id.index() < next_index)
+                    {
                         shared.decoded_cache.pop_front();
                     }
                     drop(shared);
-                    Some((batch.into_iter().map(Ok).collect(), Some((store, next, to))))
+                    Some((batch.into_iter().map(Ok).collect(), Some((store, next_index, to))))
                 }
             }
         });
@@ -229,7 +234,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let last_log_id = self.last_log_id()?;
-        let last_purged_log_id = self.shared.lock().purged;
+        let last_purged_log_id = self.shared.lock().last_purged;
         Ok(LogState { last_purged_log_id, last_log_id })
     }
 
@@ -306,8 +311,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let on_fsynced = Box::new(move |result: Result<(), jeton_storage::log::LogError>| {
             durations.add(start.elapsed());
             if let Some(timeline) = timeline {
-                let written = Some((start, Instant::now()));
-                timeline.record(indexes, |times| times.written = written);
+                let write_period = Some((start, Instant::now()));
+                timeline.record(indexes, |times| times.written = write_period);
             }
             callback.io_completed(result.map_err(io::Error::other));
         });
@@ -330,14 +335,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        if self.shared.lock().purged.is_some_and(|purged| purged >= upto) {
+        if self.shared.lock().last_purged.is_some_and(|purged| purged >= upto) {
             return Ok(());
         }
 
         let (callback, write_finished) = completion_channel();
         self.log.purge(upto.index(), encode_log_id(&upto), callback);
         write_finished.await?;
-        self.shared.lock().purged = Some(upto);
+        self.shared.lock().last_purged = Some(upto);
         Ok(())
     }
 }
@@ -346,10 +351,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 fn completion_channel()
 -> (jeton_storage::log::WriteCallback, impl Future<Output = io::Result<()>> + Send) {
     let (sender, receiver) = oneshot::channel();
-    let done = Box::new(move |result: Result<(), jeton_storage::log::LogError>| {
+    let on_done = Box::new(move |result: Result<(), jeton_storage::log::LogError>| {
         // The receiver is gone if the node is stopping.
         let _ = sender.send(result.map_err(io::Error::other));
     });
-    let stopped = || io::Error::other("the log stopped before this was written");
-    (done, async move { receiver.await.unwrap_or_else(|_| Err(stopped())) })
+    let log_stopped_error = || io::Error::other("the log stopped before this was written");
+    (on_done, async move { receiver.await.unwrap_or_else(|_| Err(log_stopped_error())) })
 }

@@ -90,12 +90,13 @@ impl OlderClusterState {
     /// Returns a problem report for operators if this node refuses all calls because its cluster is
     /// an accidental duplicate of an older cluster.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
-        let older = self.older_cluster()?;
-        let description =
-            format!("all calls are refused: this cluster has met an older cluster, {older}");
+        let older_cluster_id = self.older_cluster()?;
+        let description = format!(
+            "all calls are refused: this cluster has met an older cluster, {older_cluster_id}"
+        );
         let advice = format!(
             "stop the cluster that lacks your newest logins and logouts; to keep this one, add \
-             {older} to other_clusters on all its nodes, and restart them"
+             {older_cluster_id} to other_clusters on all its nodes, and restart them"
         );
         Some(Trouble::new(TroubleKind::OlderCluster, description, &advice))
     }
@@ -126,17 +127,17 @@ mod tests {
     /// Returns a disk with a `YIELDED` file, which was written at the second attempt.
     async fn disk_with_yielded_file() -> MemDisk {
         let disk = MemDisk::new();
-        let yielded = reopen_after_power_cut(&disk, &[]).unwrap();
-        yielded.yield_to(OLDER);
+        let reopened_state = reopen_after_power_cut(&disk, &[]).unwrap();
+        reopened_state.yield_to(OLDER);
         for fails in [true, false] {
             disk.fail_syncs(fails);
-            yielded.store().await;
+            reopened_state.store().await;
         }
         disk
     }
 
     #[tokio::test]
-    async fn older_cluster_is_remembered_across_restarts_until_operator_accepts_it() {
+    async fn conflict_with_another_cluster_is_remembered_across_restarts() {
         let disk = disk_with_yielded_file().await;
         assert_eq!(
             reopen_after_power_cut(&disk, &[ClusterId([8; 16])]).unwrap().older_cluster(),
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn startup_fails_if_the_file_that_names_the_older_cluster_is_damaged() {
+    async fn startup_fails_if_the_record_of_a_conflicting_cluster_is_corrupt() {
         let disk = disk_with_yielded_file().await;
         disk.damage(Path::new("/d/YIELDED"), Vec::clear);
         let error = reopen_after_power_cut(&disk, &[]).err().unwrap();

@@ -26,7 +26,7 @@ pub(crate) struct ApplyProgress {
     pub(crate) term: AtomicU64,
     /// The number that is added to log indexes to form positions: a command's position is (base +
     /// index) × 2¹¹ + its offset in the entry.
-    pub(crate) base: AtomicU64,
+    pub(crate) position_base: AtomicU64,
     /// The state machine's time as of the last applied entry, in Unix milliseconds.
     pub(crate) clock: AtomicU64,
     /// If an applied entry has just set `clock` back, this is the value that `clock` had before. It
@@ -35,7 +35,7 @@ pub(crate) struct ApplyProgress {
     /// Position of the last applied command.
     pub(crate) position: AtomicU64,
     /// Number of commands applied since this node started.
-    pub(crate) commands: AtomicU64,
+    pub(crate) applied_command_count: AtomicU64,
     /// The latest digests of the whole state, oldest first.
     pub(crate) digests: Mutex<VecDeque<(Position, StateDigest)>>,
     /// The state machine's clock for lock leases, in milliseconds.
@@ -98,10 +98,10 @@ mod tests {
     fn read_index_counts_as_reached_once_an_entry_of_a_later_term_is_applied() {
         let progress = ApplyProgress::default();
         progress.term.store(3, Ordering::Release);
-        let confirmed = |term| ConfirmedIndex { index: 9, term, stamp: UnixMs(0) };
-        assert!(progress.has_reached(confirmed(2), 5));
-        assert!(!progress.has_reached(confirmed(3), 5));
-        assert!(!progress.has_reached(confirmed(0), 5), "an older release sends no term");
-        assert!(progress.has_reached(confirmed(3), 9));
+        let read_index_in_term = |term| ConfirmedIndex { index: 9, term, stamp: UnixMs(0) };
+        assert!(progress.has_reached(read_index_in_term(2), 5));
+        assert!(!progress.has_reached(read_index_in_term(3), 5));
+        assert!(!progress.has_reached(read_index_in_term(0), 5), "an older release sends no term");
+        assert!(progress.has_reached(read_index_in_term(3), 9));
     }
 }

@@ -87,7 +87,7 @@ impl SkippedCommands {
     ) -> Result<Self, StartError> {
         let mut skipped = Self::read(dir).map_err(boxed(StartError::DataDir))?;
 
-        let mut added = Vec::new();
+        let mut added_commands = Vec::new();
         for CommandToSkip { id, is_forced } in requested {
             if !skipped.0.insert(*id) {
                 continue;
@@ -114,10 +114,10 @@ impl SkippedCommands {
             if !is_forced && command.as_deref().is_some_and(|command| !is_placeholder(command)) {
                 check_unacknowledged(id, AppliedIndex::read(dir))?;
             }
-            added.push((*id, command));
+            added_commands.push((*id, command));
         }
 
-        if !added.is_empty() {
+        if !added_commands.is_empty() {
             let lines: String = skipped.0.iter().map(|id| format!("{id}\n")).collect();
             disk::replace(
                 dir.disk().as_ref(),
@@ -127,7 +127,7 @@ impl SkippedCommands {
             .map_err(boxed(StartError::DataDir))?;
         }
 
-        for (id, command) in added {
+        for (id, command) in added_commands {
             log_skipping(id, command.as_deref());
         }
         Ok(skipped)
@@ -203,12 +203,12 @@ fn log_skipping(id: CommandId, command: Option<&Command>) {
     };
 
     let summary = CommandSummary::new(id, command);
-    let repeat = if summary.may_revoke {
+    let repeat_advice = if summary.may_revoke {
         ". What it would have revoked, deleted or used up is still valid: repeat that"
     } else {
         ""
     };
     summary.log(format_args!(
-        "{MESSAGE}: none of its changes are made, even if a node has answered its caller{repeat}"
+        "{MESSAGE}: none of its changes are made, even if a node has answered its caller{repeat_advice}"
     ));
 }

@@ -34,13 +34,13 @@ pub struct SnapshotFile {
     /// The file's length in bytes.
     pub bytes: u64,
     /// The preloaded content of a received file, which makes the install fast.
-    pub(crate) received: Mutex<Option<Box<ReceivedBase>>>,
+    pub(crate) received_base: Mutex<Option<Box<ReceivedBase>>>,
 }
 
 impl SnapshotFile {
     /// Creates a handle for the base file at `path`, whose content has not been read yet.
     pub fn new(path: PathBuf, bytes: u64) -> Self {
-        Self { path, bytes, received: Mutex::new(None) }
+        Self { path, bytes, received_base: Mutex::new(None) }
     }
 }
 
@@ -49,10 +49,10 @@ pub(crate) fn current_snapshot(
     state: &jeton_storage::state::State,
 ) -> io::Result<Option<Snapshot>> {
     let Some(base) = state.base() else { return Ok(None) };
-    let form = MarkerForm::decode(&base.marker.opaque).map_err(io::Error::other)?;
+    let decoded_marker = MarkerForm::decode(&base.marker.opaque).map_err(io::Error::other)?;
     let meta = SnapshotMeta {
-        last_log_id: form.applied(),
-        last_membership: form.membership().map_err(io::Error::other)?,
+        last_log_id: decoded_marker.applied(),
+        last_membership: decoded_marker.membership().map_err(io::Error::other)?,
     };
     Ok(Some(Snapshot { meta, snapshot: SnapshotFile::new(base.path, base.bytes) }))
 }

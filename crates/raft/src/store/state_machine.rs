@@ -161,13 +161,13 @@ impl MarkerForm {
 
     /// Encodes this metadata as the opaque bytes of a [`Marker`].
     pub(crate) fn encode(&self) -> Bytes {
-        let form = codec::encode(self);
+        let encoded_fields = codec::encode(self);
         if self.level == Level::FIRST {
-            return form.into();
+            return encoded_fields.into();
         }
 
-        let head = [&[LEVEL_MARKER_TAG][..], &self.level.0.to_be_bytes()];
-        [head[0], head[1], &form].concat().into()
+        let level_prefix = [&[LEVEL_MARKER_TAG][..], &self.level.0.to_be_bytes()];
+        [level_prefix[0], level_prefix[1], &encoded_fields].concat().into()
     }
 
     /// The machine's counters.

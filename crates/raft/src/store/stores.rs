@@ -33,7 +33,7 @@ pub(crate) struct Stores {
 pub(crate) struct ClaimedStores {
     pub(crate) stores: Stores,
     pub(crate) skipped: SkippedCommands,
-    pub(crate) yielded: OlderClusterState,
+    pub(crate) older_cluster_state: OlderClusterState,
     /// Logs commands that may stop the node. `None` in a simulation, which has no threads.
     pub(crate) watchdog: Option<Arc<ApplyWatchdog>>,
 }
@@ -58,9 +58,9 @@ pub(crate) async fn open(
         }
 
         // Remove the directory in which releases of level 0 stored incoming snapshots.
-        let incoming = config.data_dir.join("incoming");
-        if disk.exists(&incoming).is_ok_and(|exists| exists) {
-            disk.remove_dir_all(&incoming).map_err(boxed(StartError::State))?;
+        let incoming_dir = config.data_dir.join("incoming");
+        if disk.exists(&incoming_dir).is_ok_and(|exists| exists) {
+            disk.remove_dir_all(&incoming_dir).map_err(boxed(StartError::State))?;
         }
 
         let defaults = LogOptions::default();
@@ -90,16 +90,16 @@ pub(crate) async fn open(
         log.reserve_disk_space(state.reserved_disk_bytes());
 
         // Check that the log and the state belong together.
-        let base = state.base().map(|base| base.marker.index);
-        let applied = report.applied.as_ref().map(|marker| marker.index);
-        let has_state = applied.is_some() || base.is_some();
+        let base_index = state.base().map(|base_index| base_index.marker.index);
+        let applied_index = report.applied.as_ref().map(|marker| marker.index);
+        let has_state = applied_index.is_some() || base_index.is_some();
         node_dirs.check(&log, has_state).map_err(boxed(StartError::Ownership))?;
-        check_continuity(&log.state(), applied, base)?;
+        check_continuity(&log.state(), applied_index, base_index)?;
 
         // If the state was repaired from an older base file, the log may be purged beyond that
         // file. Build a new base file then, because a lagging member needs a snapshot from which
         // the log continues.
-        if log.state().purged.map(|(index, _)| index) > base
+        if log.state().purged.map(|(index, _)| index) > base_index
             && let Err(error) = state.build_base()
             && !error.is_disk_full()
         {
@@ -134,15 +134,15 @@ impl Stores {
                 .claim(&self.log, Incarnation(incarnation))
                 .map_err(boxed(StartError::Ownership))?;
 
-            let applied = self.state.marker().map(|marker| marker.index);
-            let skipped = SkippedCommands::open(&dir, cluster, &to_skip, &self.log, applied)?;
-            let yielded = OlderClusterState::open(&dir, &accepted_clusters)
+            let applied_index = self.state.marker().map(|marker| marker.index);
+            let skipped = SkippedCommands::open(&dir, cluster, &to_skip, &self.log, applied_index)?;
+            let older_cluster_state = OlderClusterState::open(&dir, &accepted_clusters)
                 .map_err(boxed(StartError::DataDir))?;
 
-            let replay_upto = self.log.state().last.filter(|last| Some(*last) > applied);
+            let replay_upto = self.log.state().last.filter(|last| Some(*last) > applied_index);
             let watchdog = needs_watchdog.then(|| ApplyWatchdog::start(&dir, cluster, replay_upto));
             let watchdog = watchdog.transpose().map_err(StartError::Thread)?;
-            Ok(ClaimedStores { stores: self, skipped, yielded, watchdog })
+            Ok(ClaimedStores { stores: self, skipped, older_cluster_state, watchdog })
         };
         worker::run("jeton-claim", claim).await.map_err(StartError::Thread)?
     }
@@ -164,20 +164,23 @@ pub(crate) fn state_dir(config: &NodeConfig) -> PathBuf {
 /// votes, which the state can't restore.
 pub(crate) fn check_continuity(
     log: &LogState,
-    applied: Option<u64>,
-    base: Option<u64>,
+    applied_index: Option<u64>,
+    base_index: Option<u64>,
 ) -> Result<(), StartError> {
-    let purged = log.purged.as_ref().map(|(index, _)| *index);
-    if purged > applied {
-        return Err(StartError::StateLost { applied, purged: purged.unwrap_or(0) });
+    let purged_index = log.purged.as_ref().map(|(index, _)| *index);
+    if purged_index > applied_index {
+        return Err(StartError::StateLost {
+            applied: applied_index,
+            purged: purged_index.unwrap_or(0),
+        });
     }
 
     // The state may be ahead of the log in one case: the node crashed after installing a snapshot,
     // but before purging the log up to it. The log then still contains the vote for the snapshot's
     // sender.
-    let has_installed_snapshot = log.vote.is_some() && applied == base;
-    match applied {
-        Some(applied) if Some(applied) > log.last.max(purged) && !has_installed_snapshot => {
+    let has_installed_snapshot = log.vote.is_some() && applied_index == base_index;
+    match applied_index {
+        Some(applied) if Some(applied) > log.last.max(purged_index) && !has_installed_snapshot => {
             Err(StartError::LogLost { applied, last: log.last })
         }
         _ => Ok(()),
@@ -203,21 +206,27 @@ mod tests {
 
     #[test]
     fn state_ahead_of_log_is_reported_as_lost_log() {
-        let empty = log(None, None, false);
-        assert!(matches!(check_continuity(&empty, Some(7), None), Err(StartError::LogLost { .. })));
+        let empty_log = log(None, None, false);
         assert!(matches!(
-            check_continuity(&empty, Some(7), Some(7)),
+            check_continuity(&empty_log, Some(7), None),
             Err(StartError::LogLost { .. })
         ));
-        assert!(matches!(check_continuity(&empty, Some(0), None), Err(StartError::LogLost { .. })));
-
-        let truncated = log(Some(6), Some(2), true);
         assert!(matches!(
-            check_continuity(&truncated, Some(7), Some(2)),
+            check_continuity(&empty_log, Some(7), Some(7)),
+            Err(StartError::LogLost { .. })
+        ));
+        assert!(matches!(
+            check_continuity(&empty_log, Some(0), None),
             Err(StartError::LogLost { .. })
         ));
 
-        assert!(check_continuity(&empty, None, None).is_ok(), "a new node has lost nothing");
+        let truncated_log = log(Some(6), Some(2), true);
+        assert!(matches!(
+            check_continuity(&truncated_log, Some(7), Some(2)),
+            Err(StartError::LogLost { .. })
+        ));
+
+        assert!(check_continuity(&empty_log, None, None).is_ok(), "a new node has lost nothing");
         assert!(check_continuity(&log(Some(7), Some(2), true), Some(7), Some(2)).is_ok());
         assert!(
             check_continuity(&log(None, Some(7), true), Some(7), Some(7)).is_ok(),
@@ -231,12 +240,15 @@ mod tests {
 
     #[test]
     fn state_behind_purged_log_is_reported_as_lost_state() {
-        let purged = log(Some(9), Some(4), true);
-        assert!(matches!(check_continuity(&purged, None, None), Err(StartError::StateLost { .. })));
+        let purged_log = log(Some(9), Some(4), true);
         assert!(matches!(
-            check_continuity(&purged, Some(3), None),
+            check_continuity(&purged_log, None, None),
             Err(StartError::StateLost { .. })
         ));
-        assert!(check_continuity(&purged, Some(4), None).is_ok());
+        assert!(matches!(
+            check_continuity(&purged_log, Some(3), None),
+            Err(StartError::StateLost { .. })
+        ));
+        assert!(check_continuity(&purged_log, Some(4), None).is_ok());
     }
 }

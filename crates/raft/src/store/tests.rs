@@ -83,7 +83,7 @@ fn lease_entry(term: u64, index: u64, ms: u64) -> EntryResponder<TypeConfig> {
 #[tokio::test(flavor = "multi_thread")]
 async fn first_entry_of_a_term_does_not_advance_lease_clock() {
     let (_guard, _log, mut machine) = TestStoreBuilder(LARGE_MEMORY_BYTES).build().await.unwrap();
-    let clock = |machine: &StateMachine| {
+    let read_lease_clock = |machine: &StateMachine| {
         let view = machine.state().view();
         MarkerForm::from_marker(view.marker()).unwrap().meta().lease_clock.0
     };
@@ -103,7 +103,7 @@ async fn first_entry_of_a_term_does_not_advance_lease_clock() {
     for (index, (term, ms, expected)) in (1..).zip(history) {
         let entry = futures::stream::iter([Ok(lease_entry(term, index, ms))]);
         machine.apply(entry).await.unwrap();
-        assert_eq!(clock(&machine), expected, "term {term}, {ms} ms");
+        assert_eq!(read_lease_clock(&machine), expected, "term {term}, {ms} ms");
     }
 }
 
@@ -115,8 +115,8 @@ fn entry(index: u64, operations: Vec<Operation>) -> EntryResponder<TypeConfig> {
         Arc::new(Command { tenant: TenantId::new("t").ok(), request, operation })
     };
     let commands = (0..).zip(operations).map(command).collect();
-    let core = CoreEntry { stamp: UnixMs(index), lease_advance: DurationMs(0), commands };
-    let proposal = Proposal::from(codec::encode_entry(&core));
+    let core_entry = CoreEntry { stamp: UnixMs(index), lease_advance: DurationMs(0), commands };
+    let proposal = Proposal::from(codec::encode_entry(&core_entry));
     (Entry { log_id: log_id(1, 1, index), payload: Payload::Normal(proposal) }, None)
 }
 
@@ -153,8 +153,9 @@ async fn small_entries_produce_the_same_state_whether_rows_are_in_memory_or_on_d
         // Apply single commands whose keys are scattered, so that they miss the cache. Half of the
         // keys are new.
         for index in 12..412 {
-            let single = entry(index, vec![seen_once(2_000 + index * 4_999 % 20_000)]);
-            machine.apply(futures::stream::iter([Ok(single)])).await.unwrap();
+            let single_command_entry =
+                entry(index, vec![seen_once(2_000 + index * 4_999 % 20_000)]);
+            machine.apply(futures::stream::iter([Ok(single_command_entry)])).await.unwrap();
         }
 
         let view = machine.state().view();

@@ -84,7 +84,7 @@ struct TimestampState {
     reports: BTreeMap<NodeId, ClockReport>,
     /// The latest median of the voters' wall clocks. A leader computes it, and a follower receives
     /// it from the leader.
-    median: Option<ClockReading>,
+    median_wall_time: Option<ClockReading>,
     /// The cluster's clock. `None` until this node has received it from a leader, or has issued a
     /// timestamp itself.
     cluster: Option<ClusterClock>,
@@ -102,7 +102,7 @@ struct TimestampState {
 
 #[derive(Clone, Copy)]
 struct ClockReport {
-    wall: ClockReading,
+    wall_time: ClockReading,
     /// The cluster's clock, if the member knows it.
     cluster: Option<UnixMs>,
     received_at: Instant,
@@ -123,9 +123,10 @@ impl ClockReading {
 
 impl TimestampState {
     fn fresh_report(&self, node: NodeId, uptime: Duration) -> Option<&ClockReport> {
-        let fresh =
-            |report: &&ClockReport| uptime.saturating_sub(report.wall.uptime) <= CLOCK_REPORT_TTL;
-        self.reports.get(&node).filter(fresh)
+        let is_fresh = |report: &&ClockReport| {
+            uptime.saturating_sub(report.wall_time.uptime) <= CLOCK_REPORT_TTL
+        };
+        self.reports.get(&node).filter(is_fresh)
     }
 
     /// Computes and stores the median of the voters' wall clocks. Returns `None` unless a majority
@@ -138,8 +139,8 @@ impl TimestampState {
 
         let voters: BTreeSet<NodeId> = configs.iter().flatten().copied().collect();
         let reports = voters.iter().filter_map(|node| self.fresh_report(*node, uptime));
-        let median = lower_median(reports.map(|report| report.wall.extrapolate(uptime)))?;
-        self.median = Some(ClockReading { time: median, uptime });
+        let median = lower_median(reports.map(|report| report.wall_time.extrapolate(uptime)))?;
+        self.median_wall_time = Some(ClockReading { time: median, uptime });
         Some(median)
     }
 
@@ -153,11 +154,11 @@ impl TimestampState {
         uptime: Duration,
         timed_out: bool,
     ) -> Option<ClusterClock> {
-        let voter_time = self.median?.time;
-        let fresh = self.reports.keys().filter_map(|node| self.fresh_report(*node, uptime));
-        let reported_time = lower_median(fresh.filter_map(|report| {
+        let voter_time = self.median_wall_time?.time;
+        let fresh_reports = self.reports.keys().filter_map(|node| self.fresh_report(*node, uptime));
+        let reported_time = lower_median(fresh_reports.filter_map(|report| {
             Some(
-                ClockReading { time: report.cluster?, uptime: report.wall.uptime }
+                ClockReading { time: report.cluster?, uptime: report.wall_time.uptime }
                     .extrapolate(uptime),
             )
         }));
@@ -199,8 +200,11 @@ impl TimestampSource {
         cluster: Option<UnixMs>,
         now: Instant,
     ) {
-        let wall = ClockReading { time: wall, uptime: self.clock.uptime() };
-        self.inner.lock().reports.insert(node, ClockReport { wall, cluster, received_at: now });
+        let wall_time = ClockReading { time: wall, uptime: self.clock.uptime() };
+        self.inner
+            .lock()
+            .reports
+            .insert(node, ClockReport { wall_time, cluster, received_at: now });
     }
 
     /// Stores the times from the leader's response on a follower: the `median` of the voters' wall
@@ -212,7 +216,7 @@ impl TimestampSource {
         // Ignore a former leader's response that arrives after this node has become the leader
         // itself.
         if inner.leader_since.is_none() {
-            inner.median = Some(ClockReading { time: median, uptime });
+            inner.median_wall_time = Some(ClockReading { time: median, uptime });
             inner.cluster = cluster.map(|time| ClusterClock::from_peer(time, median, uptime));
         }
     }
@@ -227,7 +231,7 @@ impl TimestampSource {
 
     /// Returns the median of the voters' wall clocks, or `None` unless a majority of each voter set
     /// in `configs` has reported recently.
-    pub(crate) fn median(&self, configs: &[BTreeSet<NodeId>]) -> Option<UnixMs> {
+    pub(crate) fn median_wall_time(&self, configs: &[BTreeSet<NodeId>]) -> Option<UnixMs> {
         self.inner.lock().update_median(configs, self.clock.uptime())
     }
 
@@ -263,12 +267,12 @@ impl TimestampSource {
 
         // A new timestamp must not be earlier than that of the last applied entry. Drop this lower
         // bound while the leader is deliberately setting the cluster's clock back.
-        let applied = if inner.is_setting_back { UnixMs(0) } else { applied };
-        inner.cluster = inner.cluster.map(|cluster| cluster.advanced_to(applied, uptime));
+        let lower_bound = if inner.is_setting_back { UnixMs(0) } else { applied };
+        inner.cluster = inner.cluster.map(|cluster| cluster.advanced_to(lower_bound, uptime));
         let time = inner.cluster.map_or(UnixMs(0), |cluster| cluster.now(uptime));
-        let stamp = time.max(inner.last_stamp).max(applied);
-        inner.last_stamp = stamp;
-        (stamp > UnixMs(0)).then_some(stamp)
+        let timestamp = time.max(inner.last_stamp).max(lower_bound);
+        inner.last_stamp = timestamp;
+        (timestamp > UnixMs(0)).then_some(timestamp)
     }
 
     /// Sets this leader's cluster clock back to `to`. The timestamps of applied entries are ignored
@@ -281,7 +285,7 @@ impl TimestampSource {
             return false;
         }
 
-        let voter_time = inner.median.map_or(to, |median| median.extrapolate(uptime));
+        let voter_time = inner.median_wall_time.map_or(to, |median| median.extrapolate(uptime));
         inner.cluster = Some(ClusterClock::from_peer(to, voter_time, uptime));
         inner.last_stamp = UnixMs(0);
         inner.is_setting_back = true;
@@ -301,7 +305,7 @@ impl TimestampSource {
         // already has the correct time.
         let is_affected_by_jump = |time: UnixMs| halfway < time && time <= from.plus(APPLY_LAG_MAX);
         if inner.cluster.is_some_and(|cluster| is_affected_by_jump(cluster.now(uptime))) {
-            let voter_time = inner.median.map_or(to, |median| median.extrapolate(uptime));
+            let voter_time = inner.median_wall_time.map_or(to, |median| median.extrapolate(uptime));
             inner.cluster = Some(ClusterClock::from_peer(to, voter_time, uptime));
         }
 
@@ -321,7 +325,7 @@ impl TimestampSource {
     /// to the following entry.
     pub(crate) fn lease_advance(&self, now: Instant) -> DurationMs {
         let mut inner = self.inner.lock();
-        let Some(last) = inner.last_entry_at else {
+        let Some(last_entry_at) = inner.last_entry_at else {
             inner.last_entry_at = Some(now);
             return DurationMs(0);
         };
@@ -329,9 +333,9 @@ impl TimestampSource {
         let elapsed = if Fault::WallTimeLease.is_planted() {
             self.clock.wall().since(inner.last_stamp).0
         } else {
-            millis(now.saturating_duration_since(last))
+            millis(now.saturating_duration_since(last_entry_at))
         };
-        inner.last_entry_at = Some(last + Duration::from_millis(elapsed));
+        inner.last_entry_at = Some(last_entry_at + Duration::from_millis(elapsed));
         DurationMs(elapsed)
     }
 
@@ -342,11 +346,11 @@ impl TimestampSource {
     }
 
     /// Returns this node's best estimate of the cluster's current time. Works on followers, too.
-    pub(crate) fn estimate(&self) -> Option<UnixMs> {
+    pub(crate) fn estimate_cluster_time(&self) -> Option<UnixMs> {
         let uptime = self.clock.uptime();
         let inner = self.inner.lock();
         let cluster = inner.cluster.map(|cluster| cluster.now(uptime));
-        cluster.or_else(|| inner.median.map(|median| median.extrapolate(uptime)))
+        cluster.or_else(|| inner.median_wall_time.map(|median| median.extrapolate(uptime)))
     }
 
     /// Returns the cluster's time, to be sent to other nodes. Returns `None` if this node doesn't
@@ -369,14 +373,14 @@ impl TimestampSource {
     pub(crate) fn cluster_and_voter_time(&self) -> Option<(UnixMs, UnixMs)> {
         let uptime = self.clock.uptime();
         let inner = self.inner.lock();
-        Some((inner.cluster?.now(uptime), inner.median?.extrapolate(uptime)))
+        Some((inner.cluster?.now(uptime), inner.median_wall_time?.extrapolate(uptime)))
     }
 
     /// Returns by how many milliseconds this node's wall clock is ahead of the voters' median.
     pub(crate) fn local_skew(&self) -> Option<i64> {
         let wall = self.clock.wall();
         let uptime = self.clock.uptime();
-        let median = self.inner.lock().median?.extrapolate(uptime);
+        let median = self.inner.lock().median_wall_time?.extrapolate(uptime);
         Some(signed_difference_ms(wall, median))
     }
 
@@ -384,8 +388,8 @@ impl TimestampSource {
     pub(crate) fn skew(&self, node: NodeId) -> Option<i64> {
         let uptime = self.clock.uptime();
         let inner = self.inner.lock();
-        let median = inner.median?.extrapolate(uptime);
-        let wall = inner.reports.get(&node)?.wall.extrapolate(uptime);
+        let median = inner.median_wall_time?.extrapolate(uptime);
+        let wall = inner.reports.get(&node)?.wall_time.extrapolate(uptime);
         Some(signed_difference_ms(wall, median))
     }
 
@@ -431,11 +435,11 @@ mod tests {
 
     impl TestCluster {
         fn new(nodes: u64) -> Self {
-            let elapsed = Arc::new(TestClock(AtomicU64::new(5_000)));
+            let test_clock = Arc::new(TestClock(AtomicU64::new(5_000)));
             let mut cluster = Self {
                 nodes: BTreeMap::new(),
                 skew_ms: (1..=nodes).map(|node| (node, 0)).collect(),
-                elapsed,
+                elapsed: test_clock,
                 started_at: Instant::now(),
                 leader: 1,
                 applied: UnixMs(0),
@@ -469,21 +473,21 @@ mod tests {
             T0.plus(DurationMs(millis(self.elapsed.uptime())))
         }
 
-        fn configs(&self) -> Vec<BTreeSet<NodeId>> {
+        fn voter_sets(&self) -> Vec<BTreeSet<NodeId>> {
             vec![self.skew_ms.keys().copied().collect()]
         }
 
         /// Exchanges one report and response between each running node and the leader.
         fn exchange_reports(&self) {
             let leader = &self.nodes[&self.leader];
-            let configs = self.configs();
+            let voter_sets = self.voter_sets();
             for (node, stamps) in &self.nodes {
                 let wall = UnixMs(self.true_time().0.saturating_add_signed(self.skew_ms[node]));
                 leader.record_clocks(*node, wall, stamps.certain_cluster_time(), self.now());
             }
 
-            leader.next_timestamp(&configs, self.applied, self.now());
-            let median = leader.median(&configs).expect("a majority runs");
+            leader.next_timestamp(&voter_sets, self.applied, self.now());
+            let median = leader.median_wall_time(&voter_sets).expect("a majority runs");
             for stamps in self.nodes.values() {
                 stamps.update_from_leader(median, leader.certain_cluster_time());
             }
@@ -492,7 +496,7 @@ mod tests {
         /// Simulates a new entry that all nodes apply, and returns its timestamp.
         fn stamp_entry(&mut self) -> UnixMs {
             let leader = &self.nodes[&self.leader];
-            let stamp = leader.next_timestamp(&self.configs(), self.applied, self.now());
+            let stamp = leader.next_timestamp(&self.voter_sets(), self.applied, self.now());
             self.applied = stamp.expect("the leader knows the time");
             self.applied
         }
@@ -514,15 +518,18 @@ mod tests {
         fn assert_normal_clock_rate(&mut self, when: &str) {
             let start = self.stamp_entry();
             self.advance(3);
-            let advanced = self.stamp_entry().since(start).0;
-            assert!((2_900..=3_100).contains(&advanced), "{when}: advanced {advanced} ms in 3 s");
+            let advanced_ms = self.stamp_entry().since(start).0;
+            assert!(
+                (2_900..=3_100).contains(&advanced_ms),
+                "{when}: advanced {advanced_ms} ms in 3 s"
+            );
         }
     }
 
     #[test]
     fn cluster_clock_keeps_its_rate_when_host_clocks_jump() {
-        let days = i64::try_from(DAYS_40.0).unwrap();
-        for skew_ms in [days, -days, 3_600_000, -3_600_000] {
+        let forty_days_ms = i64::try_from(DAYS_40.0).unwrap();
+        for skew_ms in [forty_days_ms, -forty_days_ms, 3_600_000, -3_600_000] {
             for nodes in [&[1][..], &[3], &[1, 2], &[1, 2, 3]] {
                 let mut cluster = TestCluster::new(3);
                 let started_at = cluster.stamp_entry();
@@ -542,11 +549,11 @@ mod tests {
                 cluster.assert_normal_clock_rate("after");
 
                 // Each of the five checks above took three seconds.
-                let advanced = cluster.stamp_entry().since(started_at).0;
+                let advanced_ms = cluster.stamp_entry().since(started_at).0;
                 let elapsed = 15_000;
                 assert!(
-                    advanced.abs_diff(elapsed) < 500,
-                    "with a skew of {skew_ms} ms, the clock advanced by {advanced} ms"
+                    advanced_ms.abs_diff(elapsed) < 500,
+                    "with a skew of {skew_ms} ms, the clock advanced by {advanced_ms} ms"
                 );
             }
         }
@@ -576,44 +583,47 @@ mod tests {
 
             // Node 2 reverts the jump, and all nodes apply that entry.
             let from = cluster.stamp_entry();
-            let to = cluster.true_time();
-            assert!(cluster.nodes[&2].set_back(to));
-            cluster.applied = to;
-            cluster.nodes.values().for_each(|stamps| stamps.follow_set_back(from, to));
+            let correct_time = cluster.true_time();
+            assert!(cluster.nodes[&2].set_back(correct_time));
+            cluster.applied = correct_time;
+            cluster.nodes.values().for_each(|stamps| stamps.follow_set_back(from, correct_time));
             cluster.nodes[&2].finish_set_back();
 
             cluster.elect(next);
-            assert_eq!(cluster.stamp_entry(), to, "under node {next}");
+            assert_eq!(cluster.stamp_entry(), correct_time, "under node {next}");
         }
     }
 
     #[test]
-    fn leader_that_does_not_know_the_cluster_time_waits_for_all_voters_clock_reports() {
+    fn leader_without_cluster_time_waits_for_clock_reports() {
         let mut cluster = TestCluster::new(3);
-        let before = cluster.stamp_entry();
+        let previous_timestamp = cluster.stamp_entry();
         cluster.set_skew(&[1, 2, 3], 3_600_000);
 
         // Two nodes were restarted. The third, which knows the time, has not reported yet.
-        let third = cluster.nodes.remove(&3).unwrap();
+        let third_node = cluster.nodes.remove(&3).unwrap();
         (1..=2).for_each(|node| cluster.start_node(node));
         cluster.elect(1);
 
-        let ahead = cluster.true_time().plus(DurationMs(3_600_000));
+        let one_hour_ahead = cluster.true_time().plus(DurationMs(3_600_000));
         let leader = &cluster.nodes[&1];
-        let configs = cluster.configs();
+        let voter_sets = cluster.voter_sets();
         let now = cluster.now();
-        leader.record_wall_clock(1, ahead, now);
-        leader.record_wall_clock(2, ahead, now);
-        assert_eq!(leader.next_timestamp(&configs, cluster.applied, now), None);
+        leader.record_wall_clock(1, one_hour_ahead, now);
+        leader.record_wall_clock(2, one_hour_ahead, now);
+        assert_eq!(leader.next_timestamp(&voter_sets, cluster.applied, now), None);
 
-        leader.record_clocks(3, ahead, third.certain_cluster_time(), now);
-        assert_eq!(leader.next_timestamp(&configs, cluster.applied, now), Some(before));
+        leader.record_clocks(3, one_hour_ahead, third_node.certain_cluster_time(), now);
+        assert_eq!(
+            leader.next_timestamp(&voter_sets, cluster.applied, now),
+            Some(previous_timestamp)
+        );
     }
 
     /// Creates a single node, to which the test reports the other nodes' clocks.
     fn single_node() -> (Arc<TestClock>, TimestampSource) {
-        let elapsed = Arc::new(TestClock(AtomicU64::new(5_000)));
-        (Arc::clone(&elapsed), TimestampSource::new(elapsed))
+        let test_clock = Arc::new(TestClock(AtomicU64::new(5_000)));
+        (Arc::clone(&test_clock), TimestampSource::new(test_clock))
     }
 
     fn voters(ids: &[NodeId]) -> Vec<BTreeSet<NodeId>> {
@@ -627,9 +637,9 @@ mod tests {
         stamps.record_wall_clock(1, UnixMs(1_000_000), now);
         stamps.record_wall_clock(2, UnixMs(1_000_010), now);
         stamps.record_wall_clock(3, UnixMs(9_999_999_999), now);
-        assert_eq!(stamps.median(&voters(&[1, 2, 3])), Some(UnixMs(1_000_010)));
+        assert_eq!(stamps.median_wall_time(&voters(&[1, 2, 3])), Some(UnixMs(1_000_010)));
         stamps.record_wall_clock(3, UnixMs(0), now);
-        assert_eq!(stamps.median(&voters(&[1, 2, 3])), Some(UnixMs(1_000_000)));
+        assert_eq!(stamps.median_wall_time(&voters(&[1, 2, 3])), Some(UnixMs(1_000_000)));
     }
 
     #[test]
@@ -638,63 +648,64 @@ mod tests {
         let now = Instant::now();
         stamps.record_wall_clock(1, UnixMs(1_000_000), now);
         stamps.record_wall_clock(2, UnixMs(9_999_999_999), now);
-        assert_eq!(stamps.median(&voters(&[1, 2, 3])), Some(UnixMs(1_000_000)));
+        assert_eq!(stamps.median_wall_time(&voters(&[1, 2, 3])), Some(UnixMs(1_000_000)));
     }
 
     #[test]
     fn new_leader_waits_for_clock_reports_until_timeout() {
         let (elapsed, stamps) = single_node();
         let now = Instant::now();
-        let three = voters(&[1, 2, 3]);
-        let applied = UnixMs(5_000);
+        let three_voters = voters(&[1, 2, 3]);
+        let applied_time = UnixMs(5_000);
 
         stamps.set_leader_since(Some(now));
         stamps.record_wall_clock(1, UnixMs(6_000), now);
-        assert_eq!(stamps.next_timestamp(&three, applied, now), None);
+        assert_eq!(stamps.next_timestamp(&three_voters, applied_time, now), None);
 
         let later = now + CLOCK_REPORTS_TIMEOUT;
         assert_eq!(
-            stamps.next_timestamp(&three, UnixMs(0), later),
+            stamps.next_timestamp(&three_voters, UnixMs(0), later),
             None,
             "no time is known at all"
         );
         assert_eq!(
-            stamps.next_timestamp(&three, applied, later),
-            Some(applied),
+            stamps.next_timestamp(&three_voters, applied_time, later),
+            Some(applied_time),
             "the last time is reused"
         );
 
         stamps.record_wall_clock(2, UnixMs(6_000), later);
-        assert_eq!(stamps.next_timestamp(&three, applied, later), Some(UnixMs(6_000)));
+        assert_eq!(stamps.next_timestamp(&three_voters, applied_time, later), Some(UnixMs(6_000)));
 
         // The node no longer leads, and its reports are old.
         stamps.set_leader_since(None);
         elapsed.0.fetch_add(10_000, Ordering::AcqRel);
-        assert_eq!(stamps.next_timestamp(&three, applied, later), None);
+        assert_eq!(stamps.next_timestamp(&three_voters, applied_time, later), None);
     }
 
     #[test]
-    fn median_time_needs_reports_from_majorities_of_both_voter_sets_in_joint_consensus() {
+    fn median_time_in_joint_consensus_needs_both_majorities() {
         let (_, stamps) = single_node();
         let now = Instant::now();
-        let joint = vec![[1, 2, 3].into_iter().collect(), [3, 4, 5].into_iter().collect()];
+        let joint_voter_sets =
+            vec![[1, 2, 3].into_iter().collect(), [3, 4, 5].into_iter().collect()];
         for node in [1, 2, 3] {
             stamps.record_wall_clock(node, UnixMs(7), now);
         }
-        assert_eq!(stamps.median(&joint), None);
+        assert_eq!(stamps.median_wall_time(&joint_voter_sets), None);
 
         stamps.record_wall_clock(4, UnixMs(7), now);
-        assert_eq!(stamps.median(&joint), Some(UnixMs(7)));
+        assert_eq!(stamps.median_wall_time(&joint_voter_sets), Some(UnixMs(7)));
     }
 
     #[test]
-    fn lease_clock_advances_from_leaders_second_entry_on_and_loses_no_time_to_rounding() {
+    fn lease_clock_loses_no_time_to_rounding() {
         let (_, stamps) = single_node();
         let start = Instant::now();
         assert_eq!(stamps.lease_advance(start), DurationMs(0));
-        let steps =
+        let lease_advances =
             (1..=10u32).map(|i| stamps.lease_advance(start + Duration::from_micros(1_500) * i));
-        assert_eq!(steps.map(|step| step.0).sum::<u64>(), 15);
+        assert_eq!(lease_advances.map(|step| step.0).sum::<u64>(), 15);
 
         stamps.set_leader_since(None);
         assert_eq!(stamps.lease_advance(start + Duration::from_secs(9)), DurationMs(0));

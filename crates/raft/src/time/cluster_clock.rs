@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_clock_counts_host_sleep_but_ignores_a_jump_of_the_uptime_alone() {
+    fn cluster_clock_counts_host_sleep_only_if_wall_clocks_confirm_it() {
         let mut clocks = TestClocks::new();
         clocks.advance(Duration::from_secs(8 * 3_600));
         assert_eq!(clocks.ahead_ms(), 0, "a suspension of eight hours must be counted");
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_clock_jumps_forward_when_wall_clocks_that_lagged_at_startup_are_fixed() {
+    fn cluster_clock_follows_a_wall_clock_correction_soon_after_startup() {
         let uptime = Duration::from_secs(5);
         let last_timestamp = START;
         // Hosts without a clock battery restart after two days, and their wall clocks show 1970.

@@ -87,15 +87,15 @@ impl StallDetector {
     pub(crate) fn poll(&self) -> DurationMs {
         let history = self.record_sample();
         let stall_start = history
-            .since(history.last_sample.instant)
+            .stalls_since(history.last_sample.instant)
             .last()
             .map_or(history.last_sample, |oldest| oldest.start);
         DurationMs(millis(history.last_sample.uptime.saturating_sub(stall_start.uptime)))
     }
 
     /// Returns the stalls that may have delayed requests read at `received` or later.
-    pub(crate) fn since(&self, received: Instant) -> RecentStalls {
-        RecentStalls(self.record_sample().since(received).copied().collect())
+    pub(crate) fn stalls_since(&self, received: Instant) -> RecentStalls {
+        RecentStalls(self.record_sample().stalls_since(received).copied().collect())
     }
 
     /// Reads the clocks, and records a stall if too much time has passed since the previous sample.
@@ -130,7 +130,7 @@ impl StallDetector {
 impl StallHistory {
     /// Returns the stalls that are recent enough to have delayed a request that was read from its
     /// socket at `received`, newest first.
-    fn since(&self, received: Instant) -> impl Iterator<Item = &Stall> {
+    fn stalls_since(&self, received: Instant) -> impl Iterator<Item = &Stall> {
         let is_recent = move |stall: &&Stall| received < stall.drain_start + SOCKET_DRAIN_WINDOW;
         // Skip the scan if even the newest stall is too old to have delayed the request.
         let count = self.stalls.back().filter(is_recent).map_or(0, |_| STALL_HISTORY_MAX);
@@ -152,8 +152,9 @@ impl Stall {
     /// Returns how long this stall may have delayed a request beyond what the request's measured
     /// age shows. The age only counts from `received`, when the request was read from its socket.
     fn uncounted_delay(&self, received: Instant) -> Duration {
-        let counted = self.end.instant.saturating_duration_since(self.start.instant.max(received));
-        self.length().saturating_sub(counted)
+        let already_counted_time =
+            self.end.instant.saturating_duration_since(self.start.instant.max(received));
+        self.length().saturating_sub(already_counted_time)
     }
 }
 
@@ -177,14 +178,14 @@ impl RecentStalls {
             relevant_stalls.clone().filter(|stall| stall.length() >= LONG_STALL_THRESHOLD);
         let long_stalls_total: Duration =
             long_stalls.map(|stall| stall.uncounted_delay(received)).sum();
-        let longest = relevant_stalls.max_by_key(|stall| stall.uncounted_delay(received));
-        let Some(longest) = longest.filter(|_| !Fault::LateWrite.is_planted()) else {
+        let longest_stall = relevant_stalls.max_by_key(|stall| stall.uncounted_delay(received));
+        let Some(longest_stall) = longest_stall.filter(|_| !Fault::LateWrite.is_planted()) else {
             return Ok(deadline);
         };
 
-        let retry_after = longest.drained_at().saturating_duration_since(now);
+        let retry_after = longest_stall.drained_at().saturating_duration_since(now);
         let shortened =
-            deadline.checked_sub(longest.uncounted_delay(received).max(long_stalls_total));
+            deadline.checked_sub(longest_stall.uncounted_delay(received).max(long_stalls_total));
         shortened
             .filter(|propose_by| *propose_by > now)
             .ok_or(ProposeError::NotProposed { retry_after })
@@ -236,7 +237,8 @@ mod tests {
         timeout: Duration,
     ) -> Option<Duration> {
         let now = Instant::now();
-        let propose_by = stalls.since(received).shorten_deadline(received, received + timeout, now);
+        let propose_by =
+            stalls.stalls_since(received).shorten_deadline(received, received + timeout, now);
         propose_by.ok().map(|propose_by| propose_by - now)
     }
 
@@ -279,14 +281,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn process_pause_or_host_sleep_is_subtracted_only_once_from_timeout_of_queued_write() {
+    async fn stall_is_deducted_from_a_write_timeout_only_once() {
         let (clock, stalls) = new_detector();
-        let received = Instant::now();
+        let received_at = Instant::now();
         advance(SECOND * 3).await;
-        assert_eq!(remaining_time(&stalls, received, SECOND * 5), Some(SECOND * 2));
+        assert_eq!(remaining_time(&stalls, received_at, SECOND * 5), Some(SECOND * 2));
 
         *clock.suspended_for.lock() = SECOND;
-        assert_eq!(remaining_time(&stalls, received, SECOND * 5), Some(SECOND));
+        assert_eq!(remaining_time(&stalls, received_at, SECOND * 5), Some(SECOND));
     }
 
     #[tokio::test(start_paused = true)]

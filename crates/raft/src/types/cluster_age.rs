@@ -24,7 +24,7 @@ const TIME_MS_MAX: u64 = 1 << 42;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ClusterAge {
     /// The creation time, or `None` if an older release formed the cluster.
-    created: Option<UnixMs>,
+    created_at: Option<UnixMs>,
     cluster: ClusterId,
 }
 
@@ -32,17 +32,17 @@ impl ClusterAge {
     /// Determines a cluster's age. `base` is the cluster's first position: the time of its restore
     /// in Unix microseconds, or 0 if it was never restored.
     pub(crate) fn new(cluster: ClusterId, base: u64) -> Self {
-        let created = match base {
+        let created_at = match base {
             0 => formed_at(cluster),
             restored_at_micros => Some(UnixMs(restored_at_micros / 1_000)),
         };
-        Self { created, cluster }
+        Self { created_at, cluster }
     }
 
     /// Whether this cluster was created after `other`. Returns false if this cluster's age is
     /// unknown, so that an upgrade from an older release never makes a cluster refuse logins.
     pub(crate) fn is_younger_than(self, other: Self) -> bool {
-        self.created.is_some() && self > other
+        self.created_at.is_some() && self > other
     }
 }
 
@@ -63,19 +63,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cluster_created_later_is_younger() {
+    fn clusters_are_ordered_by_creation_time() {
         let id = |byte| ClusterId([byte; 16]);
-        let formed = |byte, ms| ClusterAge::new(with_creation_time(id(byte), UnixMs(ms)), 0);
-        let restored = |byte, ms: u64| ClusterAge::new(id(byte), ms * 1_000);
-        let undated = |byte| ClusterAge::new(id(byte), 0);
+        let new_cluster_age =
+            |byte, ms| ClusterAge::new(with_creation_time(id(byte), UnixMs(ms)), 0);
+        let restored_cluster_age = |byte, ms: u64| ClusterAge::new(id(byte), ms * 1_000);
+        let undated_cluster_age = |byte| ClusterAge::new(id(byte), 0);
 
-        let by_age = [undated(9), formed(8, 5), restored(6, 6), restored(7, 6), formed(1, 7)];
+        let by_age = [
+            undated_cluster_age(9),
+            new_cluster_age(8, 5),
+            restored_cluster_age(6, 6),
+            restored_cluster_age(7, 6),
+            new_cluster_age(1, 7),
+        ];
         for (index, age) in by_age.into_iter().enumerate() {
             for (other_index, other) in by_age.into_iter().enumerate() {
                 assert_eq!(age.is_younger_than(other), index > other_index, "{age:?}, {other:?}");
             }
         }
 
-        assert!(!undated(2).is_younger_than(undated(1)));
+        assert!(!undated_cluster_age(2).is_younger_than(undated_cluster_age(1)));
     }
 }

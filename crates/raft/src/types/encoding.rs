@@ -61,8 +61,8 @@ pub fn decode_log_id(mut bytes: &[u8]) -> Result<LogId, FormatError> {
 /// Encodes a vote: term, node id, whether a quorum granted it.
 pub fn encode_vote(vote: &Vote) -> Bytes {
     let LeaderId { term, node_id } = vote.leader_id();
-    let committed = [u8::from(vote.is_committed())];
-    [&term.to_be_bytes()[..], &node_id.to_be_bytes(), &committed].concat().into()
+    let committed_flag = [u8::from(vote.is_committed())];
+    [&term.to_be_bytes()[..], &node_id.to_be_bytes(), &committed_flag].concat().into()
 }
 
 /// Decodes a vote.
@@ -91,7 +91,7 @@ const MEMBERSHIP_BYTES_MAX: usize = 1024 * 1024;
 
 /// Encodes a membership.
 pub fn encode_membership(membership: &RaftMembership) -> Bytes {
-    let form = MembershipForm {
+    let stored_membership = MembershipForm {
         configs: membership
             .get_joint_config()
             .iter()
@@ -99,7 +99,7 @@ pub fn encode_membership(membership: &RaftMembership) -> Bytes {
             .collect(),
         nodes: membership.nodes().map(|(id, member)| (*id, member.clone())).collect(),
     };
-    codec::encode(&form).into()
+    codec::encode(&stored_membership).into()
 }
 
 /// Decodes a membership.
@@ -107,16 +107,16 @@ pub fn encode_membership(membership: &RaftMembership) -> Bytes {
 /// # Errors
 /// [`FormError`] if the bytes can't be decoded, or if a voter has no node entry.
 pub fn decode_membership(bytes: &[u8]) -> Result<RaftMembership, FormatError> {
-    let form: MembershipForm = codec::decode(bytes, MEMBERSHIP_BYTES_MAX)
+    let stored_membership: MembershipForm = codec::decode(bytes, MEMBERSHIP_BYTES_MAX)
         .map_err(|source| FormatError::Decode { what: "a membership", source })?;
-    let configs: Vec<BTreeSet<NodeId>> =
-        form.configs.into_iter().map(|config| config.into_iter().collect()).collect();
-    let nodes: BTreeMap<NodeId, Member> = form.nodes.into_iter().collect();
+    let voter_sets: Vec<BTreeSet<NodeId>> =
+        stored_membership.configs.into_iter().map(|config| config.into_iter().collect()).collect();
+    let nodes: BTreeMap<NodeId, Member> = stored_membership.nodes.into_iter().collect();
 
-    if configs.is_empty() && nodes.is_empty() {
+    if voter_sets.is_empty() && nodes.is_empty() {
         return Ok(RaftMembership::default());
     }
-    RaftMembership::new(configs, nodes).map_err(|_| FormatError::Membership)
+    RaftMembership::new(voter_sets, nodes).map_err(|_| FormatError::Membership)
 }
 
 const KIND_BLANK: u8 = 0;

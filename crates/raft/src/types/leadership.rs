@@ -25,7 +25,7 @@ pub(crate) struct Leadership {
     pub(crate) role: Role,
     pub(crate) term: u64,
     /// The voters: normally one set, or the old and the new set during joint consensus.
-    pub(crate) configs: Arc<Vec<BTreeSet<NodeId>>>,
+    pub(crate) voter_sets: Arc<Vec<BTreeSet<NodeId>>>,
     /// All members, including learners.
     pub(crate) members: Arc<Vec<(NodeId, Member)>>,
 }
@@ -52,7 +52,7 @@ impl Role {
 
 impl Leadership {
     pub(crate) fn is_voter(&self, node: NodeId) -> bool {
-        self.configs.iter().any(|config| config.contains(&node))
+        self.voter_sets.iter().any(|config| config.contains(&node))
     }
 
     /// Whether `node` is a member, either as a voter or as a learner.
@@ -62,12 +62,12 @@ impl Leadership {
 
     /// Returns all voters, from both sets during joint consensus.
     pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
-        self.configs.iter().flatten().copied().collect()
+        self.voter_sets.iter().flatten().copied().collect()
     }
 
     /// Whether the cluster is in joint consensus, which needs majorities of both voter sets.
-    pub(crate) fn is_changing(&self) -> bool {
-        self.configs.len() > 1
+    pub(crate) fn is_membership_changing(&self) -> bool {
+        self.voter_sets.len() > 1
     }
 
     /// Logs the current term and which node is the leader.

@@ -63,14 +63,14 @@ const REJECTION_BACKOFF: Duration = Duration::from_millis(5);
 /// Batches that were proposed and have not completed yet.
 #[derive(Default)]
 pub(crate) struct OpenBatches {
-    open: Mutex<HashMap<u64, Arc<Batch>>>,
+    batches_by_id: Mutex<HashMap<u64, Arc<Batch>>>,
     next_id: AtomicU64,
 }
 
 struct Batch {
     /// The commands in log order. A slot becomes `None` when its command's deadline passes.
     pending: Mutex<Vec<Option<PendingCommand>>>,
-    tickets: Vec<WorkCharge>,
+    work_charges: Vec<WorkCharge>,
     earliest_deadline: Instant,
 }
 
@@ -78,7 +78,8 @@ impl Batch {
     /// Notifies followers of the log locations of their forwarded commands.
     fn report_locations(&self, entry: LogId) {
         for (offset, pending) in self.pending.lock().iter().enumerate() {
-            if let Some(pending) = pending.as_ref().filter(|pending| pending.origin.is_some()) {
+            if let Some(pending) = pending.as_ref().filter(|pending| pending.forwarded_by.is_some())
+            {
                 pending.sink.on_appended(pending.tag, CommandLocation { entry, offset });
             }
         }
@@ -87,34 +88,35 @@ impl Batch {
 
 impl OpenBatches {
     pub(crate) fn is_empty(&self) -> bool {
-        self.open.lock().is_empty()
+        self.batches_by_id.lock().is_empty()
     }
 
     fn start(&self, pending: Vec<PendingCommand>) -> (u64, Arc<Batch>) {
         let earliest_deadline = pending.iter().map(|command| command.deadline).min();
         let batch = Arc::new(Batch {
             earliest_deadline: earliest_deadline.unwrap_or_else(Instant::now),
-            tickets: pending.iter().map(WorkCharge::new).collect(),
+            work_charges: pending.iter().map(WorkCharge::new).collect(),
             pending: Mutex::new(pending.into_iter().map(Some).collect()),
         });
 
         let batch_id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        self.open.lock().insert(batch_id, Arc::clone(&batch));
+        self.batches_by_id.lock().insert(batch_id, Arc::clone(&batch));
         (batch_id, batch)
     }
 
     /// Removes and returns the proposed commands whose deadline has passed.
     fn take_expired(&self, now: Instant) -> Vec<PendingCommand> {
         let is_late = |batch: &&Arc<Batch>| batch.earliest_deadline <= now;
-        let late_batches: Vec<_> = self.open.lock().values().filter(is_late).cloned().collect();
+        let late_batches: Vec<_> =
+            self.batches_by_id.lock().values().filter(is_late).cloned().collect();
 
-        let mut expired = Vec::new();
+        let mut expired_commands = Vec::new();
         for batch in late_batches {
             for slot in batch.pending.lock().iter_mut() {
-                expired.extend(slot.take_if(|pending| pending.deadline <= now));
+                expired_commands.extend(slot.take_if(|pending| pending.deadline <= now));
             }
         }
-        expired
+        expired_commands
     }
 }
 
@@ -146,7 +148,7 @@ impl BatchCompletion {
     fn reply(&self, applied: Applied) {
         let Applied { replies, costly, elapsed } = applied;
         if costly.is_empty() {
-            self.writes.queue.speed.record(replies.len(), elapsed);
+            self.writes.queue.apply_speed.record(replies.len(), elapsed);
         }
         self.settle_work(replies.len(), &costly);
 
@@ -168,12 +170,13 @@ impl BatchCompletion {
     /// costly or was expected to be costly. Only the first `applied_count` commands of the batch
     /// were applied.
     fn settle_work(&self, applied_count: usize, costly: &[(usize, Work)]) {
-        let mut costly = costly.iter().peekable();
-        for (offset, ticket) in self.batch.tickets.iter().enumerate() {
-            let work = costly.next_if(|(index, _)| *index == offset).map(|(_, work)| *work);
+        let mut costly_command_work = costly.iter().peekable();
+        for (offset, ticket) in self.batch.work_charges.iter().enumerate() {
+            let work =
+                costly_command_work.next_if(|(index, _)| *index == offset).map(|(_, work)| *work);
             if work.is_some() || ticket.is_prepaid() {
                 let work = (offset < applied_count).then(|| work.unwrap_or_default());
-                self.writes.queue.settle(ticket, work);
+                self.writes.queue.charge_actual_work(ticket, work);
             }
         }
     }
@@ -184,7 +187,7 @@ impl BatchCompletion {
 
     /// Removes the batch from those in flight, and wakes the batcher to start the next one.
     fn close(&self) {
-        self.writes.open_batches.open.lock().remove(&self.batch_id);
+        self.writes.open_batches.batches_by_id.lock().remove(&self.batch_id);
         self.writes.queue.in_flight.fetch_sub(1, Ordering::AcqRel);
         self.writes.queue.wakeup.notify_one();
     }
@@ -272,7 +275,7 @@ impl Writes {
     async fn process_queue(self: &Arc<Self>, batcher: &mut BatcherState, leadership: &Leadership) {
         batcher.prune_draining_links(self.replica.config().timers.heartbeat);
         if !leadership.is_leader() && batcher.leader_term.take().is_some() {
-            self.replica.stamps().set_leader_since(None);
+            self.replica.timestamp_source().set_leader_since(None);
             batcher.next_idle_entry_at = None;
         }
 
@@ -280,7 +283,7 @@ impl Writes {
             Role::Leader => {
                 batcher.retire_link();
                 if batcher.leader_term != Some(leadership.term) {
-                    self.replica.stamps().set_leader_since(Some(Instant::now()));
+                    self.replica.timestamp_source().set_leader_since(Some(Instant::now()));
                     self.replica.forget_digests();
                     batcher.leader_term = Some(leadership.term);
                 }
@@ -309,8 +312,8 @@ impl Writes {
     }
 
     fn fail_queued(&self) {
-        let why = self.replica.not_serving_reason().unwrap_or_else(|| "it failed".into());
-        self.fail_all(self.queue.close(), ProposeError::NotServing { why });
+        let reason = self.replica.not_serving_reason().unwrap_or_else(|| "it failed".into());
+        self.fail_all(self.queue.close(), ProposeError::NotServing { why: reason });
     }
 
     fn is_idle(&self, batcher: &BatcherState) -> bool {
@@ -332,9 +335,10 @@ impl Writes {
         let now = Instant::now();
         self.fail_all(self.queue.take_expired(now), ProposeError::DeadlineExceeded { sent: false });
 
-        let sent = self.open_batches.take_expired(now).into_iter();
-        let sent = sent.chain(batcher.links().flat_map(|link| link.take_expired(now)));
-        self.fail_all(sent, ProposeError::DeadlineExceeded { sent: true });
+        let expired_in_flight = self.open_batches.take_expired(now).into_iter();
+        let expired_in_flight =
+            expired_in_flight.chain(batcher.links().flat_map(|link| link.take_expired(now)));
+        self.fail_all(expired_in_flight, ProposeError::DeadlineExceeded { sent: true });
     }
 
     /// Whether a batch may start in addition to the usual [`BATCHES_MIN`]. An extra batch only
@@ -349,7 +353,7 @@ impl Writes {
 
     /// Proposes batches from the queue until it is empty, or no further batch may start.
     async fn propose_queued(self: &Arc<Self>, batcher: &mut BatcherState) {
-        let window = self.replica.distances().window(BATCHES_MIN);
+        let window = self.replica.round_trip_times().pipeline_window(BATCHES_MIN);
         self.queue.is_quorum_distant.store(window.capacity > BATCHES_MIN, Ordering::Relaxed);
         loop {
             let (queued, has_full_batch) = self.queue.backlog();
@@ -379,7 +383,7 @@ impl Writes {
                 // Delay the next extra batch by at least the time that this batch takes to apply.
                 // If the state machine falls behind, the batcher then notices before it proposes
                 // more.
-                let apply_time = self.queue.speed.time_for(batch.len());
+                let apply_time = self.queue.apply_speed.time_for(batch.len());
                 batcher.next_extra_batch_at = Some(now + apply_time.max(window.interval));
                 batcher.next_idle_entry_at = Some(now + IDLE_ENTRY_INTERVAL);
                 self.propose_batch(batch, timestamp).await;
@@ -397,7 +401,8 @@ impl Writes {
         }
         batcher.next_idle_entry_at = Some(now + IDLE_ENTRY_INTERVAL);
 
-        let is_needed = self.replica.progress().levels.in_force() >= Level::OF_INTERRUPTED_GRACE
+        let needs_empty_entries = self.replica.progress().levels.in_force()
+            >= Level::OF_INTERRUPTED_GRACE
             && !Fault::MissingPulse.is_planted();
         // Propose no empty entry while a batch is still in flight, because commits have then
         // stalled. The state machine detects outages by the time gap between entries, and an empty
@@ -406,7 +411,7 @@ impl Writes {
             && self.replica.leads_and_serves()
             && self.replica.health() != Health::Stopping
             && self.disk_space.full_disk_node().is_none();
-        if is_needed
+        if needs_empty_entries
             && is_serving
             && let Some(timestamp) = self.replica.leader_timestamp(now)
         {
@@ -425,7 +430,7 @@ impl Writes {
 
         let entry = Arc::new(CoreEntry {
             stamp,
-            lease_advance: self.replica.stamps().lease_advance(now),
+            lease_advance: self.replica.timestamp_source().lease_advance(now),
             commands: batch.iter().map(|pending| Arc::clone(&pending.command)).collect(),
         });
 
@@ -435,7 +440,7 @@ impl Writes {
 
         let (batch_id, batch) = self.open_batches.start(batch);
         let mut proposal = Proposal::from(entry);
-        if self.replica.promises().has_subscribers() {
+        if self.replica.commit_promises().has_subscribers() {
             let batch = Arc::clone(&batch);
             proposal.appended = Some(Arc::new(move |entry| batch.report_locations(entry)));
         }
@@ -462,14 +467,14 @@ impl Writes {
             return batch;
         }
 
-        let mut accepted = Vec::with_capacity(batch.len());
+        let mut accepted_commands = Vec::with_capacity(batch.len());
         for pending in batch {
             match self.disk_space.disk_full_error(&pending) {
                 Some(error) => self.reply(pending, Err(error)),
-                None => accepted.push(pending),
+                None => accepted_commands.push(pending),
             }
         }
-        accepted
+        accepted_commands
     }
 
     /// Registers a batch as permanently in flight, so that a test can simulate clients that are

@@ -63,7 +63,7 @@ pub(crate) struct PendingCommand {
     /// request's measured age doesn't include this time.
     pub(crate) stall_delay: DurationMs,
     /// When the request was read from a socket; `None` for an internal command.
-    pub(crate) received: Option<Instant>,
+    pub(crate) received_at: Option<Instant>,
     pub(crate) deadline: Instant,
     /// The latest time at which the command may be proposed: its deadline, minus the time that the
     /// request may have waited unread while this process was stalled.
@@ -71,11 +71,11 @@ pub(crate) struct PendingCommand {
     pub(crate) tag: u64,
     pub(crate) sink: Arc<dyn ReplySink>,
     /// The node that forwarded the command; `None` if it came from a client of this node.
-    pub(crate) origin: Option<NodeId>,
+    pub(crate) forwarded_by: Option<NodeId>,
     /// See [`ReplySink::caller`].
     pub(crate) caller: u64,
     /// If this command is a rotation, the key under which its duplicates wait for it.
-    pub(crate) group: Option<RotationKey>,
+    pub(crate) rotation_key: Option<RotationKey>,
     /// Whether an earlier attempt to propose or forward the command had an unknown outcome.
     pub(crate) in_doubt: bool,
     /// The command's estimated work, which was counted against its tenant's rate limit in advance,
@@ -89,13 +89,13 @@ impl PendingCommand {
         deadline: Instant,
         tag: u64,
         sink: Arc<dyn ReplySink>,
-        origin: Option<NodeId>,
+        forwarded_by: Option<NodeId>,
     ) -> Self {
         let CommandRequirements { bytes, level } = CommandRequirements::new(&command);
         let bytes = bytes + COMMAND_OVERHEAD_BYTES;
         let age_updated_at = Instant::now();
         let caller = sink.caller();
-        let group = None;
+        let rotation_key = None;
         let in_doubt = false;
         let prepaid_work = Work::NONE;
 
@@ -105,14 +105,14 @@ impl PendingCommand {
             level,
             age_updated_at,
             stall_delay: DurationMs(0),
-            received: None,
+            received_at: None,
             deadline,
             propose_by: deadline,
             tag,
             sink,
-            origin,
+            forwarded_by,
             caller,
-            group,
+            rotation_key,
             in_doubt,
             prepaid_work,
         }
@@ -203,7 +203,7 @@ pub(crate) fn is_urgent(command: &Command) -> bool {
 struct Queue {
     lanes: Lanes,
     /// For each pending rotation, the group of duplicates that wait for its result.
-    groups: HashMap<RotationKey, Vec<PendingCommand>>,
+    duplicate_rotations: HashMap<RotationKey, Vec<PendingCommand>>,
     /// Total number of duplicate rotations in `duplicate_rotations`. `grouped_bytes` is their total
     /// size.
     grouped_count: usize,
@@ -227,7 +227,7 @@ pub(crate) struct CommandQueue {
     /// Whether the round trip to a quorum is so long that more than [`BATCHES_MIN`] small batches
     /// may be in flight.
     pub(crate) is_quorum_distant: AtomicBool,
-    pub(crate) speed: ApplySpeed,
+    pub(crate) apply_speed: ApplySpeed,
 }
 
 impl CommandQueue {
@@ -254,14 +254,14 @@ impl CommandQueue {
         if let Some(key) = key {
             queue.record_deadline(pending.deadline);
             let bytes = pending.bytes;
-            if let Some(group) = queue.groups.get_mut(&key) {
+            if let Some(group) = queue.duplicate_rotations.get_mut(&key) {
                 group.push(pending);
                 queue.grouped_count += 1;
                 queue.grouped_bytes += bytes;
                 return;
             }
-            queue.groups.insert(key.clone(), Vec::new());
-            pending.group = Some(key);
+            queue.duplicate_rotations.insert(key.clone(), Vec::new());
+            pending.rotation_key = Some(key);
         }
         queue.push_back(pending);
 
@@ -303,13 +303,13 @@ impl CommandQueue {
         now: Instant,
         is_state_backlogged: impl FnOnce() -> bool,
     ) -> (Vec<PendingCommand>, Vec<PendingCommand>) {
-        self.queue.lock().lanes.take_paced(now, &self.speed, is_state_backlogged)
+        self.queue.lock().lanes.take_paced(now, &self.apply_speed, is_state_backlogged)
     }
 
     /// Corrects the work that was counted against a tenant's rate limit for a command: replaces the
     /// estimate with the actual `work`. `work` is `None` if the command was not applied.
-    pub(crate) fn settle(&self, ticket: &WorkCharge, work: Option<Work>) {
-        self.queue.lock().lanes.pacer.settle(ticket, work, Instant::now());
+    pub(crate) fn charge_actual_work(&self, ticket: &WorkCharge, work: Option<Work>) {
+        self.queue.lock().lanes.pacer.charge_actual_work(ticket, work, Instant::now());
     }
 
     /// Whether a tenant other than `tenant` has submitted commands recently.
@@ -326,10 +326,10 @@ impl CommandQueue {
     /// Removes and returns the duplicates of a rotation that has completed or failed.
     pub(crate) fn take_group(&self, key: &RotationKey) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
-        let group = queue.groups.remove(key).unwrap_or_default();
-        queue.grouped_count -= group.len();
-        queue.grouped_bytes -= total_bytes(&group);
-        group
+        let duplicates = queue.duplicate_rotations.remove(key).unwrap_or_default();
+        queue.grouped_count -= duplicates.len();
+        queue.grouped_bytes -= total_bytes(&duplicates);
+        duplicates
     }
 
     /// Removes and returns all commands past their deadline, including grouped duplicates.
@@ -341,14 +341,14 @@ impl CommandQueue {
 
         // `drain_where` recomputes the earliest deadline of the commands that stay in the lanes.
         queue.earliest_deadline = None;
-        let mut removed = queue.drain_where(|pending| pending.deadline <= now);
+        let mut expired_commands = queue.drain_where(|pending| pending.deadline <= now);
 
         // Remove the expired duplicates, too, and recount those that remain.
         let mut earliest_deadline = queue.earliest_deadline;
         let mut grouped_count = 0;
         let mut grouped_bytes = 0;
-        for group in queue.groups.values_mut() {
-            removed.extend(group.extract_if(.., |pending| pending.deadline <= now));
+        for group in queue.duplicate_rotations.values_mut() {
+            expired_commands.extend(group.extract_if(.., |pending| pending.deadline <= now));
             grouped_count += group.len();
             grouped_bytes += total_bytes(group);
             earliest_deadline =
@@ -358,12 +358,12 @@ impl CommandQueue {
         queue.grouped_count = grouped_count;
         queue.grouped_bytes = grouped_bytes;
         queue.earliest_deadline = earliest_deadline;
-        removed
+        expired_commands
     }
 
     /// Removes and returns the commands forwarded by other nodes, which a non-leader must reject.
     pub(crate) fn take_forwarded(&self) -> Vec<PendingCommand> {
-        self.queue.lock().drain_where(|pending| pending.origin.is_some())
+        self.queue.lock().drain_where(|pending| pending.forwarded_by.is_some())
     }
 
     /// Closes the queue to new commands, and returns all that wait.
@@ -372,12 +372,12 @@ impl CommandQueue {
         queue.is_closed = true;
         // Remove the waiting duplicates of rotations first. Otherwise `drain_where` would queue a
         // duplicate in place of each rotation that it removes.
-        let mut removed: Vec<PendingCommand> =
-            queue.groups.drain().flat_map(|(_, group)| group).collect();
+        let mut removed_commands: Vec<PendingCommand> =
+            queue.duplicate_rotations.drain().flat_map(|(_, group)| group).collect();
         queue.grouped_count = 0;
         queue.grouped_bytes = 0;
-        removed.extend(queue.drain_where(|_| true));
-        removed
+        removed_commands.extend(queue.drain_where(|_| true));
+        removed_commands
     }
 }
 
@@ -405,7 +405,7 @@ impl Queue {
         // A full queue still admits a caller that uses less than its fair share. This exception
         // doesn't cover duplicate rotations, because they wait outside the per-caller queues.
         let is_below_share = || {
-            !rotation_key.is_some_and(|key| self.groups.contains_key(key))
+            !rotation_key.is_some_and(|key| self.duplicate_rotations.contains_key(key))
                 && self.lanes.is_below_fair_share(
                     pending,
                     QUEUE_COMMANDS_MAX,
@@ -445,39 +445,39 @@ impl Queue {
         &mut self,
         should_remove: impl Fn(&PendingCommand) -> bool,
     ) -> Vec<PendingCommand> {
-        let mut removed = Vec::new();
-        let mut retained = Vec::with_capacity(self.lanes.len);
+        let mut removed_commands = Vec::new();
+        let mut retained_commands = Vec::with_capacity(self.lanes.len);
         let mut orphaned_keys = Vec::new();
         for mut pending in self.lanes.take(usize::MAX, usize::MAX) {
             if should_remove(&pending) {
-                orphaned_keys.extend(pending.group.take());
-                removed.push(pending);
+                orphaned_keys.extend(pending.rotation_key.take());
+                removed_commands.push(pending);
             } else {
-                retained.push(pending);
+                retained_commands.push(pending);
             }
         }
 
-        for pending in retained {
+        for pending in retained_commands {
             self.push_back(pending);
         }
 
         // If duplicates were waiting for a rotation that has now been removed, queue the first
         // duplicate in place of that rotation.
         for key in orphaned_keys {
-            let mut orphans = self.groups.remove(&key).unwrap_or_default();
-            if orphans.is_empty() {
+            let mut waiting_duplicates = self.duplicate_rotations.remove(&key).unwrap_or_default();
+            if waiting_duplicates.is_empty() {
                 continue;
             }
 
-            let mut replacement = orphans.remove(0);
+            let mut replacement = waiting_duplicates.remove(0);
             self.grouped_count -= 1;
             self.grouped_bytes -= replacement.bytes;
-            replacement.group = Some(key.clone());
-            self.groups.insert(key, orphans);
+            replacement.rotation_key = Some(key.clone());
+            self.duplicate_rotations.insert(key, waiting_duplicates);
             self.push_back(replacement);
         }
 
-        removed
+        removed_commands
     }
 }
 
@@ -580,9 +580,9 @@ mod tests {
         let queue = CommandQueue::default();
         let replies = Arc::<RecordingSink>::default();
         for tag in 0..1_000 {
-            let mut large = rotation_from_caller(1, tag, &replies);
-            large.bytes = COMMAND_BYTES_MAX;
-            queue.push(large, false);
+            let mut large_command = rotation_from_caller(1, tag, &replies);
+            large_command.bytes = COMMAND_BYTES_MAX;
+            queue.push(large_command, false);
         }
         assert!(!std::mem::take(&mut *replies.0.lock()).is_empty());
 
@@ -601,7 +601,7 @@ mod tests {
             queue.push(pending_command(rotation("loud", tag), u64::from(tag), LONG_TIMEOUT), true);
         }
 
-        queue.settle(
+        queue.charge_actual_work(
             &WorkCharge::new(&pending_command(rotation("loud", 9), 9, LONG_TIMEOUT)),
             Some(Work::COMMAND),
         );
@@ -609,7 +609,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn costly_commands_come_last_in_a_batch_and_wait_while_tenant_exceeds_its_work_limit() {
+    async fn costly_commands_wait_while_their_tenant_is_rate_limited() {
         let queue = queue_after_costly_rotation("quiet");
         let now = Instant::now();
         queue.push(pending_command(rotation("quiet", 7), 7, LONG_TIMEOUT), true);
@@ -628,7 +628,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn tenant_may_have_only_one_costly_batch_in_flight_after_a_very_costly_command() {
+    async fn very_costly_command_limits_its_tenant_to_one_costly_batch_at_a_time() {
         let queue = queue_after_costly_rotation("quiet");
         queue.take(3, usize::MAX);
         let large_command = |tag| PendingCommand {
@@ -644,9 +644,9 @@ mod tests {
 
         // The second command must stay queued until `settle` reports the actual work of the first
         // command.
-        let first = push_and_take(1).await;
-        assert_eq!((tags(&first), tags(&push_and_take(2).await)), (vec![1], vec![]));
-        queue.settle(&WorkCharge::new(&first[0]), Some(Work::NONE));
+        let first_batch = push_and_take(1).await;
+        assert_eq!((tags(&first_batch), tags(&push_and_take(2).await)), (vec![1], vec![]));
+        queue.charge_actual_work(&WorkCharge::new(&first_batch[0]), Some(Work::NONE));
         assert_eq!(tags(&push_and_take(3).await), [2, 3]);
     }
 
@@ -671,7 +671,7 @@ mod tests {
         let mut rounds = 0;
         while queue.backlog().0 > 0 {
             for taken in queue.take_paced(Instant::now(), || false).0 {
-                queue.settle(&WorkCharge::new(&taken), Some(Work::NONE));
+                queue.charge_actual_work(&WorkCharge::new(&taken), Some(Work::NONE));
             }
             rounds += 1;
             assert!(rounds < 12);
@@ -688,7 +688,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn batches_shrink_and_reserve_room_for_ordinary_commands_if_two_tenants_are_active() {
+    async fn batches_shrink_when_a_second_tenant_becomes_active() {
         let queue = CommandQueue::default();
         (0..2_000)
             .for_each(|_| queue.push(pending_command(revocation("loud"), 0, LONG_TIMEOUT), true));
@@ -697,7 +697,7 @@ mod tests {
         // Once a second tenant is active, the queue must form smaller batches.
         queue.push(pending_command(rotation("quiet", 1), 1, LONG_TIMEOUT), true);
         let batch = tags(&queue.take_paced(Instant::now(), || false).0);
-        assert!(batch.len() <= queue.speed.shared_batch_commands(), "{}", batch.len());
+        assert!(batch.len() <= queue.apply_speed.shared_batch_commands(), "{}", batch.len());
         assert_eq!(batch.last(), Some(&1));
     }
 
@@ -721,7 +721,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn queue_filled_by_one_caller_still_admits_another_caller_up_to_its_fair_share() {
+    async fn queue_filled_by_one_caller_still_admits_another_caller() {
         let queue = CommandQueue::default();
         let replies = Arc::<RecordingSink>::default();
         for tag in 0..=QUEUE_COMMANDS_MAX as u64 {
@@ -744,9 +744,9 @@ mod tests {
         for tag in 0..3 {
             queue.push(pending_command(rotation("a", tag), u64::from(tag), LONG_TIMEOUT), true);
         }
-        let first = queue.take(10, 1);
-        assert_eq!(first.len(), 1);
-        assert_eq!(queue.take(10, 2 * first[0].bytes).len(), 2);
+        let first_batch = queue.take(10, 1);
+        assert_eq!(first_batch.len(), 1);
+        assert_eq!(queue.take(10, 2 * first_batch[0].bytes).len(), 2);
     }
 
     #[tokio::test]
@@ -760,7 +760,7 @@ mod tests {
         let batch = queue.take(10, usize::MAX);
         assert_eq!(tags(&batch), [0, 3]);
 
-        let key = batch[0].group.clone().unwrap();
+        let key = batch[0].rotation_key.clone().unwrap();
         assert_eq!(tags(&queue.take_group(&key)), [1, 2]);
         assert!(queue.take_group(&key).is_empty(), "duplicates must be returned only once");
     }
@@ -786,7 +786,7 @@ mod tests {
         assert_eq!(tags(&queue.take_expired(Instant::now())), [0]);
         let batch = queue.take(10, usize::MAX);
         assert_eq!(tags(&batch), [1]);
-        assert_eq!(tags(&queue.take_group(batch[0].group.as_ref().unwrap())), [2]);
+        assert_eq!(tags(&queue.take_group(batch[0].rotation_key.as_ref().unwrap())), [2]);
     }
 
     #[tokio::test]
@@ -800,18 +800,18 @@ mod tests {
             queue.push(next, true);
         }
 
-        let shed = std::mem::take(&mut *replies.0.lock());
-        assert_eq!(shed.len(), 1);
-        assert!(matches!(shed[0].1, Err(ProposeError::Overloaded { .. })));
+        let rejections = std::mem::take(&mut *replies.0.lock());
+        assert_eq!(rejections.len(), 1);
+        assert!(matches!(rejections[0].1, Err(ProposeError::Overloaded { .. })));
 
         let revoke = RevokeFamily { family: FamilyId([0; 16]), reason: None };
-        let mut urgent = pending_command(
+        let mut urgent_command = pending_command(
             command_with_id(tenant("a"), Operation::RevokeFamily(revoke)),
             1,
             LONG_TIMEOUT,
         );
-        urgent.sink = sink;
-        queue.push(urgent, true);
+        urgent_command.sink = sink;
+        queue.push(urgent_command, true);
         assert!(replies.0.lock().is_empty(), "the revocation waits, it is not shed");
     }
 
@@ -819,8 +819,8 @@ mod tests {
     async fn duplicate_rotations_count_towards_byte_limit() {
         let queue = CommandQueue::default();
         let replies = Arc::new(RecordingSink::default());
-        let mut large = rotation("a", 7);
-        if let Operation::Rotate(rotate) = &mut large.operation {
+        let mut large_command = rotation("a", 7);
+        if let Operation::Rotate(rotate) = &mut large_command.operation {
             rotate.seal = vec![0; limits::SEAL_BYTES_MAX].into();
         }
 
@@ -829,14 +829,14 @@ mod tests {
         // share of the byte limit.
         for round in 0..2 {
             for tag in 0..=commands_that_fit {
-                let mut next = pending_command(large.clone(), tag, LONG_TIMEOUT);
+                let mut next = pending_command(large_command.clone(), tag, LONG_TIMEOUT);
                 next.sink = replies.clone();
                 queue.push(next, true);
             }
             assert!(!std::mem::take(&mut *replies.0.lock()).is_empty(), "{round}: none was shed");
 
             let first = queue.take(2, usize::MAX).remove(0);
-            let duplicates = queue.take_group(first.group.as_ref().unwrap());
+            let duplicates = queue.take_group(first.rotation_key.as_ref().unwrap());
             assert!(
                 duplicates.len() as u64 > commands_that_fit / 2,
                 "{round}: capacity was not freed"
@@ -864,15 +864,15 @@ mod tests {
             retry.reply(result);
             replies.0.lock().remove(0).1
         };
-        let refused = |refusal| {
+        let refusal_reply = |refusal| {
             let position = jeton_core::ids::Position(1);
             let at = jeton_core::ids::UnixMs(1);
             Ok(Reply { position, at, outcome: Err(refusal) })
         };
 
         let deadline_exceeded = |sent| Err(ProposeError::DeadlineExceeded { sent });
-        let rate_limited = refused(Refusal::RateLimited { retry_after: DurationMs(1) });
-        let final_refusal = refused(Refusal::NotFound);
+        let rate_limited = refusal_reply(Refusal::RateLimited { retry_after: DurationMs(1) });
+        let final_refusal = refusal_reply(Refusal::NotFound);
 
         assert_eq!(delivered_result(true, deadline_exceeded(false)), deadline_exceeded(true));
         assert_eq!(delivered_result(true, final_refusal.clone()), final_refusal);
@@ -890,9 +890,9 @@ mod tests {
         assert_eq!(queue.close().len(), 2);
 
         let replies = Arc::new(RecordingSink::default());
-        let mut late = pending_command(rotation("a", 1), 2, LONG_TIMEOUT);
-        late.sink = replies.clone();
-        queue.push(late, true);
+        let mut late_command = pending_command(rotation("a", 1), 2, LONG_TIMEOUT);
+        late_command.sink = replies.clone();
+        queue.push(late_command, true);
         assert_eq!(*replies.0.lock(), [(2, Err(ProposeError::Shutdown))]);
     }
 }

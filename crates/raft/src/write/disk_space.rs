@@ -38,7 +38,7 @@ const HEADROOM_SEGMENTS: u64 = 4;
 /// Since when this node's disk has been full, and when that was last logged.
 #[derive(Default)]
 pub(crate) struct DiskFullPeriod {
-    since: Option<Instant>,
+    full_since: Option<Instant>,
     logged_at: Option<Instant>,
     /// True from when the node logs that its disk is full until it logs that space is available
     /// again.
@@ -73,7 +73,7 @@ impl DiskSpace {
     }
 
     /// Returns the free bytes on this node's disk, or `None` if they are unknown.
-    pub(crate) fn free(&self) -> Option<u64> {
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
         Some(self.free_bytes.load(Ordering::Relaxed)).filter(|free| *free != u64::MAX)
     }
 
@@ -125,21 +125,22 @@ impl DiskSpace {
     /// Measures and stores the free space on the data directory's disk.
     pub(crate) fn measure(&self) {
         // Unknown free space counts as enough.
-        let free =
+        let free_bytes =
             self.replica.disk().free_bytes(&self.replica.config().data_dir).unwrap_or(u64::MAX);
-        self.free_bytes.store(free, Ordering::Relaxed);
+        self.free_bytes.store(free_bytes, Ordering::Relaxed);
     }
 
     /// Updates the disk-full flag, and logs its changes.
     pub(crate) fn update_full_state(&self, period: &mut DiskFullPeriod) {
         if !self.replica.log().is_disk_full() && !self.replica.state().disk_full() {
-            period.since = None;
-        } else if period.since.get_or_insert_with(Instant::now).elapsed() < DISK_FULL_CONFIRM_DELAY
+            period.full_since = None;
+        } else if period.full_since.get_or_insert_with(Instant::now).elapsed()
+            < DISK_FULL_CONFIRM_DELAY
         {
             return;
         }
 
-        let is_full = period.since.is_some();
+        let is_full = period.full_since.is_some();
         if self.full.swap(is_full, Ordering::AcqRel) == is_full {
             return;
         }
@@ -155,9 +156,9 @@ impl DiskSpace {
             let config = self.replica.config();
             let reserved_bytes = self.replica.state().reserved_disk_bytes();
             let dir = config.data_dir.display();
-            let needed = config.segment_bytes + reserved_bytes.load(Ordering::Acquire);
+            let needed_bytes = config.segment_bytes + reserved_bytes.load(Ordering::Acquire);
             let free_mib = self.replica.disk().free_bytes(&config.data_dir).unwrap_or(0) >> 20;
-            let needed_mib = (needed >> 20) + 1;
+            let needed_mib = (needed_bytes >> 20) + 1;
             tracing::error!(%dir, free_mib, needed_mib, "the disk is full: this node serves reads \
                 and revocations until there is free space");
         }
@@ -171,17 +172,17 @@ impl DiskSpace {
 
     /// See [`crate::Node::lacking_space`].
     pub(crate) fn lacking_space(&self) -> u64 {
-        let needed = self.needed_space();
-        (needed + needed / 4).saturating_sub(self.free_bytes.load(Ordering::Relaxed))
+        let needed_bytes = self.needed_space();
+        (needed_bytes + needed_bytes / 4).saturating_sub(self.free_bytes.load(Ordering::Relaxed))
     }
 
     /// Returns a problem report if free space is low.
     pub(crate) fn low_space_problem(&self) -> Option<Trouble> {
-        let free = self.free_bytes.load(Ordering::Relaxed);
-        let needed = self.needed_space();
-        (free < needed).then(|| {
-            let description = format!("its disk has {} MiB left", free >> 20);
-            let advice = format!("make sure that {} MiB are free", needed >> 20);
+        let free_bytes = self.free_bytes.load(Ordering::Relaxed);
+        let needed_bytes = self.needed_space();
+        (free_bytes < needed_bytes).then(|| {
+            let description = format!("its disk has {} MiB left", free_bytes >> 20);
+            let advice = format!("make sure that {} MiB are free", needed_bytes >> 20);
             Trouble::new(TroubleKind::DiskLow, description, &advice)
         })
     }

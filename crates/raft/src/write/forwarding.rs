@@ -99,7 +99,7 @@ impl LeaderLink {
         // Register the commands before sending them, so that every reply finds its command.
         let mut commands = Vec::with_capacity(batch.len());
         {
-            let mut sent = self.forwards.pending.lock();
+            let mut sent_commands = self.forwards.pending.lock();
             for (tag, mut pending) in (first_tag..).zip(batch) {
                 pending.update_age(now);
                 commands.push(Forwarded {
@@ -109,7 +109,7 @@ impl LeaderLink {
                     held_ms: 0,
                     caller: pending.caller,
                 });
-                sent.insert(tag, pending);
+                sent_commands.insert(tag, pending);
             }
         }
 
@@ -120,8 +120,10 @@ impl LeaderLink {
                 // pending: if the stream was closed meanwhile, `on_closed` has already retried or
                 // failed them.
                 let unsent: Vec<PendingCommand> = {
-                    let mut sent = self.forwards.pending.lock();
-                    (first_tag..first_tag + count).filter_map(|tag| sent.remove(&tag)).collect()
+                    let mut sent_commands = self.forwards.pending.lock();
+                    (first_tag..first_tag + count)
+                        .filter_map(|tag| sent_commands.remove(&tag))
+                        .collect()
                 };
                 if let Some(writes) = self.forwards.writes.upgrade() {
                     writes.requeue_rejected(unsent);
@@ -289,8 +291,8 @@ impl Writes {
                 }) => {
                     // Only a leader creates these commands. If one is forwarded, it comes from a
                     // former leader and is based on stale state.
-                    let why = Arc::from("only the leader itself proposes this");
-                    replies.reply(forwarded.tag, Err(ProposeError::Rejected { why }));
+                    let reason = Arc::from("only the leader itself proposes this");
+                    replies.reply(forwarded.tag, Err(ProposeError::Rejected { why: reason }));
                 }
                 Ok(mut command) => {
                     command.add_age(DurationMs(forwarded.held_ms));
@@ -300,12 +302,12 @@ impl Writes {
                     let tag = forwarded.tag;
                     let mut pending = PendingCommand::new(command, deadline, tag, sink, Some(from));
                     pending.caller = forwarded.caller;
-                    pending.received = Some(now);
+                    pending.received_at = Some(now);
                     self.enqueue(pending);
                 }
                 Err(error) => {
-                    let why = Arc::from(error.to_string());
-                    replies.reply(forwarded.tag, Err(ProposeError::Rejected { why }));
+                    let reason = Arc::from(error.to_string());
+                    replies.reply(forwarded.tag, Err(ProposeError::Rejected { why: reason }));
                 }
             }
         }

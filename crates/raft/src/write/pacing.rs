@@ -104,9 +104,9 @@ impl RecentTenants {
     /// Whether a tenant other than `tenant` was recently active.
     #[must_use]
     pub fn has_other_than(&self, tenant: &TenantId, now: Instant) -> bool {
-        let is_other =
+        let is_other_active_tenant =
             |(last, at): &(TenantId, Instant)| last != tenant && *at + TENANT_ACTIVITY_WINDOW > now;
-        self.has_multiple(now) || self.last.as_ref().is_some_and(is_other)
+        self.has_multiple(now) || self.last.as_ref().is_some_and(is_other_active_tenant)
     }
 }
 
@@ -170,7 +170,7 @@ fn charged_tenant(command: &Command) -> Option<&TenantId> {
     }
 }
 
-fn debtor(command: &Command) -> Option<WorkDebtKey> {
+fn work_debt_key(command: &Command) -> Option<WorkDebtKey> {
     Some((charged_tenant(command)?.clone(), is_urgent(command)))
 }
 
@@ -187,20 +187,20 @@ impl Pacer {
     }
 
     /// Whether more than one tenant is active.
-    pub(crate) fn is_shared(&self, now: Instant) -> bool {
+    pub(crate) fn has_multiple_active_tenants(&self, now: Instant) -> bool {
         self.tenants.has_multiple(now)
     }
 
     /// Returns the [`WorkDebt`] to which a command's work is added. Returns `None` unless several
     /// tenants are active, because a sole tenant is not rate-limited.
     fn debt_mut(&mut self, command: &Command, now: Instant) -> Option<&mut WorkDebt> {
-        let debtor = debtor(command).filter(|_| self.is_shared(now))?;
-        Some(self.debts.entry(debtor).or_default())
+        let debt_key = work_debt_key(command).filter(|_| self.has_multiple_active_tenants(now))?;
+        Some(self.debts.entry(debt_key).or_default())
     }
 
     /// Estimates a command's work from its size and from similar recent commands. Returns `None` if
     /// the command is too cheap to be rate-limited, or if no tenant is charged for it.
-    pub(crate) fn estimate(&self, pending: &PendingCommand) -> Option<Work> {
+    pub(crate) fn estimate_work(&self, pending: &PendingCommand) -> Option<Work> {
         let mut work = Work::written(pending.bytes);
         if !self.costs.is_empty()
             && let Some((recent_cost, _)) =
@@ -215,23 +215,23 @@ impl Pacer {
     /// exceeded its rate limit for work. It is also the case if the tenant recently ran a [very
     /// costly](Work::HEAVY) command, and still has a batch of costly commands in flight.
     pub(crate) fn is_throttled(&self, pending: &PendingCommand, now: Instant) -> bool {
-        let Some(debtor) = debtor(&pending.command) else { return false };
+        let Some(debt_key) = work_debt_key(&pending.command) else { return false };
         let in_flight_since =
-            self.heavy_debtors.get(&debtor).and_then(|heavy| heavy.in_flight_since);
+            self.heavy_debtors.get(&debt_key).and_then(|heavy| heavy.in_flight_since);
         in_flight_since
             .is_some_and(|dequeued_at| dequeued_at < now && now < dequeued_at + SETTLEMENT_TIMEOUT)
-            || self.debts.get(&debtor).is_some_and(|debt| debt.paid_at(now).is_some())
+            || self.debts.get(&debt_key).is_some_and(|debt| debt.paid_at(now).is_some())
     }
 
     /// Counts a command's estimated work against its tenant's rate limit, just before the command
     /// is proposed. [`Self::charge_actual_work`] later replaces the estimate with the actual work.
-    pub(crate) fn prepay(&mut self, pending: &mut PendingCommand, now: Instant) {
-        pending.prepaid_work = self.estimate(pending).unwrap_or_default();
+    pub(crate) fn charge_estimated_work(&mut self, pending: &mut PendingCommand, now: Instant) {
+        pending.prepaid_work = self.estimate_work(pending).unwrap_or_default();
         if let Some(debt) = self.debt_mut(&pending.command, now) {
             debt.add(pending.prepaid_work, now);
         }
         if let Some(heavy) =
-            debtor(&pending.command).and_then(|key| self.heavy_debtors.get_mut(&key))
+            work_debt_key(&pending.command).and_then(|key| self.heavy_debtors.get_mut(&key))
         {
             heavy.in_flight_since = Some(now);
         }
@@ -240,15 +240,20 @@ impl Pacer {
     /// Counts a command's actual `work` against its tenant's rate limit, in place of the estimate
     /// that was counted in advance. Also updates the estimate for similar commands. `work` is
     /// `None` if the command was not applied.
-    pub(crate) fn settle(&mut self, ticket: &WorkCharge, work: Option<Work>, now: Instant) {
+    pub(crate) fn charge_actual_work(
+        &mut self,
+        ticket: &WorkCharge,
+        work: Option<Work>,
+        now: Instant,
+    ) {
         let WorkCharge { command, caller, prepaid_work } = ticket;
         if let Some(debt) = self.debt_mut(command, now) {
             debt.refund(*prepaid_work);
             debt.add(work.unwrap_or_default(), now);
         }
 
-        if let Some(debtor) = debtor(command) {
-            if work > Some(Work::HEAVY) && self.is_shared(now) {
+        if let Some(debtor) = work_debt_key(command) {
+            if work > Some(Work::HEAVY) && self.has_multiple_active_tenants(now) {
                 self.heavy_debtors
                     .insert(debtor, HeavyDebtor { last_heavy_at: now, in_flight_since: None });
             } else if let Some(heavy) = self.heavy_debtors.get_mut(&debtor) {
@@ -284,16 +289,22 @@ mod tests {
     #[test]
     fn idle_tenant_stops_counting_as_active() {
         let [first, other] = ["one", "other"].map(|name| TenantId::new(name).unwrap());
-        let mut recent = RecentTenants::default();
+        let mut recent_tenants = RecentTenants::default();
         let start = Instant::now();
-        recent.record(&first, start);
-        assert!(!recent.has_other_than(&first, start) && recent.has_other_than(&other, start));
+        recent_tenants.record(&first, start);
+        assert!(
+            !recent_tenants.has_other_than(&first, start)
+                && recent_tenants.has_other_than(&other, start)
+        );
 
-        recent.record(&other, start + TENANT_ACTIVITY_WINDOW / 2);
-        assert!(recent.has_multiple(start + TENANT_ACTIVITY_WINDOW / 2));
+        recent_tenants.record(&other, start + TENANT_ACTIVITY_WINDOW / 2);
+        assert!(recent_tenants.has_multiple(start + TENANT_ACTIVITY_WINDOW / 2));
 
         let later = start + TENANT_ACTIVITY_WINDOW;
-        assert!(!recent.has_other_than(&other, later) && recent.has_other_than(&first, later));
+        assert!(
+            !recent_tenants.has_other_than(&other, later)
+                && recent_tenants.has_other_than(&first, later)
+        );
     }
 
     #[test]

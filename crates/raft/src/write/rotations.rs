@@ -45,8 +45,8 @@ impl Writes {
         loop {
             let capacity_available = self
                 .replica
-                .distances()
-                .window(1)
+                .round_trip_times()
+                .pipeline_window(1)
                 .wait_for_capacity(reads_in_flight.len(), last_started);
             tokio::select! {
                 biased;
@@ -68,21 +68,22 @@ impl Writes {
             return;
         };
 
-        let mut confirmed = std::pin::pin!(self.reads.confirmed_round(latest_deadline));
-        let confirmed = loop {
+        let mut leadership_confirmation =
+            std::pin::pin!(self.reads.confirmed_round(latest_deadline));
+        let confirmation_result = loop {
             tokio::select! {
                 biased;
-                confirmed = &mut confirmed => break confirmed,
+                confirmed = &mut leadership_confirmation => break confirmed,
                 () = tokio::time::sleep(EXPIRY_CHECK_INTERVAL) => {
                     self.fail_expired_rotations(&mut rotations);
-                    let mut queued = std::mem::take(&mut *self.pending_rotations.lock());
-                    self.fail_expired_rotations(&mut queued);
-                    self.pending_rotations.lock().extend(queued);
+                    let mut queued_rotations = std::mem::take(&mut *self.pending_rotations.lock());
+                    self.fail_expired_rotations(&mut queued_rotations);
+                    self.pending_rotations.lock().extend(queued_rotations);
                 }
             }
         };
 
-        match confirmed {
+        match confirmation_result {
             Ok(round) => {
                 rotations.into_iter().for_each(|rotation| self.decide_rotation(rotation, round))
             }
@@ -93,8 +94,8 @@ impl Writes {
     /// Fails the rotations whose deadline has passed. None of them was proposed.
     fn fail_expired_rotations(&self, rotations: &mut Vec<PendingCommand>) {
         let now = Instant::now();
-        let late = rotations.extract_if(.., |pending| pending.deadline <= now);
-        self.fail_all(late, ProposeError::DeadlineExceeded { sent: false });
+        let expired_rotations = rotations.extract_if(.., |pending| pending.deadline <= now);
+        self.fail_all(expired_rotations, ProposeError::DeadlineExceeded { sent: false });
     }
 
     /// Replies to a rotation from this node's state after a confirmed read, or queues it if it

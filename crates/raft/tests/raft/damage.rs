@@ -29,9 +29,9 @@ fn family_key(cluster: &Cluster, index: usize, family: &Family) -> Vec<u8> {
 /// Rebuilds the state of a stopped node without one row, keeping all checksums valid.
 fn drop_row(slot: &NodeSlot, key: &[u8]) {
     let dir = slot.dir.path().join("data/state");
-    let open = || State::open(Arc::new(RealDisk), &dir, StateOptions::default()).unwrap().0;
+    let open_state = || State::open(Arc::new(RealDisk), &dir, StateOptions::default()).unwrap().0;
     let (rows, marker) = {
-        let state = open();
+        let state = open_state();
         let view = state.view();
         (view.scan(&[0], &[0xff], usize::MAX).unwrap(), view.marker().unwrap().clone())
     };
@@ -41,7 +41,7 @@ fn drop_row(slot: &NodeSlot, key: &[u8]) {
         RealDisk.remove(&dir.join(name)).unwrap();
     }
 
-    let state = open();
+    let state = open_state();
     let mut digest_sum = 0_u128;
     let mut changes = state.begin().unwrap();
     for (row_key, value) in rows.iter().filter(|(row_key, _)| row_key != key) {
@@ -56,30 +56,32 @@ fn drop_row(slot: &NodeSlot, key: &[u8]) {
 async fn node_that_lost_a_row_stops_serving_while_the_other_nodes_continue() {
     let mut cluster = Cluster::start(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
-    let victim = (cluster.leader().await + 1) % 3;
-    read(&cluster.nodes[victim], &family, Consistency::Linearizable).await.unwrap();
-    let key = family_key(&cluster, victim, &family);
+    let damaged_node_index = (cluster.leader().await + 1) % 3;
+    read(&cluster.nodes[damaged_node_index], &family, Consistency::Linearizable).await.unwrap();
+    let key = family_key(&cluster, damaged_node_index, &family);
 
-    cluster.nodes[victim].shutdown().await;
-    drop_row(&cluster.slots[victim], &key);
-    cluster.restart(victim).await;
+    cluster.nodes[damaged_node_index].shutdown().await;
+    drop_row(&cluster.slots[damaged_node_index], &key);
+    cluster.restart(damaged_node_index).await;
 
     // The nodes compare their digests periodically, which reveals the missing row.
-    let other = (victim + 1) % 3;
+    let healthy_node_index = (damaged_node_index + 1) % 3;
     let (rotate, _) = family.rotate();
-    propose_with_retry(&cluster.nodes[other], rotate).await;
+    propose_with_retry(&cluster.nodes[healthy_node_index], rotate).await;
     let deadline = test_deadline();
-    while !matches!(cluster.nodes[victim].status().health, Health::Fenced(_)) {
+    while !matches!(cluster.nodes[damaged_node_index].status().health, Health::Fenced(_)) {
         poll_delay(deadline).await;
     }
 
-    let refused =
-        cluster.nodes[victim].read_point(Consistency::Linearizable, test_deadline()).await;
-    assert!(matches!(refused, Err(ReadError::NotServing { .. })), "{refused:?}");
+    let read_result = cluster.nodes[damaged_node_index]
+        .read_point(Consistency::Linearizable, test_deadline())
+        .await;
+    assert!(matches!(read_result, Err(ReadError::NotServing { .. })), "{read_result:?}");
 
-    let view = read(&cluster.nodes[other], &family, Consistency::Linearizable).await.unwrap();
+    let view =
+        read(&cluster.nodes[healthy_node_index], &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(1));
-    assert_eq!(cluster.nodes[other].status().health, Health::Serving);
+    assert_eq!(cluster.nodes[healthy_node_index].status().health, Health::Serving);
     cluster.stop().await;
 }
 
@@ -100,13 +102,13 @@ async fn corrupt_base_file_is_rebuilt_on_restart() {
     }
 
     // Corrupt the newest base file while the node is stopped.
-    let newest = base_index(node);
+    let newest_base_index = base_index(node);
     node.shutdown().await;
-    let path = cluster.slots[0].dir.path().join(format!("data/state/base-{newest:020}"));
+    let path = cluster.slots[0].dir.path().join(format!("data/state/base-{newest_base_index:020}"));
     RealDisk.open(&path).unwrap().write_at(b"damage", 20).unwrap();
 
     cluster.restart(0).await;
-    assert!(base_index(&cluster.nodes[0]) >= newest);
+    assert!(base_index(&cluster.nodes[0]) >= newest_base_index);
     let view = read(&cluster.nodes[0], &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(1));
     cluster.stop().await;
@@ -117,8 +119,8 @@ async fn log_is_retained_for_briefly_stopped_follower() {
     let mut cluster = Cluster::start(3).await;
     let mut family = create_tenant_and_family(&cluster.nodes[0]).await;
     let leader = cluster.leader().await;
-    let stopped = (leader + 1) % 3;
-    cluster.nodes[stopped].shutdown().await;
+    let stopped_index = (leader + 1) % 3;
+    cluster.nodes[stopped_index].shutdown().await;
 
     for _ in 0..10 {
         let (rotate, next) = family.rotate();
@@ -133,10 +135,11 @@ async fn log_is_retained_for_briefly_stopped_follower() {
     // Write a new base file. The leader would normally purge its log now, but it must keep the
     // entries that the stopped follower lacks.
     cluster.nodes[leader].rebase().await.unwrap();
-    cluster.restart(stopped).await;
-    let view = read(&cluster.nodes[stopped], &family, Consistency::Linearizable).await.unwrap();
+    cluster.restart(stopped_index).await;
+    let view =
+        read(&cluster.nodes[stopped_index], &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(10));
-    assert!(cluster.nodes[stopped].status().base.is_none(), "it must catch up from the log");
+    assert!(cluster.nodes[stopped_index].status().base.is_none(), "it must catch up from the log");
     cluster.stop().await;
 }
 
@@ -205,31 +208,32 @@ async fn a_node_that_lost_log_and_state_does_not_start_as_the_same_node() {
     let cluster = Cluster::start(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
 
-    let lost = (cluster.leader().await + 1) % 3;
-    let id = cluster.nodes[lost].id();
-    cluster.nodes[lost].shutdown().await;
-    let data = cluster.slots[lost].dir.path().join("data");
+    let damaged_node_index = (cluster.leader().await + 1) % 3;
+    let id = cluster.nodes[damaged_node_index].id();
+    cluster.nodes[damaged_node_index].shutdown().await;
+    let data_path = cluster.slots[damaged_node_index].dir.path().join("data");
     for part in ["log", "state"] {
-        std::fs::remove_dir_all(data.join(part)).unwrap();
+        std::fs::remove_dir_all(data_path.join(part)).unwrap();
     }
 
     // Start twice: the first refusal must not leave files behind that let the second start succeed.
     for _ in 0..2 {
-        let message = startup_error(&cluster.slots[lost], &cluster.peer_addresses()).await;
+        let message =
+            startup_error(&cluster.slots[damaged_node_index], &cluster.peer_addresses()).await;
         for fragment in ["the log in", &format!("cluster remove {id}"), "cluster add"] {
             assert!(message.contains(fragment), "{fragment}: {message}");
         }
     }
 
-    let other = (lost + 1) % 3;
+    let other_index = (damaged_node_index + 1) % 3;
     let (rotate, _) = family.rotate();
-    propose_with_retry(&cluster.nodes[other], rotate).await;
+    propose_with_retry(&cluster.nodes[other_index], rotate).await;
     cluster.stop().await;
 }
 
 /// A single node bootstraps its own cluster, but must not bootstrap it a second time.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_single_node_that_lost_its_log_before_its_first_checkpoint_is_refused() {
+async fn single_node_refuses_to_start_after_losing_its_log() {
     let (slot, node) = start_single_node().await;
     node.shutdown().await;
     drop(node);
@@ -259,11 +263,11 @@ async fn a_log_of_another_node_is_refused() {
 
 /// Simulates a crash during the first start. The node has not voted yet, so starting is safe.
 #[tokio::test(flavor = "multi_thread")]
-async fn node_starts_if_its_log_is_empty_but_already_names_the_node_as_owner() {
+async fn node_starts_after_a_crash_during_its_first_start() {
     let (slot, listener) = NodeSlot::new().await;
-    let data = slot.dir.path().join("data");
+    let data_path = slot.dir.path().join("data");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let dir = DataDir::open(disk.clone(), &data, ExpectedOwner::default()).unwrap();
+    let dir = DataDir::open(disk.clone(), &data_path, ExpectedOwner::default()).unwrap();
 
     // Build the cluster id as a single node does: it ends with the FNV-1a hash of the address list.
     let hash = slot
@@ -276,13 +280,13 @@ async fn node_starts_if_its_log_is_empty_but_already_names_the_node_as_owner() {
     dir.stamp(ClusterId(cluster), 1).unwrap();
 
     // Mark the log and the state as owned by this node, but write no entry.
-    let log_dir = data.join("log");
-    let state_dir = data.join("state");
+    let log_dir = data_path.join("log");
+    let state_dir = data_path.join("state");
     disk.create_dir_all(&state_dir).unwrap();
     let options = LogOptions { segment_bytes: 1 << 20, ..LogOptions::default() };
     let (log, _) = RaftLog::open(disk, &log_dir, options).unwrap();
-    let parts = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
-    parts.claim(&log, Incarnation([3; 16])).unwrap();
+    let node_dirs = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
+    node_dirs.claim(&log, Incarnation([3; 16])).unwrap();
     drop((dir, log));
 
     let node = Node::start(slot.config(), slot.seams(Some(listener))).await.unwrap();

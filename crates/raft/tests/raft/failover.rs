@@ -35,18 +35,19 @@ async fn crashed_leader_is_replaced_without_data_loss() {
 async fn restarted_follower_catches_up_before_serving_reads() {
     let mut cluster = Cluster::start(3).await;
     let mut family = create_tenant_and_family(&cluster.nodes[0]).await;
-    let stopped = (cluster.leader().await + 1) % 3;
-    cluster.nodes[stopped].shutdown().await;
+    let stopped_index = (cluster.leader().await + 1) % 3;
+    cluster.nodes[stopped_index].shutdown().await;
 
-    let running = (stopped + 1) % 3;
+    let running_index = (stopped_index + 1) % 3;
     for _ in 0..20 {
         let (rotate, next) = family.rotate();
-        propose_with_retry(&cluster.nodes[running], rotate).await;
+        propose_with_retry(&cluster.nodes[running_index], rotate).await;
         family.head = next;
     }
 
-    cluster.restart(stopped).await;
-    let view = read(&cluster.nodes[stopped], &family, Consistency::Linearizable).await.unwrap();
+    cluster.restart(stopped_index).await;
+    let view =
+        read(&cluster.nodes[stopped_index], &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(20));
     cluster.stop().await;
 }

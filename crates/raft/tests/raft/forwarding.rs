@@ -12,10 +12,10 @@ async fn follower_relays_leaders_rejection_reason() {
     let follower = &cluster.nodes[(cluster.leader().await + 1) % 3];
 
     // A harmless command that a leader never accepts from another node.
-    let raise = Operation::RaiseLevel(Level::default());
-    let raise = Command { tenant: None, request: None, operation: raise };
+    let raise_level = Operation::RaiseLevel(Level::default());
+    let raise_level_command = Command { tenant: None, request: None, operation: raise_level };
 
-    match follower.propose(raise, test_deadline()).await {
+    match follower.propose(raise_level_command, test_deadline()).await {
         Err(ProposeError::Rejected { why }) => assert!(why.contains("only the leader"), "{why}"),
         other => panic!("{other:?}"),
     }

@@ -43,11 +43,11 @@ impl MemDiskCluster {
         disks.iter().for_each(|disk| disk.limit(bytes_max));
         let mut cluster = Self { slots, disks, nodes: Vec::new() };
 
-        let starting = listeners.into_iter().enumerate().map(|(index, listener)| {
+        let node_startups = listeners.into_iter().enumerate().map(|(index, listener)| {
             let seams = cluster.slots[index].seams(Some(listener));
             Node::start(cluster.config(index), cluster.with_mem_disk(index, seams))
         });
-        cluster.nodes = futures::future::try_join_all(starting).await.unwrap();
+        cluster.nodes = futures::future::try_join_all(node_startups).await.unwrap();
 
         for node in &cluster.nodes {
             node.wait_ready(test_deadline()).await.unwrap();
@@ -116,7 +116,7 @@ fn put_record(sequence: usize) -> Command {
     })))
 }
 
-fn revoke(family: &Family) -> Command {
+fn revoke_family_command(family: &Family) -> Command {
     command(Operation::RevokeFamily(RevokeFamily { family: family.id, reason: None }))
 }
 
@@ -152,7 +152,7 @@ async fn write_with_retry(node: &Node, sequence: usize) -> Position {
 async fn a_node_on_a_full_disk_serves_reads_and_revocations_also_after_a_restart() {
     let mut cluster = MemDiskCluster::start(1, None).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
-    let others = [new_family(&cluster.nodes[0]).await, new_family(&cluster.nodes[0]).await];
+    let other_families = [new_family(&cluster.nodes[0]).await, new_family(&cluster.nodes[0]).await];
     for sequence in 0..100 {
         propose_ok(&cluster.nodes[0], put_record(sequence)).await;
     }
@@ -162,12 +162,12 @@ async fn a_node_on_a_full_disk_serves_reads_and_revocations_also_after_a_restart
 
     // The loop runs twice and restarts the node in between, so the checks cover a node that starts
     // on a full disk, too.
-    for other in &others {
+    for other in &other_families {
         let node = &cluster.nodes[0];
         assert!(read(node, &family, Consistency::Linearizable).await.is_ok());
-        propose_ok(node, revoke(other)).await;
-        let refused = node.propose(put_record(0), test_deadline()).await.unwrap_err();
-        assert!(refused.to_string().contains("disk of node"), "{refused}");
+        propose_ok(node, revoke_family_command(other)).await;
+        let propose_error = node.propose(put_record(0), test_deadline()).await.unwrap_err();
+        assert!(propose_error.to_string().contains("disk of node"), "{propose_error}");
         assert!(node.status().ready(), "{:?}", node.status());
         assert_eq!(node.status().disk_full, Some(node.id()));
         cluster.restart(0).await;
@@ -188,16 +188,16 @@ async fn leader_with_full_disk_transfers_leadership_to_voter_with_space() {
     let cluster = MemDiskCluster::start(3, None).await;
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
 
-    let full = cluster.leader().await;
-    cluster.fill_disk(full);
-    write_until_full(&cluster.nodes[full]).await;
-    write_with_retry(&cluster.nodes[full], 0).await;
+    let full_disk_index = cluster.leader().await;
+    cluster.fill_disk(full_disk_index);
+    write_until_full(&cluster.nodes[full_disk_index]).await;
+    write_with_retry(&cluster.nodes[full_disk_index], 0).await;
     let leader = cluster.leader().await;
-    assert_ne!(leader, full);
+    assert_ne!(leader, full_disk_index);
 
     // Once the new leader knows of the full disk, it refuses to transfer leadership back.
     let leader = &cluster.nodes[leader];
-    let id = cluster.nodes[full].id();
+    let id = cluster.nodes[full_disk_index].id();
     let deadline = test_deadline();
     while !leader
         .status()
@@ -207,28 +207,29 @@ async fn leader_with_full_disk_transfers_leadership_to_voter_with_space() {
     {
         poll_delay(deadline).await;
     }
-    let refused = leader.transfer_leader(id, test_deadline()).await;
-    assert_eq!(refused, Err(MembersError::DiskFull(id)), "the target's disk is full");
+    let transfer_result = leader.transfer_leader(id, test_deadline()).await;
+    assert_eq!(transfer_result, Err(MembersError::DiskFull(id)), "the target's disk is full");
 
     // With a second full disk, there is no quorum for ordinary writes.
-    let second = (full + 1) % 3;
-    cluster.fill_disk(second);
+    let second_full_disk_index = (full_disk_index + 1) % 3;
+    cluster.fill_disk(second_full_disk_index);
     let family = loop {
         let family = Family::new();
-        match cluster.nodes[full].propose(family.create(), test_deadline()).await {
+        match cluster.nodes[full_disk_index].propose(family.create(), test_deadline()).await {
             Ok(_) => {}
             Err(ProposeError::DiskFull { .. }) => break family,
             Err(error) => panic!("{error}"),
         }
-        cluster.nodes[full].propose(put_record(0), test_deadline()).await.ok();
+        cluster.nodes[full_disk_index].propose(put_record(0), test_deadline()).await.ok();
     };
 
     // Revocations may use the remaining log space.
-    propose_with_retry(&cluster.nodes[second], revoke(&family)).await;
+    propose_with_retry(&cluster.nodes[second_full_disk_index], revoke_family_command(&family))
+        .await;
 
-    cluster.disks[full].limit(None);
-    write_with_retry(&cluster.nodes[full], 0).await;
-    cluster.disks[second].limit(None);
+    cluster.disks[full_disk_index].limit(None);
+    write_with_retry(&cluster.nodes[full_disk_index], 0).await;
+    cluster.disks[second_full_disk_index].limit(None);
     stop(cluster).await;
 }
 
@@ -237,8 +238,8 @@ async fn stopped_member_does_not_make_other_disks_fill_up() {
     let mut cluster = MemDiskCluster::start(3, Some(6 * MIB)).await;
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
     let leader = cluster.leader().await;
-    let stopped = (leader + 1) % 3;
-    cluster.nodes[stopped].shutdown().await;
+    let stopped_index = (leader + 1) % 3;
+    cluster.nodes[stopped_index].shutdown().await;
 
     // Write three times the disk's capacity.
     let term = cluster.nodes[leader].status().term;
@@ -249,28 +250,29 @@ async fn stopped_member_does_not_make_other_disks_fill_up() {
     assert_eq!(status.term, term, "leadership changed, so the leader's disk must have stayed full");
 
     // The follower needs a base file, which it can only receive once its disk has space.
-    cluster.fill_disk(stopped);
-    cluster.restart(stopped).await;
+    cluster.fill_disk(stopped_index);
+    cluster.restart(stopped_index).await;
     let last_position = write_with_retry(&cluster.nodes[leader], 0).await;
     let short_deadline = Instant::now() + Duration::from_secs(2);
-    let read_result = cluster.nodes[stopped]
+    let read_result = cluster.nodes[stopped_index]
         .read_point(Consistency::AtLeast(last_position), short_deadline)
         .await;
     assert!(read_result.is_err(), "the follower can't catch up while its disk is full");
-    assert_eq!(cluster.nodes[stopped].status().health, Health::Serving);
+    assert_eq!(cluster.nodes[stopped_index].status().health, Health::Serving);
 
     // The lagging follower can't serve reads itself, so it relays them to the leader.
     let deadline = test_deadline();
-    while !cluster.nodes[stopped].lags() {
+    while !cluster.nodes[stopped_index].lags() {
         poll_delay(deadline).await;
     }
     cluster.nodes.iter().for_each(|node| node.set_relay_handler(Box::new(EchoRelayHandler)));
-    let response =
-        cluster.nodes[stopped].query_leader(Bytes::from_static(b"a read"), test_deadline()).await;
+    let response = cluster.nodes[stopped_index]
+        .query_leader(Bytes::from_static(b"a read"), test_deadline())
+        .await;
     assert_eq!(response.as_deref(), Some(b"a read".as_slice()));
 
-    cluster.disks[stopped].limit(Some(6 * MIB));
-    cluster.nodes[stopped]
+    cluster.disks[stopped_index].limit(Some(6 * MIB));
+    cluster.nodes[stopped_index]
         .read_point(Consistency::AtLeast(last_position), test_deadline())
         .await
         .unwrap();
@@ -279,25 +281,25 @@ async fn stopped_member_does_not_make_other_disks_fill_up() {
 
 /// A lagging member receives a base file during a leadership transfer. All nodes keep serving.
 #[tokio::test(flavor = "multi_thread")]
-async fn base_file_transfer_during_leader_change_stops_no_node() {
+async fn nodes_survive_leader_change_during_base_file_transfer() {
     let mut cluster = MemDiskCluster::start(3, Some(6 * MIB)).await;
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
     let mut leader_changes = 0;
     for round in 0..3 {
         let leader = cluster.leader().await;
-        let stopped = (leader + 1) % 3;
+        let stopped_index = (leader + 1) % 3;
         let transfer_target = (leader + 2) % 3;
 
         // Stop a follower, and write until the leader has purged entries that the follower needs.
-        cluster.nodes[stopped].shutdown().await;
-        let last_index = cluster.nodes[stopped].status().last_log;
+        cluster.nodes[stopped_index].shutdown().await;
+        let last_index = cluster.nodes[stopped_index].status().last_log;
         let deadline = test_deadline();
         while cluster.nodes[leader].status().first_log <= last_index + 1 {
             write_with_retry(&cluster.nodes[leader], 0).await;
             poll_delay(deadline).await;
         }
 
-        cluster.restart(stopped).await;
+        cluster.restart(stopped_index).await;
         let target_id = cluster.nodes[transfer_target].id();
         // The transfer may fail if the target is busy or lags. This round then keeps its leader.
         let transfer = cluster.nodes[leader].transfer_leader(target_id, test_deadline()).await;

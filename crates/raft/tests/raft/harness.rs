@@ -106,11 +106,11 @@ impl Cluster {
             listeners.push(listener);
         }
 
-        let join: Vec<String> = slots.iter().map(|slot| slot.addr.clone()).collect();
+        let join_addresses: Vec<String> = slots.iter().map(|slot| slot.addr.clone()).collect();
         let startups = slots.iter().zip(listeners).enumerate().map(|(index, (slot, listener))| {
             let mut config = slot.config();
             config.bootstrap_expect = count;
-            config.join.clone_from(&join);
+            config.join.clone_from(&join_addresses);
             let mut seams = slot.seams(Some(listener));
             adjust(index, &mut config, &mut seams);
             Node::start(config, seams)
@@ -327,6 +327,7 @@ pub async fn read(
     family: &Family,
     consistency: Consistency,
 ) -> Result<FamilyView, Refusal> {
-    let point = node.read_point(consistency, test_deadline()).await.unwrap();
-    node.query(|view, _| jeton_core::read::family(view, point.now, &tenant(), family.id)).unwrap()
+    let read_point = node.read_point(consistency, test_deadline()).await.unwrap();
+    node.query(|view, _| jeton_core::read::family(view, read_point.now, &tenant(), family.id))
+        .unwrap()
 }

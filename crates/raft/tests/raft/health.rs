@@ -61,23 +61,27 @@ async fn all_nodes_report_partitioned_follower_until_it_reconnects() {
     .await;
 
     let leader = cluster.leader().await;
-    let isolated = (leader + 1) % 3;
-    let other = (leader + 2) % 3;
+    let isolated_index = (leader + 1) % 3;
+    let other_index = (leader + 2) % 3;
     let address = |index: usize| cluster.slots[index].addr.as_str();
-    for index in [leader, other] {
-        network.block([(address(index), address(isolated)), (address(isolated), address(index))]);
+    for index in [leader, other_index] {
+        network.block([
+            (address(index), address(isolated_index)),
+            (address(isolated_index), address(index)),
+        ]);
     }
 
-    wait_until_unready(&cluster.nodes[isolated], "leader_silent").await;
-    let isolated_id = cluster.nodes[isolated].id();
-    for index in [leader, other] {
+    wait_until_unready(&cluster.nodes[isolated_index], "leader_silent").await;
+    let isolated_id = cluster.nodes[isolated_index].id();
+    for index in [leader, other_index] {
         wait_for_reachability(&cluster.nodes[index], isolated_id, false).await;
         assert_eq!(unready_reason(&cluster.nodes[index]), None);
-        wait_for_reachability(&cluster.nodes[isolated], cluster.nodes[index].id(), false).await;
+        wait_for_reachability(&cluster.nodes[isolated_index], cluster.nodes[index].id(), false)
+            .await;
     }
 
     network.heal();
-    wait_until_ready(&cluster.nodes[isolated]).await;
+    wait_until_ready(&cluster.nodes[isolated_index]).await;
     for node in &cluster.nodes {
         wait_for_reachability(node, isolated_id, true).await;
         // Followers learn each member's lag from the leader.
@@ -99,8 +103,8 @@ async fn no_node_is_ready_during_full_partition() {
 
     let addresses = cluster.peer_addresses();
     for from in &addresses {
-        let others = addresses.iter().filter(|to| *to != from);
-        network.block(others.map(|to| (from.as_str(), to.as_str())));
+        let other_addresses = addresses.iter().filter(|to| *to != from);
+        network.block(other_addresses.map(|to| (from.as_str(), to.as_str())));
     }
 
     let deadline = test_deadline();
@@ -190,9 +194,9 @@ impl EventSink for ApplyGate {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_stalled_apply_transfers_leadership_and_recovers() {
     let gates: Vec<_> = (0..3).map(|_| Arc::new(ApplyGate::default())).collect();
-    let adjust =
+    let install_apply_gate =
         |index: usize, seams: &mut jeton_raft::Seams| seams.events = Some(gates[index].clone());
-    let cluster = Cluster::start_with_seams(3, adjust).await;
+    let cluster = Cluster::start_with_seams(3, install_apply_gate).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
 
     let stalled_leader = cluster.leader().await;

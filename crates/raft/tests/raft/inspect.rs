@@ -65,14 +65,14 @@ fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 /// Returns the generation of the only family in the inspected state, or `None` if it has no family.
 fn family_generation(inspection: &Inspection) -> Option<Generation> {
     let mut result = None;
-    let visit = |key: &[u8], value: &bytes::Bytes| {
+    let visit_row = |key: &[u8], value: &bytes::Bytes| {
         let row: serde_json::Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
         let generation = row["row"]["head"]["generation"].as_str().unwrap();
         result = Some(Generation(generation.parse().unwrap()));
         // Continue the scan.
         true
     };
-    inspection.rows("family", visit).unwrap();
+    inspection.rows("family", visit_row).unwrap();
     result
 }
 
@@ -91,7 +91,7 @@ async fn inspection_reports_state_without_modifying_directory() {
     drop(node);
 
     let scratch = tempfile::tempdir().unwrap();
-    let before = read_tree(&data_dir(&slot));
+    let files_before = read_tree(&data_dir(&slot));
     let inspection = inspect(&slot, scratch.path()).await.unwrap();
     assert_eq!(inspection.problems(), [] as [String; 0]);
     let stamp = inspection.stamp().unwrap();
@@ -121,7 +121,7 @@ async fn inspection_reports_state_without_modifying_directory() {
     inspection.entries(0, u64::MAX, count).unwrap();
     assert_eq!(rotations, 5);
 
-    assert_eq!(read_tree(&data_dir(&slot)), before, "the inspection modified the directory");
+    assert_eq!(read_tree(&data_dir(&slot)), files_before, "the inspection modified the directory");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -134,11 +134,11 @@ async fn entries_committed_after_checkpoint_are_replayed_on_demand() {
     assert_eq!(inspection.problems(), [] as [String; 0]);
     assert_eq!(family_generation(&inspection), None, "there was no checkpoint");
 
-    let replayed = inspection.replay().unwrap();
+    let replayed_count = inspection.replay().unwrap();
     let log = inspection.log().unwrap().unwrap();
     let state = inspection.state().unwrap().unwrap();
     assert_eq!(state.applied, log.committed);
-    assert!(replayed > 0);
+    assert!(replayed_count > 0);
     assert_eq!(inspection.count_rows().unwrap().digest, state.meta.rows);
     // The last rotation may not be marked as committed yet.
     assert!(family_generation(&inspection) >= Some(Generation(4)));
@@ -160,9 +160,9 @@ async fn inspection_reports_missing_and_corrupt_files() {
         let damaged_dir = tempfile::tempdir().unwrap();
         let scratch = tempfile::tempdir().unwrap();
         for (path, bytes) in read_tree(&data_dir(&slot)) {
-            let to = damaged_dir.path().join(path.strip_prefix(data_dir(&slot)).unwrap());
-            std::fs::create_dir_all(to.parent().unwrap()).unwrap();
-            write(&to, &bytes);
+            let destination = damaged_dir.path().join(path.strip_prefix(data_dir(&slot)).unwrap());
+            std::fs::create_dir_all(destination.parent().unwrap()).unwrap();
+            write(&destination, &bytes);
         }
         damage(damaged_dir.path());
 
@@ -193,10 +193,10 @@ async fn inspection_reports_missing_and_corrupt_files() {
     assert!(report.contains("comes from another directory"), "{report}");
 
     let empty_dir = tempfile::tempdir().unwrap();
-    let refused = Inspection::open(empty_dir.path(), empty_dir.path(), &OperatorKeys::default())
+    let open_error = Inspection::open(empty_dir.path(), empty_dir.path(), &OperatorKeys::default())
         .err()
         .unwrap();
-    assert!(matches!(refused, InspectError::NoNode(_)), "{refused}");
+    assert!(matches!(open_error, InspectError::NoNode(_)), "{open_error}");
 }
 
 fn write(path: &Path, bytes: &[u8]) {

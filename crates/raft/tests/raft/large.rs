@@ -19,7 +19,7 @@ fn kind() -> RecordKind {
     RecordKind::new("par").unwrap()
 }
 
-fn consume(number: u16) -> Command {
+fn consume_record_command(number: u16) -> Command {
     command(Operation::Consume(Box::new(Consume {
         kind: kind(),
         key: key(number),
@@ -31,7 +31,7 @@ fn consume(number: u16) -> Command {
     })))
 }
 
-fn put(number: u16) -> Command {
+fn put_record_command(number: u16) -> Command {
     command(Operation::PutRecord(Box::new(PutRecord {
         kind: kind(),
         key: key(number),
@@ -57,7 +57,7 @@ async fn concurrent_maximum_size_records_are_accepted_and_survive_restart() {
 
     let puts = (0..300).map(|number| {
         let node = cluster.nodes[usize::from(number % 3)].clone();
-        tokio::spawn(async move { node.propose(put(number), test_deadline()).await })
+        tokio::spawn(async move { node.propose(put_record_command(number), test_deadline()).await })
     });
     for put in puts.collect::<Vec<_>>() {
         let reply = put.await.unwrap().unwrap();
@@ -67,14 +67,14 @@ async fn concurrent_maximum_size_records_are_accepted_and_survive_restart() {
     // Use a single follower, so that all replies leave the leader on one stream.
     let leader = cluster.leader().await;
     let follower = &cluster.nodes[(leader + 1) % 3];
-    let consumes = (0..300).map(|number| propose_ok(follower, consume(number)));
-    for reply in futures::future::join_all(consumes).await {
+    let consume_calls = (0..300).map(|number| propose_ok(follower, consume_record_command(number)));
+    for reply in futures::future::join_all(consume_calls).await {
         let Ok(Done::Consumed(record)) = reply.outcome else { panic!("{:?}", reply.outcome) };
         assert_eq!(record.value.len(), limits::RECORD_VALUE_BYTES_MAX);
     }
 
     // Every node must be able to restart and catch up with the large entries in its log.
-    let last_position = propose_ok(&cluster.nodes[0], put(300)).await.position;
+    let last_position = propose_ok(&cluster.nodes[0], put_record_command(300)).await.position;
     for index in 0..3 {
         cluster.nodes[index].shutdown().await;
         cluster.restart(index).await;

@@ -20,7 +20,7 @@ use crate::harness::{
 
 const HOUR: DurationMs = DurationMs::from_secs(3_600);
 
-fn acquire(holder: &str, ttl: DurationMs, wait: DurationMs) -> Command {
+fn acquire_lock_command(holder: &str, ttl: DurationMs, wait: DurationMs) -> Command {
     let lock = LockName::new("l").unwrap();
     let holder = HolderId::new(holder).unwrap();
     command(Operation::Acquire(Acquire { lock, holder, ttl, wait }))
@@ -35,7 +35,7 @@ fn expect_granted(reply: &Reply) -> Fence {
 
 /// Returns the lease's remaining time, as reported to a competing caller.
 async fn remaining_lease(node: &Node) -> DurationMs {
-    let request = acquire("other", HOUR, DurationMs(0));
+    let request = acquire_lock_command("other", HOUR, DurationMs(0));
     match propose_with_retry(node, request).await.outcome {
         Err(Refusal::Held { remaining, .. }) => remaining,
         other => panic!("not held: {other:?}"),
@@ -64,8 +64,8 @@ async fn cluster_clock_jump_does_not_expire_leases() {
     node.wait_ready(test_deadline()).await.unwrap();
 
     propose_ok(&node, create_tenant(0)).await;
-    expect_granted(&propose_ok(&node, acquire("a", HOUR, DurationMs(0))).await);
-    let before = remaining_lease(&node).await;
+    expect_granted(&propose_ok(&node, acquire_lock_command("a", HOUR, DurationMs(0))).await);
+    let remaining_lease_before = remaining_lease(&node).await;
 
     // Simulate a suspension of ten hours, which advances the wall clock, too.
     let jumped_time_ms = clock.0.load(Ordering::Acquire) + 10 * HOUR.0;
@@ -73,12 +73,12 @@ async fn cluster_clock_jump_does_not_expire_leases() {
     let deadline = test_deadline();
     while node.view(|_, meta| Ok(meta.clock)).unwrap().0 < jumped_time_ms {
         // Propose any entry to advance the cluster's clock.
-        propose_with_retry(&node, acquire("b", HOUR, DurationMs(0))).await;
+        propose_with_retry(&node, acquire_lock_command("b", HOUR, DurationMs(0))).await;
         poll_delay(deadline).await;
     }
 
     assert!(
-        remaining_lease(&node).await.0 > before.0 - HOUR.0 / 2,
+        remaining_lease(&node).await.0 > remaining_lease_before.0 - HOUR.0 / 2,
         "the jump of the cluster's clock shortened the lease"
     );
     node.shutdown().await;
@@ -104,7 +104,10 @@ async fn lease_time_never_outruns_real_time_despite_failovers_and_skew() {
 
     let started_at = Instant::now();
     propose_with_retry(&cluster.nodes[1], create_tenant(0)).await;
-    expect_granted(&propose_with_retry(&cluster.nodes[1], acquire("a", HOUR, DurationMs(0))).await);
+    expect_granted(
+        &propose_with_retry(&cluster.nodes[1], acquire_lock_command("a", HOUR, DurationMs(0)))
+            .await,
+    );
 
     for round in 0..4 {
         let leader = cluster.leader().await;
@@ -166,13 +169,13 @@ impl Clock for BlockingClock {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lock_requested_while_the_leader_is_stalled_is_held_for_its_full_ttl() {
+async fn leader_stall_does_not_shorten_a_lock_lease() {
     const TTL: Duration = Duration::from_secs(1);
     let (sender, mut notices) = mpsc::unbounded_channel();
     let (slot, listener) = NodeSlot::new().await;
-    let gate = Arc::new(BlockingClock::new());
+    let blocking_clock = Arc::new(BlockingClock::new());
     let seams = Seams {
-        clock: Arc::clone(&gate) as _,
+        clock: Arc::clone(&blocking_clock) as _,
         events: Some(Arc::new(NoticeChannel(sender))),
         ..slot.seams(Some(listener))
     };
@@ -181,13 +184,13 @@ async fn lock_requested_while_the_leader_is_stalled_is_held_for_its_full_ttl() {
     propose_ok(&node, create_tenant(0)).await;
 
     // Submit a command, so that the leader reads the clock and blocks.
-    gate.set_blocked(true);
-    let first = tokio::spawn({
+    blocking_clock.set_blocked(true);
+    let blocked_proposal = tokio::spawn({
         let node = Arc::clone(&node);
         async move { propose_with_retry(&node, create_tenant(0)).await }
     });
     let deadline = test_deadline();
-    while gate.blocked_reads.load(Ordering::Acquire) == 0 {
+    while blocking_clock.blocked_reads.load(Ordering::Acquire) == 0 {
         poll_delay(deadline).await;
     }
 
@@ -196,25 +199,26 @@ async fn lock_requested_while_the_leader_is_stalled_is_held_for_its_full_ttl() {
 
     // Request the lease now, so that it joins the batch that began before the stall.
     let requested_at = Instant::now();
-    let lease = tokio::spawn({
+    let acquire_task = tokio::spawn({
         let node = Arc::clone(&node);
         let ttl = DurationMs(TTL.as_millis().try_into().unwrap());
-        async move { propose_ok(&node, acquire("a", ttl, DurationMs(0))).await }
+        async move { propose_ok(&node, acquire_lock_command("a", ttl, DurationMs(0))).await }
     });
     let deadline = test_deadline();
     while node.status().waiting < 2 {
         poll_delay(deadline).await;
     }
 
-    gate.set_blocked(false);
-    first.await.unwrap();
-    expect_granted(&lease.await.unwrap());
+    blocking_clock.set_blocked(false);
+    blocked_proposal.await.unwrap();
+    expect_granted(&acquire_task.await.unwrap());
 
     // A second caller waits for the lock. The time at which it acquires the lock shows when the
     // first caller's lease expired.
-    let queued = propose_ok(&node, acquire("b", HOUR, DurationMs(600_000))).await;
+    let acquire_reply =
+        propose_ok(&node, acquire_lock_command("b", HOUR, DurationMs(600_000))).await;
     let (wait_position, _) = next_settlement(&mut notices).await;
-    assert_eq!(wait_position, queued.position);
+    assert_eq!(wait_position, acquire_reply.position);
     assert!(
         requested_at.elapsed() >= TTL,
         "the lease expired only {:?} after it was requested",
@@ -253,7 +257,8 @@ async fn panic_during_apply_fails_the_node() {
     let node = &cluster.nodes[0];
 
     propose_ok(node, create_tenant(0)).await;
-    let fence = expect_granted(&propose_ok(node, acquire("a", HOUR, DurationMs(0))).await);
+    let fence =
+        expect_granted(&propose_ok(node, acquire_lock_command("a", HOUR, DurationMs(0))).await);
     let lock = LockName::new("l").unwrap();
     let holder = HolderId::new("a").unwrap();
     let release = Release { lease: LeaseName { lock, holder, fence } };
@@ -261,8 +266,8 @@ async fn panic_during_apply_fails_the_node() {
     // Releasing the lock emits a lease notice, which triggers the panic.
     let mut health = node.health();
     node.propose(command(release.into()), test_deadline()).await.expect_err("the apply panics");
-    let failed = health.wait_for(|health| matches!(health, Health::Failed(_)));
-    timeout(TEST_TIMEOUT, failed).await.expect("the node should fail").unwrap();
+    let wait_for_failure = health.wait_for(|health| matches!(health, Health::Failed(_)));
+    timeout(TEST_TIMEOUT, wait_for_failure).await.expect("the node should fail").unwrap();
 }
 
 /// Waits until a queued `Acquire` is granted or times out. Returns its position and its reply.
@@ -277,7 +282,7 @@ async fn next_settlement(notices: &mut mpsc::UnboundedReceiver<LeaseNotice>) -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_reports_when_a_lock_lease_expires_or_a_wait_for_a_lock_times_out() {
+async fn every_node_reports_expired_leases_and_lock_wait_timeouts() {
     let (senders, mut receivers): (Vec<_>, Vec<_>) =
         (0..3).map(|_| mpsc::unbounded_channel()).unzip();
     let cluster = Cluster::start_with_seams(3, |index, seams| {
@@ -287,10 +292,13 @@ async fn every_node_reports_when_a_lock_lease_expires_or_a_wait_for_a_lock_times
 
     let node = &cluster.nodes[0];
     propose_ok(node, create_tenant(0)).await;
-    expect_granted(&propose_ok(node, acquire("a", DurationMs(2_000), DurationMs(0))).await);
-    let queued = propose_ok(node, acquire("b", HOUR, HOUR.min(DurationMs(600_000)))).await;
-    let short_wait = propose_ok(node, acquire("c", HOUR, DurationMs(50))).await;
-    assert!(matches!(queued.outcome, Ok(Done::Queued { .. })), "{queued:?}");
+    expect_granted(
+        &propose_ok(node, acquire_lock_command("a", DurationMs(2_000), DurationMs(0))).await,
+    );
+    let acquire_reply =
+        propose_ok(node, acquire_lock_command("b", HOUR, HOUR.min(DurationMs(600_000)))).await;
+    let short_wait = propose_ok(node, acquire_lock_command("c", HOUR, DurationMs(50))).await;
+    assert!(matches!(acquire_reply.outcome, Ok(Done::Queued { .. })), "{acquire_reply:?}");
 
     // Without any further request, the wait of "c" for the lock must time out, and the lease of "a"
     // must expire.
@@ -303,9 +311,9 @@ async fn every_node_reports_when_a_lock_lease_expires_or_a_wait_for_a_lock_times
         assert!(matches!(reply.outcome, Err(Refusal::Held { .. })), "{reply:?}");
 
         let (wait_position, reply) = next_settlement(notices).await;
-        assert_eq!(wait_position, queued.position);
+        assert_eq!(wait_position, acquire_reply.position);
         let fence = expect_granted(&reply);
-        assert!(fence.0 > queued.position.0, "the fence must exceed the request's position");
+        assert!(fence.0 > acquire_reply.position.0, "the fence must exceed the request's position");
 
         // By the time a node reports that the waiter has acquired the lock, the node's state must
         // show the new holder.
@@ -327,15 +335,17 @@ async fn new_leader_expires_leases_granted_by_old_leader() {
 
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
     expect_granted(
-        &propose_ok(&cluster.nodes[0], acquire("a", DurationMs(1_500), DurationMs(0))).await,
+        &propose_ok(&cluster.nodes[0], acquire_lock_command("a", DurationMs(1_500), DurationMs(0)))
+            .await,
     );
-    let queued = propose_ok(&cluster.nodes[0], acquire("b", HOUR, DurationMs(600_000))).await;
+    let acquire_reply =
+        propose_ok(&cluster.nodes[0], acquire_lock_command("b", HOUR, DurationMs(600_000))).await;
     let requested_at = Instant::now();
 
     let leader = cluster.leader().await;
     drop(cluster.nodes.remove(leader));
     let (wait_position, reply) = next_settlement(&mut notices).await;
-    assert_eq!(wait_position, queued.position);
+    assert_eq!(wait_position, acquire_reply.position);
     expect_granted(&reply);
     assert!(requested_at.elapsed() > Duration::from_millis(1_000), "the lease expired early");
     cluster.stop().await;

@@ -156,10 +156,11 @@ async fn failure_message(start_result: Result<Node, StartError>) -> String {
     };
 
     let mut health = node.health();
-    let failed = health.wait_for(|health| matches!(health, Health::Failed(_)));
-    let failed = tokio::time::timeout(TEST_TIMEOUT, failed).await.unwrap().unwrap().clone();
+    let wait_for_failure = health.wait_for(|health| matches!(health, Health::Failed(_)));
+    let failed_health =
+        tokio::time::timeout(TEST_TIMEOUT, wait_for_failure).await.unwrap().unwrap().clone();
     node.shutdown().await;
-    let Health::Failed(reason) = failed else { panic!("{failed:?}") };
+    let Health::Failed(reason) = failed_health else { panic!("{failed_health:?}") };
     reason.to_string()
 }
 

@@ -110,15 +110,18 @@ async fn a_change_that_would_stop_the_cluster_is_refused_before_it_is_written() 
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let leader_index = cluster.leader().await;
     let leader = &cluster.nodes[leader_index];
-    let stopped = &cluster.nodes[(leader_index + 1) % 3];
-    let healthy = &cluster.nodes[(leader_index + 2) % 3];
-    stopped.shutdown().await;
+    let stopped_node = &cluster.nodes[(leader_index + 1) % 3];
+    let healthy_node = &cluster.nodes[(leader_index + 2) % 3];
+    stopped_node.shutdown().await;
 
-    let refused = leader.remove(healthy.id(), test_deadline()).await.unwrap_err();
-    assert_eq!(refused, MembersError::WouldStop { silent: vec![stopped.id()], voters: 2 });
-    let message = refused.to_string();
-    assert!(message.contains(&format!("node {} does not answer", stopped.id())), "{message}");
-    assert!(message.contains(&format!("jeton cluster remove {}", stopped.id())), "{message}");
+    let removal_error = leader.remove(healthy_node.id(), test_deadline()).await.unwrap_err();
+    assert_eq!(
+        removal_error,
+        MembersError::WouldStop { silent: vec![stopped_node.id()], voters: 2 }
+    );
+    let message = removal_error.to_string();
+    assert!(message.contains(&format!("node {} does not answer", stopped_node.id())), "{message}");
+    assert!(message.contains(&format!("jeton cluster remove {}", stopped_node.id())), "{message}");
 
     // The refused membership change was not written to the log. So the cluster still works, and
     // tolerates the same failures as before.
@@ -126,8 +129,8 @@ async fn a_change_that_would_stop_the_cluster_is_refused_before_it_is_written() 
     assert_eq!(voter_count(&cluster).await, 3);
 
     // Removing the stopped node first is safe.
-    leader.remove(stopped.id(), test_deadline()).await.unwrap();
-    leader.remove(healthy.id(), test_deadline()).await.unwrap();
+    leader.remove(stopped_node.id(), test_deadline()).await.unwrap();
+    leader.remove(healthy_node.id(), test_deadline()).await.unwrap();
     propose_with_retry(leader, family.rotate().0).await;
     assert_eq!(voter_count(&cluster).await, 1);
     cluster.stop().await;
@@ -139,12 +142,12 @@ async fn leadership_transfer_to_unreachable_node_is_refused() {
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let leader_index = cluster.leader().await;
     let leader = &cluster.nodes[leader_index];
-    let stopped = &cluster.nodes[(leader_index + 1) % 3];
+    let stopped_node = &cluster.nodes[(leader_index + 1) % 3];
     let term = leader.status().term;
-    stopped.shutdown().await;
+    stopped_node.shutdown().await;
 
-    let refused = leader.transfer_leader(stopped.id(), test_deadline()).await;
-    assert_eq!(refused, Err(MembersError::Unreachable(stopped.id())));
+    let transfer_result = leader.transfer_leader(stopped_node.id(), test_deadline()).await;
+    assert_eq!(transfer_result, Err(MembersError::Unreachable(stopped_node.id())));
 
     propose_with_retry(leader, family.rotate().0).await;
     assert_eq!(leader.status().term, term, "the leader must not change");
@@ -166,18 +169,19 @@ async fn new_leader_completes_interrupted_membership_change() {
 
     let leader_index = cluster.leader().await;
     let leader = cluster.nodes[leader_index].clone();
-    let removed = cluster.nodes[(leader_index + 1) % 4].id();
-    let others: Vec<_> = (0..4).filter(|other| *other != leader_index).collect();
-    let removal_task = tokio::spawn(async move { leader.remove(removed, test_deadline()).await });
+    let removed_id = cluster.nodes[(leader_index + 1) % 4].id();
+    let other_indexes: Vec<_> = (0..4).filter(|other| *other != leader_index).collect();
+    let removal_task =
+        tokio::spawn(async move { leader.remove(removed_id, test_deadline()).await });
     let deadline = test_deadline();
-    while !others.iter().any(|other| cluster.nodes[*other].status().changing) {
+    while !other_indexes.iter().any(|other| cluster.nodes[*other].status().changing) {
         poll_delay(deadline).await;
     }
 
     // Disconnect the leader while the cluster is still in joint consensus. There is time for that,
     // because the leader needs at least one more round trip to complete the change.
     let leader_addr = cluster.slots[leader_index].addr.as_str();
-    let links = others.iter().map(|other| cluster.slots[*other].addr.as_str());
+    let links = other_indexes.iter().map(|other| cluster.slots[*other].addr.as_str());
     network.block(links.flat_map(|other| [(leader_addr, other), (other, leader_addr)]));
     removal_task.abort();
     let old_leader = cluster.nodes.remove(leader_index);
@@ -248,8 +252,9 @@ async fn add_with_lost_leader(
     let old_leader = (cluster.slots.remove(leader_index), cluster.nodes.remove(leader_index));
     // Isolate the new node together with the old leader, so that the new node can't be elected.
     let links = cluster.slots.iter().flat_map(|other| {
-        let isolated = [&old_leader.0, &slot].into_iter();
-        isolated.flat_map(|source| [(&*source.addr, &*other.addr), (&*other.addr, &*source.addr)])
+        let isolated_nodes = [&old_leader.0, &slot].into_iter();
+        isolated_nodes
+            .flat_map(|source| [(&*source.addr, &*other.addr), (&*other.addr, &*source.addr)])
     });
     network.block(links);
 
@@ -288,7 +293,7 @@ async fn wait_until_voter(node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_can_be_added_again_if_its_addition_was_lost_with_the_leader() {
+async fn adding_a_node_can_be_retried_after_the_leader_fails() {
     let (cluster, slot, node) = add_with_lost_leader(|members| members.len() == 4).await;
     let leader = cluster.nodes[cluster.leader().await].clone();
     assert_eq!(add_voter(leader, slot.addr.clone()).await, node.id());
@@ -296,7 +301,7 @@ async fn a_node_can_be_added_again_if_its_addition_was_lost_with_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_leader_promotes_learner_again_if_the_promotion_was_lost_in_a_failover() {
+async fn new_leader_repeats_an_uncommitted_learner_promotion() {
     let is_promoted =
         |members: &[MemberStatus]| members.iter().filter(|member| member.voter).count() == 4;
     let (cluster, _slot, node) = add_with_lost_leader(is_promoted).await;
@@ -315,32 +320,32 @@ async fn removed_node_reports_removal_and_starts_no_election() {
     let mut cluster = Cluster::start(4).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let leader_index = cluster.leader().await;
-    let running = (leader_index + 1) % 4;
-    let stopped = (leader_index + 2) % 4;
+    let running_index = (leader_index + 1) % 4;
+    let stopped_index = (leader_index + 2) % 4;
 
-    cluster.nodes[stopped].shutdown().await;
-    for removed_index in [stopped, running] {
+    cluster.nodes[stopped_index].shutdown().await;
+    for removed_index in [stopped_index, running_index] {
         let id = cluster.nodes[removed_index].id();
         cluster.nodes[leader_index].remove(id, test_deadline()).await.unwrap();
     }
     let term = cluster.nodes[leader_index].status().term;
 
     // One node learns of its removal while running, the other at its restart.
-    cluster.restart(stopped).await;
-    for removed_index in [running, stopped] {
+    cluster.restart(stopped_index).await;
+    for removed_index in [running_index, stopped_index] {
         let node = &cluster.nodes[removed_index];
         let mut health = node.health();
-        let removed = health.wait_for(|health| matches!(health, Health::Removed(_)));
-        let removed = tokio::time::timeout(TEST_TIMEOUT, removed)
+        let wait_for_removal = health.wait_for(|health| matches!(health, Health::Removed(_)));
+        let health_after_removal = tokio::time::timeout(TEST_TIMEOUT, wait_for_removal)
             .await
             .expect("the node should learn of its removal")
             .unwrap();
-        let Health::Removed(reason) = &*removed else { unreachable!() };
+        let Health::Removed(reason) = &*health_after_removal else { unreachable!() };
         assert!(reason.contains(&format!("node {} was removed", node.id())), "{reason}");
     }
 
     let refused =
-        cluster.nodes[running].propose(family.rotate().0, test_deadline()).await.unwrap_err();
+        cluster.nodes[running_index].propose(family.rotate().0, test_deadline()).await.unwrap_err();
     assert!(matches!(refused, ProposeError::NotServing { .. }), "{refused:?}");
 
     propose_with_retry(&cluster.nodes[leader_index], family.rotate().0).await;

@@ -110,11 +110,11 @@ fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
-        let to = to.join(entry.file_name());
+        let destination = to.join(entry.file_name());
         if entry.path().is_dir() {
-            copy_dir(&entry.path(), &to);
+            copy_dir(&entry.path(), &destination);
         } else {
-            std::fs::copy(entry.path(), to).unwrap();
+            std::fs::copy(entry.path(), destination).unwrap();
         }
     }
 }
@@ -175,15 +175,15 @@ async fn copied_data_directory_cannot_replace_its_node() {
 async fn address_reuse_by_another_cluster_is_harmless() {
     let mut cluster = Cluster::start(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
-    let moved = (cluster.leader().await + 1) % 3;
-    cluster.nodes[moved].shutdown().await;
+    let moved_index = (cluster.leader().await + 1) % 3;
+    cluster.nodes[moved_index].shutdown().await;
 
     // Start an unrelated single-node cluster at the stopped member's address.
     let foreign_dir = tempfile::TempDir::new().unwrap();
-    let mut config = cluster.slots[moved].config();
+    let mut config = cluster.slots[moved_index].config();
     config.data_dir = foreign_dir.path().join("data");
     let foreign_node = loop {
-        match Node::start(config.clone(), cluster.slots[moved].seams(None)).await {
+        match Node::start(config.clone(), cluster.slots[moved_index].seams(None)).await {
             Ok(node) => break node,
             Err(StartError::Listen { .. }) => poll_delay(test_deadline()).await,
             Err(error) => panic!("{error:?}"),
@@ -192,9 +192,9 @@ async fn address_reuse_by_another_cluster_is_harmless() {
     foreign_node.wait_ready(test_deadline()).await.unwrap();
 
     let old_addresses = cluster.peer_addresses();
-    let listener = cluster.stop_and_change_address(moved).await;
-    cluster.start_at_new_address(moved, listener, &old_addresses).await;
-    read(&cluster.nodes[moved], &family, Consistency::Linearizable).await.unwrap();
+    let listener = cluster.stop_and_change_address(moved_index).await;
+    cluster.start_at_new_address(moved_index, listener, &old_addresses).await;
+    read(&cluster.nodes[moved_index], &family, Consistency::Linearizable).await.unwrap();
 
     assert_eq!(foreign_node.status().health, Health::Serving);
     assert_eq!(foreign_node.status().members.len(), 1);

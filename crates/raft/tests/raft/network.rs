@@ -89,10 +89,10 @@ impl Network {
         local_addr: String,
         remote_addr: String,
     ) -> std::io::Result<DuplexStream> {
-        let requests = (local_addr.clone(), remote_addr.clone(), TrafficDirection::Requests);
-        let responses = (remote_addr.clone(), local_addr, TrafficDirection::Responses);
-        self.wait_until_open(&requests).await;
-        self.wait_until_open(&responses).await;
+        let request_route = (local_addr.clone(), remote_addr.clone(), TrafficDirection::Requests);
+        let response_route = (remote_addr.clone(), local_addr, TrafficDirection::Responses);
+        self.wait_until_open(&request_route).await;
+        self.wait_until_open(&response_route).await;
 
         let stream = TcpStream::connect(&remote_addr).await?;
         stream.set_nodelay(true)?;
@@ -102,8 +102,8 @@ impl Network {
         // socket.
         let (node_end, relay_end) = tokio::io::duplex(BUFFER_BYTES);
         let (pipe_reader, pipe_writer) = tokio::io::split(relay_end);
-        tokio::spawn(self.clone().relay(requests, pipe_reader, socket_writer));
-        tokio::spawn(self.relay(responses, socket_reader, pipe_writer));
+        tokio::spawn(self.clone().relay(request_route, pipe_reader, socket_writer));
+        tokio::spawn(self.relay(response_route, socket_reader, pipe_writer));
         Ok(node_end)
     }
 

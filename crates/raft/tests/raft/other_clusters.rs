@@ -11,17 +11,17 @@ use crate::harness::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_members_persist_detection_of_older_cluster() {
+async fn all_members_remember_that_their_cluster_is_a_duplicate() {
     let (slot, older) = start_single_node().await;
     propose_ok(&older, create_tenant(0)).await;
-    let mut duplicate = Cluster::start(3).await;
+    let mut duplicate_cluster = Cluster::start(3).await;
 
     // Only one member contacts the older cluster, but every member must record it in a file.
-    duplicate
+    duplicate_cluster
         .try_restart_with_config(0, |config, _| config.join.push(slot.addr.clone()))
         .await
         .unwrap();
-    for slot in &duplicate.slots {
+    for slot in &duplicate_cluster.slots {
         let file = slot.config().data_dir.join("YIELDED");
         let deadline = test_deadline();
         while !file.exists() {
@@ -32,39 +32,39 @@ async fn all_members_persist_detection_of_older_cluster() {
     // Restarted members still know of the older cluster, even though that cluster and the member
     // that detected it are both stopped.
     older.shutdown().await;
-    duplicate.nodes[0].shutdown().await;
+    duplicate_cluster.nodes[0].shutdown().await;
     for index in [1, 2] {
-        duplicate.restart(index).await;
-        let reason = duplicate.nodes[index].duplicate_cluster_reason().unwrap();
+        duplicate_cluster.restart(index).await;
+        let reason = duplicate_cluster.nodes[index].duplicate_cluster_reason().unwrap();
         assert!(reason.contains(&older.cluster().to_string()), "{reason}");
     }
 
     // The operator lifts the restriction by listing the older cluster in `other_clusters`.
     for index in 0..3 {
-        let restart = duplicate.try_restart_with_config(index, |config, _| {
+        let restart = duplicate_cluster.try_restart_with_config(index, |config, _| {
             config.other_clusters = vec![older.cluster()];
         });
         restart.await.unwrap();
     }
 
-    for node in &duplicate.nodes {
+    for node in &duplicate_cluster.nodes {
         node.wait_ready(test_deadline()).await.unwrap();
         assert_eq!(node.duplicate_cluster_reason(), None);
     }
-    duplicate.stop().await;
+    duplicate_cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logins_stay_refused_during_restart_of_the_member_that_detected_an_older_cluster() {
+async fn duplicate_cluster_keeps_refusing_logins_while_a_member_restarts() {
     let (slot, older) = start_single_node().await;
     propose_ok(&older, create_tenant(0)).await;
-    let mut younger = Cluster::start(3).await;
-    create_tenant_and_family(&younger.nodes[0]).await;
+    let mut second_cluster = Cluster::start(3).await;
+    create_tenant_and_family(&second_cluster.nodes[0]).await;
 
     let join_older = |config: &mut NodeConfig, _: &mut _| config.join.push(slot.addr.clone());
-    younger.try_restart_with_config(0, join_older).await.unwrap();
+    second_cluster.try_restart_with_config(0, join_older).await.unwrap();
     let deadline = test_deadline();
-    for node in &younger.nodes {
+    for node in &second_cluster.nodes {
         let log_in = || node.propose(Family::new().create(), test_deadline());
         while !matches!(log_in().await, Err(ProposeError::OlderCluster { .. })) {
             poll_delay(deadline).await;
@@ -72,10 +72,10 @@ async fn logins_stay_refused_during_restart_of_the_member_that_detected_an_older
     }
 
     // Restart the member that detected the older cluster. The other two must keep refusing logins.
-    younger.try_restart_with_config(0, join_older).await.unwrap();
+    second_cluster.try_restart_with_config(0, join_older).await.unwrap();
     let restarted_at = Instant::now();
     while restarted_at.elapsed() < Duration::from_millis(2_500) {
-        for node in &younger.nodes[1..] {
+        for node in &second_cluster.nodes[1..] {
             let login = node.propose(Family::new().create(), test_deadline()).await;
             assert!(matches!(login, Err(ProposeError::OlderCluster { .. })), "{login:?}");
         }
@@ -83,5 +83,5 @@ async fn logins_stay_refused_during_restart_of_the_member_that_detected_an_older
     }
 
     older.shutdown().await;
-    younger.stop().await;
+    second_cluster.stop().await;
 }

@@ -24,8 +24,8 @@ async fn reads_on_any_node_see_acknowledged_writes() {
         family.head = next;
 
         for node in &cluster.nodes {
-            let fresh = read(node, &family, Consistency::Linearizable).await.unwrap();
-            assert_eq!(fresh.generation, Generation(round));
+            let linearizable_view = read(node, &family, Consistency::Linearizable).await.unwrap();
+            assert_eq!(linearizable_view.generation, Generation(round));
             let after_write = read(node, &family, Consistency::AtLeast(position)).await.unwrap();
             assert!(after_write.generation >= Generation(round));
         }
@@ -55,7 +55,7 @@ async fn stale_responses_do_not_confirm_leadership() {
     network.block([(follower_addr, leader_addr), (other_addr, leader_addr)]);
     let last_index = cluster.nodes[old_leader].status().last_log;
     let node = &cluster.nodes[old_leader];
-    let pending = node.propose(Family::new().create(), test_deadline());
+    let pending_write = node.propose(Family::new().create(), test_deadline());
     let scenario = async {
         let deadline = test_deadline();
         while [follower, other]
@@ -90,7 +90,7 @@ async fn stale_responses_do_not_confirm_leadership() {
         let (read, ()) = tokio::join!(read_future, release_responses);
         assert_eq!(read.unwrap().generation, Generation(1), "the read missed a rotation");
     };
-    let (_, ()) = tokio::join!(pending, scenario);
+    let (_, ()) = tokio::join!(pending_write, scenario);
     cluster.stop().await;
 }
 
@@ -105,19 +105,19 @@ async fn node_without_quorum_serves_only_reads_within_staleness_bound() {
     }
     let survivor = &cluster.nodes[0];
     let short_deadline = || Instant::now() + Duration::from_millis(500);
-    let refused = survivor.read_point(Consistency::Linearizable, short_deadline()).await;
-    assert!(matches!(refused, Err(ReadError::DeadlineExceeded { .. })), "{refused:?}");
+    let read_result = survivor.read_point(Consistency::Linearizable, short_deadline()).await;
+    assert!(matches!(read_result, Err(ReadError::DeadlineExceeded { .. })), "{read_result:?}");
 
     let stale_point =
         survivor.read_point(Consistency::Bounded(Duration::from_secs(3600)), test_deadline()).await;
     let age = stale_point.unwrap().age.unwrap();
-    let refused = survivor.read_point(Consistency::Bounded(age / 2), short_deadline()).await;
-    assert!(matches!(refused, Err(ReadError::DeadlineExceeded { .. })), "{refused:?}");
+    let read_result = survivor.read_point(Consistency::Bounded(age / 2), short_deadline()).await;
+    assert!(matches!(read_result, Err(ReadError::DeadlineExceeded { .. })), "{read_result:?}");
     survivor.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bounded_staleness_reads_make_the_node_refresh_its_read_index_in_the_background() {
+async fn bounded_staleness_reads_refresh_the_read_index_in_the_background() {
     let cluster = Cluster::start(3).await;
     let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let within_an_hour = Consistency::Bounded(Duration::from_secs(3_600));
@@ -126,13 +126,13 @@ async fn bounded_staleness_reads_make_the_node_refresh_its_read_index_in_the_bac
     // Only the first read waits for a confirmed read index. Later reads are within the staleness
     // bound, so only a background task can make their age drop.
     reader.read_point(within_an_hour, test_deadline()).await.unwrap();
-    let written = propose_ok(&cluster.nodes[1], family.rotate().0).await;
+    let rotation_reply = propose_ok(&cluster.nodes[1], family.rotate().0).await;
 
     let wait_for_refresh = async {
         loop {
-            let point = reader.read_point(within_an_hour, test_deadline()).await.unwrap();
-            let age = point.age.unwrap();
-            if point.position >= written.position && age < Duration::from_millis(100) {
+            let read_point = reader.read_point(within_an_hour, test_deadline()).await.unwrap();
+            let age = read_point.age.unwrap();
+            if read_point.position >= rotation_reply.position && age < Duration::from_millis(100) {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -153,11 +153,11 @@ async fn each_waiting_rotation_times_out_at_its_own_deadline() {
     let survivor = &cluster.nodes[0];
 
     // Rotating an unknown family needs a confirmed read, but no log entry.
-    let completed = Mutex::new(Vec::new());
+    let completed_rotations = Mutex::new(Vec::new());
     let rotate = async |label, timeout| {
         let result = survivor.propose(Family::new().rotate().0, Instant::now() + timeout).await;
         assert_eq!(result, Err(ProposeError::DeadlineExceeded { sent: false }), "{label}");
-        completed.lock().unwrap().push(label);
+        completed_rotations.lock().unwrap().push(label);
     };
 
     let short_requests = async {
@@ -169,6 +169,6 @@ async fn each_waiting_rotation_times_out_at_its_own_deadline() {
     };
 
     tokio::join!(rotate("long", Duration::from_secs(4)), short_requests);
-    assert_eq!(completed.into_inner().unwrap(), ["first short", "second short", "long"]);
+    assert_eq!(completed_rotations.into_inner().unwrap(), ["first short", "second short", "long"]);
     survivor.shutdown().await;
 }

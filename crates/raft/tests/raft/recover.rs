@@ -91,10 +91,10 @@ async fn crashed_cluster() -> (Cluster, Family, NodeConfig) {
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_creates_new_cluster_without_modifying_source() {
     let (cluster, mut family, source) = crashed_cluster().await;
-    let before = read_tree(&source.data_dir);
+    let files_before = read_tree(&source.data_dir);
 
     let (_slot, recovery, node) = recover_and_start(&source, false).await;
-    assert!(read_tree(&source.data_dir) == before, "the source directory was modified");
+    assert!(read_tree(&source.data_dir) == files_before, "the source directory was modified");
     assert_ne!(recovery.restored.cluster, recovery.cluster);
     assert_eq!(node.cluster(), recovery.restored.cluster);
     assert!(
@@ -128,7 +128,7 @@ async fn recovery_creates_new_cluster_without_modifying_source() {
 
 /// An operator recovers twice, which creates two clusters.
 #[tokio::test(flavor = "multi_thread")]
-async fn younger_cluster_restricts_logins_and_logouts_until_operator_accepts_it() {
+async fn recovering_twice_creates_a_duplicate_cluster_that_refuses_logins() {
     let (_cluster, family, source) = crashed_cluster().await;
     let (_older_slot, _, older) = recover_and_start(&source, false).await;
     let (slot, _, younger) = recover_and_start(&source, false).await;
@@ -137,41 +137,47 @@ async fn younger_cluster_restricts_logins_and_logouts_until_operator_accepts_it(
     let mut config = slot.config();
     config.bootstrap_expect = 0;
     config.join = vec![older.status().members[0].member.peer_addr.clone()];
-    let younger = Node::start(config.clone(), slot.seams(None)).await.unwrap();
+    let second_cluster_node = Node::start(config.clone(), slot.seams(None)).await.unwrap();
 
     // Once the younger cluster detects the older one, it refuses logins.
     let deadline = test_deadline();
-    let why = loop {
-        match younger.propose(Family::new().create(), test_deadline()).await {
+    let refusal_reason = loop {
+        match second_cluster_node.propose(Family::new().create(), test_deadline()).await {
             Err(ProposeError::OlderCluster { why }) => break why,
             other => drop(other.unwrap()),
         }
         poll_delay(deadline).await;
     };
-    assert!(why.contains(&older.cluster().to_string()), "{why}");
-    assert!(younger.status().problems.iter().any(|reported| reported.kind() == "older_cluster"));
+    assert!(refusal_reason.contains(&older.cluster().to_string()), "{refusal_reason}");
+    assert!(
+        second_cluster_node
+            .status()
+            .problems
+            .iter()
+            .any(|reported| reported.kind() == "older_cluster")
+    );
 
     // Rotations still work. A logout takes effect, but returns an error.
-    propose_ok(&younger, family.rotate().0).await;
+    propose_ok(&second_cluster_node, family.rotate().0).await;
     let logout = command(RevokeFamily { family: family.id, reason: None }.into());
-    let unconfirmed = younger.propose(logout, test_deadline()).await;
-    assert!(matches!(unconfirmed, Err(ProposeError::Unconfirmed { .. })), "{unconfirmed:?}");
-    let reply = propose_with_retry(&younger, family.rotate().0).await;
+    let logout_result = second_cluster_node.propose(logout, test_deadline()).await;
+    assert!(matches!(logout_result, Err(ProposeError::Unconfirmed { .. })), "{logout_result:?}");
+    let reply = propose_with_retry(&second_cluster_node, family.rotate().0).await;
     assert!(matches!(reply.outcome, Err(Refusal::Revoked(_))), "{reply:?}");
 
     // The older cluster is not restricted.
     new_family(&older).await;
 
     // The operator lifts the restriction by listing the older cluster in `other_clusters`.
-    younger.shutdown().await;
+    second_cluster_node.shutdown().await;
     config.other_clusters = vec![older.cluster()];
-    let younger = Node::start(config, slot.seams(None)).await.unwrap();
+    let second_cluster_node = Node::start(config, slot.seams(None)).await.unwrap();
     for _ in 0..20 {
-        new_family(&younger).await;
+        new_family(&second_cluster_node).await;
         poll_delay(deadline).await;
     }
 
-    younger.shutdown().await;
+    second_cluster_node.shutdown().await;
     older.shutdown().await;
 }
 
@@ -199,10 +205,11 @@ async fn recovery_refuses_directory_in_use() {
         encryption_keys: OperatorKeys::default(),
     };
 
-    let copies = scratch.path().join("copies");
-    let refused = recover(&slot.config().data_dir, &copies, &restore, false).unwrap_err();
-    assert!(matches!(refused, OfflineError::Inspect(_)), "{refused:?}");
-    assert!(refused.to_string().contains("in use by another process"), "{refused}");
+    let copies_dir = scratch.path().join("copies");
+    let recovery_error =
+        recover(&slot.config().data_dir, &copies_dir, &restore, false).unwrap_err();
+    assert!(matches!(recovery_error, OfflineError::Inspect(_)), "{recovery_error:?}");
+    assert!(recovery_error.to_string().contains("in use by another process"), "{recovery_error}");
     assert!(!restore.data_dir.exists(), "no directory may be created");
     node.shutdown().await;
 }
@@ -223,8 +230,8 @@ async fn recovery_repairs_corrupt_base_file() {
     // Flip a bit in the middle of the newest base file.
     let source = slot.config();
     let files = read_tree(&source.data_dir.join("state"));
-    let base = files.iter().rfind(|(path, _)| path.to_string_lossy().contains("/base-"));
-    let (path, mut bytes) = base.map(|(path, bytes)| (path, bytes.clone())).unwrap();
+    let base_file = files.iter().rfind(|(path, _)| path.to_string_lossy().contains("/base-"));
+    let (path, mut bytes) = base_file.map(|(path, bytes)| (path, bytes.clone())).unwrap();
     let offset = bytes.len() / 2;
     bytes[offset] ^= 1;
     let disk = jeton_storage::disk::RealDisk;
@@ -239,11 +246,11 @@ async fn recovery_repairs_corrupt_base_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_older_cluster_stays_ready_when_two_clusters_meet() {
-    let pair = [start_single_node().await, start_single_node().await];
+async fn only_the_first_created_of_two_conflicting_clusters_stays_ready() {
+    let two_clusters = [start_single_node().await, start_single_node().await];
     // Restart each single-node cluster with the other one's address in its join list.
     let mut nodes = Vec::new();
-    for ((slot, node), (other, _)) in pair.iter().zip(pair.iter().rev()) {
+    for ((slot, node), (other, _)) in two_clusters.iter().zip(two_clusters.iter().rev()) {
         node.shutdown().await;
         let mut config = slot.config();
         config.bootstrap_expect = 0;

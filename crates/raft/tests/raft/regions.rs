@@ -50,7 +50,7 @@ async fn forwarded_write_gets_reply_from_new_leader_after_crash() {
 
     // Open the forwarding stream.
     new_family(&forwarder).await;
-    let applied =
+    let applied_position =
         other.read_point(Consistency::Linearizable, test_deadline()).await.unwrap().position;
 
     // Block the leader's replies, and wait until the other follower has applied the write.
@@ -59,7 +59,7 @@ async fn forwarded_write_gets_reply_from_new_leader_after_crash() {
     let proposal_task =
         tokio::spawn(async move { forwarder.propose(create, test_deadline()).await });
     let deadline = test_deadline();
-    while other.status().position <= applied {
+    while other.status().position <= applied_position {
         poll_delay(deadline).await;
     }
 

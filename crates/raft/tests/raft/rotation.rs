@@ -49,13 +49,13 @@ async fn assert_concurrent_rotations_collapse(nodes: &[jeton_raft::Node], caller
     });
     let calls: Vec<_> = calls.collect();
 
-    let mut rotated = 0;
+    let mut rotation_count = 0;
     let mut successors = BTreeSet::new();
     for call in calls {
         let reply = call.await.unwrap().unwrap();
         match reply.outcome {
             Ok(Done::Rotated(rotation)) => {
-                rotated += 1;
+                rotation_count += 1;
                 assert_eq!(rotation.generation, Generation(1));
             }
             Ok(Done::Replayed(replay)) => {
@@ -66,10 +66,13 @@ async fn assert_concurrent_rotations_collapse(nodes: &[jeton_raft::Node], caller
         }
     }
 
-    assert_eq!(rotated, 1, "exactly one caller rotates");
+    assert_eq!(rotation_count, 1, "exactly one caller rotates");
     assert_eq!(successors.len(), 1, "all replays must return the same successor");
-    let proposed = count_proposed(nodes) - proposed_before;
-    assert!(proposed < callers as u64 / 10, "{proposed} commands for {callers} callers");
+    let proposal_count = count_proposed(nodes) - proposed_before;
+    assert!(
+        proposal_count < callers as u64 / 10,
+        "{proposal_count} commands for {callers} callers"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,7 +116,7 @@ async fn identical_rotations_are_proposed_only_once_while_the_first_is_pending()
         start_single_node_with_seams(|seams| seams.events = Some(Arc::clone(&barrier) as _)).await;
     let family = create_tenant_and_family(&node).await;
     let other_family = new_family(&node).await;
-    let before = node.status();
+    let status_before = node.status();
 
     *barrier.is_closed.lock() = true;
     let (sender, mut replies) = mpsc::unbounded_channel();
@@ -129,23 +132,27 @@ async fn identical_rotations_are_proposed_only_once_while_the_first_is_pending()
     *barrier.is_closed.lock() = false;
     barrier.opened.notify_all();
 
-    let mut rotated = 0;
-    let mut replayed = 0;
+    let mut rotation_count = 0;
+    let mut replay_count = 0;
     for _ in 0..=CALLERS {
         let reply =
             tokio::time::timeout(TEST_TIMEOUT, replies.recv()).await.expect("no reply arrived");
         match reply.unwrap().unwrap().outcome {
-            Ok(Done::Rotated(_)) => rotated += 1,
-            Ok(Done::Replayed(_)) => replayed += 1,
+            Ok(Done::Rotated(_)) => rotation_count += 1,
+            Ok(Done::Replayed(_)) => replay_count += 1,
             Ok(Done::Revoked { .. }) => {}
             other => panic!("{other:?}"),
         }
     }
 
-    assert_eq!((rotated, replayed), (1, CALLERS - 1));
-    let after = node.status();
-    assert_eq!(after.collapsed - before.collapsed, CALLERS - 1);
-    assert_eq!(after.commands - before.commands, 2, "the revocation and one rotation");
+    assert_eq!((rotation_count, replay_count), (1, CALLERS - 1));
+    let status_after = node.status();
+    assert_eq!(status_after.collapsed - status_before.collapsed, CALLERS - 1);
+    assert_eq!(
+        status_after.commands - status_before.commands,
+        2,
+        "the revocation and one rotation"
+    );
     node.shutdown().await;
 }
 

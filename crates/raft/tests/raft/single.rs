@@ -36,12 +36,12 @@ async fn acknowledged_writes_survive_restart() {
         family.head = next;
     }
 
-    let before = node.status();
+    let status_before = node.status();
     node.shutdown().await;
     drop(node);
     let node = Node::start(slot.config(), slot.seams(None)).await.unwrap();
 
-    assert_eq!(node.cluster(), before.cluster);
+    assert_eq!(node.cluster(), status_before.cluster);
     let view = read(&node, &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, family.head.generation);
     let (rotate, _) = family.rotate();
@@ -92,8 +92,11 @@ async fn unknown_token_is_refused_without_log_entry() {
     let reply = node.propose(rotate, test_deadline()).await.unwrap();
     assert_eq!(reply.outcome, Err(Refusal::NotFound));
 
-    let proposed = node.status().commands - proposed_before;
-    assert!(proposed <= 2, "only digests and sweeps were proposed, not {proposed} commands");
+    let proposal_count = node.status().commands - proposed_before;
+    assert!(
+        proposal_count <= 2,
+        "only digests and sweeps were proposed, not {proposal_count} commands"
+    );
     node.shutdown().await;
 }
 

@@ -32,13 +32,13 @@ impl EventSink for PanicOnErasure {
 }
 
 /// Returns a command that erases the subject "alice", who owns all families in these tests.
-fn erasure() -> Command {
+fn erase_subject_command() -> Command {
     let subject = SubjectId::new("alice").unwrap();
     let erase = EraseSubject { tenant: tenant(), subject, place: None, rows_max: 100 };
     Command { tenant: None, request: None, operation: Operation::EraseSubject(Box::new(erase)) }
 }
 
-fn revocation(family: &Family) -> Command {
+fn revoke_family_command(family: &Family) -> Command {
     command(Operation::RevokeFamily(RevokeFamily { family: family.id, reason: None }))
 }
 
@@ -78,12 +78,12 @@ async fn restart(
     events: Option<Arc<dyn EventSink>>,
     skip: &[CommandId],
 ) -> Result<(), StartError> {
-    let adjust = |config: &mut jeton_raft::NodeConfig, seams: &mut jeton_raft::Seams| {
-        let unforced = skip.iter().map(|id| CommandToSkip { id: *id, is_forced: false });
-        config.skip_commands = unforced.collect();
+    let configure_node = |config: &mut jeton_raft::NodeConfig, seams: &mut jeton_raft::Seams| {
+        let commands_to_skip = skip.iter().map(|id| CommandToSkip { id: *id, is_forced: false });
+        config.skip_commands = commands_to_skip.collect();
         seams.events = events.clone();
     };
-    cluster.try_restart_with_config(index, adjust).await
+    cluster.try_restart_with_config(index, configure_node).await
 }
 
 async fn is_revoked(node: &Node, family: &Family) -> bool {
@@ -99,12 +99,16 @@ async fn is_revoked(node: &Node, family: &Family) -> bool {
 async fn assert_equal_digests(nodes: &[Node], after: Position) {
     let deadline = test_deadline();
     loop {
-        let newest = nodes.iter().map(|node| node.status().digests.last().copied());
-        let newest: Vec<_> = newest.flatten().filter(|(position, _)| *position > after).collect();
-        if newest.len() == nodes.len()
-            && newest.iter().all(|(position, _)| *position == newest[0].0)
+        let newest_digests = nodes.iter().map(|node| node.status().digests.last().copied());
+        let newest_digests: Vec<_> =
+            newest_digests.flatten().filter(|(position, _)| *position > after).collect();
+        if newest_digests.len() == nodes.len()
+            && newest_digests.iter().all(|(position, _)| *position == newest_digests[0].0)
         {
-            return assert!(newest.iter().all(|digest| *digest == newest[0]), "{newest:?}");
+            return assert!(
+                newest_digests.iter().all(|digest| *digest == newest_digests[0]),
+                "{newest_digests:?}"
+            );
         }
         poll_delay(deadline).await;
     }
@@ -124,7 +128,7 @@ async fn skipping_acknowledged_command_requires_force() {
     let checkpoint: Vec<_> = files.map(|file| (std::fs::read(&file).unwrap(), file)).collect();
 
     restart(&mut cluster, 0, None, &[]).await.unwrap();
-    let logout = propose_with_retry(&cluster.nodes[0], revocation(&alice_family)).await;
+    let logout = propose_with_retry(&cluster.nodes[0], revoke_family_command(&alice_family)).await;
     cluster.nodes[0].shutdown().await;
 
     // Restore the earlier checkpoint, as if the node had crashed right after the logout.
@@ -146,18 +150,21 @@ async fn skipping_acknowledged_command_requires_force() {
     let inspection = Inspection::open(&dir, scratch.path(), &OperatorKeys::default());
     inspection.unwrap().commands(index, index + 1, collect_command).unwrap();
 
-    let refused = restart(&mut cluster, 0, None, &ids).await.unwrap_err().to_string();
-    assert!(refused.contains("already applied") && refused.contains(":force"), "{refused}");
+    let restart_error = restart(&mut cluster, 0, None, &ids).await.unwrap_err().to_string();
+    assert!(
+        restart_error.contains("already applied") && restart_error.contains(":force"),
+        "{restart_error}"
+    );
 
     // A power failure may lose the `APPLIED` file. The node then can't rule out that it has applied
     // the command, and still refuses to skip it.
     std::fs::remove_file(dir.join("APPLIED")).unwrap();
-    let refused = restart(&mut cluster, 0, None, &ids).await.unwrap_err().to_string();
-    assert!(refused.contains("may have applied"), "{refused}");
+    let restart_error = restart(&mut cluster, 0, None, &ids).await.unwrap_err().to_string();
+    assert!(restart_error.contains("may have applied"), "{restart_error}");
 
-    let forced: CommandToSkip = format!("{}:force", ids[0]).parse().unwrap();
+    let forced_skip: CommandToSkip = format!("{}:force", ids[0]).parse().unwrap();
     cluster
-        .try_restart_with_config(0, |config, _| config.skip_commands = vec![forced])
+        .try_restart_with_config(0, |config, _| config.skip_commands = vec![forced_skip])
         .await
         .unwrap();
     assert!(!is_revoked(&cluster.nodes[0], &alice_family).await);
@@ -180,49 +187,65 @@ async fn members_and_offline_tools_skip_only_the_commands_that_the_operator_list
 
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
-    let down = (leader + 2) % 3;
+    let stopped_index = (leader + 2) % 3;
     let node = cluster.nodes[leader].clone();
     let deadline = test_deadline();
     while node.status().level < jeton_core::level::Level::KNOWN {
         poll_delay(deadline).await;
     }
 
-    let untouched = create_tenant_and_family(&node).await;
+    let untouched_family = create_tenant_and_family(&node).await;
     let same_entry = new_family(&node).await;
-    let later = new_family(&node).await;
+    let later_entry_family = new_family(&node).await;
     let before = Family::new();
     let after = Family::new();
-    cluster.nodes[down].shutdown().await;
+    cluster.nodes[stopped_index].shutdown().await;
 
     // Delay the panics until two entries are committed. The first entry contains two erasures.
     let guard = fault.0.write();
-    let entry =
-        vec![before.create(), erasure(), after.create(), erasure(), revocation(&same_entry)];
+    let entry = vec![
+        before.create(),
+        erase_subject_command(),
+        after.create(),
+        erase_subject_command(),
+        revoke_family_command(&same_entry),
+    ];
     commit(&node, entry).await;
-    commit(&node, vec![revocation(&later)]).await;
+    commit(&node, vec![revoke_family_command(&later_entry_family)]).await;
     drop(guard);
-    let first = failed_command(&node).await;
-    assert_eq!(failed_command(&cluster.nodes[follower]).await, first);
+    let first_failed_command = failed_command(&node).await;
+    assert_eq!(failed_command(&cluster.nodes[follower]).await, first_failed_command);
 
     // A restart reports the command again, and rejects an id with a mistyped offset.
     let start_error = restart(&mut cluster, leader, panicking_sink(), &[]).await.unwrap_err();
-    assert_eq!(extract_command_id(&start_error.to_string()), first);
-    let mut typo = first;
-    typo.place += 1;
-    let refused =
-        restart(&mut cluster, leader, panicking_sink(), &[first, typo]).await.unwrap_err();
+    assert_eq!(extract_command_id(&start_error.to_string()), first_failed_command);
+    let mut mistyped_command_id = first_failed_command;
+    mistyped_command_id.place += 1;
+    let refused = restart(
+        &mut cluster,
+        leader,
+        panicking_sink(),
+        &[first_failed_command, mistyped_command_id],
+    )
+    .await
+    .unwrap_err();
     assert!(refused.to_string().contains("mistyped"), "{refused}");
     let start_error = restart(&mut cluster, leader, panicking_sink(), &[]).await.unwrap_err();
     assert_eq!(
         extract_command_id(&start_error.to_string()),
-        first,
+        first_failed_command,
         "a refused setting skips nothing"
     );
 
     // With the first erasure skipped, the node fails at the second.
-    let start_error = restart(&mut cluster, leader, panicking_sink(), &[first]).await.unwrap_err();
-    let second = extract_command_id(&start_error.to_string());
-    assert!(second.index == first.index && second.place > first.place, "{first}, {second}");
+    let start_error =
+        restart(&mut cluster, leader, panicking_sink(), &[first_failed_command]).await.unwrap_err();
+    let second_failed_command = extract_command_id(&start_error.to_string());
+    assert!(
+        second_failed_command.index == first_failed_command.index
+            && second_failed_command.place > first_failed_command.place,
+        "{first_failed_command}, {second_failed_command}"
+    );
 
     // The data directory records the skipped command, so offline tools skip it, too. They apply
     // only the second erasure.
@@ -235,20 +258,25 @@ async fn members_and_offline_tools_skip_only_the_commands_that_the_operator_list
         }
     };
 
-    let mut listed = Vec::new();
+    let mut listed_commands = Vec::new();
     let collect_command = |CommandInfo { summary, is_skipped, revoked }| {
-        listed.push((summary, is_skipped, revoked));
+        listed_commands.push((summary, is_skipped, revoked));
         // Continue the scan.
         true
     };
-    inspection.commands(first.index, first.index + 1, collect_command).unwrap();
+    inspection
+        .commands(first_failed_command.index, first_failed_command.index + 1, collect_command)
+        .unwrap();
 
-    assert_eq!(listed.len(), 5, "one entry has all commands");
-    let (summary, is_skipped, revoked) = &listed[first.place];
-    assert_eq!((summary.id, summary.operation, is_skipped), (first, "erase_subject", &true));
+    assert_eq!(listed_commands.len(), 5, "one entry has all commands");
+    let (summary, is_skipped, revoked) = &listed_commands[first_failed_command.place];
+    assert_eq!(
+        (summary.id, summary.operation, is_skipped),
+        (first_failed_command, "erase_subject", &true)
+    );
     assert_eq!((&summary.tenant, summary.may_revoke), (&Some(tenant()), true));
     assert_eq!(revoked.as_deref(), Some(r#"{"subject":"alice"}"#));
-    assert_eq!(listed.iter().filter(|(_, is_skipped, _)| *is_skipped).count(), 1);
+    assert_eq!(listed_commands.iter().filter(|(_, is_skipped, _)| *is_skipped).count(), 1);
 
     inspection.replay().unwrap();
     let feed_rows = inspection.count_rows().unwrap().kinds["feed"].rows;
@@ -257,21 +285,29 @@ async fn members_and_offline_tools_skip_only_the_commands_that_the_operator_list
     // The leader has already stored the first command's id, so its `skip_commands` only needs the
     // second id. The member that was down needs no setting, because it receives the entries with
     // both commands already replaced by no-ops.
-    restart(&mut cluster, leader, panicking_sink(), &[second]).await.unwrap();
-    restart(&mut cluster, follower, panicking_sink(), &[first, second]).await.unwrap();
-    restart(&mut cluster, down, panicking_sink(), &[]).await.unwrap();
+    restart(&mut cluster, leader, panicking_sink(), &[second_failed_command]).await.unwrap();
+    restart(
+        &mut cluster,
+        follower,
+        panicking_sink(),
+        &[first_failed_command, second_failed_command],
+    )
+    .await
+    .unwrap();
+    restart(&mut cluster, stopped_index, panicking_sink(), &[]).await.unwrap();
 
-    let node = &cluster.nodes[down];
-    for family in [&same_entry, &later] {
+    let node = &cluster.nodes[stopped_index];
+    for family in [&same_entry, &later_entry_family] {
         assert!(is_revoked(node, family).await);
     }
-    assert!(!is_revoked(node, &untouched).await);
+    assert!(!is_revoked(node, &untouched_family).await);
 
     // Skipping must not shift the positions of the entry's other commands.
     let read_family = async |family| read(node, family, Consistency::Linearizable).await.unwrap();
-    let creations = listed.iter().filter(|(summary, ..)| summary.operation == "create_family");
+    let creations =
+        listed_commands.iter().filter(|(summary, ..)| summary.operation == "create_family");
     let positions = creations.map(|(summary, ..)| {
-        Position::new(0, jeton_core::ids::LogIndex(first.index), summary.id.place)
+        Position::new(0, jeton_core::ids::LogIndex(first_failed_command.index), summary.id.place)
     });
     let actual_positions = [read_family(&before).await.created, read_family(&after).await.created];
     assert_eq!(positions.collect::<Vec<_>>(), actual_positions);
@@ -279,7 +315,14 @@ async fn members_and_offline_tools_skip_only_the_commands_that_the_operator_list
 
     // The member that was down has applied no-ops in place of both commands. So it still starts if
     // `skip_commands` lists them later.
-    restart(&mut cluster, down, panicking_sink(), &[first, second]).await.unwrap();
+    restart(
+        &mut cluster,
+        stopped_index,
+        panicking_sink(),
+        &[first_failed_command, second_failed_command],
+    )
+    .await
+    .unwrap();
     cluster.stop().await;
 }
 
@@ -304,7 +347,7 @@ async fn member_stops_serving_if_it_applied_a_command_that_the_majority_skipped(
     // Only the node `survivor` can apply the erasure. The other nodes panic as soon as they learn
     // that the erasure is committed.
     let guard = fault.0.write();
-    commit(&survivor, vec![erasure()]).await;
+    commit(&survivor, vec![erase_subject_command()]).await;
     let read_family = |view: &jeton_storage::state::View<'_>, meta: &jeton_core::machine::Meta| {
         jeton_core::read::family(view, meta.clock, &tenant(), alice_family.id)
     };
@@ -319,8 +362,11 @@ async fn member_stops_serving_if_it_applied_a_command_that_the_majority_skipped(
     drop(guard);
     let id = failed_command(&cluster.nodes[0]).await;
 
-    let refused = restart(&mut cluster, SURVIVOR, None, &[id]).await.unwrap_err().to_string();
-    assert!(refused.contains("already applied") && refused.contains("replace"), "{refused}");
+    let restart_error = restart(&mut cluster, SURVIVOR, None, &[id]).await.unwrap_err().to_string();
+    assert!(
+        restart_error.contains("already applied") && restart_error.contains("replace"),
+        "{restart_error}"
+    );
 
     for index in 0..SURVIVOR {
         restart(&mut cluster, index, panicking_sink(), &[id]).await.unwrap();

@@ -54,8 +54,8 @@ async fn node_with_skewed_clock_neither_leads_nor_affects_timestamps() {
         let family = new_family(node).await;
         let (rotate, _) = family.rotate();
         let reply = propose_ok(node, rotate).await;
-        let ahead = reply.at.0.saturating_sub(SystemClock.wall().0);
-        assert!(ahead < 60_000, "an entry is stamped {ahead} ms ahead of time");
+        let clock_ahead_ms = reply.at.0.saturating_sub(SystemClock.wall().0);
+        assert!(clock_ahead_ms < 60_000, "an entry is stamped {clock_ahead_ms} ms ahead of time");
     }
 
     assert_eq!(cluster.nodes[1].status().health, Health::Serving);
@@ -120,8 +120,9 @@ async fn restart_forty_days_ahead() -> (Cluster, Arc<OffsetClock>, Family) {
 /// nodes, the jump looks like a downtime of that length.
 async fn restart_with_offset(offset_ms: i64) -> (Cluster, Arc<OffsetClock>, Family) {
     let clock = Arc::new(OffsetClock::default());
-    let seams = |_: usize, seams: &mut Seams| seams.clock = Arc::clone(&clock) as _;
-    let mut cluster = Cluster::start_with_seams(3, seams).await;
+    let install_clock =
+        |_: usize, install_clock: &mut Seams| install_clock.clock = Arc::clone(&clock) as _;
+    let mut cluster = Cluster::start_with_seams(3, install_clock).await;
     let old_family = create_tenant_and_family(&cluster.nodes[0]).await;
     let deadline = test_deadline();
     while cluster.nodes.iter().any(|node| node.status().level < Level::OF_CLOCK) {
@@ -133,7 +134,7 @@ async fn restart_with_offset(offset_ms: i64) -> (Cluster, Arc<OffsetClock>, Fami
     }
     clock.set_offset(offset_ms);
     for index in 0..3 {
-        cluster.restart_with_seams(index, seams).await;
+        cluster.restart_with_seams(index, install_clock).await;
     }
 
     // Wait until every node reports the clock jump, which it detects when it applies the first
@@ -176,16 +177,16 @@ async fn operator_can_undo_clock_jump_while_wall_clocks_are_wrong() {
     assert!(timestamp_error_ms(leader).await < 60_000);
     read(leader, &old_family, Consistency::Linearizable).await.unwrap();
 
-    let refused = leader.set_clock_back(deadline).await.unwrap_err();
-    assert!(refused.to_string().contains("nothing to undo"), "{refused}");
+    let set_clock_error = leader.set_clock_back(deadline).await.unwrap_err();
+    assert!(set_clock_error.to_string().contains("nothing to undo"), "{set_clock_error}");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn setting_cluster_clock_back_is_refused_if_the_clock_has_not_jumped() {
     let (_slot, node) = start_single_node().await;
-    let refused = node.set_clock_back(test_deadline()).await.unwrap_err();
-    assert!(refused.to_string().contains("correct them first"), "{refused}");
+    let set_clock_error = node.set_clock_back(test_deadline()).await.unwrap_err();
+    assert!(set_clock_error.to_string().contains("correct them first"), "{set_clock_error}");
     assert!(timestamp_error_ms(&node).await < 60_000);
     node.shutdown().await;
 }
@@ -195,8 +196,11 @@ async fn logins_expired_by_clock_jump_are_active_again_after_correction() {
     let (cluster, clock, old_family) = restart_forty_days_ahead().await;
     let node = &cluster.nodes[0];
     assert!(timestamp_error_ms(node).await > 1_000_000, "the jump must count as downtime");
-    let refused = read(node, &old_family, Consistency::Linearizable).await;
-    assert!(matches!(refused, Err(Refusal::NotFound | Refusal::Expired { .. })), "{refused:?}");
+    let read_result = read(node, &old_family, Consistency::Linearizable).await;
+    assert!(
+        matches!(read_result, Err(Refusal::NotFound | Refusal::Expired { .. })),
+        "{read_result:?}"
+    );
     assert!(node.status().clock_jump.0 > 1_000_000, "the status must report the jump");
     assert!(reports_clock_jump(node));
 
@@ -230,7 +234,7 @@ impl Clock for SuspendedClock {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn command_that_lifts_a_suspension_is_declined_if_a_stall_used_up_its_timeout() {
+async fn request_to_lift_a_suspension_is_declined_after_its_timeout() {
     let clocks: [Arc<SuspendedClock>; 3] = Default::default();
     let cluster =
         Cluster::start_with_seams(3, |index, seams| seams.clock = Arc::clone(&clocks[index]) as _)
@@ -238,11 +242,11 @@ async fn command_that_lifts_a_suspension_is_declined_if_a_stall_used_up_its_time
 
     let leader = cluster.leader().await;
     let family = create_tenant_and_family(&cluster.nodes[leader]).await;
-    let what = Suspendable::Family(family.id);
-    let suspend = Suspend { what: what.clone(), reason: None };
+    let suspension_target = Suspendable::Family(family.id);
+    let suspend = Suspend { what: suspension_target.clone(), reason: None };
     propose_ok(&cluster.nodes[leader], command(suspend.into())).await;
 
-    let resume = command(Resume { what }.into());
+    let resume = command(Resume { suspension_target }.into());
     let send = async |index: usize, timeout: Duration| {
         let (sink, reply) = ReplyWaiter::new(0);
         let now = tokio::time::Instant::now();
@@ -254,15 +258,21 @@ async fn command_that_lifts_a_suspension_is_declined_if_a_stall_used_up_its_time
     // leader.
     for index in [(leader + 1) % 3, leader] {
         clocks[index].0.fetch_add(3, Ordering::AcqRel);
-        let declined = send(index, Duration::from_secs(3)).await;
-        assert!(matches!(declined, Err(ProposeError::NotProposed { .. })), "{declined:?}");
+        let resume_result = send(index, Duration::from_secs(3)).await;
+        assert!(
+            matches!(resume_result, Err(ProposeError::NotProposed { .. })),
+            "{resume_result:?}"
+        );
     }
 
     // This follower did not stall. Its command must still fail, because the command may have waited
     // in a socket during the leader's stall.
     let follower = (leader + 2) % 3;
-    let declined = send(follower, Duration::from_millis(200)).await;
-    assert!(matches!(declined, Err(ProposeError::DeadlineExceeded { .. })), "{declined:?}");
+    let resume_result = send(follower, Duration::from_millis(200)).await;
+    assert!(
+        matches!(resume_result, Err(ProposeError::DeadlineExceeded { .. })),
+        "{resume_result:?}"
+    );
     assert!(propose_with_retry(&cluster.nodes[leader], family.rotate().0).await.outcome.is_err());
 
     // A timeout that is longer than the stall lets the command through.

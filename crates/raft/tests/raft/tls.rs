@@ -33,9 +33,10 @@ impl TestCa {
 
     /// Issues a certificate for `name`, and returns the TLS configuration of a peer port that uses
     /// it.
-    fn port(&self, name: &str, mode: Mode) -> Arc<Port> {
+    fn create_tls_port(&self, name: &str, mode: Mode) -> Arc<Port> {
         let names = [name.to_owned()];
-        let issued = self.authority.issue(CertificatePurpose::Node, &names, DAY).unwrap();
+        let issued_certificate =
+            self.authority.issue(CertificatePurpose::Node, &names, DAY).unwrap();
 
         let write = |file: String, text: &str| {
             let path = self.dir.path().join(file);
@@ -43,8 +44,8 @@ impl TestCa {
             path
         };
         let files = Files {
-            certificate: write(format!("{name}.pem"), &issued.certificate),
-            key: write(format!("{name}-key.pem"), &issued.key),
+            certificate: write(format!("{name}.pem"), &issued_certificate.certificate),
+            key: write(format!("{name}-key.pem"), &issued_certificate.key),
             authorities: write("ca.pem".to_owned(), self.authority.certificate()),
         };
         Port::open(mode, Oldest::V1_3, Callers::Members, files).unwrap()
@@ -52,7 +53,7 @@ impl TestCa {
 
     async fn cluster(&self, mode: Mode) -> Cluster {
         Cluster::start_with_config(3, |index, _, seams| {
-            seams.tls = Some(self.port(&format!("node{index}.example"), mode));
+            seams.tls = Some(self.create_tls_port(&format!("node{index}.example"), mode));
         })
         .await
     }
@@ -125,8 +126,8 @@ async fn peer_must_present_its_own_member_certificate() {
         Arc::new(TlsConnector(Dialer::members(port, Arc::new(AcceptAllVerifier))))
     };
 
-    let node1_port = ca.port("node1.example", Mode::Require);
-    let accepted = request_as_member(
+    let node1_port = ca.create_tls_port("node1.example", Mode::Require);
+    let member_request_result = request_as_member(
         tls_connector(Arc::clone(&node1_port)),
         cluster_id,
         node_id(1),
@@ -134,14 +135,14 @@ async fn peer_must_present_its_own_member_certificate() {
         address,
     )
     .await;
-    assert_eq!(accepted, "applied: true");
+    assert_eq!(member_request_result, "applied: true");
 
     // All these requests must be rejected. `message` is a part of the expected error.
     for (label, connector, cluster, from, message) in [
         ("no TLS", Arc::new(TcpConnector) as Arc<dyn Connector>, cluster_id, node_id(1), ""),
         (
             "another CA",
-            tls_connector(foreign_ca.port("node1.example", Mode::Require)),
+            tls_connector(foreign_ca.create_tls_port("node1.example", Mode::Require)),
             cluster_id,
             node_id(1),
             "",
@@ -155,7 +156,7 @@ async fn peer_must_present_its_own_member_certificate() {
         ),
         (
             "an unregistered name",
-            tls_connector(ca.port("node9.example", Mode::Require)),
+            tls_connector(ca.create_tls_port("node9.example", Mode::Require)),
             cluster_id,
             node_id(2),
             "is registered as node2.example",
@@ -182,10 +183,12 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
     let ca = TestCa::new();
     let mut cluster = Cluster::start(3).await;
     propose_ok(&cluster.nodes[0], create_tenant(0)).await;
-    let port = |index: usize, mode| Some(ca.port(&format!("node{index}.example"), mode));
+    let create_tls_port =
+        |index: usize, mode| Some(ca.create_tls_port(&format!("node{index}.example"), mode));
 
-    let refused = cluster.try_restart(0, |seams| seams.tls = port(0, Mode::Require)).await;
-    match refused {
+    let restart_result =
+        cluster.try_restart(0, |seams| seams.tls = create_tls_port(0, Mode::Require)).await;
+    match restart_result {
         Err(StartError::Config(message)) => {
             assert!(
                 message.contains("has not presented a certificate of its own yet"),
@@ -198,7 +201,10 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
     // Enable TLS with two rolling restarts.
     for mode in [Mode::Prefer, Mode::Require] {
         for index in 0..3 {
-            cluster.try_restart(index, |seams| seams.tls = port(index, mode)).await.unwrap();
+            cluster
+                .try_restart(index, |seams| seams.tls = create_tls_port(index, mode))
+                .await
+                .unwrap();
             // Peers still reach the restarted node, with or without TLS.
             new_family(&cluster.nodes[index]).await;
         }
@@ -206,9 +212,9 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
     }
 
     // A node can't change its certificate's name while TLS is required.
-    let renamed = Some(ca.port("other.example", Mode::Require));
+    let port_with_other_name = Some(ca.create_tls_port("other.example", Mode::Require));
     let Err(StartError::Config(reason)) =
-        cluster.try_restart(0, |seams| seams.tls.clone_from(&renamed)).await
+        cluster.try_restart(0, |seams| seams.tls.clone_from(&port_with_other_name)).await
     else {
         panic!("the node must not start with an unregistered certificate name");
     };
@@ -219,7 +225,7 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
     for index in 0..3 {
         let name =
             if index == 0 { "other.example".to_owned() } else { format!("node{index}.example") };
-        let port = Some(ca.port(&name, Mode::Prefer));
+        let port = Some(ca.create_tls_port(&name, Mode::Prefer));
         cluster.try_restart(index, |seams| seams.tls.clone_from(&port)).await.unwrap();
     }
 

@@ -33,7 +33,7 @@ const LARGE_MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct MessageReader {
     body: Body,
     /// The unread bytes of the last body frame.
-    unread: Bytes,
+    unread_bytes: Bytes,
     bytes_max: usize,
     memory_budget: Arc<RequestMemory>,
     caller: u64,
@@ -67,7 +67,7 @@ impl MessageReader {
         memory_budget: Arc<RequestMemory>,
         caller: u64,
     ) -> Self {
-        Self { body, unread: Bytes::new(), bytes_max, memory_budget, caller }
+        Self { body, unread_bytes: Bytes::new(), bytes_max, memory_budget, caller }
     }
 
     /// Reads the next message, or `None` at the end of the request. Not cancellation safe.
@@ -76,7 +76,7 @@ impl MessageReader {
             return Ok(None);
         }
 
-        let mut bytes = Vec::with_capacity(self.unread.len().clamp(HEADER_BYTES, 256));
+        let mut bytes = Vec::with_capacity(self.unread_bytes.len().clamp(HEADER_BYTES, 256));
         self.fill(&mut bytes, HEADER_BYTES).await?;
         let len = self.parse_length(&bytes)?;
 
@@ -128,12 +128,12 @@ impl MessageReader {
 
     /// Waits for at least one more byte. Returns `false` at the end of the request.
     async fn has_more(&mut self) -> Result<bool, Status> {
-        while self.unread.is_empty() {
+        while self.unread_bytes.is_empty() {
             // Drop the exhausted frame: even an empty slice of it would keep the connection's
             // buffer allocated.
-            self.unread = Bytes::new();
+            self.unread_bytes = Bytes::new();
             match poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await {
-                Some(Ok(frame)) => self.unread = frame.into_data().unwrap_or_default(),
+                Some(Ok(frame)) => self.unread_bytes = frame.into_data().unwrap_or_default(),
                 Some(Err(status)) if status.code() != Code::Cancelled => return Err(status),
                 Some(Err(_)) | None => return Ok(false),
             }
@@ -147,9 +147,9 @@ impl MessageReader {
             if !self.has_more().await? {
                 return Err(Status::internal("the request ends in the middle of a message"));
             }
-            let chunk_len = self.unread.len().min(len - bytes.len());
-            bytes.extend_from_slice(&self.unread[..chunk_len]);
-            self.unread.advance(chunk_len);
+            let chunk_len = self.unread_bytes.len().min(len - bytes.len());
+            bytes.extend_from_slice(&self.unread_bytes[..chunk_len]);
+            self.unread_bytes.advance(chunk_len);
         }
         Ok(())
     }
@@ -222,7 +222,7 @@ mod tests {
 
     use super::*;
 
-    fn framed(message: &impl Message) -> Bytes {
+    fn encode_frame(message: &impl Message) -> Bytes {
         super::encode_frame(0, |out| message.encode_raw(out))
     }
 
@@ -249,7 +249,7 @@ mod tests {
     #[tokio::test]
     async fn messages_are_reassembled_from_any_chunk_size() {
         let texts = ["first".to_owned(), String::new(), "x".repeat(SMALL_REQUEST_BYTES)];
-        let bytes = texts.iter().map(framed).collect::<Vec<_>>().concat();
+        let bytes = texts.iter().map(encode_frame).collect::<Vec<_>>().concat();
         for chunk_bytes in [1, 4, 7, 1_000, bytes.len()] {
             let mut incoming = chunked_request(&budget(), &bytes, chunk_bytes, true);
             for text in &texts {
@@ -274,23 +274,23 @@ mod tests {
             // Two empty messages.
             (&[0; 10], true, Code::InvalidArgument),
         ] {
-            let refused =
+            let read_error =
                 chunked_request(&budget(), bytes, 100, is_closed).read_single().await.err();
-            assert_eq!(refused.map(|status| status.code()), Some(code), "{bytes:?}");
+            assert_eq!(read_error.map(|status| status.code()), Some(code), "{bytes:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn memory_stays_reserved_only_while_message_is_referenced() {
         let budget = budget();
-        let large = framed(&"x".repeat(MESSAGE_BYTES_MAX - 4));
+        let large_frame = encode_frame(&"x".repeat(MESSAGE_BYTES_MAX - 4));
 
         // Keep a one-byte slice of each large message. Each slice keeps its whole message's memory
         // reserved, so the budget eventually runs out.
         let mut streams = Vec::new();
         let mut parts = Vec::new();
         let refusal = loop {
-            streams.push(chunked_request(&budget, &large, 16_384, false));
+            streams.push(chunked_request(&budget, &large_frame, 16_384, false));
             match streams.last_mut().unwrap().next().await {
                 Ok(message) => parts.push(message.unwrap().into_message().slice(..1)),
                 Err(refusal) => break refusal,
@@ -300,7 +300,7 @@ mod tests {
 
         // A small message can still be read, because it needs no memory reservation.
         assert!(
-            chunked_request(&budget, &framed(&"small".to_owned()), 100, true)
+            chunked_request(&budget, &encode_frame(&"small".to_owned()), 100, true)
                 .read_single()
                 .await
                 .is_ok()
@@ -308,6 +308,6 @@ mod tests {
 
         // Dropping a message's last slice releases its reservation.
         parts.pop();
-        assert!(chunked_request(&budget, &large, 16_384, true).read_single().await.is_ok());
+        assert!(chunked_request(&budget, &large_frame, 16_384, true).read_single().await.is_ok());
     }
 }

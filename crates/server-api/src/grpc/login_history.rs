@@ -51,16 +51,16 @@ pub(super) async fn get_login_history(
 
     let subject = match &selector {
         Whose::Reuses(_) => {
-            let mut merged = query_all_members(
+            let mut merged_history = query_all_members(
                 &call.services,
                 &tenant,
                 parse_subject(&selector)?,
                 call.deadline,
             )
             .await;
-            merged.events.drain(..merged.events.len().saturating_sub(EVENTS_MAX));
-            merged.events.iter_mut().for_each(|event| event.family_id.clear());
-            return Ok(merged);
+            merged_history.events.drain(..merged_history.events.len().saturating_sub(EVENTS_MAX));
+            merged_history.events.iter_mut().for_each(|event| event.family_id.clear());
+            return Ok(merged_history);
         }
         Whose::Subject(_) => parse_subject(&selector)?,
         Whose::FamilyId(family) => {
@@ -74,37 +74,42 @@ pub(super) async fn get_login_history(
     };
     let Some(subject) = subject else { return Ok(v1::GetLoginHistoryResponse::default()) };
 
-    let mut merged = query_all_members(&call.services, &tenant, Some(subject), call.deadline).await;
-    merged.events.retain(|event| match &selector {
+    let mut merged_history =
+        query_all_members(&call.services, &tenant, Some(subject), call.deadline).await;
+    merged_history.events.retain(|event| match &selector {
         Whose::Subject(_) | Whose::Reuses(_) => true,
         Whose::FamilyId(family) => event.family_id == *family,
         Whose::Session(session) => event.session == *session,
     });
-    merged.events.drain(..merged.events.len().saturating_sub(EVENTS_MAX));
+    merged_history.events.drain(..merged_history.events.len().saturating_sub(EVENTS_MAX));
 
     // Add the current state of each family in the events, without its payload and attributes.
-    let families: BTreeSet<_> = merged.events.iter().map(|event| event.family_id.clone()).collect();
+    let families: BTreeSet<_> =
+        merged_history.events.iter().map(|event| event.family_id.clone()).collect();
     for family in families {
         if let Some(mut view) = find_family(check::family("family_id", &family)?)? {
             view.payload = Bytes::new();
             view.attributes = Vec::new();
-            merged.logins.push(token::family::encode(view)?);
+            merged_history.logins.push(token::family::encode(view)?);
         }
     }
-    Ok(merged)
+    Ok(merged_history)
 }
 
 /// Returns the subject to query, or `None` to query the reuse events of all subjects.
 fn parse_subject(selector: &Whose) -> Result<Option<SubjectId>, Failure> {
-    let invalid = |field, reason: &str| Err(Violation::new(field, reason.to_owned()).into());
+    let invalid_field_error =
+        |field, reason: &str| Err(Violation::new(field, reason.to_owned()).into());
     match selector {
         Whose::Subject(subject) => match SubjectId::new(subject) {
             Ok(subject) => Ok(Some(subject)),
-            Err(error) => invalid("subject", &error.to_string()),
+            Err(error) => invalid_field_error("subject", &error.to_string()),
         },
         Whose::Reuses(true) => Ok(None),
-        Whose::Reuses(false) => invalid("reuses", "is false: ask for a subject, session or family"),
-        Whose::Session(_) | Whose::FamilyId(_) => invalid("whose", "names no subject"),
+        Whose::Reuses(false) => {
+            invalid_field_error("reuses", "is false: ask for a subject, session or family")
+        }
+        Whose::Session(_) | Whose::FamilyId(_) => invalid_field_error("whose", "names no subject"),
     }
 }
 
@@ -115,8 +120,8 @@ pub(super) async fn export_events(
     subject: SubjectId,
     deadline: Instant,
 ) -> impl Iterator<Item = v1::KeptRow> {
-    let merged = query_all_members(services, tenant, Some(subject), deadline).await;
-    merged.events.into_iter().filter_map(|event| {
+    let merged_history = query_all_members(services, tenant, Some(subject), deadline).await;
+    merged_history.events.into_iter().filter_map(|event| {
         let mut row = audit::message_to_json("jeton.v1.LoginEvent", &event.encode_to_vec())?;
         row.as_object_mut()?.remove("familyId");
         row["kind"] = "login_event".into();
@@ -192,8 +197,8 @@ async fn query_local(
     // The query has returned the maximum number of events, so older events may be missing. Report
     // the history as complete only for the time after the oldest returned event.
     if since_unix_ms > 0 && local_history.events.len() >= EVENTS_MAX {
-        let oldest = local_history.events.iter().map(|event| event.at_unix_ms).min();
-        since_unix_ms = since_unix_ms.max(oldest.unwrap_or(0) + 1);
+        let oldest_event_unix_ms = local_history.events.iter().map(|event| event.at_unix_ms).min();
+        since_unix_ms = since_unix_ms.max(oldest_event_unix_ms.unwrap_or(0) + 1);
     }
 
     let member =

@@ -153,14 +153,14 @@ impl MethodTable {
             limits.server_streaming(http_request, move |grpc_request: Request<Q>| async move {
                 let (_, extensions, request) = grpc_request.into_parts();
                 let caller = access::caller(&extensions);
-                let mut closing = services.closing.clone();
+                let mut shutdown_signal = services.closing.clone();
                 let permit = admit(&services, &caller, None, path).await?;
 
                 let call = Call { request, services, caller, permit, deadline: Instant::now() };
                 let responses = handler(call).await?;
                 Ok(Response::new(responses.take_until(async move {
                     // Also end the stream if the shutdown sender was dropped.
-                    let _ = closing.wait_for(|closing| *closing).await;
+                    let _ = shutdown_signal.wait_for(|closing| *closing).await;
                 })))
             })
         })

@@ -99,7 +99,7 @@ async fn read_requests(
     mut incoming: MessageReader,
     queue: Arc<ResponseQueue>,
 ) {
-    let mut closing = dispatcher.services().closing.clone();
+    let mut shutdown_signal = dispatcher.services().closing.clone();
     let final_status = loop {
         if !queue.wait_for_capacity().await {
             break None;
@@ -107,7 +107,7 @@ async fn read_requests(
 
         let message = tokio::select! {
             biased;
-            _ = closing.wait_for(|closing| *closing) => break None,
+            _ = shutdown_signal.wait_for(|closing| *closing) => break None,
             message = next_request(&mut incoming) => message,
         };
         match message {
@@ -115,22 +115,22 @@ async fn read_requests(
                 break Some(too_many_operations(message.operations.len()).into());
             }
             Ok(Some(message)) => {
-                let received = Instant::now();
+                let received_at = Instant::now();
                 let dispatch = |operations: Vec<_>| {
                     // The caller's permissions may have changed since the stream was opened.
                     queue.requesting_caller().invalidate_identity();
                     // Pass `None` as the parent trace. The trace context in the stream's headers
                     // belongs to the call that opened the stream, not to these operations.
-                    queue.traced.begin(&operations, received, None);
-                    dispatcher.dispatch(operations, received, &queue);
+                    queue.traced.begin(&operations, received_at, None);
+                    dispatcher.dispatch(operations, received_at, &queue);
                 };
 
                 let mut operations = message.operations;
                 // Dispatch a large message in chunks, and wait for capacity in between. Most
                 // messages fit into one chunk.
                 while operations.len() > DISPATCH_CHUNK_SIZE {
-                    let rest = operations.split_off(DISPATCH_CHUNK_SIZE);
-                    dispatch(std::mem::replace(&mut operations, rest));
+                    let remaining_operations = operations.split_off(DISPATCH_CHUNK_SIZE);
+                    dispatch(std::mem::replace(&mut operations, remaining_operations));
                     yield_now().await;
                     queue.wait_for_capacity().await;
                 }
@@ -155,12 +155,12 @@ async fn write_responses(
     outgoing: ResponseSender,
 ) {
     loop {
-        let ready = tokio::select! {
+        let ready_batch = tokio::select! {
             biased;
             () = outgoing.closed() => break,
             ready = queue.next() => ready,
         };
-        let Some(mut ready) = ready else {
+        let Some(mut ready) = ready_batch else {
             if let Some(final_status) = queue.take_final_status() {
                 // Sending fails only if the caller has disconnected.
                 let _ = outgoing.send((Err(final_status), queue.unread.hold(0))).await;
@@ -180,8 +180,8 @@ async fn write_responses(
 
             // Keep counting the message's bytes as the caller's unread responses until the
             // transport takes the message.
-            let charge = reservation.bytes(&queue.unread).split_off(bytes);
-            if outgoing.send((message, charge)).await.is_err() {
+            let memory_guard = reservation.bytes(&queue.unread).split_off(bytes);
+            if outgoing.send((message, memory_guard)).await.is_err() {
                 queue.abandon();
                 return;
             }

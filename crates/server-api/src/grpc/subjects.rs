@@ -64,7 +64,7 @@ async fn export_subject(
         return Err(refusal::failure(Refusal::TenantUnknown));
     }
 
-    let mut exported = Vec::new();
+    let mut exported_rows = Vec::new();
     let mut bytes = 0;
     let deadline = call.deadline.min(Instant::now() + CALL_TIME_SLICE);
     loop {
@@ -78,7 +78,7 @@ async fn export_subject(
             Ok((stored_rows.iter().map(export_row).collect::<Result<Vec<_>, _>>()?, next))
         })?;
         bytes += step_rows.iter().map(|row| row.json.len() + row.payload.len()).sum::<usize>();
-        exported.extend(step_rows);
+        exported_rows.extend(step_rows);
         cursor = next;
 
         if cursor.is_none() || bytes >= PAGE_BYTES || Instant::now() >= deadline {
@@ -86,10 +86,10 @@ async fn export_subject(
             if cursor.is_none() {
                 let events =
                     login_history::export_events(&call.services, &tenant, subject, call.deadline);
-                exported.extend(events.await);
+                exported_rows.extend(events.await);
             }
             let next_page_token = encode_page_token(cursor.as_ref());
-            return Ok(v1::ExportSubjectResponse { rows: exported, next_page_token });
+            return Ok(v1::ExportSubjectResponse { rows: exported_rows, next_page_token });
         }
         tokio::task::yield_now().await;
     }
@@ -116,11 +116,12 @@ async fn erase_subject(
     loop {
         let tenant = tenant.clone();
         let subject = subject.clone();
-        let step = EraseSubject { tenant, subject, place: cursor, rows_max: SWEEP_ROWS_MAX };
-        let operation = Operation::EraseSubject(Box::new(step));
-        let done =
+        let erasure_step =
+            EraseSubject { tenant, subject, place: cursor, rows_max: SWEEP_ROWS_MAX };
+        let operation = Operation::EraseSubject(Box::new(erasure_step));
+        let step_outcome =
             call.permit.execute_operation(&call.services.node, operation, call.deadline).await?;
-        let Done::SubjectErased { next, erased, until: gone_at } = done else {
+        let Done::SubjectErased { next, erased, until: gone_at } = step_outcome else {
             return Err(reply::internal_error("unexpected reply to an erasure"));
         };
 

@@ -31,15 +31,15 @@ async fn wait_for_all(call: Call<v1::WaitForAllRequest>) -> MethodResult<v1::Wai
         .deadline
         .checked_sub(RESPONSE_MARGIN)
         .map_or(requested_deadline, |latest| requested_deadline.min(latest));
-    let pending = call.services.node.wait_for_all(Position(position), deadline).await;
+    let pending_members = call.services.node.wait_for_all(Position(position), deadline).await;
 
     // A member that hasn't applied the revocation may still serve bounded-staleness reads that miss
     // it. Such reads stop once the largest allowed staleness has elapsed.
     let bounded_reads_safe_after_ms =
-        if pending.is_empty() { 0 } else { limits::BOUNDED_AGE_MAX.0 };
-    let pending = pending.into_iter();
-    let pending = pending
+        if pending_members.is_empty() { 0 } else { limits::BOUNDED_AGE_MAX.0 };
+    let pending_members = pending_members.into_iter();
+    let pending_members = pending_members
         .map(|(node, member)| v1::PendingNode { node, client_addr: member.client_addr })
         .collect();
-    Ok(v1::WaitForAllResponse { pending, bounded_reads_safe_after_ms })
+    Ok(v1::WaitForAllResponse { pending: pending_members, bounded_reads_safe_after_ms })
 }

@@ -114,8 +114,9 @@ where
         }
     });
 
-    let end = stream::once(failure_receiver).filter_map(|end| async move { end.ok().map(Err) });
-    ReceiverStream::new(receiver).map(Ok).chain(end).boxed()
+    let failure_stream = stream::once(failure_receiver)
+        .filter_map(|failure_stream| async move { failure_stream.ok().map(Err) });
+    ReceiverStream::new(receiver).map(Ok).chain(failure_stream).boxed()
 }
 
 /// Sends messages to the caller.
@@ -176,8 +177,8 @@ async fn send_snapshot(
         // Yield to other tasks explicitly, because sending never waits if the caller reads fast.
         yield_now().await;
         let ((entries, is_last), position, clock) = read_state(&services.node, |tables, meta| {
-            let part = snapshot.next_part(tables, meta, tenant, SNAPSHOT_BATCH_ROWS)?;
-            Ok((part, meta.position, FeedClock::load(tables, meta)?))
+            let snapshot_batch = snapshot.next_part(tables, meta, tenant, SNAPSHOT_BATCH_ROWS)?;
+            Ok((snapshot_batch, meta.position, FeedClock::load(tables, meta)?))
         })?;
         if entries.is_empty() && !is_last {
             continue;
@@ -185,8 +186,8 @@ async fn send_snapshot(
 
         let events = entries.iter().map(|entry| wire::encode_event(cluster, entry)).collect();
         let complete_at = is_last.then(|| feed_position(services, position, clock.confirmed_now()));
-        let part = v1::SnapshotRevocationsResponse { events, complete_at };
-        sender.send(part).await?;
+        let snapshot_response = v1::SnapshotRevocationsResponse { events, complete_at };
+        sender.send(snapshot_response).await?;
         if is_last {
             return Ok(());
         }
@@ -203,7 +204,7 @@ struct Watcher {
     /// The position up to which all events were sent, and the cluster's time at that position.
     cursor: (Position, UnixMs),
     /// Tracks the start of the retained revocation history, which each heartbeat response reports.
-    horizon: HorizonCursor,
+    history_start_cursor: HorizonCursor,
 }
 
 impl Watcher {
@@ -261,16 +262,16 @@ impl Watcher {
         }
 
         let start_position = feed_position(&services, cursor.0, cursor.1);
-        let horizon = HorizonCursor::default();
-        let watcher = Self { services, caller, tenant, feed, sender, cursor, horizon };
+        let history_start_cursor = HorizonCursor::default();
+        let watcher = Self { services, caller, tenant, feed, sender, cursor, history_start_cursor };
         watcher.send(v1::watch_response::Response::Started(start_position)).await?;
         Ok(watcher)
     }
 
     /// Sends new events and responds to heartbeat requests (probes), until the caller disconnects.
     async fn follow(&mut self, mut incoming: Streaming<v1::WatchRequest>) -> Result<(), Failure> {
-        let mut wakes = self.feed.subscribe();
-        let mut probes = FuturesUnordered::new();
+        let mut feed_updates = self.feed.subscribe();
+        let mut pending_heartbeats = FuturesUnordered::new();
         let mut is_input_open = true;
         self.catch_up(Position::default()).await?;
 
@@ -281,16 +282,16 @@ impl Watcher {
                 () = channel.closed() => return Ok(()),
                 // `changed` fails only if its sender is dropped. That can't happen, because the
                 // revocation feed owns the sender, and this watcher holds the feed.
-                _ = wakes.changed() => self.catch_up(Position::default()).await?,
+                _ = feed_updates.changed() => self.catch_up(Position::default()).await?,
                 message = incoming.message(), if is_input_open => match message {
                     Ok(Some(message)) => {
                         let nonce = probe_nonce(&message)?;
-                        if probes.len() >= PROBES_MAX {
+                        if pending_heartbeats.len() >= PROBES_MAX {
                             let problem = format!("{PROBES_MAX} probes are unanswered: wait for \
                                                    their echoes");
                             return Err(Violation::new("probe", problem).into());
                         }
-                        probes.push(async move {
+                        pending_heartbeats.push(async move {
                             let deadline = Instant::now() + PROBE_TIMEOUT;
                             let node = &services.node;
                             (nonce, node.read_point(Consistency::Linearizable, deadline).await)
@@ -300,11 +301,11 @@ impl Watcher {
                     // events.
                     Ok(None) => {
                         is_input_open = false;
-                        probes.clear();
+                        pending_heartbeats.clear();
                     }
                     Err(_) => return Ok(()),
                 },
-                Some((nonce, point)) = probes.next(), if !probes.is_empty() => {
+                Some((nonce, point)) = pending_heartbeats.next(), if !pending_heartbeats.is_empty() => {
                     self.respond_to_probe(nonce, point).await?;
                 }
             }
@@ -333,10 +334,11 @@ impl Watcher {
 
         let node = &self.services.node;
         let (horizon, formed_at) = read_state(node, |tables, meta| {
-            let horizon = self.horizon.advance(tables, meta, &self.tenant, self.cursor.1)?;
-            Ok((horizon, node.token_horizon(tables, meta, &self.tenant)?))
+            let history_start =
+                self.history_start_cursor.advance(tables, meta, &self.tenant, self.cursor.1)?;
+            Ok((history_start, node.token_horizon(tables, meta, &self.tenant)?))
         })?;
-        let echo = v1::WatchEcho {
+        let heartbeat_response = v1::WatchEcho {
             nonce,
             at: Some(feed_position(&self.services, self.cursor.0, self.cursor.1)),
             horizon_unix_ms: horizon.issued_at.0,
@@ -344,7 +346,7 @@ impl Watcher {
             horizon_position: horizon.position.0,
             incomplete,
         };
-        self.send(v1::watch_response::Response::Echo(echo)).await
+        self.send(v1::watch_response::Response::Echo(heartbeat_response)).await
     }
 
     /// Sends all events that this node has applied, at least up to `min_position`.
@@ -368,9 +370,9 @@ impl Watcher {
 
         let min_position = deletion_position.unwrap_or(min_position);
         loop {
-            let next =
+            let feed_read_result =
                 self.feed.next(&self.services.node, self.cursor.0, self.cursor.1, min_position);
-            match next.map_err(|error| state_unreadable(&error))? {
+            match feed_read_result.map_err(|error| state_unreadable(&error))? {
                 FeedReadOutcome::Entries(entries) => {
                     for entry in entries {
                         let event = wire::encode_event(self.services.node.cluster(), &entry);

@@ -41,7 +41,7 @@ pub(super) async fn call(
     let index_by_tag: HashMap<u64, usize> =
         operations.iter().map(|operation| operation.tag).zip(0..).collect();
     let queue = dispatcher.queue(operations.len(), &call.extensions());
-    let mut results = unary::execute_all(dispatcher, operations, call.received, &queue).await?;
+    let mut results = unary::execute_all(dispatcher, operations, call.received_at, &queue).await?;
     results.sort_by_key(|result| index_by_tag.get(&result.tag).copied());
     Ok(v1::PipelineResponse { results })
 }
@@ -54,9 +54,9 @@ fn prepare(operations: &mut [v1::Operation], timeout_ms: u64) -> Result<(), Viol
         return Err(Violation::new("operations", problem));
     }
 
-    let untagged = operations.iter().all(|operation| operation.tag == 0);
+    let has_no_tags = operations.iter().all(|operation| operation.tag == 0);
     for (operation, index) in operations.iter_mut().zip(0..) {
-        if untagged {
+        if has_no_tags {
             operation.tag = index;
         }
         if operation.deadline_ms == 0 {

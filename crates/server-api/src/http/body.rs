@@ -71,9 +71,9 @@ impl BodyReader {
     /// Copies the data to a larger buffer, and zeroizes the old one. Letting the `Vec` reallocate
     /// would leave secrets in freed memory.
     pub(crate) fn grow(&mut self, capacity: usize) {
-        let mut larger = Zeroizing::new(Vec::with_capacity(capacity));
-        larger.extend_from_slice(&self.bytes);
-        self.bytes = larger;
+        let mut larger_buffer = Zeroizing::new(Vec::with_capacity(capacity));
+        larger_buffer.extend_from_slice(&self.bytes);
+        self.bytes = larger_buffer;
     }
 
     fn append(&mut self, frame: &[u8]) -> Result<(), BodyError> {
@@ -110,10 +110,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stalled_body_times_out() {
-        let endless = Body::from_stream(futures::stream::pending::<Result<&[u8], Infallible>>());
+        let stalled_body =
+            Body::from_stream(futures::stream::pending::<Result<&[u8], Infallible>>());
         let deadline = Instant::now() + Duration::from_secs(3_600);
         let started_at = Instant::now();
-        assert_eq!(read(endless, 10, deadline).await, Err(BodyError::Incomplete));
+        assert_eq!(read(stalled_body, 10, deadline).await, Err(BodyError::Incomplete));
         assert!(started_at.elapsed() <= BODY_READ_TIMEOUT + Duration::from_millis(10));
     }
 

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_revocation_criterion_is_rejected_unless_json_lists_every_criterion() {
+    fn explicitly_empty_revocation_criterion_is_rejected() {
         let rejected_field = |json| rejected_field(&revoke_where(), json);
         assert_eq!(rejected_field(r#"{"subject":"","client":"web"}"#).as_deref(), Some("subject"));
         assert_eq!(rejected_field(r#"{"client":"web","device":null}"#).as_deref(), Some("device"));
@@ -110,9 +110,13 @@ mod tests {
         assert_eq!(rejected_field(r#"{"subject":"a\u0062","reason":""}"#), None);
         assert_eq!(rejected_field(r#"{"wholeTenant":true}"#), None);
 
-        let printed = r#"{"subject":"","client":"web","device":"","session":"","region":"","ip":"",
+        let json_with_all_fields = r#"{"subject":"","client":"web","device":"","session":"","region":"","ip":"",
                           "attributes":{},"exceptSessions":[]}"#;
-        assert_eq!(rejected_field(printed), None, "printed default values must be accepted");
+        assert_eq!(
+            rejected_field(json_with_all_fields),
+            None,
+            "printed default values must be accepted"
+        );
     }
 
     #[test]

@@ -29,11 +29,11 @@ impl Form {
                 return Err(UrlEncodedFormError::TooMany);
             }
 
-            let mut halves = part.splitn(2, |b| *b == b'=');
-            let name =
-                decode(halves.next().unwrap_or_default()).ok_or(UrlEncodedFormError::Encoding)?;
-            let value =
-                decode(halves.next().unwrap_or_default()).ok_or(UrlEncodedFormError::Encoding)?;
+            let mut name_and_value = part.splitn(2, |b| *b == b'=');
+            let name = decode(name_and_value.next().unwrap_or_default())
+                .ok_or(UrlEncodedFormError::Encoding)?;
+            let value = decode(name_and_value.next().unwrap_or_default())
+                .ok_or(UrlEncodedFormError::Encoding)?;
             if parameters.iter().any(|(known, _)| *known == name) {
                 return Err(UrlEncodedFormError::Duplicate);
             }

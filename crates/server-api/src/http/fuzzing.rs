@@ -14,13 +14,13 @@ use super::transcode;
 #[must_use]
 pub fn message_of(json: &[u8]) -> Option<Vec<u8>> {
     let schema = transcode::schema("jeton.v1.PipelineRequest");
-    let read = |json: &[u8]| Some(transcode::parse(schema, json).ok()?.bytes);
+    let parse_json = |json: &[u8]| Some(transcode::parse(schema, json).ok()?.bytes);
     let print = |message: &[u8]| to_json(schema, message).expect("a parsed message is printable");
 
-    let message = read(json)?;
-    let printed = print(&message);
-    let reparsed = read(&printed).expect("printed JSON can be parsed again");
-    assert!(print(&reparsed) == printed, "{}", String::from_utf8_lossy(&printed));
+    let message = parse_json(json)?;
+    let printed_json = print(&message);
+    let reparsed = parse_json(&printed_json).expect("printed JSON can be parsed again");
+    assert!(print(&reparsed) == printed_json, "{}", String::from_utf8_lossy(&printed_json));
     Some(message)
 }
 

@@ -61,7 +61,7 @@ pub(crate) struct JsonMethodHandler {
     api: Arc<JsonApi>,
     /// The method's gRPC path.
     path: PathAndQuery,
-    input: &'static MessageSchema,
+    request_schema: &'static MessageSchema,
     output: &'static MessageSchema,
     route: Route,
 }
@@ -81,7 +81,7 @@ impl JsonMethodHandler {
     /// If the API has no such method.
     pub(crate) fn new(method: &MethodDescriptor, api: &Arc<JsonApi>) -> Self {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        let input = transcode::schema(method.input().full_name());
+        let request_schema = transcode::schema(method.input().full_name());
         let route = match Kind::from_path(&path) {
             Some(kind) => Route::Operation(kind),
             None if method.full_name() == batch::PIPELINE_METHOD => Route::Batch,
@@ -90,7 +90,7 @@ impl JsonMethodHandler {
         Self {
             api: Arc::clone(api),
             path: path.parse().expect("protobuf names are valid in a URI path"),
-            input,
+            request_schema,
             output: transcode::schema(method.output().full_name()),
             route,
         }
@@ -105,22 +105,22 @@ impl JsonMethodHandler {
     async fn try_handle(&self, request: Request) -> Result<Vec<u8>, Problem> {
         let (parts, body) = request.into_parts();
         let queued_at = parts.extensions.get::<ReceivedAt>().map(|ReceivedAt(since)| *since);
-        let received = queued_at.unwrap_or_else(Instant::now);
+        let received_at = queued_at.unwrap_or_else(Instant::now);
         if !body::has_content_type(&parts.headers, "application/json") {
             return Err(Problem::unsupported_media_type("application/json"));
         }
 
-        let deadline = received + request_timeout(&parts.headers)?;
+        let deadline = received_at + request_timeout(&parts.headers)?;
         let caller = access::caller(&parts.extensions);
         let (bytes, _reservation) = self.read_body(body, &caller, deadline).await?;
-        let parsed = from_json(self.input, &bytes)?;
+        let parsed = from_json(self.request_schema, &bytes)?;
         let has_proto_names = parsed.has_proto_names;
 
         let call = JsonRequestContext {
             headers: &parts.headers,
             json: &bytes,
             caller,
-            received,
+            received_at,
             deadline,
         };
         let result = match self.route {
@@ -182,8 +182,8 @@ impl JsonMethodHandler {
         let dispatcher = &self.api.dispatcher;
         let queue = dispatcher.queue(1, &call.extensions());
         let timeout_ms = call.timeout_ms()?;
-        let received = call.received;
-        let execution = unary::execute(dispatcher, kind, request, timeout_ms, received, &queue);
+        let received_at = call.received_at;
+        let execution = unary::execute(dispatcher, kind, request, timeout_ms, received_at, &queue);
         to_json(self.output, &execution.await?)
     }
 
@@ -213,7 +213,7 @@ impl JsonMethodHandler {
         mut parsed: EncodedMessage,
         call: JsonRequestContext<'_>,
     ) -> Result<Vec<u8>, Failure> {
-        request_id::fill_message(self.input, &mut parsed, call.headers)?;
+        request_id::fill_message(self.request_schema, &mut parsed, call.headers)?;
         let services = self.api.grpc.on_behalf_of(&call.extensions());
         let result = services.unary(&self.path, parsed.bytes.into(), call.deadline).await?;
         to_json(self.output, &result)
@@ -225,7 +225,7 @@ pub(crate) struct JsonRequestContext<'a> {
     pub(crate) headers: &'a HeaderMap,
     pub(crate) json: &'a [u8],
     caller: Arc<Caller>,
-    pub(crate) received: Instant,
+    pub(crate) received_at: Instant,
     deadline: Instant,
 }
 
@@ -242,7 +242,7 @@ impl JsonRequestContext<'_> {
         if Instant::now() >= self.deadline {
             return Err(deadline::expired());
         }
-        let timeout = deadline::subtract_response_margin(self.deadline - self.received);
+        let timeout = deadline::subtract_response_margin(self.deadline - self.received_at);
         Ok(millis(timeout).max(1))
     }
 }
@@ -281,8 +281,9 @@ fn from_json(schema: &MessageSchema, json: &[u8]) -> Result<EncodedMessage, Fail
 
 pub(super) fn to_json(schema: &MessageSchema, message: &[u8]) -> Result<Vec<u8>, Failure> {
     let mut json = Vec::with_capacity(2 * message.len() + 256);
-    let printed = transcode::print(schema, message, &mut json);
-    printed.map_err(|MalformedMessage| reply::internal_error("can't encode the JSON response"))?;
+    let print_result = transcode::print(schema, message, &mut json);
+    print_result
+        .map_err(|MalformedMessage| reply::internal_error("can't encode the JSON response"))?;
     Ok(json)
 }
 
@@ -351,8 +352,8 @@ mod tests {
             assert!(!failure.message.contains("secret"), "{json}: {}", failure.message);
         }
 
-        let deep = "[".repeat(10_000);
-        assert!(parse_request(&deep).is_err(), "deeply nested JSON must be rejected");
+        let deeply_nested_json = "[".repeat(10_000);
+        assert!(parse_request(&deeply_nested_json).is_err(), "deeply nested JSON must be rejected");
     }
 
     #[test]

@@ -67,7 +67,7 @@ pub fn document() -> String {
             },
             "responses": { "Problem": {
                 "description": "It failed: see reason, and docs/reference/requests.md.",
-                "content": { "application/problem+json": { "schema": reference("Problem") } },
+                "content": { "application/problem+json": { "schema": schema_reference("Problem") } },
             } },
             "securitySchemes": {
                 "client_secret_basic": { "type": "http", "scheme": "basic" },
@@ -84,7 +84,7 @@ pub fn document() -> String {
     text + "\n"
 }
 
-fn reference(schema: &str) -> Value {
+fn schema_reference(schema: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{schema}") })
 }
 
@@ -176,24 +176,39 @@ fn fixed_paths() -> Map<String, Value> {
         let content = json!({ "text/plain": { "schema": { "type": "string" } } });
         json!({ "description": description, "content": content })
     };
-    let get = |id: &str, description: &str, responses: Value| {
+    let describe_get_endpoint = |id: &str, description: &str, responses: Value| {
         let operation =
             json!({ "operationId": id, "description": description, "responses": responses });
         json!({ "get": operation })
     };
 
-    let live = json!({ "200": text("It answers.") });
-    let ready = json!({ "200": text("It serves."), "503": text("It doesn't serve, and why.") });
-    let page = json!({ "200": text("The page.") });
+    let liveness_responses = json!({ "200": text("It answers.") });
+    let readiness_responses =
+        json!({ "200": text("It serves."), "503": text("It doesn't serve, and why.") });
+    let page_responses = json!({ "200": text("The page.") });
     let document_response = json!({ "200": {
         "description": "This document.",
         "content": { "application/json": { "schema": { "type": "object" } } },
     } });
     let endpoints = [
-        ("/livez", get("livez", "Whether this process answers; needs no quorum.", live)),
-        ("/readyz", get("readyz", "Whether this node serves, with a quorum behind it.", ready)),
-        ("/metrics", get("metrics", "Metrics, for Prometheus.", page)),
-        ("/openapi.json", get("openapi", "This document.", document_response)),
+        (
+            "/livez",
+            describe_get_endpoint(
+                "livez",
+                "Whether this process answers; needs no quorum.",
+                liveness_responses,
+            ),
+        ),
+        (
+            "/readyz",
+            describe_get_endpoint(
+                "readyz",
+                "Whether this node serves, with a quorum behind it.",
+                readiness_responses,
+            ),
+        ),
+        ("/metrics", describe_get_endpoint("metrics", "Metrics, for Prometheus.", page_responses)),
+        ("/openapi.json", describe_get_endpoint("openapi", "This document.", document_response)),
         (super::server_sent_events::PATH, watch_path()),
     ];
     let endpoints = endpoints.into_iter().map(|(path, item)| (path.to_owned(), item));
@@ -204,9 +219,9 @@ fn fixed_paths() -> Map<String, Value> {
         "name": "tenant", "in": "path", "required": true, "schema": { "type": "string" },
     });
     let deadline = json!({ "$ref": "#/components/parameters/Deadline" });
-    let revoked = json!({ "description": "Revoked, or never known." });
+    let revocation_response = json!({ "description": "Revoked, or never known." });
     for (name, description, success) in [
-        ("revoke", "Token revocation, RFC 7009.", revoked),
+        ("revoke", "Token revocation, RFC 7009.", revocation_response),
         ("introspect", "Token introspection, RFC 7662.", introspection_response()),
     ] {
         let without_tenant = oauth_path(name, description, &success, json!([deadline]));
@@ -216,13 +231,13 @@ fn fixed_paths() -> Map<String, Value> {
         paths.insert(format!("/t/{{tenant}}/oauth2/{name}"), in_tenant);
     }
 
-    signals::add(&mut paths);
+    signals::add_paths(&mut paths);
     paths
 }
 
 /// Describes the watch endpoint, which streams server-sent events.
 fn watch_path() -> Value {
-    let parameter = |name: &str, location: &str, schema: Value, description: &str| {
+    let describe_parameter = |name: &str, location: &str, schema: Value, description: &str| {
         let required = name == "tenant";
         json!({
             "name": name, "in": location, "required": required, "schema": schema,
@@ -232,15 +247,20 @@ fn watch_path() -> Value {
 
     let text = json!({ "type": "string" });
     let parameters = [
-        parameter("tenant", "query", text.clone(), "Whose revocations."),
-        parameter(
+        describe_parameter("tenant", "query", text.clone(), "Whose revocations."),
+        describe_parameter(
             "snapshot",
             "query",
             json!({ "type": "boolean", "default": false }),
             "Begin with all revocations in force, unless the stream resumes after an event.",
         ),
-        parameter("from", "query", text.clone(), "The id of the last event that was received."),
-        parameter(
+        describe_parameter(
+            "from",
+            "query",
+            text.clone(),
+            "The id of the last event that was received.",
+        ),
+        describe_parameter(
             "Last-Event-ID",
             "header",
             text,
@@ -265,7 +285,7 @@ fn watch_path() -> Value {
 
 /// Describes the response of token introspection (RFC 7662 §2.2).
 fn introspection_response() -> Value {
-    let members = json!({
+    let response_schema = json!({
         "type": "object",
         "required": ["active"],
         "properties": {
@@ -286,7 +306,7 @@ fn introspection_response() -> Value {
     });
     json!({
         "description": "Whether the token is active and, if so, its data.",
-        "content": { "application/json": { "schema": members } },
+        "content": { "application/json": { "schema": response_schema } },
     })
 }
 

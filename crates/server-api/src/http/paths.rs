@@ -67,10 +67,10 @@ mod tests {
     #[test]
     fn unary_methods_have_http_paths_and_streaming_methods_have_none() {
         let methods = methods();
-        let input = |path: &str| methods[path].input().full_name().to_owned();
-        assert_eq!(input("/v1/TokenService/Rotate"), "jeton.v1.RotateRequest");
+        let request_type_name = |path: &str| methods[path].input().full_name().to_owned();
+        assert_eq!(request_type_name("/v1/TokenService/Rotate"), "jeton.v1.RotateRequest");
         let status = "/admin/v1/ClusterService/GetStatus";
-        assert_eq!(input(status), "jeton.admin.v1.GetStatusRequest");
+        assert_eq!(request_type_name(status), "jeton.admin.v1.GetStatusRequest");
         assert!(!methods.keys().any(|path| path.contains("Watch")), "{:?}", methods.keys());
     }
 }

@@ -14,13 +14,13 @@ use super::problem::Problem;
 
 /// `GET /livez`: the liveness check, which always succeeds. It ignores the cluster's health, so
 /// that an orchestrator doesn't restart nodes just because there is no quorum.
-pub(crate) async fn live() -> &'static str {
+pub(crate) async fn handle_liveness_check() -> &'static str {
     "ok\n"
 }
 
 /// `GET /readyz`: the readiness check. Succeeds if this node serves requests and has a quorum.
 /// Otherwise returns 503 with the reason.
-pub(crate) async fn ready(State(services): State<Arc<Services>>) -> Response {
+pub(crate) async fn handle_readiness_check(State(services): State<Arc<Services>>) -> Response {
     match services.status().why_not_ready() {
         None => "ok\n".into_response(),
         Some(reason) => not_ready(&reason.to_string()),

@@ -40,8 +40,8 @@ impl Problem {
         let hint = "/openapi.json lists all paths";
         // Only short paths in plain ASCII are repeated in the message.
         let is_printable = path.len() <= 128 && path.bytes().all(|b| b.is_ascii_graphic());
-        let displayed = if is_printable { path } else { "this path" };
-        let message = format!("there is nothing at {displayed}: {hint}");
+        let displayed_path = if is_printable { path } else { "this path" };
+        let message = format!("there is nothing at {displayed_path}: {hint}");
         Self::new(StatusCode::NOT_FOUND, Code::Unimplemented, reason::NOT_FOUND, message)
     }
 
@@ -112,23 +112,24 @@ impl IntoResponse for Problem {
         // The body has the retry delay in milliseconds. The header needs whole seconds.
         let mut retry_after_secs = None;
         if let Some(delay) = failure.retry_after {
-            let ms = millis(delay);
-            problem["retryAfterMs"] = Value::from(ms);
-            retry_after_secs = Some(ms.div_ceil(1_000).max(1));
+            let delay_ms = millis(delay);
+            problem["retryAfterMs"] = Value::from(delay_ms);
+            retry_after_secs = Some(delay_ms.div_ceil(1_000).max(1));
         } else if status == StatusCode::SERVICE_UNAVAILABLE {
             retry_after_secs = Some(DEFAULT_RETRY_AFTER_SECS);
         }
 
-        let head = [(CONTENT_TYPE, "application/problem+json"), (CACHE_CONTROL, "no-store")];
-        let mut response = (status, head, problem.to_string()).into_response();
+        let fixed_headers =
+            [(CONTENT_TYPE, "application/problem+json"), (CACHE_CONTROL, "no-store")];
+        let mut response = (status, fixed_headers, problem.to_string()).into_response();
         let headers = response.headers_mut();
         if status == StatusCode::UNAUTHORIZED {
             let challenge =
                 if is_invalid_token { "Bearer error=\"invalid_token\"" } else { "Bearer" };
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
         } else if status == StatusCode::FORBIDDEN {
-            let scope = HeaderValue::from_static("Bearer error=\"insufficient_scope\"");
-            headers.insert(WWW_AUTHENTICATE, scope);
+            let scope_challenge = HeaderValue::from_static("Bearer error=\"insufficient_scope\"");
+            headers.insert(WWW_AUTHENTICATE, scope_challenge);
         }
         if let Some(seconds) = retry_after_secs {
             headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
@@ -154,9 +155,10 @@ mod tests {
     async fn render(problem: Problem) -> (StatusCode, Option<String>, Value) {
         let response = problem.into_response();
         let status = response.status();
-        let retry = response.headers().get(RETRY_AFTER).map(|v| v.to_str().unwrap().to_owned());
+        let retry_after =
+            response.headers().get(RETRY_AFTER).map(|v| v.to_str().unwrap().to_owned());
         let bytes = axum::body::to_bytes(response.into_body(), 4_096).await.expect("a body");
-        (status, retry, serde_json::from_slice(&bytes).expect("JSON"))
+        (status, retry_after, serde_json::from_slice(&bytes).expect("JSON"))
     }
 
     #[tokio::test]

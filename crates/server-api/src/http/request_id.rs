@@ -51,8 +51,8 @@ pub(super) fn fill_message(
     headers: &HeaderMap,
 ) -> Result<(), Failure> {
     let Some(number) = schema.missing_field_number(parsed, REQUEST_ID_FIELD) else { return Ok(()) };
-    let name = generate_id(schema.name(), headers, 0)?;
-    prost::encoding::bytes::encode(number, &name.id, &mut parsed.bytes);
+    let generated_id = generate_id(schema.name(), headers, 0)?;
+    prost::encoding::bytes::encode(number, &generated_id.id, &mut parsed.bytes);
     Ok(())
 }
 
@@ -104,34 +104,46 @@ mod tests {
     /// Returns the id that is assigned to a request.
     fn assign_id(mut request: Request, key: Option<&'static str>) -> Result<Bytes, Failure> {
         fill_operation(&mut request, &headers(key), 0)?;
-        let name = operation::name(&mut request).expect("a mutation").take();
-        Ok(name.expect("an id is assigned").id)
+        let request_id = operation::name(&mut request).expect("a mutation").take();
+        Ok(request_id.expect("an id is assigned").id)
     }
 
     #[test]
     fn request_id_is_derived_from_idempotency_key_and_method() {
-        let revoke = || Request::RevokeWhere(v1::RevokeWhereRequest::default());
-        let end = || Request::EndSession(v1::EndSessionRequest::default());
+        let revoke_request = || Request::RevokeWhere(v1::RevokeWhereRequest::default());
+        let end_session_request = || Request::EndSession(v1::EndSessionRequest::default());
         let assigned_id = |request, key| assign_id(request, key).expect("an id is assigned");
 
-        assert_eq!(assigned_id(revoke(), Some("a")), assigned_id(revoke(), Some("\"a\"")));
-        assert_ne!(assigned_id(revoke(), Some("a")), assigned_id(revoke(), Some("b")));
-        assert_ne!(assigned_id(revoke(), Some("a")), assigned_id(end(), Some("a")));
-        assert_ne!(assigned_id(revoke(), None), assigned_id(revoke(), None));
+        assert_eq!(
+            assigned_id(revoke_request(), Some("a")),
+            assigned_id(revoke_request(), Some("\"a\""))
+        );
+        assert_ne!(
+            assigned_id(revoke_request(), Some("a")),
+            assigned_id(revoke_request(), Some("b"))
+        );
+        assert_ne!(
+            assigned_id(revoke_request(), Some("a")),
+            assigned_id(end_session_request(), Some("a"))
+        );
+        assert_ne!(assigned_id(revoke_request(), None), assigned_id(revoke_request(), None));
 
-        let explicit = v1::RequestName { id: Bytes::from_static(&[7; 16]), age_ms: 1 };
-        let request = Some(explicit.clone());
+        let explicit_id = v1::RequestName { id: Bytes::from_static(&[7; 16]), age_ms: 1 };
+        let request = Some(explicit_id.clone());
         let with_id = v1::RevokeWhereRequest { request, ..v1::RevokeWhereRequest::default() };
-        let preserved = assigned_id(Request::RevokeWhere(with_id), Some("a"));
-        assert_eq!(preserved, explicit.id, "an explicit id must not be replaced");
+        let preserved_id = assigned_id(Request::RevokeWhere(with_id), Some("a"));
+        assert_eq!(preserved_id, explicit_id.id, "an explicit id must not be replaced");
 
         for bad in ["", "\"\"", "  "] {
-            assert_eq!(assign_id(revoke(), Some(bad)).expect_err(bad).reason, "INVALID_REQUEST");
+            assert_eq!(
+                assign_id(revoke_request(), Some(bad)).expect_err(bad).reason,
+                "INVALID_REQUEST"
+            );
         }
     }
 
     #[test]
-    fn admin_requests_derive_request_ids_from_idempotency_keys_as_operations_do() {
+    fn admin_request_id_is_derived_from_the_idempotency_key() {
         // `fill_operation` derives each request's type name from its method's name.
         for kind in Kind::ALL {
             let path = kind.path().trim_start_matches("/jeton.").replacen('.', "/", 1);
@@ -151,10 +163,10 @@ mod tests {
         assert!(by_key.len() > 16);
 
         // An explicit id is kept, whether or not there is an idempotency key.
-        let explicit = br#"{"requestId":"AAECAwQFBgcICQoLDA0ODw=="}"#;
+        let json_with_id = br#"{"requestId":"AAECAwQFBgcICQoLDA0ODw=="}"#;
         assert_eq!(
-            with_id(explicit, None).expect("the request is valid"),
-            with_id(explicit, Some("a")).expect("the request is valid")
+            with_id(json_with_id, None).expect("the request is valid"),
+            with_id(json_with_id, Some("a")).expect("the request is valid")
         );
     }
 }

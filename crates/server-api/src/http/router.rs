@@ -29,8 +29,8 @@ impl HttpRouter {
         let metrics = Arc::clone(&services.metrics);
 
         let mut router = Router::new()
-            .route("/livez", get(probes::live))
-            .route("/readyz", get(probes::ready))
+            .route("/livez", get(probes::handle_liveness_check))
+            .route("/readyz", get(probes::handle_readiness_check))
             .route("/metrics", get(probes::metrics))
             .with_state(services)
             .route("/openapi.json", get(openapi::serve))

@@ -75,9 +75,10 @@ struct WatchParameters {
 /// Builds an event-stream response. `X-Accel-Buffering` stops nginx from buffering the events.
 fn event_stream_response(texts: impl Stream<Item = String> + Send + 'static) -> Response {
     let body = Body::from_stream(texts.map(|text| Ok::<_, Status>(Bytes::from(text))));
-    let unbuffered = HeaderName::from_static("x-accel-buffering");
-    let head = [(CONTENT_TYPE, EVENT_STREAM_TYPE), (CACHE_CONTROL, "no-store"), (unbuffered, "no")];
-    (head, body).into_response()
+    let buffering_header = HeaderName::from_static("x-accel-buffering");
+    let response_headers =
+        [(CONTENT_TYPE, EVENT_STREAM_TYPE), (CACHE_CONTROL, "no-store"), (buffering_header, "no")];
+    (response_headers, body).into_response()
 }
 
 /// Returns the path of the first gRPC method that serves this HTTP watch request:
@@ -94,9 +95,9 @@ pub fn method<B>(request: &http::Request<B>) -> &'static str {
 
 /// Whether a request comes from an `EventSource`, or from another client that accepts its format.
 fn is_event_source<B>(request: &http::Request<B>) -> bool {
-    let mut accepted = request.headers().get_all(ACCEPT).iter();
+    let mut accept_headers = request.headers().get_all(ACCEPT).iter();
     request.uri().path() == PATH
-        && accepted.any(|value| value.as_bytes().starts_with(EVENT_STREAM_TYPE.as_bytes()))
+        && accept_headers.any(|value| value.as_bytes().starts_with(EVENT_STREAM_TYPE.as_bytes()))
 }
 
 /// Builds the response to a failed request, usually problem details. For a transient failure, an
@@ -137,16 +138,18 @@ pub(crate) async fn watch(State(grpc): State<LocalService>, request: Request) ->
     });
 
     // Wait for the first event, so that a failure at the start can still set the HTTP status.
-    let mut texts = ReceiverStream::new(texts);
-    let first = match texts.next().await.unwrap_or_else(|| Err(interrupted())) {
+    let mut event_texts = ReceiverStream::new(texts);
+    let first_event = match event_texts.next().await.unwrap_or_else(|| Err(interrupted_error())) {
         Ok(first) => first,
         Err(status) => return failure_response(&request, Failure::from(&status)),
     };
 
     // The status is 200 from here on, so later failures must be sent as events.
-    let rest = texts.map(|text| text.unwrap_or_else(|status| final_event(&Failure::from(&status))));
+    let remaining_events =
+        event_texts.map(|text| text.unwrap_or_else(|status| final_event(&Failure::from(&status))));
     event_stream_response(
-        stream::iter([format!("retry: {RECONNECT_DELAY_MS}\n{first}")]).chain(rest),
+        stream::iter([format!("retry: {RECONNECT_DELAY_MS}\n{first_event}")])
+            .chain(remaining_events),
     )
 }
 
@@ -200,15 +203,16 @@ async fn send_events(
         None => {
             text += &format_event("snapshot", None, "{}");
             let request = v1::SnapshotRevocationsRequest { tenant: tenant.clone() };
-            let mut parts = client.snapshot_revocations(request).await?.into_inner();
+            let mut snapshot_batches = client.snapshot_revocations(request).await?.into_inner();
             let cursor = loop {
-                let part = parts.message().await?.ok_or_else(interrupted)?;
-                for event in &part.events {
+                let snapshot_batch =
+                    snapshot_batches.message().await?.ok_or_else(interrupted_error)?;
+                for event in &snapshot_batch.events {
                     // Send the event without an id, because a client can't resume in the middle of
                     // a snapshot.
                     text += &format_event("revocation", None, &event_json(event)?);
                 }
-                if let Some(cursor) = part.complete_at {
+                if let Some(cursor) = snapshot_batch.complete_at {
                     break cursor;
                 }
                 send(sender, std::mem::take(&mut text)).await?;
@@ -249,8 +253,9 @@ fn final_event(failure: &Failure) -> String {
 
 impl WatchParameters {
     fn parse(query: &str, headers: &HeaderMap) -> Result<Self, Failure> {
-        let malformed = |_| Violation::new("query", "is malformed, or names a parameter twice");
-        let form = Form::parse(query.as_bytes()).map_err(malformed)?;
+        let malformed_query_error =
+            |_| Violation::new("query", "is malformed, or names a parameter twice");
+        let form = Form::parse(query.as_bytes()).map_err(malformed_query_error)?;
         if let Some(name) = form.first_unknown(&["tenant", "snapshot", "from"]) {
             // Don't quote the parameter's name in the error, because it could be a token.
             let problem = format!("has an unknown parameter of {} bytes", name.len());
@@ -313,8 +318,10 @@ impl EventWatch {
         let _ = requests.try_send(v1::WatchRequest { request: Some(start) });
 
         let mut responses = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
-        let first = responses.message().await?.and_then(|message| message.response);
-        let Some(WatchReply::Started(cursor)) = first else { return Err(interrupted()) };
+        let first_response = responses.message().await?.and_then(|message| message.response);
+        let Some(WatchReply::Started(cursor)) = first_response else {
+            return Err(interrupted_error());
+        };
 
         let started_at = Instant::now();
         // Send the first heartbeat request at once. Its response becomes the first `fresh` event,
@@ -338,11 +345,11 @@ impl EventWatch {
                 received = self.responses.message() => received?,
                 () = sleep_until(self.next_probe_at) => {
                     self.next_probe_at = Instant::now() + PROBE_INTERVAL;
-                    let probe = v1::WatchProbe { nonce: self.elapsed_ms() };
-                    let probe = v1::watch_request::Request::Probe(probe);
+                    let heartbeat = v1::WatchProbe { nonce: self.elapsed_ms() };
+                    let heartbeat_request = v1::watch_request::Request::Probe(heartbeat);
                     // If the channel is full, drop this heartbeat request: enough earlier ones are
                     // still waiting.
-                    let _ = self.requests.try_send(v1::WatchRequest { request: Some(probe) });
+                    let _ = self.requests.try_send(v1::WatchRequest { request: Some(heartbeat_request) });
                     if !std::mem::take(&mut self.has_sent) {
                         return Ok(": keep-alive\n\n".to_owned());
                     }
@@ -353,11 +360,11 @@ impl EventWatch {
             self.has_sent = true;
             let text = match received.and_then(|message| message.response) {
                 Some(WatchReply::Event(event)) => {
-                    let cursor = event.at.as_ref().ok_or_else(interrupted)?;
+                    let cursor = event.at.as_ref().ok_or_else(interrupted_error)?;
                     format_event("revocation", Some(&event_id(cursor)), &event_json(&event)?)
                 }
                 Some(WatchReply::Echo(echo)) => {
-                    let cursor = echo.at.as_ref().ok_or_else(interrupted)?;
+                    let cursor = echo.at.as_ref().ok_or_else(interrupted_error)?;
                     let mut data = position_json(cursor);
                     let age_ms = self.elapsed_ms().saturating_sub(echo.nonce);
                     data["ageMs"] = age_ms.to_string().into();
@@ -367,7 +374,7 @@ impl EventWatch {
                     data["incomplete"] = echo.incomplete.into();
                     format_event("fresh", Some(&event_id(cursor)), &data.to_string())
                 }
-                Some(WatchReply::Started(_)) | None => return Err(interrupted()),
+                Some(WatchReply::Started(_)) | None => return Err(interrupted_error()),
             };
             return Ok(text);
         }
@@ -379,7 +386,7 @@ fn is_cursor_invalid(failure: &Failure) -> bool {
     failure.reason == reason::COMPACTED || failure.reason == reason::WRONG_CLUSTER
 }
 
-fn interrupted() -> Status {
+fn interrupted_error() -> Status {
     Status::unavailable("the stream was interrupted: continue from the last position received")
 }
 
@@ -409,18 +416,20 @@ fn parse_event_id(text: &str) -> Option<v1::FeedPosition> {
     let mut parts = text.split('.');
     let cluster = parts.next()?;
     let position = parts.next()?;
-    let at = parts.next()?;
+    let timestamp_text = parts.next()?;
     let cluster: [u8; size_of::<ClusterId>()] = hex::decode_array(cluster)?;
 
     let is_well_formed = parts.next().is_none()
-        && [position, at].iter().all(|number| number.bytes().all(|b| b.is_ascii_digit()));
+        && [position, timestamp_text]
+            .iter()
+            .all(|number| number.bytes().all(|b| b.is_ascii_digit()));
     if !is_well_formed {
         return None;
     }
     Some(v1::FeedPosition {
         cluster_id: Bytes::copy_from_slice(&cluster),
         position: position.parse().ok()?,
-        at_unix_ms: at.parse().ok()?,
+        at_unix_ms: timestamp_text.parse().ok()?,
     })
 }
 
@@ -434,17 +443,19 @@ mod tests {
         let cursor = v1::FeedPosition { cluster_id, position: u64::MAX, at_unix_ms: 7 };
         assert_eq!(parse_event_id(&event_id(&cursor)), Some(cursor.clone()));
 
-        let good = event_id(&cursor);
-        for bad in ["", "..", "1.2.3", &good[2..], &format!("{good}.1"), &format!("{good}0x")] {
+        let valid_id = event_id(&cursor);
+        for bad in
+            ["", "..", "1.2.3", &valid_id[2..], &format!("{valid_id}.1"), &format!("{valid_id}0x")]
+        {
             assert_eq!(parse_event_id(bad), None, "{bad}");
         }
-        let signed = good.replace(".7", ".+7");
-        assert_eq!(parse_event_id(&signed), None);
-        assert_eq!(parse_event_id(&good.replace("ab", "é")), None);
+        let id_with_plus_sign = valid_id.replace(".7", ".+7");
+        assert_eq!(parse_event_id(&id_with_plus_sign), None);
+        assert_eq!(parse_event_id(&valid_id.replace("ab", "é")), None);
     }
 
     #[test]
-    fn watch_query_is_validated_and_last_event_id_header_overrides_its_start_position() {
+    fn watch_parameters_are_parsed_from_query_and_last_event_id_header() {
         let parse = |query: &str, last: Option<&str>| {
             let mut headers = HeaderMap::new();
             if let Some(last) = last {
@@ -453,10 +464,11 @@ mod tests {
             WatchParameters::parse(query, &headers)
         };
 
-        let cursor = |position| format!("{}.{position}.7", "ab".repeat(16));
-        let both =
-            parse(&format!("tenant=acme&from={}", cursor(1)), Some(&cursor(2))).expect("valid");
-        assert_eq!(both.from.map(|cursor| cursor.position), Some(2));
+        let event_id_at = |position| format!("{}.{position}.7", "ab".repeat(16));
+        let parsed_parameters =
+            parse(&format!("tenant=acme&from={}", event_id_at(1)), Some(&event_id_at(2)))
+                .expect("valid");
+        assert_eq!(parsed_parameters.from.map(|cursor| cursor.position), Some(2));
         let after_reset = parse("tenant=acme&snapshot=true", Some("")).expect("valid");
         assert!(after_reset.snapshot && after_reset.from.is_none());
 

@@ -117,7 +117,7 @@ impl IdentityDirectory {
 
     /// Looks up an identity by certificate first, then by key. A response from the leader takes
     /// precedence over this node's cache.
-    pub(super) fn find(
+    pub(super) fn find_identity(
         &self,
         credentials: &Credentials<'_>,
         from_leader: Option<&LeaderResponse>,

@@ -79,7 +79,9 @@ pub async fn handle_identity_request(
         has_unencrypted_key: false,
     };
 
-    Ok(who_am_i_response(access.find(&credentials, deadline).await?).encode_to_vec().into())
+    Ok(who_am_i_response(access.find_identity(&credentials, deadline).await?)
+        .encode_to_vec()
+        .into())
 }
 
 /// Converts an identity into a `WhoAmI` response.

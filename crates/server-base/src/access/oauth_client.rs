@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jeton_wire::Failure;
 
-use super::denied;
+use super::permission_denied;
 
 /// A permission of an OAuth client. OAuth clients have these rights instead of roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,11 +29,11 @@ pub struct AuthenticatedClient {
 
 impl AuthenticatedClient {
     /// Fails unless the client has this right.
-    pub(crate) fn check(&self, right: ClientRight) -> Result<(), Failure> {
+    pub(crate) fn require_right(&self, right: ClientRight) -> Result<(), Failure> {
         if self.rights.contains(&right) {
             return Ok(());
         }
-        Err(denied(match right {
+        Err(permission_denied(match right {
             ClientRight::Revoke => "this client may not revoke tokens",
             ClientRight::RevokeAny => {
                 "this client may not revoke the tokens of others: set its revoke to \"any\""

@@ -132,8 +132,9 @@ fn agrees_with_core(request: &Request, is_revocation: bool) -> bool {
 
     match (request, &write.command.operation) {
         (Request::Transact(sent), CoreOperation::Transact(decoded)) => {
-            let parts = decoded.then.iter().chain(&decoded.otherwise);
-            let expected = parts.map(|part| CoreOperation::from(part.clone()).is_revocation());
+            let transaction_operations = decoded.then.iter().chain(&decoded.otherwise);
+            let expected = transaction_operations
+                .map(|part| CoreOperation::from(part.clone()).is_revocation());
             sent.then.iter().chain(&sent.otherwise).map(ends_login).eq(expected)
         }
         (_, decoded) => decoded.is_revocation() == is_revocation,

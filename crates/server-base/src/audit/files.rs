@@ -241,11 +241,13 @@ impl AuditFiles {
 
         let key = &self.head.key;
         while full_files.len() > self.limits.files {
-            let oldest = full_files.remove(0);
-            if let Some(last) = last_authentic_line(&self.disk.open(&oldest)?.read_all()?, key) {
-                let next = first_authentic_line(&self.disk.open(&full_files[0])?.read_all()?, key);
-                let sequence_before_next = next.map_or(0, |next| next.sequence - 1);
-                return Ok(Some((oldest, last.sequence.min(sequence_before_next))));
+            let oldest_file = full_files.remove(0);
+            if let Some(last) = last_authentic_line(&self.disk.open(&oldest_file)?.read_all()?, key)
+            {
+                let first_retained_line =
+                    first_authentic_line(&self.disk.open(&full_files[0])?.read_all()?, key);
+                let sequence_before_next = first_retained_line.map_or(0, |next| next.sequence - 1);
+                return Ok(Some((oldest_file, last.sequence.min(sequence_before_next))));
             }
         }
 
@@ -297,9 +299,9 @@ impl AuditFiles {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        let rotated = rotated_files(self.disk.as_ref(), &self.path)?;
-        let next = rotated.last().map_or(1, |(number, _)| number + 1);
-        self.disk.rename(&self.path, &rotated_path(&self.path, next))?;
+        let existing_files = rotated_files(self.disk.as_ref(), &self.path)?;
+        let next_file_number = existing_files.last().map_or(1, |(number, _)| number + 1);
+        self.disk.rename(&self.path, &rotated_path(&self.path, next_file_number))?;
         if let Some(dir) = self.path.parent() {
             self.disk.sync_dir(dir)?;
         }
@@ -364,13 +366,13 @@ fn rotated_files(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(u64, PathBuf)>
         is_rotated.then(|| number.parse().ok()).flatten()
     };
 
-    let mut rotated: Vec<(u64, PathBuf)> = disk
+    let mut numbered_files: Vec<(u64, PathBuf)> = disk
         .list(dir)?
         .iter()
         .filter_map(|file| parse_suffix(file).map(|number| (number, path.with_file_name(file))))
         .collect();
-    rotated.sort();
-    Ok(rotated)
+    numbered_files.sort();
+    Ok(numbered_files)
 }
 
 fn rotated_path(path: &Path, number: u64) -> PathBuf {
@@ -479,12 +481,12 @@ mod tests {
         for calls in 1.. {
             let disk = MemDisk::new();
             disk.stop_after(calls);
-            let mut acknowledged = 0;
+            let mut acknowledged_count = 0;
             let mut write = || -> io::Result<()> {
                 let mut log = open(&disk, 1_500)?;
                 for _ in 0..4 {
                     log.append(&[line("one"), line(&"two".repeat(300))])?;
-                    acknowledged += 2;
+                    acknowledged_count += 2;
                 }
                 Ok(())
             };
@@ -502,12 +504,15 @@ mod tests {
             let last_sequence = log.head().sequence;
 
             assert!(
-                last_sequence > acknowledged,
-                "{calls}: {acknowledged} lines were acknowledged, but only {last_sequence} exist"
+                last_sequence > acknowledged_count,
+                "{calls}: {acknowledged_count} lines were acknowledged, but only {last_sequence} exist"
             );
             let lines: Vec<u64> =
                 read_lines(&disk, &key).into_iter().map(|(sequence, _)| sequence).collect();
-            assert!((1..=acknowledged).all(|line| lines.contains(&line)), "{calls}: {lines:?}");
+            assert!(
+                (1..=acknowledged_count).all(|line| lines.contains(&line)),
+                "{calls}: {lines:?}"
+            );
             assert!(lines.is_sorted_by(|earlier, later| earlier < later), "{calls}: {lines:?}");
 
             if has_finished {
@@ -608,11 +613,11 @@ mod tests {
         log.append(&[line("three"), line("four")]).unwrap();
         // Plant a copy of a newer file as the oldest file. Only the copy is pruned, and no lines
         // are reported as removed.
-        let copied = disk.content(&rotated_path(Path::new(PATH), 3)).unwrap();
-        let forged = rotated_path(Path::new(PATH), 0);
-        disk.create_new(&forged).unwrap().write_at(&copied, 0).unwrap();
-        assert_eq!(log.next_file_to_prune().unwrap(), Some((forged.clone(), 0)));
-        log.remove(&forged).unwrap();
+        let copied_content = disk.content(&rotated_path(Path::new(PATH), 3)).unwrap();
+        let forged_path = rotated_path(Path::new(PATH), 0);
+        disk.create_new(&forged_path).unwrap().write_at(&copied_content, 0).unwrap();
+        assert_eq!(log.next_file_to_prune().unwrap(), Some((forged_path.clone(), 0)));
+        log.remove(&forged_path).unwrap();
 
         let (oldest, last) = log.next_file_to_prune().unwrap().unwrap();
         assert_eq!(last, 1);

@@ -65,53 +65,53 @@ impl<'a> AuditEvent<'a> {
 /// Formats an event as an unclosed JSON object. The writer appends the sequence number and MAC.
 pub(super) fn format_line(event: &AuditEvent<'_>, time: UnixMs, node: Option<u64>) -> String {
     let mut fields = Map::new();
-    let mut put = |name: &str, value: Value| fields.insert(name.to_owned(), value);
-    put("@timestamp", format_timestamp(time).into());
-    put("event.dataset", "jeton.audit".into());
-    put("event.action", truncate_field(event.action).into());
-    put("service.name", "jeton".into());
+    let mut insert_field = |name: &str, value: Value| fields.insert(name.to_owned(), value);
+    insert_field("@timestamp", format_timestamp(time).into());
+    insert_field("event.dataset", "jeton.audit".into());
+    insert_field("event.action", truncate_field(event.action).into());
+    insert_field("service.name", "jeton".into());
     if let Some(node) = node {
-        put("service.node.name", node.to_string().into());
+        insert_field("service.node.name", node.to_string().into());
     }
 
     let outcome = match event.outcome {
         Outcome::Success => "success",
         Outcome::Unknown => "unknown",
         Outcome::Failure { reason, message } => {
-            put("event.code", reason.into());
-            put("event.reason", truncate_field(message).into());
+            insert_field("event.code", reason.into());
+            insert_field("event.reason", truncate_field(message).into());
             "failure"
         }
     };
-    put("event.outcome", outcome.into());
+    insert_field("event.outcome", outcome.into());
 
     if let Some(name) = &event.actor.name {
-        put("user.name", (**name).into());
+        insert_field("user.name", (**name).into());
     }
     if let Some(from) = event.actor.from {
-        put("source.ip", from.ip().to_canonical().to_string().into());
+        insert_field("source.ip", from.ip().to_canonical().to_string().into());
         // The port is 0 if it is unknown, as when a proxy has reported only the IP address.
         if from.port() != 0 {
-            put("source.port", from.port().into());
+            insert_field("source.port", from.port().into());
         }
     }
     if let Some(trace) = event.actor.trace {
-        put("trace.id", trace.to_string().into());
+        insert_field("trace.id", trace.to_string().into());
     }
 
     if let Some(tenant) = event.tenant {
-        put("jeton.tenant", truncate_field(tenant).into());
+        insert_field("jeton.tenant", truncate_field(tenant).into());
     }
     if let Some(position) = event.position {
         // Positions are strings in all of Jeton's JSON, because a double can't represent every
         // `u64`.
-        put("jeton.position", position.to_string().into());
+        insert_field("jeton.position", position.to_string().into());
     }
     if event.is_start {
-        put("event.type", "start".into());
+        insert_field("event.type", "start".into());
     }
     if event.count > 1 {
-        put("jeton.count", event.count.into());
+        insert_field("jeton.count", event.count.into());
     }
 
     if let Some(request) = event.request {
@@ -121,7 +121,7 @@ pub(super) fn format_line(event: &AuditEvent<'_>, time: UnixMs, node: Option<u64
         } else {
             format!("({bytes} bytes, which is too long for a line)").into()
         };
-        put("jeton.request", request_json);
+        insert_field("jeton.request", request_json);
     }
 
     let mut line = redact_secrets(Value::Object(fields).to_string());
@@ -211,9 +211,12 @@ mod tests {
         assert_eq!(parsed["event.outcome"], "failure");
         assert_eq!(parsed["jeton.request"], request);
 
-        let long = json!({ "reason": "é".repeat(10_000) });
-        let line =
-            super::format_line(&AuditEvent { request: Some(&long), ..event }, UnixMs(1), None);
+        let oversized_json = json!({ "reason": "é".repeat(10_000) });
+        let line = super::format_line(
+            &AuditEvent { request: Some(&oversized_json), ..event },
+            UnixMs(1),
+            None,
+        );
         assert!(line.len() < 1_000, "{line}");
     }
 }

@@ -28,7 +28,7 @@ struct AggregationKey {
 #[derive(Default)]
 pub(super) struct LineQuota {
     lines_written: u32,
-    aggregated: HashMap<AggregationKey, u64>,
+    suppressed_event_counts: HashMap<AggregationKey, u64>,
 }
 
 impl LineQuota {
@@ -53,19 +53,22 @@ impl LineQuota {
         let is_success = matches!(event.outcome, Outcome::Success);
         let mut key = AggregationKey { actor, tenant, action, reason, is_success };
 
-        if self.aggregated.len() >= AGGREGATION_KEYS_MAX && !self.aggregated.contains_key(&key) {
+        if self.suppressed_event_counts.len() >= AGGREGATION_KEYS_MAX
+            && !self.suppressed_event_counts.contains_key(&key)
+        {
             key.actor.from = None;
             key.tenant = None;
             key.action = String::new();
         }
 
-        *self.aggregated.entry(key).or_default() += 1;
+        *self.suppressed_event_counts.entry(key).or_default() += 1;
         false
     }
 
     /// Calls `write` with one event for each aggregation key.
     pub(super) fn for_each_aggregate(self, write: impl Fn(&AuditEvent<'_>)) {
-        for (AggregationKey { actor, tenant, action, reason, is_success }, count) in self.aggregated
+        for (AggregationKey { actor, tenant, action, reason, is_success }, count) in
+            self.suppressed_event_counts
         {
             let message = "refused so often that these calls share a line";
             let outcome = match &reason {

@@ -29,7 +29,7 @@ fn derive_cipher(key: &KeyMaterial) -> LessSafeKey {
 /// Encrypts each line.
 pub(super) fn seal(lines: &str, key: &KeyMaterial) -> io::Result<String> {
     let cipher = derive_cipher(key);
-    let mut sealed = String::new();
+    let mut encrypted_lines = String::new();
     for line in lines.lines() {
         let mut nonce = [0; NONCE_LEN];
         getrandom::fill(&mut nonce).map_err(io::Error::other)?;
@@ -43,12 +43,12 @@ pub(super) fn seal(lines: &str, key: &KeyMaterial) -> io::Result<String> {
             )
             .map_err(io::Error::other)?;
 
-        sealed += LINE_PREFIX;
-        STANDARD.encode_string([&nonce[..], &buffer].concat(), &mut sealed);
-        sealed += LINE_SUFFIX;
-        sealed.push('\n');
+        encrypted_lines += LINE_PREFIX;
+        STANDARD.encode_string([&nonce[..], &buffer].concat(), &mut encrypted_lines);
+        encrypted_lines += LINE_SUFFIX;
+        encrypted_lines.push('\n');
     }
-    Ok(sealed)
+    Ok(encrypted_lines)
 }
 
 /// Decrypts a line. Returns `None` if it is plaintext, or was encrypted with another key.

@@ -116,7 +116,7 @@ impl AuditWriter {
         {
             error!("the audit log can't keep up: its last lines may be missing");
         } else if self.shared.failing.load(Ordering::Relaxed) {
-            let lost = self.shared.counters.lost.load(Ordering::Relaxed);
+            let lost = self.shared.counters.lines_lost.load(Ordering::Relaxed);
             error!(lost, "the audit log still fails, so it can't record that lines are missing");
         }
     }
@@ -124,7 +124,7 @@ impl AuditWriter {
     /// Queues a job without waiting for it.
     pub(super) fn send(&self, job: Job) {
         if let Err(TrySendError::Full(_)) = self.jobs.try_send(job) {
-            self.shared.counters.lost.fetch_add(1, Ordering::Relaxed);
+            self.shared.counters.lines_lost.fetch_add(1, Ordering::Relaxed);
             if !self.shared.failing.swap(true, Ordering::Relaxed) {
                 error!("the audit log can't keep up: some lines are missing");
             }
@@ -164,7 +164,7 @@ fn run(mut log: AuditFiles, inbox: &Receiver<Job>, shared: &WriterState) {
                 break;
             }
             Ok(Job::Line(..)) if early_jobs.len() >= QUEUED_LINES_MAX => {
-                shared.counters.lost.fetch_add(1, Ordering::Relaxed);
+                shared.counters.lines_lost.fetch_add(1, Ordering::Relaxed);
                 if !shared.failing.swap(true, Ordering::Relaxed) {
                     error!("the audit log waits for the cluster: some lines are missing");
                 }
@@ -193,7 +193,7 @@ fn prune_files(log: &mut AuditFiles, shared: &WriterState) -> std::io::Result<()
         if last_sequence > 0 {
             log.append(&[(shared.format_event)(WriterEvent::Removed(last_sequence))])?;
             *shared.head.lock() = log.head().clone();
-            shared.counters.written.fetch_add(1, Ordering::Relaxed);
+            shared.counters.lines_written.fetch_add(1, Ordering::Relaxed);
         }
         log.remove(&file)?;
     }
@@ -215,7 +215,7 @@ fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
     }
 
     let line_count = lines.len() as u64;
-    let lost = shared.counters.lost.load(Ordering::Relaxed);
+    let lost = shared.counters.lines_lost.load(Ordering::Relaxed);
     let failing = shared.failing.load(Ordering::Relaxed);
     if failing {
         // Add a line that reports the lost lines, so that readers of the audit log see the gap.
@@ -229,16 +229,16 @@ fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
     match &result {
         Ok(()) => {
             *shared.head.lock() = log.head().clone();
-            shared.counters.written.fetch_add(lines.len() as u64, Ordering::Relaxed);
+            shared.counters.lines_written.fetch_add(lines.len() as u64, Ordering::Relaxed);
             // Clear the failure state only if no more lines were lost during this write. Otherwise
             // the next batch still has to report the lost lines.
-            if failing && shared.counters.lost.load(Ordering::Relaxed) == lost {
+            if failing && shared.counters.lines_lost.load(Ordering::Relaxed) == lost {
                 shared.failing.store(false, Ordering::Relaxed);
                 info!("the audit log can be written again");
             }
         }
         Err(error) => {
-            shared.counters.lost.fetch_add(line_count, Ordering::Relaxed);
+            shared.counters.lines_lost.fetch_add(line_count, Ordering::Relaxed);
             if !shared.failing.swap(true, Ordering::Relaxed) {
                 error!(%error, "the audit log can't be written: lines are lost");
             }
@@ -306,8 +306,8 @@ mod tests {
         tracing::subscriber::with_default(subscriber.finish(), || run(log, &inbox, &shared));
 
         assert_eq!(errors.load(Ordering::Relaxed), 1);
-        assert_eq!(shared.counters.lost.load(Ordering::Relaxed), 3);
-        let written = String::from_utf8(disk.content(path).unwrap()).unwrap();
-        assert!(written.starts_with("{\"lost\":3,"), "{}", &written[..80]);
+        assert_eq!(shared.counters.lines_lost.load(Ordering::Relaxed), 3);
+        let log_content = String::from_utf8(disk.content(path).unwrap()).unwrap();
+        assert!(log_content.starts_with("{\"lost\":3,"), "{}", &log_content[..80]);
     }
 }

@@ -133,8 +133,11 @@ mod tests {
     fn missing_malformed_and_expired_timeouts_are_distinguished() {
         let now = Instant::now();
         let failure_for = |header| from_metadata(&metadata(header), now).expect_err("refused");
-        let missing = failure_for(None);
-        assert_eq!((missing.code, &*missing.reason), (Code::InvalidArgument, "DEADLINE_MISSING"));
+        let missing_timeout_failure = failure_for(None);
+        assert_eq!(
+            (missing_timeout_failure.code, &*missing_timeout_failure.reason),
+            (Code::InvalidArgument, "DEADLINE_MISSING")
+        );
 
         for header in ["", "S", "5", "5s", "-5S", "123456789S", "5.0S", "+5S"] {
             let malformed_failure = failure_for(Some(header));

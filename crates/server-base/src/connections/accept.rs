@@ -68,7 +68,7 @@ pub fn accept_simulated(
 ) -> impl Stream<Item = io::Result<Connection>> {
     ReceiverStream::new(connections).map(move |stream| {
         let stream = stream?;
-        let probation = limit.open.admit(None, None);
+        let probation = limit.open_connections.admit(None, None);
         let remote = RemoteEndpoint::new(stream.handshake(), None);
         Ok(Connection::new(stream, remote, probation, &limit))
     })
@@ -77,8 +77,8 @@ pub fn accept_simulated(
 /// Returns an endless stream of accepted connections.
 pub fn accept(port: ClientPort) -> impl Stream<Item = io::Result<Connection>> {
     // Connections from trusted proxies that are still waiting for their PROXY protocol header.
-    let headers = FuturesUnordered::new();
-    futures::stream::unfold((port, headers), |(port, mut headers)| async move {
+    let pending_proxy_headers = FuturesUnordered::new();
+    futures::stream::unfold((port, pending_proxy_headers), |(port, mut headers)| async move {
         let connection = port.next(&mut headers).await;
         Some((Ok(connection), (port, headers)))
     })
@@ -117,21 +117,22 @@ impl ClientPort {
 
     /// Accepts the next connection. Returns `None` after an error.
     async fn accept(&self) -> Option<NewConnection> {
-        let socket_permit = self.limit.open.acquire_socket().await;
+        let socket_permit = self.limit.open_connections.acquire_socket().await;
         let accepted = self.listener.accept().await;
         let accepted =
             accepted.and_then(|(stream, from)| stream.set_nodelay(true).map(|()| (stream, from)));
 
         match accepted {
             Ok((stream, from)) => {
-                let probation = self.limit.open.admit(Some(network(from.ip())), socket_permit);
+                let probation =
+                    self.limit.open_connections.admit(Some(network(from.ip())), socket_permit);
                 Some(NewConnection { stream, from, caller: None, probation })
             }
             Err(error) => {
                 warn!(%error, "a connection could not be accepted");
                 // `accept` usually fails for lack of file descriptors, so try to free one by
                 // closing the oldest connection whose caller is not identified.
-                self.limit.open.evict_oldest();
+                self.limit.open_connections.evict_oldest();
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 None
             }
@@ -370,18 +371,19 @@ mod tests {
 
         let mut proxy = TcpStream::connect(address).await.expect("connected");
         proxy.write_all(b"PROXY TCP4 203.0.113.9 10.0.0.1 4711 7401\r\nx").await.expect("sent");
-        let mut forwarded =
+        let mut proxied_connection =
             incoming.next().await.expect("the stream never ends").expect("accepted");
-        assert_eq!(&*forwarded.slot.remote.address, "203.0.113.9");
-        assert!(forwarded.slot.remote.is_loopback);
-        assert_eq!(forwarded.read_u8().await.expect("received"), b'x');
+        assert_eq!(&*proxied_connection.slot.remote.address, "203.0.113.9");
+        assert!(proxied_connection.slot.remote.is_loopback);
+        assert_eq!(proxied_connection.read_u8().await.expect("received"), b'x');
 
         // If the proxy sends no PROXY protocol header, its own address is the caller's address, and
         // the first bytes remain readable.
         proxy = TcpStream::connect(address).await.expect("connected");
         proxy.write_all(b"GET /").await.expect("sent");
-        let mut direct = incoming.next().await.expect("the stream never ends").expect("accepted");
-        assert_eq!(&*direct.slot.remote.address, "127.0.0.1");
-        assert_eq!(direct.read_u8().await.expect("received"), b'G');
+        let mut direct_connection =
+            incoming.next().await.expect("the stream never ends").expect("accepted");
+        assert_eq!(&*direct_connection.slot.remote.address, "127.0.0.1");
+        assert_eq!(direct_connection.read_u8().await.expect("received"), b'G');
     }
 }

@@ -39,7 +39,7 @@ pub struct ConnectionLimit {
     connections_max: usize,
     permits: Arc<Semaphore>,
     /// All open connections, whether or not they hold one of the `connections_max` permits.
-    pub(crate) open: Arc<OpenConnections>,
+    pub(crate) open_connections: Arc<OpenConnections>,
     /// The limit for unread responses on all connections together, in bytes.
     unread_bytes_max: usize,
     /// The total resource usage of all callers.
@@ -155,12 +155,12 @@ impl PermitClaim {
     /// unauthenticated connections. Drops `permit` instead if the connection already has a permit,
     /// or is closed.
     fn store_permit(&self, permit: Option<OwnedSemaphorePermit>) {
-        let mut current = self.permit.lock();
+        let mut current_permit = self.permit.lock();
         if permit.is_some() && !self.probation.has_passed() {
             self.probation.pass(self.connections_max);
             // Keep the permit only if the call to `pass` above took effect. It doesn't if the
             // connection is already closed, and a closed connection must not hold a permit.
-            *current = permit.filter(|_| self.probation.has_passed());
+            *current_permit = permit.filter(|_| self.probation.has_passed());
         }
     }
 }
@@ -169,24 +169,31 @@ impl ConnectionLimit {
     pub fn new(sizes: &ConnectionLimitSettings) -> Self {
         let ConnectionLimitSettings { connections_max, excess_max, unread_bytes_max, .. } = *sizes;
         let capacity = connections_max + excess_max;
-        let open = OpenConnections::new(capacity, excess_max, sizes.unidentified_bytes_max);
+        let open_connections =
+            OpenConnections::new(capacity, excess_max, sizes.unidentified_bytes_max);
         let permits = Arc::new(Semaphore::new(connections_max));
-        Self { connections_max, permits, open, unread_bytes_max, node_account: Arc::default() }
+        Self {
+            connections_max,
+            permits,
+            open_connections,
+            unread_bytes_max,
+            node_account: Arc::default(),
+        }
     }
 
     /// Returns the total number of connections accepted since the node started.
     pub(crate) fn accepted_count(&self) -> u64 {
-        self.open.accepted()
+        self.open_connections.accepted()
     }
 
     /// Returns the number of open connections in excess of `connections_max`.
-    pub(crate) fn excess(&self) -> usize {
-        self.open.open_count().saturating_sub(self.connections_max)
+    pub(crate) fn excess_connection_count(&self) -> usize {
+        self.open_connections.open_count().saturating_sub(self.connections_max)
     }
 
     /// Returns `Some(connections_max)` if more connections than that are open.
     pub(crate) fn exceeded_limit(&self) -> Option<usize> {
-        (self.excess() > 0).then_some(self.connections_max)
+        (self.excess_connection_count() > 0).then_some(self.connections_max)
     }
 
     /// Creates the state with which the connection limit tracks a new connection.
@@ -299,7 +306,7 @@ mod tests {
     }
 
     fn anonymous_slot(limit: &ConnectionLimit) -> Arc<ConnectionSlot> {
-        limit.admit(RemoteEndpoint::default(), limit.open.admit(None, None))
+        limit.admit(RemoteEndpoint::default(), limit.open_connections.admit(None, None))
     }
 
     fn identified_slot(limit: &ConnectionLimit) -> Arc<ConnectionSlot> {
@@ -314,7 +321,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn above_the_connection_limit_health_checks_are_served_and_other_calls_wait() {
+    async fn connection_limit_delays_calls_but_not_health_checks() {
         let limit = ConnectionLimit::with_capacity(1);
         let first = identified_slot(&limit);
         let second = identified_slot(&limit);
@@ -328,10 +335,10 @@ mod tests {
         assert!(!second.wait_for_permit(in_one_second()).await, "the wait ends at the deadline");
 
         // A waiting call gets the permit when the first connection closes.
-        let mut waiting = std::pin::pin!(second.wait_for_permit(in_one_second()));
-        assert!(poll!(&mut waiting).is_pending());
+        let mut permit_wait = std::pin::pin!(second.wait_for_permit(in_one_second()));
+        assert!(poll!(&mut permit_wait).is_pending());
         close(&first);
-        assert!(waiting.await);
+        assert!(permit_wait.await);
         assert!(second.allows(CALL_PATH));
 
         close(&second);
@@ -342,14 +349,14 @@ mod tests {
     async fn unauthenticated_connection_is_closed_to_make_room_for_an_authenticated_caller() {
         let limit = ConnectionLimit::with_capacity(1);
         let first = anonymous_slot(&limit);
-        let closed = anonymous_slot(&limit);
+        let closed_slot = anonymous_slot(&limit);
         let start = Instant::now();
         assert!(first.allows(CALL_PATH) && first.wait_for_permit(in_one_second()).await);
 
         // If a caller authenticates after its connection has closed, that connection must not take
         // the only permit.
-        close(&closed);
-        closed.remote.mark_identified();
+        close(&closed_slot);
+        closed_slot.remote.mark_identified();
         assert!(identified_slot(&limit).allows(CALL_PATH));
 
         // The identified caller has evicted the anonymous connection.

@@ -215,9 +215,13 @@ mod tests {
 
     #[test]
     fn conflicting_forwarding_headers_are_ignored() {
-        let both = |left, right| caller(&[("forwarded", left), ("x-forwarded-for", right)]);
-        assert_eq!(both("for=1.1.1.1", "203.0.113.9"), None);
-        assert_eq!(both("for=203.0.113.9", "203.0.113.9").as_deref(), Some("203.0.113.9"));
+        let caller_from_both_headers =
+            |left, right| caller(&[("forwarded", left), ("x-forwarded-for", right)]);
+        assert_eq!(caller_from_both_headers("for=1.1.1.1", "203.0.113.9"), None);
+        assert_eq!(
+            caller_from_both_headers("for=203.0.113.9", "203.0.113.9").as_deref(),
+            Some("203.0.113.9")
+        );
         let lines = [("x-forwarded-for", "1.1.1.1"), ("x-forwarded-for", "203.0.113.9")];
         assert_eq!(caller(&lines).as_deref(), Some("203.0.113.9"));
     }

@@ -59,8 +59,8 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
 
 fn decode_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
     std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
-        let before = &bytes[..error.valid_up_to()];
-        TextError::Utf8 { line: before.iter().filter(|byte| **byte == b'\n').count() + 1 }
+        let valid_prefix = &bytes[..error.valid_up_to()];
+        TextError::Utf8 { line: valid_prefix.iter().filter(|byte| **byte == b'\n').count() + 1 }
     })
 }
 

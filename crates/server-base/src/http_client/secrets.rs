@@ -81,8 +81,8 @@ fn collect_secrets_with_env<B>(
 
     // A server may decode basic credentials, and quote the password.
     let basic_passwords = credentials.iter().filter_map(|secret| {
-        let basic = String::from_utf8(STANDARD.decode(secret).ok()?).ok()?;
-        Some(basic.split_once(':')?.1.to_owned())
+        let basic_credentials = String::from_utf8(STANDARD.decode(secret).ok()?).ok()?;
+        Some(basic_credentials.split_once(':')?.1.to_owned())
     });
 
     // In a URL without a password, the user name may be the secret.
@@ -199,8 +199,8 @@ mod tests {
             );
         }
 
-        let harmless = r"SignatureDoesNotMatch: 100%é \ué &é";
-        assert_eq!(redact_text(harmless, &secrets), harmless);
+        let text_without_secrets = r"SignatureDoesNotMatch: 100%é \ué &é";
+        assert_eq!(redact_text(text_without_secrets, &secrets), text_without_secrets);
     }
 
     #[test]

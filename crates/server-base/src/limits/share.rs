@@ -98,15 +98,15 @@ impl LimitKind {
 impl RateLimiter {
     /// Counts one operation in both leaky buckets. Returns `(within the limit, within 80 % of the
     /// limit)`. The limit is `per_second * multiplier`, where `multiplier` is 2 for revocations.
-    fn take(&mut self, per_second: u32, now: Instant, multiplier: u32) -> (bool, bool) {
+    fn try_acquire(&mut self, per_second: u32, now: Instant, multiplier: u32) -> (bool, bool) {
         let cost = Duration::from_secs(1) / per_second / multiplier;
         let try_add = |empty_at: &mut Instant, cost: Duration| {
-            let next = (*empty_at).max(now) + cost;
-            let fits = next <= now + BURST_WINDOW * multiplier;
-            if fits {
-                *empty_at = next;
+            let next_empty_at = (*empty_at).max(now) + cost;
+            let is_within_limit = next_empty_at <= now + BURST_WINDOW * multiplier;
+            if is_within_limit {
+                *empty_at = next_empty_at;
             }
-            fits
+            is_within_limit
         };
 
         // An operation costs 5/4 as much in the bucket that triggers the warning. That bucket
@@ -150,7 +150,8 @@ impl Share {
         }
 
         if let Some(max) = self.limit.per_second {
-            let (fits, is_below_soft_limit) = self.rate_limiter.lock().take(max, now, multiplier);
+            let (fits, is_below_soft_limit) =
+                self.rate_limiter.lock().try_acquire(max, now, multiplier);
             if !fits {
                 return Err(LimitKind::PerSecond);
             }
@@ -192,23 +193,23 @@ impl Share {
         }
         *logged_at = Some(now);
 
-        let what = self.scope;
+        let limit_scope = self.scope;
         let name = &self.name;
         let limit = self.describe(limit_kind);
         if is_refused {
-            warn!(what, name, limit, "beyond its limit: operations are refused")
+            warn!(what = limit_scope, name, limit, "beyond its limit: operations are refused")
         } else {
-            warn!(what, name, limit, "near its limit: more than four fifths are used")
+            warn!(what = limit_scope, name, limit, "near its limit: more than four fifths are used")
         }
     }
 
     pub(super) fn refusal(&self, limit_kind: LimitKind) -> Failure {
-        let what = self.scope;
+        let limit_scope = self.scope;
         let name = &self.name;
         let limit = self.describe(limit_kind);
         let advice = limit_kind.descriptions().2;
         let message = format!(
-            "the {what} {name:?} has reached its limit of {limit} at this node; the request was \
+            "the {limit_scope} {name:?} has reached its limit of {limit} at this node; the request was \
              not executed: {advice}"
         );
         unexecuted(Code::ResourceExhausted, reason::OVERLOADED, message).retry_after(REFUSAL_DELAY)

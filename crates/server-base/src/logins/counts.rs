@@ -73,8 +73,8 @@ impl LoginCounts {
             // Get a read point, only to learn the current time. Every node has already reached
             // position 0, so this contacts no other node.
             let deadline = Instant::now() + COUNT_INTERVAL_MIN;
-            let point = node.read_point(Consistency::AtLeast(Position(0)), deadline).await;
-            let Ok(point) = point else { continue };
+            let read_point = node.read_point(Consistency::AtLeast(Position(0)), deadline).await;
+            let Ok(read_point) = read_point else { continue };
 
             // Run steps on a background thread until all written rows are evaluated.
             loop {
@@ -86,7 +86,7 @@ impl LoginCounts {
                     if !is_backlogged {
                         background::lower_priority();
                     }
-                    let counts = count_step(&mut counter, &thread_node, point.now);
+                    let counts = count_step(&mut counter, &thread_node, read_point.now);
                     // The receiver is gone if the server is stopping.
                     let _ = sender.send((counter, counts));
                 });
@@ -144,32 +144,33 @@ fn count_step(
                 *counter = None;
             }
 
-            let current = match counter {
+            let current_counter = match counter {
                 Some(current) => current,
                 None => {
-                    let mut fresh = LoginCounter::default();
-                    fresh.restart(rows)?;
-                    counter.insert(fresh)
+                    let mut new_counter = LoginCounter::default();
+                    new_counter.restart(rows)?;
+                    counter.insert(new_counter)
                 }
             };
 
             if keys.bytes() > INLINE_KEYS_BYTES_MAX {
                 return Ok((None, Some(keys)));
             }
-            keys.iter().for_each(|(key, hint)| current.record_write(key, hint));
-            let is_exact = current.catch_up(&Metered::new(rows, &budget), now, PAGE_ROWS)?;
+            keys.iter().for_each(|(key, hint)| current_counter.record_write(key, hint));
+            let is_exact =
+                current_counter.catch_up(&Metered::new(rows, &budget), now, PAGE_ROWS)?;
             Ok((is_exact.then_some(meta.position), None))
         })?;
 
-        let Some(current) = counter else { continue };
+        let Some(current_counter) = counter else { continue };
         if let Some(position) = exact_position {
-            return Ok(Some(current.count(now, position)));
+            return Ok(Some(current_counter.count(now, position)));
         }
 
         deferred_keys
             .iter()
             .flat_map(|keys| keys.iter())
-            .for_each(|(key, hint)| current.record_write(key, hint));
+            .for_each(|(key, hint)| current_counter.record_write(key, hint));
     }
     Ok(None)
 }

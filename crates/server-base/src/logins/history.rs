@@ -77,7 +77,7 @@ pub struct History {
 struct WriterQueue {
     pending: Mutex<PendingChanges>,
     /// The number of events that were dropped or could not be written.
-    lost: Arc<AtomicU64>,
+    lost_event_count: Arc<AtomicU64>,
 }
 
 /// Changes that are queued for the history thread.
@@ -112,14 +112,19 @@ impl History {
         data_dir: &Path,
         retention_days: u64,
         clock: Arc<dyn Clock>,
-        lost: Arc<AtomicU64>,
+        lost_event_count: Arc<AtomicU64>,
     ) -> Self {
         let (jobs, inbox) = sync_channel(JOBS_MAX);
-        let shared = Arc::new(WriterQueue { lost, ..WriterQueue::default() });
+        let shared = Arc::new(WriterQueue { lost_event_count, ..WriterQueue::default() });
         let dir = data_dir.join(LOGINS);
-        let since = clock.wall();
-        let unstarted_thread =
-            HistoryThread { since, dir, retention_days, clock, shared: Arc::clone(&shared) };
+        let recording_since = clock.wall();
+        let unstarted_thread = HistoryThread {
+            recording_since,
+            dir,
+            retention_days,
+            clock,
+            shared: Arc::clone(&shared),
+        };
         Self { jobs, shared, unstarted_thread: Mutex::new(Some((unstarted_thread, inbox))) }
     }
 
@@ -171,7 +176,7 @@ impl History {
         if pending.events.len() < PENDING_EVENTS_MAX {
             pending.events.push((tenant.clone(), subject.clone(), event));
         } else {
-            self.shared.lost.fetch_add(1, Ordering::Relaxed);
+            self.shared.lost_event_count.fetch_add(1, Ordering::Relaxed);
         }
     }
 

@@ -32,11 +32,11 @@ impl Latencies {
 
     /// Writes the histograms of all kinds that have occurred.
     pub(super) fn render(&self, page: &mut Page) {
-        page.header(&list::OPERATION_TIME);
+        page.write_header(&list::OPERATION_TIME);
         for kind in Kind::ALL {
             let durations = &self.0[*kind as usize];
             if durations.count() > 0 {
-                page.histogram(&list::OPERATION_TIME, &[kind.label()], durations);
+                page.write_histogram(&list::OPERATION_TIME, &[kind.label()], durations);
             }
         }
     }

@@ -9,10 +9,10 @@ use crate::logins::counts::ActiveLoginsByTenant;
 pub(super) fn render(page: &mut Page, counts: Option<&ActiveLoginsByTenant>, include_names: bool) {
     let tenants = || counts.into_iter().flatten();
     let write_families = |page: &mut Page, tenant, client, count: u64| {
-        page.sample(&list::ACTIVE_FAMILIES, &[tenant, client], count);
+        page.write_sample(&list::ACTIVE_FAMILIES, &[tenant, client], count);
     };
 
-    page.header(&list::ACTIVE_FAMILIES);
+    page.write_header(&list::ACTIVE_FAMILIES);
     if include_names {
         for (tenant, logins) in tenants() {
             let mut unlisted_families = logins.families;
@@ -28,15 +28,18 @@ pub(super) fn render(page: &mut Page, counts: Option<&ActiveLoginsByTenant>, inc
         write_families(page, "", "", tenants().map(|(_, logins)| logins.families).sum());
     }
 
-    page.header(&list::ACTIVE_SESSIONS);
+    page.write_header(&list::ACTIVE_SESSIONS);
     if include_names {
         for (tenant, logins) in tenants() {
-            page.sample(&list::ACTIVE_SESSIONS, &[tenant.as_str()], logins.sessions);
+            page.write_sample(&list::ACTIVE_SESSIONS, &[tenant.as_str()], logins.sessions);
         }
     } else if counts.is_some() {
         let total: u64 = tenants().map(|(_, logins)| logins.sessions).sum();
-        page.sample(&list::ACTIVE_SESSIONS, &[""], total);
+        page.write_sample(&list::ACTIVE_SESSIONS, &[""], total);
     }
 
-    page.optional(&list::LOGINS_TIME, tenants().next().map(|(_, logins)| logins.at.0 / 1_000));
+    page.write_optional(
+        &list::LOGINS_TIME,
+        tenants().next().map(|(_, logins)| logins.at.0 / 1_000),
+    );
 }

@@ -22,7 +22,7 @@ const ROTATION_OUTCOMES: [&str; 4] = ["rotated", "replayed", "adopted", "superse
 
 /// Counts of operations, by their kind and outcome.
 pub struct OperationCounters {
-    cells: Vec<AtomicU64>,
+    outcome_counters: Vec<AtomicU64>,
     /// One counter for each entry of [`ROTATION_OUTCOMES`], in the same order.
     rotations: [AtomicU64; ROTATION_OUTCOMES.len()],
     failures: Tally,
@@ -30,8 +30,9 @@ pub struct OperationCounters {
 
 impl Default for OperationCounters {
     fn default() -> Self {
-        let cells = (0..Kind::ALL.len() * OUTCOME_CELLS).map(|_| AtomicU64::default()).collect();
-        Self { cells, rotations: Default::default(), failures: Tally::default() }
+        let outcome_counters =
+            (0..Kind::ALL.len() * OUTCOME_CELLS).map(|_| AtomicU64::default()).collect();
+        Self { outcome_counters, rotations: Default::default(), failures: Tally::default() }
     }
 }
 
@@ -57,8 +58,8 @@ impl OperationCounters {
 
         let code =
             refusal.map_or(0, |refusal| usize::try_from(refusal.code).unwrap_or(OUTCOME_CELLS));
-        let cell = kind as usize * OUTCOME_CELLS + code.min(OUTCOME_CELLS - 1);
-        self.cells[cell].fetch_add(1, Ordering::Relaxed);
+        let counter_index = kind as usize * OUTCOME_CELLS + code.min(OUTCOME_CELLS - 1);
+        self.outcome_counters[counter_index].fetch_add(1, Ordering::Relaxed);
 
         // Also count the outcomes of rotations, including rotations within a transaction.
         match response {
@@ -95,19 +96,23 @@ impl OperationCounters {
     /// Writes the operation counters. Success counters are always written, and refusal counters
     /// only if they are above 0.
     pub(super) fn render(&self, page: &mut Page) {
-        page.header(&list::OPERATIONS);
+        page.write_header(&list::OPERATIONS);
         for kind in Kind::ALL {
             for outcome in 0..OUTCOME_CELLS {
-                let count =
-                    self.cells[*kind as usize * OUTCOME_CELLS + outcome].load(Ordering::Relaxed);
+                let count = self.outcome_counters[*kind as usize * OUTCOME_CELLS + outcome]
+                    .load(Ordering::Relaxed);
                 if count > 0 || outcome == 0 {
-                    page.sample(&list::OPERATIONS, &[kind.label(), &outcome_name(outcome)], count);
+                    page.write_sample(
+                        &list::OPERATIONS,
+                        &[kind.label(), &outcome_name(outcome)],
+                        count,
+                    );
                 }
             }
         }
 
         let counts = self.rotations.iter().map(|count| count.load(Ordering::Relaxed));
-        page.labeled(&list::ROTATIONS, ROTATION_OUTCOMES.into_iter().zip(counts));
+        page.write_labeled(&list::ROTATIONS, ROTATION_OUTCOMES.into_iter().zip(counts));
         self.failures.render(page, &list::FAILURES);
     }
 }
@@ -135,7 +140,7 @@ mod tests {
     #[test]
     fn responses_are_counted_by_kind_and_outcome() {
         let operations = OperationCounters::default();
-        let revoked = v1::Refusal { code: Code::Revoked.into(), ..v1::Refusal::default() };
+        let revoked_refusal = v1::Refusal { code: Code::Revoked.into(), ..v1::Refusal::default() };
         let unknown_refusal = v1::Refusal { code: 9_999, ..v1::Refusal::default() };
         let rotate = |outcome| {
             result(Response::Rotate(v1::RotateResponse {
@@ -151,7 +156,7 @@ mod tests {
             rotate(Outcome::Rotated(v1::IssuedToken::default())),
             rotate(Outcome::Rotated(v1::IssuedToken::default())),
             rotate(Outcome::Replayed(v1::ReplayedToken::default())),
-            rotate(Outcome::Refusal(revoked.clone())),
+            rotate(Outcome::Refusal(revoked_refusal.clone())),
             result(Response::Touch(v1::TouchResponse {
                 position: 1,
                 refusal: Some(unknown_refusal),
@@ -178,7 +183,10 @@ mod tests {
 
     #[test]
     fn every_refusal_code_has_a_counter() {
-        let last = (0..).take_while(|code| Code::try_from(*code).is_ok()).last();
-        assert!(last.is_some_and(|code| (code as usize) < OUTCOME_CELLS - 1), "{last:?}");
+        let highest_code = (0..).take_while(|code| Code::try_from(*code).is_ok()).last();
+        assert!(
+            highest_code.is_some_and(|code| (code as usize) < OUTCOME_CELLS - 1),
+            "{highest_code:?}"
+        );
     }
 }

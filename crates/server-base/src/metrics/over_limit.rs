@@ -120,9 +120,9 @@ impl OverLimitCounters {
                 series.count;
         }
 
-        page.header(&list::OVER_LIMIT);
+        page.write_header(&list::OVER_LIMIT);
         for (labels, count) in totals {
-            page.sample(&list::OVER_LIMIT, &labels, count);
+            page.write_sample(&list::OVER_LIMIT, &labels, count);
         }
     }
 }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn metric_labels_have_bare_field_names_and_show_tenants_only_if_permitted() {
+    fn over_limit_metrics_show_tenant_names_only_if_permitted() {
         let counts = OverLimitCounters::default();
         for (tenant, field, problem) in [
             ("a", "then[3].put_record.value", "has 300000 bytes: the limit is 262144"),

@@ -15,21 +15,21 @@ pub(crate) struct Page(String);
 
 impl Page {
     /// Writes the header of a metric. Its samples must follow.
-    pub(crate) fn header(&mut self, metric: &Metric) {
+    pub(crate) fn write_header(&mut self, metric: &Metric) {
         let name = metric.name;
         let kind = metric.kind.as_str();
         self.0.push_str(&format!("# HELP {name} {}\n# TYPE {name} {kind}\n", metric.help_text()));
     }
 
     /// Writes a sample of `metric`, with the values of its labels in their order.
-    pub(crate) fn sample(&mut self, metric: &Metric, labels: &[&str], value: impl Display) {
+    pub(crate) fn write_sample(&mut self, metric: &Metric, labels: &[&str], value: impl Display) {
         assert_eq!(labels.len(), metric.labels.len(), "wrong number of labels for {}", metric.name);
         let labels = metric.labels.iter().copied().zip(labels.iter().copied());
-        self.line(metric.name, labels, value);
+        self.write_line(metric.name, labels, value);
     }
 
     /// Writes all samples of a histogram with these labels.
-    pub(crate) fn histogram(
+    pub(crate) fn write_histogram(
         &mut self,
         metric: &Metric,
         labels: &[&str],
@@ -37,25 +37,25 @@ impl Page {
     ) {
         assert_eq!(labels.len(), metric.labels.len(), "wrong number of labels for {}", metric.name);
         let labels = || metric.labels.iter().copied().zip(labels.iter().copied());
-        let name = |part| format!("{}_{part}", metric.name);
+        let name_with_suffix = |part| format!("{}_{part}", metric.name);
 
         // Read the total first, and cap each bucket at it. Otherwise durations that are recorded
         // concurrently could make a bucket exceed the `+Inf` bucket.
         let count = durations.count();
         for (bound, cumulative_count) in durations.cumulative_counts() {
             let bound = bound.as_secs_f64().to_string();
-            self.line(
-                &name("bucket"),
+            self.write_line(
+                &name_with_suffix("bucket"),
                 labels().chain([("le", &*bound)]),
                 cumulative_count.min(count),
             );
         }
-        self.line(&name("bucket"), labels().chain([("le", "+Inf")]), count);
-        self.line(&name("sum"), labels(), durations.sum().as_secs_f64());
-        self.line(&name("count"), labels(), count);
+        self.write_line(&name_with_suffix("bucket"), labels().chain([("le", "+Inf")]), count);
+        self.write_line(&name_with_suffix("sum"), labels(), durations.sum().as_secs_f64());
+        self.write_line(&name_with_suffix("count"), labels(), count);
     }
 
-    fn line<'l>(
+    fn write_line<'l>(
         &mut self,
         name: &str,
         labels: impl Iterator<Item = (&'l str, &'l str)>,
@@ -79,27 +79,27 @@ impl Page {
 
     /// Writes a metric with one sample and no labels.
     pub(crate) fn scalar(&mut self, metric: &Metric, value: impl Display) {
-        self.header(metric);
-        self.sample(metric, &[], value);
+        self.write_header(metric);
+        self.write_sample(metric, &[], value);
     }
 
     /// Writes a metric without labels. If the value is `None`, the metric has no sample.
-    pub(crate) fn optional(&mut self, metric: &Metric, value: Option<impl Display>) {
-        self.header(metric);
+    pub(crate) fn write_optional(&mut self, metric: &Metric, value: Option<impl Display>) {
+        self.write_header(metric);
         if let Some(value) = value {
-            self.sample(metric, &[], value);
+            self.write_sample(metric, &[], value);
         }
     }
 
     /// Writes a metric with one label, and its samples.
-    pub(crate) fn labeled<L: AsRef<str>, V: Display>(
+    pub(crate) fn write_labeled<L: AsRef<str>, V: Display>(
         &mut self,
         metric: &Metric,
         samples: impl IntoIterator<Item = (L, V)>,
     ) {
-        self.header(metric);
+        self.write_header(metric);
         for (label, value) in samples {
-            self.sample(metric, &[label.as_ref()], value);
+            self.write_sample(metric, &[label.as_ref()], value);
         }
     }
 
@@ -122,8 +122,8 @@ mod tests {
     #[test]
     fn label_values_are_escaped() {
         let mut page = Page::default();
-        page.header(&list::OPERATIONS);
-        page.sample(&list::OPERATIONS, &["rotate", "a\"b\\c\nd"], 3);
+        page.write_header(&list::OPERATIONS);
+        page.write_sample(&list::OPERATIONS, &["rotate", "a\"b\\c\nd"], 3);
         page.scalar(&list::TERM, 7);
 
         let text = page.into_text();
@@ -145,7 +145,7 @@ mod tests {
         }
 
         let mut page = Page::default();
-        page.histogram(&list::STAGE_TIME, &["log"], &durations);
+        page.write_histogram(&list::STAGE_TIME, &["log"], &durations);
         let text = page.into_text();
         for line in [
             r#"jeton_stage_seconds_bucket{stage="log",le="0.001"} 0"#,

@@ -14,37 +14,37 @@ use super::page::Page;
 /// Counts and durations of Redis commands, by their name.
 #[derive(Default)]
 pub struct RedisCommands {
-    completed: Mutex<BTreeMap<&'static str, u64>>,
+    completed_counts: Mutex<BTreeMap<&'static str, u64>>,
     /// Counts unsupported commands, by command name and client library.
-    unsupported: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
+    unsupported_counts: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
     pub(super) latencies: DurationHistogram,
     /// For each tenant, the number of session values in which no user was found, and the number of
     /// writes that were dropped because the session had already been revoked.
-    sessions: Mutex<BTreeMap<TenantId, (u64, u64)>>,
+    session_counts: Mutex<BTreeMap<TenantId, (u64, u64)>>,
 }
 
 impl RedisCommands {
     /// Counts a command that was answered.
     pub fn count(&self, command: &'static str, latency: Duration) {
-        *self.completed.lock().entry(command).or_default() += 1;
+        *self.completed_counts.lock().entry(command).or_default() += 1;
         self.latencies.add(latency);
     }
 
     /// Returns the total number of completed commands.
     pub fn total(&self) -> u64 {
-        self.completed.lock().values().sum()
+        self.completed_counts.lock().values().sum()
     }
 
     /// Counts an unsupported command.
     pub fn count_unsupported(&self, command: &'static str, library: &'static str) {
-        *self.unsupported.lock().entry((command, library)).or_default() += 1;
+        *self.unsupported_counts.lock().entry((command, library)).or_default() += 1;
     }
 
     /// Adds two counts from a command's result to its tenant's totals: session values in which no
     /// user was found, and writes that were dropped because the session had already been revoked.
     pub fn count_sessions(&self, tenant: &TenantId, result: &KeysRan) {
         if result.unreadable > 0 || result.late > 0 {
-            let mut sessions = self.sessions.lock();
+            let mut sessions = self.session_counts.lock();
             let (unreadable, late) = sessions.entry(tenant.clone()).or_default();
             *unreadable += u64::from(result.unreadable);
             *late += u64::from(result.late);
@@ -52,21 +52,21 @@ impl RedisCommands {
     }
 
     pub(super) fn render(&self, page: &mut Page) {
-        page.labeled(&list::REDIS_COMMANDS, self.completed.lock().iter());
-        page.header(&list::REDIS_TIME);
-        page.histogram(&list::REDIS_TIME, &[], &self.latencies);
+        page.write_labeled(&list::REDIS_COMMANDS, self.completed_counts.lock().iter());
+        page.write_header(&list::REDIS_TIME);
+        page.write_histogram(&list::REDIS_TIME, &[], &self.latencies);
 
-        page.header(&list::REDIS_REFUSED);
-        for ((command, library), count) in &*self.unsupported.lock() {
-            page.sample(&list::REDIS_REFUSED, &[command, library], count);
+        page.write_header(&list::REDIS_REFUSED);
+        for ((command, library), count) in &*self.unsupported_counts.lock() {
+            page.write_sample(&list::REDIS_REFUSED, &[command, library], count);
         }
 
-        let sessions = self.sessions.lock();
-        page.labeled(
+        let sessions = self.session_counts.lock();
+        page.write_labeled(
             &list::REDIS_UNREADABLE,
             sessions.iter().map(|(id, counts)| (id.as_str(), counts.0)),
         );
-        page.labeled(
+        page.write_labeled(
             &list::REDIS_LATE,
             sessions.iter().map(|(id, counts)| (id.as_str(), counts.1)),
         );

@@ -17,38 +17,44 @@ pub(super) fn render(page: &mut Page, status: &Status) {
         status.members.iter().filter(|_| is_leader).map(|member| (member.id.to_string(), member))
     };
     let lag = members().filter_map(|(id, member)| Some((id, member.health.lag_entries?)));
-    page.labeled(&list::LAG, lag);
+    page.write_labeled(&list::LAG, lag);
     let reachable = members().filter_map(|(id, member)| Some((id, u8::from(member.reachable?))));
-    page.labeled(&list::REACHABLE, reachable);
+    page.write_labeled(&list::REACHABLE, reachable);
     let level = members().filter_map(|(id, member)| Some((id, member.health.level?)));
-    page.labeled(&list::MEMBER_LEVEL, level);
+    page.write_labeled(&list::MEMBER_LEVEL, level);
 
-    let seconds = |ms: i64| ms as f64 / 1_000.0;
-    page.optional(&list::CLOCK_SKEW, status.clock_skew_ms.map(seconds));
-    page.optional(&list::CLUSTER_CLOCK_AHEAD, status.cluster_clock_ahead_ms.map(seconds));
+    let ms_to_seconds = |ms: i64| ms as f64 / 1_000.0;
+    page.write_optional(&list::CLOCK_SKEW, status.clock_skew_ms.map(ms_to_seconds));
+    page.write_optional(
+        &list::CLUSTER_CLOCK_AHEAD,
+        status.cluster_clock_ahead_ms.map(ms_to_seconds),
+    );
 
     let backlogs = status
         .backlog
         .iter()
         .flat_map(|backlog| [("expiry", backlog.expiry), ("revocations", backlog.revocations)]);
-    page.labeled(
+    page.write_labeled(
         &list::SWEEP_BACKLOG,
         backlogs.map(|(sweep, age)| (sweep.to_owned(), age.as_secs_f64())),
     );
 
     let checks = &status.local_checks;
-    page.labeled(
+    page.write_labeled(
         &list::CHECKS,
         [("locally", checks.answered_locally), ("round", checks.answered_by_round)],
     );
     let waits = || checks.waits.by_member.iter().map(|(node, waits)| (node.to_string(), waits));
-    page.labeled(&list::END_WAITS, waits().map(|(node, (count, _))| (node, count)));
-    page.labeled(&list::END_WAIT_TIME, waits().map(|(node, (_, time))| (node, time.as_secs_f64())));
+    page.write_labeled(&list::END_WAITS, waits().map(|(node, (count, _))| (node, count)));
+    page.write_labeled(
+        &list::END_WAIT_TIME,
+        waits().map(|(node, (_, time))| (node, time.as_secs_f64())),
+    );
 
-    page.header(&list::STAGE_TIME);
+    page.write_header(&list::STAGE_TIME);
     let StageLatencies { log, commit, read } = &status.stages;
     for (stage, durations) in [("log", log), ("commit", commit), ("read", read)] {
-        page.histogram(&list::STAGE_TIME, &[stage], durations);
+        page.write_histogram(&list::STAGE_TIME, &[stage], durations);
     }
 
     if let Some(free) = status.disk_free {
@@ -63,12 +69,12 @@ pub(super) fn render_problems(page: &mut Page, render_problems: &[Problem]) {
         *counts.entry((problem.kind(), problem.severity())).or_insert(0) += 1;
     }
 
-    page.header(&list::PROBLEMS);
+    page.write_header(&list::PROBLEMS);
     for ((kind, severity), count) in counts {
         let severity = match severity {
             Severity::Warning => "warning",
             Severity::Critical => "critical",
         };
-        page.sample(&list::PROBLEMS, &[kind, severity], count);
+        page.write_sample(&list::PROBLEMS, &[kind, severity], count);
     }
 }

@@ -45,7 +45,7 @@ impl Tally {
 
     /// Writes all counts as samples of `metric`. The name is its only label.
     pub(crate) fn render(&self, page: &mut Page, metric: &Metric) {
-        page.labeled(metric, self.0.lock().iter());
+        page.write_labeled(metric, self.0.lock().iter());
     }
 }
 

@@ -76,14 +76,14 @@ pub fn sum(samples: Vec<TrafficSample>, now: UnixMs) -> Vec<TrafficSample> {
         sum.active_logins = sum.active_logins.max(sample.active_logins);
     }
 
-    let finish = |(at_unix_ms, sum): (u64, TrafficSample)| TrafficSample {
+    let finish_sample = |(at_unix_ms, sum): (u64, TrafficSample)| TrafficSample {
         at_unix_ms,
         p50_micros: percentile(&sum.calls_by_duration, 0.5),
         p99_micros: percentile(&sum.calls_by_duration, 0.99),
         calls_by_duration: Vec::new(),
         ..sum
     };
-    sums.into_iter().map(finish).collect()
+    sums.into_iter().map(finish_sample).collect()
 }
 
 /// Returns the cumulative counts since the node started.
@@ -106,8 +106,9 @@ fn totals(metrics: &Metrics) -> TrafficSample {
         // percentiles.
         let calls_by_duration =
             if may_wait { Vec::new() } else { buckets.chain([calls]).collect() };
-        let part = TrafficSample { calls, calls_by_duration, ..TrafficSample::default() };
-        combine(&mut total, &part, u64::saturating_add);
+        let histogram_sample =
+            TrafficSample { calls, calls_by_duration, ..TrafficSample::default() };
+        combine(&mut total, &histogram_sample, u64::saturating_add);
     }
     total
 }
@@ -116,9 +117,9 @@ fn combine(into: &mut TrafficSample, other: &TrafficSample, operator: fn(u64, u6
     into.calls = operator(into.calls, other.calls);
     into.failures = operator(into.failures, other.failures);
 
-    let cells = &mut into.calls_by_duration;
-    cells.resize(cells.len().max(other.calls_by_duration.len()), 0);
-    cells.iter_mut().zip(&other.calls_by_duration).for_each(|(a, b)| *a = operator(*a, *b));
+    let bucket_counts = &mut into.calls_by_duration;
+    bucket_counts.resize(bucket_counts.len().max(other.calls_by_duration.len()), 0);
+    bucket_counts.iter_mut().zip(&other.calls_by_duration).for_each(|(a, b)| *a = operator(*a, *b));
 }
 
 /// Estimates a percentile in microseconds by linear interpolation within a histogram bucket, as
@@ -128,18 +129,18 @@ fn percentile(cumulative_counts: &[u64], quantile: f64) -> u32 {
     let rank = *total as f64 * quantile;
 
     // `lower_bucket` and `upper_bucket` are pairs of a bucket's bound and its cumulative count.
-    let mut lower = (0.0, 0.0);
+    let mut lower_bucket = (0.0, 0.0);
     for ((bound, _), calls) in
         DurationHistogram::default().cumulative_counts().zip(cumulative_counts)
     {
-        let upper = (bound.as_micros() as f64, *calls as f64);
-        if upper.1 >= rank {
-            let fraction = (rank - lower.1) / (upper.1 - lower.1);
-            return (lower.0 + (upper.0 - lower.0) * fraction).round() as u32;
+        let upper_bucket = (bound.as_micros() as f64, *calls as f64);
+        if upper_bucket.1 >= rank {
+            let fraction = (rank - lower_bucket.1) / (upper_bucket.1 - lower_bucket.1);
+            return (lower_bucket.0 + (upper_bucket.0 - lower_bucket.0) * fraction).round() as u32;
         }
-        lower = upper;
+        lower_bucket = upper_bucket;
     }
-    lower.0 as u32
+    lower_bucket.0 as u32
 }
 
 #[cfg(test)]

@@ -88,7 +88,7 @@ impl Dispatcher {
     /// outstanding in this node's metrics.
     pub fn queue(&self, capacity: usize, request: &Extensions) -> Arc<ResponseQueue> {
         let caller = access::caller(request);
-        let unread = limit::unread(request);
+        let unread_responses = limit::unread(request);
         // A unary call's message may arrive long after its headers, so the cached identity may be
         // stale.
         caller.invalidate_identity();
@@ -98,7 +98,7 @@ impl Dispatcher {
             node_account: Arc::clone(account),
             latencies: Arc::clone(&metrics.latencies),
         };
-        ResponseQueue::new(capacity, queue_metrics, unread, admission.requester(&caller))
+        ResponseQueue::new(capacity, queue_metrics, unread_responses, admission.requester(&caller))
     }
 
     /// Starts the operations of one message, whose responses will appear in `queue`.
@@ -110,15 +110,17 @@ impl Dispatcher {
     ) {
         // If the caller seems to lack permission for an operation, check again after a read
         // barrier, because this node's copy of the identities may be stale.
-        let mut deferred = Vec::new();
+        let mut deferred_operations = Vec::new();
         if self.services.access.can_identify_locally(queue.requesting_caller()) {
-            self.admit_all(operations, received_at, queue, |operation, _| deferred.push(operation))
+            self.admit_all(operations, received_at, queue, |operation, _| {
+                deferred_operations.push(operation)
+            })
         } else {
-            deferred = operations
+            deferred_operations = operations
         }
 
-        if !deferred.is_empty() {
-            self.dispatch_after_catch_up(deferred, received_at, queue);
+        if !deferred_operations.is_empty() {
+            self.dispatch_after_catch_up(deferred_operations, received_at, queue);
         }
     }
 
@@ -136,9 +138,15 @@ impl Dispatcher {
         let deadline = received_at + CATCH_UP_TIMEOUT;
         let kind = Kind::Validate;
         let call_queue = Arc::clone(queue);
-        let call =
-            OperationContext { tag: 0, kind, received: received_at, deadline, queue: call_queue };
-        let slot = queue.open(call.pending(Arc::default(), Permit::internal()));
+        let call = OperationContext {
+            tag: 0,
+            kind,
+            received_at: received_at,
+            deadline,
+            queue: call_queue,
+        };
+        let slot =
+            queue.register_operation(call.to_pending_operation(Arc::default(), Permit::internal()));
 
         let operation_bytes =
             |operation| pipeline::operation_len(operation) + size_of::<v1::Operation>();
@@ -251,31 +259,41 @@ impl Dispatcher {
         let v1::Operation { tag, deadline_ms, traceparent, request } = operation;
         let deadline = received_at + decode::deadline(deadline_ms)?;
         let mut request = check::required("request", request)?;
-        let minted = minting::mint(&self.mac_keys, &mut request)?;
+        let minted_token = minting::mint(&self.mac_keys, &mut request)?;
         let kind = Kind::from_request(&request);
         permit.describe_operation(&request, &traceparent);
 
         let call = OperationContext {
             tag,
             kind,
-            received: received_at,
+            received_at: received_at,
             deadline,
             queue: Arc::clone(queue),
         };
-        let pending = PendingOperation { minted, ..call.pending(Arc::clone(tenant), permit) };
+        let pending = PendingOperation {
+            minted_token,
+            ..call.to_pending_operation(Arc::clone(tenant), permit)
+        };
 
         // A lagging node relays linearizable reads to the leader. Encode the request for that now,
         // because decoding consumes it.
-        let relayed =
+        let request_to_relay =
             self.services.node.lags().then(|| relayed::encode_request(request.clone(), deadline));
         let may_be_check = local::may_be_check(&request);
 
         match operation::decode(Some(request))? {
             CheckedRequest::Read(read) => {
-                let slot = queue.open(pending);
+                let slot = queue.register_operation(pending);
                 let is_linearizable = read.consistency == decode::Consistency::Linearizable;
-                let relayed = relayed.filter(|_| is_linearizable);
-                reads.push(PendingRead { read, relayed, may_be_check, kind, slot, deadline });
+                let request_to_relay = request_to_relay.filter(|_| is_linearizable);
+                reads.push(PendingRead {
+                    read,
+                    request_to_relay,
+                    may_be_check,
+                    kind,
+                    slot,
+                    deadline,
+                });
             }
             CheckedRequest::Write(mut write) => {
                 // A `SeenOnce` request detects the replay of a one-time proof, and client libraries
@@ -291,14 +309,14 @@ impl Dispatcher {
                 if let Operation::SendSignal(signal) = &write.command.operation {
                     caep::check(signal)?;
                 }
-                self.write(write, pending, call)?;
+                self.submit_write(write, pending, call)?;
             }
         }
         Ok(())
     }
 
     /// Verifies the tokens, if there are any, and submits the command to the node.
-    fn write(
+    fn submit_write(
         self: &Arc<Self>,
         write: Write,
         pending: PendingOperation,
@@ -314,9 +332,9 @@ impl Dispatcher {
             return Ok(());
         }
 
-        let followup = Followup::new(&write.command, tenant, call.received);
+        let followup = Followup::new(&write.command, tenant, call.received_at);
         let permit = pending.permit.clone();
-        let slot = call.queue.open(PendingOperation { followup, ..pending });
+        let slot = call.queue.register_operation(PendingOperation { followup, ..pending });
         if mac_check == MacCheck::Genuine {
             self.submit(&permit, write.command, slot, call);
             return Ok(());
@@ -355,19 +373,19 @@ impl Dispatcher {
     /// Verifies the MACs of all tokens in a write, and returns the least favourable result. A
     /// single forged token thus causes a whole transaction to be refused.
     fn verify_macs(&self, write: &Write, tenant: &TenantId) -> Result<MacCheck, Failure> {
-        let mut worst = MacCheck::Genuine;
+        let mut combined_mac_check = MacCheck::Genuine;
         for (token, mac) in write.presented_tokens() {
             match self.mac_keys.verify(tenant, token, mac)? {
                 MacCheck::Forged => return Ok(MacCheck::Forged),
-                MacCheck::Unknown => worst = MacCheck::Unknown,
+                MacCheck::Unknown => combined_mac_check = MacCheck::Unknown,
                 MacCheck::Genuine => {}
             }
         }
-        Ok(worst)
+        Ok(combined_mac_check)
     }
 
     fn submit(&self, permit: &Permit, command: Command, slot: Slot, call: OperationContext) {
-        let OperationContext { received: received_at, deadline, queue, .. } = call;
+        let OperationContext { received_at: received_at, deadline, queue, .. } = call;
         // An `Acquire` may have to wait for its lock. Send its reply to `LockWaiters`, which delays
         // the response until the wait is over.
         let sink: Arc<dyn ReplySink> = match AcquireKey::from_command(&command) {
@@ -431,8 +449,8 @@ impl Dispatcher {
             |(pending, reply): &OperationReply| Some((pending.tag, reply.as_ref().ok()?.position));
         queue.traced.record_positions(ready.replies.iter().filter_map(tag_and_position));
 
-        let mut results = ready.done;
-        results.reserve(ready.replies.len() + ready.overdue.len());
+        let mut results = ready.finished_results;
+        results.reserve(ready.replies.len() + ready.timed_out_operations.len());
         // Look up the leader's address at most once per batch. When a leader is lost, all
         // outstanding operations fail together, and each failure contains that address.
         let mut leader = None;
@@ -451,12 +469,12 @@ impl Dispatcher {
             results.extend(response.map(|response| operation_result(tag, response)));
         }
 
-        for pending in ready.overdue {
+        for pending in ready.timed_out_operations {
             results.push(operation_result(pending.tag, Err(failures::timed_out())));
         }
 
         self.services.metrics.operations.count(&results);
-        for call in queue.traced.end(&results) {
+        for call in queue.traced.finish_calls(&results) {
             let latency = call.ended_at.duration_since(call.received_at);
             context::log_if_slow_or_failed(call.trace, call.kind, latency, call.failure.as_ref());
             if let Some(spans) = &self.spans {
@@ -478,7 +496,7 @@ impl Dispatcher {
         self.services.metrics.over_limit.count_outcome(&pending.tenant, &reply.outcome);
 
         let reply = revocation_counts::count_or_retry(&self.services, &pending, reply, queue)?;
-        match self.responses.write(&pending, reply) {
+        match self.responses.build_response(&pending, reply) {
             Ok(ReplyConversion::Response(response)) => Some(Ok(response)),
             Ok(ReplyConversion::KeyUnknown(reply)) => {
                 let responses = self.responses.clone();
@@ -506,16 +524,25 @@ struct OperationContext {
     /// The number that the caller chose to match this operation with its response.
     tag: u64,
     kind: Kind,
-    received: Instant,
+    received_at: Instant,
     deadline: Instant,
     queue: Arc<ResponseQueue>,
 }
 
 impl OperationContext {
-    fn pending(&self, tenant: Arc<str>, permit: Permit) -> PendingOperation {
-        let Self { tag, kind, received: received_at, deadline, .. } = *self;
+    fn to_pending_operation(&self, tenant: Arc<str>, permit: Permit) -> PendingOperation {
+        let Self { tag, kind, received_at: received_at, deadline, .. } = *self;
         let followup = Followup::Nothing;
-        let minted = None;
-        PendingOperation { tag, kind, tenant, received_at, deadline, followup, minted, permit }
+        let minted_token = None;
+        PendingOperation {
+            tag,
+            kind,
+            tenant,
+            received_at,
+            deadline,
+            followup,
+            minted_token,
+            permit,
+        }
     }
 }

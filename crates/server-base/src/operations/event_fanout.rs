@@ -26,7 +26,7 @@ pub struct EventFanout {
 
 impl EventSink for EventFanout {
     fn event(&self, event: Event) {
-        self.feeds.touch(&event);
+        self.feeds.mark_tenant_changed(&event);
         self.log.write(&event);
 
         if event.erases

@@ -138,14 +138,14 @@ pub(crate) struct FlightWaiter {
 
 #[derive(Default)]
 struct WaiterTables {
-    acquires: HashMap<Position, Vec<LockWaiter>>,
-    flights: HashMap<(TenantId, LockName), Vec<FlightWaiter>>,
+    acquire_waiters: HashMap<Position, Vec<LockWaiter>>,
+    single_flight_waiters: HashMap<(TenantId, LockName), Vec<FlightWaiter>>,
     /// The lock-queue positions of newly registered waiters. Each must be looked up in the state
     /// once, because the lock may have been granted or refused before the waiter was registered.
-    unchecked: Vec<Position>,
+    unchecked_acquire_positions: Vec<Position>,
     /// The locks for which the published result (single flight) must be looked up again, because
     /// callers wait for it and the lock may have changed.
-    changed: HashSet<(TenantId, LockName)>,
+    changed_locks: HashSet<(TenantId, LockName)>,
     state_replaced: bool,
     pending_withdrawals: Vec<(Instant, TenantId, Withdraw)>,
     closed: bool,
@@ -153,7 +153,9 @@ struct WaiterTables {
 
 impl WaiterTables {
     fn is_empty(&self) -> bool {
-        self.acquires.is_empty() && self.flights.is_empty() && self.pending_withdrawals.is_empty()
+        self.acquire_waiters.is_empty()
+            && self.single_flight_waiters.is_empty()
+            && self.pending_withdrawals.is_empty()
     }
 
     fn schedule_withdrawal(&mut self, waiter: LockWaiter) {
@@ -189,8 +191,8 @@ impl LockWaiters {
     /// gets its response when the lock is granted or refused.
     fn add_lock_waiter(&self, queued_at: Position, waiter: LockWaiter) {
         let Some(mut inner) = self.lock_unless_closed(&waiter.caller) else { return };
-        inner.unchecked.push(queued_at);
-        inner.acquires.entry(queued_at).or_default().push(waiter);
+        inner.unchecked_acquire_positions.push(queued_at);
+        inner.acquire_waiters.entry(queued_at).or_default().push(waiter);
         drop(inner);
         self.wakeup.notify_one();
     }
@@ -201,8 +203,8 @@ impl LockWaiters {
     pub(crate) fn add_flight_waiter(&self, waiter: FlightWaiter) {
         let key = (waiter.tenant.clone(), waiter.query.lock.clone());
         let Some(mut inner) = self.lock_unless_closed(&waiter.caller) else { return };
-        inner.changed.insert(key.clone());
-        inner.flights.entry(key).or_default().push(waiter);
+        inner.changed_locks.insert(key.clone());
+        inner.single_flight_waiters.entry(key).or_default().push(waiter);
         drop(inner);
         self.wakeup.notify_one();
     }
@@ -210,12 +212,12 @@ impl LockWaiters {
     /// Handles a notice from the state machine about a lock.
     pub(crate) fn handle_notice(&self, handle_notice: LeaseNotice) {
         match handle_notice {
-            LeaseNotice::Settled { place, reply } => self.settle(place, &reply),
+            LeaseNotice::Settled { place, reply } => self.reply_to_waiters(place, &reply),
             LeaseNotice::Changed { tenant, lock } => {
                 let mut inner = self.inner.lock();
                 let key = (tenant, lock);
-                if inner.flights.contains_key(&key) {
-                    inner.changed.insert(key);
+                if inner.single_flight_waiters.contains_key(&key) {
+                    inner.changed_locks.insert(key);
                     drop(inner);
                     self.wakeup.notify_one();
                 }
@@ -232,9 +234,9 @@ impl LockWaiters {
 
     /// Sends the final reply to all callers that wait for the lock request that was queued at
     /// `queued_at`.
-    fn settle(&self, queued_at: Position, reply: &Reply) {
+    fn reply_to_waiters(&self, queued_at: Position, reply: &Reply) {
         let mut inner = self.inner.lock();
-        for waiter in inner.acquires.remove(&queued_at).unwrap_or_default() {
+        for waiter in inner.acquire_waiters.remove(&queued_at).unwrap_or_default() {
             match waiter.caller.queue() {
                 Some(queue) => queue.reply(waiter.caller.slot.0, Ok(reply.clone())),
                 // The lock was granted to a caller that has disconnected, so schedule its release.
@@ -249,21 +251,27 @@ impl LockWaiters {
     pub fn close(&self) {
         let mut inner = self.inner.lock();
         inner.closed = true;
-        let drained = (std::mem::take(&mut inner.acquires), std::mem::take(&mut inner.flights));
+        let drained_waiters = (
+            std::mem::take(&mut inner.acquire_waiters),
+            std::mem::take(&mut inner.single_flight_waiters),
+        );
         drop(inner);
 
-        let acquires = drained.0.into_values().flatten().map(|waiter| waiter.caller);
-        let flights = drained.1.into_values().flatten().map(|waiter| waiter.caller);
-        acquires.chain(flights).for_each(|caller| caller.respond(Err(failures::shutting_down())));
+        let acquire_callers = drained_waiters.0.into_values().flatten().map(|waiter| waiter.caller);
+        let single_flight_callers =
+            drained_waiters.1.into_values().flatten().map(|waiter| waiter.caller);
+        acquire_callers
+            .chain(single_flight_callers)
+            .for_each(|caller| caller.respond(Err(failures::shutting_down())));
     }
 
     /// Fails all callers that wait for a lock, so that they retry at another node. This node has
     /// lost contact with the cluster, and would not learn when a lock is granted.
     fn redirect_waiters(&self) {
         let mut inner = self.inner.lock();
-        let drained: Vec<LockWaiter> =
-            inner.acquires.drain().flat_map(|(_, waiters)| waiters).collect();
-        for waiter in drained {
+        let drained_waiters: Vec<LockWaiter> =
+            inner.acquire_waiters.drain().flat_map(|(_, waiters)| waiters).collect();
+        for waiter in drained_waiters {
             if let Some(queue) = waiter.caller.queue() {
                 let why = "this node has lost contact with the cluster";
                 queue.reply(waiter.caller.slot.0, Err(ProposeError::Unknown { why }));
@@ -279,24 +287,24 @@ impl LockWaiters {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
 
-        let is_lost = |waiter: &mut LockWaiter| {
+        let has_stopped_waiting = |waiter: &mut LockWaiter| {
             waiter.caller.deadline <= now || waiter.caller.queue().is_none()
         };
-        let lost: Vec<_> = inner
-            .acquires
+        let abandoned_waiters: Vec<_> = inner
+            .acquire_waiters
             .values_mut()
-            .flat_map(|waiters| waiters.extract_if(.., is_lost))
+            .flat_map(|waiters| waiters.extract_if(.., has_stopped_waiting))
             .collect();
-        inner.acquires.retain(|_, waiters| !waiters.is_empty());
-        for waiter in lost {
+        inner.acquire_waiters.retain(|_, waiters| !waiters.is_empty());
+        for waiter in abandoned_waiters {
             waiter.caller.respond(Err(failures::timed_out()));
             inner.schedule_withdrawal(waiter);
         }
 
-        for waiters in inner.flights.values_mut() {
+        for waiters in inner.single_flight_waiters.values_mut() {
             waiters.retain(|waiter| waiter.caller.queue().is_some());
         }
-        inner.flights.retain(|_, waiters| !waiters.is_empty());
+        inner.single_flight_waiters.retain(|_, waiters| !waiters.is_empty());
 
         for (_, tenant, withdraw) in
             inner.pending_withdrawals.extract_if(.., |(deadline, ..)| *deadline <= now)
@@ -310,8 +318,12 @@ impl LockWaiters {
     /// Responds to newly registered waiters whose lock has already been granted or refused.
     fn check_acquires(&self, node: &Node, queue_positions: Vec<Position>) {
         for queued_at in queue_positions {
-            let key =
-                self.inner.lock().acquires.get(&queued_at).map(|waiters| waiters[0].key.clone());
+            let key = self
+                .inner
+                .lock()
+                .acquire_waiters
+                .get(&queued_at)
+                .map(|waiters| waiters[0].key.clone());
             let Some(key) = key else { continue };
 
             let AcquireKey { tenant, lock, request } = &key;
@@ -319,7 +331,7 @@ impl LockWaiters {
                 read::acquire_result(view, meta, tenant, lock, *request, queued_at)
             });
             match result {
-                Ok(Some(reply)) => self.settle(queued_at, &reply),
+                Ok(Some(reply)) => self.reply_to_waiters(queued_at, &reply),
                 Ok(None) => {}
                 // `state_unreadable` logs the error. Don't send the failure to the waiting caller,
                 // which keeps waiting until its deadline.
@@ -333,7 +345,7 @@ impl LockWaiters {
     fn check_flights(&self, node: &Node, keys: impl IntoIterator<Item = (TenantId, LockName)>) {
         let now = Instant::now();
         for key in keys {
-            let waiters = self.inner.lock().flights.remove(&key).unwrap_or_default();
+            let waiters = self.inner.lock().single_flight_waiters.remove(&key).unwrap_or_default();
             let mut still_waiting = Vec::new();
             for flight_waiter in
                 waiters.into_iter().filter(|waiter| waiter.caller.queue().is_some())
@@ -364,7 +376,12 @@ impl LockWaiters {
             }
 
             if !still_waiting.is_empty() {
-                self.inner.lock().flights.entry(key).or_default().extend(still_waiting);
+                self.inner
+                    .lock()
+                    .single_flight_waiters
+                    .entry(key)
+                    .or_default()
+                    .extend(still_waiting);
             }
         }
     }
@@ -377,7 +394,12 @@ impl LockWaiters {
             return None;
         }
 
-        let deadline = inner.flights.values().flatten().map(|waiter| waiter.caller.deadline).min();
+        let deadline = inner
+            .single_flight_waiters
+            .values()
+            .flatten()
+            .map(|waiter| waiter.caller.deadline)
+            .min();
         Some(deadline.map_or(next_scan_at, |deadline| deadline.min(next_scan_at)))
     }
 
@@ -400,19 +422,20 @@ impl LockWaiters {
             let (unchecked, changed) = {
                 let mut inner = self.inner.lock();
                 let check_all = std::mem::take(&mut inner.state_replaced);
-                let mut unchecked = std::mem::take(&mut inner.unchecked);
-                let mut changed = std::mem::take(&mut inner.changed);
+                let mut unchecked_positions =
+                    std::mem::take(&mut inner.unchecked_acquire_positions);
+                let mut changed_locks = std::mem::take(&mut inner.changed_locks);
 
-                let timed_out = inner.flights.iter().filter(|(_, waiters)| {
+                let timed_out = inner.single_flight_waiters.iter().filter(|(_, waiters)| {
                     waiters.iter().any(|waiter| waiter.caller.deadline <= now)
                 });
-                changed.extend(timed_out.map(|(key, _)| key.clone()));
+                changed_locks.extend(timed_out.map(|(key, _)| key.clone()));
 
                 if check_all {
-                    unchecked = inner.acquires.keys().copied().collect();
-                    changed.extend(inner.flights.keys().cloned());
+                    unchecked_positions = inner.acquire_waiters.keys().copied().collect();
+                    changed_locks.extend(inner.single_flight_waiters.keys().cloned());
                 }
-                (unchecked, changed)
+                (unchecked_positions, changed_locks)
             };
 
             self.check_acquires(&node, unchecked);

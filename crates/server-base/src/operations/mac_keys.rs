@@ -63,8 +63,8 @@ impl MacKeys {
 
         let compute_mac =
             |keys: &TenantKeys| keys.mac(token.kid, token.family, token.generation, token.digest);
-        let expected = self.with_keys(tenant, compute_mac)?;
-        Ok(match expected {
+        let expected_mac = self.with_keys(tenant, compute_mac)?;
+        Ok(match expected_mac {
             Some(expected) if expected == *mac => MacCheck::Genuine,
             Some(_) => MacCheck::Forged,
             None => MacCheck::Unknown,
@@ -107,8 +107,8 @@ impl MacKeys {
         tenant: &TenantId,
         lookup: impl Fn(&TenantKeys) -> Option<R>,
     ) -> Result<Option<R>, Failure> {
-        let cached = self.tenants.read().get(tenant).cloned();
-        if let Some(result) = cached.as_deref().and_then(&lookup) {
+        let cached_keys = self.tenants.read().get(tenant).cloned();
+        if let Some(result) = cached_keys.as_deref().and_then(&lookup) {
             return Ok(Some(result));
         }
 

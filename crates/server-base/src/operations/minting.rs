@@ -58,12 +58,12 @@ pub(crate) fn mint(
     keys: &MacKeys,
     request: &mut Request,
 ) -> Result<Option<Arc<MintedToken>>, Failure> {
-    let minted = match request {
+    let minted_token = match request {
         Request::CreateFamily(create) if create.mint => Some(mint_first_token(keys, create)?),
         Request::Rotate(rotate) if rotate.successor.is_none() => mint_successor(rotate)?,
         _ => None,
     };
-    Ok(minted.map(Arc::new))
+    Ok(minted_token.map(Arc::new))
 }
 
 /// Mints the first token of a family.
@@ -219,7 +219,7 @@ impl MintedToken {
         token: &TokenSecret,
         issued: &v1::IssuedToken,
     ) -> Result<String, Failure> {
-        let issued = answer::decode_issued("token", issued).map_err(Failure::from)?;
+        let issued_token = answer::decode_issued("token", issued).map_err(Failure::from)?;
         let (secret, family, generation) = match token {
             TokenSecret::Opaque(text) => return Ok(text.to_string()),
             TokenSecret::Native { secret, family, generation } => {
@@ -227,7 +227,8 @@ impl MintedToken {
             }
         };
 
-        let key = issued.key.ok_or_else(|| reply::internal_error("a native token has no mac"))?;
+        let key =
+            issued_token.key.ok_or_else(|| reply::internal_error("a native token has no mac"))?;
         let kid = key.kid;
         let mac = key.mac;
         let tenant_tag = tenant_tag(&self.tenant);

@@ -27,7 +27,7 @@ pub(crate) struct PendingOperation {
     /// The work needed to turn the node's reply into a response.
     pub(crate) followup: Followup,
     /// The token that this node has minted for the operation.
-    pub(crate) minted: Option<Arc<MintedToken>>,
+    pub(crate) minted_token: Option<Arc<MintedToken>>,
     /// Counts the operation against the limits until it completes, and writes its audit line.
     pub(crate) permit: Permit,
 }
@@ -50,25 +50,27 @@ impl Followup {
     /// Determines what must be added to the reply of `command` to build its response. The request
     /// arrived at `received_at`.
     pub(crate) fn new(command: &Command, tenant: &TenantId, received_at: Instant) -> Self {
-        let mac = |digest| Self::Mac(IssuedSecret { tenant: tenant.clone(), digest });
+        let mac_followup = |digest| Self::Mac(IssuedSecret { tenant: tenant.clone(), digest });
         match &command.operation {
-            Operation::CreateFamily(create) => mac(create.digest),
-            Operation::Rotate(rotate) => mac(rotate.successor),
+            Operation::CreateFamily(create) => mac_followup(create.digest),
+            Operation::Rotate(rotate) => mac_followup(rotate.successor),
             Operation::Transact(transact) => {
-                let parts = |parts: &[Part]| parts.iter().map(PendingPart::new).collect();
-                let then = parts(&transact.then);
-                let otherwise = parts(&transact.otherwise);
+                let to_pending_parts = |to_pending_parts: &[Part]| {
+                    to_pending_parts.iter().map(PendingPart::new).collect()
+                };
+                let then = to_pending_parts(&transact.then);
+                let otherwise = to_pending_parts(&transact.otherwise);
                 Self::Macs(Arc::new(TransactionParts { tenant: tenant.clone(), then, otherwise }))
             }
             Operation::RevokeWhere(revoke) => {
                 let tenant = tenant.clone();
-                let matching = revoke.matching.clone();
+                let criteria = revoke.matching.clone();
                 let command = command.clone();
                 Self::Count(Arc::new(PendingRevokeWhere {
                     tenant,
-                    matching,
+                    criteria,
                     command,
-                    received: received_at,
+                    received_at: received_at,
                 }))
             }
             _ => Self::Nothing,
@@ -123,10 +125,10 @@ impl PendingPart {
 #[derive(Debug)]
 pub(crate) struct PendingRevokeWhere {
     pub(crate) tenant: TenantId,
-    pub(crate) matching: Criteria,
+    pub(crate) criteria: Criteria,
     /// The original command, which a retry submits again.
     pub(crate) command: Command,
     /// When the request arrived. Retries keep this time, so the request's age includes all
     /// attempts.
-    pub(crate) received: Instant,
+    pub(crate) received_at: Instant,
 }

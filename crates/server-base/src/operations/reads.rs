@@ -40,7 +40,7 @@ pub(crate) struct ReadExecutor {
 pub(crate) struct PendingRead {
     pub(crate) read: Read,
     /// The encoded operation, if this node lags and must relay the read to the leader.
-    pub(crate) relayed: Option<Bytes>,
+    pub(crate) request_to_relay: Option<Bytes>,
     /// Whether the read may be served without a read barrier if local checks are on: see
     /// [`local::may_be_check`].
     pub(crate) may_be_check: bool,
@@ -83,8 +83,9 @@ impl ReadExecutor {
             }
         }
 
-        let relayed = reads.extract_if(.., |pending| pending.relayed.is_some());
-        let relay_futures: Vec<_> = relayed.map(|pending| self.relay(pending, queue)).collect();
+        let reads_to_relay = reads.extract_if(.., |pending| pending.request_to_relay.is_some());
+        let relay_futures: Vec<_> =
+            reads_to_relay.map(|pending| self.relay(pending, queue)).collect();
 
         // Group the remaining reads by consistency, so that each group needs only one barrier.
         let mut groups = Vec::new();
@@ -116,16 +117,16 @@ impl ReadExecutor {
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let Some(deadline) = group.iter().map(|pending| pending.deadline).max() else { return };
-            let point = match wait_for_read_point(&self.mac_keys.node, consistency, deadline).await
-            {
-                Ok(point) => point,
-                Err(failure) => return fail_all(group, &failure, queue),
-            };
-            let point = &point;
+            let read_point =
+                match wait_for_read_point(&self.mac_keys.node, consistency, deadline).await {
+                    Ok(point) => point,
+                    Err(failure) => return fail_all(group, &failure, queue),
+                };
+            let read_point = &read_point;
 
             // Start the reads in order. Stop early if the connection has buffered too many
             // responses that its caller hasn't received.
-            let mut stepwise = Vec::new();
+            let mut multi_step_reads = Vec::new();
             let mut pages = Vec::new();
             let mut started_count = 0;
             for pending in group {
@@ -136,24 +137,24 @@ impl ReadExecutor {
 
                 let reads = self.paced_reads(pending, queue);
                 let plan = match reads.acquire(pending.deadline).await {
-                    Ok(_permit) => self.plan_read(pending, reads, point, queue),
+                    Ok(_permit) => self.plan_read(pending, reads, read_point, queue),
                     Err(failure) => ReadPlan::Ready(Err(failure.into())),
                 };
 
                 match plan {
                     ReadPlan::Ready(result) => {
-                        queue.complete(pending.slot, self.to_response(pending, point, result))
+                        queue.complete(pending.slot, self.to_response(pending, read_point, result))
                     }
-                    ReadPlan::Stepwise(read_future) => stepwise.push(async move {
+                    ReadPlan::Stepwise(read_future) => multi_step_reads.push(async move {
                         queue.complete(
                             pending.slot,
-                            self.to_response(pending, point, read_future.await),
+                            self.to_response(pending, read_point, read_future.await),
                         );
                     }),
                     ReadPlan::Page(read_future) => pages.push(async move {
                         let permit = queue.acquire_page(pending.deadline).await;
                         let page = match permit {
-                            Some(_) => self.to_response(pending, point, read_future.await),
+                            Some(_) => self.to_response(pending, read_point, read_future.await),
                             None => Err(failures::slow_consumer("pages of listings")),
                         };
                         queue.complete_page(pending.slot, page, permit);
@@ -177,7 +178,7 @@ impl ReadExecutor {
                 }
             };
 
-            join3(join_all(stepwise), join_all(pages), serve_postponed).await;
+            join3(join_all(multi_step_reads), join_all(pages), serve_postponed).await;
         })
     }
 
@@ -225,14 +226,16 @@ impl ReadExecutor {
                 ReadPlan::Stepwise(Box::pin(queries::check_many(rows, tokens)))
             }
             Query::Access(tokens) => ReadPlan::Ready(queries::check_access(&rows, tokens)),
-            Query::Revocation(position) => ReadPlan::Ready(queries::revocation(&rows, *position)),
+            Query::Revocation(position) => {
+                ReadPlan::Ready(queries::read_revocation(&rows, *position))
+            }
             Query::Record { kind, by, include_suspended: true } => {
                 ReadPlan::Ready(queries::record_to_delete(&rows, kind, by))
             }
             Query::Record { kind, by, .. } => ReadPlan::Ready(queries::record(&rows, kind, by)),
             Query::Session(session) => ReadPlan::Ready(queries::session(&rows, session)),
-            Query::Lock(lock) => ReadPlan::Ready(queries::lock(&rows, lock)),
-            Query::Flight(query) => match queries::flight(&rows, query) {
+            Query::Lock(lock) => ReadPlan::Ready(queries::read_lock(&rows, lock)),
+            Query::Flight(query) => match queries::read_single_flight_result(&rows, query) {
                 Some(result) => ReadPlan::Ready(result),
                 None => {
                     self.lock_waiters
@@ -240,12 +243,18 @@ impl ReadExecutor {
                     ReadPlan::AwaitFlight
                 }
             },
-            Query::Families(query) => ReadPlan::Page(Box::pin(queries::families(rows, query))),
+            Query::Families(query) => {
+                ReadPlan::Page(Box::pin(queries::list_family_page(rows, query)))
+            }
             Query::FamilyCount(query) => {
                 ReadPlan::Stepwise(Box::pin(queries::count_families(rows, query)))
             }
-            Query::Records(query) => ReadPlan::Page(Box::pin(queries::records(rows, query))),
-            Query::Sessions(query) => ReadPlan::Page(Box::pin(queries::sessions(rows, query))),
+            Query::Records(query) => {
+                ReadPlan::Page(Box::pin(queries::list_record_page(rows, query)))
+            }
+            Query::Sessions(query) => {
+                ReadPlan::Page(Box::pin(queries::list_session_page(rows, query)))
+            }
             Query::SessionClients(query) => {
                 ReadPlan::Page(Box::pin(queries::session_clients(rows, query)))
             }

@@ -78,9 +78,9 @@ pub struct ReadyBatch {
     /// Replies that have yet to be converted into results.
     pub(crate) replies: Vec<OperationReply>,
     /// Finished results.
-    pub(crate) done: Vec<v1::OperationResult>,
+    pub(crate) finished_results: Vec<v1::OperationResult>,
     /// Operations that were not answered in time.
-    pub(crate) overdue: Vec<PendingOperation>,
+    pub(crate) timed_out_operations: Vec<PendingOperation>,
     /// Counts the batch's memory as used until the batch is sent.
     pub memory: ResponseMemory,
 }
@@ -90,7 +90,7 @@ pub struct ReadyBatch {
 #[derive(Default)]
 pub struct ResponseMemory {
     bytes: Option<UsageGuard>,
-    pages: Vec<OwnedSemaphorePermit>,
+    page_permits: Vec<OwnedSemaphorePermit>,
 }
 
 impl ResponseMemory {
@@ -103,7 +103,9 @@ impl ResponseMemory {
 
 impl ReadyBatch {
     fn is_empty(&self) -> bool {
-        self.replies.is_empty() && self.done.is_empty() && self.overdue.is_empty()
+        self.replies.is_empty()
+            && self.finished_results.is_empty()
+            && self.timed_out_operations.is_empty()
     }
 }
 
@@ -118,17 +120,17 @@ struct SlotEntry {
 #[derive(Default)]
 struct QueueState {
     entries: Vec<SlotEntry>,
-    free: Vec<u32>,
+    free_indexes: Vec<u32>,
     /// Adds this queue's pending operations to the node's total of outstanding operations. It is
     /// `None` only in the default value of this struct.
-    outstanding: Option<UsageGuard>,
+    pending_count_guard: Option<UsageGuard>,
     /// The queue capacity that the pending operations use. An operation that may return stored
     /// values uses [`VALUE_WEIGHT`] units.
-    weight: usize,
+    used_capacity: usize,
     replies: Vec<OperationReply>,
-    done: Vec<v1::OperationResult>,
+    finished_results: Vec<v1::OperationResult>,
     /// Results to be sent later, the earliest first.
-    delayed: VecDeque<(Instant, v1::OperationResult)>,
+    delayed_results: VecDeque<(Instant, v1::OperationResult)>,
     memory: ResponseMemory,
     closed: bool,
     /// The status that ends the stream after all responses.
@@ -140,14 +142,17 @@ struct QueueState {
 
 impl QueueState {
     fn occupancy(&self) -> usize {
-        self.weight + self.replies.len() + self.done.len() + self.delayed.len()
+        self.used_capacity
+            + self.replies.len()
+            + self.finished_results.len()
+            + self.delayed_results.len()
     }
 
     /// Moves each delayed result whose delay has elapsed to `finished_results`, the list of results
     /// that are ready to be sent.
     fn release_due(&mut self, now: Instant) {
-        while let Some((_, result)) = self.delayed.pop_front_if(|(due, _)| *due <= now) {
-            self.done.push(result);
+        while let Some((_, result)) = self.delayed_results.pop_front_if(|(due, _)| *due <= now) {
+            self.finished_results.push(result);
         }
     }
 
@@ -160,11 +165,11 @@ impl QueueState {
 
     fn close_at(&mut self, index: usize) -> Option<PendingOperation> {
         let pending = self.entries[index].pending.take()?;
-        self.free.push(index as u32);
-        if let Some(outstanding) = &mut self.outstanding {
+        self.free_indexes.push(index as u32);
+        if let Some(outstanding) = &mut self.pending_count_guard {
             outstanding.release(1);
         }
-        self.weight -= weight(pending.kind);
+        self.used_capacity -= weight(pending.kind);
         Some(pending)
     }
 
@@ -188,7 +193,7 @@ impl QueueState {
 /// The pending operations of one caller, and its unsent responses.
 pub struct ResponseQueue {
     inner: Mutex<QueueState>,
-    ready: Notify,
+    response_ready: Notify,
     capacity_freed: Notify,
     /// The responses that the connection's caller has not received yet. While their size exceeds
     /// the limit, the node reads no further requests.
@@ -215,10 +220,10 @@ impl ResponseQueue {
         requester: Requester,
     ) -> Arc<Self> {
         let QueueMetrics { node_account, latencies } = metrics;
-        let outstanding = Some(UsageGuard::empty(node_account, Resource::Operations));
+        let pending_count_guard = Some(UsageGuard::empty(node_account, Resource::Operations));
         Arc::new(Self {
-            inner: Mutex::new(QueueState { outstanding, ..QueueState::default() }),
-            ready: Notify::new(),
+            inner: Mutex::new(QueueState { pending_count_guard, ..QueueState::default() }),
+            response_ready: Notify::new(),
             capacity_freed: Notify::new(),
             unread,
             capacity,
@@ -234,14 +239,14 @@ impl ResponseQueue {
     }
 
     /// Registers a pending operation, and returns the [`Slot`] with which to complete it.
-    pub(crate) fn open(&self, pending: PendingOperation) -> Slot {
+    pub(crate) fn register_operation(&self, pending: PendingOperation) -> Slot {
         let mut inner = self.inner.lock();
-        if let Some(outstanding) = &mut inner.outstanding {
+        if let Some(outstanding) = &mut inner.pending_count_guard {
             outstanding.add(1);
         }
-        inner.weight += weight(pending.kind);
+        inner.used_capacity += weight(pending.kind);
 
-        let index = match inner.free.pop() {
+        let index = match inner.free_indexes.pop() {
             Some(index) => index as usize,
             None => {
                 inner.entries.push(SlotEntry::default());
@@ -264,7 +269,7 @@ impl ResponseQueue {
         response: impl Future<Output = Result<Response, Failure>> + Send + 'static,
     ) {
         let queue = Arc::clone(self);
-        let slot = self.open(pending);
+        let slot = self.register_operation(pending);
         tokio::spawn(async move { queue.complete(slot, response.await) });
     }
 
@@ -290,10 +295,10 @@ impl ResponseQueue {
 
         let result = operation_result(pending.tag, result);
         inner.memory.bytes(&self.unread).add(pipeline::result_len(&result));
-        inner.memory.pages.extend(page);
-        inner.done.push(result);
+        inner.memory.page_permits.extend(page);
+        inner.finished_results.push(result);
         drop(inner);
-        self.ready.notify_one();
+        self.response_ready.notify_one();
     }
 
     /// Waits until the connection may buffer more responses. Returns `false` on timeout, or if the
@@ -311,14 +316,14 @@ impl ResponseQueue {
     /// Removes the pending operation in `slot` without sending a response.
     pub(crate) fn withdraw(&self, slot: Slot) {
         self.inner.lock().close_slot(slot);
-        self.ready.notify_one();
+        self.response_ready.notify_one();
     }
 
     /// Queues the response to an operation that was never registered as pending with
     /// [`Self::register_operation`].
     pub(crate) fn respond(&self, tag: u64, result: Result<Response, Failure>) {
-        self.inner.lock().done.push(operation_result(tag, result));
-        self.ready.notify_one();
+        self.inner.lock().finished_results.push(operation_result(tag, result));
+        self.response_ready.notify_one();
     }
 
     /// Queues the refusal of an operation that exceeded a limit. The refusal is sent after a delay,
@@ -328,11 +333,11 @@ impl ResponseQueue {
         tag: u64,
         LimitRefusal { failure, respond_at }: LimitRefusal,
     ) {
-        let delayed = &mut self.inner.lock().delayed;
+        let delayed_results = &mut self.inner.lock().delayed_results;
         // Keep the queue sorted, by never scheduling a refusal before the previous one.
-        let due = delayed.back().map_or(respond_at, |(last, _)| respond_at.max(*last));
-        delayed.push_back((due, operation_result(tag, Err(failure))));
-        self.ready.notify_one();
+        let due_at = delayed_results.back().map_or(respond_at, |(last, _)| respond_at.max(*last));
+        delayed_results.push_back((due_at, operation_result(tag, Err(failure))));
+        self.response_ready.notify_one();
     }
 
     /// Stops the queue from accepting operations. After all remaining responses are sent, the
@@ -342,7 +347,7 @@ impl ResponseQueue {
         inner.closed = true;
         inner.final_status = final_status;
         drop(inner);
-        self.ready.notify_one();
+        self.response_ready.notify_one();
     }
 
     /// Takes the status that ends the stream.
@@ -355,14 +360,14 @@ impl ResponseQueue {
         let mut inner = self.inner.lock();
         inner.abandoned = true;
         // Move the responses out, to free them after the lock is released.
-        let discarded = (
+        let discarded_responses = (
             std::mem::take(&mut inner.replies),
-            std::mem::take(&mut inner.done),
-            std::mem::take(&mut inner.delayed),
+            std::mem::take(&mut inner.finished_results),
+            std::mem::take(&mut inner.delayed_results),
             std::mem::take(&mut inner.memory),
         );
         drop(inner);
-        drop(discarded);
+        drop(discarded_responses);
         self.capacity_freed.notify_waiters();
     }
 
@@ -408,21 +413,21 @@ impl ResponseQueue {
                 let mut inner = self.inner.lock();
                 let now = Instant::now();
                 inner.release_due(now);
-                let ready = ReadyBatch {
-                    overdue: inner.take_overdue(now),
+                let ready_batch = ReadyBatch {
+                    timed_out_operations: inner.take_overdue(now),
                     replies: std::mem::take(&mut inner.replies),
-                    done: std::mem::take(&mut inner.done),
+                    finished_results: std::mem::take(&mut inner.finished_results),
                     memory: std::mem::take(&mut inner.memory),
                 };
-                if !ready.is_empty() {
+                if !ready_batch.is_empty() {
                     drop(inner);
                     self.capacity_freed.notify_waiters();
-                    return Some(ready);
+                    return Some(ready_batch);
                 }
 
-                let next_refusal_at = inner.delayed.front().map(|(due, _)| *due);
+                let next_refusal_at = inner.delayed_results.front().map(|(due, _)| *due);
                 let is_drained =
-                    inner.entries.len() == inner.free.len() && next_refusal_at.is_none();
+                    inner.entries.len() == inner.free_indexes.len() && next_refusal_at.is_none();
                 if inner.closed && is_drained {
                     return None;
                 }
@@ -433,7 +438,7 @@ impl ResponseQueue {
 
             tokio::select! {
                 biased;
-                () = self.ready.notified() => {}
+                () = self.response_ready.notified() => {}
                 () = tokio::time::sleep_until(wakeup_at) => {}
             }
         }
@@ -463,7 +468,7 @@ impl ReplySink for ResponseQueue {
         }
         inner.replies.push((pending, result));
         drop(inner);
-        self.ready.notify_one();
+        self.response_ready.notify_one();
     }
 
     fn caller(&self) -> u64 {
@@ -479,7 +484,7 @@ mod tests {
     use super::*;
     use crate::operations::pending::Followup;
 
-    fn pending(tag: u64) -> PendingOperation {
+    fn pending_operation(tag: u64) -> PendingOperation {
         let received_at = Instant::now();
         let deadline = received_at + Duration::from_secs(60);
         PendingOperation {
@@ -489,7 +494,7 @@ mod tests {
             received_at,
             deadline,
             followup: Followup::Nothing,
-            minted: None,
+            minted_token: None,
             permit: crate::admission::Permit::internal(),
         }
     }
@@ -507,19 +512,19 @@ mod tests {
             Requester::default(),
         );
 
-        let first = queue.open(pending(1));
-        let second = queue.open(pending(2));
+        let first = queue.register_operation(pending_operation(1));
+        let second = queue.register_operation(pending_operation(2));
         queue.reply(second.0, unknown_outcome());
         queue.reply(first.0, unknown_outcome());
         queue.close(None);
 
-        let ready = queue.next().await.expect("both replies are ready");
-        assert_eq!(ready.replies.iter().map(|(p, _)| p.tag).collect::<Vec<_>>(), [2, 1]);
+        let ready_batch = queue.next().await.expect("both replies are ready");
+        assert_eq!(ready_batch.replies.iter().map(|(p, _)| p.tag).collect::<Vec<_>>(), [2, 1]);
         assert!(queue.next().await.is_none());
     }
 
     #[tokio::test]
-    async fn late_reply_does_not_complete_a_newer_operation_that_reuses_the_table_entry() {
+    async fn late_reply_is_not_delivered_to_another_operation() {
         let queue = ResponseQueue::new(
             8,
             QueueMetrics::default(),
@@ -527,21 +532,21 @@ mod tests {
             Requester::default(),
         );
 
-        let first = queue.open(pending(1));
+        let first = queue.register_operation(pending_operation(1));
         queue.reply(first.0, unknown_outcome());
-        let second = queue.open(pending(2));
+        let second = queue.register_operation(pending_operation(2));
         assert_ne!(first, second);
 
         // The second operation now uses the same table entry, so a late reply to the first
         // operation must be ignored.
         queue.reply(first.0, unknown_outcome());
         queue.complete(first, Err(Failure::from(jeton_wire::Violation::new("f", "d"))));
-        let ready = queue.next().await.expect("the first reply is ready");
-        assert_eq!((ready.replies.len(), ready.done.len()), (1, 0));
+        let ready_batch = queue.next().await.expect("the first reply is ready");
+        assert_eq!((ready_batch.replies.len(), ready_batch.finished_results.len()), (1, 0));
 
         queue.reply(second.0, unknown_outcome());
-        let ready = queue.next().await.expect("the second reply is ready");
-        assert_eq!(ready.replies[0].0.tag, 2);
+        let ready_batch = queue.next().await.expect("the second reply is ready");
+        assert_eq!(ready_batch.replies[0].0.tag, 2);
     }
 
     #[tokio::test]
@@ -552,7 +557,7 @@ mod tests {
             UnreadResponses::unbounded(),
             Requester::default(),
         );
-        let slot = queue.open(pending(1));
+        let slot = queue.register_operation(pending_operation(1));
         queue.reply(slot.0, unknown_outcome());
 
         let waiter = tokio::spawn({
@@ -585,14 +590,14 @@ mod tests {
         queue.respond(2, Err(Failure::from(jeton_wire::Violation::new("f", "d"))));
         queue.close(None);
 
-        assert_eq!(queue.next().await.expect("the undelayed response").done[0].tag, 2);
+        assert_eq!(queue.next().await.expect("the undelayed response").finished_results[0].tag, 2);
         assert_eq!(Instant::now(), start);
-        assert_eq!(queue.next().await.expect("the refusal").done[0].tag, 1);
+        assert_eq!(queue.next().await.expect("the refusal").finished_results[0].tag, 1);
         assert_eq!(Instant::now(), start + Duration::from_secs(1));
         assert!(queue.next().await.is_none());
     }
 
-    fn consumed(bytes: usize) -> Result<Reply, ProposeError> {
+    fn consumed_record_reply(bytes: usize) -> Result<Reply, ProposeError> {
         let record = ConsumedRecord {
             value: vec![7; bytes].into(),
             created_at: UnixMs(1),
@@ -605,7 +610,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn queue_accepts_no_operations_while_large_responses_to_writes_remain_unread() {
+    async fn large_unread_responses_block_new_operations() {
         let unread = UnreadResponses::unbounded();
         let queue = ResponseQueue::new(
             1_000,
@@ -615,10 +620,10 @@ mod tests {
         );
         let short_timeout = Duration::from_millis(100);
 
-        let slots = [1, 2].map(|tag| queue.open(pending(tag)));
+        let slots = [1, 2].map(|tag| queue.register_operation(pending_operation(tag)));
         for slot in &slots {
             assert!(timeout(short_timeout, queue.wait_for_capacity()).await.is_ok());
-            queue.reply(slot.0, consumed(16 << 20));
+            queue.reply(slot.0, consumed_record_reply(16 << 20));
         }
         assert!(
             timeout(short_timeout, queue.wait_for_capacity()).await.is_err(),
@@ -635,7 +640,10 @@ mod tests {
         // An operation that may return stored values uses `VALUE_WEIGHT` units of capacity. So
         // these operations fill the queue before any reply has arrived.
         for tag in 0..1_000 / VALUE_WEIGHT as u64 + 1 {
-            queue.open(PendingOperation { kind: Kind::LookUpRecord, ..pending(tag) });
+            queue.register_operation(PendingOperation {
+                kind: Kind::LookUpRecord,
+                ..pending_operation(tag)
+            });
         }
         assert!(timeout(short_timeout, queue.wait_for_capacity()).await.is_err());
     }
@@ -649,7 +657,7 @@ mod tests {
             UnreadResponses::unbounded(),
             Requester::default(),
         );
-        queue.open(pending(1));
+        queue.register_operation(pending_operation(1));
         assert_eq!(metrics.node_account.usage(Resource::Operations), 1);
 
         let waiter = tokio::spawn({
@@ -678,7 +686,7 @@ mod tests {
             Requester::default(),
         );
         let failure = || Err(Failure::from(jeton_wire::Violation::new("f", "d")));
-        let slots = [1, 2].map(|tag| queue.open(pending(tag)));
+        let slots = [1, 2].map(|tag| queue.register_operation(pending_operation(tag)));
 
         queue.complete(slots[0], failure());
         assert!(unread.buffered_bytes() > 0);
@@ -700,10 +708,10 @@ mod tests {
             Requester::default(),
         );
         let deadline = Instant::now() + Duration::from_secs(2);
-        queue.open(PendingOperation { deadline, ..pending(7) });
+        queue.register_operation(PendingOperation { deadline, ..pending_operation(7) });
 
-        let ready = queue.next().await.expect("the operation becomes overdue");
-        assert_eq!(ready.overdue.len(), 1);
+        let ready_batch = queue.next().await.expect("the operation becomes overdue");
+        assert_eq!(ready_batch.timed_out_operations.len(), 1);
         assert!(Instant::now() >= deadline + DEADLINE_GRACE);
     }
 }

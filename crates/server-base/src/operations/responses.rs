@@ -37,7 +37,7 @@ type IssuedMac = Option<Option<Mac>>;
 impl ResponseWriter {
     /// Converts the state machine's reply into a response. Returns [`ReplyConversion::KeyUnknown`]
     /// if the reply issues a token whose MAC key this node doesn't know yet.
-    pub(crate) fn write(
+    pub(crate) fn build_response(
         &self,
         pending: &PendingOperation,
         reply: Reply,
@@ -52,7 +52,7 @@ impl ResponseWriter {
         };
 
         let mut response = operation::reply(pending.kind, reply, mac.as_ref())?;
-        if let Some(minted) = &pending.minted {
+        if let Some(minted) = &pending.minted_token {
             response = minted.add_token(response)?;
         }
         Ok(ReplyConversion::Response(response))
@@ -71,7 +71,7 @@ impl ResponseWriter {
             return Err(failures::timed_out());
         }
 
-        match self.write(pending, reply)? {
+        match self.build_response(pending, reply)? {
             ReplyConversion::Response(response) => Ok(response),
             ReplyConversion::KeyUnknown(_) => {
                 Err(reply::internal_error("a token was issued under a key that does not exist"))
@@ -86,7 +86,7 @@ impl ResponseWriter {
     ) -> Result<ReplyConversion, Failure> {
         let position = reply.position;
         let at = reply.at;
-        let done = match reply.outcome {
+        let transaction_outcome = match reply.outcome {
             Ok(Done::Transacted(done)) => *done,
             outcome => {
                 let reply = Reply { position, at, outcome };
@@ -95,14 +95,15 @@ impl ResponseWriter {
             }
         };
 
-        let Some(macs) = self.macs_for(parts, &done)? else {
-            let outcome = Ok(Done::Transacted(Box::new(done)));
+        let Some(macs) = self.macs_for(parts, &transaction_outcome)? else {
+            let outcome = Ok(Done::Transacted(Box::new(transaction_outcome)));
             return Ok(ReplyConversion::KeyUnknown(Reply { position, at, outcome }));
         };
 
-        let branch = parts.branch(done.unmet.is_none());
+        let branch = parts.branch(transaction_outcome.unmet.is_none());
         let kinds: Vec<Kind> = branch.iter().map(|part| part.kind).collect();
-        let response = transact::encode_response_with_parts(position, done, &kinds, &macs)?;
+        let response =
+            transact::encode_response_with_parts(position, transaction_outcome, &kinds, &macs)?;
         Ok(ReplyConversion::Response(Response::Transact(response)))
     }
 

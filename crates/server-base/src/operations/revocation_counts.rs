@@ -55,8 +55,9 @@ pub(crate) fn count_or_retry(
                 let tenant = &revocation.tenant;
                 let kind = kind.label();
                 let reads = PacedReads { pacer: &pacer, node, tenant, caller_id, kind };
-                let matched = count_revoked(reads, &revocation, position, deadline).await;
-                let response = revoke_where::encode_counted_response(position.0, &revoked, matched);
+                let revoked_count = count_revoked(reads, &revocation, position, deadline).await;
+                let response =
+                    revoke_where::encode_counted_response(position.0, &revoked, revoked_count);
                 Ok(Response::RevokeWhere(response))
             });
             return None;
@@ -87,7 +88,7 @@ fn schedule_retry(
         return false;
     }
 
-    let slot = queue.open(pending.clone());
+    let slot = queue.register_operation(pending.clone());
     let node = node.clone();
     let queue = Arc::clone(queue);
     let revocation = Arc::clone(revocation);
@@ -95,7 +96,7 @@ fn schedule_retry(
 
     tokio::spawn(async move {
         tokio::time::sleep_until(retry_at).await;
-        let PendingRevokeWhere { command, received, .. } = &*revocation;
+        let PendingRevokeWhere { command, received_at: received, .. } = &*revocation;
         let command = command.clone();
         let received_at = *received;
         let tag = slot.0;
@@ -111,8 +112,8 @@ async fn count_revoked(
     deadline: Instant,
 ) -> Option<MatchCount> {
     let deadline = (Instant::now() + COUNT_TIMEOUT).min(deadline.checked_sub(RESPONSE_MARGIN)?);
-    let point = reads.node.read_point(Consistency::AtLeast(position), deadline).await.ok()?;
-    let rows = RowReader::new(reads, &point, deadline);
-    let matching = revocation.matching.clone();
-    count_matching(&rows, matching, MatchScope::Applied(position)).await.ok()
+    let read_point = reads.node.read_point(Consistency::AtLeast(position), deadline).await.ok()?;
+    let rows = RowReader::new(reads, &read_point, deadline);
+    let criteria = revocation.criteria.clone();
+    count_matching(&rows, criteria, MatchScope::Applied(position)).await.ok()
 }

@@ -94,10 +94,10 @@ pub async fn execute_all(
 
     let mut results = Vec::with_capacity(count);
     while results.len() < count {
-        let ready = queue.next().await;
-        let ready =
-            ready.ok_or_else(|| reply::internal_error("operations ended without a response"))?;
-        results.extend(dispatcher.results(ready, queue));
+        let ready_batch = queue.next().await;
+        let ready_batch = ready_batch
+            .ok_or_else(|| reply::internal_error("operations ended without a response"))?;
+        results.extend(dispatcher.results(ready_batch, queue));
     }
     Ok(results)
 }

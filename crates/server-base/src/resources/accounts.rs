@@ -124,12 +124,15 @@ impl UsageGuard {
     /// Moves `amount` of the resource from this guard into a new guard. If this guard holds less
     /// than `amount`, the missing part is added to the account's usage.
     pub fn split_off(&mut self, amount: usize) -> Self {
-        let moved = amount.min(self.amount);
-        self.amount -= moved;
-        let mut part =
-            Self { account: Arc::clone(&self.account), resource: self.resource, amount: moved };
-        part.add(amount - moved);
-        part
+        let moved_amount = amount.min(self.amount);
+        self.amount -= moved_amount;
+        let mut new_guard = Self {
+            account: Arc::clone(&self.account),
+            resource: self.resource,
+            amount: moved_amount,
+        };
+        new_guard.add(amount - moved_amount);
+        new_guard
     }
 
     /// Whether the guard counts against this account.
@@ -168,10 +171,10 @@ pub(crate) fn evict_if_full<K, V>(callers: &mut HashMap<K, V>, is_needed: impl F
 /// Returns when to send the next delayed refusal. That is `last + interval`, but no sooner than
 /// `delay_min` and no later than [`REFUSAL_DELAY_MAX`] from now.
 pub(crate) fn next_refusal_time(
-    last: Instant,
+    last_refusal_at: Instant,
     interval: Duration,
     delay_min: Duration,
     now: Instant,
 ) -> Instant {
-    (last + interval).clamp(now + delay_min, now + REFUSAL_DELAY_MAX)
+    (last_refusal_at + interval).clamp(now + delay_min, now + REFUSAL_DELAY_MAX)
 }

@@ -17,15 +17,15 @@ pub fn state_budget() -> usize {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limits =
         [physical_memory(), cgroup_limit(&groups, Path::new("/sys/fs/cgroup")), resource_limit()];
-    let available = limits.into_iter().flatten().min().unwrap_or(FALLBACK_MEMORY_BYTES);
-    usize::try_from(available / if available < LOW_MEMORY_BYTES { 3 } else { 2 })
+    let available_bytes = limits.into_iter().flatten().min().unwrap_or(FALLBACK_MEMORY_BYTES);
+    usize::try_from(available_bytes / if available_bytes < LOW_MEMORY_BYTES { 3 } else { 2 })
         .unwrap_or(usize::MAX)
 }
 
 /// Returns the resident set size of this process.
 pub fn resident_bytes() -> Option<usize> {
-    let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
-    Some(pages.split(' ').nth(1)?.parse::<usize>().ok()? * rustix::param::page_size())
+    let statm_text = std::fs::read_to_string("/proc/self/statm").ok()?;
+    Some(statm_text.split(' ').nth(1)?.parse::<usize>().ok()? * rustix::param::page_size())
 }
 
 /// Estimates the usable memory as 40 % of the lower of `ulimit -d` and `ulimit -v`. These limits
@@ -79,21 +79,21 @@ mod tests {
     #[allow(clippy::disallowed_methods)] // the files are the test's own
     fn memory_limit_is_the_lowest_of_the_cgroup_and_its_ancestors_in_v1_and_v2() {
         let root = tempfile::tempdir().expect("a directory");
-        let set = |file: &str, limit: &str| {
+        let write_limit_file = |file: &str, limit: &str| {
             let file = root.path().join(file);
             std::fs::create_dir_all(file.parent().expect("a folder"))
                 .expect("the folder is created");
             std::fs::write(file, limit).expect("written");
         };
 
-        set("memory.max", "max\n");
-        set("a/memory.max", "1000\n");
-        set("a/b/memory.max", "2000\n");
+        write_limit_file("memory.max", "max\n");
+        write_limit_file("a/memory.max", "1000\n");
+        write_limit_file("a/b/memory.max", "2000\n");
         assert_eq!(cgroup_limit("0::/a/b\n", root.path()), Some(1_000));
 
-        set("memory/c/memory.limit_in_bytes", "900\n");
-        let both = "9:cpu,cpuacct:/a\n4:memory:/c/d\n0::/\n";
-        assert_eq!(cgroup_limit(both, root.path()), Some(900));
+        write_limit_file("memory/c/memory.limit_in_bytes", "900\n");
+        let v1_and_v2_cgroups = "9:cpu,cpuacct:/a\n4:memory:/c/d\n0::/\n";
+        assert_eq!(cgroup_limit(v1_and_v2_cgroups, root.path()), Some(900));
         assert_eq!(cgroup_limit("", root.path()), None);
     }
 

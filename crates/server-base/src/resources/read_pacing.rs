@@ -41,9 +41,9 @@ pub struct ReadPacer(Mutex<PacerState>);
 
 #[derive(Default)]
 struct PacerState {
-    recent: RecentTenants,
+    recent_tenants: RecentTenants,
     /// The tenants that have recently run expensive reads.
-    costly: BTreeMap<TenantId, ThrottledTenant>,
+    throttled_tenants: BTreeMap<TenantId, ThrottledTenant>,
 }
 
 /// The cost of a read step that was expensive enough to cause throttling.
@@ -88,7 +88,7 @@ impl ReadPacer {
     /// Adds the cost of an expensive read step to the tenant's [`WorkDebt`]. Further reads with the
     /// same `reader` (caller id and operation kind) wait until that debt has drained.
     fn charge(&self, tenant: &TenantId, reader: (u64, &'static str), step: &CostlyRead) {
-        let PacerState { recent, costly: tenants } = &mut *self.0.lock();
+        let PacerState { recent_tenants, throttled_tenants: tenants } = &mut *self.0.lock();
         let now = Instant::now();
         tenants.retain(|id, state| id == tenant || state.is_busy(now));
 
@@ -97,7 +97,7 @@ impl ReadPacer {
             state.readers.clear();
         }
 
-        if step.has_other_writers || recent.has_other_than(tenant, now) {
+        if step.has_other_writers || recent_tenants.has_other_than(tenant, now) {
             state.debt.add(timed_work(step.work, step.duration), now)
         } else {
             state.debt.add_time(step.duration * SOLE_TENANT_TIME_FACTOR, now)
@@ -116,10 +116,14 @@ impl ReadPacer {
         let queue = {
             let mut readers = self.0.lock();
             let now = Instant::now();
-            readers.recent.record(tenant, now);
+            readers.recent_tenants.record(tenant, now);
             let must_wait =
                 |state: &&ThrottledTenant| state.readers.contains(&reader) && state.is_busy(now);
-            readers.costly.get(tenant).filter(must_wait).map(|state| Arc::clone(&state.queue))
+            readers
+                .throttled_tenants
+                .get(tenant)
+                .filter(must_wait)
+                .map(|state| Arc::clone(&state.queue))
         };
 
         // A read that is not throttled may run at once, without locking the tenant's queue.
@@ -127,7 +131,7 @@ impl ReadPacer {
 
         let wait = async {
             let permit = queue.lock_owned().await;
-            let debt = self.0.lock().costly.get(tenant).map(|state| state.debt);
+            let debt = self.0.lock().throttled_tenants.get(tenant).map(|state| state.debt);
             let paid_at = debt.and_then(|debt| debt.paid_at(Instant::now()));
             if let Some(paid_at) = paid_at {
                 sleep_until(paid_at).await;
@@ -162,8 +166,8 @@ impl PacedReads<'_> {
         if budget.spent() > Work::ORDINARY {
             let duration = start.elapsed();
             let has_other_writers = self.node.has_other_tenant(self.tenant);
-            let step = CostlyRead { work: budget.spent(), duration, has_other_writers };
-            self.pacer.charge(self.tenant, (self.caller_id, self.kind), &step);
+            let costly_read = CostlyRead { work: budget.spent(), duration, has_other_writers };
+            self.pacer.charge(self.tenant, (self.caller_id, self.kind), &costly_read);
         }
         result
     }
@@ -174,20 +178,20 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn fast_reads_of_many_rows_are_throttled_only_if_another_tenant_is_active() {
+    async fn large_reads_are_throttled_while_another_tenant_is_active() {
         let pacer = ReadPacer::default();
         let start = Instant::now();
         let [noisy, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());
-        let step =
+        let costly_read =
             CostlyRead { work: Work::COMMAND, duration: Duration::ZERO, has_other_writers: false };
 
-        pacer.charge(&noisy, (1, "list"), &step);
+        pacer.charge(&noisy, (1, "list"), &costly_read);
         assert!(pacer.acquire(&noisy, (1, "list"), start).await.is_some());
 
         // Now another tenant is active. The same read is therefore charged for its work instead of
         // only its duration, and the next read has to wait.
         assert!(pacer.acquire(&quiet, (2, "get"), start).await.is_some());
-        pacer.charge(&noisy, (1, "list"), &step);
+        pacer.charge(&noisy, (1, "list"), &costly_read);
         assert!(pacer.acquire(&noisy, (1, "list"), start).await.is_none());
     }
 
@@ -196,8 +200,8 @@ mod tests {
         let pacer = ReadPacer::default();
         let start = Instant::now();
         let [noisy, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());
-        let soon = start + Duration::from_millis(1);
-        let late = start + Duration::from_secs(5);
+        let short_deadline = start + Duration::from_millis(1);
+        let long_deadline = start + Duration::from_secs(5);
         let step =
             CostlyRead { work: Work::COMMAND, duration: Duration::ZERO, has_other_writers: true };
         pacer.charge(&noisy, (1, "list"), &step);
@@ -205,16 +209,16 @@ mod tests {
         // A different tenant, caller or kind of read doesn't wait.
         for (tenant, reader) in [(&quiet, (1, "list")), (&noisy, (2, "list")), (&noisy, (1, "get"))]
         {
-            assert!(pacer.acquire(tenant, reader, late).await.is_some());
+            assert!(pacer.acquire(tenant, reader, long_deadline).await.is_some());
         }
         assert_eq!(Instant::now(), start);
 
-        assert!(pacer.acquire(&noisy, (1, "list"), soon).await.is_none());
+        assert!(pacer.acquire(&noisy, (1, "list"), short_deadline).await.is_none());
 
-        let permit = pacer.acquire(&noisy, (1, "list"), late).await;
+        let permit = pacer.acquire(&noisy, (1, "list"), long_deadline).await;
         assert!(permit.is_some() && Instant::now() >= start + Duration::from_millis(100));
         assert!(
-            pacer.acquire(&noisy, (1, "list"), late).await.is_none(),
+            pacer.acquire(&noisy, (1, "list"), long_deadline).await.is_none(),
             "throttled reads run one at a time"
         );
     }

@@ -124,9 +124,14 @@ pub fn is_page(path: &str) -> bool {
 
 impl UnreadResponses {
     pub(crate) fn new(account: Arc<Account>, bytes_max: usize) -> Arc<Self> {
-        let pages = || Arc::new(Semaphore::new(PAGES_MAX));
+        let new_page_semaphore = || Arc::new(Semaphore::new(PAGES_MAX));
         let responses = Mutex::new(BufferedResponses { count: 0, last_read_at: Instant::now() });
-        Arc::new(Self { account, bytes_max, pages: [pages(), pages()], responses })
+        Arc::new(Self {
+            account,
+            bytes_max,
+            pages: [new_page_semaphore(), new_page_semaphore()],
+            responses,
+        })
     }
 
     /// Creates a tracker without a node-wide limit, for the node's own calls.
@@ -185,9 +190,9 @@ impl UnreadResponses {
     /// Returns whether the connection has reached its limit of unread bytes, so that reads must
     /// wait.
     pub(crate) fn is_full(&self) -> bool {
-        let share =
+        let byte_limit =
             if self.is_under_pressure() { PRESSURE_SHARE_BYTES } else { CONNECTION_BYTES_MAX };
-        self.account.usage(ResponseBytes) >= share
+        self.account.usage(ResponseBytes) >= byte_limit
     }
 
     #[cfg(test)]
@@ -228,7 +233,14 @@ impl UnreadResponses {
         let guard =
             first_frame.as_ref().map(|first| self.track_response(frame_len(first.as_ref())));
         let unread = Arc::clone(self);
-        Body::new(CountedBody { body, first_frame, rest: Bytes::new(), unread, guard, _page: page })
+        Body::new(CountedBody {
+            body,
+            first_frame,
+            remaining_bytes: Bytes::new(),
+            unread,
+            guard,
+            _page: page,
+        })
     }
 
     /// Returns whether the caller is idle, reading or stalled.
@@ -259,7 +271,7 @@ struct CountedBody {
     /// The body's first frame, if it was read ahead to learn its size and hasn't been sent yet.
     first_frame: Option<Option<FrameResult>>,
     /// The bytes of the current body frame that have not been passed to the transport yet.
-    rest: Bytes,
+    remaining_bytes: Bytes,
     unread: Arc<UnreadResponses>,
     /// Counts the current body frame as not yet received by the caller. `None` while the body's
     /// next frame isn't ready.
@@ -288,24 +300,24 @@ impl http_body::Body for CountedBody {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<FrameResult>> {
         self.unread.responses.lock().last_read_at = Instant::now();
 
-        while self.rest.is_empty() {
+        while self.remaining_bytes.is_empty() {
             match ready!(self.next_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => self.rest = data,
+                    Ok(data) => self.remaining_bytes = data,
                     Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                 },
                 end => return Poll::Ready(end),
             }
         }
 
-        let chunk_len = self.rest.len().min(CHUNK_BYTES);
-        Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(chunk_len)))))
+        let chunk_len = self.remaining_bytes.len().min(CHUNK_BYTES);
+        Poll::Ready(Some(Ok(Frame::data(self.remaining_bytes.split_to(chunk_len)))))
     }
 
     fn is_end_stream(&self) -> bool {
         match &self.first_frame {
             Some(first) => first.is_none(),
-            None => self.rest.is_empty() && self.body.is_end_stream(),
+            None => self.remaining_bytes.is_empty() && self.body.is_end_stream(),
         }
     }
 
@@ -315,7 +327,7 @@ impl http_body::Body for CountedBody {
             .as_ref()
             .map_or(0, |first_frame_len| frame_len(first_frame_len.as_ref()));
         let hint = self.body.size_hint();
-        let buffered_len = (self.rest.len() + first_frame_len) as u64;
+        let buffered_len = (self.remaining_bytes.len() + first_frame_len) as u64;
 
         let mut total = SizeHint::new();
         total.set_lower(hint.lower() + buffered_len);
@@ -337,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn is_stream_recognizes_every_server_streaming_method_except_the_pipeline() {
+    fn streaming_methods_are_recognized_by_their_path() {
         let methods = API.services().flat_map(|service| service.methods().collect::<Vec<_>>());
         let mut streams = 0;
         for method in methods.filter(|method| method.is_server_streaming()) {
@@ -354,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn write_of_a_large_unread_response_is_aborted_when_the_node_is_short_of_memory() {
+    async fn memory_shortage_aborts_sending_a_large_unread_response() {
         let unread = UnreadResponses::new(Arc::default(), 4 * PRESSURE_SHARE_BYTES);
         let _held = unread.hold(2 * PRESSURE_SHARE_BYTES);
         assert!(unread.can_buffer(8 * PRESSURE_SHARE_BYTES));
@@ -406,52 +418,65 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn memory_shortage_disconnects_only_callers_with_many_unread_response_bytes() {
-        let soon = || Instant::now() + Duration::from_millis(100);
+        let short_deadline = || Instant::now() + Duration::from_millis(100);
         let node_account = Arc::default();
-        let unread =
+        let new_connection =
             || UnreadResponses::new(Account::for_caller(&node_account), 3 * PRESSURE_SHARE_BYTES);
-        let greedy = unread();
-        let modest = unread();
+        let heavy_connection = new_connection();
+        let light_connection = new_connection();
         let buffer_response = |shares: usize| {
             let bytes = Bytes::from(vec![7; shares * PRESSURE_SHARE_BYTES]);
-            greedy.count_until_read(Body::new(axum::body::Body::from(bytes)), None)
+            heavy_connection.count_until_read(Body::new(axum::body::Body::from(bytes)), None)
         };
 
         let first = buffer_response(2);
-        assert!(greedy.wait_for_capacity(soon()).await, "there is no memory pressure yet");
+        assert!(
+            heavy_connection.wait_for_capacity(short_deadline()).await,
+            "there is no memory pressure yet"
+        );
         let second = buffer_response(1);
-        assert!(!greedy.wait_for_capacity(soon()).await, "it exceeds its share under pressure");
+        assert!(
+            !heavy_connection.wait_for_capacity(short_deadline()).await,
+            "it exceeds its share under pressure"
+        );
 
-        let small = modest.count_until_read(Body::new(axum::body::Body::from("small")), None);
-        assert!(modest.wait_for_capacity(soon()).await, "other connections are still served");
+        let small_response =
+            light_connection.count_until_read(Body::new(axum::body::Body::from("small")), None);
+        assert!(
+            light_connection.wait_for_capacity(short_deadline()).await,
+            "other connections are still served"
+        );
 
         tokio::time::advance(PRESSURE_STALL_TIMEOUT).await;
-        assert_eq!(greedy.reader_state(), ReaderState::Stalled);
-        assert_eq!(modest.reader_state(), ReaderState::Reading, "it is within its share");
+        assert_eq!(heavy_connection.reader_state(), ReaderState::Stalled);
+        assert_eq!(light_connection.reader_state(), ReaderState::Reading, "it is within its share");
 
-        drop((first, second, small));
-        assert!(greedy.wait_for_capacity(soon()).await);
+        drop((first, second, small_response));
+        assert!(heavy_connection.wait_for_capacity(short_deadline()).await);
 
-        let guard = modest.hold(CONNECTION_BYTES_MAX);
-        assert!(!modest.wait_for_capacity(soon()).await, "a full connection must wait");
+        let guard = light_connection.hold(CONNECTION_BYTES_MAX);
+        assert!(
+            !light_connection.wait_for_capacity(short_deadline()).await,
+            "a full connection must wait"
+        );
         drop(guard);
         assert_eq!(node_account.usage(ResponseBytes), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn dropping_a_buffered_list_page_lets_the_connection_buffer_another() {
+    async fn connection_buffers_a_limited_number_of_list_responses() {
         let unread = UnreadResponses::unbounded();
-        let soon = || Instant::now() + Duration::from_secs(1);
+        let short_deadline = || Instant::now() + Duration::from_secs(1);
         let mut pages = Vec::new();
         for _ in 0..PAGES_MAX {
-            let page = unread.acquire_page(soon()).await;
+            let page = unread.acquire_page(short_deadline()).await;
             assert!(page.is_some());
             let body = Body::new(axum::body::Body::from("a page"));
             pages.push(unread.count_until_read(body, page));
         }
 
-        assert!(unread.acquire_page(soon()).await.is_none());
+        assert!(unread.acquire_page(short_deadline()).await.is_none());
         pages.pop();
-        assert!(unread.acquire_page(soon()).await.is_some());
+        assert!(unread.acquire_page(short_deadline()).await.is_some());
     }
 }

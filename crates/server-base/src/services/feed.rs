@@ -33,7 +33,7 @@ pub struct Feeds {
     feeds: Mutex<HashMap<TenantId, Weak<Feed>>>,
     /// The tenants whose revocation feeds get new entries from the commands being applied. Their
     /// watchers are woken once readers can see those entries.
-    touched: Mutex<Vec<TenantId>>,
+    tenants_to_notify: Mutex<Vec<TenantId>>,
 }
 
 /// The feed of one tenant, shared by its watchers.
@@ -41,7 +41,7 @@ pub struct Feed {
     tenant: TenantId,
     /// Counts the notifications of new entries.
     wakes: watch::Sender<u64>,
-    tail: Mutex<RecentEntriesCache>,
+    recent_entries: Mutex<RecentEntriesCache>,
     metrics: Arc<WatchMetrics>,
 }
 
@@ -86,7 +86,7 @@ impl Feeds {
         feeds.retain(|_, feed| feed.strong_count() > 0);
         let (from, clock) =
             node.view(|tables, meta| Ok((meta.position, FeedClock::load(tables, meta)?)))?;
-        let tail = RecentEntriesCache {
+        let recent_entries = RecentEntriesCache {
             entries: VecDeque::new(),
             from,
             read_to: from,
@@ -97,7 +97,8 @@ impl Feeds {
         let tenant = tenant.clone();
         let wakes = watch::Sender::new(0);
         let metrics = Arc::clone(metrics);
-        let feed = Arc::new(Feed { tenant, wakes, tail: Mutex::new(tail), metrics });
+        let feed =
+            Arc::new(Feed { tenant, wakes, recent_entries: Mutex::new(recent_entries), metrics });
         feeds.insert(feed.tenant.clone(), Arc::downgrade(&feed));
         Ok(feed)
     }
@@ -105,11 +106,11 @@ impl Feeds {
     /// If `event` adds an entry to its tenant's revocation feed, remembers the tenant so that
     /// `wake_touched` later wakes its watchers. Waking them now would be too early, because readers
     /// can't see the entry yet.
-    pub(crate) fn touch(&self, event: &Event) {
+    pub(crate) fn mark_tenant_changed(&self, event: &Event) {
         if Change::is_in(event.family, &event.kind) {
-            let mut touched = self.touched.lock();
-            if !touched.contains(&event.tenant) {
-                touched.push(event.tenant.clone());
+            let mut tenants_to_notify = self.tenants_to_notify.lock();
+            if !tenants_to_notify.contains(&event.tenant) {
+                tenants_to_notify.push(event.tenant.clone());
             }
         }
     }
@@ -117,8 +118,8 @@ impl Feeds {
     /// Wakes the watchers of the tenants that [`Self::mark_tenant_changed`] has recorded. Call this
     /// once readers can see the new feed entries.
     pub(crate) fn wake_touched(&self) {
-        let touched = std::mem::take(&mut *self.touched.lock());
-        touched.iter().for_each(|tenant| self.wake(tenant));
+        let tenants_to_notify = std::mem::take(&mut *self.tenants_to_notify.lock());
+        tenants_to_notify.iter().for_each(|tenant| self.wake(tenant));
     }
 
     /// Wakes all watchers after a snapshot was installed, which may have added entries to any feed.
@@ -150,28 +151,31 @@ impl Feed {
         cursor_time: UnixMs,
         min_position: Position,
     ) -> Result<FeedReadOutcome, TablesError> {
-        let mut tail = self.tail.lock();
+        let mut recent_entries = self.recent_entries.lock();
         let wake_count = *self.wakes.borrow();
-        if tail.last_wake < wake_count || tail.read_to < min_position {
-            self.refresh(node, &mut tail)?;
-            tail.last_wake = wake_count;
+        if recent_entries.last_wake < wake_count || recent_entries.read_to < min_position {
+            self.refresh(node, &mut recent_entries)?;
+            recent_entries.last_wake = wake_count;
         }
 
-        if tail.clock.was_set_back_after(after, cursor_time) {
+        if recent_entries.clock.was_set_back_after(after, cursor_time) {
             return Ok(FeedReadOutcome::Compacted);
         }
 
-        if after >= tail.from {
-            let start = tail.entries.partition_point(|entry| entry.position <= after);
+        if after >= recent_entries.from {
+            let start = recent_entries.entries.partition_point(|entry| entry.position <= after);
             let entries: Vec<_> =
-                tail.entries.range(start..).take(ROWS_PER_STEP).cloned().collect();
+                recent_entries.entries.range(start..).take(ROWS_PER_STEP).cloned().collect();
             if !entries.is_empty() {
                 return Ok(FeedReadOutcome::Entries(entries));
             }
-            return Ok(FeedReadOutcome::CaughtUp(tail.read_to.max(after), tail.clock));
+            return Ok(FeedReadOutcome::CaughtUp(
+                recent_entries.read_to.max(after),
+                recent_entries.clock,
+            ));
         }
 
-        drop(tail);
+        drop(recent_entries);
         self.read_behind_tail(node, after, cursor_time)
     }
 
@@ -209,13 +213,13 @@ impl Feed {
 
     fn refresh(&self, node: &Node, tail: &mut RecentEntriesCache) -> Result<(), TablesError> {
         loop {
-            let after = tail.read_to;
-            let (entries, position, clock) = self.read_rows(node, after)?;
+            let last_read_position = tail.read_to;
+            let (entries, position, clock) = self.read_rows(node, last_read_position)?;
             let has_more = entries.len() == ROWS_PER_STEP;
 
             tail.read_to = match entries.last() {
                 Some(last) if has_more => last.position,
-                _ => position.max(after),
+                _ => position.max(last_read_position),
             };
             tail.clock = clock;
             tail.entries.extend(entries.into_iter().map(Arc::new));

@@ -54,18 +54,19 @@ impl Collector {
         authorities: &Path,
         environment: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Option<Self>, String> {
-        let variable = |name: &str| {
+        let read_variable = |name: &str| {
             let value = environment(name)?.trim().to_owned();
             (!value.is_empty()).then(|| (name.to_owned(), value))
         };
         // `OTEL_EXPORTER_OTLP_TRACES_<name>` takes precedence over `OTEL_EXPORTER_OTLP_<name>`.
         let otlp_option = |name: &str| {
-            variable(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
-                .or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
+            read_variable(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
+                .or_else(|| read_variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
         };
 
-        let is_set =
-            |(name, off)| variable(name).is_some_and(|(_, value)| value.eq_ignore_ascii_case(off));
+        let is_set = |(name, off)| {
+            read_variable(name).is_some_and(|(_, value)| value.eq_ignore_ascii_case(off))
+        };
         if DISABLING_VARIABLES.into_iter().any(is_set) {
             return Ok(None);
         }
@@ -83,16 +84,17 @@ impl Collector {
             return Err(format!("{name} names no file"));
         }
 
-        let mut resource = parse_pairs(variable("OTEL_RESOURCE_ATTRIBUTES").as_ref())?;
-        resource
-            .extend(variable("OTEL_SERVICE_NAME").map(|(_, value)| ("service.name".into(), value)));
+        let mut resource = parse_pairs(read_variable("OTEL_RESOURCE_ATTRIBUTES").as_ref())?;
+        resource.extend(
+            read_variable("OTEL_SERVICE_NAME").map(|(_, value)| ("service.name".into(), value)),
+        );
 
         Ok(Some(Self {
             uri,
             headers: parse_headers(otlp_option("HEADERS"))?,
             authorities: certificate.map_or(authorities.into(), |(_, file)| file.into()),
             timeout: parse_duration(otlp_option("TIMEOUT"), 10_000)?,
-            export_interval: parse_duration(variable("OTEL_BSP_SCHEDULE_DELAY"), 1_000)?,
+            export_interval: parse_duration(read_variable("OTEL_BSP_SCHEDULE_DELAY"), 1_000)?,
             resource,
         }))
     }
@@ -119,23 +121,23 @@ fn parse_endpoint((name, url): Variable, protocol: Option<Variable>) -> Result<U
 /// Reads `name=value,name=value`, whose values are percent-encoded.
 fn parse_pairs(variable: Option<&Variable>) -> Result<BTreeMap<String, String>, String> {
     let Some((name, list)) = variable else { return Ok(BTreeMap::new()) };
-    let pair = |pair: &str| {
-        let (key, value) = pair.split_once('=')?;
+    let parse_pair = |parse_pair: &str| {
+        let (key, value) = parse_pair.split_once('=')?;
         Some((key.trim().into(), percent_decode_str(value.trim()).decode_utf8().ok()?.into()))
     };
     let pairs: Option<_> =
-        list.split(',').filter(|value| !value.trim().is_empty()).map(pair).collect();
+        list.split(',').filter(|value| !value.trim().is_empty()).map(parse_pair).collect();
     pairs.ok_or_else(|| format!("{name} can't be read: write name=value,name=value"))
 }
 
 fn parse_headers(variable: Option<Variable>) -> Result<HeaderMap, String> {
-    let header = |(name, value): (String, String)| {
+    let parse_header = |(name, value): (String, String)| {
         let mut value = HeaderValue::try_from(value).ok()?;
         value.set_sensitive(true);
         Some((HeaderName::try_from(name).ok()?, value))
     };
     let headers: Option<HeaderMap> =
-        parse_pairs(variable.as_ref())?.into_iter().map(header).collect();
+        parse_pairs(variable.as_ref())?.into_iter().map(parse_header).collect();
 
     let (name, _) = variable.unwrap_or_default();
     let mut headers = headers.ok_or(format!("{name} has a character that no header may have"))?;
@@ -154,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trace_collector_setting_overrides_otel_variables_and_invalid_variables_are_named() {
+    fn trace_collector_is_configured_by_setting_or_otel_variables() {
         for (setting, variables, expected) in [
             ("", "", "off"),
             ("", "*ENDPOINT=http://a/otlp/", "http://a/otlp/v1/traces"),
@@ -170,12 +172,13 @@ mod tests {
             let variables = variables.replace('*', "OTEL_EXPORTER_OTLP_");
             let environment: BTreeMap<_, _> =
                 variables.split(' ').filter_map(|value| value.split_once('=')).collect();
-            let variable = |name: &str| environment.get(name).map(ToString::to_string);
+            let read_variable = |name: &str| environment.get(name).map(ToString::to_string);
 
-            let result =
-                Collector::from_settings(setting, Path::new(""), &variable).map(|configured| {
+            let result = Collector::from_settings(setting, Path::new(""), &read_variable).map(
+                |configured| {
                     configured.map_or("off".to_owned(), |collector| collector.uri.to_string())
-                });
+                },
+            );
             let (Ok(actual) | Err(actual)) = result;
             assert_eq!(actual.split(' ').next(), Some(expected), "{variables}");
         }

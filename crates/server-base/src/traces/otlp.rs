@@ -53,14 +53,18 @@ pub struct SpanExporter {
     clock: Arc<dyn Clock>,
     /// Completed calls that wait for the next export.
     pending_calls: Mutex<Vec<TracedCall>>,
-    lost: Arc<AtomicU64>,
+    lost_count: Arc<AtomicU64>,
 }
 
 impl SpanExporter {
     /// Creates an exporter that counts dropped spans in `lost`.
-    pub fn new(collector: Collector, clock: Arc<dyn Clock>, lost: Arc<AtomicU64>) -> Arc<Self> {
+    pub fn new(
+        collector: Collector,
+        clock: Arc<dyn Clock>,
+        lost_count: Arc<AtomicU64>,
+    ) -> Arc<Self> {
         let transport = Transport::new(&collector.authorities);
-        Arc::new(Self { collector, transport, clock, pending_calls: Mutex::default(), lost })
+        Arc::new(Self { collector, transport, clock, pending_calls: Mutex::default(), lost_count })
     }
 
     /// Queues a completed call for export if its trace is sampled. Drops the call if
@@ -74,7 +78,7 @@ impl SpanExporter {
         if pending_calls.len() < BATCH_CALLS_MAX {
             pending_calls.push(call);
         } else {
-            self.lost.fetch_add(1, Ordering::Relaxed);
+            self.lost_count.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -102,7 +106,7 @@ impl SpanExporter {
                 let url = origin(&self.collector.uri);
                 warn!(url, lost, %why, "the collector did not accept spans: they are lost");
             }
-            self.lost.fetch_add(lost, Ordering::Relaxed);
+            self.lost_count.fetch_add(lost, Ordering::Relaxed);
             is_failing = lost > 0;
         }
     }
@@ -143,44 +147,52 @@ impl SpanExporter {
         let now = Instant::now();
         let now_unix_ns = u128::from(self.clock.wall().0) * 1_000_000;
         // Converts a monotonic instant to Unix nanoseconds.
-        let at = |at: Instant| {
-            (now_unix_ns - now.duration_since(at).as_nanos().min(now_unix_ns)).to_string()
+        let to_unix_nanos = |to_unix_nanos: Instant| {
+            (now_unix_ns - now.duration_since(to_unix_nanos).as_nanos().min(now_unix_ns))
+                .to_string()
         };
 
         let mut spans = Vec::new();
         for call in calls {
             let id = random_span_id();
-            let span = |id: &str, parent: &str, name: &str, kind: u8, times: (Instant, Instant)| {
-                json!({
-                    "traceId": call.trace.to_string(),
-                    "spanId": id,
-                    "parentSpanId": parent,
-                    "name": name,
-                    "kind": kind,
-                    "startTimeUnixNano": at(times.0),
-                    "endTimeUnixNano": at(times.1),
-                })
-            };
+            let build_span =
+                |id: &str, parent: &str, name: &str, kind: u8, times: (Instant, Instant)| {
+                    json!({
+                        "traceId": call.trace.to_string(),
+                        "spanId": id,
+                        "parentSpanId": parent,
+                        "name": name,
+                        "kind": kind,
+                        "startTimeUnixNano": to_unix_nanos(times.0),
+                        "endTimeUnixNano": to_unix_nanos(times.1),
+                    })
+                };
 
             let path = call.kind.path().trim_start_matches('/');
             let parent = hex::encode(&call.trace.parent);
             // Span kind 2 is `SERVER`, and 1 is `INTERNAL`.
-            let mut server_span = span(&id, &parent, path, 2, (call.received_at, call.ended_at));
+            let mut server_span =
+                build_span(&id, &parent, path, 2, (call.received_at, call.ended_at));
             if let Some(failure) = &call.failure {
                 // Status code 2 is `ERROR`.
                 server_span["status"] = json!({ "code": 2, "message": failure.reason });
             }
 
             let (service, method) = path.split_once('/').unwrap_or_default();
-            let rpc = [("rpc.system", "grpc"), ("rpc.service", service), ("rpc.method", method)];
+            let rpc_attributes =
+                [("rpc.system", "grpc"), ("rpc.service", service), ("rpc.method", method)];
             let position = call.position.map(|position| position.to_string());
             let position = position.as_deref().map(|position| ("jeton.position", position));
-            server_span["attributes"] = position.into_iter().chain(rpc).map(attribute).collect();
+            server_span["attributes"] =
+                position.into_iter().chain(rpc_attributes).map(attribute).collect();
             spans.push(server_span);
 
-            let steps = call.position.and_then(|position| node.times(position)).unwrap_or_default();
-            for (name, times) in [("write the log", steps.written), ("apply", steps.applied)] {
-                spans.extend(times.map(|times| span(&random_span_id(), &id, name, 1, times)));
+            let step_timings =
+                call.position.and_then(|position| node.times(position)).unwrap_or_default();
+            for (name, times) in
+                [("write the log", step_timings.written), ("apply", step_timings.applied)]
+            {
+                spans.extend(times.map(|times| build_span(&random_span_id(), &id, name, 1, times)));
             }
         }
         spans
@@ -198,10 +210,12 @@ impl SpanExporter {
         ];
 
         // Configured resource attributes override the defaults.
-        let configured = &self.collector.resource;
-        let defaults = defaults.into_iter().filter(|(key, _)| !configured.contains_key(*key));
-        let configured = configured.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        let attributes: Value = defaults.chain(configured).map(attribute).collect();
+        let configured_attributes = &self.collector.resource;
+        let defaults =
+            defaults.into_iter().filter(|(key, _)| !configured_attributes.contains_key(*key));
+        let configured_attributes =
+            configured_attributes.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let attributes: Value = defaults.chain(configured_attributes).map(attribute).collect();
 
         let scope = json!({ "scope": { "name": "jeton" }, "spans": spans });
         let resource = json!({ "attributes": attributes });

@@ -55,14 +55,14 @@ impl TracedCalls {
 
     /// Stops tracking the calls that `results` belong to, and returns them with their end time and
     /// any failure.
-    pub(crate) fn end(&self, results: &[v1::OperationResult]) -> Vec<TracedCall> {
+    pub(crate) fn finish_calls(&self, results: &[v1::OperationResult]) -> Vec<TracedCall> {
         let mut calls = self.0.lock();
         if calls.is_empty() {
             return Vec::new();
         }
 
         let ended_at = Instant::now();
-        let completed = results.iter().filter_map(|result| {
+        let completed_calls = results.iter().filter_map(|result| {
             let call = calls.remove(&result.tag)?;
             let failure = match &result.response {
                 Some(Response::Failure(failure)) => Some(failure.clone().into()),
@@ -70,6 +70,6 @@ impl TracedCalls {
             };
             Some(TracedCall { ended_at, failure, ..call })
         });
-        completed.collect()
+        completed_calls.collect()
     }
 }

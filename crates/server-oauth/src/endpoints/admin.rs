@@ -24,13 +24,13 @@ async fn set_oauth_client(
     let RequestedClient { tenant, id, client, secrets, version } =
         wire::from_pb(call.request.client.as_ref())?;
 
-    let existing = call.read_rows(|rows, _| oauth_client::get(rows, &tenant, &id)).await?;
-    let current_version = existing.as_ref().map_or(0, |stored| stored.version);
+    let existing_client = call.read_rows(|rows, _| oauth_client::get(rows, &tenant, &id)).await?;
+    let current_version = existing_client.as_ref().map_or(0, |stored| stored.version);
     if current_version != version {
         return Err(refusal::failure(Refusal::VersionMismatch { version: current_version }));
     }
 
-    let existing_secrets = existing.map(|stored| stored.client.secrets).unwrap_or_default();
+    let existing_secrets = existing_client.map(|stored| stored.client.secrets).unwrap_or_default();
     let secrets =
         merge_api_keys(&call.services.node, "client.secrets", &existing_secrets, &secrets)?;
     let client = OauthClient { secrets, ..client };
@@ -51,13 +51,13 @@ async fn remove_oauth_client(
 ) -> MethodResult<pb::RemoveOauthClientResponse> {
     let (tenant, id) = wire::decode_ids(&call.request.tenant, &call.request.id, "")?;
     let version = call.request.version;
-    let stored = call.read_rows(|rows, _| oauth_client::get(rows, &tenant, &id)).await?;
+    let stored_client = call.read_rows(|rows, _| oauth_client::get(rows, &tenant, &id)).await?;
 
     // Take the client's Shared Signals streams away from it before removing the client. In the
     // opposite order, a crash between the two writes would leave streams that a removed client
     // owns. Nothing could detect that later, because a stream's owner need not be a registered
     // client.
-    let streams = if stored.is_some_and(|stored| stored.version == version) {
+    let streams = if stored_client.is_some_and(|stored| stored.version == version) {
         release_client_streams(&call, &tenant, &id).await?
     } else {
         Vec::new()
@@ -72,8 +72,9 @@ async fn list_oauth_clients(
     call: Call<pb::ListOauthClientsRequest>,
 ) -> MethodResult<pb::ListOauthClientsResponse> {
     catch_up(&call.services.node, call.deadline).await?;
-    let all = stored_clients(&call.services.node, None)?;
-    let clients = all.iter().map(|(tenant, id, stored)| wire::to_pb(tenant, id, stored)).collect();
+    let all_clients = stored_clients(&call.services.node, None)?;
+    let clients =
+        all_clients.iter().map(|(tenant, id, stored)| wire::to_pb(tenant, id, stored)).collect();
     Ok(pb::ListOauthClientsResponse { clients })
 }
 

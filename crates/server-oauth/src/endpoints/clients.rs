@@ -29,7 +29,7 @@ const BASIC_BYTES_MAX: usize = 2_048;
 /// Authenticates OAuth clients, both those configured in this node's settings and those stored in
 /// the cluster.
 pub struct Clients {
-    configured: Vec<Arc<GatewayClient>>,
+    configured_clients: Vec<Arc<GatewayClient>>,
     /// Public keys of the clients that authenticate with assertions.
     pub(super) keys: TokenVerifier,
     /// The clock for checking whether secrets and assertions have expired.
@@ -65,10 +65,11 @@ impl ClientCredentials {
     fn matches_stored(&self, client: &OauthClient, now: UnixMs) -> bool {
         let Some(presented) = &self.secret else { return client.kind == OauthKind::Public };
         let is_active = |secret: &&ApiKey| secret.ends_at.is_none_or(|at| at > now);
-        let active = client.secrets.iter().filter(is_active);
+        let active_secrets = client.secrets.iter().filter(is_active);
         // Compare all secrets without short-circuiting, so that timing doesn't reveal which
         // matched.
-        active.fold(false, |found, secret| found | (SecretHash(secret.hash.0) == *presented))
+        active_secrets
+            .fold(false, |found, secret| found | (SecretHash(secret.hash.0) == *presented))
     }
 }
 
@@ -96,7 +97,7 @@ fn from_stored(tenant: &TenantId, id: &str, client: OauthClient) -> GatewayClien
 
 impl Clients {
     pub fn new(configured: Vec<GatewayClient>, keys: TokenVerifier, clock: Arc<dyn Clock>) -> Self {
-        Self { configured: configured.into_iter().map(Arc::new).collect(), keys, clock }
+        Self { configured_clients: configured.into_iter().map(Arc::new).collect(), keys, clock }
     }
 
     /// Returns the current time, for checking the expiry of secrets and assertions.
@@ -109,7 +110,7 @@ impl Clients {
         &'c self,
         tenant: &'c TenantId,
     ) -> impl Iterator<Item = &'c Arc<GatewayClient>> {
-        self.configured.iter().filter(|client| client.tenant == tenant.as_str())
+        self.configured_clients.iter().filter(|client| client.tenant == tenant.as_str())
     }
 
     /// Returns the clients with this id that have keys for assertions.
@@ -121,7 +122,7 @@ impl Clients {
         let is_match = move |client: &&Arc<GatewayClient>| {
             client.id == id && tenant.is_none_or(|tenant| client.tenant == tenant)
         };
-        self.configured.iter().filter(|client| client.keys.is_some()).filter(is_match)
+        self.configured_clients.iter().filter(|client| client.keys.is_some()).filter(is_match)
     }
 
     /// Authenticates the client of a request. `tenant` comes from the path, and `names` from the
@@ -146,7 +147,7 @@ impl Clients {
             is_valid & tenant.is_none_or(|tenant| client.tenant == tenant)
         };
         let mut matching_clients: Vec<_> =
-            self.configured.iter().filter(is_match).cloned().collect();
+            self.configured_clients.iter().filter(is_match).cloned().collect();
 
         // Look among the clients stored in the cluster only as long as no client has matched the
         // credentials.
@@ -235,12 +236,14 @@ fn parse_basic_auth(header: &[u8]) -> Option<Vec<ClientCredentials>> {
     let id = &decoded[..colon];
     let secret = &decoded[colon + 1..];
 
-    let encoded = form::decode(id).zip(form::decode(secret));
-    let encoded = encoded.map(|(id, secret)| ClientCredentials::new(&id, &secret));
-    let plain = std::str::from_utf8(id).ok().zip(std::str::from_utf8(secret).ok());
-    let plain = plain.map(|(id, secret)| ClientCredentials::new(id, secret));
+    let url_decoded_pair = form::decode(id).zip(form::decode(secret));
+    let url_decoded_credentials =
+        url_decoded_pair.map(|(id, secret)| ClientCredentials::new(&id, &secret));
+    let literal_pair = std::str::from_utf8(id).ok().zip(std::str::from_utf8(secret).ok());
+    let literal_credentials = literal_pair.map(|(id, secret)| ClientCredentials::new(id, secret));
 
-    let candidates: Vec<_> = encoded.into_iter().chain(plain).collect();
+    let candidates: Vec<_> =
+        url_decoded_credentials.into_iter().chain(literal_credentials).collect();
     (!id.is_empty() && !candidates.is_empty()).then_some(candidates)
 }
 
@@ -269,7 +272,7 @@ mod tests {
     }
 
     fn clients() -> Clients {
-        let configured = vec![
+        let configured_clients = vec![
             client("web", "acme", "s1"),
             client("web", "other", "s2"),
             client("a:b+c é", "acme", "p%q s"),
@@ -278,7 +281,7 @@ mod tests {
             client("both", "acme", ""),
             client("both", "other", ""),
         ];
-        Clients::new(configured, TokenVerifier::default(), Arc::new(SystemClock))
+        Clients::new(configured_clients, TokenVerifier::default(), Arc::new(SystemClock))
     }
 
     type LookupResult = Result<Vec<Client>, OAuthError>;
@@ -355,7 +358,7 @@ mod tests {
     #[test]
     fn stored_client_accepts_every_unexpired_secret() {
         let now = SystemClock.wall();
-        let secret = |number, text: &str, ends_at| ApiKey {
+        let make_secret = |number, text: &str, ends_at| ApiKey {
             number,
             hash: KeyHash(Sha256::digest(text).into()),
             made_at: now,
@@ -363,24 +366,25 @@ mod tests {
         };
         let in_one_hour = Some(UnixMs(now.0 + 3_600_000));
         let secrets = vec![
-            secret(1, "past", Some(now)),
-            secret(2, "old", in_one_hour),
-            secret(3, "new", None),
+            make_secret(1, "past", Some(now)),
+            make_secret(2, "old", in_one_hour),
+            make_secret(3, "new", None),
         ];
 
         let find_stored = |id: &ClientId| -> LookupResult {
             let client = OauthClient { secrets: secrets.clone(), ..OauthClient::default() };
-            let stored = KeptOauthClient { client, version: 1 };
+            let stored_client = KeptOauthClient { client, version: 1 };
             let is_stored = ["kept", "web"].contains(&id.as_str());
             let tenant = TenantId::new("acme").expect("the tenant name is valid");
-            Ok(Vec::from_iter(is_stored.then(|| (tenant, id.clone(), stored))))
+            Ok(Vec::from_iter(is_stored.then(|| (tenant, id.clone(), stored_client))))
         };
 
         // Returns the client's id, and whether the client comes from the settings.
         let authenticate = |tenant, form: &str| {
             let form = Form::parse(form.as_bytes()).expect("the form is valid");
-            let found = clients().authenticate(tenant, &HeaderMap::new(), &form, None, find_stored);
-            found.ok().map(|client| (client.id.clone(), client.secret_sha256.is_some()))
+            let auth_result =
+                clients().authenticate(tenant, &HeaderMap::new(), &form, None, find_stored);
+            auth_result.ok().map(|client| (client.id.clone(), client.secret_sha256.is_some()))
         };
 
         for secret in ["old", "new"] {
@@ -428,13 +432,13 @@ mod tests {
             let mut headers = HeaderMap::new();
             let value = axum::http::HeaderValue::from_bytes(header.as_bytes()).expect("a value");
             headers.insert(AUTHORIZATION, value);
-            let found =
+            let auth_result =
                 clients().authenticate(None, &headers, &Form::default(), None, no_stored_clients);
-            assert!(found.is_err(), "{header}");
+            assert!(auth_result.is_err(), "{header}");
         }
 
         assert!(parse_basic_auth(b"basic d2ViOnMx").is_some(), "the scheme's case doesn't matter");
-        let long = format!("Basic {}", "A".repeat(100_000));
-        assert!(parse_basic_auth(long.as_bytes()).is_none());
+        let oversized_header = format!("Basic {}", "A".repeat(100_000));
+        assert!(parse_basic_auth(oversized_header.as_bytes()).is_none());
     }
 }

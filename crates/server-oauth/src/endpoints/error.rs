@@ -197,13 +197,15 @@ impl IntoResponse for OAuthError {
             self.description
         );
         let body = json!({ "error": self.error, "error_description": self.description });
-        let json = [(CONTENT_TYPE, "application/json")];
-        let mut response = (self.status, json, NO_CACHE_HEADERS, body.to_string()).into_response();
+        let json_headers = [(CONTENT_TYPE, "application/json")];
+        let mut response =
+            (self.status, json_headers, NO_CACHE_HEADERS, body.to_string()).into_response();
 
         let headers = response.headers_mut();
         if self.status == StatusCode::UNAUTHORIZED {
-            let basic = HeaderValue::from_static("Basic realm=\"jeton\", charset=\"UTF-8\"");
-            headers.insert(WWW_AUTHENTICATE, basic);
+            let basic_challenge =
+                HeaderValue::from_static("Basic realm=\"jeton\", charset=\"UTF-8\"");
+            headers.insert(WWW_AUTHENTICATE, basic_challenge);
         }
         if let Some(seconds) = self.retry_after_s {
             headers.insert(RETRY_AFTER, HeaderValue::from(seconds));

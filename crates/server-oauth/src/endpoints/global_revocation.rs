@@ -71,9 +71,9 @@ pub(super) async fn handle_request(
     Path(tenant): Path<String>,
     request: Request,
 ) -> Result<StatusCode, Problem> {
-    let received = Instant::now();
+    let received_at = Instant::now();
     let (parts, body) = request.into_parts();
-    let deadline = received + json::request_timeout(&parts.headers)?;
+    let deadline = received_at + json::request_timeout(&parts.headers)?;
     let tenant = check::tenant(&tenant)?;
     if !body::has_content_type(&parts.headers, "application/json") {
         return Err(Problem::unsupported_media_type("application/json"));
@@ -125,7 +125,7 @@ pub(super) async fn handle_request(
         reason: "global token revocation".to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    let deadline = for_write(&endpoints.dispatcher.services().node, received, deadline)?;
+    let deadline = for_write(&endpoints.dispatcher.services().node, received_at, deadline)?;
     let response =
         unary::execute_for_caller(&endpoints.dispatcher, &caller, deadline, revocation).await?;
 
@@ -190,6 +190,6 @@ async fn api_key_caller(
     }
 
     let name = access.require_key(v1::RevokeWhereRequest::PATH, &caller, key, tenant).await?;
-    let holder = AuthenticatedClient { name, rights: vec![ClientRight::RevokeAny] };
-    Ok(caller.for_oauth_endpoint(Some(holder), true))
+    let key_owner = AuthenticatedClient { name, rights: vec![ClientRight::RevokeAny] };
+    Ok(caller.for_oauth_endpoint(Some(key_owner), true))
 }

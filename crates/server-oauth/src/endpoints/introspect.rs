@@ -30,11 +30,13 @@ pub(super) const SIGNED_TYPE: &str = "application/token-introspection+jwt";
 /// Handles an introspection request. Responds with JSON, or with a signed JWT if the client asks
 /// for one and the tenant has an issuer.
 pub(super) async fn introspect(request: &ClientRequest) -> Result<Response, OAuthError> {
-    let members = introspect_token(request).await?.unwrap_or_else(|| json!({ "active": false }));
-    let signed = if request.wants_signed { sign(request, &members).await? } else { None };
-    let (content_type, body) = match signed {
+    let introspection_json =
+        introspect_token(request).await?.unwrap_or_else(|| json!({ "active": false }));
+    let signed_response =
+        if request.wants_signed { sign(request, &introspection_json).await? } else { None };
+    let (content_type, body) = match signed_response {
         Some(signed) => (SIGNED_TYPE, signed),
-        None => ("application/json", members.to_string()),
+        None => ("application/json", introspection_json.to_string()),
     };
     Ok(([(CONTENT_TYPE, content_type)], NO_CACHE_HEADERS, body).into_response())
 }
@@ -81,17 +83,17 @@ async fn sign(request: &ClientRequest, members: &Value) -> Result<Option<String>
         Some(point) => point.now,
         None => catch_up(node, request.deadline).await?,
     };
-    let stored = read_state(node, |rows, _| issuer::load(rows, &request.tenant))?;
-    let Some(stored) = stored else { return Ok(None) };
+    let stored_issuer = read_state(node, |rows, _| issuer::load(rows, &request.tenant))?;
+    let Some(stored_issuer) = stored_issuer else { return Ok(None) };
 
     let claims = json!({
-        "iss": &*stored.issuer.url,
+        "iss": &*stored_issuer.issuer.url,
         "aud": request.client.id,
         "iat": now.0 / 1_000,
         "token_introspection": members,
     });
 
-    let sign = move || sign::sign(&stored.issuer, now, "token-introspection+jwt", &claims);
+    let sign = move || sign::sign(&stored_issuer.issuer, now, "token-introspection+jwt", &claims);
     let signed = request.endpoints.dispatcher.services().threads.run(&request.tenant, sign).await?;
     Ok(Some(signed.map_err(|error| not_created(&error))?))
 }
@@ -131,7 +133,7 @@ async fn introspect_refresh_token(
 /// rounded down, so that no caller trusts a token for too long.
 fn active_response(request: &ClientRequest, family: &v1::Family, position: u64) -> Value {
     let expires_at_ms = family.expires_at_unix_ms.min(family.idle_expires_at_unix_ms);
-    let mut members = json!({
+    let mut introspection_json = json!({
         "active": true,
         "client_id": family.client,
         "sub": family.subject,
@@ -146,16 +148,16 @@ fn active_response(request: &ClientRequest, family: &v1::Family, position: u64) 
     });
 
     if !family.device.is_empty() {
-        members["jeton_device"] = json!(family.device);
+        introspection_json["jeton_device"] = json!(family.device);
     }
     if let Some(binding) = &family.binding {
         // Report the DPoP key (RFC 9449 §6.1) or certificate (RFC 8705 §3.1) that the token is
         // bound to.
         for (name, text) in [("jkt", &binding.jkt), ("x5t#S256", &binding.x5t_s256)] {
             if !text.is_empty() {
-                members["cnf"][name] = json!(text);
+                introspection_json["cnf"][name] = json!(text);
             }
         }
     }
-    members
+    introspection_json
 }

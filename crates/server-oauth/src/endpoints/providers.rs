@@ -97,8 +97,10 @@ impl GlobalRevocationCaller {
             return Ok(true);
         }
 
-        let stored = admin::stored_clients(&endpoints.dispatcher.services().node, None)?;
-        let mut stored = stored.iter().filter(|(client_tenant, _, _)| client_tenant == tenant);
-        Ok(stored.any(|(_, id, other)| other.client.revoke == Reach::Any && is_other(id.as_str())))
+        let stored_clients = admin::stored_clients(&endpoints.dispatcher.services().node, None)?;
+        let mut tenant_clients =
+            stored_clients.iter().filter(|(client_tenant, _, _)| client_tenant == tenant);
+        Ok(tenant_clients
+            .any(|(_, id, other)| other.client.revoke == Reach::Any && is_other(id.as_str())))
     }
 }

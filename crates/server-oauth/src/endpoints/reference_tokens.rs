@@ -67,10 +67,15 @@ pub(super) async fn find_suspended(
     // Catch up with the leader before reading this node's state. The earlier read in `find` may
     // have been served by the leader, so this node may not have the token's record yet.
     let now = cluster_time(node, request.deadline).await?;
-    let found =
+    let record_lookup =
         node.query(|rows, _| read::record_to_delete(rows, now, &request.tenant, &kind, &key));
-    let Ok(found) = found.map_err(|error| state_unreadable(&error))? else { return Ok(None) };
-    ReferenceToken::from_response(get_record::encode_response(v1::ReadMark::default(), found))
+    let Ok(found_record) = record_lookup.map_err(|error| state_unreadable(&error))? else {
+        return Ok(None);
+    };
+    ReferenceToken::from_response(get_record::encode_response(
+        v1::ReadMark::default(),
+        found_record,
+    ))
 }
 
 /// Returns `true` if this node's own state has no record for the reference token. Always returns
@@ -79,8 +84,9 @@ pub(super) fn is_absent_locally(request: &ClientRequest, token: &v1::PresentedTo
     let node = &request.endpoints.dispatcher.services().node;
     let Some(point) = node.local_checks().local_read_point(None) else { return false };
     let Some((kind, key)) = record_kind_and_key(request, token) else { return false };
-    let found = node.query(|rows, _| read::record(rows, point.now, &request.tenant, &kind, &key));
-    matches!(found, Ok(Err(Refusal::NotFound)))
+    let record_lookup =
+        node.query(|rows, _| read::record(rows, point.now, &request.tenant, &kind, &key));
+    matches!(record_lookup, Ok(Err(Refusal::NotFound)))
 }
 
 /// Returns the kind and key of the record that would hold this token.

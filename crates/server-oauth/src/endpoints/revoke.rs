@@ -60,11 +60,11 @@ async fn revoke_stored(
     request: &ClientRequest,
     token: v1::PresentedToken,
 ) -> Result<bool, OAuthError> {
-    let found = match reference_tokens::find(request, &token).await? {
+    let reference_token = match reference_tokens::find(request, &token).await? {
         None => reference_tokens::find_suspended(request, &token).await?,
         found => found,
     };
-    if let Some(reference) = found {
+    if let Some(reference) = reference_token {
         if request.client.revoke == Reach::Own && request.client.id != reference.client {
             return Err(request.refuse_foreign_token());
         }
@@ -131,8 +131,11 @@ fn hidden_family_owner(
 ) -> Result<Option<String>, OAuthError> {
     let Ok((token, _)) = decode::presented(Some(token.clone())) else { return Ok(None) };
     let node = &request.endpoints.dispatcher.services().node;
-    let found = node.query(|rows, _| read::client_by_token(rows, &request.tenant, &token));
-    Ok(found.map_err(|error| state_unreadable(&error))?.ok().map(|client| client.to_string()))
+    let client_lookup = node.query(|rows, _| read::client_by_token(rows, &request.tenant, &token));
+    Ok(client_lookup
+        .map_err(|error| state_unreadable(&error))?
+        .ok()
+        .map(|client| client.to_string()))
 }
 
 /// Generates a random request id. OAuth callers send none, and may safely repeat a request.

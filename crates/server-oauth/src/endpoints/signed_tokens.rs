@@ -41,7 +41,7 @@ pub(super) enum RevocationOutcome {
 
 /// Revokes a signed access token by putting its `jti` on the deny list until the token expires.
 pub(super) async fn revoke(request: &ClientRequest) -> Result<RevocationOutcome, OAuthError> {
-    let Some(token) = request.jwt() else { return Ok(RevocationOutcome::NotSigned) };
+    let Some(token) = request.token_if_jwt() else { return Ok(RevocationOutcome::NotSigned) };
     let claims = match request.endpoints.token_keys.verify(request.tenant.as_str(), token) {
         Verification::Signed { claims, .. } => Claims(claims),
         Verification::Forged => return Ok(RevocationOutcome::Invalid),
@@ -49,7 +49,7 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<RevocationOutcome,
     };
 
     // An entry on the deny list needs the token's id, client and expiry.
-    let expires_at_s = claims.seconds("exp").ok().flatten();
+    let expires_at_s = claims.claim_seconds("exp").ok().flatten();
     let (Ok(Some(jti)), Ok(Some(client)), Some(expires_at_s)) =
         (claims.id("jti"), claims.client(), expires_at_s)
     else {
@@ -59,7 +59,7 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<RevocationOutcome,
         return Ok(RevocationOutcome::OtherClient);
     }
 
-    let denial = v1::RevokeAccessTokenRequest {
+    let revocation_request = v1::RevokeAccessTokenRequest {
         tenant: request.tenant.as_str().to_owned(),
         request: Some(random_request_name()?),
         jti,
@@ -67,7 +67,7 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<RevocationOutcome,
         expires_at_unix_ms: Some((expires_at_s * 1_000.0).ceil() as u64),
     };
 
-    match request.execute(denial).await {
+    match request.execute(revocation_request).await {
         Ok(response) => match response.outcome {
             Some(v1::revoke_access_token_response::Outcome::Result(_)) => {
                 Ok(RevocationOutcome::Invalid)
@@ -83,14 +83,15 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<RevocationOutcome,
 
 /// Returns the introspection response, or `None` unless the token is an active signed access token.
 pub(super) async fn introspect(request: &ClientRequest) -> Result<Option<Value>, OAuthError> {
-    let Some(token) = request.jwt() else { return Ok(None) };
-    let verified = request.endpoints.token_keys.verify(request.tenant.as_str(), token);
-    let Verification::Signed { kind, claims } = verified else { return Ok(None) };
+    let Some(token) = request.token_if_jwt() else { return Ok(None) };
+    let verification_result = request.endpoints.token_keys.verify(request.tenant.as_str(), token);
+    let Verification::Signed { kind, claims } = verification_result else { return Ok(None) };
 
     let claims = Claims(claims);
-    let Ok(access) = claims.to_access_claims() else { return Ok(None) };
+    let Ok(access_claims) = claims.to_access_claims() else { return Ok(None) };
     let is_access_token = claims.is_access_token(kind.as_deref());
-    if !is_access_token || !claims.is_active_for(TokenForm::Signed, &access.client, request).await?
+    if !is_access_token
+        || !claims.is_active_for(TokenForm::Signed, &access_claims.client, request).await?
     {
         return Ok(None);
     }
@@ -98,7 +99,7 @@ pub(super) async fn introspect(request: &ClientRequest) -> Result<Option<Value>,
     // Check that no revocation matches the token's claims.
     let query = v1::CheckAccessRequest {
         tenant: request.tenant.as_str().to_owned(),
-        tokens: vec![access],
+        tokens: vec![access_claims],
         consistency: None,
     };
     let response = request.execute(query).await?;

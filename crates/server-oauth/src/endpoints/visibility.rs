@@ -63,8 +63,8 @@ impl Claims {
         request: &ClientRequest,
     ) -> Result<bool, OAuthError> {
         let is_allowed = request.client.introspect == Reach::Any || request.client.id == client;
-        let visible = is_allowed && self.is_meant_for(&request.client.kind);
-        Ok(visible && self.is_current(form, request).await?)
+        let is_visible = is_allowed && self.is_meant_for(&request.client.kind);
+        Ok(is_visible && self.is_current(form, request).await?)
     }
 
     /// Builds the response for an active token. Times are rounded to whole seconds without
@@ -75,9 +75,9 @@ impl Claims {
         position: u64,
         expires_at_s: Option<u64>,
     ) -> Value {
-        let seconds = |name| self.seconds(name).ok().flatten();
-        let exp_s = seconds("exp").map(|s| s as u64);
-        let nbf_s = seconds("nbf");
+        let claim_seconds = |name| self.claim_seconds(name).ok().flatten();
+        let exp_s = claim_seconds("exp").map(|s| s as u64);
+        let nbf_s = claim_seconds("nbf");
 
         let Self(mut members) = self;
         members.insert("active".to_owned(), json!(true));

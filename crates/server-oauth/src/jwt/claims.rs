@@ -30,7 +30,7 @@ impl Claims {
 
     /// Returns a time claim in Unix seconds, or `None` if it is absent. Fails if it can't be
     /// parsed.
-    pub(crate) fn seconds(&self, name: &str) -> Result<Option<f64>, ()> {
+    pub(crate) fn claim_seconds(&self, name: &str) -> Result<Option<f64>, ()> {
         let seconds = match self.0.get(name) {
             None | Some(Value::Null) => return Ok(None),
             Some(Value::Number(number)) => number.as_f64(),
@@ -43,8 +43,8 @@ impl Claims {
     /// Returns whether `time` lies between `nbf` and `exp`. An absent claim sets no limit.
     pub(crate) fn is_current_at(&self, time: UnixMs) -> bool {
         let now = time.0 as f64 / 1_000.0;
-        let is_unexpired = self.seconds("exp").map(|exp| exp.is_none_or(|exp| now < exp));
-        let has_begun = self.seconds("nbf").map(|nbf| nbf.is_none_or(|nbf| nbf <= now));
+        let is_unexpired = self.claim_seconds("exp").map(|exp| exp.is_none_or(|exp| now < exp));
+        let has_begun = self.claim_seconds("nbf").map(|nbf| nbf.is_none_or(|nbf| nbf <= now));
         is_unexpired == Ok(true) && has_begun == Ok(true)
     }
 
@@ -54,7 +54,7 @@ impl Claims {
         let kind = kind.unwrap_or_default().to_ascii_lowercase();
         match kind.trim_start_matches("application/") {
             "at+jwt" => true,
-            "jwt" | "" => self.has("client_id") || self.has_azp_of_access_token(),
+            "jwt" | "" => self.has_claim("client_id") || self.has_azp_of_access_token(),
             _ => false,
         }
     }
@@ -63,7 +63,8 @@ impl Claims {
     /// `azp`, but it has no scope, and its only audience is the client in `azp`.
     fn has_azp_of_access_token(&self) -> bool {
         let Ok(Some(client)) = self.id("azp") else { return false };
-        (self.has("scope") || self.has("scp")) && !self.audiences().eq([client.as_str()])
+        (self.has_claim("scope") || self.has_claim("scp"))
+            && !self.audiences().eq([client.as_str()])
     }
 
     /// Returns the claims for `CheckAccess`, by the same rules as the guards of the client
@@ -98,7 +99,7 @@ impl Claims {
 
     /// Returns an identifier claim as a string. Some issuers write ids as numbers.
     pub(crate) fn id(&self, name: &'static str) -> Result<Option<String>, MalformedClaim> {
-        let id = match self.0.get(name).filter(|_| self.has(name)) {
+        let id = match self.0.get(name).filter(|_| self.has_claim(name)) {
             None => return Ok(None),
             Some(Value::String(text)) => Some(text.clone()),
             Some(Value::Number(number)) if !number.is_f64() => Some(number.to_string()),
@@ -120,7 +121,7 @@ impl Claims {
     /// returns `true` for a token with a `jpos` claim, because revocations then compare that
     /// position instead of `iat`.
     pub(crate) fn was_issued_by(&self, time: UnixMs) -> bool {
-        if self.has("jpos") {
+        if self.has_claim("jpos") {
             return true;
         }
         let latest = time.plus(ACCESS_SKEW);
@@ -128,7 +129,7 @@ impl Claims {
     }
 
     fn issued_at(&self) -> Result<Option<UnixMs>, MalformedClaim> {
-        match self.seconds("iat") {
+        match self.claim_seconds("iat") {
             Ok(None) => Ok(None),
             Ok(Some(seconds)) if seconds >= 0.0 => Ok(Some(UnixMs((seconds * 1_000.0) as u64))),
             _ => Err(MalformedClaim("iat")),
@@ -144,7 +145,7 @@ impl Claims {
     }
 
     /// Whether the token has this claim. A claim that is null or empty counts as absent.
-    fn has(&self, name: &str) -> bool {
+    fn has_claim(&self, name: &str) -> bool {
         self.0.get(name).is_some_and(|value| !value.is_null() && value != "")
     }
 
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn jwt_with_azp_instead_of_client_id_is_an_access_token_only_if_it_has_a_scope() {
+    fn scope_and_audience_distinguish_access_tokens_from_id_tokens() {
         let is_access_token = |value| claims(value).is_access_token(Some("JWT"));
         assert!(is_access_token(json!({ "azp": "web", "scope": "read" })));
         assert!(is_access_token(json!({ "azp": "web", "scp": ["read"] })));

@@ -74,11 +74,11 @@ pub(crate) fn parse_algorithm(name: &str) -> Option<Algorithm> {
 pub(crate) fn generate_key(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, SigningError> {
     let generation_error =
         |_| signing_error("cannot generate a key: the system's random source failed");
-    let ecdsa = |curve| EcdsaKeyPair::generate(curve)?.to_pkcs8v1();
+    let generate_ecdsa_key = |curve| EcdsaKeyPair::generate(curve)?.to_pkcs8v1();
 
-    let generated = match algorithm {
-        Algorithm::ES256 => ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING),
-        Algorithm::ES384 => ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING),
+    let generated_key = match algorithm {
+        Algorithm::ES256 => generate_ecdsa_key(&ECDSA_P256_SHA256_FIXED_SIGNING),
+        Algorithm::ES384 => generate_ecdsa_key(&ECDSA_P384_SHA384_FIXED_SIGNING),
         Algorithm::EdDSA => Ed25519KeyPair::generate().and_then(|pair| pair.to_pkcs8v1()),
         _ => {
             let key = KeyPair::generate(KeySize::Rsa2048).map_err(generation_error)?;
@@ -86,29 +86,30 @@ pub(crate) fn generate_key(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, S
             return pkcs8_to_stored_form(der.as_ref(), Some(algorithm));
         }
     };
-    Ok(Zeroizing::new(generated.map_err(generation_error)?.as_ref().to_vec()))
+    Ok(Zeroizing::new(generated_key.map_err(generation_error)?.as_ref().to_vec()))
 }
 
 /// Parses a PEM private key in any common format, and returns it in the stored form.
 /// `requested_algorithm` selects the signing algorithm; by default it follows from the key.
 pub(crate) fn from_pem(
     text: &str,
-    requested: Option<Algorithm>,
+    requested_algorithm: Option<Algorithm>,
 ) -> Result<Zeroizing<Vec<u8>>, SigningError> {
     let pem = Zeroizing::new(read_pem(text)?);
     let key = match &*pem {
         PrivateKeyDer::Pkcs1(key) => {
-            rsa_to_stored_form(key.secret_pkcs1_der(), Algorithm::RS256, requested)?
+            rsa_to_stored_form(key.secret_pkcs1_der(), Algorithm::RS256, requested_algorithm)?
         }
         PrivateKeyDer::Sec1(key) => {
-            let read =
+            let parse_key_on_curve =
                 |curve| EcdsaKeyPair::from_private_key_der(curve, key.secret_sec1_der()).ok();
-            let key = CURVES.into_iter().find_map(|curve| read(curve)?.to_pkcs8v1().ok());
+            let key =
+                CURVES.into_iter().find_map(|curve| parse_key_on_curve(curve)?.to_pkcs8v1().ok());
             let key =
                 key.ok_or_else(|| key_file_error("is damaged, or on an unsupported curve"))?;
-            pkcs8_to_stored_form(key.as_ref(), requested)?
+            pkcs8_to_stored_form(key.as_ref(), requested_algorithm)?
         }
-        key => pkcs8_to_stored_form(key.secret_der(), requested)?,
+        key => pkcs8_to_stored_form(key.secret_der(), requested_algorithm)?,
     };
 
     // Deriving the public key checks that the private key is usable.
@@ -135,8 +136,8 @@ fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
         // complete, so append the line and try again.
         Err(pem::Error::MissingSectionEnd { end_marker: label }) => {
             let key = text.split("\n-----END").next().unwrap_or_default().as_bytes();
-            let repaired = Zeroizing::new([key, b"\n-----END ", &label, b"-----"].concat());
-            PrivateKeyDer::from_pem_slice(&repaired)
+            let repaired_pem = Zeroizing::new([key, b"\n-----END ", &label, b"-----"].concat());
+            PrivateKeyDer::from_pem_slice(&repaired_pem)
         }
         key => key,
     };
@@ -157,15 +158,15 @@ fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
 /// Converts a PKCS #8 key to the form that is stored.
 fn pkcs8_to_stored_form(
     der: &[u8],
-    requested: Option<Algorithm>,
+    requested_algorithm: Option<Algorithm>,
 ) -> Result<Zeroizing<Vec<u8>>, SigningError> {
     let info = read_pkcs8(der).map_err(damaged_key_error)?;
-    let declared = key_algorithm(&info)
+    let declared_algorithm = key_algorithm(&info)
         .ok_or_else(|| key_file_error("has an unsupported algorithm or curve"))?;
 
-    match (declared, requested.unwrap_or(declared)) {
+    match (declared_algorithm, requested_algorithm.unwrap_or(declared_algorithm)) {
         (Algorithm::RS256 | Algorithm::PS256, _) => {
-            rsa_to_stored_form(info.private_key.as_bytes(), declared, requested)
+            rsa_to_stored_form(info.private_key.as_bytes(), declared_algorithm, requested_algorithm)
         }
         (declared, requested) if declared != requested => {
             Err(algorithm_mismatch_error(declared, requested))
@@ -183,8 +184,8 @@ fn pkcs8_to_stored_form(
 /// is the algorithm that the key file specifies.
 fn rsa_to_stored_form(
     key: &[u8],
-    declared: Algorithm,
-    requested: Option<Algorithm>,
+    declared_algorithm: Algorithm,
+    requested_algorithm: Option<Algorithm>,
 ) -> Result<Zeroizing<Vec<u8>>, SigningError> {
     match modulus_bits(key).map_err(damaged_key_error)? {
         ..RSA_BITS_MIN => {
@@ -194,7 +195,7 @@ fn rsa_to_stored_form(
         _ => return Err(signing_error("is too long: use an RSA key with at most 8192 bits")),
     }
 
-    match (declared, requested.unwrap_or(declared)) {
+    match (declared_algorithm, requested_algorithm.unwrap_or(declared_algorithm)) {
         (Algorithm::RS256, Algorithm::RS256) => Ok(Zeroizing::new(key.to_vec())),
         (_, Algorithm::PS256) => {
             let pss = AlgorithmIdentifierRef { oid: RSASSA_PSS, parameters: Some(AnyRef::NULL) };
@@ -250,7 +251,7 @@ fn key_algorithm(key: &PrivateKeyInfoRef<'_>) -> Option<Algorithm> {
 }
 
 /// Returns the algorithm and the encoding key for a stored key.
-fn signer(private: &[u8]) -> Result<(Algorithm, EncodingKey), SigningError> {
+fn load_encoding_key(private: &[u8]) -> Result<(Algorithm, EncodingKey), SigningError> {
     // Only RS256 keys are stored in PKCS #1 instead of PKCS #8.
     let Ok(info) = read_pkcs8(private) else {
         return Ok((Algorithm::RS256, EncodingKey::from_rsa_der(private)));
@@ -275,7 +276,7 @@ pub(crate) fn is_backward_compatible(private: &[u8]) -> bool {
 }
 
 fn public_jwk(private: &[u8]) -> Result<Jwk, SigningError> {
-    let (algorithm, key) = signer(private)?;
+    let (algorithm, key) = load_encoding_key(private)?;
     Ok(Jwk::from_encoding_key(&key, algorithm)?)
 }
 
@@ -302,13 +303,13 @@ pub(crate) fn key_set(issuer: &Issuer, now: UnixMs) -> Result<Value, SigningErro
 pub(crate) fn sign(
     issuer: &Issuer,
     now: UnixMs,
-    kind: &str,
+    token_type: &str,
     claims: &Value,
 ) -> Result<String, SigningError> {
     let key = issuer.signing_key_at(now).ok_or_else(|| signing_error("the issuer has no key"))?;
-    let (algorithm, private) = signer(&key.private.0)?;
+    let (algorithm, private) = load_encoding_key(&key.private.0)?;
     let header = Header {
-        typ: Some(kind.to_owned()),
+        typ: Some(token_type.to_owned()),
         kid: Some(key.id.to_string()),
         ..Header::new(algorithm)
     };
@@ -333,25 +334,25 @@ mod tests {
     #[test]
     fn signed_token_verifies_with_published_key() {
         for algorithm in ALGORITHMS {
-            let private = generate_key(algorithm).expect("a key");
-            let first = signing_key(&private, UnixMs(5)).expect("a key");
+            let private_key = generate_key(algorithm).expect("a key");
+            let first_key = signing_key(&private_key, UnixMs(5)).expect("a key");
             let url = "https://i".into();
             let endpoints = "https://j".into();
-            let issuer = Issuer { url, endpoints, keys: vec![first] };
+            let issuer = Issuer { url, endpoints, keys: vec![first_key] };
 
             let claims = json!({ "iss": "https://i", "jti": "a" });
             let token = sign(&issuer, UnixMs(9), "secevent+jwt", &claims).expect("signed");
 
-            let set = key_set(&issuer, UnixMs(9)).expect("a set");
+            let jwk_set = key_set(&issuer, UnixMs(9)).expect("a set");
             let name = format!("{algorithm:?}");
             assert_eq!(
-                (&set["keys"][0]["use"], &set["keys"][0]["alg"]),
+                (&jwk_set["keys"][0]["use"], &jwk_set["keys"][0]["alg"]),
                 (&json!("sig"), &json!(name))
             );
             assert_eq!(parse_algorithm(&name), Some(algorithm));
 
             // Verify the token as a receiver would, with the published key.
-            let jwk: Jwk = serde_json::from_value(set["keys"][0].clone()).expect("a key");
+            let jwk: Jwk = serde_json::from_value(jwk_set["keys"][0].clone()).expect("a key");
             let mut validation = Validation::new(algorithm);
             validation.required_spec_claims.clear();
             let decoded =
@@ -367,14 +368,14 @@ mod tests {
 
     #[test]
     fn common_pem_formats_are_parsed() {
-        let private = generate_key(Algorithm::RS256).expect("a key");
-        let rsa = pem("RSA PRIVATE KEY", &private);
-        assert_eq!(from_pem(&rsa, None).expect("a key"), private);
-        assert!(is_backward_compatible(&private));
+        let private_key = generate_key(Algorithm::RS256).expect("a key");
+        let rsa = pem("RSA PRIVATE KEY", &private_key);
+        assert_eq!(from_pem(&rsa, None).expect("a key"), private_key);
+        assert!(is_backward_compatible(&private_key));
 
         // The same RSA key can be imported for PS256.
         let with_pss = from_pem(&rsa, Some(Algorithm::PS256)).expect("RSA supports PS256");
-        assert_eq!(signer(&with_pss).expect("a key").0, Algorithm::PS256);
+        assert_eq!(load_encoding_key(&with_pss).expect("a key").0, Algorithm::PS256);
         assert_eq!(from_pem(&pem("PRIVATE KEY", &with_pss), None).expect("a key"), with_pss);
 
         // An RSA key in PKCS #8 is converted to PKCS #1.
@@ -396,11 +397,11 @@ mod tests {
         // Unusable files get errors that explain the problem.
         let parse_error = |text: &str| from_pem(text, None).expect_err(text).to_string();
         assert!(parse_error("").contains("is not PEM"));
-        assert!(parse_error(&pem("ENCRYPTED PRIVATE KEY", &private)).contains("passphrase"));
-        assert!(parse_error(&pem("CERTIFICATE", &private)).contains("openssl genpkey"));
-        assert!(parse_error(&pem("EC PRIVATE KEY", &private)).contains("openssl genpkey"));
+        assert!(parse_error(&pem("ENCRYPTED PRIVATE KEY", &private_key)).contains("passphrase"));
+        assert!(parse_error(&pem("CERTIFICATE", &private_key)).contains("openssl genpkey"));
+        assert!(parse_error(&pem("EC PRIVATE KEY", &private_key)).contains("openssl genpkey"));
         assert!(parse_error("-----BEGIN PRIVATE KEY-----\n§§\n").contains("damaged"));
-        assert!(from_pem(&pem("RSA PRIVATE KEY", &private[..99]), None).is_err());
+        assert!(from_pem(&pem("RSA PRIVATE KEY", &private_key[..99]), None).is_err());
     }
 
     #[test]
@@ -428,7 +429,8 @@ mod tests {
         let stored =
             rsa_to_stored_form(&rsa, Algorithm::RS256, Some(Algorithm::PS256)).expect("a key");
         // DER: version 0, RSASSA-PSS with NULL parameters, and the start of the key's octet string.
-        let head = [2, 1, 0, 0x30, 13, 6, 9, 42, 134, 72, 134, 247, 13, 1, 1, 10, 5, 0, 4, 0x82];
-        assert_eq!((&stored[4..24], &stored[26..]), (&head[..], &rsa[..]));
+        let expected_header =
+            [2, 1, 0, 0x30, 13, 6, 9, 42, 134, 72, 134, 247, 13, 1, 1, 10, 5, 0, 4, 0x82];
+        assert_eq!((&stored[4..24], &stored[26..]), (&expected_header[..], &rsa[..]));
     }
 }

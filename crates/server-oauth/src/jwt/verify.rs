@@ -87,7 +87,7 @@ struct VerificationKey {
     id: Option<String>,
     /// The only algorithm allowed with this key, if the JWK names a known one.
     algorithm: Option<KeyAlgorithm>,
-    public: DecodingKey,
+    public_key: DecodingKey,
 }
 
 /// A JWK set (RFC 7517 §5).
@@ -117,7 +117,7 @@ impl VerificationKey {
     /// Returns whether this key matches the `alg` and `kid` in a token's header.
     fn may_have_signed(&self, algorithm: Algorithm, id: Option<&str>) -> bool {
         let key_ids = id.zip(self.id.as_deref());
-        self.public.family() == algorithm.family()
+        self.public_key.family() == algorithm.family()
             && self.algorithm.is_none_or(|expected| expected == algorithm.into())
             && key_ids.is_none_or(|(presented, expected)| presented == expected)
     }
@@ -125,24 +125,25 @@ impl VerificationKey {
 
 /// Returns the public signature keys in a JWK set. Skips encryption keys and shared HMAC secrets.
 fn parse_key_set(text: &str) -> Vec<VerificationKey> {
-    let set = serde_json::from_str(text).unwrap_or(KeySet { keys: Vec::new() });
-    let parsed = set.keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
-    let signing = parsed.filter(|key| {
+    let key_set = serde_json::from_str(text).unwrap_or(KeySet { keys: Vec::new() });
+    let parsed_keys =
+        key_set.keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
+    let signing_keys = parsed_keys.filter(|key| {
         !matches!(
             key.common.public_key_use,
             Some(PublicKeyUse::Encryption | PublicKeyUse::Other(_))
         )
     });
 
-    let keys = signing.filter_map(|key| {
-        let public = DecodingKey::from_jwk(&key).ok()?;
+    let keys = signing_keys.filter_map(|key| {
+        let public_key = DecodingKey::from_jwk(&key).ok()?;
         let algorithm = key
             .common
             .key_algorithm
             .filter(|algorithm| *algorithm != KeyAlgorithm::UNKNOWN_ALGORITHM);
-        Some(VerificationKey { id: key.common.key_id, algorithm, public })
+        Some(VerificationKey { id: key.common.key_id, algorithm, public_key })
     });
-    keys.filter(|key| key.public.family() != AlgorithmFamily::Hmac).collect()
+    keys.filter(|key| key.public_key.family() != AlgorithmFamily::Hmac).collect()
 }
 
 impl KeyFile {
@@ -185,8 +186,8 @@ impl TokenVerifier {
                 }
                 Err(error) => {
                     if !source.has_reload_failed.swap(true, Ordering::AcqRel) {
-                        let why = error_chain(&error);
-                        error!(tenant, why, "the keys of access tokens can't be reloaded");
+                        let reason = error_chain(&error);
+                        error!(tenant, why = reason, "the keys of access tokens can't be reloaded");
                     }
                 }
             }
@@ -217,7 +218,11 @@ impl TokenVerifier {
                     continue;
                 }
                 has_matching_key = true;
-                match jsonwebtoken::decode::<Map<String, Value>>(token, &key.public, &validation) {
+                match jsonwebtoken::decode::<Map<String, Value>>(
+                    token,
+                    &key.public_key,
+                    &validation,
+                ) {
                     Ok(token) if source.config.matches_issuer(&token.claims) => {
                         return Verification::Signed {
                             kind: token.header.typ,
@@ -259,13 +264,16 @@ mod tests {
 
     #[test]
     fn unknown_and_non_signing_keys_are_skipped() {
-        let ids = |keys: &[&str]| -> Vec<_> {
+        let parse_key_ids = |keys: &[&str]| -> Vec<_> {
             parse_key_set(&key_set_json(keys)).into_iter().filter_map(|key| key.id).collect()
         };
-        let secret = r#"{"kty":"oct","k":"c2VjcmV0","kid":"3"}"#;
+        let symmetric_key = r#"{"kty":"oct","k":"c2VjcmV0","kid":"3"}"#;
         let encryption_key = KEYS[0].replace("\"sig\"", "\"enc\"");
-        assert_eq!(ids(&[r#"{"kty":"new"}"#, "7", secret, KEYS[0], KEYS[1]]), ["1", "2"]);
-        assert_eq!(ids(&[&encryption_key]), [""; 0]);
+        assert_eq!(
+            parse_key_ids(&[r#"{"kty":"new"}"#, "7", symmetric_key, KEYS[0], KEYS[1]]),
+            ["1", "2"]
+        );
+        assert_eq!(parse_key_ids(&[&encryption_key]), [""; 0]);
         assert_eq!(parse_key_set("-----BEGIN PUBLIC KEY-----").len(), 0);
     }
 
@@ -274,15 +282,15 @@ mod tests {
     fn reloading_an_invalid_key_file_keeps_the_previously_loaded_keys() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("keys");
-        let configured =
+        let key_configs =
             [TokenKeys { tenant: "acme".to_owned(), file: file.clone(), issuer: None }];
-        assert!(matches!(TokenVerifier::open(&configured), Err(KeysError::Read { .. })));
+        assert!(matches!(TokenVerifier::open(&key_configs), Err(KeysError::Read { .. })));
 
         std::fs::write(&file, "{}").unwrap();
-        assert!(matches!(TokenVerifier::open(&configured), Err(KeysError::None { .. })));
+        assert!(matches!(TokenVerifier::open(&key_configs), Err(KeysError::None { .. })));
 
         std::fs::write(&file, key_set_json(&KEYS[..1])).unwrap();
-        let verifier = TokenVerifier::open(&configured).unwrap();
+        let verifier = TokenVerifier::open(&key_configs).unwrap();
         let key_count = || verifier.0[0].keys.load().len();
 
         // A reload picks up an added key.

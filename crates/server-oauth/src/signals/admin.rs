@@ -39,7 +39,7 @@ const REPLACED_KEY_RETENTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 /// Limits how much of the revocation feed is read to check whether a stream has undelivered events.
 /// Without a low limit, a stream that subscribes only to rare events would need a long scan, which
 /// would delay the admin call.
-const BACKLOG_READ_LIMIT: ReadLimit = ReadLimit { entries: 128, ..ReadLimit::items(1) };
+const BACKLOG_READ_LIMIT: ReadLimit = ReadLimit { feed_entries_max: 128, ..ReadLimit::items(1) };
 /// The reason that a receiver gets if an operator has paused, disabled or enabled its stream.
 const OPERATOR_CHANGE_REASON: &str = "changed by an operator";
 
@@ -121,18 +121,19 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
     let or_previous = |requested: &str, previous: Option<&Arc<str>>| -> Option<Arc<str>> {
         if requested.trim().is_empty() { previous.cloned() } else { Some(requested.trim().into()) }
     };
-    let previous = existing_issuer.as_ref().map(|stored| &stored.issuer);
-    let url = or_previous(&call.request.url, previous.map(|issuer| &issuer.url));
+    let previous_issuer = existing_issuer.as_ref().map(|stored| &stored.issuer);
+    let url = or_previous(&call.request.url, previous_issuer.map(|issuer| &issuer.url));
     let url =
         url.ok_or_else(|| Violation::new("url", "is missing: this tenant has no issuer yet"))?;
-    let endpoints = or_previous(&call.request.endpoints, previous.map(|issuer| &issuer.endpoints));
+    let endpoints =
+        or_previous(&call.request.endpoints, previous_issuer.map(|issuer| &issuer.endpoints));
     // The issuer URL keeps a trailing slash, because receivers compare it literally. The endpoint
     // URL is only a prefix for paths, so its trailing slash is removed.
     let endpoints = endpoints.as_ref().unwrap_or(&url).trim_end_matches('/').into();
     let issuer = Issuer { url, endpoints, keys };
 
-    let set = SetIssuer { tenant: tenant.clone(), issuer: Some(issuer.clone()), version };
-    let operation = Operation::SetIssuer(Box::new(set));
+    let set_command = SetIssuer { tenant: tenant.clone(), issuer: Some(issuer.clone()), version };
+    let operation = Operation::SetIssuer(Box::new(set_command));
     let version = call.change(operation).await?;
 
     let issuer = wire::issuer_to_pb(&tenant, &StoredIssuer { issuer, version });
@@ -143,19 +144,20 @@ async fn remove_issuer(
     call: Call<pb::RemoveIssuerRequest>,
 ) -> MethodResult<pb::RemoveIssuerResponse> {
     let tenant = check::tenant(&call.request.tenant)?;
-    let stored = call.read_rows(|rows, _| issuer::load(rows, &tenant)).await?;
-    let version = stored.map_or(0, |stored| stored.version);
+    let stored_issuer = call.read_rows(|rows, _| issuer::load(rows, &tenant)).await?;
+    let version = stored_issuer.map_or(0, |stored| stored.version);
     let operation = Operation::SetIssuer(Box::new(SetIssuer { tenant, issuer: None, version }));
     call.change(operation).await?;
     Ok(pb::RemoveIssuerResponse {})
 }
 
 async fn list_issuers(call: Call<pb::ListIssuersRequest>) -> MethodResult<pb::ListIssuersResponse> {
-    let mut all = call.read_rows(|rows, _| issuer::load_all(rows)).await?;
-    all.retain(|(tenant, _)| {
+    let mut stored_issuers = call.read_rows(|rows, _| issuer::load_all(rows)).await?;
+    stored_issuers.retain(|(tenant, _)| {
         call.request.tenant.is_empty() || tenant.as_str() == call.request.tenant
     });
-    let issuers = all.iter().map(|(tenant, stored)| wire::issuer_to_pb(tenant, stored)).collect();
+    let issuers =
+        stored_issuers.iter().map(|(tenant, stored)| wire::issuer_to_pb(tenant, stored)).collect();
     Ok(pb::ListIssuersResponse { issuers })
 }
 
@@ -167,18 +169,19 @@ async fn set_stream(
     let services = &call.services;
     let deadline = call.deadline;
 
-    let stored = call.read_rows(|rows, _| stream::load(rows, &tenant, &id)).await?;
-    let stored = stored.map(|(stored, _)| stored);
-    let version = stored.as_ref().map_or(0, |stored| stored.version);
-    let before = stored.map(|stored| stored.stream);
+    let stream_with_progress = call.read_rows(|rows, _| stream::load(rows, &tenant, &id)).await?;
+    let stored_stream = stream_with_progress.map(|(stored_stream, _)| stored_stream);
+    let version = stored_stream.as_ref().map_or(0, |stored| stored.version);
+    let previous_stream = stored_stream.map(|stored| stored.stream);
 
-    let mut stream = update.apply_to(before.clone())?;
-    check_stream(&transmitter, &tenant, before.as_ref(), &mut stream)?;
+    let mut stream = update.apply_to(previous_stream.clone())?;
+    check_stream(&transmitter, &tenant, previous_stream.as_ref(), &mut stream)?;
     let status = stream.status;
-    let has_status_changed = before.is_some_and(|before| before.status != status);
+    let has_status_changed = previous_stream.is_some_and(|before| before.status != status);
 
-    let set = SetStream { tenant: tenant.clone(), id: id.clone(), stream: Some(stream), version };
-    call.change(Operation::SetStream(Box::new(set))).await?;
+    let set_command =
+        SetStream { tenant: tenant.clone(), id: id.clone(), stream: Some(stream), version };
+    call.change(Operation::SetStream(Box::new(set_command))).await?;
 
     // Notify the receiver of the new status with a `stream-updated` event.
     if has_status_changed {
@@ -203,54 +206,57 @@ async fn set_stream(
 fn check_stream(
     transmitter: &Transmitter,
     tenant: &TenantId,
-    before: Option<&Stream>,
+    previous_stream: Option<&Stream>,
     stream: &mut Stream,
 ) -> Result<(), Failure> {
     let services = &transmitter.services;
-    let invalid = |field: &str, problem: &str| Err(Violation::new(field, problem).into());
-    if before.is_none_or(|before| before.events != stream.events) {
+    let reject_field = |field: &str, problem: &str| Err(Violation::new(field, problem).into());
+    if previous_stream.is_none_or(|before| before.events != stream.events) {
         stream.events = events::expand_type_names(&stream.events)
             .and_then(|events| events::check_types(&events).map(|()| events))
             .map_err(|problem| Violation::new("stream.events", problem))?;
     }
 
     // Skip the remaining checks, so that an operator can always pause or disable a broken stream.
-    if before.is_some() && stream.status != stream::Status::Enabled {
+    if previous_stream.is_some() && stream.status != stream::Status::Enabled {
         return Ok(());
     }
 
     if let Delivery::Push { url, authorization: Some(_) } = &stream.delivery
-        && before.is_none_or(|before| before.delivery != stream.delivery)
+        && previous_stream.is_none_or(|before| before.delivery != stream.delivery)
         && is_insecure_url(url)
     {
-        return invalid("authorization", "would be sent without TLS: use https");
+        return reject_field("authorization", "would be sent without TLS: use https");
     }
 
     if let Some(reason) =
         stream.delivery.url().and_then(|url| transmitter.http_client.refusal_reason(url))
     {
-        return invalid("stream.delivery", &reason);
+        return reject_field("stream.delivery", &reason);
     }
 
     if read_state(&services.node, |rows, _| issuer::load(rows, tenant))?.is_none() {
         let problem = "has no issuer that could sign events: create one with `jeton issuer set`";
-        return invalid("stream.tenant", problem);
+        return reject_field("stream.tenant", problem);
     }
 
     let is_polled = stream.delivery == Delivery::Poll;
     if services.access.is_enabled() && is_polled && stream.owner.is_empty() {
         let problem = "is missing: name the identity that may poll the stream";
-        return invalid("stream.owner", problem);
+        return reject_field("stream.owner", problem);
     }
 
-    let is_new_owner = before.is_none_or(|before| before.owner != stream.owner);
+    let is_new_owner = previous_stream.is_none_or(|before| before.owner != stream.owner);
     if is_new_owner
         && !stream.owner.is_empty()
         && !stream.owner.starts_with(Stream::CLIENT_OWNER_PREFIX)
     {
-        let existing = read_state(&services.node, |rows, _| identity::identities(rows))?;
-        if existing.iter().all(|(name, _)| name.as_str() != &*stream.owner) {
-            return invalid("stream.owner", "is not an identity: `jeton access list` shows them");
+        let existing_identities = read_state(&services.node, |rows, _| identity::identities(rows))?;
+        if existing_identities.iter().all(|(name, _)| name.as_str() != &*stream.owner) {
+            return reject_field(
+                "stream.owner",
+                "is not an identity: `jeton access list` shows them",
+            );
         }
     }
     Ok(())
@@ -260,8 +266,8 @@ async fn remove_stream(
     call: Call<pb::RemoveStreamRequest>,
 ) -> MethodResult<pb::RemoveStreamResponse> {
     let (tenant, id) = wire::decode_stream_ids(&call.request.tenant, &call.request.id, "")?;
-    let stored = call.read_rows(|rows, _| stream::load(rows, &tenant, &id)).await?;
-    let version = stored.map_or(0, |(stored, _)| stored.version);
+    let stored_stream = call.read_rows(|rows, _| stream::load(rows, &tenant, &id)).await?;
+    let version = stored_stream.map_or(0, |(stored, _)| stored.version);
     let operation = Operation::SetStream(Box::new(SetStream { tenant, id, stream: None, version }));
     call.change(operation).await?;
     Ok(pb::RemoveStreamResponse {})
@@ -282,9 +288,9 @@ async fn describe_stream(
     tenant: &TenantId,
     id: &StreamId,
 ) -> Result<pb::Stream, Failure> {
-    let found = read_state(node, |rows, _| stream::load(rows, tenant, id))?;
+    let stored_stream = read_state(node, |rows, _| stream::load(rows, tenant, id))?;
     let (stored, acknowledged) =
-        found.ok_or_else(|| not_found_failure("there is no such stream"))?;
+        stored_stream.ok_or_else(|| not_found_failure("there is no such stream"))?;
 
     let outbox = Outbox::read(node, tenant, id, BACKLOG_READ_LIMIT, None).await;
     let behind_since =
@@ -305,8 +311,8 @@ async fn describe_stream(
 /// Returns whether all members run the same release as this node.
 fn all_members_run_this_release(services: &Services) -> bool {
     let status = services.node.status();
-    let mut others = status.members.iter().filter(|member| member.id != status.node);
-    others.all(|member| member.health.release == release::name())
+    let mut other_members = status.members.iter().filter(|member| member.id != status.node);
+    other_members.all(|member| member.health.release == release::name())
 }
 
 /// Imports the key in `pem`, or generates a key if `pem` is empty.
@@ -318,12 +324,12 @@ async fn import_or_generate_key(
     signs_from: UnixMs,
 ) -> Result<SigningKey, Failure> {
     let task = services.threads.run(tenant, move || {
-        let private = if pem.is_empty() {
+        let private_key = if pem.is_empty() {
             sign::generate_key(algorithm.unwrap_or(Algorithm::RS256))
         } else {
             sign::from_pem(&String::from_utf8_lossy(&pem), algorithm)
         };
-        private.and_then(|private| sign::signing_key(&private, signs_from))
+        private_key.and_then(|private| sign::signing_key(&private, signs_from))
     });
     task.await?.map_err(|error| Violation::new("private_key", error.to_string()).into())
 }

@@ -73,28 +73,29 @@ pub(crate) fn supported_types() -> Vec<String> {
 /// Expands short event names such as `session-revoked` to their full URIs. Leaves URIs unchanged,
 /// and fails for an unknown short name.
 pub(crate) fn expand_type_names(requested: &[Arc<str>]) -> Result<Vec<Arc<str>>, String> {
-    let known = supported_types();
+    let known_types = supported_types();
     let short_name = |event: &str| event.rsplit('/').next().unwrap_or_default().to_owned();
-    let resolve = |requested: &Arc<str>| match known
+    let resolve_event_type = |requested: &Arc<str>| match known_types
         .iter()
         .find(|known| short_name(known) == **requested)
     {
         Some(known) => Ok(Arc::from(known.as_str())),
         None if requested.contains(':') => Ok(Arc::clone(requested)),
         None => {
-            let short_names: Vec<_> = known.iter().map(|known| short_name(known)).collect();
+            let short_names: Vec<_> = known_types.iter().map(|known| short_name(known)).collect();
             Err(format!("names \"{requested}\", which is not one of {}", short_names.join(", ")))
         }
     };
-    requested.iter().map(resolve).collect()
+    requested.iter().map(resolve_event_type).collect()
 }
 
 /// Fails if any of the event types is unsupported. This check is for operators only: receivers may
 /// request unsupported types, and the response lists the types that they will get.
 pub(crate) fn check_types(events: &[Arc<str>]) -> Result<(), String> {
-    let known = supported_types();
-    let unknown = events.iter().find(|event| known.iter().all(|known| **known != ***event));
-    unknown.map_or(Ok(()), |event| Err(format!("names \"{event}\", which is never sent")))
+    let known_types = supported_types();
+    let unknown_type =
+        events.iter().find(|event| known_types.iter().all(|known| **known != ***event));
+    unknown_type.map_or(Ok(()), |event| Err(format!("names \"{event}\", which is never sent")))
 }
 
 impl SecurityEvent {
@@ -119,18 +120,20 @@ impl SecurityEvent {
         now: UnixMs,
     ) -> Self {
         let reason = "This receiver was away for longer than events are kept, and missed some.";
-        let wants = |event: &str| {
+        let is_subscribed_to = |event: &str| {
             stream.events.is_empty() || stream.events.iter().any(|wanted| **wanted == *event)
         };
 
-        let notice = if wants(SESSION_REVOKED) {
-            let whole_tenant = json!({ "format": "complex", "tenant": opaque(tenant.as_str()) });
-            let at = now.0 / 1_000;
-            let details = json!({ "event_timestamp": at, "reason_admin": { "en": reason } });
+        let notice = if is_subscribed_to(SESSION_REVOKED) {
+            let whole_tenant =
+                json!({ "format": "complex", "tenant": opaque_subject(tenant.as_str()) });
+            let timestamp_s = now.0 / 1_000;
+            let details =
+                json!({ "event_timestamp": timestamp_s, "reason_admin": { "en": reason } });
             Self::new(SESSION_REVOKED, whole_tenant, details)
         } else {
             let details = json!({ "status": "enabled", "reason": reason });
-            Self::new(STREAM_UPDATED, opaque(id.as_str()), details)
+            Self::new(STREAM_UPDATED, opaque_subject(id.as_str()), details)
         };
         Self { target_stream: Some(id.clone()), ..notice }
     }
@@ -153,7 +156,7 @@ impl SecurityEvent {
     }
 }
 
-fn opaque(id: &str) -> Value {
+fn opaque_subject(id: &str) -> Value {
     json!({ "format": "opaque", "id": id })
 }
 
@@ -162,7 +165,7 @@ fn opaque(id: &str) -> Value {
 pub(crate) fn as_opaque(subject: &Value) -> Value {
     let Value::Object(members) = subject else { return subject.clone() };
     if let Some(id) = members.get("sub").or(members.get("jti")).and_then(Value::as_str) {
-        return opaque(id);
+        return opaque_subject(id);
     }
     members.iter().map(|(name, member)| (name.clone(), as_opaque(member))).collect()
 }
@@ -194,7 +197,7 @@ impl EventConverter<'_> {
         // A security event can't express that a cutoff exempts some logins. So a cutoff with
         // exceptions gets no event of its own if the feed entry lists every session and family that
         // it revoked. Each listed login gets an event instead.
-        let is_itemized = |change: &Change| match change {
+        let has_event_per_login = |change: &Change| match change {
             Change::Cutoff { except, .. } => {
                 let is_truncated_list =
                     |change: &Change| matches!(change, Change::Ended(ended) if ended.more);
@@ -213,7 +216,7 @@ impl EventConverter<'_> {
         };
 
         for change in new_changes(entry, false)
-            .filter(|change| !is_itemized(change) && !is_from_erasure(change))
+            .filter(|change| !has_event_per_login(change) && !is_from_erasure(change))
         {
             for (discriminator, converted) in self.convert_change(entry.at, change)? {
                 events
@@ -231,15 +234,16 @@ impl EventConverter<'_> {
         change: &Change,
     ) -> Result<Vec<(String, SecurityEvent)>, TablesError> {
         let revocation_event = |subject, message: &str| {
-            let seconds = at.0 / 1_000;
-            let details = json!({ "event_timestamp": seconds, "reason_admin": { "en": message } });
+            let timestamp_s = at.0 / 1_000;
+            let details =
+                json!({ "event_timestamp": timestamp_s, "reason_admin": { "en": message } });
             SecurityEvent::new(SESSION_REVOKED, subject, details)
         };
         let account_event = |event, user| {
             SecurityEvent::new(event, user, json!({ "event_timestamp": at.0 / 1_000 }))
         };
 
-        let converted = match change {
+        let security_event = match change {
             Change::SessionEnded { session } => revocation_event(
                 self.session_subject(session)?,
                 "The user has signed out, or was signed out.",
@@ -267,9 +271,9 @@ impl EventConverter<'_> {
             Change::Cutoff { subject, client, device, session, .. } => {
                 let members = [
                     ("user", subject.as_ref().and_then(|id| self.user_subject(id))),
-                    ("application", client.as_ref().map(|id| opaque(id.as_str()))),
-                    ("device", device.as_ref().map(|id| opaque(id.as_str()))),
-                    ("session", session.as_ref().map(|id| opaque(id.as_str()))),
+                    ("application", client.as_ref().map(|id| opaque_subject(id.as_str()))),
+                    ("device", device.as_ref().map(|id| opaque_subject(id.as_str()))),
+                    ("session", session.as_ref().map(|id| opaque_subject(id.as_str()))),
                 ];
                 revocation_event(self.complex_subject(members), "Everything older was revoked.")
             }
@@ -281,8 +285,10 @@ impl EventConverter<'_> {
             // top-level subject (CAEP Interoperability §2.5).
             Change::AccessTokenRevoked { jti, client } => {
                 let token = json!({ "format": "jwt_id", "iss": self.issuer, "jti": jti.as_str() });
-                let members =
-                    [("application", Some(opaque(client.as_str()))), ("session", Some(token))];
+                let members = [
+                    ("application", Some(opaque_subject(client.as_str()))),
+                    ("session", Some(token)),
+                ];
                 revocation_event(self.complex_subject(members), "The access token was revoked.")
             }
             // Account events apply only to users (RISC §2.3). Other suspensions become
@@ -301,7 +307,7 @@ impl EventConverter<'_> {
             // A kind of change that this release doesn't know.
             _ => return Ok(Vec::new()),
         };
-        Ok(vec![(String::new(), converted)])
+        Ok(vec![(String::new(), security_event)])
     }
 
     fn convert_signal(&self, convert_signal: &Signal, at: UnixMs) -> SecurityEvent {
@@ -327,16 +333,17 @@ impl EventConverter<'_> {
                 }
                 self.complex_subject([("user", self.user_subject(subject)), ("device", device)])
             }
-            (None, stream) => opaque(stream.as_ref().map_or("", StreamId::as_str)),
+            (None, stream) => opaque_subject(stream.as_ref().map_or("", StreamId::as_str)),
         };
         event
     }
 
     /// Returns a user's subject identifier, or `None` if the user has been erased.
     fn user_subject(&self, subject: &SubjectId) -> Option<Value> {
-        let is_known = *subject != personal_data::erased_subject();
-        let user = || json!({ "format": "iss_sub", "iss": self.issuer, "sub": subject.as_str() });
-        is_known.then(user)
+        let is_not_erased = *subject != personal_data::erased_subject();
+        let build_user_subject =
+            || json!({ "format": "iss_sub", "iss": self.issuer, "sub": subject.as_str() });
+        is_not_erased.then(build_user_subject)
     }
 
     /// Builds a complex subject identifier from the members that are present. If `user` is the only
@@ -348,7 +355,9 @@ impl EventConverter<'_> {
 
         match (members.len(), members.remove("user")) {
             (1, Some(user)) => return user,
-            (0, _) => drop(members.insert("tenant".to_owned(), opaque(self.tenant.as_str()))),
+            (0, _) => {
+                drop(members.insert("tenant".to_owned(), opaque_subject(self.tenant.as_str())))
+            }
             (_, user) => members.extend(user.map(|user| ("user".to_owned(), user))),
         }
 
@@ -359,16 +368,18 @@ impl EventConverter<'_> {
     fn session_subject(&self, session_subject: &SessionId) -> Result<Value, TablesError> {
         let subject = read::session_subject(self.tables, self.tenant, session_subject)?;
         let user = subject.and_then(|subject| self.user_subject(&subject));
-        Ok(self
-            .complex_subject([("user", user), ("session", Some(opaque(session_subject.as_str())))]))
+        Ok(self.complex_subject([
+            ("user", user),
+            ("session", Some(opaque_subject(session_subject.as_str()))),
+        ]))
     }
 
     fn family_subject(&self, family_subject: FamilyId) -> Result<Value, TablesError> {
-        let view =
+        let family_view =
             none_if_refused(read::past_family(self.tables, self.now, self.tenant, family_subject))?;
-        let user = view.as_ref().and_then(|view| self.user_subject(&view.subject));
-        let client = view.map(|view| opaque(view.client.as_str()));
-        let session = Some(opaque(&family_subject.to_string()));
+        let user = family_view.as_ref().and_then(|view| self.user_subject(&view.subject));
+        let client = family_view.map(|view| opaque_subject(view.client.as_str()));
+        let session = Some(opaque_subject(&family_subject.to_string()));
         Ok(self.complex_subject([("user", user), ("application", client), ("session", session)]))
     }
 
@@ -378,7 +389,7 @@ impl EventConverter<'_> {
                 self.complex_subject([("user", self.user_subject(subject))])
             }
             Suspendable::Client(client) => {
-                self.complex_subject([("application", Some(opaque(client.as_str())))])
+                self.complex_subject([("application", Some(opaque_subject(client.as_str())))])
             }
             Suspendable::Family(family) => self.family_subject(*family)?,
             Suspendable::Tenant => self.complex_subject([]),
@@ -388,7 +399,7 @@ impl EventConverter<'_> {
     /// Returns an entry's logouts for one client (OpenID Connect Back-Channel Logout 1.0): the
     /// ended sessions in which a user had signed in to that client. With `pairwise`, omits `sub`,
     /// since the client knows users by other ids.
-    pub(crate) fn logouts(
+    pub(crate) fn logout_events(
         &self,
         entry: &FeedEntry,
         client: &ClientId,
@@ -396,16 +407,16 @@ impl EventConverter<'_> {
     ) -> Result<Vec<SecurityEvent>, TablesError> {
         let mut events = Vec::new();
         for change in new_changes(entry, true) {
-            let mut logout = |discriminator: &str, subject| {
+            let mut add_logout_event = |discriminator: &str, subject| {
                 let event = SecurityEvent::new(LOGOUT, subject, json!({}));
                 events.push(SecurityEvent { part: event_part(change, discriminator), ..event });
             };
 
-            let ended = match change {
+            let ended_sessions = match change {
                 Change::SessionEnded { session } => std::slice::from_ref(session),
                 Change::Ended(ended) => match &ended.subject {
                     Some(subject) if !pairwise => {
-                        logout("", json!({ "sub": subject.as_str() }));
+                        add_logout_event("", json!({ "sub": subject.as_str() }));
                         continue;
                     }
                     _ => &ended.sessions,
@@ -413,7 +424,7 @@ impl EventConverter<'_> {
                 _ => continue,
             };
 
-            for session in ended {
+            for session in ended_sessions {
                 let tables = self.tables;
                 let now = self.now;
                 let tenant = self.tenant;
@@ -426,7 +437,7 @@ impl EventConverter<'_> {
                 } else {
                     json!({ "sub": user.as_str(), "sid": sid })
                 };
-                logout(sid, subject);
+                add_logout_event(sid, subject);
             }
         }
         Ok(events)

@@ -17,27 +17,27 @@ use axum::extract::{Path, Request, State};
 use axum::http::header::AUTHORIZATION;
 use axum::routing::{MethodFilter, MethodRouter, get, on};
 
-use self::discovery::{discover, keys, status_list};
+use self::discovery::{serve_discovery_document, serve_key_set, status_list};
 use self::poll::poll;
 use self::receiver::{HttpResult, ReceiverRequest};
-use self::streams::{change, create, delete, read, read_status, set_status, verify};
+use self::streams::{create, delete, read, read_status, set_status, update_stream, verify};
 use crate::signals::Transmitter;
 
 /// Returns the router for Shared Signals, keys and status lists.
 pub fn routes(transmitter: Arc<Transmitter>) -> Router {
     let stream = receiver_route(MethodFilter::GET, read)
         .merge(receiver_route(MethodFilter::POST, create))
-        .merge(receiver_route(MethodFilter::PATCH, |receiver| change(receiver, false)))
-        .merge(receiver_route(MethodFilter::PUT, |receiver| change(receiver, true)))
+        .merge(receiver_route(MethodFilter::PATCH, |receiver| update_stream(receiver, false)))
+        .merge(receiver_route(MethodFilter::PUT, |receiver| update_stream(receiver, true)))
         .merge(receiver_route(MethodFilter::DELETE, delete));
 
     let status = receiver_route(MethodFilter::GET, read_status);
     let status = status.merge(receiver_route(MethodFilter::POST, set_status));
 
     Router::new()
-        .route("/.well-known/ssf-configuration", get(discover))
-        .route("/.well-known/ssf-configuration/{*issuer}", get(discover))
-        .route("/t/{tenant}/jwks.json", get(keys))
+        .route("/.well-known/ssf-configuration", get(serve_discovery_document))
+        .route("/.well-known/ssf-configuration/{*issuer}", get(serve_discovery_document))
+        .route("/t/{tenant}/jwks.json", get(serve_key_set))
         .route("/t/{tenant}/status-lists/{number}", get(status_list))
         .route("/t/{tenant}/ssf/stream", stream)
         .route("/t/{tenant}/ssf/status", status)

@@ -82,7 +82,7 @@ type CommandEvents = (Position, UnixMs, Vec<SecurityEvent>);
 #[derive(Default)]
 pub(crate) struct OutboxCursor {
     /// The positions of the commands whose events the receiver has not accepted yet.
-    pending: Vec<Position>,
+    pending_positions: Vec<Position>,
     scanned_to: ReadProgress,
 }
 
@@ -91,17 +91,17 @@ pub(crate) struct OutboxCursor {
 #[derive(Clone, Copy)]
 pub(crate) struct ReadLimit {
     /// Maximum number of events, not counting those that the receiver has refused.
-    pub(crate) items: usize,
+    pub(crate) new_events_max: usize,
     /// The number of refused events that await a retry. They are read in addition to
     /// `new_events_max`.
-    pub(crate) refused: usize,
+    pub(crate) refused_events: usize,
     /// Maximum number of feed entries to scan.
-    pub(crate) entries: usize,
+    pub(crate) feed_entries_max: usize,
 }
 
 impl ReadLimit {
-    pub(crate) const fn items(items: usize) -> Self {
-        Self { items, refused: 0, entries: usize::MAX }
+    pub(crate) const fn items(new_events_max: usize) -> Self {
+        Self { new_events_max, refused_events: 0, feed_entries_max: usize::MAX }
     }
 
     /// Returns how many undelivered events to read. `capacity` is the number of out-of-order
@@ -113,7 +113,7 @@ impl ReadLimit {
             // No more out-of-order acknowledgements can be stored (see [`Outbox::is_full`]). Read
             // only the oldest event, which gets one last delivery attempt.
             0 => 1,
-            _ => self.items.clamp(1, capacity).saturating_add(self.refused),
+            _ => self.new_events_max.clamp(1, capacity).saturating_add(self.refused_events),
         }
     }
 }
@@ -128,7 +128,7 @@ pub(crate) struct Outbox {
     issuer: Issuer,
     acknowledged: Acknowledged,
     /// The pending events in feed order, at most `pending_max` of them.
-    pending: Vec<PendingEvent>,
+    pending_events: Vec<PendingEvent>,
     /// Reading stops once this many events are pending.
     pending_max: usize,
     scanned_to: ReadProgress,
@@ -154,20 +154,20 @@ impl Outbox {
         cursor: Option<OutboxCursor>,
     ) -> Result<Option<Self>, TablesError> {
         let found = node.view(|rows, meta| {
-            let mut found = stream::load(rows, tenant, id)?;
-            if let Some((StoredStream { stream, .. }, _)) = &mut found
+            let mut stored_stream = stream::load(rows, tenant, id)?;
+            if let Some((StoredStream { stream, .. }, _)) = &mut stored_stream
                 && has_owner_lost_access(rows, tenant, id, stream)?
             {
                 stream.status = Status::Paused;
             }
 
-            let has_gap = match &found {
+            let has_gap = match &stored_stream {
                 Some((_, progress)) => {
                     stream::has_missed_events(rows, tenant, progress, meta.clock)?
                 }
                 None => false,
             };
-            Ok((found, issuer::load(rows, tenant)?, meta.clock, has_gap))
+            Ok((stored_stream, issuer::load(rows, tenant)?, meta.clock, has_gap))
         })?;
         let (Some((stored, acknowledged)), Some(issuer), now, has_gap) = found else {
             return Ok(None);
@@ -175,7 +175,8 @@ impl Outbox {
 
         // A stream can store only a limited number of acknowledgements for events that follow an
         // unacknowledged event. Read no more events than there is space to acknowledge.
-        let max = limit.max_events(ACKNOWLEDGED_AHEAD_MAX.saturating_sub(acknowledged.ahead.len()));
+        let events_max =
+            limit.max_events(ACKNOWLEDGED_AHEAD_MAX.saturating_sub(acknowledged.ahead.len()));
         let client = match &stored.stream.delivery {
             Delivery::Logout { .. } => ClientId::new(id.as_str()).ok(),
             _ => None,
@@ -190,8 +191,8 @@ impl Outbox {
             client,
             issuer: issuer.issuer,
             acknowledged,
-            pending: Vec::new(),
-            pending_max: max,
+            pending_events: Vec::new(),
+            pending_max: events_max,
             scanned_to,
             entries_read: 0,
             skipped_entries: 0,
@@ -203,7 +204,7 @@ impl Outbox {
         if has_missed_events {
             let content =
                 SecurityEvent::for_missed_events(&outbox.id, tenant, &outbox.stored.stream, now);
-            outbox.pending.push(PendingEvent {
+            outbox.pending_events.push(PendingEvent {
                 position: outbox.acknowledged.through.next(),
                 occurred_at: now,
                 content,
@@ -211,11 +212,13 @@ impl Outbox {
         }
 
         let cursor = cursor.unwrap_or_default();
-        if outbox.rescan(node, &cursor.pending)? {
+        if outbox.rescan(node, &cursor.pending_positions)? {
             outbox.scanned_to = outbox.scanned_to.max(cursor.scanned_to);
         }
 
-        while outbox.pending.len() < max && outbox.entries_read < limit.entries {
+        while outbox.pending_events.len() < events_max
+            && outbox.entries_read < limit.feed_entries_max
+        {
             if !outbox.scan_next(node)? {
                 break;
             }
@@ -233,19 +236,21 @@ impl Outbox {
             let command_events = node.view(|rows, meta| {
                 let mut entries = Vec::new();
                 for position in chunk {
-                    let before = Position(position.0.saturating_sub(1));
-                    let next = feed::entries(rows, &self.tenant, before, 1)?;
-                    entries.extend(next.into_iter().filter(|entry| entry.position == *position));
+                    let previous_position = Position(position.0.saturating_sub(1));
+                    let next_entries = feed::entries(rows, &self.tenant, previous_position, 1)?;
+                    entries.extend(
+                        next_entries.into_iter().filter(|entry| entry.position == *position),
+                    );
                 }
                 let events = entries.iter().map(|entry| self.events(rows, meta.clock, entry));
                 events.collect::<Result<Vec<_>, _>>()
             })?;
 
-            if !self.add(command_events) {
+            if !self.add_pending_events(command_events) {
                 return Ok(false);
             }
         }
-        Ok(self.pending.len() < self.pending_max)
+        Ok(self.pending_events.len() < self.pending_max)
     }
 
     /// Converts a feed entry into this stream's kind of events: logouts or security events.
@@ -258,7 +263,7 @@ impl Outbox {
         let converter =
             EventConverter { tables: rows, tenant: &self.tenant, now, issuer: &self.issuer.url };
         let mut events = match &self.client {
-            Some(client) => converter.logouts(entry, client, self.stored.stream.pairwise)?,
+            Some(client) => converter.logout_events(entry, client, self.stored.stream.pairwise)?,
             None => converter.events(entry)?,
         };
         events.sort_unstable_by_key(|content| content.part);
@@ -267,10 +272,10 @@ impl Outbox {
 
     /// Appends the events of several commands to the list of undelivered events. Returns `false` if
     /// it stopped early because the list had reached `pending_max` events.
-    fn add(&mut self, command_events: Vec<CommandEvents>) -> bool {
+    fn add_pending_events(&mut self, command_events: Vec<CommandEvents>) -> bool {
         for (position, at, events) in command_events {
             for content in events {
-                if self.pending.len() == self.pending_max {
+                if self.pending_events.len() == self.pending_max {
                     return false;
                 }
                 self.push(position, at, content);
@@ -305,8 +310,9 @@ impl Outbox {
         })?;
 
         self.entries_read += command_events.len();
-        self.skipped_entries += if self.pending.is_empty() { command_events.len() } else { 0 };
-        if !self.add(command_events) {
+        self.skipped_entries +=
+            if self.pending_events.is_empty() { command_events.len() } else { 0 };
+        if !self.add_pending_events(command_events) {
             return Ok(false);
         }
         self.scanned_to = end.map_or(self.scanned_to, |end| end.max(self.scanned_to));
@@ -326,16 +332,18 @@ impl Outbox {
             return;
         }
         if is_wanted && !self.acknowledged.contains(event) {
-            self.pending.push(PendingEvent { position: event, occurred_at, content });
+            self.pending_events.push(PendingEvent { position: event, occurred_at, content });
         }
         self.scanned_to = (event, occurred_at);
     }
 
     /// Returns the events that may be sent now. A stream that is not enabled gets only
     /// `stream-updated`.
-    pub(crate) fn due(&self) -> impl Iterator<Item = &PendingEvent> {
+    pub(crate) fn due_events(&self) -> impl Iterator<Item = &PendingEvent> {
         let is_enabled = self.stored.stream.status == Status::Enabled;
-        self.pending.iter().filter(move |item| is_enabled || &*item.content.event == STREAM_UPDATED)
+        self.pending_events
+            .iter()
+            .filter(move |item| is_enabled || &*item.content.event == STREAM_UPDATED)
     }
 
     /// Returns the pending events that `newer` makes obsolete: earlier `account-disabled` and
@@ -350,14 +358,16 @@ impl Outbox {
                 && newer.content.is_account_state()
                 && older.content.subject == newer.content.subject
         };
-        self.pending.iter().filter(is_superseded).map(|older| older.position)
+        self.pending_events.iter().filter(is_superseded).map(|older| older.position)
     }
 
     /// Computes the stream's new acknowledged position, given that its receiver has now accepted
     /// the events in `received`.
     pub(crate) fn progress_after(&self, received: &HashSet<EventPosition>) -> Acknowledged {
-        let first_missing = self.pending.iter().position(|item| !received.contains(&item.position));
-        let (delivered, rest) = self.pending.split_at(first_missing.unwrap_or(self.pending.len()));
+        let first_missing =
+            self.pending_events.iter().position(|item| !received.contains(&item.position));
+        let (delivered, rest) =
+            self.pending_events.split_at(first_missing.unwrap_or(self.pending_events.len()));
         // Advance the stream's position to just before the first event that the receiver has not
         // acknowledged. If the receiver has missed events and has not yet acknowledged the notice
         // about that gap, keep the old position.
@@ -377,43 +387,44 @@ impl Outbox {
         // again.
         let at = match delivered.first().filter(|_| self.has_missed_events) {
             Some(notice) => {
-                let earliest =
+                let earliest_allowed_time =
                     notice.occurred_at.minus(DurationMs(FEED_RETENTION.0 - GAP_CATCH_UP_WINDOW.0));
-                at.clamp(earliest, notice.occurred_at)
+                at.clamp(earliest_allowed_time, notice.occurred_at)
             }
             None => at.max(self.acknowledged.at),
         };
 
-        let ahead = rest.iter().map(|item| item.position).filter(|event| received.contains(event));
-        Acknowledged { through, at, ahead: ahead.collect() }
+        let received_out_of_order =
+            rest.iter().map(|item| item.position).filter(|event| received.contains(event));
+        Acknowledged { through, at, ahead: received_out_of_order.collect() }
     }
 
     /// Returns whether to store the stream's position in the revocation feed although no event was
     /// delivered. That is needed if the stored position is getting old, or if many entries were
     /// skipped.
     pub(crate) fn needs_renewal(&self) -> bool {
-        let is_old = self.pending.is_empty()
+        let is_stored_position_old = self.pending_events.is_empty()
             && self.scanned_to.1.since(self.acknowledged.at) > PROGRESS_RENEWAL_INTERVAL;
         // A stream that is paused for longer than the feed retains entries has missed events. Don't
         // store a newer position for it, or its receiver would never be notified of the gap.
         let is_enabled = self.stored.stream.status == Status::Enabled;
         let has_no_gap =
             is_enabled || feed::reaches_back_to(self.acknowledged.at, self.scanned_to.1);
-        (is_old || self.skipped_entries > SKIPPED_ENTRIES_MAX)
+        (is_stored_position_old || self.skipped_entries > SKIPPED_ENTRIES_MAX)
             && has_no_gap
             && !self.has_missed_events
     }
 
     /// Returns how many more acknowledgements the stream can store for events that follow its
     /// oldest unacknowledged event.
-    pub(crate) fn capacity(&self) -> usize {
+    pub(crate) fn remaining_ack_capacity(&self) -> usize {
         ACKNOWLEDGED_AHEAD_MAX.saturating_sub(self.acknowledged.ahead.len())
     }
 
     /// Returns whether the stream has stored the maximum number of acknowledgements for events that
     /// follow its oldest unacknowledged event.
     pub(crate) fn is_full(&self) -> bool {
-        self.capacity() == 0
+        self.remaining_ack_capacity() == 0
     }
 
     /// Returns whether to give up on `item` if the receiver refuses it now. That is so in two
@@ -430,15 +441,16 @@ impl Outbox {
 
     /// Returns the time of the oldest undelivered event.
     pub(crate) fn behind_since(&self) -> Option<UnixMs> {
-        let first = self.pending.first()?;
-        Some(if self.has_missed_events { self.acknowledged.at } else { first.occurred_at })
+        let oldest_event = self.pending_events.first()?;
+        Some(if self.has_missed_events { self.acknowledged.at } else { oldest_event.occurred_at })
     }
 
     /// Returns the cursor from which the next scan resumes.
     pub(crate) fn cursor(&self) -> OutboxCursor {
-        let mut pending: Vec<_> = self.pending.iter().map(|item| item.position.position).collect();
-        pending.dedup();
-        OutboxCursor { pending, scanned_to: self.scanned_to }
+        let mut pending_positions: Vec<_> =
+            self.pending_events.iter().map(|item| item.position.position).collect();
+        pending_positions.dedup();
+        OutboxCursor { pending_positions, scanned_to: self.scanned_to }
     }
 
     /// Returns the tenant, id and version of the stream, which identify its retry state.
@@ -448,7 +460,7 @@ impl Outbox {
 
     /// Returns the pending event at this position.
     pub(crate) fn find(&self, event: EventPosition) -> Option<&PendingEvent> {
-        self.pending.iter().find(|item| item.position == event)
+        self.pending_events.iter().find(|item| item.position == event)
     }
 
     /// Writes to the cluster which events the stream's receiver has acknowledged.
@@ -548,20 +560,20 @@ mod tests {
     fn outbox(has_missed_events: bool, next: &[(EventPosition, u64)]) -> Outbox {
         let id = StreamId::new("rp").expect("the id is valid");
         let tenant = TenantId::new("acme").expect("the id is valid");
-        let empty = || "".into();
+        let empty_text = || "".into();
         let stream = Stream {
-            owner: empty(),
-            audience: empty(),
+            owner: empty_text(),
+            audience: empty_text(),
             delivery: Delivery::Poll,
             events: Vec::new(),
-            description: empty(),
+            description: empty_text(),
             status: Status::Enabled,
-            reason: empty(),
+            reason: empty_text(),
             pairwise: false,
             opaque_subjects: false,
             redirected: false,
         };
-        let item = |(position, hours): &(EventPosition, u64)| PendingEvent {
+        let make_pending_event = |(position, hours): &(EventPosition, u64)| PendingEvent {
             position: *position,
             occurred_at: UnixMs(hours * HOUR),
             content: SecurityEvent::for_missed_events(&id, &tenant, &stream, UnixMs(0)),
@@ -570,9 +582,9 @@ mod tests {
         Outbox {
             stored: StoredStream { stream: stream.clone(), version: 1 },
             client: None,
-            issuer: Issuer { url: empty(), endpoints: empty(), keys: Vec::new() },
+            issuer: Issuer { url: empty_text(), endpoints: empty_text(), keys: Vec::new() },
             acknowledged: Acknowledged { through, at: UnixMs(HOUR), ahead: Vec::new() },
-            pending: next.iter().map(item).collect(),
+            pending_events: next.iter().map(make_pending_event).collect(),
             pending_max: next.len(),
             scanned_to: (EventPosition::last_in_command(Position(9)), UnixMs(100 * HOUR)),
             entries_read: 0,
@@ -589,19 +601,25 @@ mod tests {
 
     #[test]
     fn stream_position_advances_only_up_to_the_first_unacknowledged_event() {
-        let next = [(event(6, 3), 2), (event(6, 8), 2), (event(8, 1), 3)];
-        let outbox = outbox(false, &next);
+        let pending_events = [(event(6, 3), 2), (event(6, 8), 2), (event(8, 1), 3)];
+        let outbox = outbox(false, &pending_events);
 
-        let progress = |received: &[EventPosition]| {
+        let progress_after = |received: &[EventPosition]| {
             let progress = outbox.progress_after(&received.iter().copied().collect());
             (progress.through, progress.at.0 / HOUR, progress.ahead)
         };
 
-        assert_eq!(progress(&[]), (event(6, 2), 2, vec![]));
-        assert_eq!(progress(&[event(6, 3)]), (event(6, 7), 2, vec![]));
-        assert_eq!(progress(&[event(6, 3), event(8, 1)]), (event(6, 7), 2, vec![event(8, 1)]));
-        let all = next.map(|(event, _)| event);
-        assert_eq!(progress(&all), (EventPosition::last_in_command(Position(9)), 100, vec![]));
+        assert_eq!(progress_after(&[]), (event(6, 2), 2, vec![]));
+        assert_eq!(progress_after(&[event(6, 3)]), (event(6, 7), 2, vec![]));
+        assert_eq!(
+            progress_after(&[event(6, 3), event(8, 1)]),
+            (event(6, 7), 2, vec![event(8, 1)])
+        );
+        let all_positions = pending_events.map(|(event, _)| event);
+        assert_eq!(
+            progress_after(&all_positions),
+            (EventPosition::last_in_command(Position(9)), 100, vec![])
+        );
 
         // A `jti` is parsed only in exactly the form in which it was issued.
         let jti = outbox.jti(event(6, 8));
@@ -613,21 +631,24 @@ mod tests {
     }
 
     #[test]
-    fn old_refused_event_is_given_up_only_if_the_receiver_has_accepted_a_later_event() {
+    fn refused_event_is_retried_while_the_receiver_may_be_offline() {
         let mut outbox = outbox(false, &[(event(6, 3), 2)]);
-        let is_last = |outbox: &Outbox, hours| {
-            outbox.is_last_attempt(&outbox.pending[0], UnixMs(hours * HOUR))
+        let is_last_attempt = |outbox: &Outbox, hours| {
+            outbox.is_last_attempt(&outbox.pending_events[0], UnixMs(hours * HOUR))
         };
-        assert!(!is_last(&outbox, 25), "the receiver may be offline, so retries must continue");
+        assert!(
+            !is_last_attempt(&outbox, 25),
+            "the receiver may be offline, so retries must continue"
+        );
 
         // The receiver accepts a later event, which shows that it is online.
         outbox.acknowledged.ahead.push(event(8, 1));
-        assert!(!is_last(&outbox, 23) && is_last(&outbox, 25));
+        assert!(!is_last_attempt(&outbox, 23) && is_last_attempt(&outbox, 25));
     }
 
     #[test]
-    fn events_that_the_receiver_refused_are_read_in_addition_to_the_limit_on_new_events() {
-        let limit = ReadLimit { refused: 900, ..ReadLimit::items(16) };
+    fn refused_events_do_not_count_towards_the_read_limit() {
+        let limit = ReadLimit { refused_events: 900, ..ReadLimit::items(16) };
         assert_eq!([1_024, 124, 1].map(|capacity| limit.max_events(capacity)), [916, 916, 901]);
         assert_eq!(limit.max_events(0), 1, "a full outbox reads only its oldest event");
         assert_eq!(
@@ -637,28 +658,28 @@ mod tests {
     }
 
     #[test]
-    fn idle_streams_position_is_stored_again_unless_that_would_hide_missed_events() {
-        let mut idle = outbox(false, &[]);
-        assert!(idle.needs_renewal());
+    fn idle_stream_periodically_saves_its_feed_position() {
+        let mut idle_outbox = outbox(false, &[]);
+        assert!(idle_outbox.needs_renewal());
 
-        idle.stored.stream.status = Status::Paused;
-        assert!(!idle.needs_renewal(), "a renewal would hide the gap of a long pause");
+        idle_outbox.stored.stream.status = Status::Paused;
+        assert!(!idle_outbox.needs_renewal(), "a renewal would hide the gap of a long pause");
 
-        idle.acknowledged.at = idle.scanned_to.1;
-        assert!(!idle.needs_renewal(), "recent progress needs no renewal");
+        idle_outbox.acknowledged.at = idle_outbox.scanned_to.1;
+        assert!(!idle_outbox.needs_renewal(), "recent progress needs no renewal");
 
-        idle.skipped_entries = SKIPPED_ENTRIES_MAX + 1;
-        assert!(idle.needs_renewal(), "skipping many entries must cause a renewal");
+        idle_outbox.skipped_entries = SKIPPED_ENTRIES_MAX + 1;
+        assert!(idle_outbox.needs_renewal(), "skipping many entries must cause a renewal");
         assert!(!outbox(false, &[(event(6, 3), 2)]).needs_renewal());
     }
 
     #[test]
     fn a_receiver_is_not_notified_twice_in_a_row_that_it_has_missed_events() {
-        let missed = EventPosition::last_in_command(Position(5)).next();
-        let outbox = outbox(true, &[(missed, 100), (event(6, 3), 70)]);
-        let content = &outbox.pending[0].content;
+        let gap_notice_position = EventPosition::last_in_command(Position(5)).next();
+        let outbox = outbox(true, &[(gap_notice_position, 100), (event(6, 3), 70)]);
+        let content = &outbox.pending_events[0].content;
         assert_eq!(
-            (outbox.pending[0].short_type(), &content.subject["tenant"]["id"]),
+            (outbox.pending_events[0].short_type(), &content.subject["tenant"]["id"]),
             ("session-revoked", &json!("acme"))
         );
 
@@ -672,8 +693,8 @@ mod tests {
 
         // Once the receiver has acknowledged the notice about missed events, it has one hour to
         // fetch the remaining events before it is notified again.
-        let progress = outbox.progress_after(&HashSet::from([missed]));
-        assert!(progress.through >= missed && progress.through < event(6, 3));
+        let progress = outbox.progress_after(&HashSet::from([gap_notice_position]));
+        assert!(progress.through >= gap_notice_position && progress.through < event(6, 3));
         assert!(feed::reaches_back_to(progress.at, UnixMs(100 * HOUR + 1)));
         assert!(!feed::reaches_back_to(progress.at, UnixMs(101 * HOUR)));
     }

@@ -96,38 +96,49 @@ pub struct PushDelivery {
 
 /// Limits concurrent calls, in total and per host.
 struct CallLimiter {
-    global: CallPermits,
-    slow: Arc<Semaphore>,
-    hosts: Mutex<HashMap<String, Weak<CallPermits>>>,
+    global_permits: CallPermits,
+    slow_call_permits: Arc<Semaphore>,
+    permits_by_host: Mutex<HashMap<String, Weak<CallPermits>>>,
 }
 
 /// Separate permit pools, so that failing receivers can't starve healthy ones.
 struct CallPermits {
-    healthy: Semaphore,
-    failing: Semaphore,
+    healthy_receiver_permits: Semaphore,
+    failing_receiver_permits: Semaphore,
 }
 
 impl CallPermits {
     fn new(healthy: usize, failing: usize) -> Self {
-        Self { healthy: Semaphore::new(healthy), failing: Semaphore::new(failing) }
+        Self {
+            healthy_receiver_permits: Semaphore::new(healthy),
+            failing_receiver_permits: Semaphore::new(failing),
+        }
     }
 
     async fn acquire(&self, is_failing: bool) -> Option<SemaphorePermit<'_>> {
-        let pool = if is_failing { &self.failing } else { &self.healthy };
+        let pool = if is_failing {
+            &self.failing_receiver_permits
+        } else {
+            &self.healthy_receiver_permits
+        };
         pool.acquire().await.ok()
     }
 }
 
 impl CallLimiter {
     fn new() -> Self {
-        let global = CallPermits::new(HEALTHY_CALLS_MAX, FAILING_CALLS_MAX);
-        Self { global, slow: Arc::new(Semaphore::new(SLOW_CALLS_MAX)), hosts: Mutex::default() }
+        let global_permits = CallPermits::new(HEALTHY_CALLS_MAX, FAILING_CALLS_MAX);
+        Self {
+            global_permits,
+            slow_call_permits: Arc::new(Semaphore::new(SLOW_CALLS_MAX)),
+            permits_by_host: Mutex::default(),
+        }
     }
 
     fn host_permits(&self, url: &str) -> Arc<CallPermits> {
         let url: Option<Uri> = url.parse().ok();
         let host = url.as_ref().and_then(Uri::host).unwrap_or_default();
-        let mut hosts = self.hosts.lock();
+        let mut hosts = self.permits_by_host.lock();
         if let Some(permits) = hosts.get(host).and_then(Weak::upgrade) {
             return permits;
         }
@@ -148,7 +159,7 @@ struct ReceiverDeliveryState {
     cursor: Option<OutboxCursor>,
     /// The events that the receiver has accepted, but that the cluster has not yet recorded as
     /// delivered.
-    accepted: HashSet<EventPosition>,
+    accepted_events: HashSet<EventPosition>,
     /// The total number of accepted events.
     accepted_count: u64,
     /// The event whose delivery failed most recently. It gets one more attempt before later events
@@ -166,9 +177,9 @@ struct ReceiverDeliveryState {
     /// the call began.
     slow_calls: HashMap<EventPosition, (String, u64)>,
     /// The tasks that run the slow calls.
-    calls: JoinSet<LateResponse>,
+    slow_call_tasks: JoinSet<LateResponse>,
     /// Responses to slow calls that have not been handled yet.
-    late: Vec<LateResponse>,
+    late_responses: Vec<LateResponse>,
 }
 
 /// The response to a slow call.
@@ -222,7 +233,7 @@ impl ReceiverDeliveryState {
     }
 
     fn accept(&mut self, event: EventPosition) {
-        self.accepted.insert(event);
+        self.accepted_events.insert(event);
         self.accepted_count += 1;
         self.last_failed_event = None;
         self.consecutive_failures = 0;
@@ -236,10 +247,10 @@ impl ReceiverDeliveryState {
     /// in the background.
     fn pick_trial_event<'o>(&mut self, ready: &[&'o PendingEvent]) -> Vec<&'o PendingEvent> {
         self.trial_count += 1;
-        let nth =
+        let event_index =
             if self.trial_count % 2 == 1 { 0 } else { self.trial_count / 2 % ready.len().max(1) };
         let has_no_slow_calls = self.slow_calls.is_empty();
-        ready.get(nth).filter(|_| has_no_slow_calls).copied().into_iter().collect()
+        ready.get(event_index).filter(|_| has_no_slow_calls).copied().into_iter().collect()
     }
 
     /// Waits until `deadline`. With `wake_early`, also returns when there is new work.
@@ -251,8 +262,8 @@ impl ReceiverDeliveryState {
     ) {
         loop {
             tokio::select! {
-                Some(late) = self.calls.join_next() => {
-                    self.late.extend(late.ok());
+                Some(late) = self.slow_call_tasks.join_next() => {
+                    self.late_responses.extend(late.ok());
                     if wake_early {
                         return;
                     }
@@ -279,12 +290,12 @@ impl PushDelivery {
             let node = &this.transmitter.services.node;
             if node.status().leader != Some(node.id()) {
                 workers.clear();
-                this.transmitter.retries.prune(&[], node);
+                this.transmitter.retry_schedules.prune(&[], node);
             } else if let Ok(streams) = this.push_streams() {
                 workers.retain(|stream_key, worker| {
                     streams.contains(stream_key) && !worker.0.is_finished()
                 });
-                this.transmitter.retries.prune(&streams, node);
+                this.transmitter.retry_schedules.prune(&streams, node);
                 for stream_key in streams {
                     workers.entry(stream_key).or_insert_with_key(|stream_key| {
                         let this = Arc::clone(&this);
@@ -318,13 +329,13 @@ impl PushDelivery {
     async fn serve(&self, stream_key: &StreamKey) {
         let (tenant, id, _) = stream_key;
         let Ok(feed) = self.transmitter.services.feed(tenant) else { return };
-        let mut wakes = feed.subscribe();
+        let mut feed_updates = feed.subscribe();
         let mut backoff = INITIAL_BACKOFF;
-        let mut health = ReceiverDeliveryState::default();
+        let mut delivery_state = ReceiverDeliveryState::default();
 
         loop {
-            wakes.borrow_and_update();
-            let round = self.send_due(stream_key, &mut health).await;
+            feed_updates.borrow_and_update();
+            let round = self.send_due(stream_key, &mut delivery_state).await;
             let round = round.unwrap_or_else(|reason| DeliveryRoundResult {
                 failure: Some(reason.into()),
                 ..DeliveryRoundResult::default()
@@ -339,8 +350,8 @@ impl PushDelivery {
                     warn!(%tenant, stream = %id, why = reason, "an event could not be delivered to \
                                                        a receiver, and will be resent");
                     self.transmitter.services.metrics.signals.add("failed");
-                    let requested = retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
-                    let deadline = now + backoff.max(requested);
+                    let requested_delay = retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
+                    let deadline = now + backoff.max(requested_delay);
                     backoff = (backoff * 2).min(BACKOFF_MAX);
                     (deadline, false)
                 }
@@ -349,7 +360,7 @@ impl PushDelivery {
                 None => {
                     let retry_at = self
                         .transmitter
-                        .retries
+                        .retry_schedules
                         .with_receiver(stream_key, |refused| refused.next_retry());
                     // Wait at least `INITIAL_BACKOFF` to avoid a busy loop. A retry may be overdue
                     // and still unable to start, because a slow call about the same user is
@@ -363,7 +374,7 @@ impl PushDelivery {
                 }
             };
 
-            health.wait_for_work(deadline, &mut wakes, wake_early).await;
+            delivery_state.wait_for_work(deadline, &mut feed_updates, wake_early).await;
         }
     }
 
@@ -374,7 +385,7 @@ impl PushDelivery {
         health: &mut ReceiverDeliveryState,
     ) -> Result<DeliveryRoundResult, String> {
         let (tenant, id, version) = stream_key;
-        let retries = &self.transmitter.retries;
+        let retries = &self.transmitter.retry_schedules;
         let node = &self.transmitter.services.node;
 
         let barrier_result = catch_up(node, Instant::now() + CLUSTER_TIMEOUT).await;
@@ -385,7 +396,7 @@ impl PushDelivery {
 
         let refused_count = retries.with_receiver(stream_key, |refused| refused.count());
         let limit = ReadLimit {
-            refused: refused_count + health.slow_calls.len(),
+            refused_events: refused_count + health.slow_calls.len(),
             ..ReadLimit::items(EVENTS_PER_SCAN)
         };
         let outbox = Outbox::read(node, tenant, id, limit, health.cursor.take()).await;
@@ -399,26 +410,28 @@ impl PushDelivery {
 
         round.is_paused = outbox.stored.stream.status != Status::Enabled;
         health.cursor = Some(outbox.cursor());
-        health.accepted.retain(|event| outbox.find(*event).is_some());
+        health.accepted_events.retain(|event| outbox.find(*event).is_some());
 
         // Forget the scheduled retries of events that no longer need delivery. Skip this if
         // `is_full`: the outbox then lists only its oldest event, so the other events would wrongly
         // appear delivered.
         if !outbox.is_full() {
-            let due: HashSet<EventPosition> = outbox.due().map(|item| item.position).collect();
-            retries
-                .with_receiver(stream_key, |refused| refused.retain(|event| due.contains(&event)));
+            let due_events: HashSet<EventPosition> =
+                outbox.due_events().map(|item| item.position).collect();
+            retries.with_receiver(stream_key, |refused| {
+                refused.retain(|event| due_events.contains(&event))
+            });
         }
 
-        if outbox.needs_renewal() || !health.accepted.is_empty() {
+        if outbox.needs_renewal() || !health.accepted_events.is_empty() {
             self.store_progress(&outbox, health).await?;
         }
 
         // Handle the responses of slow calls that have completed in the background.
-        while let Some(late) = health.calls.try_join_next() {
-            health.late.extend(late.ok());
+        while let Some(late) = health.slow_call_tasks.try_join_next() {
+            health.late_responses.extend(late.ok());
         }
-        for LateResponse { event, response } in std::mem::take(&mut health.late) {
+        for LateResponse { event, response } in std::mem::take(&mut health.late_responses) {
             let slow_call = health.slow_calls.remove(&event);
             let Some(item) = outbox.find(event) else { continue };
             // If the receiver accepted other events during the call, a failure is specific to this
@@ -438,8 +451,8 @@ impl PushDelivery {
         // Send new events before events that the receiver has refused earlier. A failing receiver
         // may be called only once a minute, and retries of many refused events could use up all of
         // those calls.
-        let (retried, new): (Vec<_>, Vec<_>) = outbox.due().partition(|item| {
-            retries.with_receiver(stream_key, |refused| refused.has(item.position))
+        let (retried, new): (Vec<_>, Vec<_>) = outbox.due_events().partition(|item| {
+            retries.with_receiver(stream_key, |refused| refused.contains_event(item.position))
         });
         let mut queue: Vec<&PendingEvent> = new.into_iter().chain(retried).collect();
         if health.is_down() {
@@ -449,7 +462,9 @@ impl PushDelivery {
 
         let mut stored_count = 0;
         for item in queue {
-            if round.failure.is_some() || health.accepted.len() >= outbox.capacity().max(1) {
+            if round.failure.is_some()
+                || health.accepted_events.len() >= outbox.remaining_ack_capacity().max(1)
+            {
                 // Stop if the receiver has failed, or if the stream has no space to record another
                 // accepted event. In the second case, the worker reads the pending events again at
                 // once.
@@ -489,7 +504,7 @@ impl PushDelivery {
         outbox: &Outbox,
         health: &ReceiverDeliveryState,
     ) -> Result<(), String> {
-        let progress = outbox.progress_after(&health.accepted);
+        let progress = outbox.progress_after(&health.accepted_events);
         let deadline = Instant::now() + CLUSTER_TIMEOUT;
         let permit = Permit::internal();
         let node = &self.transmitter.services.node;
@@ -506,11 +521,11 @@ impl PushDelivery {
         item: &PendingEvent,
         health: &ReceiverDeliveryState,
     ) -> bool {
-        let retries = &self.transmitter.retries;
+        let retries = &self.transmitter.retry_schedules;
         let is_backing_off = retries
             .with_receiver(&outbox.stream_key(), |refused| refused.is_backing_off(item.position));
         let user = item.subject_key();
-        !health.accepted.contains(&item.position)
+        !health.accepted_events.contains(&item.position)
             && (!is_backing_off || outbox.is_full())
             && health.slow_calls.values().all(|(other, _)| *other != user)
     }
@@ -541,7 +556,7 @@ impl PushDelivery {
         // Acquire the host's permit before the global permit, so that a call that waits for a slow
         // host doesn't hold up calls to other hosts.
         let host_permit = host_permits.acquire(health.is_failing()).await;
-        let global_permit = self.limiter.global.acquire(health.is_failing()).await;
+        let global_permit = self.limiter.global_permits.acquire(health.is_failing()).await;
 
         if !self.is_current(outbox).map_err(|error| error.to_string())? {
             return Ok(None);
@@ -565,24 +580,24 @@ impl PushDelivery {
         let transmitter = Arc::clone(&self.transmitter);
         let url = url.to_owned();
         let mut call = Box::pin(async move { transmitter.http_client.post(&url, &message).await });
-        let threshold = if health.slow_calls.is_empty() {
+        let slow_call_threshold = if health.slow_calls.is_empty() {
             SLOW_CALL_THRESHOLD
         } else {
             REPEATED_SLOW_CALL_THRESHOLD
         };
-        if let Ok(response) = timeout(threshold, &mut call).await {
+        if let Ok(response) = timeout(slow_call_threshold, &mut call).await {
             return Ok(Some(response));
         }
 
         // The receiver is slow to respond, so continue the call in the background. If
         // `SLOW_CALLS_MAX` calls already run there, keep waiting here instead.
-        let slow_permit = Arc::clone(&self.limiter.slow).try_acquire_owned();
+        let slow_permit = Arc::clone(&self.limiter.slow_call_permits).try_acquire_owned();
         let Ok(slow_permit) = slow_permit else { return Ok(Some(call.await)) };
         drop((host_permit, global_permit));
 
         let event = item.position;
         health.slow_calls.insert(event, (item.subject_key(), health.accepted_count));
-        health.calls.spawn(async move {
+        health.slow_call_tasks.spawn(async move {
             let response = call.await;
             drop(slow_permit);
             LateResponse { event, response }
@@ -606,7 +621,7 @@ impl PushDelivery {
         health: &mut ReceiverDeliveryState,
     ) -> Result<bool, ReceiverWideFailure> {
         let stream_key = outbox.stream_key();
-        let retries = &self.transmitter.retries;
+        let retries = &self.transmitter.retry_schedules;
         let (status, message, retry_after) = match response {
             Ok(HttpResponse { status, .. }) if status.is_success() => {
                 self.transmitter.services.metrics.signals.add("told");
@@ -615,7 +630,7 @@ impl PushDelivery {
                     refused.forget(item.position);
                     for event in outbox.superseded_by(item) {
                         refused.forget(event);
-                        health.accepted.insert(event);
+                        health.accepted_events.insert(event);
                     }
                     if health.is_down() {
                         refused.retry_all_now();
@@ -632,12 +647,13 @@ impl PushDelivery {
 
         // Decide whether the failure is specific to this event. If not, all events back off.
         let is_refused = status.is_some_and(|status| !is_unavailable(status));
-        let is_repeated = health.last_failed_event.replace(item.position) == Some(item.position);
+        let is_repeated_failure =
+            health.last_failed_event.replace(item.position) == Some(item.position);
         let is_down = health.is_down() || outbox.is_full();
         let was_postponed =
-            retries.with_receiver(&stream_key, |refused| refused.has(item.position));
+            retries.with_receiver(&stream_key, |refused| refused.contains_event(item.position));
         let should_postpone =
-            is_refused || fails_alone || was_postponed || (is_repeated && !is_down);
+            is_refused || fails_alone || was_postponed || (is_repeated_failure && !is_down);
         if !should_postpone || status.is_some_and(refuses_sender) {
             retries.with_receiver(&stream_key, |refused| {
                 refused.is_blocked = true;
@@ -658,7 +674,7 @@ impl PushDelivery {
         if !record_refusal(&self.transmitter, outbox, item, now, &cause) {
             // The event has failed its last attempt and is given up. Treat it as accepted, so that
             // the stream's position advances past it.
-            health.accepted.insert(item.position);
+            health.accepted_events.insert(item.position);
             return Ok(true);
         }
 
@@ -676,13 +692,13 @@ impl PushDelivery {
 /// Returns whether the status means that the receiver or its proxy can't accept any event now.
 /// Other error statuses may be specific to one event (RFC 8935 §4).
 fn is_unavailable(status: StatusCode) -> bool {
-    let temporary = [
+    let temporary_statuses = [
         StatusCode::REQUEST_TIMEOUT,
         StatusCode::BAD_GATEWAY,
         StatusCode::SERVICE_UNAVAILABLE,
         StatusCode::GATEWAY_TIMEOUT,
     ];
-    refuses_sender(status) || temporary.contains(&status)
+    refuses_sender(status) || temporary_statuses.contains(&status)
 }
 
 /// Returns whether this HTTP status means that the receiver currently rejects all of Jeton's
@@ -700,17 +716,17 @@ mod tests {
 
     #[test]
     fn receiver_is_not_considered_down_when_a_few_events_about_one_user_fail() {
-        let mut health = ReceiverDeliveryState::default();
+        let mut delivery_state = ReceiverDeliveryState::default();
         for _ in 1..DOWN_AFTER_EVENTS {
-            health.consecutive_failures += 1;
-            health.failed_users.insert("alice".to_owned());
-            assert!(!health.is_down());
+            delivery_state.consecutive_failures += 1;
+            delivery_state.failed_users.insert("alice".to_owned());
+            assert!(!delivery_state.is_down());
         }
 
-        health.failed_users.extend(["bob".to_owned(), "carol".to_owned()]);
-        assert!(health.is_down() && health.is_failing());
+        delivery_state.failed_users.extend(["bob".to_owned(), "carol".to_owned()]);
+        assert!(delivery_state.is_down() && delivery_state.is_failing());
 
-        health.accept(EventPosition::last_in_command(Position(7)));
-        assert!(!health.is_down() && !health.is_failing());
+        delivery_state.accept(EventPosition::last_in_command(Position(7)));
+        assert!(!delivery_state.is_down() && !delivery_state.is_failing());
     }
 }

@@ -113,8 +113,8 @@ impl ReceiverCredentials {
         };
 
         caller.invalidate_identity();
-        let checked = access.check(METHOD, caller, Some(tenant));
-        if checked.is_err_and(|failure| failure.code == Code::PermissionDenied)
+        let access_check = access.check(METHOD, caller, Some(tenant));
+        if access_check.is_err_and(|failure| failure.code == Code::PermissionDenied)
             && !self.changes_streams
             && owns_stream()?
         {
@@ -139,15 +139,15 @@ async fn verify_access_token(
 ) -> Result<Option<ReceiverIdentity>, Failure> {
     let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let (scheme, token) = header.and_then(|text| text.split_once(' ')).unwrap_or_default();
-    let is_signed = scheme.eq_ignore_ascii_case("bearer") && token.split('.').count() == 3;
-    if !is_signed || !transmitter.services.access.is_enabled() {
+    let is_bearer_jwt = scheme.eq_ignore_ascii_case("bearer") && token.split('.').count() == 3;
+    if !is_bearer_jwt || !transmitter.services.access.is_enabled() {
         return Ok(None);
     }
 
     let unauthenticated =
         |message: &'static str| unexecuted(Code::Unauthenticated, reason::UNAUTHENTICATED, message);
-    let verified = transmitter.token_keys.verify(tenant.as_str(), token.trim());
-    let Verification::Signed { kind, claims } = verified else {
+    let verification = transmitter.token_keys.verify(tenant.as_str(), token.trim());
+    let Verification::Signed { kind, claims } = verification else {
         return Err(unauthenticated(
             "none of this tenant's access_token_keys has signed the access token",
         ));
@@ -156,7 +156,7 @@ async fn verify_access_token(
 
     let node = &transmitter.services.node;
     let now = cluster_time(node, deadline).await?;
-    let access = claims.to_access_claims().map_err(|malformed| {
+    let access_claims = claims.to_access_claims().map_err(|malformed| {
         let message = format!("the access token can't be checked for revocations: {malformed}");
         unexecuted(Code::Unauthenticated, reason::UNAUTHENTICATED, message)
     })?;
@@ -166,19 +166,20 @@ async fn verify_access_token(
     };
 
     let is_current = claims.is_current_at(now) && claims.was_issued_by(now);
-    if !is_current || !matches!(claims.seconds("exp"), Ok(Some(_))) {
+    if !is_current || !matches!(claims.claim_seconds("exp"), Ok(Some(_))) {
         return Err(unauthenticated("the access token has expired, or is not valid yet"));
     }
 
     // The token's audience must be the tenant's issuer or its endpoint URL.
-    let stored = read_state(node, |rows, _| issuer::load(rows, tenant))?;
-    let accepted_urls =
-        stored.map(|stored| [stored.issuer.url, stored.issuer.endpoints]).unwrap_or_default();
-    let is_accepted = |aud: &str| {
+    let stored_issuer = read_state(node, |rows, _| issuer::load(rows, tenant))?;
+    let accepted_urls = stored_issuer
+        .map(|stored| [stored.issuer.url, stored.issuer.endpoints])
+        .unwrap_or_default();
+    let is_accepted_audience = |aud: &str| {
         let aud = aud.trim_end_matches('/');
         !aud.is_empty() && accepted_urls.iter().any(|url| url.trim_end_matches('/') == aud)
     };
-    if !claims.audiences().any(is_accepted) {
+    if !claims.audiences().any(is_accepted_audience) {
         return Err(unauthenticated(
             "the access token is for another server: its aud must be the issuer",
         ));
@@ -186,7 +187,7 @@ async fn verify_access_token(
 
     let query = v1::CheckAccessRequest {
         tenant: tenant.to_string(),
-        tokens: vec![access],
+        tokens: vec![access_claims],
         consistency: None,
     };
 

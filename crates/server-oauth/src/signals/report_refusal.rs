@@ -33,9 +33,10 @@ pub(crate) struct RefusalCause {
 impl RefusalCause {
     /// Parses an error that a receiver has reported: `{"err":"invalid_key","description":"…"}`.
     pub(crate) fn from_report(error: &Value) -> Self {
-        let field = |name| error.get(name).and_then(Value::as_str).unwrap_or_default();
-        let code = ERROR_CODES.into_iter().find(|code| *code == field("err")).unwrap_or("other");
-        let message = format!("{} {}", field("err"), field("description"));
+        let get_text_field = |name| error.get(name).and_then(Value::as_str).unwrap_or_default();
+        let code =
+            ERROR_CODES.into_iter().find(|code| *code == get_text_field("err")).unwrap_or("other");
+        let message = format!("{} {}", get_text_field("err"), get_text_field("description"));
         let message = redact_text(&message.trim().replace(char::is_control, " "), &[]);
         Self { code: code.to_owned(), message, is_refused: true }
     }
@@ -62,11 +63,13 @@ pub(crate) fn record_refusal(
     // Limit how many refused events are kept for retry if the receiver polls. Otherwise a receiver
     // that refuses everything would make a whole day of events accumulate in memory.
     let is_polled = outbox.stored.stream.delivery.url().is_none();
-    let refused = transmitter.retries.with_receiver(&stream_key, |refused| refused.count());
-    let is_last_attempt = is_last_attempt || (is_polled && refused >= ACKNOWLEDGED_AHEAD_MAX);
+    let refused_count = transmitter
+        .retry_schedules
+        .with_receiver(&stream_key, |refused_count| refused_count.count());
+    let is_last_attempt = is_last_attempt || (is_polled && refused_count >= ACKNOWLEDGED_AHEAD_MAX);
 
-    let is_first_failure = transmitter.retries.with_receiver(&stream_key, |refused| {
-        let is_first_failure = !refused.has(position);
+    let is_first_failure = transmitter.retry_schedules.with_receiver(&stream_key, |refused| {
+        let is_first_failure = !refused.contains_event(position);
         refused.is_polled = is_polled;
         refused.record_failure(outbox.jti(position), item.short_type(), &cause.message, now);
         if is_last_attempt {

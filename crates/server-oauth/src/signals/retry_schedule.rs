@@ -87,7 +87,7 @@ impl RefusedEvents {
         self.events.len()
     }
 
-    pub(crate) fn has(&self, position: EventPosition) -> bool {
+    pub(crate) fn contains_event(&self, position: EventPosition) -> bool {
         self.events.contains_key(&position)
     }
 
@@ -119,10 +119,11 @@ impl RefusedEvents {
 
     /// Schedules a retry with exponential backoff.
     pub(crate) fn postpone(&mut self, position: EventPosition, is_refused: bool) {
-        let max = if is_refused { BACKOFF_MAX } else { UNAVAILABLE_BACKOFF_MAX };
+        let backoff_max = if is_refused { BACKOFF_MAX } else { UNAVAILABLE_BACKOFF_MAX };
         let new = PostponedEvent { attempts: 0, retry_at: Instant::now(), is_refused };
         let event = self.events.entry(position).or_insert(new);
-        let backoff = INITIAL_BACKOFF.saturating_mul(4_u32.saturating_pow(event.attempts)).min(max);
+        let backoff =
+            INITIAL_BACKOFF.saturating_mul(4_u32.saturating_pow(event.attempts)).min(backoff_max);
 
         event.attempts += 1;
         event.retry_at = Instant::now() + backoff;
@@ -131,18 +132,20 @@ impl RefusedEvents {
 
     /// Records the last failure.
     pub(crate) fn record_failure(&mut self, jti: String, event: &str, message: &str, now: UnixMs) {
-        let since = self.last_failure.take().map_or_else(Instant::now, |(_, since)| since);
+        let failing_since =
+            self.last_failure.take().map_or_else(Instant::now, |(_, failing_since)| failing_since);
         let reason = message[..message.floor_char_boundary(REASON_BYTES_MAX)].trim().to_owned();
         let event = event.to_owned();
-        let last = DeliveryProblem { jti, event, reason, at_unix_ms: now.0, ..Default::default() };
-        self.last_failure = Some((last, since));
+        let latest_problem =
+            DeliveryProblem { jti, event, reason, at_unix_ms: now.0, ..Default::default() };
+        self.last_failure = Some((latest_problem, failing_since));
     }
 
     /// Returns the receiver's current problem and its start time.
     fn problem(&self) -> Option<(DeliveryProblem, Instant)> {
         let (last, since) = self.last_failure.clone()?;
-        let refused = u32::try_from(self.events.len()).unwrap_or(u32::MAX);
-        Some((DeliveryProblem { refused, all_wait: self.is_blocked, ..last }, since))
+        let refused_count = u32::try_from(self.events.len()).unwrap_or(u32::MAX);
+        Some((DeliveryProblem { refused: refused_count, all_wait: self.is_blocked, ..last }, since))
     }
 
     fn is_resolved(&self) -> bool {
@@ -159,10 +162,10 @@ impl RetrySchedules {
         work: impl FnOnce(&mut RefusedEvents) -> T,
     ) -> T {
         let mut by_stream = self.0.lock();
-        let mut refused = by_stream.remove(stream_key).unwrap_or_default();
-        let result = work(&mut refused);
-        if !refused.is_resolved() {
-            by_stream.insert(stream_key.clone(), refused);
+        let mut refused_events = by_stream.remove(stream_key).unwrap_or_default();
+        let result = work(&mut refused_events);
+        if !refused_events.is_resolved() {
+            by_stream.insert(stream_key.clone(), refused_events);
         }
         result
     }
@@ -170,16 +173,16 @@ impl RetrySchedules {
     /// Removes the retry state of push streams that are not in `push_streams`, and of events that
     /// polling receivers have acknowledged at other nodes.
     pub(crate) fn prune(&self, push_streams: &[StreamKey], node: &Node) {
-        let polled: Vec<StreamKey> = {
+        let polled_streams: Vec<StreamKey> = {
             let mut by_stream = self.0.lock();
             by_stream.retain(|stream_key, refused| {
                 refused.is_polled || push_streams.contains(stream_key)
             });
-            let polled = by_stream.iter().filter(|(_, refused)| refused.is_polled);
-            polled.map(|(stream_key, _)| stream_key.clone()).collect()
+            let polled_entries = by_stream.iter().filter(|(_, refused)| refused.is_polled);
+            polled_entries.map(|(stream_key, _)| stream_key.clone()).collect()
         };
 
-        for stream_key in polled {
+        for stream_key in polled_streams {
             let (tenant, id, version) = &stream_key;
             let Ok(stored) = node.view(|rows, _| stream::load(rows, tenant, id)) else { continue };
             let stored = stored.filter(|(stored, _)| stored.version == *version);
@@ -205,24 +208,26 @@ impl RetrySchedules {
     /// Returns a health problem if delivery to a receiver keeps failing.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         let by_stream = self.0.lock();
-        let persistent = by_stream.iter().filter_map(|(stream_key, refused)| {
+        let lasting_problems = by_stream.iter().filter_map(|(stream_key, refused)| {
             let (problem, since) = refused.problem()?;
             (since.elapsed() > PROBLEM_REPORT_DELAY).then_some((stream_key, problem))
         });
-        let mut persistent: Vec<_> = persistent.collect();
-        persistent.sort_unstable_by_key(|(stream_key, _)| *stream_key);
-        let ((tenant, stream, _), problem) = persistent.first()?;
+        let mut lasting_problems: Vec<_> = lasting_problems.collect();
+        lasting_problems.sort_unstable_by_key(|(stream_key, _)| *stream_key);
+        let ((tenant, stream, _), problem) = lasting_problems.first()?;
 
         let summary = match (problem.all_wait, problem.refused) {
             (true, _) => "gets no events".to_owned(),
             (false, 1) => "refuses an event".to_owned(),
             (false, count) => format!("refuses {count} events"),
         };
-        let others = match persistent.len() {
+        let other_receivers_suffix = match lasting_problems.len() {
             1 => String::new(),
             count => format!(", and {} others have problems, too", count - 1),
         };
-        let summary = format!("the receiver {stream} of the tenant {tenant} {summary}{others}");
+        let summary = format!(
+            "the receiver {stream} of the tenant {tenant} {summary}{other_receivers_suffix}"
+        );
         let advice = format!(
             "see why with `jeton stream list --tenant {tenant}`, correct it there, then run \
              `jeton stream retry {stream} --tenant {tenant}`"
@@ -244,8 +249,8 @@ pub(crate) fn delivery_problem(
     let is_this_stream = |entry: &ReceiverProblem| {
         entry.tenant == tenant.as_str() && entry.stream == stream.as_str()
     };
-    let all = reports.flat_map(|report| report.receivers).filter(is_this_stream);
-    all.filter_map(|entry| entry.problem).max_by_key(|problem| problem.at_unix_ms)
+    let stream_problems = reports.flat_map(|report| report.receivers).filter(is_this_stream);
+    stream_problems.filter_map(|entry| entry.problem).max_by_key(|problem| problem.at_unix_ms)
 }
 
 #[cfg(test)]
@@ -260,14 +265,14 @@ mod tests {
         for (is_refused, backoffs_s) in
             [(true, [1, 4, 16, 64, 256, 1_024, 3_600]), (false, [1, 4, 16, 60, 60, 60, 60])]
         {
-            let mut refused = RefusedEvents::default();
+            let mut refused_events = RefusedEvents::default();
             for backoff_s in backoffs_s {
-                refused.postpone(position, is_refused);
+                refused_events.postpone(position, is_refused);
                 tokio::time::advance(Duration::from_secs(backoff_s) - Duration::from_millis(1))
                     .await;
-                assert!(refused.is_backing_off(position), "{backoff_s}");
+                assert!(refused_events.is_backing_off(position), "{backoff_s}");
                 tokio::time::advance(Duration::from_millis(1)).await;
-                assert!(!refused.is_backing_off(position), "{backoff_s}");
+                assert!(!refused_events.is_backing_off(position), "{backoff_s}");
             }
         }
     }
@@ -276,13 +281,13 @@ mod tests {
     async fn lasting_failure_to_deliver_events_is_reported_as_a_health_problem() {
         let retries = RetrySchedules::default();
         let position = EventPosition::last_in_command(Position(7));
-        let name = |stream| {
+        let make_stream_key = |stream| {
             let tenant = TenantId::new("acme").expect("a name");
             (tenant, StreamId::new(stream).expect("a name"), 1)
         };
 
         for stream in ["siem", "mail"] {
-            retries.with_receiver(&name(stream), |refused| {
+            retries.with_receiver(&make_stream_key(stream), |refused| {
                 refused.last_failure = Some((DeliveryProblem::default(), Instant::now()));
                 refused.postpone(position, true);
             });
@@ -300,7 +305,9 @@ mod tests {
 
         // The problem disappears once the events are no longer pending.
         for stream in ["siem", "mail"] {
-            assert!(retries.with_receiver(&name(stream), |refused| refused.forget(position)));
+            assert!(
+                retries.with_receiver(&make_stream_key(stream), |refused| refused.forget(position))
+            );
         }
         assert_eq!((retries.trouble(), retries.report()), (None, DeliveryProblemReport::default()));
     }

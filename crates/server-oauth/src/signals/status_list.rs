@@ -60,17 +60,17 @@ type CacheSlot = Arc<tokio::sync::Mutex<Option<CachedList>>>;
 struct CachedList {
     built_at: Instant,
     list: StatusList,
-    signed: SignedList,
+    signed_list: SignedList,
 }
 
 /// A signed list with the inputs that it was built from.
 #[derive(Clone)]
 struct SignedList {
     token: Bytes,
-    gzipped: Bytes,
+    gzipped_token: Bytes,
     /// The `iat` claim.
     issued_at: UnixMs,
-    changes: u64,
+    change_count: u64,
     issuer: Issuer,
 }
 
@@ -78,7 +78,7 @@ struct SignedList {
 pub(crate) struct StatusListResponse {
     pub(crate) token: Bytes,
     /// The token, compressed for transport (§8.1).
-    pub(crate) gzipped: Bytes,
+    pub(crate) gzipped_token: Bytes,
     /// How long HTTP caches may keep the list.
     pub(crate) max_age_s: u64,
 }
@@ -112,7 +112,7 @@ impl StatusLists {
             permit = self.lost_list_permit.acquire().await.ok();
             CacheSlot::default()
         } else {
-            self.slot(tenant, number)
+            self.cache_slot(tenant, number)
         };
 
         let ttl_s = self.ttl_s;
@@ -124,38 +124,38 @@ impl StatusLists {
         let build_task = tokio::spawn(async move {
             // Requests that arrive while the list is being built wait for this lock, and then reuse
             // the result.
-            let mut cached = slot.lock().await;
+            let mut cached_list = slot.lock().await;
             let is_fresh = |cached: &&CachedList| cached.built_at.elapsed() < REBUILD_INTERVAL;
-            if let Some(cached) = cached.as_ref().filter(is_fresh) {
-                return Ok(Some(cached.signed.clone()));
+            if let Some(cached) = cached_list.as_ref().filter(is_fresh) {
+                return Ok(Some(cached.signed_list.clone()));
             }
 
             let built_at = Instant::now();
             let now = catch_up(&services.node, deadline).await?;
-            let previous = cached.take().map(|cached| (cached.list, cached.signed));
+            let previous_list = cached_list.take().map(|cached| (cached.list, cached.signed_list));
             let node = services.node.clone();
             let task_tenant = tenant.clone();
-            let build = move || build_list(&node, &task_tenant, number, previous, now, ttl_s);
+            let build = move || build_list(&node, &task_tenant, number, previous_list, now, ttl_s);
             let Some((list, signed)) = services.threads.run(&tenant, build).await?? else {
                 return Ok(None);
             };
 
-            *cached = Some(CachedList { built_at, list, signed: signed.clone() });
+            *cached_list = Some(CachedList { built_at, list, signed_list: signed.clone() });
             Ok::<_, Failure>(Some(signed))
         });
 
-        let signed = build_task.await.map_err(|error| not_created(&error))??;
+        let signed_list = build_task.await.map_err(|error| not_created(&error))??;
         drop(permit);
         let max_age_s = cache_ttl_s(ttl_s);
-        Ok(signed.map(|SignedList { token, gzipped, .. }| StatusListResponse {
+        Ok(signed_list.map(|SignedList { token, gzipped_token, .. }| StatusListResponse {
             token,
-            gzipped,
+            gzipped_token,
             max_age_s,
         }))
     }
 
     /// Returns a list's cache slot, creating it if needed. Also evicts expired and excess lists.
-    fn slot(&self, tenant: &TenantId, number: u64) -> CacheSlot {
+    fn cache_slot(&self, tenant: &TenantId, number: u64) -> CacheSlot {
         let mut lists = self.lists.lock();
         let now = Instant::now();
         let key = (tenant.clone(), number);
@@ -167,9 +167,10 @@ impl StatusLists {
             Arc::strong_count(slot) > 1 || *requested_at + retention > now
         });
         if lists.len() >= LISTS_MAX && !lists.contains_key(&key) {
-            let idle = lists.iter().filter(|(_, (slot, _))| Arc::strong_count(slot) == 1);
-            let oldest =
-                idle.min_by_key(|(_, (_, requested_at))| *requested_at).map(|(key, _)| key.clone());
+            let unused_entries = lists.iter().filter(|(_, (slot, _))| Arc::strong_count(slot) == 1);
+            let oldest = unused_entries
+                .min_by_key(|(_, (_, requested_at))| *requested_at)
+                .map(|(key, _)| key.clone());
             oldest.map(|key| lists.remove(&key));
         }
 
@@ -188,8 +189,8 @@ fn cache_ttl_s(ttl_s: u64) -> u64 {
 fn build_list(
     node: &Node,
     tenant: &TenantId,
-    number: u64,
-    previous: Option<(StatusList, SignedList)>,
+    list_number: u64,
+    previous_list: Option<(StatusList, SignedList)>,
     now: UnixMs,
     ttl_s: u64,
 ) -> Result<Option<(StatusList, SignedList)>, Failure> {
@@ -198,39 +199,39 @@ fn build_list(
     })?;
     let Some(stored) = stored else { return Ok(None) };
 
-    let (list, signed) = previous.unzip();
-    let mut list = list.unwrap_or_else(|| StatusList::new(number));
+    let (list, signed) = previous_list.unzip();
+    let mut list = list.unwrap_or_else(|| StatusList::new(list_number));
     // Update the bits in short steps, until the list is complete.
     while !read_state(node, |rows, meta| list.update_step(rows, meta, tenant, TOKENS_PER_SCAN))? {}
 
     // If the list is unchanged, reuse its signed JWT for half of the TTL (`ttl_s * 500`
     // milliseconds). The ETag then stays the same, so clients need not download the list again.
     let is_reusable = |signed: &SignedList| {
-        let inputs = (signed.changes, &signed.issuer);
+        let inputs = (signed.change_count, &signed.issuer);
         inputs == (list.changes(), &stored.issuer) && now.since(signed.issued_at).0 < ttl_s * 500
     };
     if let Some(signed) = signed.filter(is_reusable) {
         return Ok(Some((list, signed)));
     }
 
-    let seconds = now.0 / 1_000;
+    let now_s = now.0 / 1_000;
     let claims = json!({
-        "sub": indexes.uri(tenant, number, &stored.issuer.endpoints),
-        "iat": seconds,
-        "exp": seconds + LIFETIME_TTLS * ttl_s,
+        "sub": indexes.uri(tenant, list_number, &stored.issuer.endpoints),
+        "iat": now_s,
+        "exp": now_s + LIFETIME_TTLS * ttl_s,
         "ttl": ttl_s - cache_ttl_s(ttl_s),
         "status_list": { "bits": 1, "lst": encode_bits(list.bits()) },
     });
     let token = sign::sign(&stored.issuer, now, "statuslist+jwt", &claims);
     let token: Bytes = token.map_err(|error| not_created(&error))?.into();
 
-    let mut gzipped = GzEncoder::new(Vec::new(), Compression::fast());
+    let mut gzip_encoder = GzEncoder::new(Vec::new(), Compression::fast());
     // Writing to memory can't fail.
-    let _ = gzipped.write_all(&token);
-    let gzipped = gzipped.finish().unwrap_or_default().into();
-    let changes = list.changes();
+    let _ = gzip_encoder.write_all(&token);
+    let gzipped_token = gzip_encoder.finish().unwrap_or_default().into();
+    let change_count = list.changes();
     let issuer = stored.issuer;
-    Ok(Some((list, SignedList { token, gzipped, issued_at: now, changes, issuer })))
+    Ok(Some((list, SignedList { token, gzipped_token, issued_at: now, change_count, issuer })))
 }
 
 /// Compresses and encodes the bits for the `lst` claim (§4.1).

@@ -45,16 +45,16 @@ impl Drop for BacklogGuard {
 pub(crate) struct QueuedMessage {
     pub(crate) content: ChannelMessage,
     /// The message's sequence number on this node.
-    pub(super) number: u64,
+    pub(super) sequence_number: u64,
     /// Whether the message is a keyspace event, as opposed to a published message.
     pub(super) is_event: bool,
-    share: BacklogGuard,
+    backlog_guard: BacklogGuard,
 }
 
 impl QueuedMessage {
     pub(super) fn new(
         mut content: ChannelMessage,
-        number: u64,
+        sequence_number: u64,
         is_event: bool,
         node_backlog: &Backlog,
     ) -> Self {
@@ -64,13 +64,13 @@ impl QueuedMessage {
             *part = Bytes::copy_from_slice(part);
         }
 
-        let share =
+        let backlog_guard =
             node_backlog.add(size_of::<Self>() + content.channel.len() + content.text.len());
-        Self { content, number, is_event, share }
+        Self { content, sequence_number, is_event, backlog_guard }
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.share.1
+        self.backlog_guard.1
     }
 }
 
@@ -149,7 +149,7 @@ impl Mailbox {
     }
 
     /// Waits until the mailbox is closed, and returns the reason.
-    pub(crate) async fn closed(&self) -> &'static str {
+    pub(crate) async fn wait_until_closed(&self) -> &'static str {
         loop {
             match self.count() {
                 Ok(_) => self.changed.notified().await,

@@ -53,9 +53,9 @@ pub(crate) struct Subscriptions([BTreeMap<Bytes, TopicSubscribers>; 3]);
 
 /// Matches a glob pattern, with a fast path for the common `prefix*`.
 fn matches(pattern: &[u8], channel: &[u8], budget: &Budget) -> bool {
-    let is_plain =
+    let is_literal_match =
         |(expected, actual): &(&u8, &u8)| expected == actual && !b"*?[\\".contains(expected);
-    let literal_prefix_len = pattern.iter().zip(channel).take_while(is_plain).count();
+    let literal_prefix_len = pattern.iter().zip(channel).take_while(is_literal_match).count();
     budget.spend(Work::read(2 * literal_prefix_len));
     pattern[literal_prefix_len..] == *b"*"
         || pattern::matches(&pattern[literal_prefix_len..], &channel[literal_prefix_len..], budget)
@@ -112,9 +112,10 @@ impl Subscriptions {
     pub(super) fn count_receivers(&self, message: &ChannelMessage) -> usize {
         let budget = Budget::new(COUNTING_WORK);
         let patterns = self.patterns(message).take_while(|_| !budget.is_spent());
-        let matching = patterns.filter(|(pattern, _)| matches(pattern, &message.channel, &budget));
+        let matching_patterns =
+            patterns.filter(|(pattern, _)| matches(pattern, &message.channel, &budget));
         self.count(TopicKind::from_message(message), &message.channel)
-            + matching.map(|(_, listeners)| listeners.len()).sum::<usize>()
+            + matching_patterns.map(|(_, listeners)| listeners.len()).sum::<usize>()
     }
 
     /// Puts a message into the mailboxes of its subscribers, and returns how much work that was.
@@ -123,7 +124,7 @@ impl Subscriptions {
         let mut work = Work::NONE;
         let mut send = |listeners: &TopicSubscribers, pattern| {
             let already_subscribed =
-                listeners.values().filter(|(_, after)| *after < message.number);
+                listeners.values().filter(|(_, after)| *after < message.sequence_number);
             already_subscribed
                 .for_each(|(mailbox, _)| mailbox.push(message, pattern, node_backlog));
             work += Work::built(listeners.len());
@@ -135,13 +136,14 @@ impl Subscriptions {
             send(listeners, None);
         }
 
-        let mut remaining = self.names(TopicKind::Pattern).len() as u64;
-        let mut spent = Work::NONE;
+        let mut remaining_patterns = self.names(TopicKind::Pattern).len() as u64;
+        let mut spent_work = Work::NONE;
         for (pattern, listeners) in self.patterns(content) {
             // Each pattern gets an equal share of the remaining budget, so that an expensive
             // pattern can't starve the other patterns.
-            let budget =
-                Budget::new(Work((Work::STEP - spent).0 / remaining).max(PATTERN_WORK_MIN));
+            let budget = Budget::new(
+                Work((Work::STEP - spent_work).0 / remaining_patterns).max(PATTERN_WORK_MIN),
+            );
             // Send keyspace events only to patterns that begin with `__key`. Unlike Redis, Jeton
             // always publishes these events, and a subscriber of `*` would not expect them.
             let is_wanted = !message.is_event || pattern.starts_with(b"__key");
@@ -153,10 +155,10 @@ impl Subscriptions {
                     .for_each(|listener| listener.0.close("its pattern takes too much work"));
             }
 
-            remaining -= 1;
-            spent += budget.spent();
+            remaining_patterns -= 1;
+            spent_work += budget.spent();
         }
 
-        work + spent
+        work + spent_work
     }
 }

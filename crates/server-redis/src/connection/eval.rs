@@ -40,10 +40,13 @@ impl RedisConnectionState {
     /// trip. The connection must also have no open transaction, and must not `WATCH` a key that
     /// doesn't exist.
     pub(super) fn can_extend_batch(&self, commands: &[Vec<Bytes>]) -> bool {
-        let is_plain =
-            self.transaction.is_none() && self.watched.absent_key_guards(self.db).is_empty();
+        let has_no_transaction_or_guards =
+            self.transaction.is_none() && self.watched_keys.absent_key_guards(self.db).is_empty();
         let is_far = self.server.services.get().is_some_and(|services| services.node.is_far());
-        is_far && is_plain && is_eval(&commands[0]) && commands.len() < BATCH_SCRIPTS_MAX
+        is_far
+            && has_no_transaction_or_guards
+            && is_eval(&commands[0])
+            && commands.len() < BATCH_SCRIPTS_MAX
     }
 
     /// Runs as many of a pipeline's first scripts as can share one log entry, and returns their
@@ -67,14 +70,14 @@ impl RedisConnectionState {
         let tenant = self.authorize().await.ok()?;
 
         // Prepare a job for each script, up to the first that is invalid or exceeds a limit.
-        let mut memory = self.server.pinned.claim(Some(&tenant));
+        let mut memory = self.server.pinned_memory.new_reservation(Some(&tenant));
         let mut jobs = Vec::new();
         for (index, words) in commands.iter().enumerate() {
-            let name = to_lowercase(&words[0]);
+            let command_name = to_lowercase(&words[0]);
             let args = &words[1..];
-            let source =
-                digest_argument(&name, args).and_then(|digest| self.local_source(&tenant, &digest));
-            let Ok(script) = self.parse_script(&tenant, &name, args, source) else {
+            let source = digest_argument(&command_name, args)
+                .and_then(|digest| self.local_source(&tenant, &digest));
+            let Ok(script) = self.parse_script(&tenant, &command_name, args, source) else {
                 break;
             };
             if memory.add(script.text.len() + argument_bytes(&words[2..])).is_err() {
@@ -130,7 +133,7 @@ impl RedisConnectionState {
         }
 
         let script = script??;
-        let mut memory = self.server.pinned.claim(Some(tenant));
+        let mut memory = self.server.pinned_memory.new_reservation(Some(tenant));
         memory
             .add(script.text.len() + argument_bytes(&script.keys) + argument_bytes(&script.args))?;
         let permit = self.admit_operation(tenant, false).await?;
@@ -138,13 +141,13 @@ impl RedisConnectionState {
         let replies = loop {
             let items = vec![Item::Script(script.clone())];
             match self
-                .run_scripts(&permit, tenant, items, self.watched.absent_key_guards(self.db))
+                .run_scripts(&permit, tenant, items, self.watched_keys.absent_key_guards(self.db))
                 .await?
             {
                 Some(replies) => break replies,
                 // The script did not run, because a key under `WATCH` has changed. Remember that
                 // `EXEC` must fail, and retry the script without checking the watched keys.
-                None => self.watched.is_changed = true,
+                None => self.watched_keys.is_changed = true,
             }
         };
 
@@ -174,8 +177,9 @@ impl RedisConnectionState {
         let cache = &self.server.scripts.cache;
         let (digest, text) = if let Some(digest) = digest_argument(name, std::slice::from_ref(text))
         {
-            let unknown = || RedisError::new("NOSCRIPT No matching script. Please use EVAL.");
-            (digest.into(), source.ok_or_else(unknown)?)
+            let no_script_error =
+                || RedisError::new("NOSCRIPT No matching script. Please use EVAL.");
+            (digest.into(), source.ok_or_else(no_script_error)?)
         } else {
             let digest = sha1(text).into();
             let text = cache.lock().put(tenant, &digest, text);

@@ -19,7 +19,9 @@ pub(crate) fn text(text: impl Into<String>) -> RedisAnswer {
     RedisAnswer::Text(Bytes::from(text.into()))
 }
 
-pub(crate) fn map(fields: impl IntoIterator<Item = (&'static str, RedisAnswer)>) -> RedisAnswer {
+pub(crate) fn map_reply(
+    fields: impl IntoIterator<Item = (&'static str, RedisAnswer)>,
+) -> RedisAnswer {
     RedisAnswer::Map(fields.into_iter().map(|(name, value)| (text(name), value)).collect())
 }
 
@@ -76,8 +78,9 @@ impl RedisConnectionState {
             // take memory.
             ("multi", _) => match self.authorize().await {
                 Ok(tenant) => {
-                    self.transaction =
-                        Some(Transaction::new(self.server.pinned.claim(Some(&tenant))));
+                    self.transaction = Some(Transaction::new(
+                        self.server.pinned_memory.new_reservation(Some(&tenant)),
+                    ));
                     Ok(RedisAnswer::Ok)
                 }
                 Err(error) => {
@@ -93,11 +96,11 @@ impl RedisConnectionState {
             }
             ("discard", _) => {
                 self.transaction = None;
-                self.watched = WatchedKeys::default();
+                self.watched_keys = WatchedKeys::default();
                 Ok(RedisAnswer::Ok)
             }
             ("unwatch", _) => {
-                self.watched = WatchedKeys::default();
+                self.watched_keys = WatchedKeys::default();
                 Ok(RedisAnswer::Ok)
             }
             ("watch", _) if self.transaction.is_some() => {
@@ -120,23 +123,25 @@ impl RedisConnectionState {
 
     /// Handles `HELLO`, which selects the protocol version, and may log in and name the client.
     async fn hello(&mut self, args: &[Bytes]) -> CommandResult {
-        let mut rest = args.iter();
-        let version = match rest.next().map(|version| &version[..]) {
+        let mut remaining_args = args.iter();
+        let version = match remaining_args.next().map(|version| &version[..]) {
             None => self.version,
             Some(b"2") => Version::Two,
             Some(b"3") => Version::Three,
             Some(_) => return Err(RedisError::new("NOPROTO unsupported protocol version")),
         };
 
-        while let Some(option) = rest.next() {
+        while let Some(option) = remaining_args.next() {
             match &*to_lowercase(option) {
                 "auth" => {
-                    let (Some(user), Some(password)) = (rest.next(), rest.next()) else {
+                    let (Some(user), Some(password)) =
+                        (remaining_args.next(), remaining_args.next())
+                    else {
                         return Err(RedisError::Syntax);
                     };
                     self.log_in(user, password).await?;
                 }
-                "setname" => self.set_name(rest.next().ok_or(RedisError::Syntax)?)?,
+                "setname" => self.set_name(remaining_args.next().ok_or(RedisError::Syntax)?)?,
                 _ => return Err(RedisError::Syntax),
             }
         }
@@ -144,7 +149,7 @@ impl RedisConnectionState {
         // Fail with `NOAUTH` if a login is required, so that the client knows to send credentials.
         self.authorize().await?;
         self.version = version;
-        Ok(map([
+        Ok(map_reply([
             ("server", text("redis")),
             ("version", text(REDIS_VERSION)),
             ("proto", RedisAnswer::Int(version.number())),
@@ -170,8 +175,8 @@ impl RedisConnectionState {
                 let db = std::str::from_utf8(db).ok().and_then(|db| db.parse().ok());
                 let in_range = |db: &u8| *db < jeton_core::limits::KEY_DATABASES;
                 self.db = db.filter(in_range).ok_or_else(|| {
-                    let last = jeton_core::limits::KEY_DATABASES - 1;
-                    RedisError::new(&format!("ERR DB index is out of range: use 0 to {last}"))
+                    let highest_db = jeton_core::limits::KEY_DATABASES - 1;
+                    RedisError::new(&format!("ERR DB index is out of range: use 0 to {highest_db}"))
                 })?;
                 Ok(RedisAnswer::Ok)
             }
@@ -243,12 +248,12 @@ impl RedisConnectionState {
             ("info" | "list", _) => {
                 let address =
                     self.slot.remote.from.map_or_else(String::new, |address| address.to_string());
-                let number = self.connection_id;
+                let connection_id = self.connection_id;
                 let name = String::from_utf8_lossy(&self.name);
                 let db = self.db;
                 let library = &self.library;
                 text(format!(
-                    "id={number} addr={address} name={name} db={db} resp={} lib-name={library}\n",
+                    "id={connection_id} addr={address} name={name} db={db} resp={} lib-name={library}\n",
                     self.version.number()
                 ))
             }
@@ -271,21 +276,28 @@ fn describe_commands(args: &[Bytes]) -> RedisAnswer {
         RedisAnswer::List(vec![name, arity, flags, first, last, step])
     };
 
-    let flag = |command: &RedisCommandSpec| if command.writes { "write" } else { "readonly" };
+    let access_flag =
+        |command: &RedisCommandSpec| if command.writes { "write" } else { "readonly" };
     let key_commands = RedisCommandSpec::all()
-        .map(|command| (command.name, command.arity, flag(command), command.keys));
+        .map(|command| (command.name, command.arity, access_flag(command), command.keys));
     let server_commands = SERVER_COMMANDS.map(|(name, arity, flag)| (name, arity, flag, [0; 3]));
-    let all: Vec<_> = key_commands.chain(server_commands).collect();
+    let all_commands: Vec<_> = key_commands.chain(server_commands).collect();
 
     let subcommand = args.first().map(|subcommand| to_lowercase(subcommand));
     match (subcommand.as_deref(), args) {
-        (None, _) | (Some("info"), [_]) => RedisAnswer::List(all.iter().map(describe).collect()),
-        (Some("count"), _) => RedisAnswer::count(all.len()),
-        (Some("list"), _) => RedisAnswer::List(all.iter().map(|command| text(command.0)).collect()),
+        (None, _) | (Some("info"), [_]) => {
+            RedisAnswer::List(all_commands.iter().map(describe).collect())
+        }
+        (Some("count"), _) => RedisAnswer::count(all_commands.len()),
+        (Some("list"), _) => {
+            RedisAnswer::List(all_commands.iter().map(|command| text(command.0)).collect())
+        }
         (Some("info"), [_, names @ ..]) => {
-            let find = |name: &Bytes| all.iter().find(|command| command.0 == to_lowercase(name));
-            let found = names.iter().map(|name| find(name).map_or(RedisAnswer::NilList, describe));
-            RedisAnswer::List(found.collect())
+            let find_command =
+                |name: &Bytes| all_commands.iter().find(|command| command.0 == to_lowercase(name));
+            let descriptions =
+                names.iter().map(|name| find_command(name).map_or(RedisAnswer::NilList, describe));
+            RedisAnswer::List(descriptions.collect())
         }
         (Some("getkeys"), [_, words @ ..]) => {
             let spec = words.first().and_then(|name| RedisCommandSpec::find(&to_lowercase(name)));

@@ -15,7 +15,7 @@ use jeton_core::tables::ReadTables as _;
 use jeton_server_base::resources::memory;
 use tokio::time::Instant;
 
-use super::handshake::{map, text};
+use super::handshake::{map_reply, text};
 use super::{CommandResult, RedisConnectionState};
 use crate::channels::TopicKind;
 use crate::command_table::{REDIS_VERSION, to_lowercase};
@@ -52,9 +52,10 @@ pub(super) fn config(subcommand: &str, args: &[Bytes]) -> CommandResult {
             let is_match = |name: &str| {
                 patterns.iter().any(|glob| pattern::matches(glob, name.as_bytes(), &budget))
             };
-            let found = SETTINGS.into_iter().filter(|(name, _)| is_match(name));
-            let found = map(found.map(|(name, value)| (name, text(value))));
-            if budget.is_spent() { Err(RedisError::TooCostly) } else { Ok(found) }
+            let matching_settings = SETTINGS.into_iter().filter(|(name, _)| is_match(name));
+            let settings_reply =
+                map_reply(matching_settings.map(|(name, value)| (name, text(value))));
+            if budget.is_spent() { Err(RedisError::TooCostly) } else { Ok(settings_reply) }
         }
         ("resetstat", _) => Ok(RedisAnswer::Ok),
         ("set", [name, flags]) if to_lowercase(name) == KEYSPACE_EVENTS_SETTING => {
@@ -112,8 +113,9 @@ impl RedisConnectionState {
                 format!("connected_clients:{}\nblocked_clients:0\n", services.connections())
             }
             "Memory" => {
-                let used = memory::resident_bytes().map(|bytes| format!("used_memory:{bytes}\n"));
-                used.unwrap_or_default() + "maxmemory:0\nmaxmemory_policy:noeviction\n"
+                let used_memory_line =
+                    memory::resident_bytes().map(|bytes| format!("used_memory:{bytes}\n"));
+                used_memory_line.unwrap_or_default() + "maxmemory:0\nmaxmemory_policy:noeviction\n"
             }
             "Persistence" => "loading:0\naof_enabled:1\n".to_owned(),
             "Stats" => format!(
@@ -129,8 +131,8 @@ impl RedisConnectionState {
     }
 
     async fn cached_keyspace(&self, tenant: &TenantId) -> String {
-        let last = self.server.keyspaces.lock().get(tenant).cloned();
-        match last.filter(|(counted_at, _)| counted_at.elapsed() < KEY_COUNT_TTL) {
+        let cached_counts = self.server.keyspaces.lock().get(tenant).cloned();
+        match cached_counts.filter(|(counted_at, _)| counted_at.elapsed() < KEY_COUNT_TTL) {
             Some((_, fields)) => fields,
             None => self.keyspace(tenant).await.unwrap_or_default(),
         }
@@ -143,27 +145,26 @@ impl RedisConnectionState {
         let mut fields = String::new();
         let mut work = Work::NONE;
         for db in 0..KEY_DATABASES {
-            let counting = reader.read_rows(|rows, now| {
-                let mut keys = 0;
-                let mut expiring = 0;
+            let count_future = reader.read_rows(|rows, now| {
+                let mut key_count = 0;
+                let mut expiring_key_count = 0;
                 let mut cursor = 0;
                 loop {
                     let page = redis::page(rows, now, tenant, db, cursor, SAMPLE_ROWS, false)?;
-                    keys += page.keys.len();
-                    expiring += page.expiring;
+                    key_count += page.keys.len();
+                    expiring_key_count += page.expiring;
                     cursor = page.next;
 
-                    let spent = rows.budget().map_or(Work::NONE, Budget::spent);
-                    if cursor == 0 || spent > SAMPLE_WORK {
-                        work += spent;
-                        return Ok(
-                            [keys, expiring].map(|count| (count as f64 / page.progress()) as u64)
-                        );
+                    let spent_work = rows.budget().map_or(Work::NONE, Budget::spent);
+                    if cursor == 0 || spent_work > SAMPLE_WORK {
+                        work += spent_work;
+                        return Ok([key_count, expiring_key_count]
+                            .map(|count| (count as f64 / page.progress()) as u64));
                     }
                 }
             });
 
-            if let [keys @ (1..), expiring] = counting.await? {
+            if let [keys @ (1..), expiring] = count_future.await? {
                 // Metrics exporters require `avg_ttl`. Redis also reports 0 if it doesn't know the
                 // value.
                 let _ = writeln!(fields, "db{db}:keys={keys},expires={expiring},avg_ttl=0");

@@ -40,7 +40,7 @@ pub(crate) struct CommandGroup {
     replies: Vec<Option<RedisAnswer>>,
     steps: Vec<RedisCommand>,
     specs: Vec<&'static RedisCommandSpec>,
-    writes: bool,
+    has_writes: bool,
     bytes: usize,
     /// The result of checking the client's login, which is done once for a group.
     tenant: Option<Result<TenantId, RedisError>>,
@@ -51,7 +51,7 @@ pub(crate) struct CommandGroup {
     delay_until: Option<Instant>,
     /// The keys of the web sessions that this group's commands write, and so might log out. Only
     /// keys that match a `redis_subjects` rule with `names=unique` are tracked.
-    sessions: BTreeSet<Bytes>,
+    session_keys: BTreeSet<Bytes>,
 }
 
 impl CommandGroup {
@@ -86,7 +86,7 @@ impl RedisConnectionState {
 
         // `FLUSHDB` and `FLUSHALL` get a log entry of their own, so that the audit log records
         // their individual outcome.
-        let flushes = step.flushes();
+        let is_flush = step.flushes();
 
         // If this group has already written a web session's key, start a new group before saving
         // that key again. A logout is detected from the key's value at the end of a log entry, so a
@@ -94,30 +94,31 @@ impl RedisConnectionState {
         // because an app's concurrent requests share one connection.
         let may_close =
             |name: &&Bytes| spec.writes && self.server.subjects.matches_unique_name_rule(name);
-        let sessions: Vec<Bytes> = spec.names(words).filter(may_close).cloned().collect();
+        let session_keys: Vec<Bytes> = spec.names(words).filter(may_close).cloned().collect();
         let may_save = !matches!(
             step,
             RedisCommand::Any(AnyCommand::SetEnd { .. } | AnyCommand::Delete { .. })
         );
-        if flushes || may_save && sessions.iter().any(|name| group.sessions.contains(name)) {
+        if is_flush || may_save && session_keys.iter().any(|name| group.session_keys.contains(name))
+        {
             self.run_group(group, out).await?;
         }
-        group.sessions.extend(sessions);
+        group.session_keys.extend(session_keys);
 
         let tenant = match &mut group.tenant {
             Some(tenant) => tenant,
             unchecked => unchecked.insert(self.authorize().await),
         };
-        let deletes = matches!(spec.name, "del" | "unlink");
-        let limit_policy = if deletes { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
+        let is_delete = matches!(spec.name, "del" | "unlink");
+        let limit_policy = if is_delete { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
         let admission_result = match tenant {
-            Ok(tenant) => self.admit(tenant, limit_policy, flushes),
+            Ok(tenant) => self.admit(tenant, limit_policy, is_flush),
             Err(error) => Err((error.clone(), None)),
         };
 
         match admission_result {
             Ok(permit) => {
-                group.writes |= spec.writes;
+                group.has_writes |= spec.writes;
                 group.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
                 group.replies.push(None);
                 group.specs.push(spec);
@@ -130,7 +131,7 @@ impl RedisConnectionState {
             }
         }
 
-        if flushes || group.is_full() { self.run_group(group, out).await } else { Ok(()) }
+        if is_flush || group.is_full() { self.run_group(group, out).await } else { Ok(()) }
     }
 
     /// Fails if the cluster's level doesn't support the command yet. Each command is checked before
@@ -194,7 +195,14 @@ impl RedisConnectionState {
         out: &mut Output,
     ) -> io::Result<()> {
         let CommandGroup {
-            replies, mut steps, specs, writes, tenant, permits, delay_until, ..
+            replies,
+            mut steps,
+            specs,
+            has_writes,
+            tenant,
+            permits,
+            delay_until,
+            ..
         } = std::mem::take(group);
         let started = Instant::now();
         if let Some(not_before) = delay_until {
@@ -207,9 +215,9 @@ impl RedisConnectionState {
         while let (Some(Ok(tenant)), Some(permit), false) =
             (&tenant, permits.first(), steps.is_empty())
         {
-            let mut results = self.run_steps(permit, tenant, &steps, writes).await;
-            let first = specs[specs.len() - steps.len()];
-            if writes && !first.writes && results.as_ref().is_ok_and(Vec::is_empty) {
+            let mut results = self.run_steps(permit, tenant, &steps, has_writes).await;
+            let first_spec = specs[specs.len() - steps.len()];
+            if has_writes && !first_spec.writes && results.as_ref().is_ok_and(Vec::is_empty) {
                 // The first command only reads, and its reply exceeds the size limit for commands
                 // in a log entry. Run it alone as a read, for which the limit is higher.
                 results = self.run_steps(permit, tenant, &steps[..1], false).await;
@@ -279,7 +287,7 @@ impl RedisConnectionState {
         loop {
             let run = RunKeys {
                 db: self.db,
-                guards: self.watched.absent_key_guards(self.db),
+                guards: self.watched_keys.absent_key_guards(self.db),
                 steps: steps.to_vec(),
                 ..RunKeys::default()
             };
@@ -287,7 +295,7 @@ impl RedisConnectionState {
                 Some(results) => return Ok(results),
                 // The commands did not run, because a key under `WATCH` has changed. Remember that
                 // `EXEC` must fail, and retry the commands without checking the watched keys.
-                None => self.watched.is_changed = true,
+                None => self.watched_keys.is_changed = true,
             }
         }
     }
@@ -319,8 +327,8 @@ impl RedisConnectionState {
         // read below.
         if services.node.lags() && check_not_stalled(&services.node, self.received_at).is_ok() {
             let results = as_entry(run.clone()).await?;
-            let needed = if run.whole { run.steps.len() } else { 1 };
-            if results.as_ref().is_none_or(|replies| replies.len() >= needed) {
+            let replies_min = if run.whole { run.steps.len() } else { 1 };
+            if results.as_ref().is_none_or(|replies| replies.len() >= replies_min) {
                 return Ok(results);
             }
         }
@@ -383,8 +391,10 @@ impl KeyReader<'_> {
         let Self { reads, now } = *self;
         let _permit =
             reads.acquire(Instant::now() + COMMAND_TIMEOUT).await.map_err(failure_to_error)?;
-        let found = reads.read_rows(Work::COMMAND, |rows, meta| query(rows, now.max(meta.clock)));
-        let found = found.map_err(|error| failure_to_error(state_unreadable(&error)))?;
-        found.map_err(|refusal| refusal_to_error(reads.tenant, &refusal))
+        let query_result =
+            reads.read_rows(Work::COMMAND, |rows, meta| query(rows, now.max(meta.clock)));
+        let query_result =
+            query_result.map_err(|error| failure_to_error(state_unreadable(&error)))?;
+        query_result.map_err(|refusal| refusal_to_error(reads.tenant, &refusal))
     }
 }

@@ -36,7 +36,7 @@ impl RedisConnectionState {
         out: &mut Output,
     ) -> io::Result<()> {
         let started = Instant::now();
-        let mut memory = self.server.pinned.claim(None);
+        let mut memory = self.server.pinned_memory.new_reservation(None);
         let reply = self.run_in_parts(spec, names, &mut memory).await;
         self.record_command(spec.name, started);
         self.send_reply(out, reply.unwrap_or_else(RedisAnswer::Error)).await
@@ -64,12 +64,12 @@ impl RedisConnectionState {
         let mut sum = 0;
         let mut values = Vec::new();
         while done_count < keys.len() {
-            let part = &keys[done_count..keys.len().min(done_count + part_size)];
-            let step = [spec.parse(part, 0)?];
+            let key_chunk = &keys[done_count..keys.len().min(done_count + part_size)];
+            let step = [spec.parse(key_chunk, 0)?];
             // Authorize each part, because the client may lose its access in between.
             let result = match self.authorize().await {
                 Err(error) => Err(error),
-                Ok(_) if fits_a_request(part) => {
+                Ok(_) if fits_a_request(key_chunk) => {
                     self.run_steps(&permit, &tenant, &step, spec.writes).await
                 }
                 Ok(_) => Err(RedisError::TooMuch),
@@ -97,7 +97,7 @@ impl RedisConnectionState {
                 },
                 Ok(other) => return Ok(other),
             }
-            done_count += part.len();
+            done_count += key_chunk.len();
         }
 
         Ok(if values.is_empty() { RedisAnswer::Int(sum) } else { RedisAnswer::List(values) })

@@ -26,11 +26,11 @@ impl Output {
     /// limit on unread output.
     pub(super) async fn send(&mut self) -> io::Result<()> {
         let _reservation = self.slot.unread.hold(self.bytes.len());
-        let mut rest = &self.bytes[..];
-        while !rest.is_empty() {
+        let mut unsent_bytes = &self.bytes[..];
+        while !unsent_bytes.is_empty() {
             let sent = tokio::select! {
                 biased;
-                sent = self.connection.write(rest) => sent?,
+                sent = self.connection.write(unsent_bytes) => sent?,
                 () = self.slot.unread.wait_for_eviction() => {
                     info!("a connection was closed because the client does not read its answers");
                     return Err(io::ErrorKind::TimedOut.into());
@@ -39,7 +39,7 @@ impl Output {
             if sent == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            rest = &rest[sent..];
+            unsent_bytes = &unsent_bytes[sent..];
         }
 
         self.connection.flush().await?;

@@ -115,7 +115,7 @@ impl RedisConnectionState {
                 let filter = ScanOptions { pattern: Some(pattern), ..ScanOptions::default() };
                 let mut names = Vec::new();
                 let mut cursor = 0;
-                let mut memory = self.server.pinned.claim(Some(tenant));
+                let mut memory = self.server.pinned_memory.new_reservation(Some(tenant));
                 loop {
                     let (page, next) = scanner.next_page(cursor, PAGE_ROWS_MAX, &filter).await?;
                     memory.add(
@@ -191,12 +191,12 @@ async fn scan(scanner: &mut KeyScanner<'_>, cursor: &[u8], options: &[Bytes]) ->
     }
 
     let mut names = Vec::new();
-    let mut remaining = count.min(COUNT_MAX);
-    while remaining > 0 {
-        let rows = remaining.min(PAGE_ROWS_MAX);
+    let mut remaining_count = count.min(COUNT_MAX);
+    while remaining_count > 0 {
+        let rows = remaining_count.min(PAGE_ROWS_MAX);
         let (page, next) = scanner.next_page(cursor, rows, &filter).await?;
         cursor = next;
-        remaining -= rows;
+        remaining_count -= rows;
         names.extend(page);
         if cursor == 0 {
             break;

@@ -16,7 +16,7 @@ use jeton_server_base::admission::Permit;
 use super::{CommandResult, RedisConnectionState};
 use crate::command_table::to_lowercase;
 use crate::lua::{Script, sha1};
-use crate::proposal::level;
+use crate::proposal::cluster_level;
 use crate::scripts::{Item, shebang};
 
 /// The key of the hash that stores loaded scripts.
@@ -40,9 +40,9 @@ fn into_text(mut replies: Vec<RedisAnswer>) -> Option<Bytes> {
 impl RedisConnectionState {
     /// Looks up a script's source in this node's cache and state.
     pub(super) fn local_source(&self, tenant: &TenantId, digest: &str) -> Option<Bytes> {
-        let cached = self.server.scripts.cache.lock().get(tenant, digest);
-        cached.or_else(|| {
-            let found = self.server.services().ok()?.node.query(|rows, meta| {
+        let cached_script = self.server.scripts.cache.lock().get(tenant, digest);
+        cached_script.or_else(|| {
+            let query_result = self.server.services().ok()?.node.query(|rows, meta| {
                 redis::run_reads(
                     rows,
                     meta.clock,
@@ -52,7 +52,7 @@ impl RedisConnectionState {
                     true,
                 )
             });
-            into_text(found.ok()?.ok()?)
+            into_text(query_result.ok()?.ok()?)
         })
     }
 
@@ -82,7 +82,7 @@ impl RedisConnectionState {
         steps: Vec<RedisCommand>,
         writes: bool,
     ) -> Result<Vec<RedisAnswer>, RedisError> {
-        if level(&self.server.services()?.node) < Level::OF_STORED_SCRIPTS {
+        if cluster_level(&self.server.services()?.node) < Level::OF_STORED_SCRIPTS {
             return Ok(Vec::new());
         }
         let run = RunKeys { db: RunKeys::SCRIPTS_DB, steps, whole: true, ..RunKeys::default() };
@@ -139,9 +139,9 @@ impl RedisConnectionState {
 
         let field = digest.clone().into();
         let value = text.clone();
-        let add = vec![HashCommand::SetNew { name: SCRIPTS_KEY, field, value }.into()];
+        let store_commands = vec![HashCommand::SetNew { name: SCRIPTS_KEY, field, value }.into()];
         let is_stored = has_capacity
-            && match self.run_on_script_store(permit, tenant, add, true).await {
+            && match self.run_on_script_store(permit, tenant, store_commands, true).await {
                 // If the disk is full, cache the script instead of storing it. Clients can then
                 // still run scripts that read or delete keys.
                 Err(error) if error.to_string().starts_with("OOM") => false,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use jeton_core::command::RedisError;
 use jeton_core::reply::RedisAnswer;
 
-use super::handshake::{map, text};
+use super::handshake::{map_reply, text};
 use super::{CommandResult, RedisConnectionState};
 
 /// The master names that `SENTINEL MASTERS` lists. Other subcommands accept any name.
@@ -37,7 +37,7 @@ impl NodeAddress {
     }
 
     fn to_shards_entry(&self, role: &str) -> RedisAnswer {
-        map([
+        map_reply([
             ("id", text(&*self.id)),
             ("port", RedisAnswer::Int(self.port)),
             ("ip", text(&*self.host)),
@@ -49,7 +49,7 @@ impl NodeAddress {
     }
 
     fn to_sentinel_entry(&self, name: &str, flags: &str, other_sentinels: usize) -> RedisAnswer {
-        map([
+        map_reply([
             ("name", text(name)),
             ("ip", text(&*self.host)),
             ("port", text(self.port.to_string())),
@@ -70,15 +70,19 @@ impl RedisConnectionState {
             return Err(RedisError::new(message));
         }
 
-        let mut local = None;
-        let mut others = Vec::new();
+        let mut local_node = None;
+        let mut other_nodes = Vec::new();
         for member in &status.members {
             let address = NodeAddress::parse(member.id, &member.member.client_addr);
-            if member.id == status.node { local = address } else { others.extend(address) }
+            if member.id == status.node {
+                local_node = address
+            } else {
+                other_nodes.extend(address)
+            }
         }
 
         let message = "ERR this node has no address for clients: set client_advertise";
-        Ok((local.ok_or_else(|| RedisError::new(message))?, others))
+        Ok((local_node.ok_or_else(|| RedisError::new(message))?, other_nodes))
     }
 
     /// Returns the reply to `WAIT`, which is the size of a majority minus one. Every acknowledged
@@ -101,22 +105,22 @@ impl RedisConnectionState {
             "shards" => {
                 let replicas = others.iter().map(|node| node.to_shards_entry("replica"));
                 let nodes = std::iter::once(local.to_shards_entry("master")).chain(replicas);
-                RedisAnswer::List(vec![map([
+                RedisAnswer::List(vec![map_reply([
                     ("slots", RedisAnswer::List(all_slots().to_vec())),
                     ("nodes", RedisAnswer::List(nodes.collect())),
                 ])])
             }
             "nodes" => {
-                let line = |node: &NodeAddress, flags: &str, slots: &str| {
+                let format_node_line = |node: &NodeAddress, flags: &str, slots: &str| {
                     let NodeAddress { id, host, port } = node;
                     // By Redis' convention, the cluster bus port is the client port plus 10,000.
                     format!("{id} {host}:{port}@{} {flags} 0 0 1 connected{slots}\n", port + 10_000)
                 };
-                let all = format!(" 0-{}", HASH_SLOTS - 1);
-                let first = line(&local, "myself,master -", &all);
+                let all_slots = format!(" 0-{}", HASH_SLOTS - 1);
+                let local_line = format_node_line(&local, "myself,master -", &all_slots);
                 let flags = format!("slave {}", local.id);
-                let rest = others.iter().map(|node| line(node, &flags, ""));
-                text(std::iter::once(first).chain(rest).collect::<String>())
+                let replica_lines = others.iter().map(|node| format_node_line(node, &flags, ""));
+                text(std::iter::once(local_line).chain(replica_lines).collect::<String>())
             }
             "info" => text(format!(
                 "cluster_state:ok\r\ncluster_slots_assigned:{HASH_SLOTS}\r\n\
@@ -148,9 +152,9 @@ impl RedisConnectionState {
                 MASTER_NAMES.map(|name| local.to_sentinel_entry(name, "master", count)).into(),
             ),
             "sentinels" => {
-                let others =
+                let other_sentinels =
                     others.iter().map(|node| node.to_sentinel_entry(&node.id, "sentinel", count));
-                RedisAnswer::List(others.collect())
+                RedisAnswer::List(other_sentinels.collect())
             }
             "slaves" | "replicas" => RedisAnswer::List(Vec::new()),
             _ => return Err(RedisError::new("ERR unknown subcommand of SENTINEL")),

@@ -30,9 +30,12 @@ const SUBSCRIBER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Parses a command name such as `psubscribe` or `sunsubscribe`. Returns the kind of topic, and
 /// `true` for subscribing or `false` for unsubscribing. Returns `None` for other commands.
 pub(super) fn subscription_command(name: &str) -> Option<(TopicKind, bool)> {
-    let start = name.strip_suffix("subscribe")?;
-    let prefix = start.strip_suffix("un").unwrap_or(start);
-    Some((TopicKind::ALL.into_iter().find(|kind| kind.prefix() == prefix)?, prefix == start))
+    let command_prefix = name.strip_suffix("subscribe")?;
+    let prefix = command_prefix.strip_suffix("un").unwrap_or(command_prefix);
+    Some((
+        TopicKind::ALL.into_iter().find(|kind| kind.prefix() == prefix)?,
+        prefix == command_prefix,
+    ))
 }
 
 impl RedisConnectionState {
@@ -64,12 +67,12 @@ impl RedisConnectionState {
     ) -> io::Result<()> {
         let started = Instant::now();
         let mut topics = topics.to_vec();
-        let prepared = if subscribes && topics.is_empty() {
+        let prepare_result = if subscribes && topics.is_empty() {
             Err(RedisError::arity(name))
         } else {
             self.prepare_change().await
         };
-        if let Err(error) = prepared {
+        if let Err(error) = prepare_result {
             return self.send_reply(out, error.into()).await;
         }
 
@@ -121,7 +124,7 @@ impl RedisConnectionState {
         let _ = catch_up(&self.server.services()?.node, Instant::now() + COMMAND_TIMEOUT).await;
 
         let channels = &self.server.channels;
-        let memory = self.server.pinned.claim(Some(&tenant));
+        let memory = self.server.pinned_memory.new_reservation(Some(&tenant));
         let join = || channels.join(&tenant, self.connection_id, memory);
         self.subscriber.get_or_insert_with(join).flush().await;
         Ok(())
@@ -154,7 +157,7 @@ impl RedisConnectionState {
             Err(reason) => reason,
             Ok(()) => tokio::select! {
                 biased;
-                reason = mailbox.closed() => reason,
+                reason = mailbox.wait_until_closed() => reason,
                 sent = self.send_messages(&mailbox, count, out) => return sent,
             },
         };

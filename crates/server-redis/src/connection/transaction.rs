@@ -81,8 +81,8 @@ impl Transaction {
                 "ERR a transaction has at most {MULTI_COMMANDS_MAX} commands and {MULTI_BYTES_MAX} \
                  bytes: use a pipeline without MULTI, in redis-py pipeline(transaction=False)"
             );
-            let limit = if is_full { "MULTI_COMMANDS_MAX" } else { "MULTI_BYTES_MAX" };
-            return self.refuse(RedisError::over_limit(limit, &message));
+            let limit_name = if is_full { "MULTI_COMMANDS_MAX" } else { "MULTI_BYTES_MAX" };
+            return self.refuse(RedisError::over_limit(limit_name, &message));
         }
 
         if !self.is_aborted {
@@ -134,23 +134,26 @@ impl RedisConnectionState {
         if let Some(long) = names.iter().find(|name| name.len() > KEY_NAME_BYTES_MAX) {
             return Err(RedisError::NameTooLong { bytes: long.len() as u64 });
         }
-        if self.watched.keys.len() + names.len() > WATCHED_KEYS_MAX {
+        if self.watched_keys.keys.len() + names.len() > WATCHED_KEYS_MAX {
             let message =
                 format!("ERR a connection can watch {WATCHED_KEYS_MAX} keys: use UNWATCH");
             return Err(RedisError::over_limit("WATCHED_KEYS_MAX", &message));
         }
 
-        let memory = self.watched.memory.get_or_insert_with(|| self.server.pinned.claim(None));
+        let memory = self
+            .watched_keys
+            .memory
+            .get_or_insert_with(|| self.server.pinned_memory.new_reservation(None));
         memory.resize(Some(tenant), memory.bytes() + argument_bytes(names))?;
 
         let reader = self.key_reader(tenant, "redis watch").await?;
         let db = self.db;
         let guards = reader.read_rows(|rows, now| {
-            let guard = |name: &Bytes| redis::guard(rows, now, tenant, db, name);
-            names.iter().map(guard).collect::<Result<Vec<_>, _>>()
+            let read_key_guard = |name: &Bytes| redis::guard(rows, now, tenant, db, name);
+            names.iter().map(read_key_guard).collect::<Result<Vec<_>, _>>()
         });
         let guards = guards.await?;
-        self.watched.keys.extend(guards.into_iter().map(|guard| (db, guard)));
+        self.watched_keys.keys.extend(guards.into_iter().map(|guard| (db, guard)));
         Ok(RedisAnswer::Ok)
     }
 
@@ -158,16 +161,16 @@ impl RedisConnectionState {
         let Some(transaction) = self.transaction.take() else {
             return Err(RedisError::new("ERR EXEC without MULTI"));
         };
-        let watched = std::mem::take(&mut self.watched);
+        let watched_keys = std::mem::take(&mut self.watched_keys);
 
         if transaction.is_aborted {
             let message = "EXECABORT Transaction discarded because of previous errors.";
             return Err(RedisError::new(message));
         }
-        if watched.is_changed {
+        if watched_keys.is_changed {
             return Ok(RedisAnswer::NilList);
         }
-        if let Some((db, _)) = watched.keys.iter().find(|(db, _)| *db != self.db) {
+        if let Some((db, _)) = watched_keys.keys.iter().find(|(db, _)| *db != self.db) {
             return Err(RedisError::new(&format!(
                 "EXECABORT a key of database {db} is watched, and this transaction is in database \
                  {}: use one database for both",
@@ -175,9 +178,9 @@ impl RedisConnectionState {
             )));
         }
 
-        let guards = watched.keys.into_iter().map(|(_, guard)| guard).collect();
-        let flushes = transaction.items.iter().filter_map(Item::step).any(RedisCommand::flushes);
-        let permit = self.admit_operation(tenant, flushes).await?;
+        let guards = watched_keys.keys.into_iter().map(|(_, guard)| guard).collect();
+        let has_flush = transaction.items.iter().filter_map(Item::step).any(RedisCommand::flushes);
+        let permit = self.admit_operation(tenant, has_flush).await?;
 
         let replies = if transaction.items.iter().any(|item| matches!(item, Item::Script(_))) {
             self.run_scripts(&permit, tenant, transaction.items, guards).await?
@@ -197,15 +200,15 @@ impl RedisConnectionState {
         let steps: Vec<_> = transaction.items.iter().filter_map(Item::step).cloned().collect();
         let count = steps.len();
         let run = RunKeys { db: self.db, guards, steps, whole: true, ..RunKeys::default() };
-        let writes =
+        let has_writes =
             transaction.items.iter().any(|item| matches!(item, Item::Step { writes: true, .. }));
-        let Some(results) = self.run_keys(permit, tenant, run, writes).await? else {
+        let Some(results) = self.run_keys(permit, tenant, run, has_writes).await? else {
             return Ok(None);
         };
 
         if results.len() < count {
             return Err(RedisError::over_limit(
-                if writes { "KEY_ANSWER_BYTES_MAX" } else { "PAGE_BYTES_MAX" },
+                if has_writes { "KEY_ANSWER_BYTES_MAX" } else { "PAGE_BYTES_MAX" },
                 "EXECABORT the answers of this transaction are too large together. Nothing was \
                  changed: read large values outside of it",
             ));

@@ -17,27 +17,33 @@ const RESULTS_MAX: usize = 7_000;
 pub(super) struct Arguments<'a> {
     pub(super) lua: &'a Lua,
     pub(super) budget: &'a ScriptBudget,
-    rest: MultiValue,
-    consumed: usize,
+    remaining_values: MultiValue,
+    consumed_count: usize,
 }
 
 impl<'a> Arguments<'a> {
-    pub(super) fn new(lua: &'a Lua, budget: &'a ScriptBudget, rest: MultiValue) -> Self {
-        Self { lua, budget, rest, consumed: 0 }
+    pub(super) fn new(
+        lua: &'a Lua,
+        budget: &'a ScriptBudget,
+        remaining_values: MultiValue,
+    ) -> Self {
+        Self { lua, budget, remaining_values, consumed_count: 0 }
     }
 
-    pub(super) fn remaining(&self) -> usize {
-        self.rest.len()
+    pub(super) fn remaining_count(&self) -> usize {
+        self.remaining_values.len()
     }
 
     pub(super) fn next_value(&mut self) -> mlua::Result<Value> {
-        self.consumed += 1;
-        self.budget.spend(VALUE_STEPS).map(|()| self.rest.pop_front().unwrap_or_default())
+        self.consumed_count += 1;
+        self.budget
+            .spend(VALUE_STEPS)
+            .map(|()| self.remaining_values.pop_front().unwrap_or_default())
     }
 
     /// Returns an error about the argument that was read last.
     pub(super) fn argument_error(&self, reason: &str) -> mlua::Error {
-        bad_argument(self.lua, self.consumed.max(1), reason)
+        bad_argument(self.lua, self.consumed_count.max(1), reason)
     }
 
     pub(super) fn next_number(&mut self) -> mlua::Result<f64> {
@@ -48,7 +54,7 @@ impl<'a> Arguments<'a> {
 
     /// Reads an optional count of at least `min`, which is also the default.
     pub(super) fn next_count(&mut self, min: usize) -> mlua::Result<usize> {
-        if self.rest.front().is_none_or(Value::is_nil) {
+        if self.remaining_values.front().is_none_or(Value::is_nil) {
             return self.next_value().map(|_| min);
         }
         let number = Some(self.next_number()?).filter(|number| *number >= min as f64);
@@ -63,7 +69,7 @@ impl<'a> Arguments<'a> {
 
     /// Appends a return value. Fails at [`RESULTS_MAX`].
     pub(super) fn add_result(&self, results: &mut MultiValue, value: Value) -> mlua::Result<()> {
-        if results.len() + self.rest.len() >= RESULTS_MAX {
+        if results.len() + self.remaining_values.len() >= RESULTS_MAX {
             return Err(caller_error(self.lua, "too many results"));
         }
         results.push_back(value);

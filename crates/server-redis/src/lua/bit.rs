@@ -33,35 +33,37 @@ fn next_i32(arguments: &mut Arguments<'_>) -> mlua::Result<i32> {
     Ok((arguments.next_number()?.round_ties_even() % 4_294_967_296.0) as i64 as i32)
 }
 
-pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Table> {
+pub(super) fn create_library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     for (name, function) in FUNCTIONS {
         let budget = Rc::clone(budget);
         let call = move |lua: &Lua, values: MultiValue| {
             let mut arguments = Arguments::new(lua, &budget, values);
-            let first = next_i32(&mut arguments)?;
+            let first_operand = next_i32(&mut arguments)?;
             match function {
-                BitFunction::Unary(operation) => Ok(operation(first)),
+                BitFunction::Unary(operation) => Ok(operation(first_operand)),
                 BitFunction::Shift(shift) => {
-                    Ok(shift(first, next_i32(&mut arguments)?.cast_unsigned()))
+                    Ok(shift(first_operand, next_i32(&mut arguments)?.cast_unsigned()))
                 }
-                BitFunction::Variadic(operation) => (0..arguments.remaining())
-                    .try_fold(first, |result, _| Ok(operation(result, next_i32(&mut arguments)?))),
+                BitFunction::Variadic(operation) => (0..arguments.remaining_count())
+                    .try_fold(first_operand, |result, _| {
+                        Ok(operation(result, next_i32(&mut arguments)?))
+                    }),
             }
         };
         library.set(name, lua.create_function(call)?)?;
     }
 
     let budget = Rc::clone(budget);
-    let hex = move |lua: &Lua, values: MultiValue| {
+    let to_hex = move |lua: &Lua, values: MultiValue| {
         let mut arguments = Arguments::new(lua, &budget, values);
         let number = next_i32(&mut arguments)?;
-        let digits = if arguments.remaining() > 0 { next_i32(&mut arguments)? } else { 8 };
+        let digits = if arguments.remaining_count() > 0 { next_i32(&mut arguments)? } else { 8 };
         // A negative digit count selects uppercase digits.
         let mut text = if digits < 0 { format!("{number:08X}") } else { format!("{number:08x}") };
         Ok(text.split_off(8 - digits.unsigned_abs().min(8) as usize))
     };
 
-    library.set("tohex", lua.create_function(hex)?)?;
+    library.set("tohex", lua.create_function(to_hex)?)?;
     Ok(library)
 }

@@ -44,7 +44,7 @@ pub(crate) struct DisconnectFlag {
 }
 
 impl DisconnectFlag {
-    pub(crate) fn set(&self) {
+    pub(crate) fn mark_disconnected(&self) {
         self.is_disconnected.store(true, Ordering::Relaxed);
     }
 
@@ -101,7 +101,7 @@ impl ScriptBudget {
         }
         if !try_deduct(&self.steps_left, steps) {
             let detail = format!("needs more than {SCRIPT_STEPS_MAX} steps");
-            return Err(self.exceed("SCRIPT_STEPS_MAX", &detail));
+            return Err(self.fail_with_exceeded_limit("SCRIPT_STEPS_MAX", &detail));
         }
 
         let now = Instant::now();
@@ -114,13 +114,13 @@ impl ScriptBudget {
 
     fn check_time(&self) -> mlua::Result<()> {
         thread_local!(static IS_LOWERED: Cell<bool> = const { Cell::new(false) });
-        let time = self.cpu_time_used();
-        if time >= self.time_max {
+        let cpu_time = self.cpu_time_used();
+        if cpu_time >= self.time_max {
             let detail = format!("ran for more than {} s", SCRIPT_TIME_MAX.as_secs_f32());
-            return Err(self.exceed("SCRIPT_TIME_MAX", &detail));
+            return Err(self.fail_with_exceeded_limit("SCRIPT_TIME_MAX", &detail));
         }
 
-        if time < SLOW_SCRIPT_THRESHOLD {
+        if cpu_time < SLOW_SCRIPT_THRESHOLD {
             return Ok(());
         }
 
@@ -152,7 +152,7 @@ impl ScriptBudget {
             "passes more than {SCRIPT_COPIED_BYTES_MAX} bytes to and from commands, cjson and \
              patterns"
         );
-        Err(self.exceed("SCRIPT_COPIED_BYTES_MAX", &detail))
+        Err(self.fail_with_exceeded_limit("SCRIPT_COPIED_BYTES_MAX", &detail))
     }
 
     /// Appends to a string that is being built for Lua, and charges for the bytes.
@@ -172,7 +172,7 @@ impl ScriptBudget {
             return Ok(());
         }
         let detail = format!("returns more than {SCRIPT_ANSWER_BYTES_MAX} bytes");
-        Err(self.exceed("SCRIPT_ANSWER_BYTES_MAX", &detail))
+        Err(self.fail_with_exceeded_limit("SCRIPT_ANSWER_BYTES_MAX", &detail))
     }
 
     /// Returns the reply bytes charged so far.
@@ -182,11 +182,15 @@ impl ScriptBudget {
 
     pub(super) fn exceed_memory(&self) -> mlua::Error {
         let detail = format!("needs more than {SCRIPT_MEMORY_BYTES_MAX} bytes of memory");
-        self.exceed("SCRIPT_MEMORY_BYTES_MAX", &detail)
+        self.fail_with_exceeded_limit("SCRIPT_MEMORY_BYTES_MAX", &detail)
     }
 
     /// Exhausts the budget because of `limit`. `detail` completes the sentence "the script …".
-    pub(crate) fn exceed(&self, limit: &'static str, detail: &str) -> mlua::Error {
+    pub(crate) fn fail_with_exceeded_limit(
+        &self,
+        limit: &'static str,
+        detail: &str,
+    ) -> mlua::Error {
         let message = format!(
             "ERR the script {detail} ({limit}; all scripts of a transaction count together). \
              Nothing was changed: divide the work among several calls"

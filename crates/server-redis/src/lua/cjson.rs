@@ -12,7 +12,7 @@ const DEPTH_MAX: usize = 128;
 /// An array longer than this is refused if more than half of its elements are missing.
 const SPARSE_ARRAY_THRESHOLD: usize = 10;
 
-pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Table> {
+pub(super) fn create_library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Table> {
     let cjson = lua.create_table()?;
     let encode_budget = Rc::clone(budget);
     let decode_budget = Rc::clone(budget);
@@ -142,12 +142,12 @@ fn unescape(text: &[u8]) -> Option<(char, usize)> {
     }
 
     // A `\uXXXX` escape has six bytes and holds one UTF-16 unit. A surrogate pair needs two.
-    let units = text.chunks_exact(6).map_while(|escape| {
+    let utf16_units = text.chunks_exact(6).map_while(|escape| {
         let mut digits =
             escape.strip_prefix(b"\\u")?.iter().map(|byte| char::from(*byte).to_digit(16));
         digits.try_fold(0, |unit, digit| Some(unit << 4 | digit? as u16))
     });
-    char::decode_utf16(units).next()?.ok().map(|letter| (letter, 6 * letter.len_utf16()))
+    char::decode_utf16(utf16_units).next()?.ok().map(|letter| (letter, 6 * letter.len_utf16()))
 }
 
 /// Encodes Lua values as JSON. It charges the budget while writing, because a small table that

@@ -18,12 +18,12 @@ const WRITTEN_DEPTH_MAX: usize = 16;
 const READ_DEPTH_MAX: usize = 64;
 
 fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
-    if call.remaining() == 0 {
+    if call.remaining_count() == 0 {
         return Err(call.argument_error("MessagePack pack needs input."));
     }
 
     let mut packer = MessagePackEncoder { bytes: Vec::new(), budget: call.budget };
-    while call.remaining() > 0 {
+    while call.remaining_count() > 0 {
         packer.write_value(&call.next_value()?, 0)?;
     }
     call.new_text(&packer.bytes)?.into_lua_multi(call.lua)
@@ -101,15 +101,15 @@ impl MessagePackEncoder<'_> {
     /// Writes a table: as an array if its keys are `1..=n`, or else as a map.
     fn write_table(&mut self, write_table: &Table, depth: usize) -> mlua::Result<()> {
         let mut count = 0;
-        let mut highest = 0;
+        let mut highest_index = 0;
         for pair in write_table.pairs::<Value, Value>() {
             self.budget.spend(VALUE_STEPS)?;
             let index = pair?.0.as_usize().filter(|index| *index > 0);
             count += 1;
-            highest = highest.max(index.unwrap_or(usize::MAX));
+            highest_index = highest_index.max(index.unwrap_or(usize::MAX));
         }
 
-        if count == highest {
+        if count == highest_index {
             self.write_length(count, (0x90, 16), 0xdc)?;
             return (1..=count)
                 .try_for_each(|index| self.write_value(&write_table.raw_get(index)?, depth));
@@ -130,19 +130,19 @@ fn unpack(
     let data = call.next_string()?;
     let (count, offset) = read_range(call)?;
     let data = data.as_bytes();
-    let is_all = (count, offset) == (0, 0);
-    let rest =
+    let unpacks_all_values = (count, offset) == (0, 0);
+    let unread_bytes =
         data.get(offset..).ok_or_else(|| call.argument_error("the offset is beyond the input"))?;
 
-    let mut unpacker = MessagePackDecoder { rest, call };
+    let mut unpacker = MessagePackDecoder { unread_bytes, call };
     let mut results = MultiValue::new();
-    while !unpacker.rest.is_empty() && (is_all || results.len() < count) {
+    while !unpacker.unread_bytes.is_empty() && (unpacks_all_values || results.len() < count) {
         call.add_result(&mut results, unpacker.read_value(0)?)?;
     }
 
     // A partial unpack first returns the offset of the next value, or -1 at the end.
-    match unpacker.rest.len() {
-        _ if is_all => {}
+    match unpacker.unread_bytes.len() {
+        _ if unpacks_all_values => {}
         0 => results.push_front(Value::Integer(-1)),
         left => results.push_front(Value::Number((data.len() - left) as f64)),
     }
@@ -150,14 +150,14 @@ fn unpack(
 }
 
 struct MessagePackDecoder<'a> {
-    rest: &'a [u8],
+    unread_bytes: &'a [u8],
     call: &'a Arguments<'a>,
 }
 
 impl<'a> MessagePackDecoder<'a> {
     fn take(&mut self, bytes: u64) -> mlua::Result<&'a [u8]> {
-        let taken = self.rest.split_off(..bytes as usize);
-        taken.ok_or_else(|| caller_error(self.call.lua, "Missing bytes in input."))
+        let taken_bytes = self.unread_bytes.split_off(..bytes as usize);
+        taken_bytes.ok_or_else(|| caller_error(self.call.lua, "Missing bytes in input."))
     }
 
     fn read_uint(&mut self, bytes: u64) -> mlua::Result<u64> {
@@ -187,8 +187,8 @@ impl<'a> MessagePackDecoder<'a> {
             0xcc..=0xcf => Value::Number(number as f64),
             0xd0..=0xd3 => {
                 // A signed integer: shift left and back to extend its sign.
-                let unused = 64 - (8 << (marker & 3));
-                Value::Number((number.cast_signed() << unused >> unused) as f64)
+                let unused_bits = 64 - (8 << (marker & 3));
+                Value::Number((number.cast_signed() << unused_bits >> unused_bits) as f64)
             }
             0xa0..=0xbf | 0xd9..=0xdb => self.call.new_text(self.take(number)?)?,
             // A map or an array with `number` elements.

@@ -30,13 +30,13 @@ struct RethrownScriptError;
 pub(super) fn to_script_error(
     lua: &Lua,
     budget: &ScriptBudget,
-    raised: Value,
+    raised_error: Value,
 ) -> mlua::Result<Value> {
     budget.spend(ERROR_STEPS)?;
-    let error = match &raised {
+    let error = match &raised_error {
         Value::Error(error) => error,
         Value::String(text) if *text == OUT_OF_MEMORY_MESSAGE => return Err(budget.exceed_memory()),
-        _ => return Ok(raised),
+        _ => return Ok(raised_error),
     };
     if is_out_of_memory(error) {
         return Err(budget.exceed_memory());
@@ -83,8 +83,8 @@ pub(super) fn catch(
 
 /// Raises again a value that [`catch`] has caught.
 pub(super) fn rethrow(lua: &Lua, raised: Value) -> mlua::Error {
-    let stored = lua.set_named_registry_value(RETHROWN_REGISTRY_KEY, raised);
-    stored.err().unwrap_or_else(|| mlua::Error::external(RethrownScriptError))
+    let store_result = lua.set_named_registry_value(RETHROWN_REGISTRY_KEY, raised);
+    store_result.err().unwrap_or_else(|| mlua::Error::external(RethrownScriptError))
 }
 
 /// Creates an error that names the calling line of the script, as Lua's own errors do.
@@ -99,11 +99,11 @@ pub(super) fn caller_error(lua: &Lua, message: &str) -> mlua::Error {
 
 /// Creates Lua's "bad argument" error for the running function.
 pub(super) fn bad_argument(lua: &Lua, number: usize, reason: &str) -> mlua::Error {
-    let called = lua.inspect_stack(0, |function| {
+    let called_function = lua.inspect_stack(0, |function| {
         let names = function.names();
         (names.name.map(String::from), names.name_what == Some("method"))
     });
-    let (name, is_method) = called.unwrap_or_default();
+    let (name, is_method) = called_function.unwrap_or_default();
     let name = name.as_deref().unwrap_or("?");
 
     // In a method call, `self` doesn't count as an argument.

@@ -69,29 +69,29 @@ pub(super) fn create_environment(
     // Redis' libraries are created lazily, when a script first reads their global.
     let budget = Rc::clone(budget);
     let load_library = move |lua: &Lua, (globals, name): (Table, LuaString)| {
-        let library = read_only(lua, &library(lua, &budget, &name.to_string_lossy())?)?;
+        let library = read_only(lua, &create_library(lua, &budget, &name.to_string_lossy())?)?;
         globals.raw_set(name, &library).map(|()| library)
     };
     let metatable = lua.create_table()?;
     metatable.set("__index", lua.create_function(load_library)?)?;
     globals.set_metatable(Some(metatable))?;
 
-    let view = read_only(lua, globals)?;
-    globals.set("_G", &view)?;
+    let read_only_globals = read_only(lua, globals)?;
+    globals.set("_G", &read_only_globals)?;
 
     // Leave the interpreter's own table of globals empty, since scripts use `view` instead. Lua
     // searches all tables among those globals for every traceback, and a script could make that
     // search slow by adding entries to the `string` table.
     lua.set_globals(lua.create_table()?)?;
-    Ok(view)
+    Ok(read_only_globals)
 }
 
 /// Creates the Redis library with this name, when a script first uses it. Fails for any other name,
 /// which is an undefined global.
-fn library(lua: &Lua, budget: &Rc<ScriptBudget>, name: &str) -> mlua::Result<Table> {
+fn create_library(lua: &Lua, budget: &Rc<ScriptBudget>, name: &str) -> mlua::Result<Table> {
     match name {
-        "bit" => bit::library(lua, budget),
-        "cjson" => cjson::library(lua, budget),
+        "bit" => bit::create_library(lua, budget),
+        "cjson" => cjson::create_library(lua, budget),
         "cmsgpack" => create_library(lua, budget, cmsgpack::FUNCTIONS),
         "struct" => create_library(lua, budget, structs::FUNCTIONS),
         _ => Err(mlua::Error::runtime(format!(
@@ -102,14 +102,14 @@ fn library(lua: &Lua, budget: &Rc<ScriptBudget>, name: &str) -> mlua::Result<Tab
 
 /// Returns a read-only view of a table.
 pub(super) fn read_only(lua: &Lua, table: &Table) -> mlua::Result<Table> {
-    let refuse = |_: &Lua, (): ()| -> mlua::Result<()> {
+    let refuse_write = |_: &Lua, (): ()| -> mlua::Result<()> {
         Err(mlua::Error::runtime("Attempt to modify a readonly table"))
     };
 
     let view = lua.create_table()?;
     let metatable = lua.create_table()?;
     metatable.set("__index", table)?;
-    metatable.set("__newindex", lua.create_function(refuse)?)?;
+    metatable.set("__newindex", lua.create_function(refuse_write)?)?;
     // Keep scripts from reading or replacing the metatable.
     metatable.set("__metatable", false)?;
     view.set_metatable(Some(metatable))?;
@@ -120,30 +120,30 @@ pub(super) fn read_only(lua: &Lua, table: &Table) -> mlua::Result<Table> {
 /// `index` and `bind` functions for [`Patterns`]. The file is compiled only once per process.
 fn install_wrappers(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<(Function, Function)> {
     static COMPILED: OnceLock<Vec<u8>> = OnceLock::new();
-    let compiled = match COMPILED.get() {
+    let bytecode = match COMPILED.get() {
         Some(compiled) => compiled,
         None => {
             // Keep the chunk name alive: Lua's parser doesn't protect it from garbage collection.
             let name = lua.create_string(format!("@{LIBRARY}"))?;
             let text = lua.load(include_str!("globals.lua")).set_name(name.to_string_lossy());
-            let compiled = text.into_function()?.dump(false);
-            COMPILED.get_or_init(|| compiled)
+            let bytecode = text.into_function()?.dump(false);
+            COMPILED.get_or_init(|| bytecode)
         }
     };
 
     let spend_budget = Rc::clone(budget);
     let weigh_budget = Rc::clone(budget);
     let error_budget = Rc::clone(budget);
-    let spend = move |_: &Lua, steps: f64| spend_budget.spend(steps as usize);
-    let weigh = move |_: &Lua, values: MultiValue| {
+    let spend_steps = move |_: &Lua, steps: f64| spend_budget.spend(steps as usize);
+    let charge_for_values = move |_: &Lua, values: MultiValue| {
         let texts = values.iter().filter_map(Value::as_string);
         let bytes: usize = texts.map(|text| text.as_bytes().len()).sum();
         weigh_budget.spend(values.len() + bytes / DIGITS_PER_STEP)
     };
     let convert_error = move |lua: &Lua, raised| to_script_error(lua, &error_budget, raised);
 
-    let spend = lua.create_function(spend)?;
-    let weigh = lua.create_function(weigh)?;
-    let arguments = (spend, weigh, lua.create_function(convert_error)?);
-    lua.load(&compiled[..]).set_mode(ChunkMode::Binary).call(arguments)
+    let spend_steps = lua.create_function(spend_steps)?;
+    let charge_for_values = lua.create_function(charge_for_values)?;
+    let arguments = (spend_steps, charge_for_values, lua.create_function(convert_error)?);
+    lua.load(&bytecode[..]).set_mode(ChunkMode::Binary).call(arguments)
 }

@@ -55,10 +55,10 @@ pub(super) struct Matcher<'a> {
     captures: Vec<Capture>,
     /// For each repetition in the pattern, such as `a*`, the text offsets from which matching has
     /// already failed.
-    failures: Vec<Range<usize>>,
+    failed_ranges: Vec<Range<usize>>,
     /// Whether failures are memoized. They aren't for a pattern with a back reference, whose result
     /// also depends on the captures.
-    memoizes: bool,
+    memoizes_failures: bool,
     depth: usize,
     uncharged_steps: usize,
 }
@@ -68,11 +68,20 @@ impl<'a> Matcher<'a> {
     /// Lua 5.1.
     pub(super) fn new(text: &'a [u8], pattern: &'a [u8], budget: &'a ScriptBudget) -> Self {
         let pattern = &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())];
-        let memoizes = !pattern.windows(2).any(|pair| matches!(pair, [b'%', b'0'..=b'9']));
+        let memoizes_failures = !pattern.windows(2).any(|pair| matches!(pair, [b'%', b'0'..=b'9']));
         let captures = Vec::new();
-        let failures = Vec::new();
+        let failed_ranges = Vec::new();
         let uncharged_steps = pattern.len();
-        Self { text, pattern, budget, captures, failures, memoizes, depth: 0, uncharged_steps }
+        Self {
+            text,
+            pattern,
+            budget,
+            captures,
+            failed_ranges,
+            memoizes_failures,
+            depth: 0,
+            uncharged_steps,
+        }
     }
 
     /// Returns the first match that begins at `from`, or later unless the pattern is anchored.
@@ -81,18 +90,18 @@ impl<'a> Matcher<'a> {
         from: usize,
         is_anchored: bool,
     ) -> Result<Option<Range<usize>>, MatchError> {
-        let mut found = None;
-        let last = if is_anchored { from } else { self.text.len() };
-        for start in from..=last {
+        let mut match_range = None;
+        let last_start = if is_anchored { from } else { self.text.len() };
+        for start in from..=last_start {
             self.captures.clear();
             if let Some(end) = self.match_items(start, PatternCursor { offset: 0, repeats: 0 })? {
-                found = Some(start..end);
+                match_range = Some(start..end);
                 break;
             }
         }
 
-        self.charge()?;
-        Ok(found)
+        self.charge_budget()?;
+        Ok(match_range)
     }
 
     /// The captures of the last match.
@@ -102,10 +111,10 @@ impl<'a> Matcher<'a> {
 
     fn add_steps(&mut self, steps: usize) -> Result<(), MatchError> {
         self.uncharged_steps += steps;
-        if self.uncharged_steps < CHARGE_BATCH_STEPS { Ok(()) } else { self.charge() }
+        if self.uncharged_steps < CHARGE_BATCH_STEPS { Ok(()) } else { self.charge_budget() }
     }
 
-    fn charge(&mut self) -> Result<(), MatchError> {
+    fn charge_budget(&mut self) -> Result<(), MatchError> {
         let steps = std::mem::take(&mut self.uncharged_steps);
         self.budget.spend(steps).map_err(|error| MatchError::Budget(Box::new(error)))
     }
@@ -117,16 +126,16 @@ impl<'a> Matcher<'a> {
         }
 
         self.depth += 1;
-        let matched = self.match_items(offset, cursor);
+        let match_result = self.match_items(offset, cursor);
         self.depth -= 1;
-        matched
+        match_result
     }
 
     fn match_items(&mut self, mut offset: usize, mut cursor: PatternCursor) -> MatchResult {
         let pattern = self.pattern;
         loop {
             self.add_steps(1)?;
-            let after =
+            let cursor_after =
                 move |bytes: usize| PatternCursor { offset: cursor.offset + bytes, ..cursor };
             // Match the next item. `end` is the text offset after it, or `None` if it doesn't
             // match.
@@ -134,10 +143,12 @@ impl<'a> Matcher<'a> {
                 [] => return Ok(Some(offset)),
                 [b'$'] => return Ok((offset == self.text.len()).then_some(offset)),
                 [b'(', b')', ..] => {
-                    return self.open_capture(offset, after(2), Capture::Position(offset));
+                    return self.open_capture(offset, cursor_after(2), Capture::Position(offset));
                 }
-                [b'(', ..] => return self.open_capture(offset, after(1), Capture::Open(offset)),
-                [b')', ..] => return self.close_capture(offset, after(1)),
+                [b'(', ..] => {
+                    return self.open_capture(offset, cursor_after(1), Capture::Open(offset));
+                }
+                [b')', ..] => return self.close_capture(offset, cursor_after(1)),
                 [b'%', b'b', open, close, ..] => (self.match_balanced(offset, *open, *close)?, 4),
                 [b'%', b'b', ..] => return Err(MatchError::Pattern("unbalanced pattern")),
                 [b'%', b'f', rest @ ..] => {
@@ -151,18 +162,20 @@ impl<'a> Matcher<'a> {
                 rest => {
                     let class = class_at(rest)?;
                     let matches_class = self.matches_class(offset, class)?;
-                    let next = after(class.len() + 1);
+                    let next_cursor = cursor_after(class.len() + 1);
                     match rest.get(class.len()) {
                         Some(b'?') => {
-                            if matches_class && let Some(end) = self.match_rest(offset + 1, next)? {
+                            if matches_class
+                                && let Some(end) = self.match_rest(offset + 1, next_cursor)?
+                            {
                                 return Ok(Some(end));
                             }
                             (Some(offset), class.len() + 1)
                         }
                         Some(b'+') if !matches_class => return Ok(None),
-                        Some(b'+') => return self.match_greedy(offset + 1, class, next),
-                        Some(b'*') => return self.match_greedy(offset, class, next),
-                        Some(b'-') => return self.match_lazy(offset, class, next),
+                        Some(b'+') => return self.match_greedy(offset + 1, class, next_cursor),
+                        Some(b'*') => return self.match_greedy(offset, class, next_cursor),
+                        Some(b'-') => return self.match_lazy(offset, class, next_cursor),
                         _ => (matches_class.then_some(offset + 1), class.len()),
                     }
                 }
@@ -170,7 +183,7 @@ impl<'a> Matcher<'a> {
 
             let Some(end) = end else { return Ok(None) };
             offset = end;
-            cursor = after(item_len);
+            cursor = cursor_after(item_len);
         }
     }
 
@@ -229,16 +242,16 @@ impl<'a> Matcher<'a> {
     }
 
     fn known_failures(&self, cursor: PatternCursor) -> Range<usize> {
-        self.failures.get(cursor.repeats).cloned().unwrap_or_default()
+        self.failed_ranges.get(cursor.repeats).cloned().unwrap_or_default()
     }
 
     /// Memoizes that matching fails from the text offsets in `starts`, and returns "no match".
     fn record_failure(&mut self, cursor: PatternCursor, starts: Range<usize>) -> MatchResult {
-        if self.memoizes {
-            if self.failures.len() <= cursor.repeats {
-                self.failures.resize(cursor.repeats + 1, 0..0);
+        if self.memoizes_failures {
+            if self.failed_ranges.len() <= cursor.repeats {
+                self.failed_ranges.resize(cursor.repeats + 1, 0..0);
             }
-            self.failures[cursor.repeats] = starts;
+            self.failed_ranges[cursor.repeats] = starts;
         }
         Ok(None)
     }
@@ -254,22 +267,22 @@ impl<'a> Matcher<'a> {
         }
 
         self.captures.push(capture);
-        let matched = self.match_rest(offset, next)?;
-        if matched.is_none() {
+        let match_end = self.match_rest(offset, next)?;
+        if match_end.is_none() {
             self.captures.pop();
         }
-        Ok(matched)
+        Ok(match_end)
     }
 
     fn close_capture(&mut self, offset: usize, next: PatternCursor) -> MatchResult {
         for index in (0..self.captures.len()).rev() {
             let Capture::Open(start) = self.captures[index] else { continue };
             self.captures[index] = Capture::Text(start, offset);
-            let matched = self.match_rest(offset, next)?;
-            if matched.is_none() {
+            let match_end = self.match_rest(offset, next)?;
+            if match_end.is_none() {
                 self.captures[index] = Capture::Open(start);
             }
-            return Ok(matched);
+            return Ok(match_end);
         }
         Err(MatchError::Pattern("invalid pattern capture"))
     }
@@ -298,9 +311,10 @@ impl<'a> Matcher<'a> {
     /// Matches a frontier, `%f[set]`. The text is treated as surrounded by zero bytes.
     fn match_frontier(&mut self, offset: usize, set: &[u8]) -> MatchResult {
         self.add_steps(set.len() / 2)?;
-        let before = offset.checked_sub(1).map_or(0, |before| self.text[before]);
-        let current = self.text.get(offset).copied().unwrap_or(0);
-        Ok((!is_in_class(before, set) && is_in_class(current, set)).then_some(offset))
+        let previous_byte =
+            offset.checked_sub(1).map_or(0, |previous_byte| self.text[previous_byte]);
+        let current_byte = self.text.get(offset).copied().unwrap_or(0);
+        Ok((!is_in_class(previous_byte, set) && is_in_class(current_byte, set)).then_some(offset))
     }
 
     /// Matches a back reference, `%1` to `%9`.
@@ -311,8 +325,8 @@ impl<'a> Matcher<'a> {
             Some(Capture::Position(_)) => Ok(None),
             Some(Capture::Text(start, end)) => {
                 self.add_steps((end - start) / BYTES_PER_STEP)?;
-                let is_same = self.text[offset..].starts_with(&self.text[start..end]);
-                Ok(is_same.then_some(offset + end - start))
+                let matches_capture = self.text[offset..].starts_with(&self.text[start..end]);
+                Ok(matches_capture.then_some(offset + end - start))
             }
         }
     }

@@ -62,22 +62,23 @@ impl Patterns {
         let pattern = &*pattern.as_bytes();
 
         // Lua's positions start at 1, and negative positions count from the end.
-        let first = args.integer(3)?.unwrap_or(1);
+        let lua_start_index = args.integer(3)?.unwrap_or(1);
         let len = text.len() as i64;
-        let from = if first < 0 { first + len } else { first - 1 }.clamp(0, len) as usize;
+        let from = if lua_start_index < 0 { lua_start_index + len } else { lua_start_index - 1 }
+            .clamp(0, len) as usize;
 
-        let is_plain = || {
+        let is_literal_search = || {
             args.values.get(3).is_some_and(is_truthy)
                 || !pattern
                     .iter()
                     .take_while(|byte| **byte != 0)
                     .any(|byte| SPECIAL_CHARACTERS.contains(byte))
         };
-        if is_find && is_plain() {
-            let found = memchr::memmem::find(&text[from..], pattern);
-            let searched = found.unwrap_or(text.len() - from);
-            self.budget.spend(pattern.len() + searched / BYTES_PER_STEP)?;
-            return match found {
+        if is_find && is_literal_search() {
+            let match_offset = memchr::memmem::find(&text[from..], pattern);
+            let searched_bytes = match_offset.unwrap_or(text.len() - from);
+            self.budget.spend(pattern.len() + searched_bytes / BYTES_PER_STEP)?;
+            return match match_offset {
                 Some(offset) => {
                     (from + offset + 1, from + offset + pattern.len()).into_lua_multi(lua)
                 }
@@ -87,15 +88,15 @@ impl Patterns {
 
         let (pattern, is_anchored) = without_anchor(pattern);
         let mut matcher = Matcher::new(text, pattern, &self.budget);
-        let Some(found) = Match::next(lua, &mut matcher, text, from, is_anchored)? else {
+        let Some(pattern_match) = Match::next(lua, &mut matcher, text, from, is_anchored)? else {
             return Value::Nil.into_lua_multi(lua);
         };
 
         if !is_find {
-            return found.values(&self.budget, found.captures.len().max(1));
+            return pattern_match.values(&self.budget, pattern_match.captures.len().max(1));
         }
-        let captures = found.values(&self.budget, found.captures.len())?;
-        (found.range.start + 1, found.range.end, captures).into_lua_multi(lua)
+        let captures = pattern_match.values(&self.budget, pattern_match.captures.len())?;
+        (pattern_match.range.start + 1, pattern_match.range.end, captures).into_lua_multi(lua)
     }
 
     fn gmatch(&self, lua: &Lua, args: &PatternArguments<'_>) -> mlua::Result<MultiValue> {
@@ -107,19 +108,20 @@ impl Patterns {
         let budget = Rc::clone(&self.budget);
         let from = Cell::new(0);
 
-        let next = move |lua: &Lua, (text, pattern): (LuaString, LuaString)| {
+        let find_next_match = move |lua: &Lua, (text, pattern): (LuaString, LuaString)| {
             let text = &*text.as_bytes();
             let pattern = &*pattern.as_bytes();
             let mut matcher = Matcher::new(text, pattern, &budget);
-            let Some(found) = Match::next(lua, &mut matcher, text, from.get(), false)? else {
+            let Some(pattern_match) = Match::next(lua, &mut matcher, text, from.get(), false)?
+            else {
                 return Ok(MultiValue::new());
             };
             // After an empty match, advance by one byte to avoid an endless loop.
-            from.set(found.range.end + usize::from(found.range.is_empty()));
-            found.values(&budget, found.captures.len().max(1))
+            from.set(pattern_match.range.end + usize::from(pattern_match.range.is_empty()));
+            pattern_match.values(&budget, pattern_match.captures.len().max(1))
         };
 
-        self.bind.call((lua.create_function(next)?, text, pattern))
+        self.bind.call((lua.create_function(find_next_match)?, text, pattern))
     }
 
     fn gsub(&self, lua: &Lua, args: &PatternArguments<'_>) -> mlua::Result<MultiValue> {
@@ -146,14 +148,15 @@ impl Patterns {
         let mut from = 0;
 
         while count < count_max && (count == 0 || !is_anchored) {
-            let Some(found) = Match::next(lua, &mut matcher, text, from, is_anchored)? else {
+            let Some(pattern_match) = Match::next(lua, &mut matcher, text, from, is_anchored)?
+            else {
                 break;
             };
-            self.budget.append(&mut result, &text[copied_to..found.range.start])?;
-            self.replace(&found, &replacement, &mut result)?;
+            self.budget.append(&mut result, &text[copied_to..pattern_match.range.start])?;
+            self.replace(&pattern_match, &replacement, &mut result)?;
             count += 1;
-            copied_to = found.range.end;
-            from = copied_to + usize::from(found.range.is_empty());
+            copied_to = pattern_match.range.end;
+            from = copied_to + usize::from(pattern_match.range.is_empty());
         }
 
         self.budget.append(&mut result, &text[copied_to..])?;
@@ -294,13 +297,13 @@ impl PatternArguments<'_> {
         let Some(value) = self.values.get(number - 1).filter(|value| !value.is_nil()) else {
             return Ok(None);
         };
-        let found = self.lua.coerce_number(value.clone())?;
-        Ok(Some(found.ok_or_else(|| self.type_error(number, "number"))? as i64))
+        let coerced_number = self.lua.coerce_number(value.clone())?;
+        Ok(Some(coerced_number.ok_or_else(|| self.type_error(number, "number"))? as i64))
     }
 
     fn type_error(&self, number: usize, kind: &str) -> mlua::Error {
-        let got = type_name(self.values.get(number - 1));
-        bad_argument(self.lua, number, &format!("{kind} expected, got {got}"))
+        let actual_type = type_name(self.values.get(number - 1));
+        bad_argument(self.lua, number, &format!("{kind} expected, got {actual_type}"))
     }
 }
 

@@ -13,7 +13,7 @@ const INTEGER_BYTES_MAX: usize = 32;
 
 /// A format string parser, with the current byte order and alignment.
 struct FormatParser<'a> {
-    rest: &'a [u8],
+    remaining_format: &'a [u8],
     is_big_endian: bool,
     alignment: usize,
 }
@@ -30,13 +30,13 @@ struct FormatItem {
 impl<'a> FormatParser<'a> {
     fn new(format: &'a [u8], call: &Arguments<'_>) -> mlua::Result<Self> {
         call.budget.spend(format.len() * VALUE_STEPS)?;
-        Ok(Self { rest: format, is_big_endian: false, alignment: 1 })
+        Ok(Self { remaining_format: format, is_big_endian: false, alignment: 1 })
     }
 
     /// Parses the optional number after a format letter. Returns `None` if it is too large.
     fn number_or(&mut self, default: usize) -> Option<usize> {
-        let count = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-        let digits = str::from_utf8(self.rest.split_off(..count)?).ok()?;
+        let count = self.remaining_format.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        let digits = str::from_utf8(self.remaining_format.split_off(..count)?).ok()?;
         if count == 0 {
             Some(default)
         } else {
@@ -46,7 +46,7 @@ impl<'a> FormatParser<'a> {
 
     /// Parses the next item, aligned for the data offset `offset`.
     fn next(&mut self, offset: usize, call: &Arguments<'_>) -> mlua::Result<Option<FormatItem>> {
-        while let Some(&letter) = self.rest.split_off_first() {
+        while let Some(&letter) = self.remaining_format.split_off_first() {
             let message = || format!("invalid format option '{}'", letter.escape_ascii());
             let invalid_option = || bad_argument(call.lua, 1, &message());
             let bytes = match letter {
@@ -73,8 +73,8 @@ impl<'a> FormatParser<'a> {
             };
 
             let bytes = bytes.ok_or_else(invalid_option)?;
-            let unit = if letter == b'c' { 1 } else { bytes.clamp(1, self.alignment) };
-            let padding = (unit - (offset & (unit - 1))) & (unit - 1);
+            let item_alignment = if letter == b'c' { 1 } else { bytes.clamp(1, self.alignment) };
+            let padding = (item_alignment - (offset & (item_alignment - 1))) & (item_alignment - 1);
             return Ok(Some(FormatItem { letter, bytes, padding }));
         }
         Ok(None)
@@ -91,18 +91,19 @@ impl<'a> FormatParser<'a> {
 
 fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     let format = call.next_string()?.as_bytes().to_vec();
-    let mut packed = Vec::new();
+    let mut packed_bytes = Vec::new();
     let mut layout = FormatParser::new(&format, call)?;
 
-    while let Some(FormatItem { letter, bytes, padding }) = layout.next(packed.len(), call)? {
-        call.budget.append(&mut packed, &[0; INTEGER_BYTES_MAX][..padding])?;
-        let part = match letter {
+    while let Some(FormatItem { letter, bytes, padding }) = layout.next(packed_bytes.len(), call)? {
+        call.budget.append(&mut packed_bytes, &[0; INTEGER_BYTES_MAX][..padding])?;
+        let item_bytes = match letter {
             b'x' => vec![0],
             b's' => [&call.next_string()?.as_bytes()[..], &[0]].concat(),
             b'c' if bytes == 0 => call.next_string()?.as_bytes().to_vec(),
             b'c' => {
-                let start = call.next_string()?.as_bytes().get(..bytes).map(<[u8]>::to_vec);
-                start.ok_or_else(|| call.argument_error("string too short"))?
+                let truncated_string =
+                    call.next_string()?.as_bytes().get(..bytes).map(<[u8]>::to_vec);
+                truncated_string.ok_or_else(|| call.argument_error("string too short"))?
             }
             _ => {
                 let bits = match (letter, call.next_number()?) {
@@ -114,10 +115,10 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
                 layout.convert_byte_order(little_endian.take(bytes).collect())
             }
         };
-        call.budget.append(&mut packed, &part)?;
+        call.budget.append(&mut packed_bytes, &item_bytes)?;
     }
 
-    call.new_text(&packed)?.into_lua_multi(call.lua)
+    call.new_text(&packed_bytes)?.into_lua_multi(call.lua)
 }
 
 fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
@@ -132,9 +133,9 @@ fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     let too_short = || bad_argument(call.lua, 2, "data string too short");
 
     while let Some(FormatItem { letter, bytes, padding }) = layout.next(offset, call)? {
-        let rest = data.get(offset.saturating_add(padding)..).ok_or_else(too_short)?;
+        let remaining_data = data.get(offset.saturating_add(padding)..).ok_or_else(too_short)?;
         let bytes = match (letter, bytes) {
-            (b's', _) => memchr::memchr(0, rest).map_or(usize::MAX, |end| end + 1),
+            (b's', _) => memchr::memchr(0, remaining_data).map_or(usize::MAX, |end| end + 1),
             // `c0` takes its length from the previously unpacked value.
             (b'c', 0) => match call.lua.coerce_number(results.pop_back().unwrap_or_default())? {
                 Some(size @ 0.0..) => size as usize,
@@ -142,14 +143,17 @@ fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
             },
             _ => bytes,
         };
-        let part = rest.get(..bytes).ok_or_else(too_short)?;
+        let item_bytes = remaining_data.get(..bytes).ok_or_else(too_short)?;
         offset += padding + bytes;
 
         let value = match letter {
             b'x' => continue,
-            b's' => call.new_text(&part[..bytes - 1])?,
-            b'c' => call.new_text(part)?,
-            _ => Value::Number(decode_number(letter, &layout.convert_byte_order(part.to_vec()))),
+            b's' => call.new_text(&item_bytes[..bytes - 1])?,
+            b'c' => call.new_text(item_bytes)?,
+            _ => Value::Number(decode_number(
+                letter,
+                &layout.convert_byte_order(item_bytes.to_vec()),
+            )),
         };
         call.add_result(&mut results, value)?;
     }
@@ -161,12 +165,12 @@ fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
 
 fn decode_number(letter: u8, little_endian: &[u8]) -> f64 {
     let bits = little_endian.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
-    let unused = 64 - 8 * little_endian.len().min(8);
+    let unused_bits = 64 - 8 * little_endian.len().min(8);
     match letter {
         b'f' => f32::from_bits(bits as u32).into(),
         b'd' => f64::from_bits(bits),
         // Lowercase letters are signed integers: shift left and back to extend the sign.
-        b'a'..=b'z' => (bits.cast_signed() << unused >> unused) as f64,
+        b'a'..=b'z' => (bits.cast_signed() << unused_bits >> unused_bits) as f64,
         _ => bits as f64,
     }
 }

@@ -41,7 +41,7 @@ fn run(text: &str) -> String {
 }
 
 #[test]
-fn globals_are_read_only_and_sandboxed_functions_behave_like_luas_own() {
+fn sandbox_protects_globals_without_changing_lua_functions() {
     for (text, expected) in [
         ("local t = {} for i = 1, 3 do table.insert(t, 1, i) end return table.concat(t)", "321"),
         ("local t = {1, 2, 3} return table.remove(t, 1) .. table.remove(t) .. #t", "131"),
@@ -80,8 +80,8 @@ fn globals_are_read_only_and_sandboxed_functions_behave_like_luas_own() {
         ("table.insert({}, '2147483648', 1)", "out of bounds"),
         ("return ('a'):rep(2000):find(('a?'):rep(2000))", "pattern too complex"),
     ] {
-        let found = run(text);
-        assert!(found.contains(expected), "{text}: {found}");
+        let actual_reply = run(text);
+        assert!(actual_reply.contains(expected), "{text}: {actual_reply}");
     }
 }
 
@@ -152,11 +152,11 @@ fn script_that_exceeds_the_step_limit_is_stopped_even_if_it_catches_errors() {
         sparse_table_code() + "table.sort(t, rawequal)",
         sparse_table_code() + "table.foreachi(t, redis.log)",
     ] {
-        let start = &text[text.len().saturating_sub(100)..];
+        let script_tail = &text[text.len().saturating_sub(100)..];
         assert_eq!(
             run_with_limits(200_000, AMPLE_TIME_LIMIT, &text),
             "SCRIPT_STEPS_MAX",
-            "{start}"
+            "{script_tail}"
         );
     }
 }
@@ -172,8 +172,9 @@ fn cpu_time_limit_stops_a_script_with_few_but_slow_instructions() {
     ] {
         // Each operation takes milliseconds, but all repetitions together are fewer than a thousand
         // instructions.
-        let all = format!("{work}; ").repeat(150);
-        let text = format!("local s, list, n = ARGV[1], table {all} list.is_done = true");
+        let repeated_statements = format!("{work}; ").repeat(150);
+        let text =
+            format!("local s, list, n = ARGV[1], table {repeated_statements} list.is_done = true");
 
         let budget = Rc::new(ScriptBudget::with_limits(usize::MAX, Duration::from_millis(10)));
         let interpreter = interpreter(&budget);
@@ -219,9 +220,9 @@ fn scripts_in_one_interpreter_share_a_budget_and_are_compiled_only_once() {
 
     // Compiling this script uses half of the step budget. So it can run a hundred times only if it
     // is compiled just once.
-    let long = script(&format!("return 1 --{}", "-".repeat(100_000)));
+    let long_script = script(&format!("return 1 --{}", "-".repeat(100_000)));
     for _ in 0..100 {
-        assert_eq!(interpreter.run(&long), RedisAnswer::Int(1));
+        assert_eq!(interpreter.run(&long_script), RedisAnswer::Int(1));
     }
 
     // The remaining budget is enough for one run of this loop, but not for two.
@@ -252,7 +253,7 @@ fn step_limit_is_reported_wherever_in_a_script_it_is_reached() {
 }
 
 #[test]
-fn common_lua_patterns_stay_within_the_step_limit_on_strings_of_the_maximum_size() {
+fn common_patterns_on_large_strings_stay_within_the_step_limit() {
     for (text, expected) in [
         ("#(' ' .. x .. ' '):match('^%s*(.-)%s*$')", "262000"),
         ("#('a' .. blanks .. 'b'):match('^%s*(.-)%s*$')", "262002"),

@@ -26,19 +26,19 @@ pub(super) fn to_arguments(
     let bytes = texts.map(|text| text.as_bytes().len()).sum();
     if bytes > SCRIPT_COMMAND_BYTES_MAX {
         let detail = format!("calls a command with more than {SCRIPT_COMMAND_BYTES_MAX} bytes");
-        return Err(budget.exceed("SCRIPT_COMMAND_BYTES_MAX", &detail));
+        return Err(budget.fail_with_exceeded_limit("SCRIPT_COMMAND_BYTES_MAX", &detail));
     }
 
     budget.charge_copy(bytes)?;
     budget.spend(values.len() * VALUE_STEPS)?;
 
-    let word = |value: &Value| match value {
+    let to_argument = |value: &Value| match value {
         Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Integer(number) => Some(number.to_string().into()),
         Value::Number(number) => Some(format_float(*number).into()),
         _ => None,
     };
-    Ok(values.iter().map(word).collect())
+    Ok(values.iter().map(to_argument).collect())
 }
 
 /// Builds the `KEYS` or `ARGV` table.
@@ -61,7 +61,7 @@ pub(super) fn to_lua(lua: &Lua, budget: &ScriptBudget, reply: &RedisAnswer) -> m
         lua.create_string(text).map(Value::String)
     };
     let status = |word: &str| lua.create_table_from([("ok", word)]).map(Value::Table);
-    let list = |replies: &mut dyn Iterator<Item = &RedisAnswer>| {
+    let to_lua_list = |replies: &mut dyn Iterator<Item = &RedisAnswer>| {
         let table = lua.create_table()?;
         for reply in replies {
             table.raw_push(to_lua(lua, budget, reply)?)?;
@@ -77,9 +77,9 @@ pub(super) fn to_lua(lua: &Lua, budget: &ScriptBudget, reply: &RedisAnswer) -> m
         RedisAnswer::Int(number) => Ok(Value::Number(*number as f64)),
         RedisAnswer::Text(bytes) => text(bytes),
         RedisAnswer::Float(number) => text(format_float(*number).as_bytes()),
-        RedisAnswer::List(replies) | RedisAnswer::Set(replies) => list(&mut replies.iter()),
+        RedisAnswer::List(replies) | RedisAnswer::Set(replies) => to_lua_list(&mut replies.iter()),
         RedisAnswer::Map(pairs) | RedisAnswer::Pairs(pairs) => {
-            list(&mut pairs.iter().flat_map(|(key, value)| [key, value]))
+            to_lua_list(&mut pairs.iter().flat_map(|(key, value)| [key, value]))
         }
     }
 }

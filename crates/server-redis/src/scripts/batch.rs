@@ -82,9 +82,9 @@ struct BatchState {
     read_only: bool,
     /// The result of the current script's first `TIME` call, in microseconds. Later calls return
     /// the same value.
-    time: Option<u64>,
+    cached_time: Option<u64>,
     /// The latest error about an exceeded size limit that a command returned to the current script.
-    refusal: Option<RedisError>,
+    size_limit_error: Option<RedisError>,
     /// Errors about exceeded size limits that the current job's scripts caught instead of returning
     /// them to the client.
     caught_refusals: Vec<RedisError>,
@@ -97,7 +97,7 @@ impl BatchOutcome {
         let state = Rc::new(RefCell::new(BatchState::new(draft)));
         let mut batch = Self::default();
         let mut step_count = 0;
-        let started = thread_cpu_time();
+        let cpu_time_at_start = thread_cpu_time();
 
         for job in jobs {
             let budget = Rc::new(ScriptBudget::new(job.disconnect.clone()));
@@ -140,7 +140,7 @@ impl BatchOutcome {
             }
             if !is_small
                 || batch.reply_bytes >= BATCH_REPLY_BYTES_MAX
-                || thread_cpu_time() >= started + SLOW_SCRIPT_THRESHOLD
+                || thread_cpu_time() >= cpu_time_at_start + SLOW_SCRIPT_THRESHOLD
             {
                 break;
             }
@@ -188,7 +188,7 @@ fn run_job(
                 // text of a size-limit error that it received, substitute the original error, which
                 // also identifies the limit.
                 let mut state = state.borrow_mut();
-                match (reply, state.refusal.take()) {
+                match (reply, state.size_limit_error.take()) {
                     (RedisAnswer::Error(RedisError::Said(message)), Some(refusal))
                         if *message == refusal.to_string() =>
                     {
@@ -208,8 +208,8 @@ fn run_job(
 impl BatchState {
     fn new(draft: Draft<'static>) -> Self {
         let steps = Vec::new();
-        let time = None;
-        let refusal = None;
+        let cached_time = None;
+        let size_limit_error = None;
         let is_full = false;
         let read_only = false;
         let caught_refusals = Vec::new();
@@ -220,16 +220,16 @@ impl BatchState {
             reply_bytes: 0,
             is_full,
             read_only,
-            time,
-            refusal,
+            cached_time,
+            size_limit_error,
             caught_refusals,
         }
     }
 
     fn begin_script(&mut self, read_only: bool) {
         self.read_only = read_only;
-        self.time = None;
-        self.refusal = None;
+        self.cached_time = None;
+        self.size_limit_error = None;
     }
 
     /// Returns whether the batch so far is well below the size and work limits of a log entry.
@@ -284,12 +284,12 @@ impl BatchState {
         if self.reply_bytes > KEY_ANSWER_BYTES_MAX {
             self.is_full = true;
             let detail = format!("gets more than {KEY_ANSWER_BYTES_MAX} bytes from its changes");
-            return Err(budget.exceed("KEY_ANSWER_BYTES_MAX", &detail));
+            return Err(budget.fail_with_exceeded_limit("KEY_ANSWER_BYTES_MAX", &detail));
         }
         if self.written_bytes > SCRIPT_WRITTEN_BYTES_MAX {
             self.is_full = true;
             let detail = format!("changes keys by more than {SCRIPT_WRITTEN_BYTES_MAX} bytes");
-            return Err(budget.exceed("SCRIPT_WRITTEN_BYTES_MAX", &detail));
+            return Err(budget.fail_with_exceeded_limit("SCRIPT_WRITTEN_BYTES_MAX", &detail));
         }
 
         self.steps.push(command.clone());
@@ -303,7 +303,7 @@ impl BatchState {
             return Ok(match (&*name, &words[1..]) {
                 ("time", []) => {
                     let now = self.draft.now();
-                    time_reply(*self.time.get_or_insert_with(|| unique_micros(now)))
+                    time_reply(*self.cached_time.get_or_insert_with(|| unique_micros(now)))
                 }
                 ("ping", []) => RedisAnswer::Word("PONG".into()),
                 ("echo" | "ping", [message]) => RedisAnswer::Text(message.clone()),
@@ -347,7 +347,7 @@ impl BatchState {
     /// size limit.
     fn record_refusal(&mut self, error: &RedisError) {
         if error.limit().is_some() {
-            self.refusal = Some(error.clone());
+            self.size_limit_error = Some(error.clone());
         }
     }
 }
@@ -381,7 +381,7 @@ mod tests {
     }
 
     fn run(texts: &[&str]) -> BatchOutcome {
-        let job = |text: &&str| {
+        let make_job = |text: &&str| {
             let digest = sha1(text.as_bytes()).into();
             let text = text.to_string().into();
             let items = vec![Item::Script(Script { digest, text, ..Script::default() })];
@@ -396,7 +396,7 @@ mod tests {
                 relay_term: None,
             })
         };
-        let jobs: Vec<_> = texts.iter().map(job).collect();
+        let jobs: Vec<_> = texts.iter().map(make_job).collect();
         BatchOutcome::run(Draft::new(NoKeys, UnixMs(1), Position::default()), &jobs)
     }
 
@@ -435,14 +435,14 @@ mod tests {
     }
 
     #[test]
-    fn script_over_a_batch_limit_writes_nothing_and_is_deferred_or_refused() {
-        let copies = "redis.call('SETRANGE', 0, 250000, 'x') \
+    fn script_that_exceeds_a_batch_limit_writes_nothing() {
+        let many_copies_script = "redis.call('SETRANGE', 0, 250000, 'x') \
                       for i = 1, 99 do pcall(redis.pcall, 'COPY', 0, i) end";
-        let replies = "redis.call('SETRANGE', 0, 250000, 'x') \
+        let large_replies_script = "redis.call('SETRANGE', 0, 250000, 'x') \
                        for i = 1, 2 do redis.pcall('GETEX', 0, 'EX', i) end";
         for (costly, limit) in [
-            (copies, "WORK_MAX"),
-            (replies, "KEY_ANSWER_BYTES_MAX"),
+            (many_copies_script, "WORK_MAX"),
+            (large_replies_script, "KEY_ANSWER_BYTES_MAX"),
             (
                 "for i = 1, 9 do redis.pcall('SET', i, ('x'):rep(100000)) end",
                 "SCRIPT_WRITTEN_BYTES_MAX",

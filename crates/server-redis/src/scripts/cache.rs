@@ -39,8 +39,9 @@ struct TenantScripts {
 
 impl TenantScripts {
     fn evict_oldest(&mut self) {
-        let oldest = self.by_use.pop_first().and_then(|(_, digest)| self.by_digest.remove(&digest));
-        self.bytes -= oldest.map_or(0, |(_, text)| text.len() + ENTRY_OVERHEAD_BYTES);
+        let evicted_script =
+            self.by_use.pop_first().and_then(|(_, digest)| self.by_digest.remove(&digest));
+        self.bytes -= evicted_script.map_or(0, |(_, text)| text.len() + ENTRY_OVERHEAD_BYTES);
     }
 }
 
@@ -63,7 +64,7 @@ impl ScriptCache {
         self.use_counter += 1;
         let last_use = self.use_counter;
         let text = Bytes::copy_from_slice(text);
-        self.change(tenant, |scripts| {
+        self.update_tenant_scripts(tenant, |scripts| {
             scripts.by_digest.insert(Arc::clone(digest), (last_use, text.clone()));
             scripts.by_use.insert(last_use, Arc::clone(digest));
             scripts.bytes += text.len() + ENTRY_OVERHEAD_BYTES;
@@ -75,22 +76,26 @@ impl ScriptCache {
         while self.bytes > TOTAL_BYTES_MAX
             && let Some((_, largest)) = self.by_bytes.last().cloned()
         {
-            self.change(&largest, TenantScripts::evict_oldest);
+            self.update_tenant_scripts(&largest, TenantScripts::evict_oldest);
         }
         text
     }
 
     pub(crate) fn flush(&mut self, tenant: &TenantId) {
-        self.change(tenant, |scripts| *scripts = TenantScripts::default());
+        self.update_tenant_scripts(tenant, |scripts| *scripts = TenantScripts::default());
     }
 
     /// Applies `change` to a tenant's scripts, and updates the byte counts.
-    fn change(&mut self, tenant: &TenantId, change: impl FnOnce(&mut TenantScripts)) {
+    fn update_tenant_scripts(
+        &mut self,
+        tenant: &TenantId,
+        update_tenant_scripts: impl FnOnce(&mut TenantScripts),
+    ) {
         let mut scripts = self.tenants.remove(tenant).unwrap_or_default();
         self.by_bytes.remove(&(scripts.bytes, tenant.clone()));
         self.bytes -= scripts.bytes;
 
-        change(&mut scripts);
+        update_tenant_scripts(&mut scripts);
 
         if scripts.bytes > 0 {
             self.bytes += scripts.bytes;
@@ -111,10 +116,10 @@ mod tests {
     #[test]
     fn full_cache_keeps_the_scripts_of_a_tenant_that_uses_little_space() {
         let mut cache = ScriptCache::default();
-        let large = vec![b' '; 100_000];
+        let large_script = vec![b' '; 100_000];
         cache.put(&tenant(0), &"lock".into(), b"return 1");
         for number in 1..4_096 {
-            cache.put(&tenant(number), &"large".into(), &large);
+            cache.put(&tenant(number), &"large".into(), &large_script);
             assert!(cache.bytes <= TOTAL_BYTES_MAX);
         }
 

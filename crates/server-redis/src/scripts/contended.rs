@@ -29,7 +29,7 @@ impl ContendedKeys {
         keys.insert(key.clone(), Instant::now());
     }
 
-    pub(super) fn has(&self, key: &QueueKey) -> bool {
+    pub(super) fn contains(&self, key: &QueueKey) -> bool {
         self.0.lock().get(key).is_some_and(|recorded_at| recorded_at.elapsed() < CONTENTION_TTL)
     }
 }

@@ -24,7 +24,7 @@ use super::threads::ThreadPermit;
 use super::{QueueKey, SCRIPT_WAIT_MAX, ScriptJob, Scripts, not_run_error};
 use crate::channels::Channels;
 use crate::errors::{count_refusal, failure_to_error, refusal_to_error};
-use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, level, propose};
+use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, cluster_level, propose};
 
 /// Wall-clock timeout for a script thread, which may get little CPU time on a busy machine.
 const THREAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -66,7 +66,7 @@ impl KeySource for LocalKeySource {
         page.map(Some).ok_or_else(|| TablesError(Box::new(not_run_error())))
     }
 
-    fn receivers(&self, message: &ChannelMessage) -> usize {
+    fn count_receivers(&self, message: &ChannelMessage) -> usize {
         self.channels.count_receivers(&self.tenant, message)
     }
 }
@@ -113,11 +113,11 @@ impl KeyWorker {
             return None;
         };
 
-        let jobs = || queue.iter().flat_map(|queued| &queued.jobs).take(BATCH_JOBS_MAX);
+        let next_batch_jobs = || queue.iter().flat_map(|queued| &queued.jobs).take(BATCH_JOBS_MAX);
         // A batch is proposed on behalf of its first job's caller. So a job that must appear in the
         // audit log runs alone, to be recorded with its own caller.
-        let batch_size = jobs().take_while(|job| !job.permit.is_audited()).count();
-        Some((jobs().take(batch_size.max(1)).cloned().collect(), first.may_relay))
+        let batch_size = next_batch_jobs().take_while(|job| !job.permit.is_audited()).count();
+        Some((next_batch_jobs().take(batch_size.max(1)).cloned().collect(), first.may_relay))
     }
 
     /// Runs `jobs` against one uncommitted copy of the keys, and writes their changes as one log
@@ -136,7 +136,7 @@ impl KeyWorker {
         may_relay: bool,
     ) -> Result<Vec<GuardedResult>, RedisError> {
         let tenant = &self.queue_key.0;
-        let first = &jobs[0];
+        let first_job = &jobs[0];
         let mut jobs = Arc::clone(jobs);
 
         // Confirming that this node is up to date (a read barrier) also yields the cluster's time.
@@ -153,7 +153,7 @@ impl KeyWorker {
 
             let wait_started = Instant::now();
             let permit = self.scripts.threads.acquire(tenant);
-            let Ok(permit) = timeout_at(first.deadline, permit).await else {
+            let Ok(permit) = timeout_at(first_job.deadline, permit).await else {
                 return Ok(vec![Err(queue_timeout_error())]);
             };
             if jobs.iter().any(|job| job.is_outdated(&self.services.node)) {
@@ -175,10 +175,10 @@ impl KeyWorker {
                 continue;
             }
 
-            let mut memory = self.scripts.pinned.claim(Some(tenant));
+            let mut memory = self.scripts.pinned_memory.new_reservation(Some(tenant));
             let write_result = match memory.add(reply_bytes) {
                 Ok(()) if is_torn => Ok(false),
-                Ok(()) => self.write(&first.permit, now, guards, steps).await,
+                Ok(()) => self.write(&first_job.permit, now, guards, steps).await,
                 Err(error) => Err(error),
             };
 
@@ -192,7 +192,7 @@ impl KeyWorker {
                         .for_each(|error| count_refusal(metrics, Some(tenant), error));
                     return Ok(replies);
                 }
-                Ok(false) if Instant::now() >= first.deadline => {
+                Ok(false) if Instant::now() >= first_job.deadline => {
                     let message = "TRYAGAIN other clients keep changing the keys of this script";
                     return Ok(vec![Err(RedisError::new(message))]);
                 }
@@ -200,7 +200,7 @@ impl KeyWorker {
                     return Ok(Vec::new());
                 }
                 Ok(false) if may_relay => {
-                    self.scripts.contended.record(&self.queue_key);
+                    self.scripts.contended_keys.record(&self.queue_key);
                     return Ok(Vec::new());
                 }
                 Ok(false) => continue,
@@ -226,8 +226,8 @@ impl KeyWorker {
     async fn estimated_time(&self) -> Option<UnixMs> {
         let node = Some(&self.services.node).filter(|node| node.is_far())?;
         let local_read = Consistency::AtLeast(Position::default());
-        let point = node.read_point(local_read, Instant::now()).await.ok()?;
-        point.age.is_some_and(|age| age <= TIME_STALENESS_MAX).then_some(point.now)
+        let read_point = node.read_point(local_read, Instant::now()).await.ok()?;
+        read_point.age.is_some_and(|age| age <= TIME_STALENESS_MAX).then_some(read_point.now)
     }
 
     async fn run_on_thread(
@@ -239,7 +239,7 @@ impl KeyWorker {
         let (tenant, db, _) = self.queue_key.clone();
         let node = self.services.node.clone();
         let channels = Arc::clone(&self.scripts.channels);
-        let level = level(&node);
+        let level = cluster_level(&node);
         let is_torn = Arc::default();
         let keys =
             LocalKeySource { node, tenant, db, now, channels, is_torn: Arc::clone(&is_torn) };

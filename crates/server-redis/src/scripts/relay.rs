@@ -99,7 +99,7 @@ pub(crate) async fn handle_call(
         return None;
     }
 
-    let mut memory = scripts.pinned.claim(Some(&tenant));
+    let mut memory = scripts.pinned_memory.new_reservation(Some(&tenant));
     memory.add(call.len()).ok()?;
 
     // The sending node has already authorized its client and applied the rate limits.
@@ -108,11 +108,11 @@ pub(crate) async fn handle_call(
     let permit = services.admission.admit(&requester, Some(tenant.as_str()), action).ok()?;
     let _in_flight = services.track_operations(jobs.len());
 
-    let job = |(items, guards)| ScriptJob {
+    let make_job = |(items, guards)| ScriptJob {
         relay_term,
         ..ScriptJob::new(items, guards, DisconnectFlag::default(), permit.clone())
     };
-    let jobs = jobs.into_iter().map(job).collect();
+    let jobs = jobs.into_iter().map(make_job).collect();
     let results = scripts.run_or_relay(services, (&tenant, db), jobs, false).await;
     (!results.is_empty()).then(|| codec::encode(&results).into())
 }

@@ -13,26 +13,27 @@ const LINE_BYTES_MAX: usize = 1_024;
 pub(crate) fn parse(script: &Bytes) -> Result<(Bytes, bool), RedisError> {
     let Some(line) = script.strip_prefix(b"#!") else { return Ok((script.clone(), false)) };
 
-    let refuse = |message: &str, value: &str| RedisError::new(&format!("ERR {message}: {value}"));
+    let make_error =
+        |message: &str, value: &str| RedisError::new(&format!("ERR {message}: {value}"));
     let end = line.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n');
     let end = end.ok_or_else(|| RedisError::new("ERR Invalid script shebang"))?;
-    let head = String::from_utf8_lossy(&line[..end]);
+    let shebang_line = String::from_utf8_lossy(&line[..end]);
 
-    let mut parts = head.split_whitespace();
+    let mut parts = shebang_line.split_whitespace();
     let engine = parts.next().unwrap_or_default();
     if engine != "lua" {
-        return Err(refuse("Unexpected engine in script shebang", engine));
+        return Err(make_error("Unexpected engine in script shebang", engine));
     }
 
     let mut read_only = false;
     for part in parts {
         let flags = part.strip_prefix("flags=");
-        let flags = flags.ok_or_else(|| refuse("Unknown lua shebang option", part))?;
+        let flags = flags.ok_or_else(|| make_error("Unknown lua shebang option", part))?;
         for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
             match flag {
                 "no-writes" => read_only = true,
                 flag if IGNORED_FLAGS.contains(&flag) => {}
-                flag => return Err(refuse("Unexpected flag in script shebang", flag)),
+                flag => return Err(make_error("Unexpected flag in script shebang", flag)),
             }
         }
     }
@@ -56,10 +57,10 @@ mod tests {
             ("#!lua name=x\n", Err("Unknown lua shebang option: name=x")),
             ("#!lua flags=x\n", Err("Unexpected flag in script shebang: x")),
         ] {
-            let found = parse(&Bytes::from(script));
+            let parse_result = parse(&Bytes::from(script));
             let expected = expected.map(|(text, reads)| (Bytes::from(text), reads));
             assert_eq!(
-                found,
+                parse_result,
                 expected.map_err(|message| RedisError::new(&format!("ERR {message}")))
             );
         }

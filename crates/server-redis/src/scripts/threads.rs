@@ -30,14 +30,14 @@ const BURST_ALLOWANCE: Duration = Duration::from_secs(3);
 
 /// The threads that run scripts, and each tenant's share of them.
 pub(super) struct ScriptThreads {
-    free: Arc<Semaphore>,
+    thread_permits: Arc<Semaphore>,
     shares: Mutex<HashMap<TenantId, Arc<TenantShare>>>,
 }
 
 /// Limits one tenant's use of the script threads: how many it may hold at once, and how much CPU
 /// time it may use.
 struct TenantShare {
-    free: Arc<Semaphore>,
+    thread_permits: Arc<Semaphore>,
     /// The time at which the tenant's past CPU use no longer counts against it. The further ahead
     /// this is, the longer its next script must wait.
     repaid_at: Mutex<Instant>,
@@ -51,16 +51,21 @@ pub(super) struct ThreadPermit {
 
 impl Default for ScriptThreads {
     fn default() -> Self {
-        Self { free: Arc::new(Semaphore::new(SCRIPT_THREADS_MAX)), shares: Mutex::default() }
+        Self {
+            thread_permits: Arc::new(Semaphore::new(SCRIPT_THREADS_MAX)),
+            shares: Mutex::default(),
+        }
     }
 }
 
 impl ScriptThreads {
     /// Waits until the tenant may start a thread.
     pub(super) async fn acquire(&self, tenant: &TenantId) -> ThreadPermit {
-        let share = self.share(tenant);
-        let tenant_permit =
-            Arc::clone(&share.free).acquire_owned().await.expect("the semaphore stays open");
+        let share = self.tenant_share(tenant);
+        let tenant_permit = Arc::clone(&share.thread_permits)
+            .acquire_owned()
+            .await
+            .expect("the semaphore stays open");
 
         // If the tenant has recently used more than its share of CPU time, wait until the excess
         // has fallen to `BURST_ALLOWANCE`.
@@ -72,12 +77,14 @@ impl ScriptThreads {
             sleep_until(repaid_at - BURST_ALLOWANCE).await;
         }
 
-        let global_permit =
-            Arc::clone(&self.free).acquire_owned().await.expect("the semaphore stays open");
+        let global_permit = Arc::clone(&self.thread_permits)
+            .acquire_owned()
+            .await
+            .expect("the semaphore stays open");
         ThreadPermit { share, _permits: [tenant_permit, global_permit] }
     }
 
-    fn share(&self, tenant: &TenantId) -> Arc<TenantShare> {
+    fn tenant_share(&self, tenant: &TenantId) -> Arc<TenantShare> {
         let mut shares = self.shares.lock();
         if let Some(share) = shares.get(tenant) {
             return Arc::clone(share);
@@ -87,8 +94,8 @@ impl ScriptThreads {
         // Forget the tenants that run no script, and whose past CPU use no longer counts against
         // them.
         shares.retain(|_, share| Arc::strong_count(share) > 1 || *share.repaid_at.lock() > now);
-        let free = Arc::new(Semaphore::new(THREADS_PER_TENANT_MAX));
-        let share = Arc::new(TenantShare { free, repaid_at: Mutex::new(now) });
+        let thread_permits = Arc::new(Semaphore::new(THREADS_PER_TENANT_MAX));
+        let share = Arc::new(TenantShare { thread_permits, repaid_at: Mutex::new(now) });
         shares.insert(tenant.clone(), Arc::clone(&share));
         share
     }
@@ -114,19 +121,23 @@ mod tests {
         let [one, two, three] = ["one", "two", "three"].map(|name| TenantId::new(name).unwrap());
 
         // Tenant one takes its two threads, and queues ten more requests.
-        let first = [threads.acquire(&one).await, threads.acquire(&one).await];
-        let mut more: Vec<_> = (0..10).map(|_| Box::pin(threads.acquire(&one))).collect();
-        assert!(more.iter_mut().all(|waiting| waiting.now_or_never().is_none()));
+        let first_tenant_permits = [threads.acquire(&one).await, threads.acquire(&one).await];
+        let mut waiting_acquires: Vec<_> =
+            (0..10).map(|_| Box::pin(threads.acquire(&one))).collect();
+        assert!(waiting_acquires.iter_mut().all(|waiting| waiting.now_or_never().is_none()));
 
         // Tenant two takes the remaining threads, so tenant three must wait.
         let _second = [threads.acquire(&two).await, threads.acquire(&two).await];
-        let mut third = Box::pin(threads.acquire(&three));
-        assert!((&mut third).now_or_never().is_none());
+        let mut third_tenant_acquire = Box::pin(threads.acquire(&three));
+        assert!((&mut third_tenant_acquire).now_or_never().is_none());
 
-        let [ended, _running] = first;
+        let [ended, _running] = first_tenant_permits;
         ended.release(Duration::ZERO);
-        assert!(more.iter_mut().all(|waiting| waiting.now_or_never().is_none()));
-        assert!(third.now_or_never().is_some(), "tenant three must get the freed thread");
+        assert!(waiting_acquires.iter_mut().all(|waiting| waiting.now_or_never().is_none()));
+        assert!(
+            third_tenant_acquire.now_or_never().is_some(),
+            "tenant three must get the freed thread"
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -135,18 +146,18 @@ mod tests {
         let budget = Duration::from_millis(500);
         let [slow, quick] = ["slow", "quick"].map(|name| TenantId::new(name).unwrap());
         let started = Instant::now();
-        let mut used = Duration::ZERO;
+        let mut cpu_time_used = Duration::ZERO;
 
         while started.elapsed() < Duration::from_secs(60) {
             let permit = threads.acquire(&slow).await;
             tokio::time::sleep(budget).await;
             permit.release(budget);
-            used += budget;
+            cpu_time_used += budget;
             assert!(threads.acquire(&quick).now_or_never().is_some());
         }
 
         // The throttled tenant may use a third of the 60 s as CPU time, plus an initial burst of
         // about one second.
-        assert!((20..=22).contains(&used.as_secs()), "{used:?}");
+        assert!((20..=22).contains(&cpu_time_used.as_secs()), "{cpu_time_used:?}");
     }
 }

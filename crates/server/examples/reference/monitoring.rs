@@ -259,13 +259,13 @@ fn metric_queries(metric: &Metric) -> Vec<(String, String)> {
             let rates = format!(
                 "sum by ({group_by}) (rate({name}_bucket{CLUSTER_SELECTOR}[$__rate_interval]))"
             );
-            let quantile = |fraction: &str, label: &str| {
+            let quantile_query = |fraction: &str, label: &str| {
                 (
                     format!("histogram_quantile({fraction}, {rates})"),
                     format!("{} {label}", format_legend(labels)),
                 )
             };
-            vec![quantile("0.5", "p50"), quantile("0.99", "p99")]
+            vec![quantile_query("0.5", "p50"), quantile_query("0.99", "p99")]
         }
     }
 }
@@ -352,7 +352,8 @@ pub fn dashboard() -> String {
     }
 
     // These dashboard variables let the user choose the data source and the cluster.
-    let source = json!({ "name": "source", "type": "datasource", "query": "prometheus" });
+    let datasource_variable =
+        json!({ "name": "source", "type": "datasource", "query": "prometheus" });
     let cluster = json!({
         "name": "cluster", "type": "query", "query": "label_values(jeton_ready, job)",
         "datasource": { "type": "prometheus", "uid": "${source}" }, "refresh": 1,
@@ -364,7 +365,7 @@ pub fn dashboard() -> String {
         "schemaVersion": 39,
         "refresh": "30s",
         "time": { "from": "now-1h", "to": "now" },
-        "templating": { "list": [source, cluster] },
+        "templating": { "list": [datasource_variable, cluster] },
         "panels": panels,
     });
     format!("{dashboard:#}\n")
@@ -413,9 +414,9 @@ pub fn unknown_metric_names() -> Vec<String> {
     let names = ALERTS.iter().flat_map(|alert| identifiers(alert.1));
     let names = names.filter(|word| word.starts_with("jeton_"));
 
-    let unknown = names.filter(|word| {
+    let unknown_metrics = names.filter(|word| {
         let base_name = word.trim_end_matches("_bucket");
         !METRICS.iter().any(|metric| metric.name == base_name)
     });
-    unknown.map(str::to_owned).collect()
+    unknown_metrics.map(str::to_owned).collect()
 }

@@ -62,8 +62,11 @@ pub fn operations() -> Vec<Operation> {
         }
     }
 
-    let unused: Vec<&String> = entries.keys().collect();
-    assert!(unused.is_empty(), "{FOLDER} has operations that are in no .proto file: {unused:?}");
+    let unused_entries: Vec<&String> = entries.keys().collect();
+    assert!(
+        unused_entries.is_empty(),
+        "{FOLDER} has operations that are in no .proto file: {unused_entries:?}"
+    );
     operations
 }
 

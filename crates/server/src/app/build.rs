@@ -45,8 +45,8 @@ impl App {
             // Read on another thread, so that the node can be stopped while file I/O hangs.
             None => {
                 let config = config.clone();
-                let read = run_detached("the start", move || read_keys(&config)).await;
-                read.map_err(jeton_raft::StartError::Thread)??
+                let read_keys_result = run_detached("the start", move || read_keys(&config)).await;
+                read_keys_result.map_err(jeton_raft::StartError::Thread)??
             }
         };
 
@@ -61,9 +61,9 @@ impl App {
         let mut socket = None;
         let mut peer_listener = None;
         if simulated.is_none() {
-            let bound = accept::bind(client_addr).map_err(client_error)?;
-            client_addr = bound.local_addr().map_err(client_error)?;
-            socket = Some(bound);
+            let bound_socket = accept::bind(client_addr).map_err(client_error)?;
+            client_addr = bound_socket.local_addr().map_err(client_error)?;
+            socket = Some(bound_socket);
             let listener = accept::bind(peer_addr).and_then(accept::listen);
             let listener = listener.map_err(peer_error)?;
             peer_addr = listener.local_addr().map_err(peer_error)?;
@@ -91,8 +91,9 @@ impl App {
         metrics.events.register(&["integrity", "reuse"]);
         let log = EventLog(metrics.events.clone());
         // The login history needs a thread, which simulations don't have.
-        let days = Some(config.login_history_days).filter(|days| *days > 0 && simulated.is_none());
-        let history = days.map(|days| {
+        let history_days = Some(config.login_history_days)
+            .filter(|history_days| *history_days > 0 && simulated.is_none());
+        let history = history_days.map(|days| {
             let clock = Arc::clone(&clock);
             let lost_events_counter = Arc::clone(&metrics.login_events_lost);
             Arc::new(History::new(&config.data_dir, days, clock, lost_events_counter))
@@ -102,7 +103,7 @@ impl App {
         let seams = Seams {
             events: Some(events.clone()),
             peer_listener,
-            tls: certificates.peer(),
+            tls: certificates.peer_port(),
             ..seams
         };
         let starting_node = Node::begin(node_config, seams).await?;
@@ -117,7 +118,7 @@ impl App {
 
         let audit = open_audit_log(&config, starting_node.disk().as_ref(), &metrics, &clock)?;
         let lost_spans_counter = Arc::clone(&metrics.spans_lost);
-        let spans = collector
+        let span_exporter = collector
             .map(|target| SpanExporter::new(target, Arc::clone(&clock), lost_spans_counter));
         let operators = config.access_control.then(|| config.access_operators.clone());
         let access = Access::new(operators, Arc::clone(&clock), audit);
@@ -134,22 +135,24 @@ impl App {
         for warning in config.short_timer_warnings() {
             warn!("{warning}");
         }
-        let missing = config::missing_protections::find_missing_protections(&config);
-        for (what, message) in &missing {
+        let missing_protections = config::missing_protections::find_missing_protections(&config);
+        for (what, message) in &missing_protections {
             warn!(what, "not protected: {message}");
         }
 
-        let monitored = certificates.clone();
-        let served_certificates = Box::new(move || monitored.in_use().collect());
+        let monitored_certificates = certificates.clone();
+        let served_certificates = Box::new(move || monitored_certificates.in_use().collect());
         // No other code sets these two values, so neither `set` can fail.
-        let _ = metrics.protection.set(SecurityStatus { missing, served_certificates });
+        let _ = metrics
+            .protection
+            .set(SecurityStatus { missing: missing_protections, served_certificates });
         let _ = metrics.settings.set(config.without_secrets());
 
         let limited_counter = Arc::clone(&metrics.limited);
         let near_limit_counter = Arc::clone(&metrics.near_limit);
         let limits = Arc::new(Limits::new(&config.limits, limited_counter, near_limit_counter));
 
-        let parts = Components {
+        let components = Components {
             config,
             clock,
             backups,
@@ -160,10 +163,10 @@ impl App {
             access,
             metrics,
             events,
-            spans,
+            span_exporter,
         };
         let not_ready_reason = watch::Sender::new(Some("this node starts".to_owned()));
-        Ok(Self { parts, starting_node, incoming, client_addr, not_ready_reason })
+        Ok(Self { components, starting_node, incoming, client_addr, not_ready_reason })
     }
 }
 
@@ -198,8 +201,8 @@ fn open_audit_log(
         return Ok(Audit::disabled(clock));
     }
 
-    let required = config.audit_log_required;
-    let limits = audit::AuditFileSettings {
+    let is_audit_required = config.audit_log_required;
+    let file_settings = audit::AuditFileSettings {
         file_bytes: config.audit_log_bytes,
         files: config.audit_log_files,
         encrypt: config.audit_log_encrypted,
@@ -208,6 +211,14 @@ fn open_audit_log(
 
     // While this guard exists, a hanging start can report which file it is waiting for.
     let _wait = Wait::for_file(file);
-    Audit::open(file, data_disk, &config.data_dir, limits, required, counters, clock)
-        .map_err(|source| StartError::Audit { file: file.clone(), source })
+    Audit::open(
+        file,
+        data_disk,
+        &config.data_dir,
+        file_settings,
+        is_audit_required,
+        counters,
+        clock,
+    )
+    .map_err(|source| StartError::Audit { file: file.clone(), source })
 }

@@ -55,11 +55,11 @@ pub(super) fn build_routes(
         .register(grpc::browse::methods)
         .register(grpc::subjects::methods);
 
-    let watches = WatchServiceServer::new(WatchHandler(services.clone()));
+    let watch_service = WatchServiceServer::new(WatchHandler(services.clone()));
     let streaming_services = [
         LocalService::named(health),
         pipelines.into_service(),
-        LocalService::named(watches.max_decoding_message_size(SMALL_REQUEST_BYTES)),
+        LocalService::named(watch_service.max_decoding_message_size(SMALL_REQUEST_BYTES)),
     ];
 
     let grpc = GrpcRoutes::new(dispatcher, bytes_max, &memory_budget)

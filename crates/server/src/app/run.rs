@@ -57,8 +57,8 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl App {
     pub(super) async fn serve(self, mut stop: BoxFuture<'_, ()>) -> Result<(), RunError> {
-        let Self { starting_node, incoming, not_ready_reason, parts, .. } = self;
-        let Components { config, metrics, access, certificates, .. } = &parts;
+        let Self { starting_node, incoming, not_ready_reason, components, .. } = self;
+        let Components { config, metrics, access, certificates, .. } = &components;
         let (closing_sender, closing) = watch::channel(false);
 
         // Health checks report NOT_SERVING until the node has started.
@@ -107,12 +107,12 @@ impl App {
             closing.clone(),
             subjects,
         );
-        parts.events.subscribers.get_or_init(|| redis.subscribers());
+        components.events.subscribers.get_or_init(|| redis.subscribers());
         let connections = detect_protocol(connections, Arc::clone(&redis));
 
         certificates.start_reloading();
-        parts.token_keys.reload_periodically();
-        parts.client_keys.reload_periodically();
+        components.token_keys.reload_periodically();
+        components.client_keys.reload_periodically();
 
         let server_task = serve(
             config.calls_per_connection_max,
@@ -137,12 +137,12 @@ impl App {
         info!(node = node.id(), cluster = %node.cluster(), "started");
 
         let drain_timeout = Duration::from_millis(config.drain_ms);
-        let events = Arc::clone(&parts.events);
-        let services = parts.build_services(node, account, closing);
+        let events = Arc::clone(&components.events);
+        let services = components.build_services(node, account, closing);
         let mut tasks = JoinSet::new();
         // Start the audit log before any call can arrive.
         tasks.spawn(Arc::clone(&access.audit).run_reporter(services.node.clone()));
-        let transmitter = parts.open_port(&services, &routes_slot, &redis, health_service);
+        let transmitter = components.open_port(&services, &routes_slot, &redis, health_service);
         redis.open(Arc::clone(&services));
 
         let mut node_health = services.node.health();
@@ -152,7 +152,7 @@ impl App {
             reporter.clone(),
             not_ready_reason,
         ));
-        parts.start_tasks(&mut tasks, &services, transmitter, disk);
+        components.start_tasks(&mut tasks, &services, transmitter, disk);
 
         // Serve until the server is asked to stop, or until the port or the node fails.
         let failure = tokio::select! {
@@ -180,10 +180,10 @@ impl App {
         info!("stopping: new requests are refused");
         services.admission.drain();
         events.lock_waiters.close();
-        let unfinished = wait_for_drain(&services, drain_timeout).await;
-        if unfinished > 0 {
+        let unfinished_calls = wait_for_drain(&services, drain_timeout).await;
+        if unfinished_calls > 0 {
             warn!(
-                left = unfinished,
+                left = unfinished_calls,
                 "some requests did not finish in time: their outcome is unknown"
             );
         }
@@ -235,7 +235,8 @@ impl Components {
     ) -> Arc<Transmitter> {
         let config = &self.config;
         let lock_waiters = Arc::clone(&self.events.lock_waiters);
-        let dispatcher = Dispatcher::new(Arc::clone(services), lock_waiters, self.spans.clone());
+        let dispatcher =
+            Dispatcher::new(Arc::clone(services), lock_waiters, self.span_exporter.clone());
 
         let http_client = HttpClient::new(&config.receiver_hosts, &config.outgoing_tls_authorities);
         let token_keys = self.token_keys.clone();
@@ -250,9 +251,9 @@ impl Components {
             redis: Arc::downgrade(redis),
         }));
 
-        let configured = config.gateway_clients.clone();
+        let configured_clients = config.gateway_clients.clone();
         let keys = self.client_keys.clone();
-        let clients = Clients::new(configured, keys, Arc::clone(&self.clock));
+        let clients = Clients::new(configured_clients, keys, Arc::clone(&self.clock));
         let subject_issuers = config.subject_issuers.clone();
         let endpoints = Endpoints { dispatcher, clients, token_keys, subject_issuers };
 
@@ -275,7 +276,7 @@ impl Components {
         tasks.spawn(LoginCounts::run(node.clone(), Arc::clone(&self.metrics.logins)));
         tasks.spawn(TrafficHistory::run(Arc::clone(&self.metrics), Arc::clone(&self.clock)));
 
-        if let Some(spans) = self.spans {
+        if let Some(spans) = self.span_exporter {
             tasks.spawn(spans.run(node.clone()));
         }
         if let Some(history) = &services.history {
@@ -289,13 +290,13 @@ impl Components {
 
 /// Builds the configured connection limit, capped by the process's open file limit.
 fn connection_limit(config: &Config) -> ConnectionLimit {
-    let configured = config.connections_max;
+    let configured_limit = config.connections_max;
     let open_files_max = open_files::raise_limit();
-    let connections_max = open_files::connections_max(configured, open_files_max);
-    if connections_max < configured {
+    let connections_max = open_files::connections_max(configured_limit, open_files_max);
+    if connections_max < configured_limit {
         warn!(
             connections_max,
-            "fewer than {configured} clients can connect, because this process may open only \
+            "fewer than {configured_limit} clients can connect, because this process may open only \
              {open_files_max} files: raise its hard limit (ulimit -Hn, LimitNOFILE)"
         );
     }
@@ -351,8 +352,8 @@ async fn close_port(
 
 /// Waits until the node has failed, and returns the reason.
 async fn wait_for_failure(health: &mut watch::Receiver<NodeHealth>) -> Arc<str> {
-    let failed = health.wait_for(|health| matches!(health, NodeHealth::Failed(_))).await;
-    match failed.map(|health| health.clone()) {
+    let failed_health = health.wait_for(|health| matches!(health, NodeHealth::Failed(_))).await;
+    match failed_health.map(|health| health.clone()) {
         Ok(NodeHealth::Failed(reason)) => reason,
         // The channel closes only if the node is dropped, which can't happen while the server runs.
         _ => std::future::pending().await,
@@ -363,9 +364,9 @@ async fn wait_for_failure(health: &mut watch::Receiver<NodeHealth>) -> Arc<str> 
 async fn wait_for_drain(services: &Services, drain_timeout: Duration) -> usize {
     let deadline = Instant::now() + drain_timeout;
     loop {
-        let unfinished = services.outstanding();
-        if unfinished == 0 || Instant::now() >= deadline {
-            return unfinished;
+        let unfinished_calls = services.outstanding();
+        if unfinished_calls == 0 || Instant::now() >= deadline {
+            return unfinished_calls;
         }
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
     }

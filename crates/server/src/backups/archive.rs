@@ -55,24 +55,24 @@ type ChunkReceiver = mpsc::Receiver<io::Result<Bytes>>;
 pub(super) struct BackupStorage {
     destination: Destination,
     data_dir: PathBuf,
-    scratch: PathBuf,
-    steps: StepRunner,
+    scratch_dir: PathBuf,
+    step_runner: StepRunner,
 }
 
 impl BackupStorage {
-    pub(super) fn new(destination: Destination, data_dir: &Path, steps: StepRunner) -> Self {
+    pub(super) fn new(destination: Destination, data_dir: &Path, step_runner: StepRunner) -> Self {
         Self {
             destination,
             data_dir: data_dir.to_owned(),
-            scratch: data_dir.join(SCRATCH_DIR),
-            steps,
+            scratch_dir: data_dir.join(SCRATCH_DIR),
+            step_runner,
         }
     }
 
     pub(super) async fn list(&self, cluster: ClusterId) -> Result<BackupVersions, BackupError> {
         let files = match &self.destination {
             Destination::Bucket(bucket) => {
-                self.steps.run_bucket_io(0, bucket.list(&BackupName::prefix(cluster))).await?
+                self.step_runner.run_bucket_io(0, bucket.list(&BackupName::prefix(cluster))).await?
             }
             Destination::Folder(folder) => self.run_on_path(folder, list_folder).await?,
         };
@@ -86,7 +86,9 @@ impl BackupStorage {
     pub(super) async fn remove(&self, name: BackupName) -> Result<(), BackupError> {
         let name = name.to_string();
         match &self.destination {
-            Destination::Bucket(bucket) => self.steps.run_bucket_io(0, bucket.remove(&name)).await,
+            Destination::Bucket(bucket) => {
+                self.step_runner.run_bucket_io(0, bucket.remove(&name)).await
+            }
             Destination::Folder(folder) => {
                 self.run_on_path(&folder.join(name), |file| remove_if_exists(&RealDisk, file)).await
             }
@@ -104,9 +106,9 @@ impl BackupStorage {
             Destination::Folder(folder) => {
                 // `create_backup` verifies the file in its final location, so no second read is
                 // needed.
-                let created = self.create_backup(node, folder, name, keys).await?;
+                let created_backup = self.create_backup(node, folder, name, keys).await?;
                 (
-                    created,
+                    created_backup,
                     BackupCheckResult::Intact {
                         checked_at: Instant::now(),
                         with_current_key: true,
@@ -115,18 +117,21 @@ impl BackupStorage {
             }
             Destination::Bucket(bucket) => {
                 let upload = async {
-                    let created = self.create_backup(node, &self.scratch, name, keys).await?;
+                    let created_backup =
+                        self.create_backup(node, &self.scratch_dir, name, keys).await?;
                     let name = name.to_string();
-                    let file = self.scratch.join(&name);
-                    self.steps.run_bucket_io(created.bytes, bucket.put(&name, &file)).await?;
-                    Ok(created)
+                    let file = self.scratch_dir.join(&name);
+                    self.step_runner
+                        .run_bucket_io(created_backup.bytes, bucket.put(&name, &file))
+                        .await?;
+                    Ok(created_backup)
                 };
-                let created = self.with_scratch(upload).await?;
+                let created_backup = self.with_scratch(upload).await?;
 
                 // Download the backup again, to check that the bucket returns what was uploaded.
-                let made_at = created.header.made_at;
+                let made_at = created_backup.header.made_at;
                 (
-                    created,
+                    created_backup,
                     self.verify(node, name, keys, move |backup| backup.header.made_at == made_at)
                         .await?,
                 )
@@ -165,7 +170,7 @@ impl BackupStorage {
         let keys = keys.clone();
         let header = match &self.destination {
             Destination::Bucket(bucket) => {
-                self.steps.run_bucket_io(0, bucket.read_prefix(&name, HEADER_BYTES)).await?
+                self.step_runner.run_bucket_io(0, bucket.read_prefix(&name, HEADER_BYTES)).await?
             }
             Destination::Folder(folder) => {
                 self.run_on_path(&folder.join(&name), read_header).await?
@@ -173,7 +178,7 @@ impl BackupStorage {
         };
 
         let check = move || keys.find_key(&header).err().unwrap_or(BackupCheckResult::HasKey);
-        self.steps.run_file_io(Path::new(&name), 0, check).await
+        self.step_runner.run_file_io(Path::new(&name), 0, check).await
     }
 
     /// Restores a backup into the scratch directory as an operator would, then deletes the restored
@@ -185,8 +190,8 @@ impl BackupStorage {
         keys: &BackupKeys,
     ) -> Result<(), BackupError> {
         // The restored node is never started, so its addresses don't matter.
-        let plan = RestoreOptions {
-            data_dir: self.scratch.join("trial"),
+        let restore_options = RestoreOptions {
+            data_dir: self.scratch_dir.join("trial"),
             peer_addr: "localhost:7402".to_owned(),
             client_addr: "localhost:7401".to_owned(),
             keep: BTreeSet::new(),
@@ -195,23 +200,24 @@ impl BackupStorage {
             encryption_keys: keys.node_keys.clone(),
         };
 
-        let trial = async {
+        let test_restore = async {
             let (file, bytes) = self.fetch(node, name).await?;
             let log_bytes = 2 * LogOptions::default().segment_bytes;
-            self.check_free_space(node, &self.scratch, TRIAL_SPACE_FACTOR * bytes + log_bytes)
+            self.check_free_space(node, &self.scratch_dir, TRIAL_SPACE_FACTOR * bytes + log_bytes)
                 .await?;
 
             let source = file.clone();
             let keys = keys.clone();
             let restore = move || {
                 background::lower_priority();
-                offline::restore(&source, keys.current(), &plan).map_err(to_backup_error)
+                offline::restore(&source, keys.current_passphrase(), &restore_options)
+                    .map_err(to_backup_error)
             };
-            self.steps.run_file_io(&file, TRIAL_SPACE_FACTOR * bytes, restore).await?
+            self.step_runner.run_file_io(&file, TRIAL_SPACE_FACTOR * bytes, restore).await?
         };
 
-        let restored = self.with_scratch(trial).await?;
-        info!(%name, rows = restored.backup.survey.rows, "restored a backup as a trial");
+        let restore_result = self.with_scratch(test_restore).await?;
+        info!(%name, rows = restore_result.backup.survey.rows, "restored a backup as a trial");
         Ok(())
     }
 
@@ -230,7 +236,7 @@ impl BackupStorage {
 
         // If no backup passphrase is configured, have the node encrypt the backup with its own disk
         // encryption key, if it has one.
-        let uses_node_key = keys.passphrase.forms().next().is_none();
+        let uses_node_key = keys.passphrase.candidate_passphrases().next().is_none();
         let backup = node.backup(uses_node_key).await.map_err(to_backup_error)?;
         let file = dir.join(name.to_string());
         let bytes = backup.bytes;
@@ -246,7 +252,7 @@ impl BackupStorage {
                 |_: &_| drop(RealDisk.remove(&target.with_added_extension("partial")));
             write_backup_file(chunks, &target, keys).inspect_err(remove_partial_file)
         };
-        self.steps.run_file_io(&file, bytes, write).await?
+        self.step_runner.run_file_io(&file, bytes, write).await?
     }
 
     /// Fetches and verifies a backup. `is_expected` checks that the content belongs to `name`.
@@ -262,7 +268,7 @@ impl BackupStorage {
             let header = self.run_on_path(&file, read_header).await?;
             let source = file.clone();
             let keys = keys.clone();
-            self.steps
+            self.step_runner
                 .run_file_io(&file, bytes, move || keys.verify(&source, &header, is_expected))
                 .await?
         })
@@ -282,11 +288,11 @@ impl BackupStorage {
             }
         };
 
-        let (bytes, mut download) = self.steps.run_bucket_io(0, bucket.get(&name)).await?;
-        self.check_free_space(node, &self.scratch, bytes).await?;
+        let (bytes, mut download) = self.step_runner.run_bucket_io(0, bucket.get(&name)).await?;
+        self.check_free_space(node, &self.scratch_dir, bytes).await?;
 
         // This task receives the chunks, and a separate thread writes them to the file.
-        let file = self.scratch.join(&name);
+        let file = self.scratch_dir.join(&name);
         let (sender, chunks) = mpsc::channel(4);
         let receive = async move {
             while let Some(chunk) = download.next().await
@@ -295,7 +301,7 @@ impl BackupStorage {
         };
         let target = file.clone();
         let save = run_detached(BACKUP_THREAD_NAME, move || save_download(chunks, &target, bytes));
-        self.steps.run_bucket_io(bytes, async { tokio::join!(receive, save).1? }).await?;
+        self.step_runner.run_bucket_io(bytes, async { tokio::join!(receive, save).1? }).await?;
         Ok((file, bytes))
     }
 
@@ -305,7 +311,7 @@ impl BackupStorage {
         work: impl Future<Output = Result<T, BackupError>>,
     ) -> Result<T, BackupError> {
         self.run_on_path(&self.data_dir, remove_scratch).await?;
-        self.run_on_path(&self.scratch, |dir| RealDisk.create_dir_all(dir)).await?;
+        self.run_on_path(&self.scratch_dir, |dir| RealDisk.create_dir_all(dir)).await?;
         let result = work.await;
         self.run_on_path(&self.data_dir, remove_scratch).await?;
         result
@@ -318,9 +324,11 @@ impl BackupStorage {
         bytes: u64,
     ) -> Result<(), BackupError> {
         let data_dir = self.data_dir.clone();
-        let needed = node.needed_space();
-        self.run_on_path(dir, move |dir| check_space_with_reserve(dir, bytes, &data_dir, needed))
-            .await
+        let needed_bytes = node.needed_space();
+        self.run_on_path(dir, move |dir| {
+            check_space_with_reserve(dir, bytes, &data_dir, needed_bytes)
+        })
+        .await
     }
 
     /// Runs a short blocking operation on `path`. Errors include the path.
@@ -330,7 +338,7 @@ impl BackupStorage {
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, BackupError> {
         let owned_path = path.to_owned();
-        let result = self.steps.run_file_io(path, 0, move || work(&owned_path)).await?;
+        let result = self.step_runner.run_file_io(path, 0, move || work(&owned_path)).await?;
         result.map_err(|error| format!("{}: {}", path.display(), to_backup_error(error)))
     }
 }
@@ -348,12 +356,16 @@ fn check_space_with_reserve(
     dir: &Path,
     bytes: u64,
     data_dir: &Path,
-    needed: u64,
+    needed_bytes: u64,
 ) -> io::Result<()> {
     let is_same_device = dir.metadata()?.dev() == data_dir.metadata()?.dev();
     let location_hint = if is_same_device { " beside the node's log" } else { "" };
-    check_free_space(&RealDisk, dir, bytes.saturating_add(if is_same_device { needed } else { 0 }))
-        .map_err(|error| io::Error::other(format!("no space for a backup{location_hint}: {error}")))
+    check_free_space(
+        &RealDisk,
+        dir,
+        bytes.saturating_add(if is_same_device { needed_bytes } else { 0 }),
+    )
+    .map_err(|error| io::Error::other(format!("no space for a backup{location_hint}: {error}")))
 }
 
 /// Lists the files in a folder, each with its size and modification time.
@@ -407,8 +419,9 @@ fn write_backup_file(
         incoming.write(&chunk).map_err(to_backup_error)?;
     }
 
-    let verified = incoming.finish(&keys.node_keys).map_err(to_backup_error)?;
-    verified.ok_or_else(|| format!("{} doesn't open with this node's keys", target.display()))
+    let verified_backup = incoming.finish(&keys.node_keys).map_err(to_backup_error)?;
+    verified_backup
+        .ok_or_else(|| format!("{} doesn't open with this node's keys", target.display()))
 }
 
 /// Saves a download to a file. Fails if the download is longer than `expected_bytes`.
@@ -436,7 +449,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backup_leaves_space_for_the_nodes_log_only_if_both_share_a_file_system() {
+    fn backup_on_the_data_disk_leaves_free_space_for_the_log() {
         let dir = &std::env::temp_dir();
         check_space_with_reserve(dir, 1, dir, 1).unwrap();
 

@@ -184,12 +184,12 @@ async fn next_part(
     bytes: u64,
 ) -> io::Result<Option<PutPayload>> {
     let mut part = Vec::new();
-    let mut collected = 0;
-    while collected < bytes
+    let mut collected_bytes = 0;
+    while collected_bytes < bytes
         && let Some(chunk) = chunks.recv().await.transpose()?
     {
-        collected += chunk.len() as u64;
+        collected_bytes += chunk.len() as u64;
         part.push(chunk);
     }
-    Ok((collected > 0).then(|| part.into_iter().collect()))
+    Ok((collected_bytes > 0).then(|| part.into_iter().collect()))
 }

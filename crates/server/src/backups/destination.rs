@@ -17,7 +17,7 @@ impl Destination {
     pub(super) fn from_settings(
         settings: &BackupSettings,
     ) -> Result<Option<Self>, (&'static str, String)> {
-        let target = settings.to.trim();
+        let target = settings.destination.trim();
         if target.is_empty() {
             return Ok(None);
         }

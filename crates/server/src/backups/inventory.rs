@@ -69,7 +69,7 @@ pub(super) type BackupVersions = BTreeMap<BackupName, String>;
 /// The backups that the latest listing returned, each with its verification result.
 #[derive(Default)]
 pub(super) struct Inventory {
-    findings: BTreeMap<BackupName, BackupCheckResult>,
+    check_results: BTreeMap<BackupName, BackupCheckResult>,
     listing: BackupVersions,
 }
 
@@ -78,55 +78,58 @@ impl Inventory {
     /// their verification results.
     pub(super) fn update(&mut self, listing: BackupVersions) {
         let carry_over = |(name, version): (&BackupName, &String)| {
-            let is_same = self.listing.get(name) == Some(version);
+            let is_same_version = self.listing.get(name) == Some(version);
             (
                 *name,
-                self.findings
+                self.check_results
                     .remove(name)
-                    .filter(|_| is_same)
+                    .filter(|_| is_same_version)
                     .unwrap_or(BackupCheckResult::Unread(None)),
             )
         };
-        self.findings = listing.iter().map(carry_over).collect();
+        self.check_results = listing.iter().map(carry_over).collect();
         self.listing = listing;
     }
 
     pub(super) fn forget_findings(&mut self) {
-        self.findings.values_mut().for_each(|finding| *finding = BackupCheckResult::Unread(None));
+        self.check_results
+            .values_mut()
+            .for_each(|finding| *finding = BackupCheckResult::Unread(None));
     }
 
     pub(super) fn record(&mut self, name: BackupName, finding: BackupCheckResult) {
         if matches!(finding, BackupCheckResult::Damaged { .. }) {
             // Whatever damaged this backup may also have damaged older backups, so discard their
             // verification results.
-            let older_findings = self.findings.range_mut(..name).map(|(_, older)| older);
+            let older_findings = self.check_results.range_mut(..name).map(|(_, older)| older);
             older_findings
                 .filter(|status| matches!(status, BackupCheckResult::Intact { .. }))
                 .for_each(|status| *status = BackupCheckResult::HasKey);
         }
-        self.findings.insert(name, finding);
+        self.check_results.insert(name, finding);
     }
 
     pub(super) fn remove(&mut self, name: BackupName) {
-        self.findings.remove(&name);
+        self.check_results.remove(&name);
     }
 
-    pub(super) fn finding(&self, name: BackupName) -> Option<&BackupCheckResult> {
-        self.findings.get(&name)
+    pub(super) fn check_result(&self, name: BackupName) -> Option<&BackupCheckResult> {
+        self.check_results.get(&name)
     }
 
     pub(super) fn newest_first(&self) -> Vec<BackupName> {
-        self.findings.keys().rev().copied().collect()
+        self.check_results.keys().rev().copied().collect()
     }
 
     /// Returns the unread backups, oldest first, since those most likely need an old key. Backups
     /// whose last read failed come last.
-    pub(super) fn unread(&self) -> Vec<BackupName> {
-        let unread = self.findings.iter().filter_map(|(name, finding)| match finding {
-            BackupCheckResult::Unread(last_attempt) => Some((*last_attempt, *name)),
-            _ => None,
-        });
-        BTreeSet::from_iter(unread).into_iter().map(|(_, name)| name).collect()
+    pub(super) fn unchecked_backups(&self) -> Vec<BackupName> {
+        let unchecked_backups =
+            self.check_results.iter().filter_map(|(name, finding)| match finding {
+                BackupCheckResult::Unread(last_attempt) => Some((*last_attempt, *name)),
+                _ => None,
+            });
+        BTreeSet::from_iter(unchecked_backups).into_iter().map(|(_, name)| name).collect()
     }
 
     /// Returns the newest backup that passed verification within `max_age`.
@@ -134,7 +137,7 @@ impl Inventory {
         let is_verified = |status: &BackupCheckResult| {
             matches!(status, BackupCheckResult::Intact { .. }) && status.is_fresh(max_age)
         };
-        self.findings.iter().rfind(|(_, finding)| is_verified(finding)).map(|(name, _)| *name)
+        self.check_results.iter().rfind(|(_, finding)| is_verified(finding)).map(|(name, _)| *name)
     }
 
     /// Returns the backups that may be deleted, oldest first. `verified` names a backup that is
@@ -143,27 +146,27 @@ impl Inventory {
     ///
     /// Corrupt backups don't count towards `keep`. They are not deleted early either, because the
     /// stored copy may be intact, and only the download corrupt.
-    pub(super) fn superseded(&self, verified: BackupName, keep: usize) -> Vec<BackupName> {
-        let older = self.findings.range(..=verified).rev();
-        let mut undamaged =
-            older.filter(|(_, finding)| !matches!(finding, BackupCheckResult::Damaged { .. }));
-        let oldest_kept = keep.checked_sub(1).and_then(|nth| undamaged.nth(nth));
+    pub(super) fn superseded_backups(&self, verified: BackupName, keep: usize) -> Vec<BackupName> {
+        let older_backups = self.check_results.range(..=verified).rev();
+        let mut undamaged_backups = older_backups
+            .filter(|(_, finding)| !matches!(finding, BackupCheckResult::Damaged { .. }));
+        let oldest_kept = keep.checked_sub(1).and_then(|nth| undamaged_backups.nth(nth));
 
         oldest_kept
             .iter()
-            .flat_map(|(oldest, _)| self.findings.range(..**oldest))
+            .flat_map(|(oldest, _)| self.check_results.range(..**oldest))
             .map(|(name, _)| *name)
             .collect()
     }
 
     /// Returns a problem description if there are backups that this node has no key for.
     pub(super) fn missing_keys(&self) -> Option<String> {
-        let mut undecryptable = self
-            .findings
+        let mut undecryptable_backups = self
+            .check_results
             .iter()
             .filter(|(_, status)| matches!(status, BackupCheckResult::NeedsKey(_)));
-        let count = undecryptable.clone().count();
-        let (name, finding) = undecryptable.next_back()?;
+        let count = undecryptable_backups.clone().count();
+        let (name, finding) = undecryptable_backups.next_back()?;
         Some(format!("it lacks the key for {count} of the backups: {name} {finding}"))
     }
 }
@@ -175,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backup_no_longer_counts_as_verified_once_it_is_overwritten_or_its_check_is_too_old() {
+    fn backup_verification_expires_with_age_or_on_overwrite() {
         let name = BackupName::new(ClusterId([7; 16]), UnixMs(0));
         let mut inventory = Inventory::default();
         inventory.update([(name, "first".to_owned())].into());
@@ -193,17 +196,25 @@ mod tests {
     }
 
     #[test]
-    fn backup_keep_counts_neither_damaged_backups_nor_those_newer_than_the_verified_one() {
-        let name = |second: u64| BackupName::new(ClusterId([7; 16]), UnixMs(second * 1_000));
+    fn retention_keeps_the_configured_number_of_good_backups() {
+        let backup_name_at =
+            |second: u64| BackupName::new(ClusterId([7; 16]), UnixMs(second * 1_000));
         let mut inventory = Inventory::default();
-        inventory.update((1..=7).map(|second| (name(second), String::new())).collect());
+        inventory.update((1..=7).map(|second| (backup_name_at(second), String::new())).collect());
         for second in [3, 4] {
-            inventory.record(name(second), BackupCheckResult::damaged(String::new()));
+            inventory.record(backup_name_at(second), BackupCheckResult::damaged(String::new()));
         }
 
-        assert_eq!(inventory.superseded(name(5), 1), [1, 2, 3, 4].map(name));
-        assert_eq!(inventory.superseded(name(5), 2), [name(1)]);
-        assert_eq!(inventory.superseded(name(5), 4), []);
-        assert_eq!(inventory.superseded(name(5), 0), [], "keep = 0 must delete nothing");
+        assert_eq!(
+            inventory.superseded_backups(backup_name_at(5), 1),
+            [1, 2, 3, 4].map(backup_name_at)
+        );
+        assert_eq!(inventory.superseded_backups(backup_name_at(5), 2), [backup_name_at(1)]);
+        assert_eq!(inventory.superseded_backups(backup_name_at(5), 4), []);
+        assert_eq!(
+            inventory.superseded_backups(backup_name_at(5), 0),
+            [],
+            "keep = 0 must delete nothing"
+        );
     }
 }

@@ -22,8 +22,8 @@ pub(super) struct BackupKeys {
 
 impl BackupKeys {
     /// Returns the secret that encrypts new backups.
-    pub(super) fn current(&self) -> Option<&Passphrase> {
-        self.passphrase.forms().next().or(self.node_keys.current.as_deref())
+    pub(super) fn current_passphrase(&self) -> Option<&Passphrase> {
+        self.passphrase.candidate_passphrases().next().or(self.node_keys.current.as_deref())
     }
 
     /// Finds the key for the backup with this header. Returns `None` if the backup is not
@@ -33,7 +33,9 @@ impl BackupKeys {
             return Ok(None);
         }
 
-        for key in self.passphrase.forms().chain(self.node_keys.all().map(AsRef::as_ref)) {
+        for key in
+            self.passphrase.candidate_passphrases().chain(self.node_keys.all().map(AsRef::as_ref))
+        {
             match check_passphrase(header, key) {
                 Ok(()) => return Ok(Some(key)),
                 Err(EncryptedFileError::Passphrase) => {}
@@ -60,7 +62,7 @@ impl BackupKeys {
         match offline::verify(file, key) {
             Ok(verified) if is_expected(&verified) => Ok(BackupCheckResult::Intact {
                 checked_at: Instant::now(),
-                with_current_key: key == self.current(),
+                with_current_key: key == self.current_passphrase(),
             }),
             Ok(_) => {
                 Ok(BackupCheckResult::damaged("it has the content of another backup".to_owned()))

@@ -12,7 +12,7 @@ pub const FILE_BYTES_MAX: usize = 2 * (PASSPHRASE_BYTES_MAX + 3);
 /// byte-order mark as part of the passphrase, so that form is kept, too, to decrypt their backups.
 #[derive(Default, Clone, PartialEq, Eq)]
 pub struct TypedPassphrase {
-    typed: Option<Passphrase>,
+    without_bom: Option<Passphrase>,
     with_bom: Option<Passphrase>,
 }
 
@@ -23,8 +23,8 @@ impl TypedPassphrase {
     /// Fails if the passphrase is empty, too long, or can't be decoded.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         // The byte-order marks of UTF-8, UTF-16LE and UTF-16BE.
-        let boms = [&[0xef, 0xbb, 0xbf][..], &[0xff, 0xfe], &[0xfe, 0xff]];
-        let has_bom = boms.iter().any(|mark| bytes.starts_with(mark));
+        let byte_order_marks = [&[0xef, 0xbb, 0xbf][..], &[0xff, 0xfe], &[0xfe, 0xff]];
+        let has_bom = byte_order_marks.iter().any(|mark| bytes.starts_with(mark));
 
         let parse_line = |bytes: &[u8]| {
             let line = without_line_end(bytes);
@@ -35,22 +35,25 @@ impl TypedPassphrase {
         };
 
         if !has_bom {
-            return Ok(Self { typed: Some(parse_line(bytes)?), with_bom: None });
+            return Ok(Self { without_bom: Some(parse_line(bytes)?), with_bom: None });
         }
 
         let text = text::decode(bytes).map_err(|error| error.to_string())?;
-        Ok(Self { typed: Some(parse_line(text.as_bytes())?), with_bom: parse_line(bytes).ok() })
+        Ok(Self {
+            without_bom: Some(parse_line(text.as_bytes())?),
+            with_bom: parse_line(bytes).ok(),
+        })
     }
 
     /// Returns the passphrase without any byte-order mark, which is the form that encrypts new
     /// backups.
     pub fn typed(self) -> Option<Passphrase> {
-        self.typed
+        self.without_bom
     }
 
     /// Returns the passphrase without a byte-order mark, then the legacy form with one, if any.
-    pub(super) fn forms(&self) -> impl Iterator<Item = &Passphrase> {
-        self.typed.iter().chain(&self.with_bom)
+    pub(super) fn candidate_passphrases(&self) -> impl Iterator<Item = &Passphrase> {
+        self.without_bom.iter().chain(&self.with_bom)
     }
 
     /// Calls `open` with the passphrase, and retries with its legacy form if it is rejected. If
@@ -60,7 +63,7 @@ impl TypedPassphrase {
         keys: &OperatorKeys,
         open: impl Fn(Option<&Passphrase>) -> Result<T, OfflineError>,
     ) -> Result<T, OfflineError> {
-        match (with_keys(self.typed.as_ref(), keys, &open), &self.with_bom) {
+        match (with_keys(self.without_bom.as_ref(), keys, &open), &self.with_bom) {
             (Err(error), Some(with_bom)) if error.is_wrong_passphrase() => {
                 open(Some(with_bom)).map_err(|_| error)
             }

@@ -7,9 +7,9 @@ use super::destination::Destination;
 /// The `backup_*` settings, without their prefix.
 #[derive(Default)]
 pub(crate) struct BackupSettings {
-    pub(crate) to: String,
+    pub(crate) destination: String,
     pub(crate) every_s: u64,
-    pub(crate) keep: usize,
+    pub(crate) backups_to_keep: usize,
     pub(crate) passphrase_file: PathBuf,
     pub(crate) machine_role: bool,
     pub(crate) s3_region: String,

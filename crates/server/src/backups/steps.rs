@@ -76,7 +76,8 @@ impl StepRunner {
         bytes: u64,
         step: impl Future<Output = io::Result<T>>,
     ) -> Result<T, BackupError> {
-        let expected = PROGRESS_LOG_INTERVAL + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let expected_duration =
+            PROGRESS_LOG_INTERVAL + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
         let started = Instant::now();
         let mut step = pin!(step);
 
@@ -85,11 +86,11 @@ impl StepRunner {
                 return result.map_err(to_backup_error);
             }
 
-            let waited = started.elapsed();
+            let elapsed = started.elapsed();
             let seconds = started.elapsed().as_secs();
-            if waited >= expected * STEP_TIMEOUT_FACTOR {
+            if elapsed >= expected_duration * STEP_TIMEOUT_FACTOR {
                 return Err(format!("{storage} timed out after {seconds} s"));
-            } else if waited >= expected {
+            } else if elapsed >= expected_duration {
                 warn!(
                     todo = FAILURE_ADVICE,
                     "a backup is still waiting for {storage} after {seconds} s"
@@ -110,24 +111,36 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn timeout_of_a_backup_transfer_grows_with_its_size() {
-        let steps = StepRunner::new(Arc::default());
-        let problem = || {
-            steps.metrics.backup_troubles.lock().first().map(|trouble| trouble.description.clone())
+        let step_runner = StepRunner::new(Arc::default());
+        let get_reported_problem = || {
+            step_runner
+                .metrics
+                .backup_troubles
+                .lock()
+                .first()
+                .map(|trouble| trouble.description.clone())
         };
 
         // A transfer of 1 GiB may take ten minutes without being reported as a problem.
-        let slow = async {
+        let slow_transfer = async {
             sleep(20 * PROGRESS_LOG_INTERVAL).await;
             Ok(())
         };
-        assert_eq!((steps.run_bucket_io(1 << 30, slow).await, problem()), (Ok(()), None));
+        assert_eq!(
+            (step_runner.run_bucket_io(1 << 30, slow_transfer).await, get_reported_problem()),
+            (Ok(()), None)
+        );
 
         // A hanging request that transfers no data is reported as a problem after 30 s, and times
         // out after 120 s.
-        let hung_step = steps.run_bucket_io(0, std::future::pending::<io::Result<()>>());
+        let hung_step = step_runner.run_bucket_io(0, std::future::pending::<io::Result<()>>());
         let (timed_out, ()) = tokio::join!(hung_step, async {
             sleep(PROGRESS_LOG_INTERVAL + Duration::from_secs(1)).await;
-            assert!(problem().unwrap().ends_with("waited 30 s for the bucket in backup_to"));
+            assert!(
+                get_reported_problem()
+                    .unwrap()
+                    .ends_with("waited 30 s for the bucket in backup_to")
+            );
         });
         assert_eq!(timed_out.unwrap_err(), "the bucket in backup_to timed out after 120 s");
     }

@@ -18,17 +18,18 @@ const RENEWAL_ADVICE: &str = "replace its files: the node reads them within 30 s
 
 /// Checks the expiry of all certificates, and the host name in the client port's certificate.
 pub(crate) fn find_problems(
-    served: &[ServedCertificate],
+    served_certificates: &[ServedCertificate],
     status: &Status,
     now: UnixMs,
 ) -> Vec<Trouble> {
-    let local = status.members.iter().find(|member| member.id == status.node);
-    let address = local.map_or("", |local| local.member.client_addr.as_str());
+    let local_member = status.members.iter().find(|member| member.id == status.node);
+    let address = local_member.map_or("", |local| local.member.client_addr.as_str());
 
-    let expiring =
-        served.iter().filter_map(|(port, certificate, _)| check_expiry(port, certificate, now));
-    let client_certificates = served.iter().filter(|(port, ..)| *port == "client_tls");
-    expiring
+    let expiry_problems = served_certificates
+        .iter()
+        .filter_map(|(port, certificate, _)| check_expiry(port, certificate, now));
+    let client_certificates = served_certificates.iter().filter(|(port, ..)| *port == "client_tls");
+    expiry_problems
         .chain(
             client_certificates
                 .filter_map(|(_, certificate, _)| check_host_name(certificate, address)),
@@ -38,17 +39,19 @@ pub(crate) fn find_problems(
 
 fn check_expiry(port: &str, certificate: &Certificate, now: UnixMs) -> Option<Trouble> {
     let Certificate { not_before, not_after, .. } = *certificate;
-    let remaining = Duration::from_secs(not_after.saturating_sub(now.0 / 1_000));
-    if remaining.is_zero() {
+    let time_until_expiry = Duration::from_secs(not_after.saturating_sub(now.0 / 1_000));
+    if time_until_expiry.is_zero() {
         let message =
             format!("its certificate for {port} has expired: no client can connect any more");
         return Some(Trouble::new(TroubleKind::CertificateEnded, message, RENEWAL_ADVICE));
     }
 
     let lifetime = Duration::from_secs(not_after.saturating_sub(not_before));
-    (remaining < EXPIRY_WARNING_WINDOW.min(lifetime / EXPIRY_WARNING_DIVISOR)).then(|| {
-        let message =
-            format!("its certificate for {port} expires in {}", rounded_duration(remaining));
+    (time_until_expiry < EXPIRY_WARNING_WINDOW.min(lifetime / EXPIRY_WARNING_DIVISOR)).then(|| {
+        let message = format!(
+            "its certificate for {port} expires in {}",
+            rounded_duration(time_until_expiry)
+        );
         Trouble::new(TroubleKind::CertificateEnds, message, RENEWAL_ADVICE)
     })
 }
@@ -85,18 +88,18 @@ mod tests {
     }
 
     #[test]
-    fn certificate_expiry_warning_starts_at_90_percent_of_lifetime_at_most_two_weeks_ahead() {
-        let kind = |days, now: u64| {
+    fn warning_starts_shortly_before_a_certificate_expires() {
+        let problem_kind_at = |days, now: u64| {
             check_expiry("peer_tls", &certificate(days), UnixMs(now * 1_000))
                 .map(|trouble| trouble.kind)
         };
 
-        assert_eq!(kind(365, 350 * SECONDS_PER_DAY), None);
-        assert_eq!(kind(365, 352 * SECONDS_PER_DAY), Some(TroubleKind::CertificateEnds));
+        assert_eq!(problem_kind_at(365, 350 * SECONDS_PER_DAY), None);
+        assert_eq!(problem_kind_at(365, 352 * SECONDS_PER_DAY), Some(TroubleKind::CertificateEnds));
 
-        assert_eq!(kind(1, SECONDS_PER_DAY / 2), None);
-        assert_eq!(kind(1, SECONDS_PER_DAY - 3600), Some(TroubleKind::CertificateEnds));
-        assert_eq!(kind(1, SECONDS_PER_DAY), Some(TroubleKind::CertificateEnded));
+        assert_eq!(problem_kind_at(1, SECONDS_PER_DAY / 2), None);
+        assert_eq!(problem_kind_at(1, SECONDS_PER_DAY - 3600), Some(TroubleKind::CertificateEnds));
+        assert_eq!(problem_kind_at(1, SECONDS_PER_DAY), Some(TroubleKind::CertificateEnded));
     }
 
     #[test]

@@ -56,62 +56,62 @@ impl Config {
     /// # Errors
     /// [`ConfigError::Invalid`] lists all faults.
     pub fn check(&self) -> Result<(), ConfigError> {
-        let mut faults = ValidationErrors::default();
-        self.check_durations(&mut faults);
-        self.check_sizes(&mut faults);
-        self.check_addresses(&mut faults);
-        self.check_security_settings(&mut faults);
+        let mut errors = ValidationErrors::default();
+        self.check_durations(&mut errors);
+        self.check_sizes(&mut errors);
+        self.check_addresses(&mut errors);
+        self.check_security_settings(&mut errors);
 
         if self.data_dir.as_os_str().is_empty() {
-            faults.add("data_dir", "is empty: name a directory");
+            errors.add("data_dir", "is empty: name a directory");
         }
-        faults.add_all(
+        errors.add_all(
             "encryption_keys",
             super::encryption_keys::validation_errors(&self.encryption_keys),
         );
-        faults.add_all("gateway_clients", super::gateway::validation_errors(&self.gateway_clients));
-        faults.add_all("limits", super::limits::validation_errors(&self.limits));
-        faults.add_all(
+        errors.add_all("gateway_clients", super::gateway::validation_errors(&self.gateway_clients));
+        errors.add_all("limits", super::limits::validation_errors(&self.limits));
+        errors.add_all(
             "access_token_keys",
             super::token_keys::validation_errors(&self.access_token_keys),
         );
-        faults.add_all(
+        errors.add_all(
             "web_origins",
             self.web_origins.iter().filter_map(|origin| web_pages::origin_error(origin)),
         );
 
         for range in &self.trusted_proxies {
             if let Err(problem) = range.trim().parse::<IpRange>() {
-                faults.add("trusted_proxies", format!("names \"{range}\", which is {problem}"));
+                errors.add("trusted_proxies", format!("names \"{range}\", which is {problem}"));
             }
         }
         for id in &self.skip_commands {
             if let Err(problem) = id.parse::<CommandToSkip>() {
-                faults.add("skip_commands", format!("names \"{id}\", which {problem}"));
+                errors.add("skip_commands", format!("names \"{id}\", which {problem}"));
             }
         }
         for entry in &self.redis_subjects {
             if let Err(problem) = OwnerRule::parse(entry) {
-                faults.add("redis_subjects", format!("names \"{entry}\", which {problem}"));
+                errors.add("redis_subjects", format!("names \"{entry}\", which {problem}"));
             }
         }
 
         let host_errors =
             self.receiver_hosts.iter().filter_map(|host| http_client::host_pattern_error(host));
-        faults.add_all("receiver_hosts", host_errors);
+        errors.add_all("receiver_hosts", host_errors);
 
-        faults.check_range("backup_every_s", self.backup_every_s, 1, 31 * 86_400);
-        faults.check_range("backup_keep", self.backup_keep as u64, 0, 1_000_000);
+        errors.check_range("backup_every_s", self.backup_every_s, 1, 31 * 86_400);
+        errors.check_range("backup_keep", self.backup_keep as u64, 0, 1_000_000);
         if let Some((key, problem)) = self.backup_settings().validation_error() {
-            faults.add(key, problem);
+            errors.add(key, problem);
         }
 
-        faults.add_all("trace_collector", collector::url_error(&self.trace_collector));
-        faults.check_range("login_history_days", self.login_history_days, 0, 366);
-        faults.check_range("status_list_ttl_s", self.status_list_ttl_s, 1, 3_600);
-        faults.add_all("log_filter", crate::process::logging::filter_error(&self.log_filter));
+        errors.add_all("trace_collector", collector::url_error(&self.trace_collector));
+        errors.check_range("login_history_days", self.login_history_days, 0, 366);
+        errors.check_range("status_list_ttl_s", self.status_list_ttl_s, 1, 3_600);
+        errors.add_all("log_filter", crate::process::logging::filter_error(&self.log_filter));
 
-        if faults.0.is_empty() { Ok(()) } else { Err(ConfigError::Invalid { faults: faults.0 }) }
+        if errors.0.is_empty() { Ok(()) } else { Err(ConfigError::Invalid { faults: errors.0 }) }
     }
 
     /// Checks the settings for TLS, encryption and access control.
@@ -191,10 +191,10 @@ impl Config {
 
         faults.check_range("consensus_threads", self.consensus_threads as u64, 1, 64);
         faults.check_range("connections_max", self.connections_max as u64, 1, 1_000_000);
-        let calls = u64::from(self.calls_per_connection_max);
-        faults.check_range("calls_per_connection_max", calls, 1, 1_000_000);
-        let outstanding = self.pipeline_outstanding_max as u64;
-        faults.check_range("pipeline_outstanding_max", outstanding, 1, 1_000_000);
+        let calls_per_connection_max = u64::from(self.calls_per_connection_max);
+        faults.check_range("calls_per_connection_max", calls_per_connection_max, 1, 1_000_000);
+        let pipeline_outstanding_max = self.pipeline_outstanding_max as u64;
+        faults.check_range("pipeline_outstanding_max", pipeline_outstanding_max, 1, 1_000_000);
         faults.check_range(
             "message_bytes_max",
             self.message_bytes_max as u64,

@@ -233,11 +233,15 @@ mod tests {
     async fn loading_a_key_does_not_wait_for_background_processes_that_its_command_starts() {
         let dir = tempfile::tempdir().unwrap();
         // This background process keeps stdout open until the directory is removed.
-        let agent = format!("while [ -d {} ]; do sleep 0.1; done &", dir.path().display());
-        for line in [format!("{agent} echo {KEY}"), format!("(sleep 0.1; echo {KEY}) & {agent}")] {
+        let background_command =
+            format!("while [ -d {} ]; do sleep 0.1; done &", dir.path().display());
+        for line in [
+            format!("{background_command} echo {KEY}"),
+            format!("(sleep 0.1; echo {KEY}) & {background_command}"),
+        ] {
             assert_eq!(run_command(&line).await.unwrap().trim_ascii(), KEY.as_bytes());
         }
-        assert!(run_command(&format!("{agent} exit 3")).await.is_err());
+        assert!(run_command(&format!("{background_command} exit 3")).await.is_err());
     }
 
     #[tokio::test(start_paused = true)]

@@ -34,22 +34,24 @@ pub fn value_problem(value: &str) -> Option<&'static str> {
 #[must_use]
 pub fn misspelled_variable_errors<'n>(
     names: impl IntoIterator<Item = &'n str>,
-    others: &[&str],
+    other_variables: &[&str],
 ) -> Vec<String> {
     let settings: Vec<String> = KEYS.iter().map(|key| Config::env_name(key.name)).collect();
-    let known: Vec<&str> =
-        settings.iter().map(String::as_str).chain(others.iter().copied()).collect();
+    let known_variables: Vec<&str> =
+        settings.iter().map(String::as_str).chain(other_variables.iter().copied()).collect();
 
     let problems = names.into_iter().filter_map(|name| {
         // A byte-order mark at the head of an env file becomes part of the first name.
-        let normalized =
+        let normalized_name =
             name.trim_start_matches('\u{feff}').trim().replace('-', "_").to_ascii_uppercase();
-        let key = normalized.strip_prefix(PREFIX).filter(|_| !known.contains(&name))?;
+        let key =
+            normalized_name.strip_prefix(PREFIX).filter(|_| !known_variables.contains(&name))?;
         let key = key.to_ascii_lowercase();
 
-        let unprefixed = known.iter().filter_map(|known| known.strip_prefix(PREFIX));
-        let unprefixed: Vec<String> = unprefixed.map(str::to_ascii_lowercase).collect();
-        let suggestion = most_similar_name(&key, unprefixed.iter().map(String::as_str))?;
+        let unprefixed_names =
+            known_variables.iter().filter_map(|known| known.strip_prefix(PREFIX));
+        let unprefixed_names: Vec<String> = unprefixed_names.map(str::to_ascii_lowercase).collect();
+        let suggestion = most_similar_name(&key, unprefixed_names.iter().map(String::as_str))?;
 
         let name = name.escape_debug();
         let suggestion = Config::env_name(suggestion);
@@ -87,8 +89,8 @@ mod tests {
 
     #[test]
     fn misspelled_variables_are_reported_and_unrelated_ones_ignored() {
-        let others = ["JETON_ENDPOINTS", "JETON_TENANT"];
-        let suggestion = |name| misspelled_variable_errors([name], &others).pop();
+        let other_variables = ["JETON_ENDPOINTS", "JETON_TENANT"];
+        let suggest_spelling = |name| misspelled_variable_errors([name], &other_variables).pop();
         for (name, known) in [
             ("JETON_DATADIR", "JETON_DATA_DIR"),
             ("JETON_DATA-DIR", "JETON_DATA_DIR"),
@@ -98,7 +100,8 @@ mod tests {
             ("JETON_LOG_LEVEL", "JETON_LOG_FILTER"),
             ("JETON_LISTEN", "JETON_CLIENT_LISTEN"),
         ] {
-            let problem = suggestion(name).unwrap_or_else(|| panic!("{name} was not reported"));
+            let problem =
+                suggest_spelling(name).unwrap_or_else(|| panic!("{name} was not reported"));
             assert!(problem.ends_with(&format!("did you mean {known}?")), "{problem}");
         }
 
@@ -107,7 +110,7 @@ mod tests {
             .into_iter()
             .chain(["JETON_PORT", "JETON_SERVICE_HOST", "JETON_PORT_7401_TCP_ADDR"])
         {
-            assert_eq!(suggestion(other), None);
+            assert_eq!(suggest_spelling(other), None);
         }
     }
 }

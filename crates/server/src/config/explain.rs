@@ -50,8 +50,8 @@ impl ConfigReport {
             None => self.faults.push(ConfigError::UnknownKey { key, origin }),
             Some(Err(source)) => self.faults.push(ConfigError::Value { key, origin, source }),
             Some(Ok(())) => {
-                let known = KEYS.iter().find(|known| known.name == key);
-                self.assignments.extend(known.map(|known| (known.name, origin)));
+                let known_key = KEYS.iter().find(|known_key| known_key.name == key);
+                self.assignments.extend(known_key.map(|known| (known.name, origin)));
             }
         }
     }
@@ -59,19 +59,20 @@ impl ConfigReport {
     /// Returns all settings with their origins, in file order.
     #[must_use]
     pub fn sources(&self) -> Vec<SettingWithOrigin> {
-        let effective = self.config.clone().with_timers_set();
+        let effective_config = self.config.clone().with_timers_set();
         let sources = KEYS.iter().map(|key| {
             let origins = self.assignments.iter().filter(|(name, _)| *name == key.name);
-            let mut overruled: Vec<Origin> = origins.map(|(_, origin)| origin.clone()).collect();
+            let mut overridden_origins: Vec<Origin> =
+                origins.map(|(_, origin)| origin.clone()).collect();
             // The last source that set this key provides its value. The remaining sources were
             // overridden.
-            let origin = overruled.pop();
+            let origin = overridden_origins.pop();
 
             let value = match key.name {
                 "gateway_clients" => super::gateway::without_hashes(&self.config.gateway_clients),
-                name => effective.shown(name).unwrap_or_default(),
+                name => effective_config.shown(name).unwrap_or_default(),
             };
-            SettingWithOrigin { key: key.name, value, origin, overruled }
+            SettingWithOrigin { key: key.name, value, origin, overruled: overridden_origins }
         });
         sources.collect()
     }

@@ -20,9 +20,9 @@ pub(super) fn advertised_address(setting: &str, listen_addr: SocketAddr) -> Stri
 impl Config {
     pub(crate) fn backup_settings(&self) -> BackupSettings {
         BackupSettings {
-            to: self.backup_to.clone(),
+            destination: self.backup_to.clone(),
             every_s: self.backup_every_s,
-            keep: self.backup_keep,
+            backups_to_keep: self.backup_keep,
             passphrase_file: self.backup_passphrase_file.clone(),
             machine_role: self.backup_machine_role,
             s3_region: self.backup_s3_region.clone(),
@@ -32,20 +32,21 @@ impl Config {
     }
 
     pub(crate) fn tls_settings(&self) -> TlsSettings {
-        let files = |paths: [&PathBuf; 3]| {
+        let to_tls_files = |paths: [&PathBuf; 3]| {
             let [certificate, key, authorities] = paths.map(PathBuf::clone);
             Files { certificate, key, authorities }
         };
-        let clients =
+        let client_tls_paths =
             [&self.client_tls_certificate, &self.client_tls_key, &self.client_tls_authorities];
-        let peers = [&self.peer_tls_certificate, &self.peer_tls_key, &self.peer_tls_authorities];
+        let peer_tls_paths =
+            [&self.peer_tls_certificate, &self.peer_tls_key, &self.peer_tls_authorities];
 
         TlsSettings {
             min_version: self.tls_oldest,
             client_mode: self.client_tls,
-            client_files: files(clients),
+            client_files: to_tls_files(client_tls_paths),
             peer_mode: self.peer_tls,
-            peer_files: files(peers),
+            peer_files: to_tls_files(peer_tls_paths),
         }
     }
 
@@ -58,8 +59,8 @@ impl Config {
         node.client_addr = advertised_address(&self.client_advertise, client_addr);
         node.bootstrap_expect = self.bootstrap_expect;
         node.join = self.join.clone();
-        let others = self.other_clusters.iter();
-        node.other_clusters = others.filter_map(|id| parse_cluster_id(id)).collect();
+        let other_clusters = self.other_clusters.iter();
+        node.other_clusters = other_clusters.filter_map(|id| parse_cluster_id(id)).collect();
         node.skip_commands = self.skip_commands.iter().filter_map(|id| id.parse().ok()).collect();
 
         node.timers = self.timers();

@@ -180,8 +180,11 @@ pub(super) fn validation_errors(clients: &[GatewayClient]) -> Vec<String> {
             report(message.to_owned());
         }
 
-        let earlier = &clients[..index];
-        if earlier.iter().any(|other| other.id == client.id && other.tenant == client.tenant) {
+        let earlier_clients = &clients[..index];
+        if earlier_clients
+            .iter()
+            .any(|other| other.id == client.id && other.tenant == client.tenant)
+        {
             report("has the same id and tenant as an earlier entry".to_owned());
         }
 
@@ -190,7 +193,7 @@ pub(super) fn validation_errors(clients: &[GatewayClient]) -> Vec<String> {
         let has_same_credentials = |other: &GatewayClient| {
             other.id == client.id && other.secret_sha256 == client.secret_sha256
         };
-        if client.secret_sha256.is_some() && earlier.iter().any(has_same_credentials) {
+        if client.secret_sha256.is_some() && earlier_clients.iter().any(has_same_credentials) {
             report(
                 "has id and secret of another tenant's client: give it its own secret".to_owned(),
             );

@@ -126,12 +126,12 @@ pub(super) fn most_similar_name<'k>(
     known: impl IntoIterator<Item = &'k str>,
 ) -> Option<&'k str> {
     let target = COMMON_ALIASES.iter().find(|(name, _)| *name == key).map(|(_, target)| *target);
-    let ranked = known.into_iter().map(|known| match target {
+    let ranked_names = known.into_iter().map(|known| match target {
         Some(target) if target == known => (0, known),
         _ => (strsim::levenshtein(key, known), known),
     });
 
-    let (distance, known) = ranked.min()?;
+    let (distance, known) = ranked_names.min()?;
     // A name is similar enough if at most a third of its characters differ.
     (distance <= known.len() / 3).then_some(known)
 }

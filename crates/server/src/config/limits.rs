@@ -111,8 +111,8 @@ mod tests {
         assert_eq!(Setting::to_toml(&limits), text);
         assert_eq!(validation_errors(&limits).count(), 0);
 
-        let twice = [limits.clone(), limits].concat();
-        assert_eq!(validation_errors(&twice).count(), 2);
+        let duplicated_limits = [limits.clone(), limits].concat();
+        assert_eq!(validation_errors(&duplicated_limits).count(), 2);
     }
 
     #[test]

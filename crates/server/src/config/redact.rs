@@ -9,24 +9,24 @@ impl Config {
     /// in URLs.
     #[must_use]
     pub fn without_secrets(&self) -> String {
-        let mut effective = self.clone().with_timers_set();
-        for key in &mut effective.encryption_keys {
+        let mut effective_config = self.clone().with_timers_set();
+        for key in &mut effective_config.encryption_keys {
             let is_reference = ["file:", "env:"].iter().any(|prefix| key.starts_with(prefix));
             if !is_reference && key != "off" {
                 let kind = key.split_once(':').map_or("", |(kind, _)| kind);
                 *key = format!("{kind}:…");
             }
         }
-        effective.trace_collector = redact_url(&effective.trace_collector);
+        effective_config.trace_collector = redact_url(&effective_config.trace_collector);
 
-        let line = |name| {
+        let format_setting_line = |name| {
             let value = match name {
-                "gateway_clients" => gateway::without_hashes(&effective.gateway_clients),
-                name => effective.shown(name).unwrap_or_default(),
+                "gateway_clients" => gateway::without_hashes(&effective_config.gateway_clients),
+                name => effective_config.shown(name).unwrap_or_default(),
             };
             format!("{name} = {}\n", without_credentials(&value))
         };
-        KEYS.iter().map(|key| line(key.name)).collect()
+        KEYS.iter().map(|key| format_setting_line(key.name)).collect()
     }
 }
 

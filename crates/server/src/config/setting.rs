@@ -204,23 +204,25 @@ fn parse_entry<T: Entry>(number: usize, table: &Table) -> Result<T, SettingError
 
 impl<T: Entry> Setting for Vec<T> {
     fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
-        let invalid = || SettingError { want: T::EXPECTED, found: "something else".to_owned() };
-        let entries = value.as_array().ok_or_else(invalid)?;
+        let type_error = || SettingError { want: T::EXPECTED, found: "something else".to_owned() };
+        let entries = value.as_array().ok_or_else(type_error)?;
         let tables = entries.iter().enumerate();
         tables
-            .map(|(index, entry)| parse_entry(index + 1, entry.as_table().ok_or_else(invalid)?))
+            .map(|(index, entry)| parse_entry(index + 1, entry.as_table().ok_or_else(type_error)?))
             .collect()
     }
 
     /// Parses an array in TOML syntax.
     fn from_text(text: &str) -> Result<Self, SettingError> {
-        let invalid = || SettingError { want: T::EXPECTED, found: "not a TOML array".to_owned() };
+        let syntax_error =
+            || SettingError { want: T::EXPECTED, found: "not a TOML array".to_owned() };
         // An array alone is not a TOML document, so assign it to a key. The text must not add
         // further keys.
-        let file: Table = toml::from_str(&format!("entries = {text}")).map_err(|_| invalid())?;
+        let file: Table =
+            toml::from_str(&format!("entries = {text}")).map_err(|_| syntax_error())?;
         match file.get("entries") {
             Some(value) if file.len() == 1 => Self::from_toml(value),
-            _ => Err(invalid()),
+            _ => Err(syntax_error()),
         }
     }
 
@@ -232,9 +234,9 @@ impl<T: Entry> Setting for Vec<T> {
 
 impl Setting for Vec<String> {
     fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
-        let invalid = || SettingError { want: "an array of strings", found: found(value) };
-        let items = value.as_array().ok_or_else(invalid)?;
-        items.iter().map(|item| item.as_str().map(str::to_owned).ok_or_else(invalid)).collect()
+        let type_error = || SettingError { want: "an array of strings", found: found(value) };
+        let items = value.as_array().ok_or_else(type_error)?;
+        items.iter().map(|item| item.as_str().map(str::to_owned).ok_or_else(type_error)).collect()
     }
 
     /// Parses a comma-separated list.

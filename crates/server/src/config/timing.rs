@@ -35,12 +35,12 @@ impl Config {
     /// Returns the effective timers: the `timing` preset with any overrides.
     pub(crate) fn timers(&self) -> Timers {
         let Timers { heartbeat, election_min, election_max } = self.timing.timers();
-        let resolve =
+        let configured_or_preset =
             |configured: Option<u64>, preset| configured.map_or(preset, Duration::from_millis);
         Timers {
-            heartbeat: resolve(self.heartbeat_ms, heartbeat),
-            election_min: resolve(self.election_min_ms, election_min),
-            election_max: resolve(self.election_max_ms, election_max),
+            heartbeat: configured_or_preset(self.heartbeat_ms, heartbeat),
+            election_min: configured_or_preset(self.election_min_ms, election_min),
+            election_max: configured_or_preset(self.election_max_ms, election_max),
         }
     }
 
@@ -61,25 +61,26 @@ impl Config {
 
         // Returns a note for error messages if a timer's value comes from the `timing` preset
         // instead of its own setting.
-        let source = |configured: Option<u64>| match configured {
+        let describe_source = |configured: Option<u64>| match configured {
             Some(_) => String::new(),
             None => format!(" (from timing = \"{}\")", self.timing),
         };
 
         faults.check_range("heartbeat_ms", heartbeat, 10, 10_000);
-        let min = heartbeat.saturating_mul(3);
-        if election_min < min {
-            let source = source(self.election_min_ms);
-            let problem =
-                format!("is {election_min}{source}: it must be at least three heartbeats, {min}");
+        let election_timeout_min = heartbeat.saturating_mul(3);
+        if election_min < election_timeout_min {
+            let source = describe_source(self.election_min_ms);
+            let problem = format!(
+                "is {election_min}{source}: it must be at least three heartbeats, {election_timeout_min}"
+            );
             faults.add("election_min_ms", problem);
         }
 
         if election_max <= election_min {
             let problem = format!(
                 "is {election_max}{}: it must be above election_min_ms, {election_min}{}",
-                source(self.election_max_ms),
-                source(self.election_min_ms)
+                describe_source(self.election_max_ms),
+                describe_source(self.election_min_ms)
             );
             faults.add("election_max_ms", problem);
         }

@@ -197,28 +197,30 @@ fn handle_with_backpressure(port: &Port, request: Request<Body>) -> ResponseFutu
         return port.handle(request);
     }
 
-    let unread = limit::unread(request.extensions());
+    let unread_responses = limit::unread(request.extensions());
     if unread_responses::is_page(path) {
-        return Box::pin(handle_listing(port.clone(), unread, request));
+        return Box::pin(handle_listing(port.clone(), unread_responses, request));
     }
 
     let response = port.handle(request);
-    Box::pin(async move { Ok(response.await?.map(|body| unread.count_until_read(body, None))) })
+    Box::pin(async move {
+        Ok(response.await?.map(|body| unread_responses.count_until_read(body, None)))
+    })
 }
 
 /// Handles a request for one page of a listing, after waiting until there is buffer space for the
 /// response.
 async fn handle_listing(
     port: Port,
-    unread: Arc<UnreadResponses>,
+    unread_responses: Arc<UnreadResponses>,
     request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
     let deadline = port::deadline(&request);
-    match unread.acquire_page(deadline).await {
+    match unread_responses.acquire_page(deadline).await {
         Some(reservation) => Ok(port
             .handle(request)
             .await?
-            .map(|body| unread.count_until_read(body, Some(reservation)))),
+            .map(|body| unread_responses.count_until_read(body, Some(reservation)))),
         None => Ok(port::refuse(&request, failures::slow_consumer("pages of listings"))),
     }
 }

@@ -38,8 +38,8 @@ pub(crate) struct RelayedCalls {
 
 impl RelayHandler for RelayedCalls {
     fn report(&self, status: &Status) -> Bytes {
-        let parts = self.dispatcher.upgrade().zip(self.transmitter.upgrade());
-        let report = parts.map(|(dispatcher, transmitter)| {
+        let components = self.dispatcher.upgrade().zip(self.transmitter.upgrade());
+        let report = components.map(|(dispatcher, transmitter)| {
             let mut report = cluster::report(dispatcher.services(), status).encode_to_vec();
             // Append the other components' reports. Concatenated protobuf messages parse as one
             // message, from which each component on the receiving node decodes only its own fields.

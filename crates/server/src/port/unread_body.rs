@@ -35,8 +35,9 @@ pub(crate) fn drain_body_on_refusal(
     }
 
     let (owner, mut unread_body) = oneshot::channel();
-    let response_future =
-        handler(request.map(|body| Body::new(ReclaimableBody { body, owner: Some(owner) })));
+    let response_future = handler(
+        request.map(|body| Body::new(ReclaimableBody { body, return_sender: Some(owner) })),
+    );
 
     Box::pin(async move {
         let response = response_future.await?;
@@ -63,7 +64,7 @@ async fn discard(mut body: Body) {
 /// wrapper sends the body through `return_sender`, so that the rest can be drained.
 struct ReclaimableBody {
     body: Body,
-    owner: Option<oneshot::Sender<Body>>,
+    return_sender: Option<oneshot::Sender<Body>>,
 }
 
 impl http_body::Body for ReclaimableBody {
@@ -88,7 +89,7 @@ impl http_body::Body for ReclaimableBody {
 
 impl Drop for ReclaimableBody {
     fn drop(&mut self) {
-        if let Some(owner) = self.owner.take().filter(|_| !self.body.is_end_stream()) {
+        if let Some(owner) = self.return_sender.take().filter(|_| !self.body.is_end_stream()) {
             // Handing the body back fails if the response has already been sent. The body then no
             // longer needs to be drained.
             let _ = owner.send(std::mem::take(&mut self.body));
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn response_to_a_refused_request_is_delayed_until_its_body_arrives_or_times_out() {
+    async fn refusal_waits_for_the_request_body() {
         for delay in [DISCARD_TIMEOUT / 5, DISCARD_TIMEOUT * 5] {
             let body = StreamBody::new(stream::once(async move {
                 sleep(delay).await;

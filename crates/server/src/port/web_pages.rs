@@ -31,14 +31,14 @@ const QUOTED_ORIGIN_CHARS_MAX: usize = 128;
 /// Decides which web origins may call this node.
 pub(crate) struct OriginPolicy {
     /// The value of `client_advertise`, if set.
-    advertised: Option<Authority>,
+    advertised_address: Option<Authority>,
     origins: Vec<String>,
 }
 
 impl OriginPolicy {
     pub(crate) fn new(advertised: &str, origins: &[String]) -> Self {
         let origins = origins.iter().map(|origin| normalize_origin(origin)).collect();
-        Self { advertised: advertised.parse().ok(), origins }
+        Self { advertised_address: advertised.parse().ok(), origins }
     }
 
     /// Fails if a web page from an untrusted origin may have sent this request.
@@ -51,16 +51,17 @@ impl OriginPolicy {
 
         let host = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
         let host = host.as_ref().or(request.uri().authority());
-        let page = match origin {
+        let rejected_origin = match origin {
             Some(origin) if self.accepts_origin(&origin, host, headers) => return Ok(()),
             Some(origin) => origin.into_owned(),
             None if host.is_some_and(|host| self.accepts_host(host)) => return Ok(()),
             None => format!("http://{}", host.map_or("", Authority::as_str)),
         };
 
-        let page: String = page.chars().take(QUOTED_ORIGIN_CHARS_MAX).collect();
+        let rejected_origin: String =
+            rejected_origin.chars().take(QUOTED_ORIGIN_CHARS_MAX).collect();
         let message = format!(
-            "web pages of {page} may not call this node, because it has no access control: add \
+            "web pages of {rejected_origin} may not call this node, because it has no access control: add \
              the origin to the setting web_origins, or set access_control"
         );
         Err(unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, message))
@@ -72,16 +73,17 @@ impl OriginPolicy {
         let is_same_origin = headers.get(FETCH_SITE).is_some_and(|site| site == "same-origin");
         let is_own_page = |page: Authority| {
             self.is_trusted_host(page.host())
-                && (is_same_origin || [host, self.advertised.as_ref()].contains(&Some(&page)))
+                && (is_same_origin
+                    || [host, self.advertised_address.as_ref()].contains(&Some(&page)))
         };
         self.origins.contains(&normalize_origin(origin))
             || authority(origin).is_some_and(is_own_page)
     }
 
     fn accepts_host(&self, host: &Authority) -> bool {
-        let mut listed = self.origins.iter().filter_map(|origin| authority(origin));
+        let mut allowed_hosts = self.origins.iter().filter_map(|origin| authority(origin));
         self.is_trusted_host(host.host())
-            || listed.any(|address| address.host().eq_ignore_ascii_case(host.host()))
+            || allowed_hosts.any(|address| address.host().eq_ignore_ascii_case(host.host()))
     }
 
     /// Returns whether a host name is safe from DNS rebinding.
@@ -89,7 +91,7 @@ impl OriginPolicy {
         name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
             || name.eq_ignore_ascii_case("localhost")
             || self
-                .advertised
+                .advertised_address
                 .as_ref()
                 .is_some_and(|address| address.host().eq_ignore_ascii_case(name))
     }
@@ -135,9 +137,9 @@ fn is_from_browser(headers: &HeaderMap) -> bool {
 
 /// Whether a path is public, or authenticates its callers itself.
 fn is_exempt_path(path: &str) -> bool {
-    let parts: Vec<&str> = path.split('/').skip(1).take(4).collect();
+    let path_segments: Vec<&str> = path.split('/').skip(1).take(4).collect();
     matches!(
-        parts[..],
+        path_segments[..],
         ["livez" | "readyz" | "openapi.json"]
             | ["oauth2" | ".well-known", ..]
             | ["t", _, "oauth2" | "jwks.json" | "status-lists", ..]

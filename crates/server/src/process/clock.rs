@@ -54,10 +54,10 @@ mod tests {
         }
         let clock = from_offset_file(&file);
 
-        let shift = |time: UnixMs| UnixMs(time.0.saturating_add_signed(offset_ms));
-        let before = shift(SystemClock.wall());
+        let apply_offset = |time: UnixMs| UnixMs(time.0.saturating_add_signed(offset_ms));
+        let earliest_expected = apply_offset(SystemClock.wall());
         let actual = clock.wall();
-        (before..=shift(SystemClock.wall())).contains(&actual)
+        (earliest_expected..=apply_offset(SystemClock.wall())).contains(&actual)
     }
 
     #[test]

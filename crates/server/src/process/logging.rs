@@ -55,8 +55,9 @@ pub enum LogFormat {
 /// `filter` already mentions openraft. Ignores whitespace. An empty `filter` is replaced by the
 /// default, because it would otherwise silence the log.
 fn expand_filter(filter: &str, openraft: &str) -> String {
-    let parts: Vec<&str> = split_directives(filter).collect();
-    let filter = if parts.is_empty() { DEFAULT_FILTER.to_owned() } else { parts.join(",") };
+    let directives: Vec<&str> = split_directives(filter).collect();
+    let filter =
+        if directives.is_empty() { DEFAULT_FILTER.to_owned() } else { directives.join(",") };
     if filter.contains("openraft") { filter } else { format!("{filter},{openraft}") }
 }
 
@@ -87,10 +88,10 @@ pub(crate) fn filter_error(text: &str) -> Option<String> {
         let is_module = part.starts_with("jeton") || LIBRARIES.contains(part);
         is_word && !is_module && part.parse::<LevelFilter>().is_err()
     };
-    let word = split_directives(text).find(is_unknown_level)?;
+    let unknown_level = split_directives(text).find(is_unknown_level)?;
     Some(format!(
-        "names \"{word}\", which is not a level: levels are {LEVELS}; to log everything of a \
-         module, write \"{word}=trace\""
+        "names \"{unknown_level}\", which is not a level: levels are {LEVELS}; to log everything of a \
+         module, write \"{unknown_level}=trace\""
     ))
 }
 
@@ -100,7 +101,7 @@ type ReplaceFilter =
 
 /// Changes the filter while the process runs.
 pub struct FilterHandle {
-    replace: Box<ReplaceFilter>,
+    replace_filter: Box<ReplaceFilter>,
     /// The source text of the current filter.
     filter: Mutex<String>,
 }
@@ -117,7 +118,7 @@ impl FilterHandle {
     /// # Errors
     /// Fails if the filter is invalid or can't be installed. The old filter then stays in effect.
     pub fn set_filter(&self, text: &str) -> Result<(), LoggingError> {
-        (self.replace)(parse_filter(text, OPENRAFT_NOISE_FILTER)?)
+        (self.replace_filter)(parse_filter(text, OPENRAFT_NOISE_FILTER)?)
             .map_err(LoggingError::ReloadFailed)?;
         text.clone_into(&mut self.filter.lock());
         Ok(())
@@ -126,9 +127,9 @@ impl FilterHandle {
     /// Silences openraft during shutdown, when its errors are expected. Has no effect if the
     /// configured filter mentions openraft.
     pub fn silence_for_shutdown(&self) {
-        let quiet = parse_filter(&self.filter.lock(), OPENRAFT_SHUTDOWN_FILTER);
+        let shutdown_filter = parse_filter(&self.filter.lock(), OPENRAFT_SHUTDOWN_FILTER);
         // Ignore errors: at worst, openraft's messages still appear in the log.
-        let _ = quiet.map(|filter| (self.replace)(filter));
+        let _ = shutdown_filter.map(|filter| (self.replace_filter)(filter));
     }
 }
 
@@ -208,7 +209,7 @@ pub fn init(log_filter: &str, format: LogFormat) -> Result<FilterHandle, Logging
     // printing it would panic if stderr is closed.
     let builder = builder.log_internal_errors(false);
 
-    let replace: Box<ReplaceFilter> = match format {
+    let replace_filter: Box<ReplaceFilter> = match format {
         LogFormat::Text => {
             let builder = builder.with_ansi(false).with_filter_reloading();
             let handle = builder.reload_handle();
@@ -223,7 +224,7 @@ pub fn init(log_filter: &str, format: LogFormat) -> Result<FilterHandle, Logging
         }
     };
 
-    Ok(FilterHandle { replace, filter: Mutex::new(log_filter.to_owned()) })
+    Ok(FilterHandle { replace_filter, filter: Mutex::new(log_filter.to_owned()) })
 }
 
 #[cfg(test)]
@@ -233,9 +234,9 @@ mod tests {
     #[test]
     fn repetitive_openraft_log_lines_are_hidden_unless_the_filter_mentions_openraft() {
         for filter in ["info", "", "warn,jeton_raft=debug"] {
-            let expanded = expand_filter(filter, OPENRAFT_NOISE_FILTER);
-            assert!(expanded.contains("openraft::replication=error"), "{expanded}");
-            assert!(EnvFilter::try_new(&expanded).is_ok(), "{expanded}");
+            let expanded_filter = expand_filter(filter, OPENRAFT_NOISE_FILTER);
+            assert!(expanded_filter.contains("openraft::replication=error"), "{expanded_filter}");
+            assert!(EnvFilter::try_new(&expanded_filter).is_ok(), "{expanded_filter}");
         }
 
         assert_eq!(

@@ -16,8 +16,8 @@ pub(crate) fn raise_limit() -> usize {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     // Ignore a failure: the old limit then remains, and is returned below.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    let current = getrlimit(Resource::Nofile).current;
-    current.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
+    let soft_limit = getrlimit(Resource::Nofile).current;
+    soft_limit.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
 }
 
 /// Returns the maximum number of client connections. This is `wanted`, reduced if the process's
@@ -58,8 +58,8 @@ mod tests {
 
     #[test]
     fn open_file_limit_is_raised_to_the_hard_limit() {
-        let files = raise_limit();
-        let hard = getrlimit(Resource::Nofile).maximum;
-        assert_eq!(hard.map_or(usize::MAX, |hard| hard as usize), files);
+        let open_file_limit = raise_limit();
+        let hard_limit = getrlimit(Resource::Nofile).maximum;
+        assert_eq!(hard_limit.map_or(usize::MAX, |hard| hard as usize), open_file_limit);
     }
 }

@@ -54,7 +54,7 @@ async fn batch_check_evaluates_each_access_token_separately() {
         ..client_claims()
     };
     let family_claims = v1::AccessClaims { family_id: id(family.family), ..client_claims() };
-    let tokens = |before| {
+    let tokens_at_position = |before| {
         vec![
             with_jti("a"),
             with_jti("b"),
@@ -65,8 +65,8 @@ async fn batch_check_evaluates_each_access_token_separately() {
     };
 
     // At first, all five tokens are active.
-    let response = check(&rig, tokens(0)).await;
-    let before = response.read.expect("read metadata").position;
+    let response = check(&rig, tokens_at_position(0)).await;
+    let position_before_revocation = response.read.expect("read metadata").position;
     assert_eq!(denial_bases(response), [None; 5]);
 
     // Revoke the token "a" by its `jti`, and then all of Alice's logins.
@@ -75,8 +75,8 @@ async fn batch_check_evaluates_each_access_token_separately() {
         .revoke_access_token(with_deadline(revoke_request("a", 20)))
         .await
         .expect("a response");
-    let revoked = Outcome::Result(v1::RevocationResult::Revoked.into());
-    assert_eq!(revocation.into_inner().outcome, Some(revoked));
+    let revoked_outcome = Outcome::Result(v1::RevocationResult::Revoked.into());
+    assert_eq!(revocation.into_inner().outcome, Some(revoked_outcome));
 
     let revoke_alice = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
@@ -88,14 +88,14 @@ async fn batch_check_evaluates_each_access_token_separately() {
 
     // Only the token "b" is still active. In `expected`, `Basis::Unspecified` marks the active
     // token.
-    let actual = denial_bases(check(&rig, tokens(before)).await);
+    let actual = denial_bases(check(&rig, tokens_at_position(position_before_revocation)).await);
     let expected = [Basis::Jti, Basis::Unspecified, Basis::Position, Basis::Iat, Basis::Family];
     let expected = expected.map(|basis| (basis != Basis::Unspecified).then_some(basis));
     assert_eq!(actual, expected);
 
     // A batch of the maximum size is accepted.
-    let many = denial_bases(check(&rig, vec![with_jti("a"); 256]).await);
-    assert_eq!(many, vec![Some(Basis::Jti); 256]);
+    let large_batch_results = denial_bases(check(&rig, vec![with_jti("a"); 256]).await);
+    assert_eq!(large_batch_results, vec![Some(Basis::Jti); 256]);
     rig.stop().await;
 }
 
@@ -115,9 +115,9 @@ async fn access_check_uses_the_requested_consistency_and_reports_the_age_of_its_
             .await
             .expect("a response")
             .into_inner();
-        let read = response.read.expect("read metadata");
-        assert!(read.position >= position);
-        assert!(read.age_ms.is_some_and(|age| age <= 60_000), "{read:?}");
+        let read_metadata = response.read.expect("read metadata");
+        assert!(read_metadata.position >= position);
+        assert!(read_metadata.age_ms.is_some_and(|age| age <= 60_000), "{read_metadata:?}");
     }
 
     // An unknown tenant causes one refusal for the whole batch.

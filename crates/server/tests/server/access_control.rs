@@ -162,18 +162,21 @@ struct SecuredServer {
 impl SecuredServer {
     async fn start() -> Self {
         let rig = Rig::start().await;
-        let other = admin::CreateTenantRequest {
+        let create_other_tenant = admin::CreateTenantRequest {
             tenant: "other".to_owned(),
             request_id: id(251),
             ..Default::default()
         };
-        rig.tenants().create_tenant(with_deadline(other)).await.expect("another tenant");
+        rig.tenants()
+            .create_tenant(with_deadline(create_other_tenant))
+            .await
+            .expect("another tenant");
 
         // Create the identities while access control is still off, then restart with it on.
         let mut keys = BTreeMap::new();
         for (number, (letter, roles)) in (1..).zip(CALLERS) {
             let key = ApiKey::random(&SeededEntropy::new(number)).expect("a key");
-            let grant = |(role, tenant): &(admin::Role, &str)| admin::Grant {
+            let make_grant = |(role, tenant): &(admin::Role, &str)| admin::Grant {
                 role: (*role).into(),
                 tenant: (*tenant).to_owned(),
             };
@@ -183,13 +186,13 @@ impl SecuredServer {
                     sha256: key.hash().0.to_vec().into(),
                     ..Default::default()
                 }],
-                grants: roles.iter().map(grant).collect(),
+                grants: roles.iter().map(make_grant).collect(),
                 ..Default::default()
             };
 
-            let set = admin::SetIdentityRequest { identity: Some(identity) };
+            let set_request = admin::SetIdentityRequest { identity: Some(identity) };
             let mut access = AccessServiceClient::new(rig.channel.clone());
-            access.set_identity(with_deadline(set)).await.expect("an identity");
+            access.set_identity(with_deadline(set_request)).await.expect("an identity");
             keys.insert(*letter, key);
         }
 
@@ -245,16 +248,17 @@ impl SecuredServer {
         let has_all_refusals =
             |lines: &[Value]| lines.iter().filter(is_refusal_line).count() >= refused.len();
         let lines = audit::wait_for_audit_lines(&self.rig, has_all_refusals).await;
-        let written = lines.iter().filter(is_refusal_line).map(|line| {
+        let audited_refusals = lines.iter().filter(is_refusal_line).map(|line| {
             let caller = line["user.name"].as_str().and_then(|name| name.chars().next());
             (line["event.action"].as_str().expect("a name").to_owned(), caller.unwrap_or(ANONYMOUS))
         });
-        let mut written: Vec<(String, char)> = written.collect();
+        let mut audited_refusals: Vec<(String, char)> = audited_refusals.collect();
 
         refused.sort();
-        written.sort();
-        let mismatch = written.iter().zip(&refused).find(|(written, refused)| written != refused);
-        assert_eq!((mismatch, written.len()), (None, refused.len()));
+        audited_refusals.sort();
+        let mismatch =
+            audited_refusals.iter().zip(&refused).find(|(written, refused)| written != refused);
+        assert_eq!((mismatch, audited_refusals.len()), (None, refused.len()));
 
         // Neither a key nor its hash may appear in the log.
         let text = std::fs::read_to_string(self.rig.dir.path().join("audit.jsonl")).expect("a log");
@@ -290,15 +294,16 @@ async fn every_method_and_path_admits_only_permitted_roles() {
     let server = SecuredServer::start().await;
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("descriptors");
     let expected: BTreeMap<&str, &str> = METHOD_PERMISSIONS.iter().copied().collect();
-    let mut visited = 0;
-    let mut refused = Vec::new();
+    let mut checked_method_count = 0;
+    let mut refused_calls = Vec::new();
 
     for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
         let name = method.full_name().to_owned();
-        let permitted = expected.get(&*name).unwrap_or_else(|| panic!("{name} is not listed"));
-        visited += 1;
+        let permitted_callers =
+            expected.get(&*name).unwrap_or_else(|| panic!("{name} is not listed"));
+        checked_method_count += 1;
         for caller in all_callers() {
-            let allowed = if method.is_client_streaming() || method.is_server_streaming() {
+            let is_allowed = if method.is_client_streaming() || method.is_server_streaming() {
                 let code = stream_status(&server, caller, method.name()).await;
                 assert!(!is_refusal(code) || code == expected_refusal(caller).0, "{name} {caller}");
                 !is_refusal(code)
@@ -310,21 +315,25 @@ async fn every_method_and_path_admits_only_permitted_roles() {
                 let folder = package.replace('.', "/");
                 let path = format!("/{folder}/{}/{}", service.name(), method.name());
                 let response = server.http(caller, "POST", &path, &body.to_string()).await;
-                let refused = matches!(response.status, 401 | 403);
+                let is_refused = matches!(response.status, 401 | 403);
                 assert!(
-                    !refused || response.status == expected_refusal(caller).1,
+                    !is_refused || response.status == expected_refusal(caller).1,
                     "{name} {caller}"
                 );
-                !refused
+                !is_refused
             };
 
-            assert_eq!(allowed, permitted.contains(caller), "{name} as {caller}");
-            if !allowed {
-                refused.push((method.name().to_owned(), caller));
+            assert_eq!(is_allowed, permitted_callers.contains(caller), "{name} as {caller}");
+            if !is_allowed {
+                refused_calls.push((method.name().to_owned(), caller));
             }
         }
     }
-    assert_eq!(visited, METHOD_PERMISSIONS.len(), "the table lists a method that doesn't exist");
+    assert_eq!(
+        checked_method_count,
+        METHOD_PERMISSIONS.len(),
+        "the table lists a method that doesn't exist"
+    );
 
     for (path, permitted) in PATH_PERMISSIONS {
         for caller in all_callers() {
@@ -344,7 +353,7 @@ async fn every_method_and_path_admits_only_permitted_roles() {
                 } else {
                     path.rsplit('/').next().expect("a path")
                 };
-                refused.push((method.to_owned(), caller));
+                refused_calls.push((method.to_owned(), caller));
             }
         }
     }
@@ -356,10 +365,10 @@ async fn every_method_and_path_admits_only_permitted_roles() {
             [("content-type", "application/x-www-form-urlencoded"), ("authorization", &header)];
         let response = request(server.rig.addr, "POST", path, &headers, b"token=x").await;
         assert_eq!(response.json()["error"], "invalid_client", "{path}");
-        refused.push((path.rsplit('/').next().expect("a path").to_owned(), 'a'));
+        refused_calls.push((path.rsplit('/').next().expect("a path").to_owned(), 'a'));
     }
 
-    server.assert_audited(refused).await;
+    server.assert_audited(refused_calls).await;
     server.rig.stop().await;
 }
 
@@ -388,41 +397,41 @@ async fn support_role_can_revoke_only_by_subject() {
 async fn stream_status(server: &SecuredServer, caller: char, method: &str) -> Code {
     let channel = server.rig.channel.clone();
     let tenant = TENANT.to_owned();
-    let code =
+    let to_status_code =
         |status: Result<(), Status>| status.map_or_else(|status| status.code(), |()| Code::Ok);
 
     match method {
         "Pipeline" => {
             let request = server.request_as(caller, tokio_stream::empty::<v1::PipelineRequest>());
-            code(PipelineServiceClient::new(channel).pipeline(request).await.map(drop))
+            to_status_code(PipelineServiceClient::new(channel).pipeline(request).await.map(drop))
         }
         "Watch" => {
             let start = v1::watch_request::Request::Start(v1::WatchStart { tenant, from: None });
-            let first = v1::WatchRequest { request: Some(start) };
-            let request = server.request_as(caller, tokio_stream::iter([first]));
+            let start_request = v1::WatchRequest { request: Some(start) };
+            let request = server.request_as(caller, tokio_stream::iter([start_request]));
             match WatchServiceClient::new(channel).watch(request).await {
-                Ok(response) => code(response.into_inner().message().await.map(drop)),
+                Ok(response) => to_status_code(response.into_inner().message().await.map(drop)),
                 Err(status) => status.code(),
             }
         }
         "SnapshotRevocations" => {
             let request = server.request_as(caller, v1::SnapshotRevocationsRequest { tenant });
             match WatchServiceClient::new(channel).snapshot_revocations(request).await {
-                Ok(response) => code(response.into_inner().message().await.map(drop)),
+                Ok(response) => to_status_code(response.into_inner().message().await.map(drop)),
                 Err(status) => status.code(),
             }
         }
         "CreateBackup" => {
             let request = server.request_as(caller, admin::CreateBackupRequest::default());
             match BackupServiceClient::new(channel).create_backup(request).await {
-                Ok(response) => code(response.into_inner().message().await.map(drop)),
+                Ok(response) => to_status_code(response.into_inner().message().await.map(drop)),
                 Err(status) => status.code(),
             }
         }
         "ReadAuditLog" => {
             let request = server.request_as(caller, admin::ReadAuditLogRequest {});
             match AuditServiceClient::new(channel).read_audit_log(request).await {
-                Ok(response) => code(response.into_inner().message().await.map(drop)),
+                Ok(response) => to_status_code(response.into_inner().message().await.map(drop)),
                 Err(status) => status.code(),
             }
         }
@@ -469,36 +478,36 @@ async fn each_operation_in_a_pipeline_or_transaction_is_authorized_separately() 
     let server = SecuredServer::start().await;
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("descriptors");
     // Returns the JSON name and the operation name of each case of a `oneof`.
-    let fields = |message: &str, oneof: &str| -> Vec<(String, String)> {
+    let list_oneof_fields = |message: &str, oneof: &str| -> Vec<(String, String)> {
         let message = pool.get_message_by_name(message).expect("a descriptor");
         let oneof =
             message.oneofs().find(|candidate| candidate.name() == oneof).expect("its cases");
-        let field = |field: prost_reflect::FieldDescriptor| {
-            let kind = field.kind().as_message().expect("a request").name().to_owned();
-            (field.json_name().to_owned(), kind.trim_end_matches("Request").to_owned())
+        let describe_field = |describe_field: prost_reflect::FieldDescriptor| {
+            let kind = describe_field.kind().as_message().expect("a request").name().to_owned();
+            (describe_field.json_name().to_owned(), kind.trim_end_matches("Request").to_owned())
         };
-        oneof.fields().map(field).collect()
+        oneof.fields().map(describe_field).collect()
     };
 
-    let operations = fields("jeton.v1.Operation", "request");
+    let operations = list_oneof_fields("jeton.v1.Operation", "request");
     assert!(operations.len() > 35, "{operations:?}");
 
     // Build a batch with one operation of each type.
-    let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
-    let parent = format!("00-{trace}-00f067aa0ba902b7-01");
+    let trace_id = "4bf92f3577b34da6a3ce929d0e0e4736";
+    let traceparent = format!("00-{trace_id}-00f067aa0ba902b7-01");
     let batch = (1_u64..).zip(&operations).map(|(tag, (field, _))| {
         let mut operation = Map::new();
         operation.insert("tag".to_owned(), json!(tag.to_string()));
         operation.insert("deadlineMs".to_owned(), json!("5000"));
-        operation.insert("traceparent".to_owned(), json!(parent));
+        operation.insert("traceparent".to_owned(), json!(traceparent));
         operation.insert(field.clone(), json!({ "tenant": TENANT }));
         Value::Object(operation)
     });
     let batch = Value::Array(batch.collect());
 
     // All operation types that a transaction may contain.
-    let parts = fields("jeton.v1.TransactOperation", "operation");
-    assert!(parts.len() > 10, "{parts:?}");
+    let transaction_operations = list_oneof_fields("jeton.v1.TransactOperation", "operation");
+    assert!(transaction_operations.len() > 10, "{transaction_operations:?}");
 
     for caller in all_callers().filter(|caller| *caller != ANONYMOUS) {
         let codes = pipeline_codes(&server, caller, &batch).await;
@@ -510,7 +519,7 @@ async fn each_operation_in_a_pipeline_or_transaction_is_authorized_separately() 
             assert_eq!(!is_refusal(codes[&tag]), permitted.contains(caller), "{name} as {caller}");
         }
 
-        for (part, name) in &parts {
+        for (part, name) in &transaction_operations {
             let transact = json!({ "tenant": TENANT, "then": [{ part: { "tenant": TENANT } }] });
             let operation = json!([{ "tag": "1", "deadlineMs": "5000", "transact": transact }]);
             let code = pipeline_codes(&server, caller, &operation).await[&1];
@@ -519,8 +528,8 @@ async fn each_operation_in_a_pipeline_or_transaction_is_authorized_separately() 
     }
 
     // The audit lines of refused operations carry the trace id.
-    let traced = |line: &Value| is_refusal_line(&line) && line["trace.id"] == trace;
-    audit::wait_for_audit_lines(&server.rig, |lines| lines.iter().any(traced)).await;
+    let is_traced_refusal = |line: &Value| is_refusal_line(&line) && line["trace.id"] == trace_id;
+    audit::wait_for_audit_lines(&server.rig, |lines| lines.iter().any(is_traced_refusal)).await;
     server.rig.stop().await;
 }
 
@@ -559,11 +568,14 @@ async fn identity_removal_applies_immediately_even_to_open_streams() {
     }
 
     // The operator removes the identity `r`.
-    let all = server.request_as('o', admin::ListIdentitiesRequest {});
-    let all = access.list_identities(all).await.expect("a list").into_inner().identities;
-    let known = all.iter().find(|identity| identity.name == "r").expect("the identity");
-    assert!(known.keys[0].sha256.is_empty(), "hashes are not shown");
-    let removal = admin::RemoveIdentityRequest { name: "r".to_owned(), version: known.version };
+    let list_request = server.request_as('o', admin::ListIdentitiesRequest {});
+    let identities =
+        access.list_identities(list_request).await.expect("a list").into_inner().identities;
+    let stored_identity =
+        identities.iter().find(|identity| identity.name == "r").expect("the identity");
+    assert!(stored_identity.keys[0].sha256.is_empty(), "hashes are not shown");
+    let removal =
+        admin::RemoveIdentityRequest { name: "r".to_owned(), version: stored_identity.version };
     access.remove_identity(server.request_as('o', removal)).await.expect("removed");
 
     // New calls and the pending calls are refused.

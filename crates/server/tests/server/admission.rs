@@ -71,7 +71,7 @@ impl AdmissionOutcome {
     /// Determines from an error message why the node refused to admit a call. Returns `None` for
     /// errors with other causes.
     fn from_message(text: &str) -> Option<Self> {
-        let known = [
+        let known_messages = [
             ("may not", Self::Forbidden),
             ("NOAUTH", Self::Forbidden),
             ("has reached its limit", Self::OverLimit),
@@ -79,7 +79,9 @@ impl AdmissionOutcome {
             ("audit log", Self::AuditLogFails),
             ("stood still", Self::DeadlineExceeded),
         ];
-        known.into_iter().find_map(|(fragment, outcome)| text.contains(fragment).then_some(outcome))
+        known_messages
+            .into_iter()
+            .find_map(|(fragment, outcome)| text.contains(fragment).then_some(outcome))
     }
 
     fn from_redis_reply(response: &str) -> Self {
@@ -127,7 +129,7 @@ impl Caller {
     }
 
     /// Opens a Redis connection and sends `AUTH`, ignoring the reply.
-    async fn redis(&self, rig: &Rig) -> Redis {
+    async fn connect_redis(&self, rig: &Rig) -> Redis {
         let mut redis = Redis::connect(rig).await;
         redis.execute(&["AUTH", TENANT, self.key.reveal()]).await;
         redis
@@ -147,8 +149,8 @@ async fn start_node(change: impl FnOnce(&mut Config)) -> (Rig, Login) {
 
 async fn start_node_with(seams: Seams, change: impl FnOnce(&mut Config)) -> (Rig, Login) {
     let dir = tempfile::tempdir().expect("a directory");
-    let plain = config(dir.path());
-    let rig = crate::signals::start_in(dir, plain).await;
+    let base_config = config(dir.path());
+    let rig = crate::signals::start_in(dir, base_config).await;
 
     for (caller, role) in [(Caller::allowed(), "AUTH_SERVER"), (Caller::forbidden(), "AUDITOR")] {
         let hash = encode_base64(&caller.key.hash().0);
@@ -156,18 +158,19 @@ async fn start_node_with(seams: Seams, change: impl FnOnce(&mut Config)) -> (Rig
         let identity =
             json!({ "name": caller.name, "keys": [{ "sha256": hash }], "grants": grants });
         let body = json!({ "identity": identity });
-        let set = call(rig.addr, "/admin/v1/AccessService/SetIdentity", &body).await;
-        assert_eq!(set.status, 200, "{}", set.body);
+        let set_response = call(rig.addr, "/admin/v1/AccessService/SetIdentity", &body).await;
+        assert_eq!(set_response.status, 200, "{}", set_response.body);
     }
 
     let body = json!({ "tenant": TENANT, "subject": "alice", "client": CLIENT, "mint": true });
-    let created = call(rig.addr, "/v1/TokenService/CreateFamily", &body).await.json();
-    let token = created["token"].as_str().expect("a token").to_owned();
-    let login = Login { token, family: created["created"]["familyId"].clone() };
+    let family_response = call(rig.addr, "/v1/TokenService/CreateFamily", &body).await.json();
+    let token = family_response["token"].as_str().expect("a token").to_owned();
+    let login = Login { token, family: family_response["created"]["familyId"].clone() };
 
     let session = json!({ "tenant": TENANT, "session": "browser", "subject": "alice" });
-    let created = call(rig.addr, "/v1/SessionService/CreateSession", &session).await.json();
-    assert!(created["created"].is_object(), "{created}");
+    let session_response =
+        call(rig.addr, "/v1/SessionService/CreateSession", &session).await.json();
+    assert!(session_response["created"].is_object(), "{session_response}");
 
     // Restart with the OAuth clients, an audit log and the test's own settings.
     let dir = rig.stop().await;
@@ -212,7 +215,7 @@ async fn try_revoke(
             AdmissionOutcome::from_error(&response.body)
         }
     };
-    let api =
+    let call_json_api =
         async |path: &str, body: Value| post(path, &bearer_auth, JSON, body.to_string()).await;
     let global_revocation_path = "/t/acme/oauth2/global-token-revocation";
     let user = json!({ "sub_id": { "format": "opaque", "id": "alice" } });
@@ -220,27 +223,29 @@ async fn try_revoke(
     let mut bytes = [0; 16];
     OsEntropy.fill(&mut bytes).expect("random bytes");
     let tenant = TENANT.to_owned();
-    let name = v1::RequestName { id: bytes.to_vec().into(), age_ms: 0 };
+    let request_id = v1::RequestName { id: bytes.to_vec().into(), age_ms: 0 };
     let family = json!({ "tenant": TENANT, "familyId": login.family });
 
     match endpoint {
         Endpoint::Grpc => {
-            let request = Some(name);
+            let request = Some(request_id);
             let session = "browser".to_owned();
-            let end = v1::EndSessionRequest { tenant, request, session, ..Default::default() };
+            let end_request =
+                v1::EndSessionRequest { tenant, request, session, ..Default::default() };
             let mut sessions =
                 v1::session_service_client::SessionServiceClient::new(rig.channel.clone());
-            let ended = sessions.end_session(caller.authenticated(end)).await;
-            ended.map_or_else(
+            let end_result = sessions.end_session(caller.authenticated(end_request)).await;
+            end_result.map_or_else(
                 |status| AdmissionOutcome::from_error(status.message()),
                 |_| AdmissionOutcome::Admitted,
             )
         }
         Endpoint::GrpcPipeline => {
-            let request = Some(name);
+            let request = Some(request_id);
             let subject = "alice".to_owned();
-            let revoke = v1::RevokeWhereRequest { tenant, request, subject, ..Default::default() };
-            let request = Some(v1::operation::Request::RevokeWhere(revoke));
+            let revoke_request =
+                v1::RevokeWhereRequest { tenant, request, subject, ..Default::default() };
+            let request = Some(v1::operation::Request::RevokeWhere(revoke_request));
             let operation = v1::Operation { deadline_ms: 20_000, request, ..Default::default() };
             let message = v1::PipelineRequest { operations: vec![operation] };
             let stream =
@@ -253,14 +258,18 @@ async fn try_revoke(
                 _ => AdmissionOutcome::Admitted,
             }
         }
-        Endpoint::Json => api("/v1/RevocationService/RevokeFamily", family).await,
+        Endpoint::Json => call_json_api("/v1/RevocationService/RevokeFamily", family).await,
         Endpoint::JsonTransaction => {
-            let then = json!([{ "revokeFamily": { "familyId": login.family } }]);
-            api("/v1/TransactionService/Transact", json!({ "tenant": TENANT, "then": then })).await
+            let transaction_operations = json!([{ "revokeFamily": { "familyId": login.family } }]);
+            call_json_api(
+                "/v1/TransactionService/Transact",
+                json!({ "tenant": TENANT, "then": transaction_operations }),
+            )
+            .await
         }
         Endpoint::Erasure => {
             let subject = json!({ "tenant": TENANT, "subject": "alice" });
-            api("/v1/SubjectService/EraseSubject", subject).await
+            call_json_api("/v1/SubjectService/EraseSubject", subject).await
         }
         Endpoint::OAuthRevocation => {
             let content_type = "application/x-www-form-urlencoded";
@@ -270,8 +279,8 @@ async fn try_revoke(
         Endpoint::GlobalRevocationByClient => {
             post(global_revocation_path, &basic_auth, JSON, user.to_string()).await
         }
-        Endpoint::GlobalRevocationByKey => api(global_revocation_path, user).await,
-        Endpoint::SharedSignals => api("/t/acme/ssf/stream", json!({})).await,
+        Endpoint::GlobalRevocationByKey => call_json_api(global_revocation_path, user).await,
+        Endpoint::SharedSignals => call_json_api("/t/acme/ssf/stream", json!({})).await,
         Endpoint::RedisFlush => {
             AdmissionOutcome::from_redis_reply(&redis.execute(&["FLUSHDB"]).await)
         }
@@ -290,23 +299,23 @@ async fn try_revoke(
 /// Waits for a matching audit line of this caller, and checks its address and tenant.
 async fn wait_for_audit_line(rig: &Rig, name: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
     let is_match = |line: &Value| line["user.name"] == name && is_wanted(line);
-    let all = wait_for_audit_lines(rig, |lines| lines.iter().any(is_match)).await;
-    let line = all.into_iter().find(is_match).expect("the line");
+    let audit_lines = wait_for_audit_lines(rig, |lines| lines.iter().any(is_match)).await;
+    let line = audit_lines.into_iter().find(is_match).expect("the line");
     assert_eq!((&line["source.ip"], &line["jeton.tenant"]), (&json!("127.0.0.1"), &json!(TENANT)));
     line
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_endpoint_audits_revocations_and_refused_callers() {
-    let allowed = Caller::allowed();
-    let forbidden = Caller::forbidden();
+    let allowed_caller = Caller::allowed();
+    let forbidden_caller = Caller::forbidden();
     for (endpoint, action) in ENDPOINTS {
         let (rig, login) = start_node(|config| config.access_control = true).await;
 
         // A caller without permission is refused, and the refusal is audited.
-        let mut redis = forbidden.redis(&rig).await;
+        let mut redis = forbidden_caller.connect_redis(&rig).await;
         let line_count = wait_for_audit_lines(&rig, |lines| lines.len() > 1).await.len();
-        let outcome = try_revoke(&rig, endpoint, &forbidden, &login, &mut redis).await;
+        let outcome = try_revoke(&rig, endpoint, &forbidden_caller, &login, &mut redis).await;
         assert_eq!(outcome, AdmissionOutcome::Forbidden, "{endpoint:?}");
 
         let refusal =
@@ -315,18 +324,20 @@ async fn every_endpoint_audits_revocations_and_refused_callers() {
             matches!(endpoint, Endpoint::RedisFlush | Endpoint::RedisFlushInScriptTransaction);
         // For Redis, the refusal's audit line has no user name, because the caller's `AUTH` has
         // failed. The failed `AUTH` has its own audit line.
-        let name = if is_redis { Value::Null } else { forbidden.audit_name(endpoint).into() };
+        let name =
+            if is_redis { Value::Null } else { forbidden_caller.audit_name(endpoint).into() };
         assert_eq!((&refusal["user.name"], &refusal["event.outcome"]), (&name, &json!("failure")));
         assert_eq!(refusal["source.ip"], "127.0.0.1", "{endpoint:?}");
-        wait_for_audit_line(&rig, forbidden.name, |line| line["event.action"] == "redis").await;
+        wait_for_audit_line(&rig, forbidden_caller.name, |line| line["event.action"] == "redis")
+            .await;
 
         // A permitted caller's revocation is audited, without the token.
-        let mut redis = allowed.redis(&rig).await;
+        let mut redis = allowed_caller.connect_redis(&rig).await;
         assert_eq!(
-            try_revoke(&rig, endpoint, &allowed, &login, &mut redis).await,
+            try_revoke(&rig, endpoint, &allowed_caller, &login, &mut redis).await,
             AdmissionOutcome::Admitted
         );
-        let line = wait_for_audit_line(&rig, &allowed.audit_name(endpoint), |entry| {
+        let line = wait_for_audit_line(&rig, &allowed_caller.audit_name(endpoint), |entry| {
             entry["event.action"] == action
         })
         .await;
@@ -350,7 +361,7 @@ async fn every_endpoint_refuses_revocations_while_a_required_audit_log_is_unwrit
     }
 
     let caller = Caller::allowed();
-    let mut redis = caller.redis(&rig).await;
+    let mut redis = caller.connect_redis(&rig).await;
     assert_eq!(redis.execute(&["SET", "session", "alice"]).await, "OK");
 
     for (endpoint, _) in ENDPOINTS {
@@ -361,8 +372,8 @@ async fn every_endpoint_refuses_revocations_while_a_required_audit_log_is_unwrit
     // The refused calls had no effect.
     assert_eq!(redis.execute(&["GET", "session"]).await, "alice");
     let body = json!({ "tenant": TENANT, "client": CLIENT, "token": { "text": login.token } });
-    let checked = call(rig.addr, "/v1/TokenService/Validate", &body).await.json();
-    assert!(checked["active"].is_object(), "{checked}");
+    let validate_response = call(rig.addr, "/v1/TokenService/Validate", &body).await.json();
+    assert!(validate_response["active"].is_object(), "{validate_response}");
     rig.stop().await;
 }
 
@@ -385,16 +396,16 @@ async fn every_endpoint_refuses_a_write_whose_deadline_passed_during_a_stall() {
     let clock = Arc::new(SuspendedClock::default());
     let seams = Seams { clock: Arc::clone(&clock) as _, ..Seams::default() };
     let (rig, login) = start_node_with(seams, |_| {}).await;
-    let stall = |seconds: u64| clock.0.fetch_add(seconds, Ordering::AcqRel);
+    let simulate_stall = |seconds: u64| clock.0.fetch_add(seconds, Ordering::AcqRel);
     let caller = Caller::allowed();
-    let mut redis = caller.redis(&rig).await;
+    let mut redis = caller.connect_redis(&rig).await;
 
     // A write still succeeds if the node stalls for less time than the write's deadline allows.
-    stall(1);
+    simulate_stall(1);
     assert_eq!(redis.execute(&["SET", "session", "alice"]).await, "OK", "within the deadline");
 
     for (endpoint, _) in ENDPOINTS {
-        stall(TEST_TIMEOUT.as_secs());
+        simulate_stall(TEST_TIMEOUT.as_secs());
         assert_eq!(
             try_revoke(&rig, endpoint, &caller, &login, &mut redis).await,
             AdmissionOutcome::DeadlineExceeded,
@@ -402,18 +413,21 @@ async fn every_endpoint_refuses_a_write_whose_deadline_passed_during_a_stall() {
         );
     }
 
-    stall(TEST_TIMEOUT.as_secs());
+    simulate_stall(TEST_TIMEOUT.as_secs());
     let member = json!({ "nodeId": 9 });
-    let removed = call(rig.addr, "/admin/v1/ClusterService/RemoveMember", &member).await;
-    assert_eq!(AdmissionOutcome::from_error(&removed.body), AdmissionOutcome::DeadlineExceeded);
+    let remove_response = call(rig.addr, "/admin/v1/ClusterService/RemoveMember", &member).await;
+    assert_eq!(
+        AdmissionOutcome::from_error(&remove_response.body),
+        AdmissionOutcome::DeadlineExceeded
+    );
 
     // Reads are still served, and show that the refused writes had no effect.
-    let listed = call(rig.addr, "/admin/v1/TenantService/ListTenants", &json!({})).await;
-    assert_eq!(listed.status, 200, "{}", listed.body);
+    let list_response = call(rig.addr, "/admin/v1/TenantService/ListTenants", &json!({})).await;
+    assert_eq!(list_response.status, 200, "{}", list_response.body);
     assert_eq!(redis.execute(&["GET", "session"]).await, "alice");
     let body = json!({ "tenant": TENANT, "client": CLIENT, "token": { "text": login.token } });
-    let checked = call(rig.addr, "/v1/TokenService/Validate", &body).await.json();
-    assert!(checked["active"].is_object(), "{checked}");
+    let validate_response = call(rig.addr, "/v1/TokenService/Validate", &body).await.json();
+    assert!(validate_response["active"].is_object(), "{validate_response}");
     rig.stop().await;
 }
 
@@ -422,7 +436,7 @@ async fn every_endpoint_refuses_a_tenant_over_its_rate_limit() {
     let limits = Setting::from_text("[{ tenant = \"acme\", per_second = 1 }]").expect("limits");
     let (rig, login) = start_node(|config| config.limits = limits).await;
     let caller = Caller::allowed();
-    let mut redis = caller.redis(&rig).await;
+    let mut redis = caller.connect_redis(&rig).await;
 
     for (endpoint, _) in
         ENDPOINTS.into_iter().filter(|(endpoint, _)| *endpoint != Endpoint::Erasure)
@@ -444,7 +458,7 @@ async fn every_endpoint_refuses_a_tenant_over_its_rate_limit() {
 async fn every_endpoint_refuses_new_calls_during_graceful_shutdown() {
     let (mut rig, login) = start_node(|config| config.drain_ms = 60_000).await;
     let caller = Caller::allowed();
-    let mut redis = caller.redis(&rig).await;
+    let mut redis = caller.connect_redis(&rig).await;
 
     // Start a read that blocks for a minute, so that the node can't finish draining.
     let message = v1::PipelineRequest { operations: vec![blocked_read(1, 60_000)] };

@@ -31,7 +31,7 @@ struct Login {
     subject: String,
     client: String,
     device: String,
-    issued: Issued,
+    issued_token: Issued,
     issued_at: UnixMs,
     has_family_claim: bool,
     has_session_claim: bool,
@@ -48,8 +48,8 @@ impl Login {
             client: Some(&self.client),
             device: self.has_device_claim.then_some(self.device.as_str()),
             session: self.has_session_claim.then_some(self.id.as_str()),
-            family: self.has_family_claim.then_some(self.issued.family),
-            position: Some(self.issued.position),
+            family: self.has_family_claim.then_some(self.issued_token.family),
+            position: Some(self.issued_token.position),
             issued_at: Some(self.issued_at),
         }
     }
@@ -92,7 +92,7 @@ impl Fixture {
         let mut family = NewFamily::new(&subject, &client).session(&id).grant(&id);
         family = family.ip(&format!("192.0.2.{device}"));
         if let Some(parent) = parent {
-            family = family.parent(parent.issued.family);
+            family = family.parent(parent.issued_token.family);
         }
 
         let mut login = Login {
@@ -100,7 +100,7 @@ impl Fixture {
             subject,
             client,
             device,
-            issued: self.tenant.create_family(family, TEST_TIMEOUT).await?,
+            issued_token: self.tenant.create_family(family, TEST_TIMEOUT).await?,
             issued_at: UnixMs(jsonwebtoken::get_current_timestamp() * 1_000),
             has_family_claim: self.random_below(4) > 0,
             has_session_claim: self.random_below(4) > 0,
@@ -121,19 +121,19 @@ impl Fixture {
         };
 
         let claims = login.claims();
-        let mut members = json!({
+        let mut jwt_claims = json!({
             "jti": text_or_number(claims.jti),
             "sub": text_or_number(claims.subject),
             "sid": text_or_number(claims.session),
             "client_id": null,
             "jeton_device": text_or_number(claims.device),
             "jeton_family": claims.family.map(|family| hex::encode(&family.0)),
-            "jpos": text_or_number(Some(&login.issued.position.0.to_string())),
+            "jpos": text_or_number(Some(&login.issued_token.position.0.to_string())),
             "iat": login.issued_at.0 / 1_000,
         });
         // The client may be named by either of two claims.
-        members[["client_id", "azp"][self.random_below(2)]] = text_or_number(claims.client);
-        self.signer.sign(members)
+        jwt_claims[["client_id", "azp"][self.random_below(2)]] = text_or_number(claims.client);
+        self.signer.sign(jwt_claims)
     }
 
     /// Revokes or suspends a login in the way that `method` selects. After a suspension, returns
@@ -145,7 +145,7 @@ impl Fixture {
         let suspend = async |target: Suspendable| {
             tenant.suspend(target.clone(), None, TEST_TIMEOUT).await.map(|_| Some(target))
         };
-        let Login { id, subject, client, device, issued, .. } = login;
+        let Login { id, subject, client, device, issued_token, .. } = login;
 
         match method {
             0 => revoke(Cut::of_subject(subject)).await,
@@ -156,7 +156,7 @@ impl Fixture {
             5 => revoke(Cut::of_whole_tenant()).await,
             6 => revoke(Cut::of_subject(subject).ip(&format!("192.0.2.{device}"))).await,
             7 => revoke(Cut::of_subject(subject).except_session(id)).await,
-            8 => tenant.revoke_family(issued.family, None, TEST_TIMEOUT).await.map(|_| None),
+            8 => tenant.revoke_family(issued_token.family, None, TEST_TIMEOUT).await.map(|_| None),
             9 => tenant.end_session(id, None, TEST_TIMEOUT).await.map(|_| None),
             10 => tenant.require_reauthentication(subject, None, TEST_TIMEOUT).await.map(|_| None),
             11 => suspend(Suspendable::Subject(SubjectId::new(subject).expect("an id"))).await,
@@ -174,25 +174,28 @@ impl Fixture {
     /// logins. Returns whether each token is active.
     async fn assert_checks_agree(&self, step: &str) -> Result<Vec<bool>, Error> {
         let claims: Vec<_> = self.recent_logins().iter().map(Login::claims).collect();
-        let checked =
+        let check_response =
             self.tenant.check_access(&claims, Consistency::Linearizable, TEST_TIMEOUT).await?;
         let view = self.fresh_view().await?;
 
-        for (login, access) in self.recent_logins().iter().zip(&checked.value) {
+        for (login, access) in self.recent_logins().iter().zip(&check_response.value) {
             let claims = login.claims();
             let is_active = *access == Access::Active;
-            let introspected =
+            let introspection =
                 post(&self.rig, INTROSPECT, API_AUTH, &login.introspection_body).await.json();
-            assert_eq!(introspected["active"], is_active, "{step}: {claims:?} is {access:?}");
+            assert_eq!(introspection["active"], is_active, "{step}: {claims:?} is {access:?}");
 
             // Compare with the view only if the token has a family claim and a session claim.
             // Unlike the cluster, a view can't look up which login a token belongs to.
             if login.has_family_claim && login.has_session_claim {
-                let admits = view.check_or_ask(&claims, TEST_TIMEOUT).await?.allows();
-                assert!(is_active || !admits, "{step}: a view admits {claims:?}, {access:?}");
+                let is_allowed_by_view = view.check_or_ask(&claims, TEST_TIMEOUT).await?.allows();
+                assert!(
+                    is_active || !is_allowed_by_view,
+                    "{step}: a view admits {claims:?}, {access:?}"
+                );
             }
         }
-        Ok(checked.value.iter().map(|access| *access == Access::Active).collect())
+        Ok(check_response.value.iter().map(|access| *access == Access::Active).collect())
     }
 
     /// Opens a view, and waits until it reflects all earlier writes.
@@ -228,13 +231,13 @@ async fn tokens_denied_by_the_access_check_are_also_denied_by_introspection_and_
             let method = methods.swap_remove(fixture.random_below(methods.len()));
 
             // Create two logins. In half of the cases, the second is a child of the first.
-            let first = fixture.logins.len();
+            let first_login_index = fixture.logins.len();
             fixture.log_in(None).await?;
-            fixture.log_in((fixture.random_below(2) == 0).then_some(first)).await?;
+            fixture.log_in((fixture.random_below(2) == 0).then_some(first_login_index)).await?;
 
             // End the first login in two of three cases, and otherwise the second.
             let suspended = fixture
-                .end_login(&fixture.logins[first + fixture.random_below(3) / 2], method)
+                .end_login(&fixture.logins[first_login_index + fixture.random_below(3) / 2], method)
                 .await?;
             results
                 .extend(fixture.assert_checks_agree(&format!("seed {seed}, way {method}")).await?);

@@ -22,9 +22,9 @@ pub async fn wait_for_audit_lines(rig: &Rig, is_complete: impl Fn(&[Value]) -> b
     loop {
         let text = std::fs::read_to_string(&file).expect("a log");
         // Ignore a last line that is still being written.
-        let complete = text.rfind('\n').map_or("", |end| &text[..end]);
+        let complete_lines = text.rfind('\n').map_or("", |end| &text[..end]);
         let lines: Vec<Value> =
-            complete.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+            complete_lines.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
         if is_complete(&lines) {
             return lines;
         }
@@ -92,20 +92,23 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
     let headers = [("content-type", "application/json")];
     let body = json!({ "tenant": "nobody", "settings": { "shadow": true } }).to_string();
     let path = "/admin/v1/TenantService/SetTenant";
-    let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
-    let parent = format!("00-{trace}-00f067aa0ba902b7-01");
-    let traced = [headers[0], ("traceparent", &*parent)];
-    let response = request(rig.addr, "POST", path, &traced, body.as_bytes()).await;
+    let trace_id = "4bf92f3577b34da6a3ce929d0e0e4736";
+    let traceparent = format!("00-{trace_id}-00f067aa0ba902b7-01");
+    let headers_with_trace = [headers[0], ("traceparent", &*traceparent)];
+    let response = request(rig.addr, "POST", path, &headers_with_trace, body.as_bytes()).await;
     assert_ne!(response.status, 200);
 
     let entries = wait_for_audit_lines(&rig, |_| true).await;
-    let failed = entries.last().expect("a line");
+    let failure_line = entries.last().expect("a line");
     assert_eq!(
-        (&failed["event.action"], &failed["event.outcome"]),
+        (&failure_line["event.action"], &failure_line["event.outcome"]),
         (&json!("SetTenant"), &json!("failure"))
     );
-    assert_eq!(failed["jeton.request"]["settings"], json!({ "shadow": true }));
-    assert_eq!((&failed["trace.id"], &creation["trace.id"]), (&json!(trace), &Value::Null));
+    assert_eq!(failure_line["jeton.request"]["settings"], json!({ "shadow": true }));
+    assert_eq!(
+        (&failure_line["trace.id"], &creation["trace.id"]),
+        (&json!(trace_id), &Value::Null)
+    );
 
     // The audit line must not contain the credentials with which the node calls a receiver.
     let stream = json!({ "tenant": TENANT, "id": "rp", "poll": true });
@@ -113,27 +116,31 @@ async fn admin_calls_and_bulk_revocations_are_audited() {
     let path = "/admin/v1/SignalService/SetStream";
     request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
     let entries = wait_for_audit_lines(&rig, |_| true).await;
-    let set = entries.last().expect("a line");
-    assert_eq!(set["jeton.request"], json!({ "stream": stream }), "no credentials are logged");
+    let set_stream_line = entries.last().expect("a line");
+    assert_eq!(
+        set_stream_line["jeton.request"],
+        json!({ "stream": stream }),
+        "no credentials are logged"
+    );
 
     // A bulk revocation is audited with its reason and position.
-    let revoke = v1::RevokeWhereRequest {
+    let revoke_request = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: Some(v1::RequestName { id: id(7), age_ms: 0 }),
         subject: "alice".to_owned(),
         reason: "a \"stolen\" laptop".to_owned(),
         ..Default::default()
     };
-    rig.revocations().revoke_where(with_deadline(revoke)).await.expect("revoked");
+    rig.revocations().revoke_where(with_deadline(revoke_request)).await.expect("revoked");
 
-    let is_revoked = |line: &Value| line["event.action"] == "RevokeWhere";
-    let entries = wait_for_audit_lines(&rig, |lines| lines.iter().any(is_revoked)).await;
-    let revoked = entries.iter().find(|line| is_revoked(line)).expect("a line");
-    assert_eq!(revoked["jeton.request"]["reason"], "a \"stolen\" laptop");
-    assert!(revoked["jeton.position"].is_string(), "{revoked}");
+    let is_revocation_line = |line: &Value| line["event.action"] == "RevokeWhere";
+    let entries = wait_for_audit_lines(&rig, |lines| lines.iter().any(is_revocation_line)).await;
+    let revocation_line = entries.iter().find(|line| is_revocation_line(line)).expect("a line");
+    assert_eq!(revocation_line["jeton.request"]["reason"], "a \"stolen\" laptop");
+    assert!(revocation_line["jeton.position"].is_string(), "{revocation_line}");
 
-    let statuses = entries.iter().filter(|line| line["event.action"] == "GetStatus");
-    assert_eq!(statuses.count(), 0, "status requests are not audited");
+    let get_status_lines = entries.iter().filter(|line| line["event.action"] == "GetStatus");
+    assert_eq!(get_status_lines.count(), 0, "status requests are not audited");
     rig.stop().await;
 }
 
@@ -160,9 +167,13 @@ async fn unwritable_audit_log_blocks_admin_calls_only_if_auditing_is_required() 
             drop(result.expect("the log need not be written"))
         }
 
-        let page = request(rig.addr, "GET", "/metrics", &[], b"").await.body;
-        let lost = page.lines().find(|line| line.contains("audit_lines_total{result=\"lost\"}"));
-        assert!(lost.is_some_and(|line| !line.ends_with(" 0")), "{lost:?}");
+        let metrics_text = request(rig.addr, "GET", "/metrics", &[], b"").await.body;
+        let lost_lines_metric =
+            metrics_text.lines().find(|line| line.contains("audit_lines_total{result=\"lost\"}"));
+        assert!(
+            lost_lines_metric.is_some_and(|line| !line.ends_with(" 0")),
+            "{lost_lines_metric:?}"
+        );
         rig.stop().await;
     }
 }
@@ -193,17 +204,17 @@ async fn call_is_audited_even_if_the_caller_disconnects() {
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let request = admin::ListTenantsRequest { page_size: 100, ..Default::default() };
-        let listed =
+        let list_response =
             rig.tenants().list_tenants(with_deadline(request)).await.expect("tenants").into_inner();
         let audited_count =
             wait_for_audit_lines(&rig, |_| true).await.iter().filter(is_creation_line).count();
-        if audited_count == listed.tenants.len() && audited_count > 1 {
+        if audited_count == list_response.tenants.len() && audited_count > 1 {
             break;
         }
         assert!(
             Instant::now() < deadline,
             "{} tenants exist, and {audited_count} have lines",
-            listed.tenants.len()
+            list_response.tenants.len()
         );
         sleep(Duration::from_millis(20)).await;
     }
@@ -224,13 +235,13 @@ async fn wrong_client_secrets_are_throttled() {
     rig.create_tenant().await;
 
     let headers = [("content-type", "application/x-www-form-urlencoded")];
-    let guess = |n: usize| {
+    let guess_secret = |n: usize| {
         let form = format!("token=x&client_id=web&client_secret=guess{n}");
         async move { request(rig.addr, "POST", "/oauth2/revoke", &headers, form.as_bytes()).await }
     };
 
     let started = Instant::now();
-    let responses = futures::future::join_all((0..16).map(guess)).await;
+    let responses = futures::future::join_all((0..16).map(guess_secret)).await;
     assert!(responses.iter().all(|response| response.json()["error"] == "invalid_client"));
     assert!(started.elapsed() >= Duration::from_millis(600), "{:?}", started.elapsed());
     rig.stop().await;
@@ -242,9 +253,10 @@ async fn shutdown_flushes_a_burst_of_logouts_to_the_audit_log() {
     let rig = start_with_audit_log().await;
     rig.family(1).await;
     let revoke = |tag: u64| {
-        let name = v1::RequestName { id: u128::from(tag).to_be_bytes().to_vec().into(), age_ms: 0 };
+        let request_id =
+            v1::RequestName { id: u128::from(tag).to_be_bytes().to_vec().into(), age_ms: 0 };
         let tenant = TENANT.to_owned();
-        let request = Some(name);
+        let request = Some(request_id);
         let revoke =
             v1::RevokeFamilyRequest { tenant, request, family_id: id(1), ..Default::default() };
         operation(tag, v1::operation::Request::RevokeFamily(revoke))

@@ -31,7 +31,7 @@ async fn wait_for_metric(rig: &Rig, metric: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_writes_a_backup_verifies_it_by_a_test_restore_and_deletes_old_backups() {
+async fn leader_replaces_old_backups_with_a_verified_new_one() {
     // Start the node once to learn the cluster id, which backup names contain.
     let rig = Rig::start().await;
     let cluster = jeton_core::text::hex::encode(&rig.status().await.cluster_id);
@@ -65,17 +65,17 @@ async fn leader_writes_a_backup_verifies_it_by_a_test_restore_and_deletes_old_ba
     wait_for_metric(&rig, "jeton_backup_trial_time_seconds ").await;
     wait_for_metric(&rig, "jeton_backup_time_seconds ").await;
 
-    let mut remaining = file_names(&folder);
-    remaining.retain(|name| !unrelated.contains(&&**name) && !future_dated.contains(name));
-    assert_eq!(remaining.len(), 2, "{remaining:?}");
-    assert_eq!(remaining[0], backup_name(2022), "the newest old backup is retained");
+    let mut remaining_files = file_names(&folder);
+    remaining_files.retain(|name| !unrelated.contains(&&**name) && !future_dated.contains(name));
+    assert_eq!(remaining_files.len(), 2, "{remaining_files:?}");
+    assert_eq!(remaining_files[0], backup_name(2022), "the newest old backup is retained");
     assert_eq!(file_names(&folder).len(), 6, "unrelated and future-dated files remain");
 
     // The new backup can be decrypted with the passphrase, and contains the tenant.
     let passphrase = TypedPassphrase::parse(PASSPHRASE.as_bytes()).unwrap();
     let verified = passphrase
         .open(&offline::OperatorKeys::default(), |key| {
-            offline::verify(&folder.join(&remaining[1]), key)
+            offline::verify(&folder.join(&remaining_files[1]), key)
         })
         .unwrap();
     assert!(
@@ -123,14 +123,14 @@ async fn hanging_read_of_backup_passphrase_is_reported_and_the_backup_is_retried
     // never writes, so the node's read hangs.
     let open = move || std::fs::OpenOptions::new().write(true).open(&pipe).map(|file| (file, pipe));
     let (_writer, pipe) = tokio::task::spawn_blocking(open).await.unwrap().unwrap();
-    let advance = async |seconds| {
+    let advance_clock = async |seconds| {
         tokio::time::pause();
         tokio::time::advance(std::time::Duration::from_secs(seconds)).await;
         tokio::time::resume();
     };
 
     // After 30 s, the blocked read is reported as a problem.
-    advance(30).await;
+    advance_clock(30).await;
     wait_for_metric(&rig, "jeton_problems{problem=\"backup_failed\",severity=\"warning\"} 1").await;
 
     // Replace the pipe with a regular file, so that the next attempt can read it.
@@ -140,7 +140,7 @@ async fn hanging_read_of_backup_passphrase_is_reported_and_the_backup_is_retried
     // Advance the clock twice: until the blocked read of the passphrase times out, and then until
     // the backup is retried.
     for seconds in [90, 60] {
-        advance(seconds).await;
+        advance_clock(seconds).await;
         assert_eq!(get(rig.addr, "/livez").await.status, 200);
     }
 

@@ -28,32 +28,33 @@ async fn call_without_a_valid_deadline_is_refused() {
     let rig = Rig::start().await;
     let mut tokens = rig.tokens();
 
-    let missing = tokens
+    let missing_deadline_error = tokens
         .create_family(Request::new(create_family_request(1)))
         .await
         .expect_err("no deadline");
     expect_failure(
-        &missing,
+        &missing_deadline_error,
         Code::InvalidArgument,
         "DEADLINE_MISSING",
         "set one in your gRPC client",
     );
-    assert!(Failure::from(&missing).not_executed);
+    assert!(Failure::from(&missing_deadline_error).not_executed);
 
-    let malformed = tokens
+    let malformed_deadline_error = tokens
         .create_family(with_grpc_timeout(create_family_request(1), "soon"))
         .await
         .expect_err("the timeout is malformed");
     expect_failure(
-        &malformed,
+        &malformed_deadline_error,
         Code::InvalidArgument,
         "INVALID_REQUEST",
         "grpc-timeout is malformed",
     );
 
-    let get = admin::GetTenantRequest { tenant: "acme".into() };
-    let missing = rig.tenants().get_tenant(Request::new(get)).await.expect_err("no deadline");
-    expect_failure(&missing, Code::InvalidArgument, "DEADLINE_MISSING", "deadline");
+    let get_request = admin::GetTenantRequest { tenant: "acme".into() };
+    let missing_deadline_error =
+        rig.tenants().get_tenant(Request::new(get_request)).await.expect_err("no deadline");
+    expect_failure(&missing_deadline_error, Code::InvalidArgument, "DEADLINE_MISSING", "deadline");
 
     // None of the calls was executed.
     let lookup =
@@ -95,7 +96,7 @@ async fn invalid_fields_are_named_in_the_error() {
     let rig = Rig::start().await;
     let mut tokens = rig.tokens();
     type Corruption = fn(&mut v1::CreateFamilyRequest);
-    let table: [(&str, &str, Corruption); 6] = [
+    let cases: [(&str, &str, Corruption); 6] = [
         ("payload", "65537 bytes: the limit is 65536", |r| r.payload = vec![0; 65_537].into()),
         ("tenant", "is empty", |r| r.tenant.clear()),
         ("subject", "is empty", |r| r.subject.clear()),
@@ -104,7 +105,7 @@ async fn invalid_fields_are_named_in_the_error() {
         ("secret_digest", "exactly 16", |r| r.secret_digest = vec![0; 32].into()),
     ];
 
-    for (field, expected, corrupt) in table {
+    for (field, expected, corrupt) in cases {
         let mut request = create_family_request(1);
         corrupt(&mut request);
         let status = tokens.create_family(with_deadline(request)).await.expect_err("invalid field");
@@ -174,13 +175,13 @@ async fn a_call_to_an_unknown_service_is_refused() {
 async fn garbage_bytes_close_only_their_own_connection() {
     let rig = Rig::start().await;
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"\x00\x01\x02\x03 not a preface at all", b""] {
-        let mut raw = TcpStream::connect(rig.addr).await.expect("a connection");
-        raw.write_all(garbage).await.expect("sent");
-        raw.shutdown().await.expect("closed");
+        let mut tcp_stream = TcpStream::connect(rig.addr).await.expect("a connection");
+        tcp_stream.write_all(garbage).await.expect("sent");
+        tcp_stream.shutdown().await.expect("closed");
         let mut response = Vec::new();
         // Either a reset or a clean close is acceptable.
-        let ended = timeout(TEST_TIMEOUT, raw.read_to_end(&mut response)).await;
-        assert!(ended.is_ok(), "the connection was left open");
+        let read_result = timeout(TEST_TIMEOUT, tcp_stream.read_to_end(&mut response)).await;
+        assert!(read_result.is_ok(), "the connection was left open");
     }
 
     // The node still serves other connections.

@@ -39,16 +39,16 @@ async fn logins_are_listed_newest_first_and_subjects_are_found_by_prefix() {
     }
 
     // Read all pages of the listing.
-    let mut listed = Vec::new();
+    let mut listed_logins = Vec::new();
     let mut page_token = json!("");
-    while listed.is_empty() || page_token != "" {
+    while listed_logins.is_empty() || page_token != "" {
         let request = json!({ "kind": "LOGIN_KIND_FAMILY", "pageToken": page_token });
         let mut page = browse(&rig, "ListLogins", request).await;
-        listed.extend(field_values(&page["items"], "subject"));
+        listed_logins.extend(field_values(&page["items"], "subject"));
         page_token = page["nextPageToken"].take();
     }
     names.reverse();
-    assert_eq!(listed, names);
+    assert_eq!(listed_logins, names);
 
     // The search ignores case, and also finds a subject that has only a session.
     call_ok(
@@ -57,8 +57,11 @@ async fn logins_are_listed_newest_first_and_subjects_are_found_by_prefix() {
         json!({ "subject": "marion", "session": "s" }),
     )
     .await;
-    let found = browse(&rig, "FindSubjects", json!({ "prefix": "MARI" })).await;
-    assert_eq!(found["subjects"], json!(["mari", "Marie", "marion", "maria@example.com"]));
+    let search_response = browse(&rig, "FindSubjects", json!({ "prefix": "MARI" })).await;
+    assert_eq!(
+        search_response["subjects"],
+        json!(["mari", "Marie", "marion", "maria@example.com"])
+    );
     assert_eq!(browse(&rig, "FindSubjects", json!({ "prefix": "user" })).await["more"], true);
     rig.stop().await;
 }
@@ -77,10 +80,10 @@ async fn token_theft_event_shows_its_subject_until_that_subject_is_erased() {
 
     // The events survive a restart.
     let rig = Rig::start_in(rig.stop().await).await;
-    let thefts = json!({ "kind": "EVENT_KIND_THEFT" });
+    let theft_filter = json!({ "kind": "EVENT_KIND_THEFT" });
     let alice = json!({ "subject": "alice" });
-    let listed = browse(&rig, "ListEvents", thefts.clone()).await;
-    assert_eq!(field_values(&listed["events"], "subject"), ["alice"]);
+    let theft_events = browse(&rig, "ListEvents", theft_filter.clone()).await;
+    assert_eq!(field_values(&theft_events["events"], "subject"), ["alice"]);
     let timeline = browse(&rig, "GetTimeline", alice.clone()).await;
     let kinds = ["EVENT_KIND_SIGN_IN", "EVENT_KIND_REFRESH", "EVENT_KIND_THEFT"];
     assert_eq!(field_values(&timeline["events"], "kind"), kinds);
@@ -91,7 +94,10 @@ async fn token_theft_event_shows_its_subject_until_that_subject_is_erased() {
         call_ok(&rig, "/v1/SubjectService/EraseSubject", alice.clone()).await["nextPageToken"],
         ""
     );
-    assert_eq!(field_values(&browse(&rig, "ListEvents", thefts).await["events"], "subject"), [""]);
+    assert_eq!(
+        field_values(&browse(&rig, "ListEvents", theft_filter).await["events"], "subject"),
+        [""]
+    );
     assert_eq!(browse(&rig, "GetTimeline", alice).await["events"], json!([]));
     rig.stop().await;
 }
@@ -132,13 +138,13 @@ async fn clients_of_a_deleted_tenant_do_not_fall_back_to_another_tenant() {
     let token = log_in(&rig, "alice", "web").await;
 
     // Deleting a tenant must be confirmed with `forever`.
-    let delete = "/admin/v1/TenantService/DeleteTenant";
-    assert_eq!(call(rig.addr, delete, &json!({ "tenant": TENANT })).await.status, 400);
-    call_ok(&rig, delete, json!({ "forever": true })).await;
+    let delete_path = "/admin/v1/TenantService/DeleteTenant";
+    assert_eq!(call(rig.addr, delete_path, &json!({ "tenant": TENANT })).await.status, 400);
+    call_ok(&rig, delete_path, json!({ "forever": true })).await;
 
     let request = json!({ "client": "web", "token": { "text": token } });
-    let rotated = call_ok(&rig, "/v1/TokenService/Rotate", request).await;
-    assert_eq!(rotated["refusal"]["code"], "CODE_TENANT_UNKNOWN");
+    let rotate_response = call_ok(&rig, "/v1/TokenService/Rotate", request).await;
+    assert_eq!(rotate_response["refusal"]["code"], "CODE_TENANT_UNKNOWN");
 
     let mut redis = Redis::connect(&rig).await;
     redis.execute(&["AUTH", TENANT, "any"]).await;

@@ -28,12 +28,12 @@ async fn start_cluster() -> Vec<Rig> {
 
 /// Starts a three-node cluster, applying `change` to each node's configuration.
 pub async fn start_cluster_with(change: fn(Config) -> Config) -> Vec<Rig> {
-    let starting = peer_address_lists().map(|peers| {
+    let starting_nodes = peer_address_lists().map(|peers| {
         let dir = tempfile::tempdir().expect("a directory");
         let config = change(member_config(config(dir.path()), &peers));
         Rig::start_with(dir, config)
     });
-    join_all(starting).await
+    join_all(starting_nodes).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,24 +52,31 @@ async fn token_can_be_created_rotated_and_validated_on_different_nodes() {
     // Write through the first follower. When the second follower is called, it may not have applied
     // the tenant, its key or the family yet, and must catch up first.
     follower_a.create_tenant().await;
-    let first = follower_b.family(1).await;
-    let response =
-        follower_a.tokens().rotate(with_deadline(first.rotate(10))).await.expect("a response");
-    let second = first.next(&expect_rotated(response.into_inner()));
+    let first_token = follower_b.family(1).await;
+    let response = follower_a
+        .tokens()
+        .rotate(with_deadline(first_token.rotate(10)))
+        .await
+        .expect("a response");
+    let second_token = first_token.next(&expect_rotated(response.into_inner()));
 
     // Every node accepts the successor, and replays the rotation with the same result.
     for rig in &rigs {
-        let validated =
-            rig.tokens().validate(with_deadline(second.validate())).await.expect("a response");
-        let outcome = validated.into_inner().outcome;
+        let validate_response = rig
+            .tokens()
+            .validate(with_deadline(second_token.validate()))
+            .await
+            .expect("a response");
+        let outcome = validate_response.into_inner().outcome;
         assert!(matches!(outcome, Some(v1::validate_response::Outcome::Active(_))), "{outcome:?}");
 
-        let retry = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("a response");
+        let retry =
+            rig.tokens().rotate(with_deadline(first_token.rotate(10))).await.expect("a response");
         let outcome = retry.into_inner().outcome;
         let Some(v1::rotate_response::Outcome::Replayed(replayed)) = outcome else {
             panic!("not replayed: {outcome:?}")
         };
-        assert_eq!(replayed.token.map(|t| t.mac), Some(second.token.mac.clone()));
+        assert_eq!(replayed.token.map(|t| t.mac), Some(second_token.token.mac.clone()));
     }
 
     for rig in rigs {

@@ -21,8 +21,8 @@ fn load_error(layers: &Layers) -> String {
 fn the_default_file_documents_every_key_and_loads_as_the_defaults() {
     let text = Config::default_file();
     for key in KEYS {
-        let forms = [format!("\n{} = ", key.name), format!("\n# {} = ", key.name)];
-        assert!(forms.iter().any(|line| text.contains(line)), "{}", key.name);
+        let expected_line_starts = [format!("\n{} = ", key.name), format!("\n# {} = ", key.name)];
+        assert!(expected_line_starts.iter().any(|line| text.contains(line)), "{}", key.name);
         assert!(key.doc.iter().any(|line| line.contains("Default")), "{}", key.name);
     }
     assert_eq!(layers_with_file(&text).load().expect("it loads"), Config::default());
@@ -36,8 +36,11 @@ fn timers_follow_the_timing_preset_unless_overridden() {
     for line in ["\n# heartbeat_ms = 80\n", "\n# election_min_ms = 250\n"] {
         assert!(text.contains(line), "{text}");
     }
-    let regions = text.replace("timing = \"local\"", "timing = \"regions\"");
-    assert_eq!(layers_with_file(&regions).load().expect("valid settings").heartbeat_ms, None);
+    let regions_config = text.replace("timing = \"local\"", "timing = \"regions\"");
+    assert_eq!(
+        layers_with_file(&regions_config).load().expect("valid settings").heartbeat_ms,
+        None
+    );
 
     // The error names both conflicting settings, and explains that `election_min_ms` comes from the
     // `timing` preset.
@@ -141,14 +144,14 @@ fn an_error_in_the_toml_names_its_line() {
 
 #[test]
 fn error_for_an_unreadable_config_file_contains_its_path() {
-    let missing = PathBuf::from("/nonexistent/jeton.toml");
-    let error = Layers::default().with_file(&missing).expect_err("no such file");
+    let missing_path = PathBuf::from("/nonexistent/jeton.toml");
+    let error = Layers::default().with_file(&missing_path).expect_err("no such file");
     assert!(error.to_string().contains("/nonexistent/jeton.toml"), "{error}");
 }
 
 #[test]
 fn values_out_of_bounds_are_all_reported_at_once() {
-    let table = [
+    let cases = [
         ("heartbeat_ms = 9", "heartbeat_ms is 9: it must be at least 10"),
         ("election_min_ms = 239", "at least three heartbeats, 240"),
         ("election_max_ms = 250", "above election_min_ms, 250"),
@@ -191,7 +194,7 @@ fn values_out_of_bounds_are_all_reported_at_once() {
         ),
     ];
 
-    for (text, expected) in table {
+    for (text, expected) in cases {
         let message = load_error(&layers_with_file(text));
         assert!(message.contains(expected), "{text}: {message}");
     }

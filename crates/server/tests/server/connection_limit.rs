@@ -37,7 +37,7 @@ async fn idle_client(rig: &Rig) -> TcpStream {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_at_its_connection_limit_stays_ready_and_reports_the_problem() {
     let rig = start_server(2).await;
-    let idle = idle_client(&rig).await;
+    let idle_connection = idle_client(&rig).await;
 
     // Open many connections beyond the limit. A health check on a newer connection is still served.
     let excess_connections = join_all((0..100).map(|_| TcpStream::connect(rig.addr))).await;
@@ -46,10 +46,10 @@ async fn node_at_its_connection_limit_stays_ready_and_reports_the_problem() {
         assert_eq!((response.status, response.body.as_str()), (200, "ok\n"), "{path}");
     }
 
-    let page = get(rig.addr, "/metrics").await.body;
+    let metrics_text = get(rig.addr, "/metrics").await.body;
     let problem_line = "jeton_problems{problem=\"connections_exhausted\",severity=\"warning\"} 1";
     for line in ["jeton_ready 1", problem_line] {
-        assert!(page.lines().any(|l| l == line), "{line} is not in\n{page}");
+        assert!(metrics_text.lines().any(|l| l == line), "{line} is not in\n{metrics_text}");
     }
 
     // A gRPC connection beyond the limit can request health and status, but nothing else.
@@ -63,38 +63,38 @@ async fn node_at_its_connection_limit_stays_ready_and_reports_the_problem() {
     assert!(status.expect("the status is served beyond the limit").into_inner().ready);
 
     let request = with_grpc_timeout(admin::ListTenantsRequest::default(), "300m");
-    let refused = TenantServiceClient::new(excess_channel).list_tenants(request).await;
-    let refused = Failure::from(&refused.expect_err("other calls are refused"));
-    assert_eq!((refused.code, &*refused.reason), (Code::ResourceExhausted, "OVERLOADED"));
-    assert!(refused.not_executed && refused.message.contains("connections_max"), "{refused}");
+    let list_result = TenantServiceClient::new(excess_channel).list_tenants(request).await;
+    let failure = Failure::from(&list_result.expect_err("other calls are refused"));
+    assert_eq!((failure.code, &*failure.reason), (Code::ResourceExhausted, "OVERLOADED"));
+    assert!(failure.not_executed && failure.message.contains("connections_max"), "{failure}");
 
-    drop((idle, excess_connections));
+    drop((idle_connection, excess_connections));
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn call_beyond_the_connection_limit_is_served_once_another_connection_closes() {
     let rig = start_server(2).await;
-    let idle = idle_client(&rig).await;
+    let idle_connection = idle_client(&rig).await;
     let addr = rig.addr;
-    let pending =
+    let pending_call =
         tokio::spawn(
             async move { call(addr, "/admin/v1/TenantService/ListTenants", &json!({})).await },
         );
 
-    let excess = "jeton_client_connections_over_limit 2";
+    let over_limit_metric = "jeton_client_connections_over_limit 2";
     let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     // Wait until the metrics show two connections beyond the limit: the connection of the waiting
     // call, and that of the metrics request itself.
-    while !get(addr, "/metrics").await.body.lines().any(|line| line == excess) {
+    while !get(addr, "/metrics").await.body.lines().any(|line| line == over_limit_metric) {
         assert!(tokio::time::Instant::now() < deadline, "the waiting call was never counted");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert!(!pending.is_finished());
+    assert!(!pending_call.is_finished());
 
     // Closing the idle connection frees a slot for the waiting call.
-    drop(idle);
-    let response = timeout(TEST_TIMEOUT, pending).await.expect("in time").expect("no panic");
+    drop(idle_connection);
+    let response = timeout(TEST_TIMEOUT, pending_call).await.expect("in time").expect("no panic");
     assert_eq!(response.status, 200, "{response:?}");
     rig.stop().await;
 }

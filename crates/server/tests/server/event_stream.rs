@@ -138,37 +138,38 @@ fn assert_cutoff(event: &Event, subject: &str, position: u64) {
 async fn reconnecting_client_resumes_after_its_last_event_id() {
     let rig = Rig::start().await;
     let mut source = EventSource::open(&rig, "tenant=acme", None).await;
-    let started = source.next().await;
-    assert_eq!(started.event, "started");
+    let start_event = source.next().await;
+    assert_eq!(start_event.event, "started");
 
-    let first = revoke_subject(&rig, "alice", 20).await;
-    let alice = source.next_skipping_fresh().await;
-    assert_cutoff(&alice, "alice", first);
+    let first_revocation = revoke_subject(&rig, "alice", 20).await;
+    let alice_event = source.next_skipping_fresh().await;
+    assert_cutoff(&alice_event, "alice", first_revocation);
 
     // The node periodically sends a `fresh` event with its position. A client can resume from that
     // event's id, as from any other.
-    let fresh = source.next().await;
-    assert_eq!(fresh.event, "fresh");
-    let position: u64 = fresh.data["position"].as_str().expect("text").parse().expect("a number");
-    assert!(position >= first && fresh.id.is_some());
-    let age_ms = fresh.data["ageMs"].as_str().expect("text").parse::<u64>();
-    assert!(age_ms.is_ok(), "the event must report its age: {fresh:?}");
+    let freshness_event = source.next().await;
+    assert_eq!(freshness_event.event, "fresh");
+    let position: u64 =
+        freshness_event.data["position"].as_str().expect("text").parse().expect("a number");
+    assert!(position >= first_revocation && freshness_event.id.is_some());
+    let age_ms = freshness_event.data["ageMs"].as_str().expect("text").parse::<u64>();
+    assert!(age_ms.is_ok(), "the event must report its age: {freshness_event:?}");
 
     // Bob is revoked while no client is connected.
     drop(source);
-    let second = revoke_subject(&rig, "bob", 21).await;
+    let second_revocation = revoke_subject(&rig, "bob", 21).await;
 
-    let mut resumed =
-        EventSource::open(&rig, "tenant=acme&snapshot=true", alice.id.as_deref()).await;
-    assert_eq!(resumed.next().await.event, "started", "a resumed stream has no snapshot");
-    assert_cutoff(&resumed.next_skipping_fresh().await, "bob", second);
+    let mut resumed_stream =
+        EventSource::open(&rig, "tenant=acme&snapshot=true", alice_event.id.as_deref()).await;
+    assert_eq!(resumed_stream.next().await.event, "started", "a resumed stream has no snapshot");
+    assert_cutoff(&resumed_stream.next_skipping_fresh().await, "bob", second_revocation);
 
     // The cursor can also be passed in the URL.
-    let from = format!("tenant=acme&from={}", started.id.expect("an id"));
-    let mut third = EventSource::open(&rig, &from, None).await;
-    assert_eq!(third.next().await.event, "started");
-    assert_cutoff(&third.next_skipping_fresh().await, "alice", first);
-    assert_cutoff(&third.next_skipping_fresh().await, "bob", second);
+    let from = format!("tenant=acme&from={}", start_event.id.expect("an id"));
+    let mut third_stream = EventSource::open(&rig, &from, None).await;
+    assert_eq!(third_stream.next().await.event, "started");
+    assert_cutoff(&third_stream.next_skipping_fresh().await, "alice", first_revocation);
+    assert_cutoff(&third_stream.next_skipping_fresh().await, "bob", second_revocation);
     rig.stop().await;
 }
 
@@ -178,15 +179,18 @@ async fn reconnecting_client_resumes_after_its_last_event_id() {
 async fn event_stream_catches_up_to_the_position_that_a_read_returned() {
     let rig = Rig::start().await;
     let mut source = EventSource::open(&rig, "tenant=acme", None).await;
-    let revoked = revoke_subject(&rig, "alice", 20).await;
+    let revocation_position = revoke_subject(&rig, "alice", 20).await;
 
     let body = json!({ "tenant": TENANT, "tokens": [{ "subject": "bob", "client": "web" }] });
     let response = call(rig.addr, "/v1/RevocationService/CheckAccess", &body).await;
     assert_eq!(response.status, 200, "{response:?}");
     let response: Value = serde_json::from_str(&response.body).expect("JSON");
     let text = response["read"]["position"].as_str().expect("a position");
-    let read = text.parse::<u64>().expect("a number");
-    assert!(read >= revoked, "the read must cover the acknowledged revocation");
+    let read_position = text.parse::<u64>().expect("a number");
+    assert!(
+        read_position >= revocation_position,
+        "the read must cover the acknowledged revocation"
+    );
 
     let mut positions = Vec::new();
     loop {
@@ -194,11 +198,14 @@ async fn event_stream_catches_up_to_the_position_that_a_read_returned() {
         let position = event.data["at"]["position"].as_str().or(event.data["position"].as_str());
         positions
             .push(position.expect("each event has a position").parse::<u64>().expect("a number"));
-        if positions.last() >= Some(&read) {
+        if positions.last() >= Some(&read_position) {
             break;
         }
     }
-    assert!(positions.contains(&revoked), "the stream skipped the revocation: {positions:?}");
+    assert!(
+        positions.contains(&revocation_position),
+        "the stream skipped the revocation: {positions:?}"
+    );
     rig.stop().await;
 }
 
@@ -217,36 +224,37 @@ async fn stream_can_start_with_a_snapshot() {
         assert_cutoff(&event, &format!("subject {number}"), *position);
         assert_eq!(event.id, None, "a snapshot can't be resumed halfway");
     }
-    let complete = source.next().await;
-    assert_eq!(complete.event, "complete");
+    let snapshot_complete_event = source.next().await;
+    assert_eq!(snapshot_complete_event.event, "complete");
 
     // Later revocations follow the snapshot, and a client can resume from its end.
-    let next = revoke_subject(&rig, "later", 200).await;
-    assert_cutoff(&source.next_skipping_fresh().await, "later", next);
-    let mut resumed =
-        EventSource::open(&rig, "tenant=acme&snapshot=true", complete.id.as_deref()).await;
-    assert_eq!(resumed.next().await.event, "started");
-    assert_cutoff(&resumed.next_skipping_fresh().await, "later", next);
+    let later_revocation = revoke_subject(&rig, "later", 200).await;
+    assert_cutoff(&source.next_skipping_fresh().await, "later", later_revocation);
+    let mut resumed_stream =
+        EventSource::open(&rig, "tenant=acme&snapshot=true", snapshot_complete_event.id.as_deref())
+            .await;
+    assert_eq!(resumed_stream.next().await.event, "started");
+    assert_cutoff(&resumed_stream.next_skipping_fresh().await, "later", later_revocation);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn resuming_from_an_expired_or_foreign_cursor_resets_the_clients_last_event_id() {
+async fn invalid_cursor_resets_the_last_event_id() {
     let rig = Rig::start().await;
     let mut source = EventSource::open(&rig, "tenant=acme", None).await;
     let id = source.next().await.id.expect("an id");
 
     // Derive two unusable cursors from a valid one: a day old, and from another cluster.
-    let mut parts = id.split('.').map(str::to_owned);
-    let mut part = || parts.next().expect("three parts");
-    let cluster = part();
-    let position = part();
-    let timestamp = part();
+    let mut cursor_fields = id.split('.').map(str::to_owned);
+    let mut next_cursor_field = || cursor_fields.next().expect("three parts");
+    let cluster = next_cursor_field();
+    let position = next_cursor_field();
+    let timestamp = next_cursor_field();
     let long_ago = timestamp.parse::<u64>().expect("a number") - 24 * 60 * 60 * 1_000;
-    let old = format!("{cluster}.{position}.{long_ago}");
+    let expired_cursor = format!("{cluster}.{position}.{long_ago}");
     let other_cluster = format!("{}.{position}.{timestamp}", "09".repeat(16));
 
-    for (cursor, reason) in [(old, "COMPACTED"), (other_cluster, "WRONG_CLUSTER")] {
+    for (cursor, reason) in [(expired_cursor, "COMPACTED"), (other_cluster, "WRONG_CLUSTER")] {
         let mut source = EventSource::open(&rig, "tenant=acme&snapshot=true", Some(&cursor)).await;
         let event = source.next().await;
         assert_eq!((event.event.as_str(), event.id.as_deref()), ("compacted", Some("")));
@@ -278,7 +286,7 @@ async fn resuming_from_an_expired_or_foreign_cursor_resets_the_clients_last_even
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stale_cursor_in_the_url_is_reported_and_then_overridden_by_last_event_id() {
+async fn last_event_id_overrides_a_stale_cursor_in_the_url() {
     let rig = Rig::start().await;
     let position = revoke_subject(&rig, "alice", 20).await;
     let query = format!("tenant=acme&from={}.1.1", "09".repeat(16));
@@ -287,12 +295,13 @@ async fn stale_cursor_in_the_url_is_reported_and_then_overridden_by_last_event_i
     assert_eq!(source.next().await.event, "compacted");
     assert_eq!(source.next().await.event, "snapshot", "a snapshot must follow");
     assert_cutoff(&source.next().await, "alice", position);
-    let complete = source.next().await;
-    assert_eq!(complete.event, "complete");
+    let snapshot_complete_event = source.next().await;
+    assert_eq!(snapshot_complete_event.event, "complete");
 
     // A browser reconnects with the same URL, and adds `Last-Event-ID`.
-    let mut resumed = EventSource::open(&rig, &query, complete.id.as_deref()).await;
-    assert_eq!(resumed.next().await.event, "started", "the header overrides the URL");
+    let mut resumed_stream =
+        EventSource::open(&rig, &query, snapshot_complete_event.id.as_deref()).await;
+    assert_eq!(resumed_stream.next().await.event, "started", "the header overrides the URL");
     rig.stop().await;
 }
 
@@ -308,12 +317,15 @@ async fn event_stream_sends_an_end_event_if_the_cluster_has_no_majority() {
     }
 
     let mut source = EventSource::open(&survivor, "tenant=acme&snapshot=true", None).await;
-    let end = source.next().await;
-    assert_eq!(end.event, "end", "{end:?}");
+    let end_event = source.next().await;
+    assert_eq!(end_event.event, "end", "{end_event:?}");
     assert_eq!(source.try_next().await, None);
 
-    let plain = get(survivor.addr, &format!("{PATH}?tenant=acme&snapshot=true")).await;
-    assert!([503, 504].contains(&plain.status), "other clients get a status: {plain:?}");
+    let http_response = get(survivor.addr, &format!("{PATH}?tenant=acme&snapshot=true")).await;
+    assert!(
+        [503, 504].contains(&http_response.status),
+        "other clients get a status: {http_response:?}"
+    );
     survivor.stop().await;
 }
 
@@ -323,8 +335,11 @@ async fn shutdown_sends_an_end_event() {
     let mut source = EventSource::open(&rig, "tenant=acme", None).await;
     assert_eq!(source.next().await.event, "started");
     rig.request_stop();
-    let end = source.next_skipping_fresh().await;
-    assert_eq!((end.event.as_str(), &end.data["reason"]), ("end", &"SHUTTING_DOWN".into()));
+    let end_event = source.next_skipping_fresh().await;
+    assert_eq!(
+        (end_event.event.as_str(), &end_event.data["reason"]),
+        ("end", &"SHUTTING_DOWN".into())
+    );
     assert_eq!(source.try_next().await, None);
     rig.stop().await;
 }

@@ -30,12 +30,12 @@ const VOLATILE_FIELDS: &[(&str, &str)] = &[
 /// that example's tenant.
 const CREATE_TENANT: &str = "TenantService.CreateTenant";
 
-fn root() -> PathBuf {
+fn repository_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 fn response_file(name: &str) -> PathBuf {
-    root().join(FOLDER).join("answers").join(format!("{name}.json"))
+    repository_root().join(FOLDER).join("answers").join(format!("{name}.json"))
 }
 
 #[test]
@@ -47,11 +47,11 @@ fn every_operation_has_a_description_in_the_api_reference() {
 #[test]
 fn generated_api_reference_pages_are_up_to_date() {
     let pages = reference::pages(&|name| std::fs::read_to_string(response_file(name)).ok());
-    let folder = root().join("docs/reference/operations");
+    let folder = repository_root().join("docs/reference/operations");
     for (name, page) in &pages {
-        let written = std::fs::read_to_string(folder.join(name)).unwrap_or_default();
+        let committed_page = std::fs::read_to_string(folder.join(name)).unwrap_or_default();
         assert!(
-            written == *page,
+            committed_page == *page,
             "docs/reference/operations/{name} is out of date: {REGENERATE_COMMAND}"
         );
     }
@@ -69,18 +69,19 @@ fn generated_api_reference_pages_are_up_to_date() {
 /// machine's transcript tests.
 #[test]
 fn every_documented_reply_occurs_in_a_transcript_test_and_vice_versa() {
-    let path = root().join("crates/core/tests/shown.txt");
-    let shown = std::fs::read_to_string(path).expect("the transcript tests write this file");
-    let differences = reference::coverage::coverage_mismatches(&shown);
+    let path = repository_root().join("crates/core/tests/shown.txt");
+    let transcript_replies =
+        std::fs::read_to_string(path).expect("the transcript tests write this file");
+    let differences = reference::coverage::coverage_mismatches(&transcript_replies);
     assert!(differences.is_empty(), "\n{}\n", differences.join("\n"));
 }
 
 #[test]
 fn api_reference_lists_possible_replies_in_the_order_in_which_they_are_checked() {
-    let path = root().join("crates/core/tests/order.txt");
+    let path = repository_root().join("crates/core/tests/order.txt");
     let order = std::fs::read_to_string(path).expect("the precedence tests write this file");
-    let misplaced = reference::coverage::order_mismatches(&order);
-    assert!(misplaced.is_empty(), "\n{}\n", misplaced.join("\n"));
+    let order_mismatches = reference::coverage::order_mismatches(&order);
+    assert!(order_mismatches.is_empty(), "\n{}\n", order_mismatches.join("\n"));
 }
 
 #[test]
@@ -91,12 +92,13 @@ fn transcripts_guides_and_operations_linked_from_the_api_reference_exist() {
         let name = &operation.name;
         let entry = operation.entry.expect("an entry");
         for transcript in &entry.transcripts {
-            let path = root().join(format!("crates/core/tests/transcripts/{transcript}.txt"));
+            let path =
+                repository_root().join(format!("crates/core/tests/transcripts/{transcript}.txt"));
             assert!(path.exists(), "{name}: there is no transcript {transcript:?}");
         }
 
         let page = entry.guide.split('#').next().unwrap_or_default();
-        let guide = std::fs::read_to_string(root().join("docs/reference").join(page));
+        let guide = std::fs::read_to_string(repository_root().join("docs/reference").join(page));
         let guide = guide.unwrap_or_else(|error| panic!("{name}: {page}: {error}"));
         if let Some((_, anchor)) = entry.guide.split_once('#') {
             let has_section = guide.lines().filter(|line| line.starts_with('#')).any(|line| {
@@ -116,7 +118,7 @@ fn transcripts_guides_and_operations_linked_from_the_api_reference_exist() {
 /// Returns the public functions of the Rust client, as `Type::name`.
 fn client_function_names() -> BTreeSet<String> {
     let mut functions = BTreeSet::new();
-    let mut folders = vec![root().join("crates/client/src")];
+    let mut folders = vec![repository_root().join("crates/client/src")];
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).expect("a folder") {
             let path = entry.expect("an entry").path();
@@ -131,8 +133,8 @@ fn client_function_names() -> BTreeSet<String> {
                 if let Some(header) = line.strip_prefix("impl ") {
                     type_name = header.split([' ', '<']).next().unwrap_or_default();
                 }
-                let function = ["    pub fn ", "    pub async fn ", "    pub const fn "];
-                let function = function.iter().find_map(|start| line.strip_prefix(start));
+                let function_prefixes = ["    pub fn ", "    pub async fn ", "    pub const fn "];
+                let function = function_prefixes.iter().find_map(|start| line.strip_prefix(start));
                 if let Some(name) = function.and_then(|rest| rest.split(['(', '<']).next()) {
                     functions.insert(format!("{type_name}::{name}"));
                 }
@@ -173,9 +175,10 @@ impl ExampleRunner {
         self.now_ms = self.rig.status().await.clock_unix_ms;
         let tenant = format!("\"acme-{}\"", self.tenant_count);
         if name != CREATE_TENANT {
-            let create = self.build_request(CREATE_TENANT, &tenant, &BTreeMap::new());
-            let created = call(self.rig.addr, "/admin/v1/TenantService/CreateTenant", &create);
-            assert_eq!(created.await.status, 200, "{create}");
+            let create_request = self.build_request(CREATE_TENANT, &tenant, &BTreeMap::new());
+            let create_call =
+                call(self.rig.addr, "/admin/v1/TenantService/CreateTenant", &create_request);
+            assert_eq!(create_call.await.status, 200, "{create_request}");
         }
 
         let mut order = Vec::new();
@@ -259,8 +262,9 @@ fn normalize(value: &mut Value, volatile: &[String]) {
             }
 
             for (name, inner) in members {
-                let common = VOLATILE_FIELDS.iter().find(|(end, _)| name.ends_with(end));
-                let placeholder = match (common, volatile.contains(name)) {
+                let volatile_field_rule =
+                    VOLATILE_FIELDS.iter().find(|(end, _)| name.ends_with(end));
+                let placeholder = match (volatile_field_rule, volatile.contains(name)) {
                     (Some((_, placeholder)), _) => placeholder,
                     (None, true) => name.as_str(),
                     (None, false) => "",
@@ -304,8 +308,9 @@ async fn every_example_gets_its_documented_response() {
     let mut runner =
         ExampleRunner { rig: Rig::start().await, operations, tenant_count: 0, now_ms: 0 };
     let should_write = std::env::var("JETON_EXAMPLES").is_ok_and(|mode| mode == "write");
-    let unary = runner.operations.iter().filter(|(_, operation)| operation.path.is_some());
-    let names: Vec<String> = unary.map(|(name, _)| name.clone()).collect();
+    let unary_operations =
+        runner.operations.iter().filter(|(_, operation)| operation.path.is_some());
+    let names: Vec<String> = unary_operations.map(|(name, _)| name.clone()).collect();
 
     let mut errors = Vec::new();
     for name in names {

@@ -74,14 +74,14 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
     let disks = [(); 3].map(|()| MemDisk::new());
     let peers = peer_address_lists();
     let start = async |access_control: bool, key: Option<&ApiKey>| {
-        let starting = disks.iter().zip(&peers).map(|(disk, peers)| {
+        let starting_nodes = disks.iter().zip(&peers).map(|(disk, peers)| {
             let dir = tempfile::tempdir().expect("a directory");
             let mut config = with_clients(member_config(config("/data".as_ref()), peers));
             config.access_token_keys.clone_from(&keys);
             config.access_control = access_control;
             Rig::start_on(Arc::new(disk.clone()), dir, config, key.cloned())
         });
-        join_all(starting).await
+        join_all(starting_nodes).await
     };
 
     // Create the operator's identity without access control, then restart with access control.
@@ -89,8 +89,8 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
     let server_key = key(2);
     let rigs = start(false, None).await;
     rigs[0].create_tenant().await;
-    let set = set_identity_request("operator", &operator_key, admin::Role::Operator);
-    access_client(&rigs[0]).set_identity(with_deadline(set)).await.expect("an identity");
+    let set_request = set_identity_request("operator", &operator_key, admin::Role::Operator);
+    access_client(&rigs[0]).set_identity(with_deadline(set_request)).await.expect("an identity");
     join_all(rigs.into_iter().map(Rig::stop)).await;
     let rigs = start(true, Some(&operator_key)).await;
 
@@ -98,9 +98,9 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
     let status = rigs[0].status().await;
     let (full_index, healthy_index) =
         if status.leader_id == status.node_id { (1, 0) } else { (0, 1) };
-    let set = set_identity_request("writer", &key(3), admin::Role::AuthServer);
+    let set_request = set_identity_request("writer", &key(3), admin::Role::AuthServer);
     access_client(&rigs[healthy_index])
-        .set_identity(with_key(&operator_key, set))
+        .set_identity(with_key(&operator_key, set_request))
         .await
         .expect("an identity");
     disks[full_index].limit(Some(0));
@@ -116,12 +116,12 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
 
     // Create another identity. The member with the full disk can't apply it, and must ask the
     // leader.
-    let set = set_identity_request("server", &server_key, admin::Role::AuthServer);
-    let set = access_client(&rigs[healthy_index])
-        .set_identity(with_key(&operator_key, set))
+    let set_request = set_identity_request("server", &server_key, admin::Role::AuthServer);
+    let set_response = access_client(&rigs[healthy_index])
+        .set_identity(with_key(&operator_key, set_request))
         .await
         .expect("an identity");
-    let version = set.into_inner().identity.expect("the stored identity").version;
+    let version = set_response.into_inner().identity.expect("the stored identity").version;
     let healthy_applied_index = rigs[healthy_index].status().await.applied_index;
     let deadline = Instant::now() + TEST_TIMEOUT;
     while let Err(error) = who_am_i(&rigs[full_index], &server_key).await {
@@ -133,7 +133,7 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
     let tenant = admin::GetTenantRequest { tenant: TENANT.to_owned() };
     let mut tenants = TenantServiceClient::new(rigs[full_index].channel.clone());
     tenants.get_tenant(with_key(&server_key, tenant.clone())).await.expect("the tenant's settings");
-    let read = v1::GetRecordRequest {
+    let read_request = v1::GetRecordRequest {
         tenant: TENANT.to_owned(),
         kind: "note".to_owned(),
         key: id(0),
@@ -141,7 +141,7 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
     };
     let mut records = RecordServiceClient::new(rigs[full_index].channel.clone());
     let record = records
-        .get_record(with_key(&server_key, read.clone()))
+        .get_record(with_key(&server_key, read_request.clone()))
         .await
         .expect("a response")
         .into_inner();
@@ -153,9 +153,10 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
     // Token expiry is evaluated against the cluster clock.
     let token = format!("token={}", signer.sign(json!({})));
     assert_eq!(post(&rigs[full_index], INTROSPECT, API_AUTH, &token).await.json()["active"], true);
-    let expired = format!("token={}", signer.sign(json!({ "iat": 1_000_000, "exp": 1_000_600 })));
+    let expired_token_form =
+        format!("token={}", signer.sign(json!({ "iat": 1_000_000, "exp": 1_000_600 })));
     assert_eq!(
-        post(&rigs[full_index], INTROSPECT, API_AUTH, &expired).await.json()["active"],
+        post(&rigs[full_index], INTROSPECT, API_AUTH, &expired_token_form).await.json()["active"],
         false
     );
 
@@ -166,17 +167,18 @@ async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() 
         .remove_identity(with_key(&operator_key, removal))
         .await
         .expect("removed");
-    let refused = records.get_record(with_key(&server_key, read)).await.expect_err("a removed key");
-    assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
-    let refused =
+    let read_error =
+        records.get_record(with_key(&server_key, read_request)).await.expect_err("a removed key");
+    assert_eq!(read_error.code(), Code::Unauthenticated, "{read_error}");
+    let admin_error =
         tenants.get_tenant(with_key(&server_key, tenant)).await.expect_err("a removed key");
-    assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
+    assert_eq!(admin_error.code(), Code::Unauthenticated, "{admin_error}");
     assert_eq!(who_am_i(&rigs[full_index], &operator_key).await.expect("a valid key"), "operator");
 
-    let applied = rigs[full_index].status().await.applied_index;
+    let applied_index = rigs[full_index].status().await.applied_index;
     assert!(
-        applied < healthy_applied_index,
-        "the member never lagged: {applied}, {healthy_applied_index}"
+        applied_index < healthy_applied_index,
+        "the member never lagged: {applied_index}, {healthy_applied_index}"
     );
 
     disks[full_index].limit(None);

@@ -41,8 +41,12 @@ async fn log_out(rig: &Rig, authorization: &str, user: Value) -> u16 {
     .await;
 
     let request = json!({ "tenant": "acme", "subject": "7" });
-    let remaining = call_ok(rig, "/v1/SessionService/ListSessions", request).await;
-    assert_eq!(remaining["page"]["sessions"] == json!([]), response.status == 204, "{response:?}");
+    let remaining_sessions = call_ok(rig, "/v1/SessionService/ListSessions", request).await;
+    assert_eq!(
+        remaining_sessions["page"]["sessions"] == json!([]),
+        response.status == 204,
+        "{response:?}"
+    );
     response.status
 }
 
@@ -95,13 +99,13 @@ async fn logout_is_idempotent_and_succeeds_without_sessions() {
     // A request for an unknown tenant gets 404, whereas a request for an unknown user succeeds.
     let role = admin::Grant { role: admin::Role::AuthServer.into(), tenant: String::new() };
     let key = format!("Bearer {}", create_api_identity(&rig, "web", 1, vec![role]).await.reveal());
-    let misspelt = GLOBAL_REVOCATION_PATH.replace("acme", "acne");
-    assert_eq!(send_authorized(&rig, &key, "POST", &misspelt, &user).await.status, 404);
+    let misspelled_path = GLOBAL_REVOCATION_PATH.replace("acme", "acne");
+    assert_eq!(send_authorized(&rig, &key, "POST", &misspelled_path, &user).await.status, 404);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sole_identity_provider_can_log_out_only_its_own_users_without_extra_settings() {
+async fn single_identity_provider_can_log_out_only_its_own_users() {
     let okta = Signer::new("1", Algorithm::ES256);
     let (keys, _keys_dir) = write_jwks(&[&okta], None);
     let apps = ["okta", "second-app"].map(|id| signing_client(id, &keys[0].file));
@@ -138,11 +142,11 @@ async fn sole_identity_provider_can_log_out_only_its_own_users_without_extra_set
 async fn with_two_identity_providers_only_the_configured_issuer_can_log_users_out() {
     let [okta, other] = ["1", "2"].map(|id| Signer::new(id, Algorithm::ES256));
     let files = [&okta, &other].map(|signer| write_jwks(&[signer], None));
-    let trusted = SubjectIssuer { tenant: "acme".to_owned(), issuer: OKTA.to_owned() };
+    let trusted_issuer = SubjectIssuer { tenant: "acme".to_owned(), issuer: OKTA.to_owned() };
 
     // Without `subject_issuers`, the logout requests of both identity providers are refused. If
     // that setting names Okta, only Okta's request logs the user out.
-    for (setting, statuses) in [(Vec::new(), [403, 403]), (vec![trusted], [404, 204])] {
+    for (setting, statuses) in [(Vec::new(), [403, 403]), (vec![trusted_issuer], [404, 204])] {
         let rig = start(|config| {
             config.gateway_clients.push(signing_client("okta", &files[0].0[0].file));
             config.gateway_clients.push(signing_client("other", &files[1].0[0].file));

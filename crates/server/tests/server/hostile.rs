@@ -64,7 +64,7 @@ fn corrupt(request: &str, rng: &mut SeededRandom) -> Vec<u8> {
 async fn node_survives_corrupted_requests() {
     let rig = Rig::start().await;
     let mut rng = SeededRandom(7);
-    let mut responses = 0;
+    let mut response_count = 0;
 
     for number in 0..REQUEST_COUNT {
         let bytes = corrupt(VALID_REQUESTS[number as usize % VALID_REQUESTS.len()], &mut rng);
@@ -85,14 +85,14 @@ async fn node_survives_corrupted_requests() {
         let response = timeout(TEST_TIMEOUT, exchange).await.expect("the connection ends");
         let request_text = || String::from_utf8_lossy(&bytes).into_owned();
         if let Some(status) = response.strip_prefix(b"HTTP/1.1 ") {
-            responses += 1;
+            response_count += 1;
             assert!(!status.starts_with(b"500"), "{:?}", (request_text(), response));
         }
     }
 
     assert!(
-        responses > REQUEST_COUNT / 2,
-        "only {responses} requests got a response: the corruption is too severe"
+        response_count > REQUEST_COUNT / 2,
+        "only {response_count} requests got a response: the corruption is too severe"
     );
 
     // The node still serves valid requests.

@@ -34,14 +34,19 @@ async fn json_and_grpc_return_the_same_family() {
     assert_eq!(response.header("content-type"), Some("application/json"));
     assert_eq!(response.header("cache-control"), Some("no-store"));
 
-    let grpc = v1::GetFamilyRequest {
+    let grpc_request = v1::GetFamilyRequest {
         tenant: TENANT.to_owned(),
         family_id: vec![1; 16].into(),
         ..Default::default()
     };
-    let grpc = rig.tokens().get_family(with_deadline(grpc)).await.expect("a response").into_inner();
-    let Some(v1::get_family_response::Outcome::Family(family)) = grpc.outcome else {
-        panic!("no family: {grpc:?}")
+    let grpc_response = rig
+        .tokens()
+        .get_family(with_deadline(grpc_request))
+        .await
+        .expect("a response")
+        .into_inner();
+    let Some(v1::get_family_response::Outcome::Family(family)) = grpc_response.outcome else {
+        panic!("no family: {grpc_response:?}")
     };
 
     let json_family = &response.json()["family"];
@@ -59,25 +64,30 @@ async fn json_and_grpc_return_the_same_family() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_return_200_and_failures_return_problem_details() {
     let rig = Rig::start().await;
-    let unknown = call(rig.addr, GET_FAMILY, &get_family_request()).await;
-    assert_eq!(unknown.status, 200, "{unknown:?}");
-    assert_eq!(unknown.json()["refusal"]["code"], "CODE_NOT_FOUND");
+    let unknown_family_response = call(rig.addr, GET_FAMILY, &get_family_request()).await;
+    assert_eq!(unknown_family_response.status, 200, "{unknown_family_response:?}");
+    assert_eq!(unknown_family_response.json()["refusal"]["code"], "CODE_NOT_FOUND");
 
     // The validation error spells the field's name as the request did, here in camel case.
-    let short = json!({ "tenant": TENANT, "familyId": "AQE=" });
-    let short = call(rig.addr, GET_FAMILY, &short).await;
-    assert_problem(&short, 400, "INVALID_REQUEST", "exactly 16");
-    let violation = &short.json()["violations"][0];
+    let short_id_request = json!({ "tenant": TENANT, "familyId": "AQE=" });
+    let short_id_response = call(rig.addr, GET_FAMILY, &short_id_request).await;
+    assert_problem(&short_id_response, 400, "INVALID_REQUEST", "exactly 16");
+    let violation = &short_id_response.json()["violations"][0];
     assert_eq!(violation["field"], "familyId", "the request's spelling");
-    assert!(short.json()["detail"].as_str().expect("a message").contains("familyId"));
-    assert_eq!(short.json()["notExecuted"], true);
-    let short = json!({ "tenant": TENANT, "family_id": "AQE=" });
-    let short = call(rig.addr, GET_FAMILY, &short).await;
-    assert_eq!(short.json()["violations"][0]["field"], "family_id", "the request's spelling");
+    assert!(short_id_response.json()["detail"].as_str().expect("a message").contains("familyId"));
+    assert_eq!(short_id_response.json()["notExecuted"], true);
+    let short_id_request = json!({ "tenant": TENANT, "family_id": "AQE=" });
+    let short_id_response = call(rig.addr, GET_FAMILY, &short_id_request).await;
+    assert_eq!(
+        short_id_response.json()["violations"][0]["field"],
+        "family_id",
+        "the request's spelling"
+    );
 
     let tenant = json!({ "tenant": "nobody" });
-    let missing = call(rig.addr, "/admin/v1/TenantService/GetTenant", &tenant).await;
-    assert_problem(&missing, 404, "NOT_FOUND", "no such tenant");
+    let missing_tenant_response =
+        call(rig.addr, "/admin/v1/TenantService/GetTenant", &tenant).await;
+    assert_problem(&missing_tenant_response, 404, "NOT_FOUND", "no such tenant");
     rig.stop().await;
 }
 
@@ -85,19 +95,20 @@ async fn refusals_return_200_and_failures_return_problem_details() {
 async fn revocation_over_json_is_visible_over_grpc() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
-    let revoke = json!({
+    let revoke_request = json!({
         "tenant": TENANT, "request": { "id": "CQkJCQkJCQkJCQkJCQkJCQ==" }, "subject": "alice",
     });
-    let first = call(rig.addr, REVOKE_WHERE, &revoke).await;
-    assert_eq!(first.status, 200, "{first:?}");
-    let position = first.json()["position"].clone();
+    let first_response = call(rig.addr, REVOKE_WHERE, &revoke_request).await;
+    assert_eq!(first_response.status, 200, "{first_response:?}");
+    let position = first_response.json()["position"].clone();
     assert!(position.as_str().is_some_and(|text| text.parse::<u64>().is_ok_and(|p| p > 0)));
 
-    let retry = call(rig.addr, REVOKE_WHERE, &revoke).await;
+    let retry = call(rig.addr, REVOKE_WHERE, &revoke_request).await;
     assert_eq!(retry.json()["position"], position, "a retry changes nothing");
 
-    let rotated = rig.tokens().rotate(with_deadline(holder.rotate(2))).await.expect("a response");
-    let refusal = crate::rig::expect_refusal(rotated.into_inner());
+    let rotate_response =
+        rig.tokens().rotate(with_deadline(holder.rotate(2))).await.expect("a response");
+    let refusal = crate::rig::expect_refusal(rotate_response.into_inner());
     assert_eq!(refusal.code, i32::from(v1::refusal::Code::Revoked));
     rig.stop().await;
 }
@@ -109,14 +120,16 @@ async fn revocation_with_an_empty_subject_is_rejected_and_revokes_nothing() {
     let request = json!({ "id": "CQkJCQkJCQkJCQkJCQkJCQ==" });
     let empty_subject =
         json!({ "tenant": TENANT, "request": request, "subject": "", "client": CLIENT });
-    let refused = call(rig.addr, REVOKE_WHERE, &empty_subject).await;
-    assert_problem(&refused, 400, "INVALID_REQUEST", "subject");
-    assert_eq!(refused.json()["violations"][0]["field"], "subject");
+    let empty_subject_response = call(rig.addr, REVOKE_WHERE, &empty_subject).await;
+    assert_problem(&empty_subject_response, 400, "INVALID_REQUEST", "subject");
+    assert_eq!(empty_subject_response.json()["violations"][0]["field"], "subject");
 
-    let validated =
+    let validate_response =
         rig.tokens().validate(with_deadline(holder.validate())).await.expect("a response");
-    let is_active =
-        matches!(validated.into_inner().outcome, Some(v1::validate_response::Outcome::Active(_)));
+    let is_active = matches!(
+        validate_response.into_inner().outcome,
+        Some(v1::validate_response::Outcome::Active(_))
+    );
     assert!(is_active, "the refused request must not revoke the family");
 
     // A request that spells out every default value is accepted, because some protobuf JSON
@@ -126,8 +139,11 @@ async fn revocation_with_an_empty_subject_is_rejected_and_revokes_nothing() {
         "wholeTenant": false, "reason": "", "session": "", "region": "", "ip": "",
         "attributes": {}, "exceptFamilyIds": [], "exceptSessions": [], "dryRun": false,
     });
-    let revoked = call(rig.addr, REVOKE_WHERE, &with_all_defaults).await;
-    assert!(revoked.json()["position"] != "0" && revoked.status == 200, "{revoked:?}");
+    let revoke_response = call(rig.addr, REVOKE_WHERE, &with_all_defaults).await;
+    assert!(
+        revoke_response.json()["position"] != "0" && revoke_response.status == 200,
+        "{revoke_response:?}"
+    );
     rig.stop().await;
 }
 
@@ -144,16 +160,22 @@ async fn request_id_is_optional_and_idempotency_key_deduplicates_calls() {
         response.json()
     };
 
-    let first = send_revocation(None, &revocation).await;
-    let second = send_revocation(None, &revocation).await;
-    assert_ne!(first["position"], second["position"], "both calls must be executed");
+    let first_response = send_revocation(None, &revocation).await;
+    let second_response = send_revocation(None, &revocation).await;
+    assert_ne!(
+        first_response["position"], second_response["position"],
+        "both calls must be executed"
+    );
 
     // With a key, a retry returns the first result, and a different request is refused.
-    let first = send_revocation(Some("logout-1"), &revocation).await;
-    assert_eq!(send_revocation(Some("logout-1"), &revocation).await["position"], first["position"]);
-    let other =
+    let first_response = send_revocation(Some("logout-1"), &revocation).await;
+    assert_eq!(
+        send_revocation(Some("logout-1"), &revocation).await["position"],
+        first_response["position"]
+    );
+    let reused_key_response =
         send_revocation(Some("logout-1"), &json!({ "tenant": TENANT, "subject": "bob" })).await;
-    assert_eq!(other["refusal"]["code"], "CODE_NAME_REUSED", "{other}");
+    assert_eq!(reused_key_response["refusal"]["code"], "CODE_NAME_REUSED", "{reused_key_response}");
     rig.stop().await;
 }
 
@@ -180,10 +202,11 @@ async fn batched_operations_get_independent_results() {
     assert_eq!(results[3]["getFamily"]["refusal"]["code"], "CODE_NOT_FOUND", "{response:?}");
 
     // These batches are refused as a whole.
-    let single = |operation: Value| json!({ "operations": [operation] });
-    let listing = single(json!({ "listFamilies": { "tenant": TENANT } }));
+    let single_operation_batch = |operation: Value| json!({ "operations": [operation] });
+    let listing = single_operation_batch(json!({ "listFamilies": { "tenant": TENANT } }));
     let duplicate_tags = json!({ "operations": [{ "tag": "1" }, { "tag": "1" }] });
-    let empty_subject = single(json!({ "revokeWhere": { "tenant": TENANT, "subject": "" } }));
+    let empty_subject =
+        single_operation_batch(json!({ "revokeWhere": { "tenant": TENANT, "subject": "" } }));
     let too_many = json!({ "operations": vec![json!({ "getFamily": get_family_request() }); 33] });
     for (request, expected) in [
         (json!({}), "1 to 32"),
@@ -276,10 +299,11 @@ async fn the_error_for_an_invalid_body_names_the_problem() {
     let invalid_deadline =
         post(&[json, ("Jeton-Deadline-Ms", "soon")], valid_body.as_bytes()).await;
     assert_problem(&invalid_deadline, 400, "INVALID_REQUEST", "Jeton-Deadline-Ms");
-    let huge = vec![b' '; 4 * 1024 * 1024 + 1];
-    assert_problem(&post(&[json], &huge).await, 413, "TOO_LARGE", "4194304");
-    let accepted = post(&[json, ("Jeton-Deadline-Ms", "30000")], valid_body.as_bytes()).await;
-    assert_eq!(accepted.status, 200, "{accepted:?}");
+    let oversized_body = vec![b' '; 4 * 1024 * 1024 + 1];
+    assert_problem(&post(&[json], &oversized_body).await, 413, "TOO_LARGE", "4194304");
+    let accepted_response =
+        post(&[json, ("Jeton-Deadline-Ms", "30000")], valid_body.as_bytes()).await;
+    assert_eq!(accepted_response.status, 200, "{accepted_response:?}");
     rig.stop().await;
 }
 

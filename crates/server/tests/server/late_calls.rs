@@ -74,7 +74,7 @@ fn assert_expired(failure: &Failure, grpc_timeout: &str) {
 async fn write_that_arrives_after_its_deadline_is_refused_and_changes_nothing() {
     let rig = Rig::start().await;
     let mut http2 = connect(&rig).await;
-    let before = rig.status().await;
+    let status_before = rig.status().await;
 
     // Each of these timeouts is below one millisecond, which counts as expired.
     for (number, grpc_timeout) in (1..).zip(["0S", "0n", "1n", "1u", "999u", "999999n"]) {
@@ -97,8 +97,8 @@ async fn write_that_arrives_after_its_deadline_is_refused_and_changes_nothing() 
     let (pending, _stream) = send(&rig, &mut http2, path, "1n", Some(&tenant));
     assert_expired(&read_failure(pending).await, "1n");
 
-    let after = rig.status().await;
-    assert_eq!(after.commands_applied, before.commands_applied);
+    let status_after = rig.status().await;
+    assert_eq!(status_after.commands_applied, status_before.commands_applied);
     for number in 1..=6 {
         let family_id = id(number);
         let lookup =
@@ -113,7 +113,7 @@ async fn write_that_arrives_after_its_deadline_is_refused_and_changes_nothing() 
         send(&rig, &mut http2, CREATE_FAMILY_PATH, "30S", Some(&create_family_request(1)));
     let response = timeout(TEST_TIMEOUT, pending).await.expect("in time").expect("a response");
     assert!(Status::from_header_map(response.headers()).is_none(), "{response:?}");
-    assert_eq!(rig.status().await.commands_applied, before.commands_applied + 1);
+    assert_eq!(rig.status().await.commands_applied, status_before.commands_applied + 1);
     rig.stop().await;
 }
 
@@ -131,10 +131,10 @@ async fn call_past_its_deadline_is_refused_without_waiting_for_its_body() {
 async fn read_that_arrives_after_its_deadline_is_refused() {
     let rig = Rig::start().await;
     let mut http2 = connect(&rig).await;
-    let get =
+    let get_request =
         v1::GetFamilyRequest { tenant: "acme".into(), family_id: id(1), ..Default::default() };
     let path = "jeton.v1.TokenService/GetFamily";
-    let (pending, _stream) = send(&rig, &mut http2, path, "1n", Some(&get));
+    let (pending, _stream) = send(&rig, &mut http2, path, "1n", Some(&get_request));
     assert_expired(&read_failure(pending).await, "1n");
     rig.stop().await;
 }

@@ -44,20 +44,26 @@ async fn caller_over_its_rate_limit_can_still_revoke_tokens() {
     assert!(failure.retry_after.is_some() && failure.not_executed, "{failure:?}");
     assert!(started.elapsed() >= Duration::from_millis(100), "the refusal must be delayed");
 
-    let revoke = v1::RevokeWhereRequest {
+    let revoke_request = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: name(90),
         subject: "alice".to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
     rig.revocations()
-        .revoke_where(with_deadline(revoke))
+        .revoke_where(with_deadline(revoke_request))
         .await
         .expect("a revocation is still admitted");
 
-    let page = request(rig.addr, "GET", "/metrics", &[], b"").await.body;
-    assert!(page.contains("jeton_limited_total{limit=\"identity_per_second\"} 1"), "{page}");
-    assert!(page.contains("jeton_near_limit_total{limit=\"identity_per_second\"}"), "{page}");
+    let metrics_text = request(rig.addr, "GET", "/metrics", &[], b"").await.body;
+    assert!(
+        metrics_text.contains("jeton_limited_total{limit=\"identity_per_second\"} 1"),
+        "{metrics_text}"
+    );
+    assert!(
+        metrics_text.contains("jeton_near_limit_total{limit=\"identity_per_second\"}"),
+        "{metrics_text}"
+    );
     rig.stop().await;
 }
 
@@ -91,20 +97,20 @@ async fn each_pipeline_operation_counts_towards_the_rate_limit() {
     let requests = tokio_stream::once(message);
     let mut responses = rig.pipelines().pipeline(requests).await.expect("a stream").into_inner();
 
-    let mut admitted = 0;
-    let mut refused = 0;
+    let mut admitted_count = 0;
+    let mut refused_count = 0;
     while let Some(response) = responses.message().await.expect("no error") {
         for result in response.results {
             match result.response {
                 Some(v1::operation_result::Response::Failure(failure))
                     if failure.message.contains("the tenant \"acme\"") =>
                 {
-                    refused += 1;
+                    refused_count += 1;
                 }
-                _ => admitted += 1,
+                _ => admitted_count += 1,
             }
         }
     }
-    assert_eq!((admitted, refused), (2, 4));
+    assert_eq!((admitted_count, refused_count), (2, 4));
     rig.stop().await;
 }

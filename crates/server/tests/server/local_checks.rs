@@ -25,9 +25,9 @@ async fn local_check_count(rig: &Rig) -> Value {
 
 /// Runs `call`, and returns whether the node served it from its local state.
 async fn is_served_locally(rig: &Rig, call: impl Future) -> bool {
-    let before = local_check_count(rig).await;
+    let count_before = local_check_count(rig).await;
     call.await;
-    local_check_count(rig).await != before
+    local_check_count(rig).await != count_before
 }
 
 /// Repeats a call until it is served locally. The node does that only after it has recently
@@ -40,7 +40,7 @@ async fn wait_until_local<F: Future>(rig: &Rig, call: impl Fn() -> F) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_checks_a_login_from_local_state_only_if_it_is_active_and_far_from_expiry() {
+async fn active_long_lived_login_is_checked_from_local_state() {
     let rig = start().await;
     call_ok(&rig, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;
     let call = |path, mut body: Value| {
@@ -63,11 +63,11 @@ async fn node_checks_a_login_from_local_state_only_if_it_is_active_and_far_from_
     // the caller requests a linearizable read, or if a token has no claims.
     call("/v1/SessionService/CreateSession", session("brief", 1_900)).await;
     let family = "BwcHBwcHBwcHBwcHBwcHBw==";
-    let brief = json!({
+    let short_lived_family = json!({
         "familyId": family, "secretDigest": family, "subject": "alice", "client": CLIENT,
         "idleMs": 1_900,
     });
-    call("/v1/TokenService/CreateFamily", brief).await;
+    call("/v1/TokenService/CreateFamily", short_lived_family).await;
 
     for (path, body) in [
         (CHECK_ACCESS, json!({ "tokens": [{ "familyId": family }] })),
@@ -83,7 +83,7 @@ async fn node_checks_a_login_from_local_state_only_if_it_is_active_and_far_from_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn introspection_of_reference_token_is_served_from_local_state_if_local_checks_are_on() {
+async fn reference_token_can_be_introspected_from_local_state() {
     let rig = start().await;
     let token = "at-3f1c8a52b7d94e60a1c5d2e8";
     call_ok(&rig, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;
@@ -102,13 +102,13 @@ async fn revocation_takes_effect_but_is_not_confirmed_while_a_member_is_unreacha
     let signer = Signer::new("1", Algorithm::ES256);
     let (rig, _keys) = signed::start(&[&signer]).await;
     call_ok(&rig, SET_LOCAL_CHECKS, json!({ "enabled": true })).await;
-    let signed = format!("token={}", signer.sign(json!({})));
-    wait_until_local(&rig, || post(&rig, INTROSPECT, API_AUTH, &signed)).await;
+    let signed_token_form = format!("token={}", signer.sign(json!({})));
+    wait_until_local(&rig, || post(&rig, INTROSPECT, API_AUTH, &signed_token_form)).await;
 
     add_stopped_learner(&rig).await;
     // Revoking an unknown token must wait for all members, too. It may be a reference token that
     // another caller has just revoked, and that a lagging member still accepts.
-    for (number, form) in [(20, &*signed), (21, "token=at-77f0c1d2e3b4a5968778695a")] {
+    for (number, form) in [(20, &*signed_token_form), (21, "token=at-77f0c1d2e3b4a5968778695a")] {
         store_access_token(
             &rig,
             number,
@@ -120,6 +120,6 @@ async fn revocation_takes_effect_but_is_not_confirmed_while_a_member_is_unreacha
         assert_eq!(request(rig.addr, "POST", REVOKE, &headers, form.as_bytes()).await.status, 503);
     }
 
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &signed).await);
+    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &signed_token_form).await);
     rig.stop().await;
 }

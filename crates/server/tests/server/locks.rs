@@ -19,7 +19,7 @@ use crate::rig::{Rig, TENANT, TEST_TIMEOUT, id, name, with_deadline};
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
 
-fn locks(rig: &Rig) -> LockServiceClient<Channel> {
+fn lock_client(rig: &Rig) -> LockServiceClient<Channel> {
     LockServiceClient::new(rig.channel.clone())
 }
 
@@ -35,7 +35,7 @@ fn acquire_request(number: u8, wait_ms: u64) -> v1::AcquireRequest {
 }
 
 async fn acquire(rig: &Rig, number: u8, wait_ms: u64) -> Result<v1::AcquireResponse, Status> {
-    locks(rig)
+    lock_client(rig)
         .acquire(with_deadline(acquire_request(number, wait_ms)))
         .await
         .map(tonic::Response::into_inner)
@@ -54,12 +54,12 @@ async fn spawn_waiter(
     number: u8,
     waiters: u32,
 ) -> JoinHandle<Result<v1::AcquireResponse, Status>> {
-    let mut locks = locks(rig);
+    let mut client = lock_client(rig);
     let request = with_deadline(acquire_request(number, 15_000));
-    let waiting =
-        tokio::spawn(async move { locks.acquire(request).await.map(tonic::Response::into_inner) });
+    let waiter_task =
+        tokio::spawn(async move { client.acquire(request).await.map(tonic::Response::into_inner) });
     wait_for_queue_length(rig, waiters).await;
-    waiting
+    waiter_task
 }
 
 /// Waits until the lock has exactly `waiters` waiters.
@@ -74,7 +74,7 @@ async fn wait_for_queue_length(rig: &Rig, waiters: u32) {
 async fn get_lock(rig: &Rig) -> v1::Lock {
     let request = v1::GetLockRequest { tenant: TENANT.into(), lock: "l".into(), consistency: None };
     let response =
-        locks(rig).get_lock(with_deadline(request)).await.expect("a response").into_inner();
+        lock_client(rig).get_lock(with_deadline(request)).await.expect("a response").into_inner();
     match response.outcome {
         Some(v1::get_lock_response::Outcome::Lock(lock)) => lock,
         other => panic!("no lock: {other:?}"),
@@ -88,32 +88,32 @@ fn lease(holder: u8, fence: u64) -> Option<v1::LeaseName> {
 async fn release(rig: &Rig, number: u8, holder: u8, fence: u64) -> Option<v1::Refusal> {
     let lease = lease(holder, fence);
     let request = v1::ReleaseRequest { tenant: TENANT.into(), request: name(number), lease };
-    locks(rig).release(with_deadline(request)).await.expect("a response").into_inner().refusal
+    lock_client(rig).release(with_deadline(request)).await.expect("a response").into_inner().refusal
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waiters_acquire_the_lock_in_order() {
     let rig = Rig::start().await;
-    let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
-    assert!(!first.waited);
-    let second = spawn_waiter(&rig, 2, 1).await;
-    let third = spawn_waiter(&rig, 3, 2).await;
+    let first_grant = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
+    assert!(!first_grant.waited);
+    let second_waiter = spawn_waiter(&rig, 2, 1).await;
+    let third_waiter = spawn_waiter(&rig, 3, 2).await;
 
-    assert_eq!(release(&rig, 10, 1, first.fence).await, None);
-    let second = expect_grant(second.await.expect("no panic").expect("a response"));
-    assert!(second.waited && second.fence > first.fence, "{second:?}");
-    assert!(!third.is_finished(), "the third caller must still be waiting");
+    assert_eq!(release(&rig, 10, 1, first_grant.fence).await, None);
+    let second_grant = expect_grant(second_waiter.await.expect("no panic").expect("a response"));
+    assert!(second_grant.waited && second_grant.fence > first_grant.fence, "{second_grant:?}");
+    assert!(!third_waiter.is_finished(), "the third caller must still be waiting");
 
-    let refusal = release(&rig, 11, 1, first.fence).await.expect("an old lease is refused");
+    let refusal = release(&rig, 11, 1, first_grant.fence).await.expect("an old lease is refused");
     assert_eq!(refusal.code(), v1::refusal::Code::Lost);
 
-    assert_eq!(release(&rig, 12, 2, second.fence).await, None);
-    let third = expect_grant(third.await.expect("no panic").expect("a response"));
-    assert!(third.fence > second.fence);
+    assert_eq!(release(&rig, 12, 2, second_grant.fence).await, None);
+    let third_grant = expect_grant(third_waiter.await.expect("no panic").expect("a response"));
+    assert!(third_grant.fence > second_grant.fence);
 
     // A retry of the successful `Acquire` gets the same lease again, and does not join the queue.
-    let retried = expect_grant(acquire(&rig, 3, 15_000).await.expect("a response"));
-    assert_eq!(retried, third);
+    let retried_grant = expect_grant(acquire(&rig, 3, 15_000).await.expect("a response"));
+    assert_eq!(retried_grant, third_grant);
     assert_eq!(get_lock(&rig).await.waiters, 0);
     rig.stop().await;
 }
@@ -129,9 +129,9 @@ async fn timed_out_acquire_reports_the_current_holder() {
             panic!("{response:?}")
         };
         assert_eq!(refusal.code(), v1::refusal::Code::Held);
-        let held = refusal.held.expect("the current holder");
-        assert_eq!(held.holder, "holder 1");
-        assert!(held.remaining_ms > HOUR_MS / 2);
+        let current_holder = refusal.held.expect("the current holder");
+        assert_eq!(current_holder.holder, "holder 1");
+        assert!(current_holder.remaining_ms > HOUR_MS / 2);
         assert!(started.elapsed() >= Duration::from_millis(wait_ms), "refused too early");
     }
     rig.stop().await;
@@ -140,21 +140,21 @@ async fn timed_out_acquire_reports_the_current_holder() {
 #[tokio::test(flavor = "multi_thread")]
 async fn disconnected_waiter_is_skipped_and_a_retry_keeps_its_queue_position() {
     let rig = Rig::start().await;
-    let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
-    let disconnected = spawn_waiter(&rig, 2, 1).await;
-    let reconnected = spawn_waiter(&rig, 3, 2).await;
+    let first_grant = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
+    let disconnected_waiter = spawn_waiter(&rig, 2, 1).await;
+    let reconnecting_waiter = spawn_waiter(&rig, 3, 2).await;
     let last_waiter = spawn_waiter(&rig, 4, 3).await;
 
-    disconnected.abort();
-    reconnected.abort();
+    disconnected_waiter.abort();
+    reconnecting_waiter.abort();
     // One caller retries immediately with the same request id.
-    let mut locks = locks(&rig);
+    let mut locks = lock_client(&rig);
     let reconnected =
         tokio::spawn(async move { locks.acquire(with_deadline(acquire_request(3, 15_000))).await });
     // The other disconnected caller is removed from the queue shortly afterwards.
     wait_for_queue_length(&rig, 2).await;
 
-    assert_eq!(release(&rig, 10, 1, first.fence).await, None);
+    assert_eq!(release(&rig, 10, 1, first_grant.fence).await, None);
     let reconnected =
         expect_grant(reconnected.await.expect("no panic").expect("a response").into_inner());
     assert!(!last_waiter.is_finished());
@@ -166,16 +166,16 @@ async fn disconnected_waiter_is_skipped_and_a_retry_keeps_its_queue_position() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_granted_to_a_disconnected_waiter_is_passed_to_the_next_waiter() {
     let rig = Rig::start().await;
-    let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
-    let disconnected = spawn_waiter(&rig, 2, 1).await;
-    let next = spawn_waiter(&rig, 3, 2).await;
+    let first_grant = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
+    let disconnected_waiter = spawn_waiter(&rig, 2, 1).await;
+    let next_waiter = spawn_waiter(&rig, 3, 2).await;
 
-    disconnected.abort();
-    assert_eq!(release(&rig, 10, 1, first.fence).await, None);
+    disconnected_waiter.abort();
+    assert_eq!(release(&rig, 10, 1, first_grant.fence).await, None);
     // The next waiter gets the lock. The previous lease can't simply have expired, because it lasts
     // an hour.
-    let next = expect_grant(next.await.expect("no panic").expect("a response"));
-    assert!(next.fence > first.fence);
+    let next_grant = expect_grant(next_waiter.await.expect("no panic").expect("a response"));
+    assert!(next_grant.fence > first_grant.fence);
     assert_eq!(get_lock(&rig).await.held.expect("it is held").holder, "holder 3");
     rig.stop().await;
 }
@@ -183,7 +183,7 @@ async fn lock_granted_to_a_disconnected_waiter_is_passed_to_the_next_waiter() {
 #[tokio::test(flavor = "multi_thread")]
 async fn operation_that_waits_for_a_lock_does_not_block_others_in_its_pipeline() {
     let rig = Rig::start().await;
-    let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
+    let first_grant = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let mut pipeline = Pipeline::open(&rig).await;
 
     // Operation 8 gets its response while operation 7 still waits for the lock.
@@ -200,7 +200,7 @@ async fn operation_that_waits_for_a_lock_does_not_block_others_in_its_pipeline()
     let release_request = v1::ReleaseRequest {
         tenant: TENANT.into(),
         request: name(9),
-        lease: lease(1, first.fence),
+        lease: lease(1, first_grant.fence),
     };
     pipeline.send(vec![operation(9, OperationRequest::Release(release_request))]).await;
     let mut responses = pipeline.responses(2).await;
@@ -215,9 +215,9 @@ async fn operation_that_waits_for_a_lock_does_not_block_others_in_its_pipeline()
 async fn callers_waiting_for_a_lock_get_an_unavailable_error_when_the_node_shuts_down() {
     let mut rig = Rig::start().await;
     expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
-    let waiting = spawn_waiter(&rig, 2, 1).await;
+    let waiter = spawn_waiter(&rig, 2, 1).await;
     rig.request_stop();
-    let status = waiting.await.expect("no panic").expect_err("the shutdown ends the wait");
+    let status = waiter.await.expect("no panic").expect_err("the shutdown ends the wait");
     let failure = Failure::from(status);
     assert_eq!((failure.code, &*failure.reason), (Code::Unavailable, "SHUTTING_DOWN"));
     rig.stop().await;
@@ -230,7 +230,7 @@ fn await_request(after_fence: u64, wait_ms: u64) -> v1::AwaitRequest {
 }
 
 async fn wait_for_result(rig: &Rig, after: u64, wait_ms: u64) -> AwaitOutcome {
-    let reply = locks(rig).r#await(with_deadline(await_request(after, wait_ms))).await;
+    let reply = lock_client(rig).r#await(with_deadline(await_request(after, wait_ms))).await;
     reply.expect("a response").into_inner().outcome.expect("an outcome")
 }
 
@@ -243,7 +243,7 @@ async fn publish(rig: &Rig, number: u8, fence: u64, release: bool) -> Option<v1:
         ttl_ms: HOUR_MS,
         release,
     };
-    locks(rig).publish(with_deadline(request)).await.expect("a response").into_inner().refusal
+    lock_client(rig).publish(with_deadline(request)).await.expect("a response").into_inner().refusal
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -252,33 +252,37 @@ async fn result_published_by_lock_holder_reaches_all_waiting_callers() {
     // `Grounded` means that there is no result and no holder. `Flying` means that a holder is still
     // working, and `Landed` carries the published result.
     assert_eq!(wait_for_result(&rig, 0, 15_000).await, AwaitOutcome::Grounded(true));
-    let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
-    let pending = wait_for_result(&rig, 0, 100).await;
+    let first_grant = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
+    let pending_response = wait_for_result(&rig, 0, 100).await;
     assert!(
-        matches!(&pending, AwaitOutcome::Flying(held) if held.fence == first.fence),
-        "{pending:?}"
+        matches!(&pending_response, AwaitOutcome::Flying(held) if held.fence == first_grant.fence),
+        "{pending_response:?}"
     );
 
     let mut pipeline = Pipeline::open(&rig).await;
-    let awaits =
+    let await_operations =
         (1..=100).map(|tag| operation(tag, OperationRequest::Await(await_request(0, 15_000))));
     // Send a write after the `Await` operations. Its response proves that the node has received
     // them, and that they are waiting.
-    pipeline.send(awaits.chain([create_family_operation(200)]).collect()).await;
+    pipeline.send(await_operations.chain([create_family_operation(200)]).collect()).await;
     pipeline.responses(1).await;
 
-    assert_eq!(publish(&rig, 9, first.fence, true).await, None);
+    assert_eq!(publish(&rig, 9, first_grant.fence, true).await, None);
     for (tag, reply) in pipeline.responses(100).await {
         let OperationResponse::Await(response) = reply else { panic!("{tag}: {reply:?}") };
         let Some(AwaitOutcome::Landed(result)) = response.outcome else {
             panic!("{tag}: no result")
         };
-        assert_eq!((result.fence, result.sealed_result), (first.fence, id(9)));
+        assert_eq!((result.fence, result.sealed_result), (first_grant.fence, id(9)));
     }
 
     // No newer result exists, and the lock is free, so the call returns without waiting.
-    assert_eq!(wait_for_result(&rig, first.fence, 15_000).await, AwaitOutcome::Grounded(true));
-    let refusal = publish(&rig, 10, first.fence, false).await.expect("a released lease is refused");
+    assert_eq!(
+        wait_for_result(&rig, first_grant.fence, 15_000).await,
+        AwaitOutcome::Grounded(true)
+    );
+    let refusal =
+        publish(&rig, 10, first_grant.fence, false).await.expect("a released lease is refused");
     assert_eq!(refusal.code(), v1::refusal::Code::Lost);
     rig.stop().await;
 }
@@ -286,7 +290,7 @@ async fn result_published_by_lock_holder_reaches_all_waiting_callers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_waiting_for_a_result_are_woken_if_the_lock_is_released_without_one() {
     let rig = Rig::start().await;
-    let first = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
+    let first_grant = expect_grant(acquire(&rig, 1, 0).await.expect("a response"));
     let mut pipeline = Pipeline::open(&rig).await;
     pipeline
         .send(vec![
@@ -296,7 +300,7 @@ async fn callers_waiting_for_a_result_are_woken_if_the_lock_is_released_without_
         .await;
     pipeline.responses(1).await;
 
-    assert_eq!(release(&rig, 10, 1, first.fence).await, None);
+    assert_eq!(release(&rig, 10, 1, first_grant.fence).await, None);
     let responses = pipeline.responses(1).await;
     let OperationResponse::Await(response) = &responses[&1] else { panic!("{responses:?}") };
     assert_eq!(response.outcome, Some(AwaitOutcome::Grounded(true)));

@@ -29,16 +29,16 @@ async fn wait_for_counts(rig: &Rig, families: u64, sessions: u64) -> admin::Acti
 async fn active_login_counts_follow_revocations_and_survive_a_restart() {
     let rig = Rig::start().await;
     let session = json!({ "tenant": TENANT, "session": "browser", "subject": "alice" });
-    let created = call(rig.addr, "/v1/SessionService/CreateSession", &session).await;
-    assert_eq!(created.status, 200, "{created:?}");
+    let session_response = call(rig.addr, "/v1/SessionService/CreateSession", &session).await;
+    assert_eq!(session_response.status, 200, "{session_response:?}");
     for number in 1..=5 {
         let mut login = create(number, &crate::rig::TokenHolder::first(number));
         login.client = if number < 4 { "web" } else { "mobile" }.to_owned();
         login.subject = if number < 5 { "alice" } else { "bob" }.to_owned();
-        let created =
+        let family_response =
             rig.tokens().create_family(with_deadline(login)).await.expect("an answer").into_inner();
-        let Some(v1::create_family_response::Outcome::Created(_)) = created.outcome else {
-            panic!("{created:?}");
+        let Some(v1::create_family_response::Outcome::Created(_)) = family_response.outcome else {
+            panic!("{family_response:?}");
         };
     }
 
@@ -48,19 +48,22 @@ async fn active_login_counts_follow_revocations_and_survive_a_restart() {
     assert_eq!(clients, [("web", 3), ("mobile", 2)]);
     assert!(logins.position > 0 && logins.at_unix_ms % 1_000 == 0, "{logins:?}");
 
-    let page = get(rig.addr, "/metrics").await.body;
+    let metrics_text = get(rig.addr, "/metrics").await.body;
     for line in [
         r#"jeton_active_families{tenant="acme",client="web"} 3"#,
         r#"jeton_active_families{tenant="acme",client=""} 0"#,
         r#"jeton_active_sessions{tenant="acme"} 1"#,
     ] {
-        assert!(page.lines().any(|entry| entry == line), "{line} is not in\n{page}");
+        assert!(
+            metrics_text.lines().any(|entry| entry == line),
+            "{line} is not in\n{metrics_text}"
+        );
     }
 
     // After Alice's logout, only Bob's family is active.
     let criteria = json!({ "tenant": TENANT, "subject": "alice" });
-    let revoked = call(rig.addr, "/v1/RevocationService/RevokeWhere", &criteria).await;
-    assert_eq!(revoked.status, 200, "{revoked:?}");
+    let revoke_response = call(rig.addr, "/v1/RevocationService/RevokeWhere", &criteria).await;
+    assert_eq!(revoke_response.status, 200, "{revoke_response:?}");
     let before_restart = wait_for_counts(&rig, 1, 0).await;
     assert!(before_restart.position > logins.position);
 
@@ -73,14 +76,14 @@ async fn active_login_counts_follow_revocations_and_survive_a_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn list_of_token_reuses_shows_the_app_version_but_no_personal_data() {
     let rig = Rig::start().await;
-    let history = "/v1/SubjectService/GetLoginHistory";
+    let history_path = "/v1/SubjectService/GetLoginHistory";
     for (subject, release) in [("alice", "4.1"), ("bob", "4.2")] {
         let login = json!({
             "tenant": TENANT, "subject": subject, "client": "app", "device": "phone", "mint": true,
             "attributes": { "release": release }, "graceMs": "0",
         });
-        let created = call(rig.addr, "/v1/TokenService/CreateFamily", &login).await.json();
-        let token = &created["token"];
+        let family_response = call(rig.addr, "/v1/TokenService/CreateFamily", &login).await.json();
+        let token = &family_response["token"];
         let presented = json!({
             "tenant": TENANT, "client": "app", "token": { "text": token },
             "origin": { "device": "phone", "ip": "203.0.113.7" },
@@ -96,7 +99,7 @@ async fn list_of_token_reuses_shows_the_app_version_but_no_personal_data() {
     let deadline = Instant::now() + TEST_TIMEOUT;
     let reuses = loop {
         let criteria = json!({ "tenant": TENANT, "reuses": true });
-        let response = call(rig.addr, history, &criteria).await.json();
+        let response = call(rig.addr, history_path, &criteria).await.json();
         match response["events"].as_array() {
             Some(events) if events.len() == 2 => break events.clone(),
             _ => assert!(Instant::now() < deadline, "{response}"),
@@ -115,6 +118,6 @@ async fn list_of_token_reuses_shows_the_app_version_but_no_personal_data() {
     }
 
     let without_criteria = json!({ "tenant": TENANT, "reuses": false });
-    assert_eq!(call(rig.addr, history, &without_criteria).await.status, 400);
+    assert_eq!(call(rig.addr, history_path, &without_criteria).await.status, 400);
     rig.stop().await;
 }

@@ -112,42 +112,44 @@ pub fn assert_token_inactive(response: &HttpResponse) {
 
 /// Returns whether the family's newest token is still active.
 async fn is_active(rig: &Rig, head: &TokenHolder) -> bool {
-    let validated = rig
+    let validate_response = rig
         .tokens()
         .validate(with_deadline(head.validate()))
         .await
         .expect("a response")
         .into_inner();
-    matches!(validated.outcome, Some(v1::validate_response::Outcome::Active(_)))
+    matches!(validate_response.outcome, Some(v1::validate_response::Outcome::Active(_)))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_revokes_its_own_token_and_a_retry_succeeds() {
     let rig = start().await;
-    let first = rig.family(1).await;
-    let response = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("a response");
-    let head = first.next(&expect_rotated(response.into_inner()));
+    let first_token = rig.family(1).await;
+    let response =
+        rig.tokens().rotate(with_deadline(first_token.rotate(10))).await.expect("a response");
+    let current_token = first_token.next(&expect_rotated(response.into_inner()));
 
     // Revoking a spent token revokes its whole family. The incorrect `token_type_hint` is ignored.
-    let form = format!("token={}&token_type_hint=access_token", token_text(&first));
+    let form = format!("token={}&token_type_hint=access_token", token_text(&first_token));
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
-    let response = rig.tokens().rotate(with_deadline(head.rotate(11))).await.expect("a response");
+    let response =
+        rig.tokens().rotate(with_deadline(current_token.rotate(11))).await.expect("a response");
     assert_eq!(expect_refusal(response.into_inner()).code(), v1::refusal::Code::Revoked);
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revoking_another_clients_token_is_refused_without_permission_to_revoke_any_token() {
+async fn revoking_another_clients_token_requires_permission() {
     let rig = start().await;
-    let head = rig.family(1).await;
-    let form = format!("token={}", token_text(&head));
+    let current_token = rig.family(1).await;
+    let form = format!("token={}", token_text(&current_token));
     assert_oauth_error(&post(&rig, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
     assert_oauth_error(&post(&rig, REVOKE, API_AUTH, &form).await, 400, "unauthorized_client");
-    assert!(is_active(&rig, &head).await, "nothing changed");
+    assert!(is_active(&rig, &current_token).await, "nothing changed");
 
     assert_revocation_ok(&post(&rig, REVOKE, OPS_AUTH, &form).await);
-    assert!(!is_active(&rig, &head).await);
+    assert!(!is_active(&rig, &current_token).await);
     rig.stop().await;
 }
 
@@ -167,8 +169,8 @@ async fn public_client_revokes_its_own_tokens_with_only_its_id() {
 
     let own_form = format!("client_id=phone&token={text}");
     assert_oauth_error(&post(INTROSPECT, own_form.clone()).await, 400, "unauthorized_client");
-    let foreign = format!("client_id=phone&token={}", self::token_text(&foreign_token));
-    assert_oauth_error(&post(REVOKE, foreign).await, 400, "invalid_grant");
+    let foreign_token_form = format!("client_id=phone&token={}", self::token_text(&foreign_token));
+    assert_oauth_error(&post(REVOKE, foreign_token_form).await, 400, "invalid_grant");
     assert!(is_active(&rig, &foreign_token).await);
 
     // `[16..]` strips `client_id=phone&` from the form.
@@ -184,27 +186,27 @@ async fn public_client_revokes_its_own_tokens_with_only_its_id() {
 #[tokio::test(flavor = "multi_thread")]
 async fn revoking_an_unverifiable_jwt_returns_unsupported_token_type() {
     let rig = start().await;
-    let signed = "eyJhbGciOiJSUzI1NiIsInR5cCI6ImF0K2p3dCJ9.eyJqdGkiOiIxIn0.c2lnbmF0dXJl";
-    let response = post(&rig, REVOKE, WEB_AUTH, &format!("token={signed}")).await;
+    let signed_jwt = "eyJhbGciOiJSUzI1NiIsInR5cCI6ImF0K2p3dCJ9.eyJqdGkiOiIxIn0.c2lnbmF0dXJl";
+    let response = post(&rig, REVOKE, WEB_AUTH, &format!("token={signed_jwt}")).await;
     assert_oauth_error(&response, 400, "unsupported_token_type");
 
     // Texts that only resemble a JWT are treated as unknown tokens.
     for other in ["opaque-text.with.two-dots-in-it", "e30.only-one-dot-is-in-this-one"] {
         assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &format!("token={other}")).await);
     }
-    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &format!("token={signed}")).await);
+    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &format!("token={signed_jwt}")).await);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_token_is_inactive_and_revoking_it_succeeds() {
     let rig = start().await;
-    let head = rig.family(1).await;
-    let valid_token = token_text(&head);
-    let mut forged = head.clone();
-    forged.token.mac = vec![0; 16].into();
-    let mut unknown = head.clone();
-    unknown.family = 77;
+    let current_token = rig.family(1).await;
+    let valid_token = token_text(&current_token);
+    let mut forged_token = current_token.clone();
+    forged_token.token.mac = vec![0; 16].into();
+    let mut unknown_token = current_token.clone();
+    unknown_token.family = 77;
     let mut other_tenant = NativeToken::parse(&valid_token).expect("a token");
     other_tenant.tenant_tag = [0; 4];
 
@@ -214,8 +216,8 @@ async fn unknown_token_is_inactive_and_revoking_it_succeeds() {
         valid_token[..valid_token.len() - 1].to_owned(),
         format!("{valid_token}A"),
         "%C3%A9".repeat(200),
-        token_text(&forged),
-        token_text(&unknown),
+        token_text(&forged_token),
+        token_text(&unknown_token),
         other_tenant.format().expose().to_owned(),
     ] {
         let form = format!("token={token}");
@@ -227,16 +229,16 @@ async fn unknown_token_is_inactive_and_revoking_it_succeeds() {
         }
     }
 
-    assert!(is_active(&rig, &head).await, "the valid token must stay active");
+    assert!(is_active(&rig, &current_token).await, "the valid token must stay active");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revoking_a_quoted_or_padded_token_is_an_error() {
     let rig = start().await;
-    let head = rig.family(1).await;
-    let native = token_text(&head);
-    for token in [native.as_str(), "tGzv3JOkF0XG5Qx2TlKWIA"] {
+    let current_token = rig.family(1).await;
+    let native_token = token_text(&current_token);
+    for token in [native_token.as_str(), "tGzv3JOkF0XG5Qx2TlKWIA"] {
         for pasted in [
             format!("%22{token}%22"),
             format!("'{token}'"),
@@ -255,38 +257,41 @@ async fn revoking_a_quoted_or_padded_token_is_an_error() {
             );
         }
     }
-    assert!(is_active(&rig, &head).await);
+    assert!(is_active(&rig, &current_token).await);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn introspection_returns_claims_only_for_active_tokens() {
     let rig = start().await;
-    let first = rig.family(1).await;
-    let response = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("a response");
-    let issued = expect_rotated(response.into_inner());
-    let head = first.next(&issued);
+    let first_token = rig.family(1).await;
+    let response =
+        rig.tokens().rotate(with_deadline(first_token.rotate(10))).await.expect("a response");
+    let successor = expect_rotated(response.into_inner());
+    let current_token = first_token.next(&successor);
 
-    let form = format!("token={}", token_text(&head));
+    let form = format!("token={}", token_text(&current_token));
     let response = post(&rig, INTROSPECT, API_AUTH, &form).await;
     assert_eq!(response.header("content-type"), Some("application/json"));
-    let members = response.json();
+    let response_json = response.json();
     let family = "01".repeat(16);
     for (member, value) in [
         ("active", json!(true)),
         ("client_id", json!(CLIENT)),
         ("sub", json!("alice")),
         ("token_type", json!("refresh_token")),
-        ("exp", json!(issued.idle_expires_at_unix_ms / 1_000)),
-        ("jeton_family_exp", json!(issued.expires_at_unix_ms / 1_000)),
+        ("exp", json!(successor.idle_expires_at_unix_ms / 1_000)),
+        ("jeton_family_exp", json!(successor.expires_at_unix_ms / 1_000)),
         ("jeton_tenant", json!(TENANT)),
         ("jeton_family", json!(family)),
         ("jeton_generation", json!("1")),
     ] {
-        assert_eq!(members[member], value, "{member} of {members}");
+        assert_eq!(response_json[member], value, "{member} of {response_json}");
     }
-    assert!(members["iat"].as_u64() <= members["exp"].as_u64());
-    assert!(members["jeton_position"].as_str().is_some_and(|text| text.parse::<u64>().is_ok()));
+    assert!(response_json["iat"].as_u64() <= response_json["exp"].as_u64());
+    assert!(
+        response_json["jeton_position"].as_str().is_some_and(|text| text.parse::<u64>().is_ok())
+    );
 
     // The token is active for its own client, and inactive for another client. A client without
     // permission to introspect gets an error.
@@ -296,7 +301,7 @@ async fn introspection_returns_claims_only_for_active_tokens() {
 
     // Spent and revoked tokens are inactive.
     assert_token_inactive(
-        &post(&rig, INTROSPECT, API_AUTH, &format!("token={}", token_text(&first))).await,
+        &post(&rig, INTROSPECT, API_AUTH, &format!("token={}", token_text(&first_token))).await,
     );
     assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
     assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &form).await);
@@ -314,8 +319,8 @@ async fn client_must_use_exactly_one_authentication_method() {
     // The secret may be sent in the form or in the header.
     let secret = "client_id=web&client_secret=web-secret-0123456789abcdef";
     let token = format!("token={token}");
-    let posted = send(INTROSPECT, &[FORM], &format!("{token}&{secret}")).await;
-    assert_eq!(posted.json()["active"], true, "{posted:?}");
+    let form_auth_response = send(INTROSPECT, &[FORM], &format!("{token}&{secret}")).await;
+    assert_eq!(form_auth_response.json()["active"], true, "{form_auth_response:?}");
     for (path, status) in [("/t/acme/oauth2/introspect", 200), ("/t/%61cme/oauth2/introspect", 200)]
     {
         let response = send(path, &[FORM, ("Authorization", WEB_AUTH)], &token).await;
@@ -342,9 +347,10 @@ async fn client_must_use_exactly_one_authentication_method() {
     }
 
     // Using both methods at once is refused.
-    let both = [FORM, ("Authorization", WEB_AUTH)];
-    let both = send(INTROSPECT, &both, &format!("{token}&{secret}")).await;
-    assert_oauth_error(&both, 400, "invalid_request");
+    let basic_auth_headers = [FORM, ("Authorization", WEB_AUTH)];
+    let double_auth_response =
+        send(INTROSPECT, &basic_auth_headers, &format!("{token}&{secret}")).await;
+    assert_oauth_error(&double_auth_response, 400, "invalid_request");
     rig.stop().await;
 }
 
@@ -362,14 +368,18 @@ async fn malformed_forms_are_refused() {
     for form in [&b""[..], b"token=", b"token", b"token=a&token=b", b"token=\xff", b"token=%f"] {
         assert_oauth_error(&send_form(&[auth, FORM], form).await, 400, "invalid_request");
     }
-    let doubled = b"token=a&foo=1&foo=2";
-    assert_oauth_error(&send_form(&[auth, FORM], doubled).await, 400, "invalid_request");
+    let duplicate_field_form = b"token=a&foo=1&foo=2";
+    assert_oauth_error(
+        &send_form(&[auth, FORM], duplicate_field_form).await,
+        400,
+        "invalid_request",
+    );
 
     // A form of exactly 16 KiB is accepted, and one more byte is refused.
-    let large = [&b"token="[..], &[b'a'; 16 * 1024 - 6]].concat();
-    assert_revocation_ok(&send_form(&[auth, FORM], &large).await);
-    let larger = [&large[..], b"a"].concat();
-    assert_oauth_error(&send_form(&[auth, FORM], &larger).await, 413, "invalid_request");
+    let largest_form = [&b"token="[..], &[b'a'; 16 * 1024 - 6]].concat();
+    assert_revocation_ok(&send_form(&[auth, FORM], &largest_form).await);
+    let oversized_form = [&largest_form[..], b"a"].concat();
+    assert_oauth_error(&send_form(&[auth, FORM], &oversized_form).await, 413, "invalid_request");
 
     let invalid_deadline = ("Jeton-Deadline-Ms", "never");
     assert_oauth_error(
@@ -437,33 +447,41 @@ async fn store_client(rig: &Rig, version: u64, secrets: &[&str]) -> Result<u64, 
     };
     let mut clients = OauthClientServiceClient::new(rig.channel.clone());
     let request = with_deadline(admin::SetOauthClientRequest { client: Some(client) });
-    let set = clients.set_oauth_client(request).await?.into_inner();
-    Ok(set.client.expect("the client").version)
+    let set_response = clients.set_oauth_client(request).await?.into_inner();
+    Ok(set_response.client.expect("the client").version)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn oauth_clients_from_the_cluster_and_from_the_config_file_can_both_revoke_tokens() {
     let rig = start().await;
-    let first = rig.family(1).await;
-    let second = rig.family(2).await;
-    let form = |holder, secret| {
+    let first_token = rig.family(1).await;
+    let second_token = rig.family(2).await;
+    let build_form = |holder, secret| {
         format!("token={}&client_id={CLIENT}&client_secret={secret}", token_text(holder))
     };
     let revoke =
         async |form: &str| request(rig.addr, "POST", REVOKE, &[FORM], form.as_bytes()).await;
 
-    assert_oauth_error(&revoke(&form(&first, "kept-secret")).await, 401, "invalid_client");
+    assert_oauth_error(
+        &revoke(&build_form(&first_token, "kept-secret")).await,
+        401,
+        "invalid_client",
+    );
     assert_eq!(store_client(&rig, 0, &["kept-secret"]).await.expect("made"), 1);
-    assert_revocation_ok(&revoke(&form(&first, "kept-secret")).await);
-    assert!(!is_active(&rig, &first).await);
-    assert!(is_active(&rig, &second).await);
+    assert_revocation_ok(&revoke(&build_form(&first_token, "kept-secret")).await);
+    assert!(!is_active(&rig, &first_token).await);
+    assert!(is_active(&rig, &second_token).await);
 
     // Replacing the stored secret invalidates the old one. The configured secret still works.
     assert!(store_client(&rig, 0, &["other"]).await.is_err(), "version 0 is outdated");
     assert_eq!(store_client(&rig, 1, &["newer-secret"]).await.expect("changed"), 2);
-    assert_oauth_error(&revoke(&form(&second, "kept-secret")).await, 401, "invalid_client");
+    assert_oauth_error(
+        &revoke(&build_form(&second_token, "kept-secret")).await,
+        401,
+        "invalid_client",
+    );
     assert_revocation_ok(
-        &post(&rig, REVOKE, WEB_AUTH, &format!("token={}", token_text(&second))).await,
+        &post(&rig, REVOKE, WEB_AUTH, &format!("token={}", token_text(&second_token))).await,
     );
     rig.stop().await;
 }

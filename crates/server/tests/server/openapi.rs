@@ -31,9 +31,9 @@ fn openapi_document_has_no_broken_references_or_missing_descriptions() {
     }
 
     let document: Value = serde_json::from_str(COMMITTED_DOCUMENT).expect("JSON");
-    let mut references = 0;
-    visit(&document, &document, &mut references);
-    assert!(references > 50, "only {references} references");
+    let mut reference_count = 0;
+    visit(&document, &document, &mut reference_count);
+    assert!(reference_count > 50, "only {reference_count} references");
 
     for (path, operations) in document["paths"].as_object().expect("paths") {
         for operation in operations.as_object().expect("operations").values() {
@@ -51,8 +51,11 @@ fn openapi_document_has_no_broken_references_or_missing_descriptions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_documented_path_is_served() {
     let rig = Rig::start().await;
-    let served = get(rig.addr, "/openapi.json").await;
-    assert_eq!((served.status, served.body.as_str()), (200, COMMITTED_DOCUMENT));
+    let document_response = get(rig.addr, "/openapi.json").await;
+    assert_eq!(
+        (document_response.status, document_response.body.as_str()),
+        (200, COMMITTED_DOCUMENT)
+    );
 
     let document: Value = serde_json::from_str(COMMITTED_DOCUMENT).expect("JSON");
     for (path, operations) in document["paths"].as_object().expect("paths") {

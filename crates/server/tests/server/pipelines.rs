@@ -21,8 +21,8 @@ pub struct Pipeline {
 impl Pipeline {
     pub async fn open(rig: &Rig) -> Self {
         let (sender, requests) = mpsc::channel(16);
-        let opened = rig.pipelines().pipeline(ReceiverStream::new(requests)).await;
-        Self { sender, responses: opened.expect("a stream").into_inner() }
+        let open_result = rig.pipelines().pipeline(ReceiverStream::new(requests)).await;
+        Self { sender, responses: open_result.expect("a stream").into_inner() }
     }
 
     pub async fn send(&self, operations: Vec<v1::Operation>) {
@@ -107,15 +107,15 @@ async fn invalid_operation_does_not_fail_the_others() {
     let mut without_subject = create_family_request(2);
     without_subject.subject.clear();
     let without_deadline = v1::Operation { deadline_ms: 0, ..create_family_operation(4) };
-    let empty = v1::Operation { request: None, ..create_family_operation(5) };
-    let bad = operation(2, OperationRequest::CreateFamily(without_subject));
+    let empty_operation = v1::Operation { request: None, ..create_family_operation(5) };
+    let invalid_operation = operation(2, OperationRequest::CreateFamily(without_subject));
     pipeline
         .send(vec![
             create_family_operation(1),
-            bad,
+            invalid_operation,
             create_family_operation(3),
             without_deadline,
-            empty,
+            empty_operation,
         ])
         .await;
 
@@ -194,10 +194,12 @@ async fn half_closed_stream_receives_its_remaining_responses() {
     let pipeline = Pipeline::open(&rig).await;
     pipeline.send((1..=10).map(create_family_operation).collect()).await;
 
-    let mut remaining = pipeline.finish();
+    let mut remaining_responses = pipeline.finish();
     let mut count = 0;
-    while let Some(message) =
-        timeout(TEST_TIMEOUT, remaining.message()).await.expect("in time").expect("no failure")
+    while let Some(message) = timeout(TEST_TIMEOUT, remaining_responses.message())
+        .await
+        .expect("in time")
+        .expect("no failure")
     {
         count += message.results.len();
     }

@@ -37,22 +37,22 @@ fn subnet_revocation(number: u32) -> v1::RevokeWhereRequest {
 }
 
 async fn create_families(rig: &Rig) {
-    let created = (0..FAMILY_COUNT).map(|number| {
+    let create_calls = (0..FAMILY_COUNT).map(|number| {
         let mut tokens = rig.tokens();
-        let create = v1::CreateFamilyRequest {
+        let create_request = v1::CreateFamilyRequest {
             request: request_name(1, number),
             family_id: id(1, number),
             ..create_family_request(1)
         };
-        async move { tokens.create_family(with_deadline(create)).await }
+        async move { tokens.create_family(with_deadline(create_request)).await }
     });
-    for created in join_all(created).await {
+    for created in join_all(create_calls).await {
         created.expect("a family");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revocation_beyond_the_limit_of_active_predicates_waits_up_to_its_deadline() {
+async fn revocation_waits_while_too_many_predicates_are_active() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.revocation_step_rows = 1;
@@ -62,11 +62,11 @@ async fn revocation_beyond_the_limit_of_active_predicates_waits_up_to_its_deadli
 
     // Create as many active predicates as the tenant's limit allows.
     let revoke = async |revocation| rig.revocations().revoke_where(revocation).await;
-    let first = join_all(
+    let initial_responses = join_all(
         (0..ACTIVE_PREDICATES_MAX).map(|number| revoke(with_deadline(subnet_revocation(number)))),
     )
     .await;
-    first.into_iter().collect::<Result<Vec<_>, Status>>().expect("within the limit");
+    initial_responses.into_iter().collect::<Result<Vec<_>, Status>>().expect("within the limit");
 
     // This deadline is too short to wait until another predicate has finished, so the node refuses
     // the request. On a busy machine, the call may time out before the refusal arrives.

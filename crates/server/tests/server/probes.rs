@@ -23,8 +23,8 @@ async fn a_node_that_serves_is_live_and_ready() {
         let response = get(rig.addr, path).await;
         assert_eq!((response.status, response.body.as_str()), (200, "ok\n"), "{path}");
     }
-    let head = request(rig.addr, "HEAD", "/livez", &[], b"").await;
-    assert_eq!((head.status, head.body.as_str()), (200, ""));
+    let head_response = request(rig.addr, "HEAD", "/livez", &[], b"").await;
+    assert_eq!((head_response.status, head_response.body.as_str()), (200, ""));
     rig.stop().await;
 }
 
@@ -39,9 +39,9 @@ async fn every_service_answers_health_checks_by_its_name() {
     // The health service lags slightly behind the node's readiness.
     let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let overall =
+        let overall_health =
             health.check(with_deadline(HealthCheckRequest::default())).await.expect("a response");
-        if overall.into_inner().status() == ServingStatus::Serving {
+        if overall_health.into_inner().status() == ServingStatus::Serving {
             break;
         }
         assert!(Instant::now() < deadline, "the node never reported SERVING");
@@ -58,10 +58,10 @@ async fn every_service_answers_health_checks_by_its_name() {
     // A watch of an unknown service reports `SERVICE_UNKNOWN`, and stays open.
     let request = HealthCheckRequest { service: "unknown".to_owned() };
     let mut watch = health.watch(request).await.expect("a watch").into_inner();
-    let first = watch.message().await.expect("a response").expect("an open stream");
-    assert_eq!(first.status(), ServingStatus::ServiceUnknown);
-    let next = tokio::time::timeout(Duration::from_millis(100), watch.message()).await;
-    assert!(next.is_err(), "the watch must stay open: {next:?}");
+    let first_update = watch.message().await.expect("a response").expect("an open stream");
+    assert_eq!(first_update.status(), ServingStatus::ServiceUnknown);
+    let next_update = tokio::time::timeout(Duration::from_millis(100), watch.message()).await;
+    assert!(next_update.is_err(), "the watch must stay open: {next_update:?}");
     drop(watch);
     rig.stop().await;
 }
@@ -81,8 +81,8 @@ pub async fn wait_until_not_ready(rig: &Rig) {
     assert_eq!(response.status, 503);
     assert!(response.body.starts_with("not ready: "), "{response:?}");
     let not_ready_line = "jeton_ready 0";
-    let page = get(rig.addr, "/metrics").await.body;
-    assert!(page.lines().any(|line| line == not_ready_line), "{page}");
+    let metrics_text = get(rig.addr, "/metrics").await.body;
+    assert!(metrics_text.lines().any(|line| line == not_ready_line), "{metrics_text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,9 +96,9 @@ async fn metrics_count_executed_operations_and_every_metric_is_documented() {
     }
 
     let bad_mac = jeton_wire::pb::v1::IssuedToken { mac: id(9), ..Default::default() };
-    let forged = holder.next(&bad_mac);
+    let forged_token = holder.next(&bad_mac);
     let wrong_client =
-        jeton_wire::pb::v1::RotateRequest { client: "thief".to_owned(), ..forged.rotate(3) };
+        jeton_wire::pb::v1::RotateRequest { client: "thief".to_owned(), ..forged_token.rotate(3) };
     rig.tokens().rotate(with_deadline(wrong_client)).await.expect("a refusal, not a failure");
 
     let response = get(rig.addr, "/metrics").await;
@@ -125,8 +125,9 @@ async fn metrics_count_executed_operations_and_every_metric_is_documented() {
     }
     for line in response.body.lines().filter(|line| !line.starts_with('#')) {
         let name = line.split(['{', ' ']).next().unwrap_or_default();
-        let parts = ["_bucket", "_sum", "_count"];
-        let base_name = parts.iter().find_map(|part| name.strip_suffix(part)).unwrap_or(name);
+        let histogram_suffixes = ["_bucket", "_sum", "_count"];
+        let base_name =
+            histogram_suffixes.iter().find_map(|part| name.strip_suffix(part)).unwrap_or(name);
         assert!(METRICS.iter().any(|metric| metric.name == base_name), "{line} is not listed");
         let value = line.rsplit(' ').next().unwrap_or_default();
         assert!(value.parse::<f64>().is_ok(), "{line}");
@@ -138,15 +139,15 @@ async fn metrics_count_executed_operations_and_every_metric_is_documented() {
 async fn backup_time_is_exported_after_a_complete_backup() {
     let rig = Rig::start().await;
     let is_exported = async || {
-        let page = get(rig.addr, "/metrics").await.body;
-        page.lines().any(|line| line.starts_with("jeton_backup_time_seconds "))
+        let metrics_text = get(rig.addr, "/metrics").await.body;
+        metrics_text.lines().any(|line| line.starts_with("jeton_backup_time_seconds "))
     };
     assert!(!is_exported().await);
 
     let mut client = BackupServiceClient::new(rig.channel.clone());
-    let parts = client.create_backup(CreateBackupRequest::default()).await;
-    let mut parts = parts.expect("a backup").into_inner();
-    while parts.message().await.expect("a part").is_some() {}
+    let backup_response = client.create_backup(CreateBackupRequest::default()).await;
+    let mut backup_chunks = backup_response.expect("a backup").into_inner();
+    while backup_chunks.message().await.expect("a part").is_some() {}
     assert!(is_exported().await);
     rig.stop().await;
 }
@@ -174,17 +175,17 @@ fn dashboard_and_alert_rules_are_up_to_date_and_use_existing_metrics() {
         (monitoring::RULES, monitoring::rules()),
         (monitoring::ALERTS_PAGE, monitoring::alerts()),
     ] {
-        let committed = std::fs::read_to_string(root.join(file)).unwrap_or_default();
+        let committed_text = std::fs::read_to_string(root.join(file)).unwrap_or_default();
         let command = "cargo run --example reference -- monitoring";
-        assert!(committed == page, "{file} is out of date: run {command}");
+        assert!(committed_text == page, "{file} is out of date: run {command}");
     }
 }
 
 #[test]
 fn the_reference_of_metrics_is_up_to_date() {
-    let committed = include_str!("../../../../docs/reference/metrics.md");
+    let committed_page = include_str!("../../../../docs/reference/metrics.md");
     assert!(
-        committed == reference(),
+        committed_page == reference(),
         "run: cargo run --example reference -- metrics > docs/reference/metrics.md"
     );
 }

@@ -66,7 +66,7 @@ fn is_readable_by_sgnl(subject: &Value) -> bool {
 /// Sends the same requests as SGNL's library `caep.dev/ssfreceiver`, and parses responses and
 /// events as that library does.
 #[tokio::test(flavor = "multi_thread")]
-async fn sgnl_receiver_can_poll_a_large_backlog() {
+async fn shared_signals_receiver_like_sgnl_can_poll_a_large_backlog() {
     // SGNL's library can parse a poll response only if all its members are objects with string
     // values.
     type PollResponse = HashMap<String, BTreeMap<String, String>>;
@@ -75,44 +75,54 @@ async fn sgnl_receiver_can_poll_a_large_backlog() {
         "delivery": { "method": "urn:ietf:rfc:8936", "endpoint_url": "" },
         "events_requested": [SESSION_REVOKED], "description": "SGNL",
     });
-    let created = send_json(&rig, "POST", STREAM_PATH, &stream_config).await;
-    assert_eq!(created.status, 201, "{created:?}");
-    let created = created.json();
-    let id = created["stream_id"].as_str().expect("a name");
-    let opaque = json!({ "tenant": "acme", "id": id, "opaqueSubjects": true });
-    call_ok(&rig, "/admin/v1/SignalService/SetStream", json!({ "stream": opaque })).await;
+    let create_response = send_json(&rig, "POST", STREAM_PATH, &stream_config).await;
+    assert_eq!(create_response.status, 201, "{create_response:?}");
+    let created_stream = create_response.json();
+    let id = created_stream["stream_id"].as_str().expect("a name");
+    let opaque_subjects_request = json!({ "tenant": "acme", "id": id, "opaqueSubjects": true });
+    call_ok(
+        &rig,
+        "/admin/v1/SignalService/SetStream",
+        json!({ "stream": opaque_subjects_request }),
+    )
+    .await;
 
     let poll = async |ack: Value| {
         let body = json!({ "stream_id": id, "ack": ack, "returnImmediately": true });
         let response = send_json(&rig, "POST", &format!("/t/acme/ssf/poll/{id}"), &body).await;
         let mut response: PollResponse =
             serde_json::from_str(&response.body).expect("the format that SGNL expects");
-        let sets = response.remove("sets").expect("events");
-        for subject in sets.values().map(|token| decode_jwt_part(token, 1)["sub_id"].take()) {
+        let signed_events = response.remove("sets").expect("events");
+        for subject in
+            signed_events.values().map(|token| decode_jwt_part(token, 1)["sub_id"].take())
+        {
             assert!(is_readable_by_sgnl(&subject), "{subject}");
         }
-        sets
+        signed_events
     };
 
     // Request a verification event, and acknowledge it.
-    let verify = json!({ "stream_id": id, "state": "" });
-    assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
-    let verified = poll(Value::Null).await;
-    assert_eq!(verified.len(), 1);
-    assert_eq!(poll(json!([verified.keys().next()])).await.len(), 0);
+    let verify_request = json!({ "stream_id": id, "state": "" });
+    assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify_request).await.status, 204);
+    let verification_events = poll(Value::Null).await;
+    assert_eq!(verification_events.len(), 1);
+    assert_eq!(poll(json!([verification_events.keys().next()])).await.len(), 0);
 
     // Revoking a token and a subject causes one event each.
     let token = json!({ "tenant": "acme", "jti": "t", "client": "web" });
     call_ok(&rig, "/v1/RevocationService/RevokeAccessToken", token).await;
     let user = json!({ "tenant": "acme", "subject": "carol" });
     call_ok(&rig, "/v1/RevocationService/RevokeWhere", user).await;
-    let both = poll(Value::Null).await;
-    assert_eq!(both.len(), 2);
-    let carol =
-        both.values().map(|token| decode_jwt_part(token, 1)).next_back().expect("Carol's event");
+    let both_events = poll(Value::Null).await;
+    assert_eq!(both_events.len(), 2);
+    let carol = both_events
+        .values()
+        .map(|token| decode_jwt_part(token, 1))
+        .next_back()
+        .expect("Carol's event");
     assert_eq!(carol["sub_id"], json!({ "format": "opaque", "id": "carol" }));
     assert_eq!(carol["events"][SESSION_REVOKED]["subject"]["user"], carol["sub_id"]);
-    assert_eq!(poll(json!(both.keys().collect::<Vec<_>>())).await.len(), 0);
+    assert_eq!(poll(json!(both_events.keys().collect::<Vec<_>>())).await.len(), 0);
 
     // Build a backlog of 120 events. A revocation that exempts one of a user's sessions causes a
     // separate event for each revoked session.
@@ -127,14 +137,17 @@ async fn sgnl_receiver_can_poll_a_large_backlog() {
         call_ok(&rig, "/v1/RevocationService/RevokeWhere", revocation).await;
     }
 
-    let first = poll(Value::Null).await;
-    assert_eq!(first.len(), 100, "a poll returns at most 100 events");
+    let first_batch = poll(Value::Null).await;
+    assert_eq!(first_batch.len(), 100, "a poll returns at most 100 events");
 
     // The receiver acknowledges all events except the first.
-    let ack: Vec<_> = first.keys().skip(1).collect();
-    let rest = poll(json!(ack)).await;
-    assert_eq!((rest.len(), rest.keys().next()), (21, first.keys().next()));
-    assert_eq!(poll(json!(rest.keys().collect::<Vec<_>>())).await.len(), 0);
+    let ack: Vec<_> = first_batch.keys().skip(1).collect();
+    let remaining_events = poll(json!(ack)).await;
+    assert_eq!(
+        (remaining_events.len(), remaining_events.keys().next()),
+        (21, first_batch.keys().next())
+    );
+    assert_eq!(poll(json!(remaining_events.keys().collect::<Vec<_>>())).await.len(), 0);
     rig.stop().await;
 }
 
@@ -155,19 +168,19 @@ async fn events_contain_the_fields_that_apple_and_okta_require() {
         "delivery": { "method": method, "endpoint_url": url },
         "events_requested": [SESSION_REVOKED],
     });
-    let created = send_json(&rig, "POST", STREAM_PATH, &stream_config).await;
-    assert_eq!(created.status, 201, "{created:?}");
-    let mut created = created.json();
+    let create_response = send_json(&rig, "POST", STREAM_PATH, &stream_config).await;
+    assert_eq!(create_response.status, 201, "{create_response:?}");
+    let mut created_stream = create_response.json();
     assert_eq!(
-        (&created["delivery"]["method"], &created["aud"]),
+        (&created_stream["delivery"]["method"], &created_stream["aud"]),
         (&json!(method), &stream_config["aud"][0])
     );
 
-    created["aud"] = stream_config["aud"].clone();
-    assert_eq!(send_json(&rig, "PUT", STREAM_PATH, &created).await.status, 200);
+    created_stream["aud"] = stream_config["aud"].clone();
+    assert_eq!(send_json(&rig, "PUT", STREAM_PATH, &created_stream).await.status, 200);
 
-    let verify = json!({ "stream_id": created["stream_id"], "state": "so" });
-    assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
+    let verify_request = json!({ "stream_id": created_stream["stream_id"], "state": "so" });
+    assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify_request).await.status, 204);
     wait_for_calls(&calls, |calls| {
         calls.iter().any(|got| got.claims.to_string().contains("\"so\""))
     })
@@ -175,8 +188,8 @@ async fn events_contain_the_fields_that_apple_and_okta_require() {
 
     // Bob's event is refused and retried later, without delaying Carol's.
     for user in ["bob", "carol", "alice"] {
-        let all = json!({ "tenant": "acme", "subject": user });
-        call_ok(&rig, "/v1/RevocationService/RevokeWhere", all).await;
+        let revoke_request = json!({ "tenant": "acme", "subject": user });
+        call_ok(&rig, "/v1/RevocationService/RevokeWhere", revoke_request).await;
     }
     let event_for = |calls: &[ReceivedCall], user: &str| {
         let mut calls = calls.iter().map(|got| &got.claims);
@@ -210,21 +223,21 @@ pub async fn create_api_identity(
     let identity =
         Some(admin::Identity { name: name.to_owned(), keys, grants, ..admin::Identity::default() });
     let mut access = AccessServiceClient::new(rig.channel.clone());
-    let set = with_deadline(admin::SetIdentityRequest { identity });
-    access.set_identity(set).await.expect("an identity");
+    let set_request = with_deadline(admin::SetIdentityRequest { identity });
+    access.set_identity(set_request).await.expect("an identity");
     key
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn receiver_credentials_grant_access_only_to_streams() {
     let rig = start().await;
-    let grant = |role: admin::Role| admin::Grant { role: role.into(), tenant: String::new() };
-    let roles = vec![grant(admin::Role::Operator), grant(admin::Role::AuthServer)];
+    let make_grant = |role: admin::Role| admin::Grant { role: role.into(), tenant: String::new() };
+    let roles = vec![make_grant(admin::Role::Operator), make_grant(admin::Role::AuthServer)];
     let operator = create_api_identity(&rig, "ops", 1, roles).await;
-    let ops = format!("Bearer {}", operator.reveal());
-    let mail =
+    let operator_auth = format!("Bearer {}", operator.reveal());
+    let mail_receiver_auth =
         format!("Bearer {}", create_api_identity(&rig, "mail", 2, Vec::new()).await.reveal());
-    let unprivileged =
+    let unprivileged_auth =
         format!("Bearer {}", create_api_identity(&rig, "stranger", 3, Vec::new()).await.reveal());
     let owned_stream = json!({ "tenant": "acme", "id": "mails", "poll": true, "owner": "mail" });
     call_ok(&rig, "/admin/v1/SignalService/SetStream", json!({ "stream": owned_stream })).await;
@@ -239,19 +252,30 @@ async fn receiver_credentials_grant_access_only_to_streams() {
 
     // A receiver may also authenticate with an access token that has an `ssf.*` scope.
     let token = |claims: Value| {
-        let mut all = json!({ "aud": ISSUER, "client_id": "siem" });
-        all.as_object_mut()
+        let mut token_claims = json!({ "aud": ISSUER, "client_id": "siem" });
+        token_claims
+            .as_object_mut()
             .expect("an object")
             .extend(claims.as_object().expect("an object").clone());
-        format!("Bearer {}", signer.sign(all))
+        format!("Bearer {}", signer.sign(token_claims))
     };
 
     let manage_token = token(json!({ "scope": "openid ssf.manage", "jti": "1" }));
-    let created = send_authorized(&rig, &manage_token, "POST", STREAM_PATH, &json!({})).await;
-    assert_eq!((created.status, &created.json()["aud"]), (201, &json!("siem")), "{created:?}");
+    let create_response =
+        send_authorized(&rig, &manage_token, "POST", STREAM_PATH, &json!({})).await;
+    assert_eq!(
+        (create_response.status, &create_response.json()["aud"]),
+        (201, &json!("siem")),
+        "{create_response:?}"
+    );
     let read_token = token(json!({ "scope": "ssf.read", "jti": "2" }));
-    let all = send_authorized(&rig, &read_token, "GET", STREAM_PATH, &Value::Null).await.json();
-    assert_eq!(all.as_array().expect("streams").len(), 1, "only its own stream: {all}");
+    let listed_streams =
+        send_authorized(&rig, &read_token, "GET", STREAM_PATH, &Value::Null).await.json();
+    assert_eq!(
+        listed_streams.as_array().expect("streams").len(),
+        1,
+        "only its own stream: {listed_streams}"
+    );
 
     for (authorization, method, path, status, expected) in [
         (&read_token, "POST", STREAM_PATH, 403, "insufficient_scope"),
@@ -271,10 +295,16 @@ async fn receiver_credentials_grant_access_only_to_streams() {
         ),
         (&manage_token, "GET", "/metrics", 401, ""),
         (&manage_token, "POST", "/v1/RevocationService/CheckAccess", 401, ""),
-        (&mail, "POST", "/v1/RevocationService/CheckAccess", 403, "insufficient_scope"),
-        (&unprivileged, "GET", STREAM_PATH, 403, "insufficient_scope"),
+        (
+            &mail_receiver_auth,
+            "POST",
+            "/v1/RevocationService/CheckAccess",
+            403,
+            "insufficient_scope",
+        ),
+        (&unprivileged_auth, "GET", STREAM_PATH, 403, "insufficient_scope"),
         // An owner may read its stream, but not reconfigure it.
-        (&mail, "POST", STREAM_PATH, 403, "insufficient_scope"),
+        (&mail_receiver_auth, "POST", STREAM_PATH, 403, "insufficient_scope"),
     ] {
         let response =
             send_authorized(&rig, authorization, method, path, &json!({ "tenant": "acme" })).await;
@@ -285,8 +315,9 @@ async fn receiver_credentials_grant_access_only_to_streams() {
         );
     }
 
-    let all = send_authorized(&rig, &mail, "GET", STREAM_PATH, &Value::Null).await.json();
-    assert_eq!(all[0]["stream_id"], "mails", "an owner needs no role: {all}");
+    let listed_streams =
+        send_authorized(&rig, &mail_receiver_auth, "GET", STREAM_PATH, &Value::Null).await.json();
+    assert_eq!(listed_streams[0]["stream_id"], "mails", "an owner needs no role: {listed_streams}");
 
     // A request without a JSON content type is refused, because any web page can make a browser
     // send one.
@@ -299,17 +330,17 @@ async fn receiver_credentials_grant_access_only_to_streams() {
     // A long poll must not deliver an event after its caller's identity was removed.
     let long_poll = json!({ "returnImmediately": false });
     let (polled, ()) = tokio::join!(
-        send_authorized(&rig, &mail, "POST", "/t/acme/ssf/poll/mails", &long_poll),
+        send_authorized(&rig, &mail_receiver_auth, "POST", "/t/acme/ssf/poll/mails", &long_poll),
         async {
             // This round trip gives the poll time to start waiting.
-            send_authorized(&rig, &mail, "GET", STREAM_PATH, &Value::Null).await;
+            send_authorized(&rig, &mail_receiver_auth, "GET", STREAM_PATH, &Value::Null).await;
             let removal = json!({ "name": "mail", "version": "1" });
             let revocation = json!({ "tenant": "acme", "subject": "alice" });
             for (path, body) in [
                 ("/admin/v1/AccessService/RemoveIdentity", removal),
                 ("/v1/RevocationService/RevokeWhere", revocation),
             ] {
-                let response = send_authorized(&rig, &ops, "POST", path, &body).await;
+                let response = send_authorized(&rig, &operator_auth, "POST", path, &body).await;
                 assert_eq!(response.status, 200, "{response:?}");
             }
         }
@@ -357,10 +388,10 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
 
     let count_sessions = async |subject: &str| {
         let body = json!({ "tenant": "acme", "subject": subject });
-        let all = call_ok(&rig, "/v1/SessionService/ListSessions", body).await;
-        all["page"]["sessions"].as_array().expect("sessions").len()
+        let list_response = call_ok(&rig, "/v1/SessionService/ListSessions", body).await;
+        list_response["page"]["sessions"].as_array().expect("sessions").len()
     };
-    let bearer = |jti: &str, aud: &str| {
+    let make_bearer_header = |jti: &str, aud: &str| {
         let claims = json!({ "iss": "https://acme.okta.example", "sub": "okta", "jti": jti,
                              "aud": aud, "client_id": null, "scope": null });
         format!("Bearer {}", signer.sign(claims))
@@ -369,9 +400,11 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
     // Okta names the user in `subject`, while the draft specifies `sub_id`. Both are accepted.
     let alice = json!({ "subject": { "format": "email", "email": "alice@acme.example" } });
     let audience = format!("https://jeton.example{GLOBAL_REVOCATION_PATH}");
-    let first = bearer("1", &audience);
+    let first_bearer_header = make_bearer_header("1", &audience);
     assert_eq!(
-        send_authorized(&rig, &first, "POST", GLOBAL_REVOCATION_PATH, &alice).await.status,
+        send_authorized(&rig, &first_bearer_header, "POST", GLOBAL_REVOCATION_PATH, &alice)
+            .await
+            .status,
         204
     );
     assert_eq!((count_sessions("alice@acme.example").await, count_sessions("bob").await), (0, 2));
@@ -379,8 +412,8 @@ async fn an_identity_provider_ends_all_logins_of_a_user() {
     // Replayed, unauthorized and invalid requests revoke nothing.
     let bob = json!({ "sub_id": { "format": "iss_sub", "iss": ISSUER, "sub": "bob" } });
     for (authorization, body, status, expected) in [
-        (&*first, &bob, 401, "was used before"),
-        (&*bearer("2", "https://elsewhere.example"), &bob, 401, "another server"),
+        (&*first_bearer_header, &bob, 401, "was used before"),
+        (&*make_bearer_header("2", "https://elsewhere.example"), &bob, 401, "another server"),
         ("Basic eDp5", &bob, 401, "authentication failed"),
         ("", &bob, 401, ""),
         (WEB_AUTH, &bob, 403, "may not revoke the tokens of others"),
@@ -410,7 +443,7 @@ async fn client_assertions_that_may_have_been_issued_before_a_restore_are_refuse
     let (rig, keys) = start_with_signer(&signer).await;
     let old_dir = rig.stop().await;
     let [dir, scratch] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-    let restore = RestoreOptions {
+    let restore_options = RestoreOptions {
         data_dir: dir.path().to_owned(),
         peer_addr: "127.0.0.1:0".to_owned(),
         client_addr: "127.0.0.1:0".to_owned(),
@@ -419,7 +452,8 @@ async fn client_assertions_that_may_have_been_issued_before_a_restore_are_refuse
         proof_lifetime: jeton_core::backup::DEFAULT_PROOF_LIFETIME,
         encryption_keys: Default::default(),
     };
-    let recovered = offline::recover(old_dir.path(), scratch.path(), &restore, true).expect("done");
+    let recovered =
+        offline::recover(old_dir.path(), scratch.path(), &restore_options, true).expect("done");
     let restored_s = recovered.restored.restored_at.0 as f64 / 1_000.0;
     let config = with_signing_client(dir.path(), &keys.path().join("keys.json"));
     let rig = Rig::start_with(dir, config).await;
@@ -457,32 +491,38 @@ async fn revocation_endpoint_supports_client_assertions_and_cors() {
     let signer = Signer::new("1", Algorithm::ES384);
     let (rig, _keys_dir) = start_with_signer(&signer).await;
     let claims = json!({ "iss": "okta", "sub": "okta", "jti": "1", "aud": ISSUER });
-    let kind = "urn%3Aietf%3Aparams%3Aoauth%3Aclient-assertion-type%3Ajwt-bearer";
-    let form = |claims: &Value| {
-        let signed = signer.sign(claims.clone());
-        format!("token=abc&client_assertion_type={kind}&client_assertion={signed}")
+    let assertion_type = "urn%3Aietf%3Aparams%3Aoauth%3Aclient-assertion-type%3Ajwt-bearer";
+    let build_form = |claims: &Value| {
+        let signed_assertion = signer.sign(claims.clone());
+        format!(
+            "token=abc&client_assertion_type={assertion_type}&client_assertion={signed_assertion}"
+        )
     };
-    let content = ("Content-Type", "application/x-www-form-urlencoded");
+    let content_type = ("Content-Type", "application/x-www-form-urlencoded");
 
-    let assertion_form = form(&claims);
-    let post =
-        async |form: &str| request(rig.addr, "POST", REVOKE, &[content], form.as_bytes()).await;
+    let assertion_form = build_form(&claims);
+    let post = async |form: &str| {
+        request(rig.addr, "POST", REVOKE, &[content_type], form.as_bytes()).await
+    };
     let response = post(&assertion_form).await;
     assert_eq!((response.status, response.header("access-control-allow-origin")), (200, Some("*")));
     assert_eq!(post(&assertion_form).await.json()["error"], "invalid_client", "a replay");
 
-    let another = form(&json!({ "iss": "okta", "sub": "okta", "jti": "2", "aud": ISSUER }));
-    let response = post(&format!("{another}&client_id=web")).await;
+    let second_assertion_form =
+        build_form(&json!({ "iss": "okta", "sub": "okta", "jti": "2", "aud": ISSUER }));
+    let response = post(&format!("{second_assertion_form}&client_id=web")).await;
     assert_eq!(response.json()["error"], "invalid_request", "two client ids: {response:?}");
 
     // This assertion has the right key id, but is signed with another key.
-    let forged = Signer::new("1", Algorithm::ES384).sign(claims);
-    let forged = format!("token=abc&client_assertion_type={kind}&client_assertion={forged}");
-    assert_eq!(post(&forged).await.json()["error"], "invalid_client");
+    let forged_assertion = Signer::new("1", Algorithm::ES384).sign(claims);
+    let forged_form = format!(
+        "token=abc&client_assertion_type={assertion_type}&client_assertion={forged_assertion}"
+    );
+    assert_eq!(post(&forged_form).await.json()["error"], "invalid_client");
 
     let preflight = request(rig.addr, "OPTIONS", REVOKE, &[], b"").await;
-    let allowed = preflight.header("access-control-allow-headers").unwrap_or_default();
-    assert!(preflight.status == 204 && allowed.contains("Authorization"), "{preflight:?}");
+    let allowed_headers = preflight.header("access-control-allow-headers").unwrap_or_default();
+    assert!(preflight.status == 204 && allowed_headers.contains("Authorization"), "{preflight:?}");
     rig.stop().await;
 }
 
@@ -491,10 +531,11 @@ async fn client_assertion_is_validated_and_cannot_be_reused_at_any_endpoint() {
     let signer = Signer::new("1", Algorithm::ES256);
     let (rig, _keys_dir) = start_with_signer(&signer).await;
     let post = async |path: &str, signed: &str| {
-        let kind = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
-        let form = format!("token=abc&client_assertion_type={kind}&client_assertion={signed}");
-        let content = ("Content-Type", "application/x-www-form-urlencoded");
-        request(rig.addr, "POST", path, &[content], form.as_bytes()).await
+        let assertion_type = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
+        let form =
+            format!("token=abc&client_assertion_type={assertion_type}&client_assertion={signed}");
+        let content_type = ("Content-Type", "application/x-www-form-urlencoded");
+        request(rig.addr, "POST", path, &[content_type], form.as_bytes()).await
     };
 
     let now = jsonwebtoken::get_current_timestamp();
@@ -526,15 +567,21 @@ async fn client_assertion_is_validated_and_cannot_be_reused_at_any_endpoint() {
     }
 
     // Once an assertion was used, every endpoint refuses it.
-    let signed = signer.sign(valid_claims("once"));
-    assert_eq!(post(INTROSPECT, &signed).await.status, 200);
-    assert_eq!(post(INTROSPECT, &signed).await.status, 401);
-    assert_eq!(post(REVOKE, &signed).await.status, 401);
+    let signed_assertion = signer.sign(valid_claims("once"));
+    assert_eq!(post(INTROSPECT, &signed_assertion).await.status, 200);
+    assert_eq!(post(INTROSPECT, &signed_assertion).await.status, 401);
+    assert_eq!(post(REVOKE, &signed_assertion).await.status, 401);
     let alice = json!({ "sub_id": { "format": "opaque", "id": "alice" } });
     assert_eq!(
-        send_authorized(&rig, &format!("Bearer {signed}"), "POST", GLOBAL_REVOCATION_PATH, &alice)
-            .await
-            .status,
+        send_authorized(
+            &rig,
+            &format!("Bearer {signed_assertion}"),
+            "POST",
+            GLOBAL_REVOCATION_PATH,
+            &alice
+        )
+        .await
+        .status,
         401
     );
     rig.stop().await;
@@ -557,14 +604,15 @@ async fn secrets_echoed_by_a_receiver_are_redacted() {
     let (stream, _) =
         timeout(TEST_TIMEOUT, listener.accept()).await.expect("a call").expect("a connection");
     let call = Call::receive(stream).await.expect("it is HTTP").expect("a call");
-    let echo = format!("can't read {} of Bearer hunter2-hunter2, or hunter", call.body);
-    call.respond(400, &echo).await.expect("the response is sent");
+    let error_with_secrets =
+        format!("can't read {} of Bearer hunter2-hunter2, or hunter", call.body);
+    call.respond(400, &error_with_secrets).await.expect("the response is sent");
 
     let wait_for_problem = async {
         loop {
             let tenant = json!({ "tenant": "acme" });
-            let all = call_ok(&rig, "/admin/v1/SignalService/ListStreams", tenant).await;
-            if let Some(reason) = all["streams"][0]["problem"]["reason"].as_str() {
+            let list_response = call_ok(&rig, "/admin/v1/SignalService/ListStreams", tenant).await;
+            if let Some(reason) = list_response["streams"][0]["problem"]["reason"].as_str() {
                 return reason.to_owned();
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -588,14 +636,14 @@ async fn client_authenticates_with_its_tls_certificate() {
         path
     };
     let authorities = save("ca.pem", authority.certificate());
-    let issue = |purpose, name: &str| {
+    let issue_certificate = |purpose, name: &str| {
         let issued = authority.issue(purpose, &[name.to_owned()], DAY).expect("a certificate");
         let certificate = save(&format!("{name}.pem"), &issued.certificate);
         let key = save(&format!("{name}.key"), &issued.key);
         Files { certificate, key, authorities: authorities.clone() }
     };
 
-    let node = issue(CertificatePurpose::Node, "127.0.0.1");
+    let node = issue_certificate(CertificatePurpose::Node, "127.0.0.1");
     let mut config = with_clients(config(dir.path()));
     config.client_tls = Mode::Prefer;
     config.client_tls_certificate = node.certificate;
@@ -608,22 +656,29 @@ async fn client_authenticates_with_its_tls_certificate() {
     rig.create_tenant().await;
 
     let form = b"token=tGzv3JOkF0XG5Qx2TlKWIA&client_id=web";
-    let content = [("Content-Type", "application/x-www-form-urlencoded")];
+    let headers = [("Content-Type", "application/x-www-form-urlencoded")];
     let post = async |files: Files| {
         let tls = Arc::new(ClientTls::new(files, None).http1());
         let uri = format!("https://{}/", rig.addr).parse().expect("a URL");
         let mut stream = Dialer::servers(tls).call(uri).await.expect("a connection").into_inner();
-        stream.write_all(&encode_request("POST", REVOKE, &content, form)).await.expect("sent");
+        stream.write_all(&encode_request("POST", REVOKE, &headers, form)).await.expect("sent");
         let mut response = Vec::new();
         // The server may close without a TLS `close_notify`.
         let _ = stream.read_to_end(&mut response).await;
         HttpResponse::parse(&response)
     };
 
-    assert_eq!(post(issue(CertificatePurpose::Client, "web.acme.example")).await.status, 200);
-    let other = post(issue(CertificatePurpose::Client, "api.acme.example")).await;
-    assert_eq!((other.status, &other.json()["error"]), (401, &json!("invalid_client")));
-    let without_certificate = request(rig.addr, "POST", REVOKE, &content, form).await;
+    assert_eq!(
+        post(issue_certificate(CertificatePurpose::Client, "web.acme.example")).await.status,
+        200
+    );
+    let wrong_certificate_response =
+        post(issue_certificate(CertificatePurpose::Client, "api.acme.example")).await;
+    assert_eq!(
+        (wrong_certificate_response.status, &wrong_certificate_response.json()["error"]),
+        (401, &json!("invalid_client"))
+    );
+    let without_certificate = request(rig.addr, "POST", REVOKE, &headers, form).await;
     assert_eq!(without_certificate.status, 401, "{without_certificate:?}");
     rig.stop().await;
 }
@@ -648,8 +703,9 @@ async fn receiver_certificate_from_a_configured_ca_is_trusted() {
 
     let url = format!("https://{}/events", listener.local_addr().expect("an address"));
     let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url });
-    let created = send_json(&rig, "POST", STREAM_PATH, &json!({ "delivery": delivery })).await;
-    assert_eq!(created.status, 201, "{created:?}");
+    let create_response =
+        send_json(&rig, "POST", STREAM_PATH, &json!({ "delivery": delivery })).await;
+    assert_eq!(create_response.status, 201, "{create_response:?}");
 
     create_and_end_session(&rig, "alice", "one").await;
     let (stream, _) =
@@ -667,8 +723,8 @@ async fn introspection_response_is_signed_on_request() {
     let config = with_clients(config(dir.path()));
     let rig = start_in(dir, config).await;
     let accept = ("Accept", "application/token-introspection+jwt");
-    let content = ("Content-Type", "application/x-www-form-urlencoded");
-    let headers = [accept, content, ("Authorization", API_AUTH)];
+    let content_type = ("Content-Type", "application/x-www-form-urlencoded");
+    let headers = [accept, content_type, ("Authorization", API_AUTH)];
     let response =
         request(rig.addr, "POST", INTROSPECT, &headers, b"token=tGzv3JOkF0XG5Qx2TlKWIA").await;
 
@@ -684,18 +740,19 @@ async fn introspection_response_is_signed_on_request() {
 #[tokio::test(flavor = "multi_thread")]
 async fn events_are_signed_with_the_configured_algorithm() {
     let rig = start().await;
-    let created = send_json(&rig, "POST", STREAM_PATH, &json!({})).await.json();
-    let poll = format!("/t/acme/ssf/poll/{}", created["stream_id"].as_str().expect("a name"));
+    let created_stream = send_json(&rig, "POST", STREAM_PATH, &json!({})).await.json();
+    let poll_path =
+        format!("/t/acme/ssf/poll/{}", created_stream["stream_id"].as_str().expect("a name"));
     for algorithm in ["PS256", "ES256", "EdDSA"] {
         let new = json!({ "tenant": "acme", "newKey": true, "publishAheadMs": "0",
                           "algorithm": algorithm });
         call_ok(&rig, "/admin/v1/SignalService/SetIssuer", new).await;
         create_and_end_session(&rig, "alice", algorithm).await;
 
-        let sets =
-            send_json(&rig, "POST", &poll, &json!({ "returnImmediately": true })).await.json();
-        let sets = sets["sets"].as_object().expect("events").clone();
-        let token = sets.values().next_back().and_then(Value::as_str).expect("an event");
+        let poll_response =
+            send_json(&rig, "POST", &poll_path, &json!({ "returnImmediately": true })).await.json();
+        let signed_events = poll_response["sets"].as_object().expect("events").clone();
+        let token = signed_events.values().next_back().and_then(Value::as_str).expect("an event");
         let header = decode_jwt_part(token, 0);
         assert_eq!(header["alg"], algorithm);
 
@@ -705,8 +762,14 @@ async fn events_are_signed_with_the_configured_algorithm() {
         assert_eq!(key["alg"], algorithm);
     }
 
-    let unsupported = json!({ "tenant": "acme", "newKey": true, "algorithm": "HS256" });
-    assert_eq!(call(rig.addr, "/admin/v1/SignalService/SetIssuer", &unsupported).await.status, 400);
+    let unsupported_algorithm_request =
+        json!({ "tenant": "acme", "newKey": true, "algorithm": "HS256" });
+    assert_eq!(
+        call(rig.addr, "/admin/v1/SignalService/SetIssuer", &unsupported_algorithm_request)
+            .await
+            .status,
+        400
+    );
 
     // A signal with invalid details is refused, too.
     let details = json!({ "credential_type": "password", "change_type": "explode" }).to_string();

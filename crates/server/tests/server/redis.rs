@@ -50,38 +50,38 @@ impl Redis {
 
     async fn read_reply(&mut self) -> String {
         // `unread_element_counts` counts the unread elements of each open array.
-        let mut rendered = String::new();
-        let mut remaining = vec![1_usize];
+        let mut reply_text = String::new();
+        let mut unread_element_counts = vec![1_usize];
         loop {
-            while remaining.last() == Some(&0) {
-                remaining.pop();
-                rendered.truncate(rendered.trim_end().len());
-                if remaining.is_empty() {
-                    return rendered;
+            while unread_element_counts.last() == Some(&0) {
+                unread_element_counts.pop();
+                reply_text.truncate(reply_text.trim_end().len());
+                if unread_element_counts.is_empty() {
+                    return reply_text;
                 }
-                rendered.push_str("] ");
+                reply_text.push_str("] ");
             }
 
-            *remaining.last_mut().expect("the stack is not empty") -= 1;
+            *unread_element_counts.last_mut().expect("the stack is not empty") -= 1;
             let line = self.read_line().await;
             let Some((kind, rest)) = line.split_at_checked(1) else { return "(closed)".into() };
             match (kind, rest) {
-                ("$" | "*", "-1") | ("_", "") => rendered.push_str("nil"),
+                ("$" | "*", "-1") | ("_", "") => reply_text.push_str("nil"),
                 ("$", length) => {
                     let mut text = vec![0; length.parse::<usize>().expect("a length") + 2];
                     self.0.read_exact(&mut text).await.expect("a text");
-                    rendered.push_str(String::from_utf8_lossy(&text).trim_end());
+                    reply_text.push_str(String::from_utf8_lossy(&text).trim_end());
                 }
                 ("*" | "~" | "%", count) => {
                     let count: usize = count.parse().expect("a count");
-                    remaining.push(if kind == "%" { count * 2 } else { count });
-                    rendered.push('[');
+                    unread_element_counts.push(if kind == "%" { count * 2 } else { count });
+                    reply_text.push('[');
                     continue;
                 }
-                ("+" | ":" | ",", rest) => rendered.push_str(rest),
-                _ => rendered.push_str(&line),
+                ("+" | ":" | ",", rest) => reply_text.push_str(rest),
+                _ => reply_text.push_str(&line),
             }
-            rendered.push(' ');
+            reply_text.push(' ');
         }
     }
 
@@ -174,7 +174,7 @@ async fn fragmented_pipeline_gets_replies_in_order() {
 async fn transaction_is_atomic() {
     let rig = Rig::start().await;
     let mut client = Redis::log_in(&rig).await;
-    let mut other = Redis::log_in(&rig).await;
+    let mut other_client = Redis::log_in(&rig).await;
     client
         .assert_replies(&[
             ("WATCH stock", "OK"),
@@ -188,7 +188,7 @@ async fn transaction_is_atomic() {
         .await;
 
     // Another client changes the watched key, which aborts the next transaction.
-    other.assert_replies(&[("INCR stock", "2")]).await;
+    other_client.assert_replies(&[("INCR stock", "2")]).await;
     client
         .assert_replies(&[
             ("MULTI", "OK"),
@@ -215,11 +215,11 @@ async fn transaction_is_atomic() {
         .await;
 
     // Exceeding the size limit of a transaction or of a command aborts the transaction.
-    let large = "x".repeat(300_000);
-    assert_eq!(client.execute(&["SET", "last", &large]).await, "QUEUED");
+    let large_value = "x".repeat(300_000);
+    assert_eq!(client.execute(&["SET", "last", &large_value]).await, "QUEUED");
     assert!(
         client
-            .execute(&["SET", "last", &large])
+            .execute(&["SET", "last", &large_value])
             .await
             .starts_with("-ERR a transaction has at most")
     );
@@ -227,7 +227,10 @@ async fn transaction_is_atomic() {
         .assert_replies(&[("EXEC", "-EXECABORT"), ("MULTI", "OK"), ("SET last you", "QUEUED")])
         .await;
     assert!(
-        client.execute(&["SET", "a", &large.repeat(2)]).await.starts_with("-ERR a command has")
+        client
+            .execute(&["SET", "a", &large_value.repeat(2)])
+            .await
+            .starts_with("-ERR a command has")
     );
     client.assert_replies(&[("EXEC", "-EXECABORT"), ("GET last", "me")]).await;
     rig.stop().await;
@@ -237,34 +240,34 @@ async fn transaction_is_atomic() {
 async fn creation_or_expiry_of_a_watched_key_aborts_the_transaction() {
     let rig = Rig::start().await;
     let mut client = Redis::log_in(&rig).await;
-    let mut other = Redis::log_in(&rig).await;
+    let mut other_client = Redis::log_in(&rig).await;
     let aborted_transaction =
         [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "nil"), ("EXISTS mine", "0")];
     let committed_transaction =
         [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "[OK]"), ("DEL mine", "1")];
 
     client.assert_replies(&[("WATCH code", "OK"), ("GET code", "nil")]).await;
-    other.assert_replies(&[("SET code a", "OK")]).await;
+    other_client.assert_replies(&[("SET code a", "OK")]).await;
     client.assert_replies(&aborted_transaction).await;
 
     // The watched key is created and removed again between `WATCH` and `EXEC`. The transaction must
     // still abort, because the client has read the key's value in between.
     for read in [&["GET", "code"][..], &["EVAL", "return redis.call('GET', KEYS[1])", "1", "code"]]
     {
-        other.assert_replies(&[("DEL code", "1")]).await;
+        other_client.assert_replies(&[("DEL code", "1")]).await;
         client.assert_replies(&[("WATCH code", "OK")]).await;
-        other.assert_replies(&[("SET code b", "OK")]).await;
+        other_client.assert_replies(&[("SET code b", "OK")]).await;
         assert_eq!(client.execute(read).await, "b");
-        other.assert_replies(&[("DEL code", "1")]).await;
+        other_client.assert_replies(&[("DEL code", "1")]).await;
         client.assert_replies(&aborted_transaction).await;
         client.assert_replies(&committed_transaction).await;
-        other.assert_replies(&[("SET code c", "OK")]).await;
+        other_client.assert_replies(&[("SET code c", "OK")]).await;
     }
 
     // A refused `WATCH` aborts the next transaction, because a client may send the transaction
     // without waiting for the reply to `WATCH`.
-    let refused = client.execute(&["WATCH", "code", &"k".repeat(20_000)]).await;
-    assert!(refused.starts_with('-'), "{refused}");
+    let error_reply = client.execute(&["WATCH", "code", &"k".repeat(20_000)]).await;
+    assert!(error_reply.starts_with('-'), "{error_reply}");
     client.assert_replies(&aborted_transaction).await;
     client.assert_replies(&committed_transaction).await;
 
@@ -272,7 +275,7 @@ async fn creation_or_expiry_of_a_watched_key_aborts_the_transaction() {
     client
         .assert_replies(&[("PSETEX code 300 d", "OK"), ("WATCH code", "OK"), ("GET code", "d")])
         .await;
-    while other.execute(&["GET", "code"]).await != "nil" {}
+    while other_client.execute(&["GET", "code"]).await != "nil" {}
     client.assert_replies(&aborted_transaction).await;
     client.assert_replies(&committed_transaction).await;
     rig.stop().await;
@@ -291,12 +294,12 @@ async fn concurrent_scripts_on_one_key_are_atomic_and_batched() {
     assert_eq!(redis.execute(&["EVALSHA", &digest, "1", "hits", "60000"]).await, "[1 1]");
 
     // Unknown, invalid and too expensive scripts fail with an error.
-    let unknown = redis.execute(&["EVALSHA", &"0".repeat(40), "0"]).await;
-    assert!(unknown.starts_with("-NOSCRIPT"), "{unknown}");
-    let broken = redis.execute(&["EVAL", "return redis.call('GET')", "0"]).await;
-    assert!(broken.starts_with("-ERR"), "{broken}");
-    let endless = redis.execute(&["EVAL", "while true do end", "1", "hits"]).await;
-    assert!(endless.starts_with("-ERR"), "{endless}");
+    let unknown_script_reply = redis.execute(&["EVALSHA", &"0".repeat(40), "0"]).await;
+    assert!(unknown_script_reply.starts_with("-NOSCRIPT"), "{unknown_script_reply}");
+    let invalid_script_reply = redis.execute(&["EVAL", "return redis.call('GET')", "0"]).await;
+    assert!(invalid_script_reply.starts_with("-ERR"), "{invalid_script_reply}");
+    let endless_script_reply = redis.execute(&["EVAL", "while true do end", "1", "hits"]).await;
+    assert!(endless_script_reply.starts_with("-ERR"), "{endless_script_reply}");
     for text in [
         "return coroutine.wrap(function() while true do end end)()",
         "return ('a'):rep(200000):find(('a?'):rep(200000))",
@@ -305,14 +308,14 @@ async fn concurrent_scripts_on_one_key_are_atomic_and_batched() {
         "#!lua flags=no-writes\nreturn redis.call('SET', 'hits', 1)",
         "local text = ('a'):rep(5000000) return {text, text, text, text}",
     ] {
-        let refused = redis.execute(&["EVAL", text, "0"]).await;
-        assert!(refused.starts_with("-ERR"), "{text}: {refused}");
+        let error_reply = redis.execute(&["EVAL", text, "0"]).await;
+        assert!(error_reply.starts_with("-ERR"), "{text}: {error_reply}");
     }
     let script = "return setmetatable({}, {__index = rawequal})";
     assert_eq!(redis.execute(&["EVAL", script, "0"]).await, "[]");
 
     // 16 clients run 25 increments each. None is lost, and some share a log entry.
-    let before = rig.status().await.committed_index;
+    let committed_index_before = rig.status().await.committed_index;
     let mut callers = Vec::new();
     for _ in 0..16 {
         let mut redis = Redis::log_in(&rig).await;
@@ -329,8 +332,8 @@ async fn concurrent_scripts_on_one_key_are_atomic_and_batched() {
     }
 
     assert_eq!(redis.execute(&["GET", "hits"]).await, "401");
-    let entries = rig.status().await.committed_index - before;
-    assert!(entries < 400, "{entries} entries for 400 scripts");
+    let new_entry_count = rig.status().await.committed_index - committed_index_before;
+    assert!(new_entry_count < 400, "{new_entry_count} entries for 400 scripts");
     rig.stop().await;
 }
 
@@ -351,11 +354,11 @@ async fn time_command_returns_a_different_value_to_each_concurrent_script() {
         }));
     }
 
-    let mut allowed = 0;
+    let mut allowed_count = 0;
     for caller in callers {
-        allowed += usize::from(caller.await.expect("no panic") == "1");
+        allowed_count += usize::from(caller.await.expect("no panic") == "1");
     }
-    assert_eq!(allowed, 10);
+    assert_eq!(allowed_count, 10);
     rig.stop().await;
 }
 
@@ -370,13 +373,13 @@ async fn scripts_that_change_no_data_write_no_raft_log_entry() {
     let mut redis = Redis::log_in(&rig).await;
     assert_eq!(redis.execute(&["EVAL", LOCK_SCRIPT, "1", "lock", "me"]).await, "OK");
 
-    let before = rig.status().await.committed_index;
+    let committed_index_before = rig.status().await.committed_index;
     for _ in 0..100 {
         assert_eq!(redis.execute(&["EVAL", LOCK_SCRIPT, "1", "lock", "you"]).await, "nil");
         assert_eq!(redis.execute(&["EVAL", "return redis.call('DEL', 'other')", "0"]).await, "0");
     }
-    let entries = rig.status().await.committed_index - before;
-    assert!(entries < 50, "{entries} entries for 200 scripts");
+    let new_entry_count = rig.status().await.committed_index - committed_index_before;
+    assert!(new_entry_count < 50, "{new_entry_count} entries for 200 scripts");
 
     redis.assert_replies(&[("PEXPIRE lock 1", "1")]).await;
     while redis.execute(&["EVAL", LOCK_SCRIPT, "1", "lock", "you"]).await != "OK" {}
@@ -393,28 +396,29 @@ async fn scripts_that_change_no_data_write_no_raft_log_entry() {
 #[tokio::test(flavor = "multi_thread")]
 async fn protocol_errors_close_the_connection_but_unknown_commands_do_not() {
     let rig = Rig::start().await;
-    let mut healthy = Redis::log_in(&rig).await;
+    let mut healthy_client = Redis::log_in(&rig).await;
     let malformed_inputs =
         ["*1\r\n:5\r\n", "*x\r\n", "*99999999\r\n", "*1\r\n$9999999999\r\n", "*1\r\n$-3\r\n"];
     for bytes in malformed_inputs {
-        let mut bad = Redis::log_in(&rig).await;
-        bad.send(bytes.as_bytes()).await;
-        let reply = bad.read_reply().await;
+        let mut faulty_client = Redis::log_in(&rig).await;
+        faulty_client.send(bytes.as_bytes()).await;
+        let reply = faulty_client.read_reply().await;
         assert!(reply.starts_with("-ERR"), "{bytes:?}: {reply}");
-        assert_eq!(bad.read_reply().await, "(closed)");
+        assert_eq!(faulty_client.read_reply().await, "(closed)");
     }
 
     // Oversized and unsupported commands get an error, but the connection stays open.
-    let large = "x".repeat(2 * 1024 * 1024);
-    let refused = healthy.execute(&["SET", "page", &large]).await;
-    assert!(refused.starts_with("-ERR"), "{refused}");
-    let refused = healthy.execute(&["SADD"; 10_001]).await;
-    assert!(refused.starts_with("-ERR a command has at most 10000 words"), "{refused}");
-    let refused = healthy.execute(&["EVAL", "return redis.call('XTRIM', 'q')", "0"]).await;
-    assert!(refused.contains("no queues or streams"), "{refused}");
-    let masters = healthy.execute(&["SENTINEL", "MASTERS"]).await;
+    let large_value = "x".repeat(2 * 1024 * 1024);
+    let error_reply = healthy_client.execute(&["SET", "page", &large_value]).await;
+    assert!(error_reply.starts_with("-ERR"), "{error_reply}");
+    let error_reply = healthy_client.execute(&["SADD"; 10_001]).await;
+    assert!(error_reply.starts_with("-ERR a command has at most 10000 words"), "{error_reply}");
+    let error_reply =
+        healthy_client.execute(&["EVAL", "return redis.call('XTRIM', 'q')", "0"]).await;
+    assert!(error_reply.contains("no queues or streams"), "{error_reply}");
+    let masters = healthy_client.execute(&["SENTINEL", "MASTERS"]).await;
     assert!(masters.contains("name mymaster"), "{masters}");
-    healthy
+    healthy_client
         .assert_replies(&[
             ("XADD events * a b", "-ERR unknown command 'xadd': Jeton keeps sessions"),
             ("JSON.SET a $ 1", "-ERR unknown command 'json.set': Jeton has no bit fields"),
@@ -444,9 +448,9 @@ async fn with_access_control_the_password_is_an_api_key() {
             grants: vec![admin::Grant { role: role.into(), tenant: TENANT.to_owned() }],
             ..Default::default()
         };
-        let set = admin::SetIdentityRequest { identity: Some(identity) };
+        let set_request = admin::SetIdentityRequest { identity: Some(identity) };
         let mut access = AccessServiceClient::new(rig.channel.clone());
-        access.set_identity(with_deadline(set)).await.expect("an identity");
+        access.set_identity(with_deadline(set_request)).await.expect("an identity");
         keys.push(key);
     }
 
@@ -456,23 +460,25 @@ async fn with_access_control_the_password_is_an_api_key() {
     let rig = Rig::start_as(dir, config, Some(keys[0].clone())).await;
 
     let mut redis = Redis::connect(&rig).await;
-    let authorized = keys[0].reveal();
-    let unauthorized = keys[1].reveal();
+    let authorized_key = keys[0].reveal();
+    let unauthorized_key = keys[1].reveal();
     redis
         .assert_replies(&[("GET a", "-NOAUTH"), ("MULTI", "-NOAUTH"), ("HELLO 3", "-NOAUTH")])
         .await;
     redis.assert_replies(&[("AUTH wrong", "-WRONGPASS")]).await;
-    let refused = redis.execute(&["AUTH", unauthorized]).await;
-    assert!(refused.starts_with("-NOPERM"), "{refused}");
-    let other = redis.execute(&["AUTH", "other", authorized]).await;
-    assert!(other.starts_with("-NOPERM"), "{other}");
+    let error_reply = redis.execute(&["AUTH", unauthorized_key]).await;
+    assert!(error_reply.starts_with("-NOPERM"), "{error_reply}");
+    let other_user_reply = redis.execute(&["AUTH", "other", authorized_key]).await;
+    assert!(other_user_reply.starts_with("-NOPERM"), "{other_user_reply}");
     redis.assert_replies(&[("GET a", "-NOAUTH")]).await;
 
     // The API key belongs to only one tenant, so clients needn't name the tenant when they
     // authenticate.
-    for args in
-        [&["AUTH", authorized][..], &["AUTH", TENANT, authorized], &["AUTH", "default", authorized]]
-    {
+    for args in [
+        &["AUTH", authorized_key][..],
+        &["AUTH", TENANT, authorized_key],
+        &["AUTH", "default", authorized_key],
+    ] {
         let mut redis = Redis::connect(&rig).await;
         assert_eq!(redis.execute(args).await, "OK");
         redis.assert_replies(&[("SET a 1", "OK"), ("GET a", "1")]).await;
@@ -482,17 +488,17 @@ async fn with_access_control_the_password_is_an_api_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_read_in_a_pipeline_sees_the_write_before_it_but_not_the_write_after_it() {
+async fn pipelined_large_read_sees_only_earlier_writes() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
-    let large = "x".repeat(200_000);
-    assert_eq!(redis.execute(&["SET", "a", &large]).await, "OK");
+    let large_value = "x".repeat(200_000);
+    assert_eq!(redis.execute(&["SET", "a", &large_value]).await, "OK");
 
     let increment = encode_command(&["INCR", "n"]);
     redis
         .send(&[increment.clone(), encode_command(&["MGET", "a", "a", "n"]), increment].concat())
         .await;
-    for expected in ["1", &format!("[{large} {large} 1]"), "2"] {
+    for expected in ["1", &format!("[{large_value} {large_value} 1]"), "2"] {
         let reply = redis.read_reply().await;
         assert!(reply == expected, "{reply:.99}");
     }
@@ -515,8 +521,8 @@ async fn one_command_lists_or_deletes_thousands_of_sessions() {
 
     // For a large database, `INFO` only estimates the number of keys.
     let info = redis.execute(&["INFO", "keyspace"]).await;
-    let estimate = info.split(['=', ',']).nth(1).and_then(|keys| keys.parse().ok());
-    assert!(matches!(estimate, Some(11_000..13_000)), "{info}");
+    let estimated_key_count = info.split(['=', ',']).nth(1).and_then(|keys| keys.parse().ok());
+    assert!(matches!(estimated_key_count, Some(11_000..13_000)), "{info}");
 
     assert_eq!(redis.execute(&["KEYS", "sess:*"]).await.split(' ').count(), names.len());
     assert!(

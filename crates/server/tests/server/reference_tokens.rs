@@ -66,18 +66,21 @@ async fn introspection_of_a_reference_token_returns_the_claims_in_its_record() {
     store_access_token(&rig, 20, FIRST_TOKEN, alice_claims().to_string().as_bytes()).await;
 
     let form = format!("token={FIRST_TOKEN}&token_type_hint=access_token");
-    let members = post(&rig, INTROSPECT, API_AUTH, &form).await.json();
+    let introspection = post(&rig, INTROSPECT, API_AUTH, &form).await.json();
     for (member, value) in alice_claims().as_object().expect("members") {
-        assert_eq!(&members[member], value, "{members}");
+        assert_eq!(&introspection[member], value, "{introspection}");
     }
-    assert_eq!((&members["active"], &members["token_type"]), (&json!(true), &json!("Bearer")));
+    assert_eq!(
+        (&introspection["active"], &introspection["token_type"]),
+        (&json!(true), &json!("Bearer"))
+    );
 
     // `iat` and `exp` come from the record, whose lifetime is 600 s.
-    let issued = members["iat"].as_u64();
-    let expires = members["exp"].as_u64();
+    let issued_at = introspection["iat"].as_u64();
+    let expires_at = introspection["exp"].as_u64();
     assert!(
-        issued
-            .zip(expires)
+        issued_at
+            .zip(expires_at)
             .is_some_and(|(issued, expires)| (599..=600).contains(&(expires - issued)))
     );
 
@@ -180,10 +183,12 @@ async fn resource_server_sees_only_access_tokens_for_its_audience() {
     }
 
     // A token with `cnf.jkt` is reported as DPoP, whatever `token_type` was stored.
-    let bound = json!({ "client_id": CLIENT, "cnf": { "jkt": "x" }, "token_type": "Bearer" });
-    store_access_token(&rig, 40, FIRST_TOKEN, bound.to_string().as_bytes()).await;
-    let members = post(&rig, INTROSPECT, API_AUTH, &format!("token={FIRST_TOKEN}")).await.json();
-    assert_eq!(members["token_type"], "DPoP", "the token is bound to a key");
+    let key_bound_claims =
+        json!({ "client_id": CLIENT, "cnf": { "jkt": "x" }, "token_type": "Bearer" });
+    store_access_token(&rig, 40, FIRST_TOKEN, key_bound_claims.to_string().as_bytes()).await;
+    let introspection =
+        post(&rig, INTROSPECT, API_AUTH, &format!("token={FIRST_TOKEN}")).await.json();
+    assert_eq!(introspection["token_type"], "DPoP", "the token is bound to a key");
 
     // A token whose `nbf` is in the future is inactive, but can already be revoked.
     let not_yet_valid = json!({ "client_id": CLIENT, "nbf": 4_000_000_000_u64 });
@@ -213,10 +218,10 @@ async fn resource_server_sees_only_access_tokens_for_its_audience() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reference_token_is_inactive_if_its_record_has_no_valid_claims() {
     let rig = start().await;
-    let expired = json!({ "client_id": CLIENT, "exp": 1_700_000_000 }).to_string();
+    let expired_claims = json!({ "client_id": CLIENT, "exp": 1_700_000_000 }).to_string();
     let without_client = json!({ "sub": "alice" }).to_string();
-    let sealed: &[u8] = b"\x01\x01\xff";
-    let values = [expired.as_bytes(), without_client.as_bytes(), b"[]", b"", sealed];
+    let sealed_value: &[u8] = b"\x01\x01\xff";
+    let values = [expired_claims.as_bytes(), without_client.as_bytes(), b"[]", b"", sealed_value];
     for (number, value) in (20..).zip(values) {
         let text = format!("at-{number:0>30}");
         store_access_token(&rig, number, &text, value).await;
@@ -253,13 +258,13 @@ async fn opaque_refresh_token_can_be_introspected_and_revoked() {
 
     let form = format!("token={text}");
     for client in [API_AUTH, WEB_AUTH] {
-        let members = post(&rig, INTROSPECT, client, &form).await.json();
+        let introspection = post(&rig, INTROSPECT, client, &form).await.json();
         assert_eq!(
-            (&members["active"], &members["sub"]),
+            (&introspection["active"], &introspection["sub"]),
             (&json!(true), &json!("alice")),
-            "{members}"
+            "{introspection}"
         );
-        assert_eq!(members["token_type"], "refresh_token");
+        assert_eq!(introspection["token_type"], "refresh_token");
     }
 
     assert_token_inactive(&post(&rig, INTROSPECT, APP_AUTH, &form).await);

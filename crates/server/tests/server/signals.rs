@@ -90,8 +90,8 @@ async fn spawn_scripted_receiver(
 ) -> (String, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}/events", listener.local_addr().expect("an address"));
-    let received = Arc::new(Mutex::new(Vec::new()));
-    let call_log = Arc::clone(&received);
+    let received_calls = Arc::new(Mutex::new(Vec::new()));
+    let call_log = Arc::clone(&received_calls);
 
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -107,7 +107,7 @@ async fn spawn_scripted_receiver(
             call_log.lock().expect("not poisoned").push(line);
         }
     });
-    (url, received)
+    (url, received_calls)
 }
 
 /// One push request that a mock receiver got from the node.
@@ -291,9 +291,9 @@ async fn push_failure_for_one_user_is_reported_and_retried() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_event_refused_by_the_receiver_does_not_block_the_other_99() {
     let rig = start().await;
-    let refuses = |claims: &Value| claims["sub_id"]["session"]["id"] == "s7";
+    let should_refuse = |claims: &Value| claims["sub_id"]["session"]["id"] == "s7";
     let (url, calls) =
-        spawn_receiver(move |claims| Some(if refuses(claims) { 500 } else { 202 })).await;
+        spawn_receiver(move |claims| Some(if should_refuse(claims) { 500 } else { 202 })).await;
     create_push_stream(&rig, &url).await;
 
     let sessions: Vec<_> = (0..100).map(|number| format!("s{number}")).collect();
@@ -354,8 +354,11 @@ async fn failing_receivers_do_not_delay_other_receivers_beyond_a_second() {
         let calls = calls.lock().expect("not poisoned").clone();
         let mut late_sessions = Vec::new();
         for (session, ended_at) in &logouts {
-            let first = calls.iter().find(|call| call.is_accepted() && call.session() == session);
-            if first.is_none_or(|call| call.received_at > *ended_at + Duration::from_secs(1)) {
+            let first_accepted_call =
+                calls.iter().find(|call| call.is_accepted() && call.session() == session);
+            if first_accepted_call
+                .is_none_or(|call| call.received_at > *ended_at + Duration::from_secs(1))
+            {
                 late_sessions.push(session);
             }
         }
@@ -389,9 +392,10 @@ async fn receiver_gets_missed_events_after_an_hour_of_downtime() {
     };
 
     let is_up = Arc::new(AtomicBool::new(false));
-    let up = Arc::clone(&is_up);
+    let is_up_flag = Arc::clone(&is_up);
     let (url, calls) =
-        spawn_receiver(move |_| Some(if up.load(Ordering::Acquire) { 202 } else { 503 })).await;
+        spawn_receiver(move |_| Some(if is_up_flag.load(Ordering::Acquire) { 202 } else { 503 }))
+            .await;
 
     // Four users log out while the receiver is down.
     let config = config_with_clock_offset(&dir);
@@ -413,14 +417,14 @@ async fn receiver_gets_missed_events_after_an_hour_of_downtime() {
 
     wait_for_calls(&calls, |calls| accepted_sessions(calls).len() == 4).await;
     let calls = calls.lock().expect("not poisoned").clone();
-    let accepted: Vec<_> = calls.iter().filter(|call| call.is_accepted()).collect();
-    let users: Vec<_> = accepted.iter().map(|call| call.session()).collect();
+    let accepted_calls: Vec<_> = calls.iter().filter(|call| call.is_accepted()).collect();
+    let users: Vec<_> = accepted_calls.iter().map(|call| call.session()).collect();
     assert_eq!(users, ["alice", "bob", "carol", "dave"], "all events arrive in order");
 
     // Each event was signed (`iat`) about an hour after it happened (`toe`).
     let is_signed_late =
         |claims: &Value| claims["iat"].as_u64() > claims["toe"].as_u64().map(|s| s + 3_500);
-    assert!(accepted.iter().all(|call| is_signed_late(&call.claims)), "{accepted:?}");
+    assert!(accepted_calls.iter().all(|call| is_signed_late(&call.claims)), "{accepted_calls:?}");
     rig.stop().await;
 }
 
@@ -447,15 +451,16 @@ async fn poll(rig: &Rig, stream: &str, mut body: Value) -> (BTreeMap<String, Val
     assert_eq!(response.status, 200, "{response:?}");
 
     let response = response.json();
-    let sets = response["sets"].as_object().expect("events").iter();
-    let sets = sets.map(|(jti, token)| (jti.clone(), claims(token.as_str().expect("text"))));
-    (sets.collect(), response["moreAvailable"] == true)
+    let event_tokens = response["sets"].as_object().expect("events").iter();
+    let claims_by_jti =
+        event_tokens.map(|(jti, token)| (jti.clone(), claims(token.as_str().expect("text"))));
+    (claims_by_jti.collect(), response["moreAvailable"] == true)
 }
 
 async fn create_stream(rig: &Rig, request: Value) -> String {
-    let created = send_json(rig, "POST", STREAM_PATH, &request).await;
-    assert_eq!(created.status, 201, "{created:?}");
-    created.json()["stream_id"].as_str().expect("a stream id").to_owned()
+    let create_response = send_json(rig, "POST", STREAM_PATH, &request).await;
+    assert_eq!(create_response.status, 201, "{create_response:?}");
+    create_response.json()["stream_id"].as_str().expect("a stream id").to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -473,9 +478,13 @@ async fn receiver_discovers_the_transmitter_metadata_from_the_issuer_url() {
     let key_rotation = json!({ "tenant": "acme", "newKey": true });
     call_ok(&rig, "/admin/v1/SignalService/SetIssuer", key_rotation).await;
     let keys = get(rig.addr, "/t/acme/jwks.json").await.json();
-    let kids: Vec<_> =
+    let key_ids: Vec<_> =
         keys["keys"].as_array().expect("keys").iter().map(|key| &key["kid"]).collect();
-    assert_eq!((kids.len(), kids[0]), (2, &first_key_id), "the new key is published in advance");
+    assert_eq!(
+        (key_ids.len(), key_ids[0]),
+        (2, &first_key_id),
+        "the new key is published in advance"
+    );
     assert!(!keys.to_string().contains("\"d\""), "the JWKS must not contain a private key");
     assert_eq!(get(rig.addr, "/t/other/jwks.json").await.status, 404);
 
@@ -493,22 +502,25 @@ async fn receiver_discovers_the_transmitter_metadata_from_the_issuer_url() {
 async fn events_and_status_lists_are_signed_with_the_active_key() {
     let rig = start().await;
     let id = create_stream(&rig, json!({})).await;
-    let track = json!({ "tenant": "acme", "claims": { "subject": "alice" } });
-    call_ok(&rig, "/v1/RevocationService/TrackAccessToken", track).await;
+    let track_request = json!({ "tenant": "acme", "claims": { "subject": "alice" } });
+    call_ok(&rig, "/v1/RevocationService/TrackAccessToken", track_request).await;
 
     // Returns the ids of the keys that sign a new event and the status list.
     let signing_key_ids = async || {
-        let verify = json!({ "stream_id": id });
-        assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
-        let poll =
+        let verification_request = json!({ "stream_id": id });
+        assert_eq!(
+            send_json(&rig, "POST", "/t/acme/ssf/verify", &verification_request).await.status,
+            204
+        );
+        let poll_response =
             send_json(&rig, "POST", &format!("/t/acme/ssf/poll/{id}"), &json!({})).await.json();
-        let sets = poll["sets"].as_object().expect("events");
-        let event = sets.values().next_back().and_then(Value::as_str).expect("an event");
+        let event_tokens = poll_response["sets"].as_object().expect("events");
+        let event = event_tokens.values().next_back().and_then(Value::as_str).expect("an event");
         // Wait until the node may rebuild the status list, which it does only at a minimum
         // interval.
         sleep(Duration::from_millis(100)).await;
-        let list = get(rig.addr, "/t/acme/status-lists/0").await.body;
-        [event, &list]
+        let status_list = get(rig.addr, "/t/acme/status-lists/0").await.body;
+        [event, &status_list]
             .map(|token| decode_jwt_part(token, 0)["kid"].as_str().expect("a key id").to_owned())
     };
 
@@ -564,8 +576,8 @@ async fn push_is_retried_with_the_same_credentials_after_an_authentication_failu
     sign_in_and_out(&rig, "one").await;
     let calls = wait_for_call_count(&received, 2).await;
     assert!(calls[0].starts_with("400 bearer one ") && calls[1].starts_with("202 bearer one "));
-    let jti = |call: &str| claims(call.rsplit(' ').next().expect("a token"))["jti"].clone();
-    assert_eq!(jti(&calls[0]), jti(&calls[1]), "the retry sends the same event");
+    let extract_jti = |call: &str| claims(call.rsplit(' ').next().expect("a token"))["jti"].clone();
+    assert_eq!(extract_jti(&calls[0]), extract_jti(&calls[1]), "the retry sends the same event");
     rig.stop().await;
 }
 
@@ -655,8 +667,8 @@ async fn revoking_a_device_or_all_users_sends_back_channel_logouts() {
         call_ok(&rig, "/v1/SessionService/CreateSession", create_request).await;
 
         // Touching the session records that the client `web` takes part in it.
-        let touch = json!({ "tenant": "acme", "session": name, "client": "web" });
-        call_ok(&rig, "/v1/SessionService/TouchSession", touch).await;
+        let touch_request = json!({ "tenant": "acme", "session": name, "client": "web" });
+        call_ok(&rig, "/v1/SessionService/TouchSession", touch_request).await;
 
         let revocation = json!({ "tenant": "acme", name: value });
         call_ok(&rig, "/v1/RevocationService/RevokeWhere", revocation).await;
@@ -670,7 +682,7 @@ async fn revoking_a_device_or_all_users_sends_back_channel_logouts() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_back_channel_logout_is_retried_after_newer_logouts_are_delivered() {
     let rig = start().await;
-    let sid = |body: &str| {
+    let extract_session_id = |body: &str| {
         claims(body.strip_prefix("logout_token=").expect("a form"))["sid"]
             .as_str()
             .map(str::to_owned)
@@ -684,8 +696,8 @@ async fn failed_back_channel_logout_is_retried_after_newer_logouts_are_delivered
     for session in ["one", "two"] {
         let create_request = json!({ "tenant": "acme", "session": session, "subject": "alice" });
         call_ok(&rig, "/v1/SessionService/CreateSession", create_request).await;
-        let touch = json!({ "tenant": "acme", "session": session, "client": "web" });
-        call_ok(&rig, "/v1/SessionService/TouchSession", touch).await;
+        let touch_request = json!({ "tenant": "acme", "session": session, "client": "web" });
+        call_ok(&rig, "/v1/SessionService/TouchSession", touch_request).await;
     }
     for session in ["one", "two"] {
         let end_request = json!({ "tenant": "acme", "session": session });
@@ -693,11 +705,11 @@ async fn failed_back_channel_logout_is_retried_after_newer_logouts_are_delivered
     }
 
     let calls = wait_for_call_count(&received, 3).await;
-    let attempt = |call: &String| {
+    let parse_attempt = |call: &String| {
         let (status, body) = call.split_once(' ').expect("a status");
-        (status.to_owned(), sid(body.trim()).expect("a session"))
+        (status.to_owned(), extract_session_id(body.trim()).expect("a session"))
     };
-    let attempts: Vec<_> = calls.iter().map(attempt).collect();
+    let attempts: Vec<_> = calls.iter().map(parse_attempt).collect();
     let expected = [("400", "one"), ("200", "two"), ("200", "one")];
     assert_eq!(attempts, expected.map(|(status, sid)| (status.to_owned(), sid.to_owned())));
 
@@ -712,13 +724,13 @@ async fn failed_back_channel_logout_is_retried_after_newer_logouts_are_delivered
 
     // A client with pairwise subjects knows alice by a different id, so its logout token must
     // contain only `sid`, and no `sub`.
-    let pairwise = json!({ "tenant": "acme", "id": "web", "pairwise": true });
-    let set = json!({ "stream": pairwise });
-    call_ok(&rig, "/admin/v1/SignalService/SetStream", set).await;
+    let pairwise_stream = json!({ "tenant": "acme", "id": "web", "pairwise": true });
+    let set_request = json!({ "stream": pairwise_stream });
+    call_ok(&rig, "/admin/v1/SignalService/SetStream", set_request).await;
     let create_request = json!({ "tenant": "acme", "session": "three", "subject": "alice" });
     call_ok(&rig, "/v1/SessionService/CreateSession", create_request).await;
-    let touch = json!({ "tenant": "acme", "session": "three", "client": "web" });
-    call_ok(&rig, "/v1/SessionService/TouchSession", touch).await;
+    let touch_request = json!({ "tenant": "acme", "session": "three", "client": "web" });
+    call_ok(&rig, "/v1/SessionService/TouchSession", touch_request).await;
     let revocation = json!({ "tenant": "acme", "subject": "alice" });
     call_ok(&rig, "/v1/RevocationService/RevokeWhere", revocation).await;
 
@@ -745,17 +757,18 @@ async fn streams_can_be_created_updated_and_deleted() {
     // PATCH changes only the given fields. An unknown event type is not delivered.
     let event_type = "https://schemas.openid.net/secevent/caep/event-type/credential-change";
     let change = json!({ "stream_id": id, "events_requested": [event_type, "https://unknown"] });
-    let changed = send_json(&rig, "PATCH", STREAM_PATH, &change).await.json();
+    let patched_stream = send_json(&rig, "PATCH", STREAM_PATH, &change).await.json();
     assert_eq!(
-        (&changed["events_delivered"], &changed["description"]),
+        (&patched_stream["events_delivered"], &patched_stream["description"]),
         (&json!([event_type]), &json!("mail"))
     );
 
     // PUT resets the omitted fields to their defaults.
-    let replaced = send_json(&rig, "PUT", STREAM_PATH, &json!({ "stream_id": id })).await.json();
-    let supported_events = &replaced["events_supported"];
+    let replaced_stream =
+        send_json(&rig, "PUT", STREAM_PATH, &json!({ "stream_id": id })).await.json();
+    let supported_events = &replaced_stream["events_supported"];
     assert_eq!(
-        (&replaced["events_requested"], &replaced["description"]),
+        (&replaced_stream["events_requested"], &replaced_stream["description"]),
         (supported_events, &Value::Null)
     );
 
@@ -789,18 +802,23 @@ async fn streams_can_be_created_updated_and_deleted() {
     }
 
     // A push URL needs an allowed host, and TLS.
-    let push =
+    let build_push_config =
         |url: &str| json!({ "delivery": { "method": "urn:ietf:rfc:8935", "endpoint_url": url } });
-    let refused = send_json(&rig, "POST", STREAM_PATH, &push("http://127.0.0.2/")).await;
-    assert!(refused.status == 400 && refused.body.contains("receiver_hosts"), "{refused:?}");
+    let error_response =
+        send_json(&rig, "POST", STREAM_PATH, &build_push_config("http://127.0.0.2/")).await;
+    assert!(
+        error_response.status == 400 && error_response.body.contains("receiver_hosts"),
+        "{error_response:?}"
+    );
     for url in ["http://rp.example/events", "HTTP://rp.example/events"] {
-        let plain_http_response = send_json(&rig, "POST", STREAM_PATH, &push(url)).await;
+        let plain_http_response =
+            send_json(&rig, "POST", STREAM_PATH, &build_push_config(url)).await;
         assert!(
             plain_http_response.status == 400 && plain_http_response.body.contains("without TLS"),
             "{plain_http_response:?}"
         );
     }
-    create_stream(&rig, push("https://rp.example/events")).await;
+    create_stream(&rig, build_push_config("https://rp.example/events")).await;
     assert_eq!(
         send_json(&rig, "GET", STREAM_PATH, &Value::Null)
             .await
@@ -845,19 +863,19 @@ async fn updating_a_stream_changes_only_the_given_fields_and_refuses_invalid_val
 
     let new_stream = json!({ "pushUrl": "https://rp.example/", "audience": "https://rp.example",
                        "events": ["session-revoked"] });
-    let created = call_ok(&rig, path, build_request(new_stream)).await["stream"].clone();
+    let created_stream = call_ok(&rig, path, build_request(new_stream)).await["stream"].clone();
     let event = "https://schemas.openid.net/secevent/caep/event-type/session-revoked";
     assert_eq!(
-        (&created["events"], &created["status"]),
+        (&created_stream["events"], &created_stream["status"]),
         (&json!([event]), &json!("STREAM_STATUS_ENABLED"))
     );
 
     // Pausing the stream leaves its other fields unchanged.
-    let paused =
+    let pause_response =
         call_ok(&rig, path, build_request(json!({ "status": "STREAM_STATUS_PAUSED" }))).await;
-    let paused = paused["stream"].clone();
+    let paused_stream = pause_response["stream"].clone();
     for field in ["pushUrl", "audience", "events"] {
-        assert_eq!(paused[field], created[field], "{field} must not change");
+        assert_eq!(paused_stream[field], created_stream[field], "{field} must not change");
     }
 
     // An `Authorization` header (here "Bearer one" in base64) can be configured for a push stream,
@@ -865,8 +883,9 @@ async fn updating_a_stream_changes_only_the_given_fields_and_refuses_invalid_val
     let mut request = build_request(json!({}));
     request["authorization"] = "QmVhcmVyIG9uZQ==".into();
     call_ok(&rig, path, request.clone()).await;
-    let logout = json!({ "tenant": "acme", "id": "web", "logoutUrl": "https://rp.example/" });
-    request["stream"] = logout;
+    let logout_stream =
+        json!({ "tenant": "acme", "id": "web", "logoutUrl": "https://rp.example/" });
+    request["stream"] = logout_stream;
     let response = call(rig.addr, path, &request).await;
     assert!(response.status == 400 && response.body.contains("only for streams"), "{response:?}");
 
@@ -877,7 +896,7 @@ async fn updating_a_stream_changes_only_the_given_fields_and_refuses_invalid_val
         call_ok(&rig, path, build_request(json!({ "events": ["all"] }))).await["stream"].clone();
     assert_eq!(
         (&unfiltered_stream["events"], &unfiltered_stream["status"]),
-        (&json!([]), &paused["status"])
+        (&json!([]), &paused_stream["status"])
     );
     assert!(unfiltered_stream["behindSinceUnixMs"].is_string(), "not behind: {unfiltered_stream}");
 
@@ -911,9 +930,9 @@ async fn polled_events_are_returned_in_order_until_acknowledged() {
     assert!(sessions == ["one", "three"] && !has_more, "{second_batch:?}");
 
     // The resent event is signed again, so its `iat` may differ.
-    let mut resent = second_batch[&jtis[0]].clone();
-    resent["iat"] = first_batch[&jtis[0]]["iat"].clone();
-    assert_eq!(resent, first_batch[&jtis[0]], "the same jti means the same event");
+    let mut resent_event = second_batch[&jtis[0]].clone();
+    resent_event["iat"] = first_batch[&jtis[0]]["iat"].clone();
+    assert_eq!(resent_event, first_batch[&jtis[0]], "the same jti means the same event");
 
     // Report an error for the first event, and acknowledge the third.
     let errors = json!({ &jtis[0]: { "err": "invalid_key", "description": "odd" } });
@@ -935,8 +954,11 @@ async fn polled_events_are_returned_in_order_until_acknowledged() {
     wait_for_problem(&rig, Value::is_null).await;
 
     // A verification request causes an event that repeats the request's `state`.
-    let verify = json!({ "stream_id": id, "state": "so" });
-    assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
+    let verification_request = json!({ "stream_id": id, "state": "so" });
+    assert_eq!(
+        send_json(&rig, "POST", "/t/acme/ssf/verify", &verification_request).await.status,
+        204
+    );
     let (events, _) = poll(&rig, &id, json!({})).await;
     let verification_event = events.values().next().expect("one event");
     assert_eq!(verification_event["sub_id"], json!({ "format": "opaque", "id": id }));
@@ -1007,9 +1029,12 @@ async fn long_poll_waits_for_events_and_paused_stream_retains_them() {
     poll(&rig, &id, json!({ "ack": ack })).await;
 
     // A paused stream retains its events until it is enabled again.
-    let paused =
+    let pause_response =
         send_json(&rig, "POST", "/t/acme/ssf/status", &status_request("paused")).await.json();
-    assert_eq!((&paused["status"], &paused["reason"]), (&json!("paused"), &json!("moving")));
+    assert_eq!(
+        (&pause_response["status"], &pause_response["reason"]),
+        (&json!("paused"), &json!("moving"))
+    );
     sign_in_and_out(&rig, "two").await;
     assert_eq!(poll(&rig, &id, json!({})).await.0.len(), 0);
     send_json(&rig, "POST", "/t/acme/ssf/status", &status_request("enabled")).await;
@@ -1018,8 +1043,11 @@ async fn long_poll_waits_for_events_and_paused_stream_retains_them() {
 
     // A disabled stream drops its events.
     send_json(&rig, "POST", "/t/acme/ssf/status", &status_request("disabled")).await;
-    let verify = json!({ "stream_id": id });
-    assert_eq!(send_json(&rig, "POST", "/t/acme/ssf/verify", &verify).await.status, 204);
+    let verification_request = json!({ "stream_id": id });
+    assert_eq!(
+        send_json(&rig, "POST", "/t/acme/ssf/verify", &verification_request).await.status,
+        204
+    );
     sign_in_and_out(&rig, "three").await;
     send_json(&rig, "POST", "/t/acme/ssf/status", &status_request("enabled")).await;
     assert_eq!(poll(&rig, &id, json!({})).await.0.len(), 0, "the events were dropped");
@@ -1030,8 +1058,8 @@ async fn long_poll_waits_for_events_and_paused_stream_retains_them() {
     call_ok(&rig, "/admin/v1/SignalService/SetStream", json!({ "stream": stream })).await;
     let (events, _) = poll(&rig, &id, json!({})).await;
     let event = "https://schemas.openid.net/secevent/ssf/event-type/stream-updated";
-    let updated = events.values().next().expect("one event");
-    assert_eq!(updated["events"][event]["status"], "paused", "{events:?}");
+    let update_event = events.values().next().expect("one event");
+    assert_eq!(update_event["events"][event]["status"], "paused", "{events:?}");
     rig.stop().await;
 }
 
@@ -1044,10 +1072,11 @@ async fn erasure_removes_the_subject_from_an_event_but_keeps_its_jti() {
 
     // An erasure can take several calls. Repeat it until no page token is returned.
     let erase = json!({ "tenant": "acme", "subject": "alice" });
-    let mut erased = call_ok(&rig, "/v1/SubjectService/EraseSubject", erase.clone()).await;
-    while let Some(next) = erased["nextPageToken"].as_str().filter(|next| !next.is_empty()) {
+    let mut erase_response = call_ok(&rig, "/v1/SubjectService/EraseSubject", erase.clone()).await;
+    while let Some(next) = erase_response["nextPageToken"].as_str().filter(|next| !next.is_empty())
+    {
         let next_page_request = json!({ "tenant": "acme", "subject": "alice", "pageToken": next });
-        erased = call_ok(&rig, "/v1/SubjectService/EraseSubject", next_page_request).await;
+        erase_response = call_ok(&rig, "/v1/SubjectService/EraseSubject", next_page_request).await;
     }
 
     let (after, _) = poll(&rig, &id, json!({ "maxEvents": 1 })).await;
@@ -1070,8 +1099,8 @@ async fn erasing_a_subject_sends_no_account_enabled_event() {
 
     for (subject, is_suspended) in [("alice", true), ("bob", false)] {
         let erase = json!({ "tenant": "acme", "subject": subject });
-        let erased = call_ok(&rig, "/v1/SubjectService/EraseSubject", erase).await;
-        assert_eq!(erased["stillSuspended"] == true, is_suspended, "{erased}");
+        let erase_response = call_ok(&rig, "/v1/SubjectService/EraseSubject", erase).await;
+        assert_eq!(erase_response["stillSuspended"] == true, is_suspended, "{erase_response}");
     }
 
     let events = format!("{:?}", poll(&rig, &id, json!({})).await.0);
@@ -1104,21 +1133,21 @@ async fn a_status_list_contains_revocations_and_can_be_cached() {
         Some("public, max-age=20"),
         "HTTP cache time"
     );
-    let before = claims(&list_response.body);
-    assert_eq!((&before["sub"], &before["ttl"]), (&slot["uri"], &json!(40)));
+    let claims_before = claims(&list_response.body);
+    assert_eq!((&claims_before["sub"], &claims_before["ttl"]), (&slot["uri"], &json!(40)));
 
     // Decompresses a status list, and returns the bits of alice's and bob's tokens.
     let revocation_bits = |claims: &Value| {
-        let packed = claims["status_list"]["lst"].as_str().expect("a list");
-        let packed = URL_SAFE_NO_PAD.decode(packed).expect("base64");
+        let encoded_list = claims["status_list"]["lst"].as_str().expect("a list");
+        let compressed_list = URL_SAFE_NO_PAD.decode(encoded_list).expect("base64");
         let mut bits = Vec::new();
-        ZlibDecoder::new(&packed[..]).read_to_end(&mut bits).expect("compressed");
+        ZlibDecoder::new(&compressed_list[..]).read_to_end(&mut bits).expect("compressed");
         slots.each_ref().map(|slot| {
             let index = slot["idx"].as_u64().expect("an index") as usize;
             bits[index / 8] & (1 << (index % 8)) != 0
         })
     };
-    assert_eq!(revocation_bits(&before), [false, false]);
+    assert_eq!(revocation_bits(&claims_before), [false, false]);
 
     // A request for the gzip-compressed list gets the full body, even if it carries the ETag of the
     // uncompressed list.
@@ -1146,8 +1175,8 @@ async fn a_status_list_contains_revocations_and_can_be_cached() {
         assert!(Instant::now() < deadline, "the status list was never rebuilt");
         sleep(Duration::from_millis(50)).await;
     }
-    let after = claims(&get(rig.addr, list_path).await.body);
-    assert_eq!(revocation_bits(&after), [true, false], "only alice's token is revoked");
+    let claims_after = claims(&get(rig.addr, list_path).await.body);
+    assert_eq!(revocation_bits(&claims_after), [true, false], "only alice's token is revoked");
 
     for (path, status) in [
         ("/t/acme/status-lists/1", 404),

@@ -79,8 +79,8 @@ pub fn write_jwks(signers: &[&Signer], issuer: Option<&str>) -> (Vec<TokenKeys>,
     // The node must ignore a key of an unknown type.
     keys.push(json!({ "kty": "of next year", "kid": "later" }));
 
-    let set = format!("\u{feff}{}\r\n", json!({ "keys": keys }));
-    std::fs::write(&file, set).expect("written");
+    let jwks_text = format!("\u{feff}{}\r\n", json!({ "keys": keys }));
+    std::fs::write(&file, jwks_text).expect("written");
     let issuer = issuer.map(str::to_owned);
     (vec![TokenKeys { tenant: TENANT.to_owned(), file, issuer }], dir)
 }
@@ -198,7 +198,7 @@ async fn token_with_a_trusted_key_but_another_issuer_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn client_in_the_stored_record_can_revoke_a_jwt_whose_claims_name_another_client() {
+async fn stored_record_decides_which_client_may_revoke_a_jwt() {
     let signer = Signer::new("1", Algorithm::ES384);
     let (rig, _keys) = start(&[&signer]).await;
 
@@ -224,10 +224,14 @@ async fn signed_token_is_active_only_while_valid_and_not_revoked() {
         post(&rig, INTROSPECT, client, &format!("token={}", signer.sign(claims))).await
     };
 
-    let members = introspect(PHOTOS_AUTH, json!({})).await.json();
-    let actual =
-        json!([members["active"], members["sub"], members["scope"], members["token_type"]]);
-    assert_eq!(actual, json!([true, "alice", "read", "Bearer"]), "{members}");
+    let introspection = introspect(PHOTOS_AUTH, json!({})).await.json();
+    let actual = json!([
+        introspection["active"],
+        introspection["sub"],
+        introspection["scope"],
+        introspection["token_type"]
+    ]);
+    assert_eq!(actual, json!([true, "alice", "read", "Bearer"]), "{introspection}");
     assert_eq!(
         introspect(API_AUTH, json!({ "cnf": { "jkt": "k" } })).await.json()["token_type"],
         "DPoP"

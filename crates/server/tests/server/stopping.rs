@@ -31,8 +31,9 @@ async fn health_check_reports_serving_for_every_service() {
         }
     }
 
-    let unknown = HealthCheckRequest { service: "jeton.v9.Oracle".to_owned() };
-    let status = health.check(with_deadline(unknown)).await.expect_err("no such service");
+    let unknown_service_request = HealthCheckRequest { service: "jeton.v9.Oracle".to_owned() };
+    let status =
+        health.check(with_deadline(unknown_service_request)).await.expect_err("no such service");
     assert_eq!(status.code(), Code::NotFound);
     rig.stop().await;
 }

@@ -49,9 +49,9 @@ impl Fixture {
 
     async fn set_stream(&self, mut stream: Value) -> Value {
         stream["tenant"] = "acme".into();
-        let set =
+        let set_request =
             self.call_as_operator("/admin/v1/SignalService/SetStream", json!({ "stream": stream }));
-        set.await["stream"].take()
+        set_request.await["stream"].take()
     }
 
     /// Sets the roles of the identity `name`, and creates the identity if `version` is 0. The
@@ -73,8 +73,9 @@ impl Fixture {
 
     /// Creates a stream as the receiver `siem`, and returns the stream's id.
     async fn create_stream_as_siem(&self, stream: Value) -> String {
-        let created = send_authorized(&self.rig, &self.siem, "POST", STREAM_PATH, &stream).await;
-        created.json()["stream_id"].as_str().expect("a stream").to_owned()
+        let create_response =
+            send_authorized(&self.rig, &self.siem, "POST", STREAM_PATH, &stream).await;
+        create_response.json()["stream_id"].as_str().expect("a stream").to_owned()
     }
 
     async fn log_out(&self, subject: &str) {
@@ -172,13 +173,13 @@ async fn receiver_that_lost_its_role_can_poll_only_streams_that_an_operator_crea
 /// A stream can have an owner that has lost its role: release 0.2.0 leaves such streams behind, and
 /// so does a crash while the role is being withdrawn.
 #[tokio::test(flavor = "multi_thread")]
-async fn stream_whose_owner_lost_its_role_delivers_nothing_even_after_the_role_is_restored() {
+async fn restoring_the_owners_role_does_not_resume_its_stream() {
     let fixture = Fixture::new().await;
     fixture.set_roles("siem", 1, &[]).await;
-    let orphaned = fixture
+    let orphaned_stream = fixture
         .set_stream(json!({ "id": GENERATED_STREAM_ID, "poll": true, "owner": "siem" }))
         .await;
-    assert_eq!(orphaned["problem"]["allWait"], true, "{orphaned}");
+    assert_eq!(orphaned_stream["problem"]["allWait"], true, "{orphaned_stream}");
     fixture.log_out("alice").await;
     assert_eq!(fixture.poll(GENERATED_STREAM_ID).await, 0);
 
@@ -248,8 +249,8 @@ async fn streams_are_paused_if_their_oauth_client_is_suspended_and_disabled_if_i
     );
 
     let removal = json!({ "tenant": "acme", "id": "apple", "version": "1" });
-    let removed =
+    let removal_response =
         fixture.call_as_operator("/admin/v1/OauthClientService/RemoveOauthClient", removal).await;
-    assert_eq!(removed["streams"], json!([released_stream(GENERATED_STREAM_ID, true)]));
+    assert_eq!(removal_response["streams"], json!([released_stream(GENERATED_STREAM_ID, true)]));
     fixture.rig.stop().await;
 }

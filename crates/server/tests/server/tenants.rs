@@ -40,17 +40,18 @@ fn version_and_settings(tenant: &admin::Tenant) -> (u64, Option<u64>, Option<u32
 #[tokio::test(flavor = "multi_thread")]
 async fn retried_tenant_update_does_not_overwrite_updates_made_in_between() {
     let rig = Rig::start().await;
-    let first = set_tenant(&rig, 1, None, grace_settings(1_000)).await.expect("set");
-    assert_eq!(version_and_settings(&first), (2, Some(1_000), Some(16)));
+    let first_update = set_tenant(&rig, 1, None, grace_settings(1_000)).await.expect("set");
+    assert_eq!(version_and_settings(&first_update), (2, Some(1_000), Some(16)));
 
     set_tenant(&rig, 2, None, burst_settings(3)).await.expect("a later change");
     set_tenant(&rig, 3, None, grace_settings(7_000)).await.expect("a later change");
 
     // Retry the first request. It must not be applied again, because that would overwrite the
     // settings that were changed since.
-    let retried = set_tenant(&rig, 1, None, grace_settings(1_000)).await.expect("the same request");
+    let retried_update =
+        set_tenant(&rig, 1, None, grace_settings(1_000)).await.expect("the same request");
     assert_eq!(
-        version_and_settings(&retried),
+        version_and_settings(&retried_update),
         (4, Some(7_000), Some(3)),
         "the retry returns the current settings"
     );
@@ -62,13 +63,14 @@ async fn retried_tenant_update_does_not_overwrite_updates_made_in_between() {
 
     // A conditional change must specify the current version, which is 4. A retry of that change
     // succeeds, too, although the version is 5 by then.
-    let mismatch =
+    let version_error =
         set_tenant(&rig, 4, Some(3), burst_settings(5)).await.expect_err("a stale version");
-    assert_eq!(mismatch.code(), Code::Aborted);
-    let versioned = set_tenant(&rig, 5, Some(4), burst_settings(5)).await.expect("set");
-    assert_eq!(version_and_settings(&versioned), (5, Some(7_000), Some(5)));
-    let repeated = set_tenant(&rig, 5, Some(4), burst_settings(5)).await.expect("the same request");
-    assert_eq!(version_and_settings(&repeated), (5, Some(7_000), Some(5)));
+    assert_eq!(version_error.code(), Code::Aborted);
+    let conditional_update = set_tenant(&rig, 5, Some(4), burst_settings(5)).await.expect("set");
+    assert_eq!(version_and_settings(&conditional_update), (5, Some(7_000), Some(5)));
+    let retried_conditional_update =
+        set_tenant(&rig, 5, Some(4), burst_settings(5)).await.expect("the same request");
+    assert_eq!(version_and_settings(&retried_conditional_update), (5, Some(7_000), Some(5)));
     rig.stop().await;
 }
 

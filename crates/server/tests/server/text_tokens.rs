@@ -81,9 +81,13 @@ async fn retried_request_returns_the_same_server_generated_token() {
         assert!(validation["active"].is_object(), "{validation}");
     }
 
-    let unknown = rotate(rig.addr, &json!("a text that nobody has ever issued")).await;
-    assert_eq!(unknown["refusal"]["code"], "CODE_NOT_FOUND", "{unknown}");
-    assert_eq!(unknown["token"], "");
+    let unknown_token_response =
+        rotate(rig.addr, &json!("a text that nobody has ever issued")).await;
+    assert_eq!(
+        unknown_token_response["refusal"]["code"], "CODE_NOT_FOUND",
+        "{unknown_token_response}"
+    );
+    assert_eq!(unknown_token_response["token"], "");
     rig.stop().await;
 }
 
@@ -104,8 +108,8 @@ async fn record_can_be_partly_updated_and_can_still_be_read_after_it_is_consumed
     let put = record(json!({ "value": "AAAA", "lifetimeMs": "60000", "indexKeys": [KEY] }));
     call_ok(rig.addr, "/v1/RecordService/PutRecord", put).await;
     let change = record(json!({ "value": "AQEB" }));
-    let changed = call_ok(rig.addr, "/v1/RecordService/UpdateRecord", change).await;
-    assert_eq!(changed["version"], "2", "{changed}");
+    let update_response = call_ok(rig.addr, "/v1/RecordService/UpdateRecord", change).await;
+    assert_eq!(update_response["version"], "2", "{update_response}");
 
     // Only the first `Consume` succeeds.
     let consume = json!({ "record": record(json!({ "keepValue": true })) });
@@ -116,9 +120,9 @@ async fn record_can_be_partly_updated_and_can_still_be_read_after_it_is_consumed
 
     // The update has kept the index key, and `keepValue` has kept the value readable.
     let index_query = json!({ "kind": "code", "indexKey": KEY });
-    let fetched = call_ok(rig.addr, "/v1/RecordService/GetRecord", index_query).await;
-    assert_eq!(fetched["record"]["value"], "AQEB", "{fetched}");
-    assert!(fetched["record"]["consumedAtUnixMs"].is_string(), "{fetched}");
+    let get_response = call_ok(rig.addr, "/v1/RecordService/GetRecord", index_query).await;
+    assert_eq!(get_response["record"]["value"], "AQEB", "{get_response}");
+    assert!(get_response["record"]["consumedAtUnixMs"].is_string(), "{get_response}");
     rig.stop().await;
 }
 

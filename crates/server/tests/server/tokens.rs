@@ -27,52 +27,55 @@ async fn validate(rig: &Rig, holder: &TokenHolder) -> Result<v1::Family, v1::Ref
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_is_created_rotated_validated_and_revoked() {
     let rig = Rig::start().await;
-    let first = rig.family(1).await;
-    assert_eq!(validate(&rig, &first).await.expect("active").subject, "alice");
+    let first_holder = rig.family(1).await;
+    assert_eq!(validate(&rig, &first_holder).await.expect("active").subject, "alice");
 
-    let second = first.next(&expect_rotated(rotate(&rig, first.rotate(10)).await));
-    assert_eq!(second.token.generation, 1);
-    assert_eq!(validate(&rig, &second).await.expect("active").generation, 1);
-    let spent = validate(&rig, &first).await.expect_err("the token is spent");
-    assert_eq!(spent.code(), Code::Spent);
+    let second_holder =
+        first_holder.next(&expect_rotated(rotate(&rig, first_holder.rotate(10)).await));
+    assert_eq!(second_holder.token.generation, 1);
+    assert_eq!(validate(&rig, &second_holder).await.expect("active").generation, 1);
+    let spent_token_refusal = validate(&rig, &first_holder).await.expect_err("the token is spent");
+    assert_eq!(spent_token_refusal.code(), Code::Spent);
 
     // Revoking with the spent token revokes the whole family.
     let revoke = v1::RevokeTokenRequest {
         tenant: TENANT.into(),
         request: name(11),
-        token: Some(first.token.clone()),
+        token: Some(first_holder.token.clone()),
         client: "web".into(),
     };
     let response = rig.revocations().revoke_token(with_deadline(revoke)).await.expect("a response");
     let outcome = response.into_inner().outcome.expect("an outcome");
     let result = v1::RevocationResult::Revoked.into();
     assert_eq!(outcome, v1::revoke_token_response::Outcome::Result(result));
-    assert_eq!(validate(&rig, &second).await.expect_err("revoked").code(), Code::Revoked);
+    assert_eq!(validate(&rig, &second_holder).await.expect_err("revoked").code(), Code::Revoked);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_and_concurrent_refresh_get_the_identical_successor() {
     let rig = Rig::start().await;
-    let first = rig.family(1).await;
-    let winner = rotate(&rig, first.rotate(10)).await;
-    let token = expect_rotated(winner.clone());
+    let first_holder = rig.family(1).await;
+    let winning_rotation = rotate(&rig, first_holder.rotate(10)).await;
+    let token = expect_rotated(winning_rotation.clone());
 
     // Present the spent token in two ways: in a retry of the same request, and in a "sibling", a
     // different request that proposes its own successor.
-    for (case, request) in [("retry", first.rotate(10)), ("sibling", first.rotate_to(11, 99))] {
+    for (case, request) in
+        [("retry", first_holder.rotate(10)), ("sibling", first_holder.rotate_to(11, 99))]
+    {
         let response = rotate(&rig, request).await;
         let Some(v1::rotate_response::Outcome::Replayed(replayed)) = response.outcome else {
             panic!("{case}: not replayed: {:?}", response.outcome)
         };
         assert_eq!(replayed.token, Some(token.clone()), "{case}");
         assert_eq!(&replayed.seal[..], b"sealed 1", "{case}: expected the first rotation's seal");
-        assert_eq!(response.position, winner.position, "{case}");
+        assert_eq!(response.position, winning_rotation.position, "{case}");
     }
 
     // The rotation and both replays have returned the same MAC. Check that it is valid for the
     // successor that the rotation proposed.
-    assert!(validate(&rig, &first.next(&token)).await.is_ok());
+    assert!(validate(&rig, &first_holder.next(&token)).await.is_ok());
     rig.stop().await;
 }
 
@@ -80,12 +83,12 @@ async fn retry_and_concurrent_refresh_get_the_identical_successor() {
 async fn forged_token_is_refused_without_a_log_entry_or_side_effects() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
-    let before = rig.status().await.commands_applied;
+    let commands_applied_before = rig.status().await.commands_applied;
 
-    let mut forged = holder.clone();
-    forged.token.mac = id(0);
-    assert_eq!(expect_refusal(rotate(&rig, forged.rotate(10)).await).code(), Code::NotFound);
-    assert_eq!(validate(&rig, &forged).await.expect_err("forged").code(), Code::NotFound);
+    let mut forged_holder = holder.clone();
+    forged_holder.token.mac = id(0);
+    assert_eq!(expect_refusal(rotate(&rig, forged_holder.rotate(10)).await).code(), Code::NotFound);
+    assert_eq!(validate(&rig, &forged_holder).await.expect_err("forged").code(), Code::NotFound);
 
     let mut other_key = holder.clone();
     other_key.token.kid = 77;
@@ -98,7 +101,11 @@ async fn forged_token_is_refused_without_a_log_entry_or_side_effects() {
         Code::NotFound
     );
 
-    assert_eq!(rig.status().await.commands_applied, before, "no forgery entered the log");
+    assert_eq!(
+        rig.status().await.commands_applied,
+        commands_applied_before,
+        "no forgery entered the log"
+    );
 
     // The genuine token still works.
     expect_rotated(rotate(&rig, holder.rotate(13)).await);
@@ -112,12 +119,12 @@ async fn revoking_an_invalid_token_succeeds_without_side_effects() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
 
-    let mut forged = holder.token.clone();
-    forged.mac = id(0);
+    let mut forged_token = holder.token.clone();
+    forged_token.mac = id(0);
     let mut other_key = holder.token.clone();
     other_key.kid = 77;
 
-    for (request, token) in [(10, forged), (11, other_key)] {
+    for (request, token) in [(10, forged_token), (11, other_key)] {
         let revoke = v1::RevokeTokenRequest {
             tenant: TENANT.into(),
             request: name(request),
@@ -127,8 +134,12 @@ async fn revoking_an_invalid_token_succeeds_without_side_effects() {
         let response =
             rig.revocations().revoke_token(with_deadline(revoke)).await.expect("a response");
         let outcome = response.into_inner().outcome.expect("an outcome");
-        let unknown = v1::RevocationResult::Unknown.into();
-        assert_eq!(outcome, v1::revoke_token_response::Outcome::Result(unknown), "{request}");
+        let unknown_result = v1::RevocationResult::Unknown.into();
+        assert_eq!(
+            outcome,
+            v1::revoke_token_response::Outcome::Result(unknown_result),
+            "{request}"
+        );
     }
 
     assert!(validate(&rig, &holder).await.is_ok(), "the family is untouched");
@@ -138,10 +149,13 @@ async fn revoking_an_invalid_token_succeeds_without_side_effects() {
 #[tokio::test(flavor = "multi_thread")]
 async fn receipt_can_be_confirmed_for_the_newest_token_but_not_for_a_spent_token() {
     let rig = Rig::start().await;
-    let first = rig.family(1).await;
-    let second = first.next(&expect_rotated(rotate(&rig, first.rotate(10)).await));
+    let first_holder = rig.family(1).await;
+    let second_holder =
+        first_holder.next(&expect_rotated(rotate(&rig, first_holder.rotate(10)).await));
 
-    for (request, holder, refusal) in [(11, &second, None), (12, &first, Some(Code::Spent))] {
+    for (request, holder, refusal) in
+        [(11, &second_holder, None), (12, &first_holder, Some(Code::Spent))]
+    {
         let touch = v1::TouchRequest {
             tenant: TENANT.into(),
             request: name(request),
@@ -157,12 +171,15 @@ async fn receipt_can_be_confirmed_for_the_newest_token_but_not_for_a_spent_token
 #[tokio::test(flavor = "multi_thread")]
 async fn token_is_not_found_in_another_tenant() {
     let rig = Rig::start().await;
-    let other = admin::CreateTenantRequest {
+    let other_tenant_request = admin::CreateTenantRequest {
         tenant: "other".into(),
         request_id: id(251),
         ..admin::CreateTenantRequest::default()
     };
-    rig.tenants().create_tenant(with_deadline(other)).await.expect("a second tenant");
+    rig.tenants()
+        .create_tenant(with_deadline(other_tenant_request))
+        .await
+        .expect("a second tenant");
     let holder = rig.family(1).await;
 
     let mut wrong_tenant = holder.rotate(10);
@@ -182,9 +199,9 @@ async fn stale_requests_and_reused_request_ids_are_refused_with_an_explanation()
     let holder = rig.family(1).await;
 
     // The request is 1 ms older than the maximum age of ten minutes.
-    let mut stale = holder.rotate(10);
-    stale.request = Some(v1::RequestName { id: id(10), age_ms: 10 * 60 * 1_000 + 1 });
-    let refusal = expect_refusal(rotate(&rig, stale).await);
+    let mut stale_request = holder.rotate(10);
+    stale_request.request = Some(v1::RequestName { id: id(10), age_ms: 10 * 60 * 1_000 + 1 });
+    let refusal = expect_refusal(rotate(&rig, stale_request).await);
     assert_eq!(refusal.code(), Code::StaleRequest);
     assert!(refusal.message.contains("send a new one"), "{}", refusal.message);
 
@@ -241,15 +258,17 @@ async fn rate_limited_rotation_reports_retry_after() {
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledged_writes_survive_a_restart() {
     let rig = Rig::start().await;
-    let first = rig.family(1).await;
-    let second = first.next(&expect_rotated(rotate(&rig, first.rotate(10)).await));
+    let first_holder = rig.family(1).await;
+    let second_holder =
+        first_holder.next(&expect_rotated(rotate(&rig, first_holder.rotate(10)).await));
     let dir = rig.stop().await;
 
     let rig = Rig::start_in(dir).await;
-    let family = validate(&rig, &second).await.expect("still active");
+    let family = validate(&rig, &second_holder).await.expect("still active");
     assert_eq!((family.generation, &family.payload[..]), (1, &b"opaque"[..]));
-    let third = second.next(&expect_rotated(rotate(&rig, second.rotate(11)).await));
-    assert_eq!(third.token.generation, 2);
+    let third_holder =
+        second_holder.next(&expect_rotated(rotate(&rig, second_holder.rotate(11)).await));
+    assert_eq!(third_holder.token.generation, 2);
     rig.stop().await;
 }
 
@@ -326,9 +345,12 @@ async fn tenants_can_be_paginated_and_their_keys_rotated() {
     assert_eq!(next.kid, kid, "the successor uses the new key");
     assert!(validate(&rig, &holder.next(&next)).await.is_ok());
 
-    let missing = admin::GetTenantRequest { tenant: "nobody".into() };
-    let status =
-        rig.tenants().get_tenant(with_deadline(missing)).await.expect_err("no such tenant");
+    let missing_tenant_request = admin::GetTenantRequest { tenant: "nobody".into() };
+    let status = rig
+        .tenants()
+        .get_tenant(with_deadline(missing_tenant_request))
+        .await
+        .expect_err("no such tenant");
     assert_eq!(status.code(), Grpc::NotFound);
     rig.stop().await;
 }

@@ -43,7 +43,7 @@ async fn start_with_collector() -> (TcpListener, Rig) {
 }
 
 #[tokio::test]
-async fn sampled_call_exports_spans_for_itself_and_for_writing_and_applying_its_log_entry() {
+async fn sampled_call_exports_its_trace_spans() {
     let (collector, rig) = start_with_collector().await;
 
     // The collector rejects the first export with 400. The server must still send the second one.
@@ -70,16 +70,26 @@ async fn sampled_call_exports_spans_for_itself_and_for_writing_and_applying_its_
         assert_eq!(spans[0]["parentSpanId"], parent);
 
         // Each child span lies within the span of the call.
-        let time = |span: &Value, field: &str| {
+        let read_timestamp = |span: &Value, field: &str| {
             span[field].as_str().and_then(|nanos| nanos.parse::<u64>().ok()).expect("a time")
         };
         for step in &spans[1..] {
             assert_eq!(step["parentSpanId"], spans[0]["spanId"]);
-            let begin = "startTimeUnixNano";
-            let end = "endTimeUnixNano";
-            assert!(time(&spans[0], begin) <= time(step, begin), "{spans:?}");
-            assert!(time(step, begin) <= time(step, end), "{spans:?}");
-            assert!(time(step, end) <= time(&spans[0], end), "{spans:?}");
+            let start_time_field = "startTimeUnixNano";
+            let end_time_field = "endTimeUnixNano";
+            assert!(
+                read_timestamp(&spans[0], start_time_field)
+                    <= read_timestamp(step, start_time_field),
+                "{spans:?}"
+            );
+            assert!(
+                read_timestamp(step, start_time_field) <= read_timestamp(step, end_time_field),
+                "{spans:?}"
+            );
+            assert!(
+                read_timestamp(step, end_time_field) <= read_timestamp(&spans[0], end_time_field),
+                "{spans:?}"
+            );
         }
     }
     rig.stop().await;
@@ -95,16 +105,16 @@ async fn client_propagates_the_callers_trace_context_to_the_node() {
         let client = Client::connect(config).await.expect("a connection");
         let acme = client.tenant(TENANT).expect("a name");
         let new = NewFamily::new("alice", CLIENT);
-        let issued = acme.create_family(new, TEST_TIMEOUT).await.expect("a family");
+        let issued_family = acme.create_family(new, TEST_TIMEOUT).await.expect("a family");
 
         let trace = TraceId::from(trace);
         let parent = SpanId::from(9);
         let state = TraceState::default();
         let span = SpanContext::new(trace, parent, TraceFlags::SAMPLED, false, state);
         let caller = Context::new().with_remote_span_context(span);
-        let refresh = acme.rotate(&issued.token, RotateContext::new(CLIENT), TEST_TIMEOUT);
-        let refreshed = refresh.with_context(caller).await.expect("a response");
-        assert!(matches!(refreshed, Rotation::Rotated(_)), "{refreshed:?}");
+        let refresh = acme.rotate(&issued_family.token, RotateContext::new(CLIENT), TEST_TIMEOUT);
+        let refresh_response = refresh.with_context(caller).await.expect("a response");
+        assert!(matches!(refresh_response, Rotation::Rotated(_)), "{refresh_response:?}");
 
         let spans = receive_spans(&collector, 200).await;
         let names: Vec<_> = spans.iter().map(|span| span["name"].as_str().unwrap()).collect();

@@ -85,7 +85,7 @@ async fn is_active(rig: &Rig, holder: &TokenHolder) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_token_that_a_transaction_issues_has_its_own_mac() {
     let rig = Rig::start().await;
-    let old = rig.family(1).await;
+    let existing_holder = rig.family(1).await;
     let second_family = TokenHolder::first(2);
     let third_family = TokenHolder::first(3);
     let request = transact_request(
@@ -93,7 +93,7 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
         vec![
             create_family(&second_family),
             put(1, b"yes"),
-            rotate(&old),
+            rotate(&existing_holder),
             create_family(&third_family),
         ],
     );
@@ -104,8 +104,8 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
     let mut holders = Vec::new();
     for (result, holder) in expect_done(first_response.clone()).into_iter().zip([
         &second_family,
-        &old,
-        &old,
+        &existing_holder,
+        &existing_holder,
         &third_family,
     ]) {
         match result {
@@ -115,7 +115,9 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
                 }
                 other => panic!("not created: {other:?}"),
             },
-            Answer::Rotate(response) => holders.push(old.next(&expect_rotated(response))),
+            Answer::Rotate(response) => {
+                holders.push(existing_holder.next(&expect_rotated(response)))
+            }
             Answer::PutRecord(response) => assert_eq!(response.version, 1),
             other => panic!("unexpected result: {other:?}"),
         }
@@ -125,7 +127,7 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
     for holder in &holders {
         assert!(is_active(&rig, holder).await, "family {}", holder.family);
     }
-    assert!(!is_active(&rig, &old).await, "the rotated token is spent");
+    assert!(!is_active(&rig, &existing_holder).await, "the rotated token is spent");
 
     // A retry gets identical tokens, including their MACs.
     assert_eq!(transact(&rig, request).await.expect("a response"), first_response);
@@ -136,16 +138,16 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
 async fn transaction_with_a_forged_token_is_refused_without_writing_a_log_entry() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
-    let before = rig.status().await.commands_applied;
+    let commands_applied_before = rig.status().await.commands_applied;
 
-    let mut forged = holder.clone();
-    forged.token.mac = id(0);
+    let mut forged_holder = holder.clone();
+    forged_holder.token.mac = id(0);
     let mut other_key = holder.clone();
     other_key.token.kid = 77;
 
     // A transaction with a forged token is refused, even if the token is in the branch that would
     // not run.
-    for (number, forgery) in [(10, forged), (11, other_key)] {
+    for (number, forgery) in [(10, forged_holder), (11, other_key)] {
         let mut forged_in_otherwise = transact_request(number, vec![put(1, b"yes")]);
         forged_in_otherwise.otherwise = operations(vec![rotate(&forgery)]);
         for request in [
@@ -160,7 +162,11 @@ async fn transaction_with_a_forged_token_is_refused_without_writing_a_log_entry(
         }
     }
 
-    assert_eq!(rig.status().await.commands_applied, before, "no forgery entered the log");
+    assert_eq!(
+        rig.status().await.commands_applied,
+        commands_applied_before,
+        "no forgery entered the log"
+    );
     assert!(is_active(&rig, &holder).await);
     rig.stop().await;
 }
@@ -168,11 +174,15 @@ async fn transaction_with_a_forged_token_is_refused_without_writing_a_log_entry(
 #[tokio::test(flavor = "multi_thread")]
 async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
     let rig = Rig::start().await;
-    let first = rig.family(1).await;
+    let first_holder = rig.family(1).await;
     let second = expect_rotated(
-        rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("rotated").into_inner(),
+        rig.tokens()
+            .rotate(with_deadline(first_holder.rotate(10)))
+            .await
+            .expect("rotated")
+            .into_inner(),
     );
-    let second = first.next(&second);
+    let second_holder = first_holder.next(&second);
 
     // Set the grace to zero, so that presenting the spent token counts as reuse.
     let update = v1::UpdateFamilyRequest {
@@ -186,9 +196,10 @@ async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
     rig.tokens().update_family(with_deadline(update)).await.expect("a response");
 
     // The transaction stops at its second operation, which presents the spent token.
-    let mut stolen = transact_request(12, vec![put(1, b"stolen"), rotate(&first)]);
-    stolen.compare = vec![record_is_absent(9)];
-    let response = transact(&rig, stolen).await.expect("a response");
+    let mut stolen_token_request =
+        transact_request(12, vec![put(1, b"stolen"), rotate(&first_holder)]);
+    stolen_token_request.compare = vec![record_is_absent(9)];
+    let response = transact(&rig, stolen_token_request).await.expect("a response");
     assert_eq!(response.unmet, None);
     let Some(Outcome::Stopped(stopped)) = response.outcome else {
         panic!("not stopped: {response:?}")
@@ -198,7 +209,7 @@ async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
         panic!("expected the result of the rotation")
     };
     assert_eq!(crate::rig::expect_refusal(rotation).code(), Code::Reused);
-    assert!(!is_active(&rig, &second).await, "the family is revoked");
+    assert!(!is_active(&rig, &second_holder).await, "the family is revoked");
 
     // The aborted transaction did not write the record.
     let mut check_request = transact_request(13, vec![put(1, b"good")]);
@@ -219,9 +230,9 @@ async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
 #[tokio::test(flavor = "multi_thread")]
 async fn second_transaction_with_the_same_token_replays_the_first_rotation() {
     let rig = Rig::start().await;
-    let first = rig.family(1).await;
+    let first_holder = rig.family(1).await;
     let first_response =
-        transact(&rig, transact_request(10, vec![rotate(&first), put(1, b"one")])).await;
+        transact(&rig, transact_request(10, vec![rotate(&first_holder), put(1, b"one")])).await;
     let first_results = expect_done(first_response.expect("a response"));
     let Answer::Rotate(first_rotation) = first_results[0].clone() else {
         panic!("expected a rotation")
@@ -229,11 +240,13 @@ async fn second_transaction_with_the_same_token_replays_the_first_rotation() {
     let successor = expect_rotated(first_rotation);
 
     // A second transaction presents the same token, and proposes a different successor.
-    let mut sibling = first.rotate_to(0, 99);
-    (sibling.tenant, sibling.request) = (String::new(), None);
-    let second_response =
-        transact(&rig, transact_request(11, vec![Operation::Rotate(sibling), put(2, b"two")]))
-            .await;
+    let mut competing_rotation = first_holder.rotate_to(0, 99);
+    (competing_rotation.tenant, competing_rotation.request) = (String::new(), None);
+    let second_response = transact(
+        &rig,
+        transact_request(11, vec![Operation::Rotate(competing_rotation), put(2, b"two")]),
+    )
+    .await;
     let second_results = expect_done(second_response.expect("a response"));
     let Answer::Rotate(second_rotation) = second_results[0].clone() else {
         panic!("expected a rotation")
@@ -244,7 +257,7 @@ async fn second_transaction_with_the_same_token_replays_the_first_rotation() {
 
     assert_eq!(replayed.token, Some(successor.clone()));
     assert_eq!(&replayed.seal[..], b"sealed 1");
-    assert!(is_active(&rig, &first.next(&successor)).await);
+    assert!(is_active(&rig, &first_holder.next(&successor)).await);
     rig.stop().await;
 }
 
@@ -269,16 +282,16 @@ async fn transaction_can_be_sent_as_json() {
     assert_eq!(call(rig.addr, PATH, &request).await.json(), body, "same response to a retry");
 
     // With a new request id, the record exists already, so the `otherwise` branch runs.
-    let mut other = request.clone();
-    other["request"] = json!({ "id": "CgoKCgoKCgoKCgoKCgoKCg==" });
-    let body = call(rig.addr, PATH, &other).await.json();
+    let mut other_request = request.clone();
+    other_request["request"] = json!({ "id": "CgoKCgoKCgoKCgoKCgoKCg==" });
+    let body = call(rig.addr, PATH, &other_request).await.json();
     assert_eq!(body["unmet"], 0, "{body}");
     assert_eq!(body["done"]["answers"][0]["deleteRecord"]["existed"], true, "{body}");
 
     // An operation must not name a different tenant.
-    let mut invalid = request.clone();
-    invalid["then"][0]["putRecord"]["tenant"] = json!("other");
-    let error_response = call(rig.addr, PATH, &invalid).await;
+    let mut invalid_request = request.clone();
+    invalid_request["then"][0]["putRecord"]["tenant"] = json!("other");
+    let error_response = call(rig.addr, PATH, &invalid_request).await;
     assert_eq!(error_response.status, 400, "{error_response:?}");
     assert_eq!(error_response.json()["violations"][0]["field"], "then[0].putRecord.tenant");
     rig.stop().await;

@@ -67,9 +67,9 @@ impl Transmitter {
     }
 
     async fn create_stream(&self, request: Value) -> Value {
-        let created = self.send_as_receiver("POST", STREAM_PATH, &request).await;
-        assert_eq!(created.status, 201, "{created:?}");
-        created.json()
+        let create_response = self.send_as_receiver("POST", STREAM_PATH, &request).await;
+        assert_eq!(create_response.status, 201, "{create_response:?}");
+        create_response.json()
     }
 
     /// Calls the API as the authorization server, and asserts that the call succeeds.
@@ -182,46 +182,60 @@ async fn stream_configuration_matches_the_receivers_requests() {
     requested_events
         .push("https://schemas.openid.net/secevent/suite/event-type/unknown".to_owned());
 
-    let created = node
+    let created_stream = node
         .create_stream(json!({ "description": "suite", "events_requested": requested_events }))
         .await;
-    assert_eq!((&created["iss"], &created["aud"]), (&json!(ISSUER), &json!("suite")));
-    assert_eq!(created["delivery"]["method"], "urn:ietf:rfc:8936");
+    assert_eq!((&created_stream["iss"], &created_stream["aud"]), (&json!(ISSUER), &json!("suite")));
+    assert_eq!(created_stream["delivery"]["method"], "urn:ietf:rfc:8936");
     let known_events = BTreeSet::from(known_events.each_ref().map(String::as_str));
-    assert_eq!(string_set(&created["events_delivered"]), known_events, "only known event types");
-    assert!(string_set(&created["events_supported"]).is_superset(&known_events));
+    assert_eq!(
+        string_set(&created_stream["events_delivered"]),
+        known_events,
+        "only known event types"
+    );
+    assert!(string_set(&created_stream["events_supported"]).is_superset(&known_events));
 
-    let id = created["stream_id"].clone();
+    let id = created_stream["stream_id"].clone();
     let path = format!("{STREAM_PATH}?stream_id={}", id.as_str().expect("a stream id"));
-    let read = async || node.send_as_receiver("GET", &path, &Value::Null).await.json();
-    assert_eq!(read().await, created);
+    let read_stream = async || node.send_as_receiver("GET", &path, &Value::Null).await.json();
+    assert_eq!(read_stream().await, created_stream);
 
     // PATCH changes only the given fields.
     let change = json!({ "stream_id": id, "description": "changed" });
-    let changed = node.send_as_receiver("PATCH", STREAM_PATH, &change).await;
-    assert_eq!((changed.status, &changed.json()), (200, &read().await));
-    assert_eq!(changed.json()["description"], "changed");
-    assert_eq!(changed.json()["events_delivered"], created["events_delivered"], "unchanged");
+    let patch_response = node.send_as_receiver("PATCH", STREAM_PATH, &change).await;
+    assert_eq!((patch_response.status, &patch_response.json()), (200, &read_stream().await));
+    assert_eq!(patch_response.json()["description"], "changed");
+    assert_eq!(
+        patch_response.json()["events_delivered"],
+        created_stream["events_delivered"],
+        "unchanged"
+    );
 
     // PUT replaces the configuration, so the description is removed.
     let event_types = json!([format!("{CAEP}session-revoked")]);
     let (url, _calls) = spawn_receiver(|_| Some(202)).await;
     let delivery = json!({ "method": "urn:ietf:rfc:8935", "endpoint_url": url });
     let replace = json!({ "stream_id": id, "events_requested": event_types, "delivery": delivery });
-    let replaced = node.send_as_receiver("PUT", STREAM_PATH, &replace).await;
-    assert_eq!((replaced.status, &replaced.json()), (200, &read().await));
-    let replaced = replaced.json();
-    assert_eq!((replaced.get("description"), &replaced["delivery"]), (None, &delivery));
+    let put_response = node.send_as_receiver("PUT", STREAM_PATH, &replace).await;
+    assert_eq!((put_response.status, &put_response.json()), (200, &read_stream().await));
+    let replaced_stream = put_response.json();
     assert_eq!(
-        (&replaced["events_requested"], &replaced["events_delivered"]),
+        (replaced_stream.get("description"), &replaced_stream["delivery"]),
+        (None, &delivery)
+    );
+    assert_eq!(
+        (&replaced_stream["events_requested"], &replaced_stream["events_delivered"]),
         (&event_types, &event_types)
     );
 
     // Each stream has its own poll URL.
-    let other = node.create_stream(json!({})).await;
-    assert_ne!(other["delivery"]["endpoint_url"], created["delivery"]["endpoint_url"]);
-    let all = node.send_as_receiver("GET", STREAM_PATH, &Value::Null).await.json();
-    assert!(all.as_array().expect("streams").contains(&other), "{all}");
+    let other_stream = node.create_stream(json!({})).await;
+    assert_ne!(
+        other_stream["delivery"]["endpoint_url"],
+        created_stream["delivery"]["endpoint_url"]
+    );
+    let all_streams = node.send_as_receiver("GET", STREAM_PATH, &Value::Null).await.json();
+    assert!(all_streams.as_array().expect("streams").contains(&other_stream), "{all_streams}");
 
     for status in ["paused", "disabled", "enabled"] {
         let status_request = json!({ "stream_id": id, "status": status, "reason": "suite" });
@@ -265,7 +279,7 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
     };
     let create_and_poll_requests =
         [("POST", STREAM_PATH.to_owned(), json!({})), ("POST", poll_path, json!({}))];
-    let challenge = |response: &HttpResponse| {
+    let status_and_challenge = |response: &HttpResponse| {
         let header = response.header("www-authenticate").unwrap_or_default().to_owned();
         (response.status, header)
     };
@@ -274,12 +288,16 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
     for (method, path, body) in stream_requests(id).into_iter().chain(create_and_poll_requests) {
         // Without a token, the `WWW-Authenticate` header has no error code, so check only the HTTP
         // status.
-        let anonymous = send_authorized(&node.rig, "", method, &path, &body).await;
-        assert_eq!(challenge(&anonymous).0, 401, "{method} {path}: {anonymous:?}");
+        let anonymous_response = send_authorized(&node.rig, "", method, &path, &body).await;
+        assert_eq!(
+            status_and_challenge(&anonymous_response).0,
+            401,
+            "{method} {path}: {anonymous_response:?}"
+        );
         for token in ["Bearer invalid", "Bearer e30.e30.e30"] {
             let response = send_authorized(&node.rig, token, method, &path, &body).await;
             let expected = (401, "Bearer error=\"invalid_token\"".to_owned());
-            assert_eq!(challenge(&response), expected, "{method} {path}: {response:?}");
+            assert_eq!(status_and_challenge(&response), expected, "{method} {path}: {response:?}");
         }
     }
 
@@ -288,7 +306,7 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
     let query = format!("{}&access_token={token}", with_stream_id(STREAM_PATH, id));
     let headers = [("Content-Type", "application/json")];
     let response = crate::web::request(node.rig.addr, "GET", &query, &headers, b"").await;
-    assert_eq!(challenge(&response), (401, "Bearer".to_owned()), "the token is ignored");
+    assert_eq!(status_and_challenge(&response), (401, "Bearer".to_owned()), "the token is ignored");
 
     // A read-only token can't create a stream.
     let response = send_authorized(
@@ -299,7 +317,10 @@ async fn invalid_requests_get_the_status_codes_of_the_specification() {
         &json!({}),
     )
     .await;
-    assert_eq!(challenge(&response), (403, "Bearer error=\"insufficient_scope\"".to_owned()));
+    assert_eq!(
+        status_and_challenge(&response),
+        (403, "Bearer error=\"insufficient_scope\"".to_owned())
+    );
 
     // Malformed JSON gets 400.
     let manage_token = node.bearer_header("ssf.manage");
@@ -341,23 +362,29 @@ async fn verification_event_is_delivered_by_polling() {
     };
 
     verify("one").await;
-    let first = node.poll(&stream, json!({ "maxEvents": 10 })).await;
-    assert!(first.len() == 1 && is_verification_event(&first[0], &stream, "one"), "{first:?}");
+    let first_events = node.poll(&stream, json!({ "maxEvents": 10 })).await;
+    assert!(
+        first_events.len() == 1 && is_verification_event(&first_events[0], &stream, "one"),
+        "{first_events:?}"
+    );
 
     // Acknowledge an event and fetch the next one in the same request.
     verify("two").await;
-    let ack = json!({ "maxEvents": 10, "ack": [first[0]["jti"]] });
-    let second = node.poll(&stream, ack).await;
-    assert!(second.len() == 1 && is_verification_event(&second[0], &stream, "two"), "{second:?}");
+    let ack = json!({ "maxEvents": 10, "ack": [first_events[0]["jti"]] });
+    let second_events = node.poll(&stream, ack).await;
+    assert!(
+        second_events.len() == 1 && is_verification_event(&second_events[0], &stream, "two"),
+        "{second_events:?}"
+    );
 
     // Acknowledge without fetching.
-    let ack = json!({ "maxEvents": 0, "ack": [second[0]["jti"]] });
+    let ack = json!({ "maxEvents": 0, "ack": [second_events[0]["jti"]] });
     assert_eq!(node.poll(&stream, ack).await, [Value::Null; 0]);
 
     // Report an error for an event.
     verify("three").await;
-    let third = node.poll(&stream, json!({})).await;
-    let jti = third[0]["jti"].as_str().expect("a jti");
+    let third_events = node.poll(&stream, json!({})).await;
+    let jti = third_events[0]["jti"].as_str().expect("a jti");
     let errors = json!({ jti: { "err": "authentication_failed", "description": "suite" } });
     let events = node.poll(&stream, json!({ "maxEvents": 0, "setErrs": errors })).await;
     assert_eq!(events, [Value::Null; 0]);
@@ -467,11 +494,11 @@ async fn events_conform_to_the_caep_interoperability_profile() {
     let stream = node.create_stream(json!({})).await;
 
     // Cause the events that the node generates from revocations.
-    let service = |method: &str| format!("/v1/{method}");
+    let method_path = |method: &str| format!("/v1/{method}");
     let session = json!({ "session": "one", "subject": "alice" });
-    node.call_as_server(&service("SessionService/CreateSession"), session).await;
+    node.call_as_server(&method_path("SessionService/CreateSession"), session).await;
     let end_request = json!({ "session": "one" });
-    node.call_as_server(&service("SessionService/EndSession"), end_request).await;
+    node.call_as_server(&method_path("SessionService/EndSession"), end_request).await;
     let revocations = [
         ("RevokeWhere", json!({ "subject": "alice" })),
         ("RevokeWhere", json!({ "client": "web" })),
@@ -479,7 +506,7 @@ async fn events_conform_to_the_caep_interoperability_profile() {
         ("Suspend", json!({ "what": { "client": "web" } })),
     ];
     for (method, request) in revocations {
-        node.call_as_server(&service(&format!("RevocationService/{method}")), request).await;
+        node.call_as_server(&method_path(&format!("RevocationService/{method}")), request).await;
     }
 
     // Have the authorization server submit the events that the node can't derive from its own
@@ -500,7 +527,7 @@ async fn events_conform_to_the_caep_interoperability_profile() {
         ),
     ] {
         let signal = json!({ "subject": "alice", "event": event, "details": details.to_string() });
-        node.call_as_server(&service("RevocationService/SendSignal"), signal).await;
+        node.call_as_server(&method_path("RevocationService/SendSignal"), signal).await;
     }
 
     let events = node.poll(&stream, json!({})).await;

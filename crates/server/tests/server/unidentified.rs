@@ -63,12 +63,12 @@ async fn connect_and_send(addr: SocketAddr, bytes: &[u8]) -> TcpStream {
 
 /// Reads until `expected` has arrived, and returns everything read as text.
 async fn read_until(stream: &mut (impl AsyncRead + Unpin), expected: &[u8]) -> String {
-    let mut received = Vec::new();
-    while !received.windows(expected.len()).any(|window| window == expected) {
-        let read = timeout(TEST_TIMEOUT, stream.read_buf(&mut received)).await;
-        assert!(matches!(read, Ok(Ok(1..))), "{read:?} after {}", received.escape_ascii());
+    let mut received_bytes = Vec::new();
+    while !received_bytes.windows(expected.len()).any(|window| window == expected) {
+        let read = timeout(TEST_TIMEOUT, stream.read_buf(&mut received_bytes)).await;
+        assert!(matches!(read, Ok(Ok(1..))), "{read:?} after {}", received_bytes.escape_ascii());
     }
-    String::from_utf8_lossy(&received).into_owned()
+    String::from_utf8_lossy(&received_bytes).into_owned()
 }
 
 async fn assert_pong(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
@@ -105,10 +105,10 @@ async fn authenticated_callers_evict_unauthenticated_connections_of_every_protoc
     let (rig, key) = start_with_access_control(|config| config.connections_max = 20).await;
     let invalid_logins = auth_command("jkey_wrong").repeat(30);
     for prefix in INCOMPLETE_REQUESTS.into_iter().chain([PING, LIVEZ_REQUEST, &invalid_logins]) {
-        let mut unauthenticated = Vec::new();
+        let mut unauthenticated_connections = Vec::new();
         // Open more connections than the node allows.
         for _ in 0..160 {
-            unauthenticated.push(connect_and_send(rig.addr, prefix).await);
+            unauthenticated_connections.push(connect_and_send(rig.addr, prefix).await);
         }
 
         // Callers with credentials are still served by the JSON, OAuth and Redis protocols.
@@ -122,7 +122,7 @@ async fn authenticated_callers_evict_unauthenticated_connections_of_every_protoc
 
         // The node has closed the oldest unauthenticated connection to make space for newer
         // connections.
-        assert!(is_closed(&mut unauthenticated[0]).await, "{label}");
+        assert!(is_closed(&mut unauthenticated_connections[0]).await, "{label}");
     }
     rig.stop().await;
 }
@@ -132,8 +132,8 @@ async fn authenticated_caller_is_served_during_a_connection_flood() {
     let (rig, key) = start_with_access_control(|config| config.connections_max = 4).await;
     let addr = rig.addr;
     let mut flood = JoinSet::new();
-    let mut pooled = connect_and_send(addr, &auth_command(&key)).await;
-    read_until(&mut pooled, b"+OK").await;
+    let mut pooled_connection = connect_and_send(addr, &auth_command(&key)).await;
+    read_until(&mut pooled_connection, b"+OK").await;
 
     // Each flooding task reconnects as soon as the node has closed its connection.
     for prefix in INCOMPLETE_REQUESTS.into_iter().cycle().take(200) {
@@ -148,7 +148,7 @@ async fn authenticated_caller_is_served_during_a_connection_flood() {
     for _ in 0..5 {
         assert_eq!(log_out(addr, &key).await, 200);
     }
-    assert_pong(&mut pooled).await;
+    assert_pong(&mut pooled_connection).await;
     flood.shutdown().await;
     rig.stop().await;
 }
@@ -158,12 +158,12 @@ async fn authenticated_connections_cannot_exceed_the_connection_limit() {
     let (rig, key) = start_with_access_control(|config| config.connections_max = 2).await;
 
     // The node allows two connections, and the test's own gRPC channel is already one of them.
-    let mut anonymous = connect_and_send(rig.addr, b"").await;
-    let mut authenticated = connect_and_send(rig.addr, b"").await;
-    assert_pong(&mut anonymous).await;
-    authenticated.write_all(&auth_command(&key)).await.expect("sent");
-    read_until(&mut authenticated, b"+OK").await;
-    assert!(is_closed(&mut anonymous).await, "the anonymous connection is evicted");
+    let mut anonymous_connection = connect_and_send(rig.addr, b"").await;
+    let mut authenticated_connection = connect_and_send(rig.addr, b"").await;
+    assert_pong(&mut anonymous_connection).await;
+    authenticated_connection.write_all(&auth_command(&key)).await.expect("sent");
+    read_until(&mut authenticated_connection, b"+OK").await;
+    assert!(is_closed(&mut anonymous_connection).await, "the anonymous connection is evicted");
 
     // Authenticated callers now hold both allowed connections, so further callers are refused.
     read_until(
@@ -213,18 +213,18 @@ async fn authentication_timeout_closes_only_unauthenticated_connections() {
     let mut health = HealthClient::new(rig.connect().await);
     let mut watch =
         health.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
-    let mut unauthenticated = Vec::new();
+    let mut unauthenticated_connections = Vec::new();
     let partial_tls_handshake: &[u8] = b"\x16\x03";
     for prefix in INCOMPLETE_REQUESTS.into_iter().chain([
         partial_tls_handshake,
         PING,
         &auth_command("jkey_wrong"),
     ]) {
-        unauthenticated.push(connect_and_send(rig.addr, prefix).await);
+        unauthenticated_connections.push(connect_and_send(rig.addr, prefix).await);
     }
 
     // Open more unauthenticated connections, which the test checks individually below.
-    let mut pooled = connect_and_send(rig.addr, b"").await;
+    let mut pooled_connection = connect_and_send(rig.addr, b"").await;
     let mut http2 = connect_and_send(rig.addr, HTTP2_PREFACE).await;
     let mut reset_connection = connect_and_send(rig.addr, PING).await;
     let mut health_checker = connect_and_send(rig.addr, LIVEZ_REQUEST).await;
@@ -240,8 +240,8 @@ async fn authentication_timeout_closes_only_unauthenticated_connections() {
     // - A health check on a 30 s old connection succeeds, but gets `Connection: close`.
     let first_step = Duration::from_secs(30);
     advance_time(first_step).await;
-    pooled.write_all(&auth_command(&key)).await.expect("sent");
-    read_until(&mut pooled, b"+OK").await;
+    pooled_connection.write_all(&auth_command(&key)).await.expect("sent");
+    read_until(&mut pooled_connection, b"+OK").await;
     reset_connection.write_all(b"*1\r\n$5\r\nRESET\r\n").await.expect("sent");
     read_until(&mut reset_connection, b"+RESET").await;
     late_health_checker.write_all(LIVEZ_REQUEST).await.expect("sent");
@@ -252,8 +252,10 @@ async fn authentication_timeout_closes_only_unauthenticated_connections() {
     advance_time(IDENTIFY_TIMEOUT - first_step).await;
     read_until(&mut http2, GOAWAY).await;
     advance_time(Duration::from_secs(5)).await;
-    for (index, connection) in
-        unauthenticated.iter_mut().chain([&mut reset_connection, &mut http2]).enumerate()
+    for (index, connection) in unauthenticated_connections
+        .iter_mut()
+        .chain([&mut reset_connection, &mut http2])
+        .enumerate()
     {
         assert!(is_closed(connection).await, "unauthenticated connection {index} is still open");
     }
@@ -263,7 +265,7 @@ async fn authentication_timeout_closes_only_unauthenticated_connections() {
     health.check(HealthCheckRequest::default()).await.expect("the channel reconnects");
 
     // The authenticated connections stay open.
-    assert_pong(&mut pooled).await;
+    assert_pong(&mut pooled_connection).await;
     assert_pong(&mut mtls_connection).await;
     rig.stop().await;
 }
@@ -276,52 +278,56 @@ async fn without_access_control_only_connections_with_incomplete_requests_time_o
     let rig = Rig::start_with(dir, config).await;
     rig.create_tenant().await;
 
-    let mut pooled = connect_and_send(rig.addr, b"").await;
-    assert_pong(&mut pooled).await;
+    let mut pooled_connection = connect_and_send(rig.addr, b"").await;
+    assert_pong(&mut pooled_connection).await;
 
-    let mut unauthenticated = Vec::new();
+    let mut unauthenticated_connections = Vec::new();
     for prefix in INCOMPLETE_REQUESTS
         .into_iter()
         .filter(|bytes| !bytes.is_empty() && !bytes.starts_with(b"PROXY"))
     {
-        unauthenticated.push(connect_and_send(rig.addr, prefix).await);
+        unauthenticated_connections.push(connect_and_send(rig.addr, prefix).await);
     }
-    let mut unused = connect_and_send(rig.addr, b"").await;
+    let mut unused_connection = connect_and_send(rig.addr, b"").await;
     assert_eq!(log_out(rig.addr, "any").await, 200);
 
     advance_time(IDENTIFY_TIMEOUT).await;
-    assert_pong(&mut pooled).await;
+    assert_pong(&mut pooled_connection).await;
     advance_time(Duration::from_secs(5)).await;
-    for (index, connection) in unauthenticated.iter_mut().enumerate() {
+    for (index, connection) in unauthenticated_connections.iter_mut().enumerate() {
         assert!(is_closed(connection).await, "unauthenticated connection {index} is still open");
     }
 
     // A connection that has completed a request stays open, and so does one that has sent nothing.
-    assert_pong(&mut pooled).await;
-    drop(pooled);
-    assert_pong(&mut unused).await;
+    assert_pong(&mut pooled_connection).await;
+    drop(pooled_connection);
+    assert_pong(&mut unused_connection).await;
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unauthenticated_buffers_are_limited_but_a_large_request_after_auth_succeeds() {
+async fn buffer_limit_applies_only_before_authentication() {
     let (rig, key) = start_with_access_control(|_| {}).await;
-    let mut small = connect_and_send(rig.addr, PING).await;
+    let mut ping_connection = connect_and_send(rig.addr, PING).await;
 
     // These incomplete requests add up to 40 MB, more than unauthenticated callers may buffer.
     let value = "v".repeat(200_000);
-    let unfinished = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$200000\r\n{value}");
-    let mut unauthenticated = Vec::new();
+    let incomplete_command = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$200000\r\n{value}");
+    let mut unauthenticated_connections = Vec::new();
     for _ in 0..200 {
-        unauthenticated.push(connect_and_send(rig.addr, unfinished.as_bytes()).await);
+        unauthenticated_connections
+            .push(connect_and_send(rig.addr, incomplete_command.as_bytes()).await);
     }
-    assert!(is_closed(&mut unauthenticated[0]).await, "the oldest large request is evicted");
+    assert!(
+        is_closed(&mut unauthenticated_connections[0]).await,
+        "the oldest large request is evicted"
+    );
 
     // The same large request succeeds after `AUTH`. The unauthenticated connection that has sent
     // little data was not evicted.
-    let pipelined = [&auth_command(&key), unfinished.as_bytes(), b"\r\n"].concat();
-    read_until(&mut connect_and_send(rig.addr, &pipelined).await, b"+OK\r\n+OK").await;
-    assert_pong(&mut small).await;
+    let pipelined_commands = [&auth_command(&key), incomplete_command.as_bytes(), b"\r\n"].concat();
+    read_until(&mut connect_and_send(rig.addr, &pipelined_commands).await, b"+OK\r\n+OK").await;
+    assert_pong(&mut ping_connection).await;
     rig.stop().await;
 }
 
@@ -329,13 +335,13 @@ async fn unauthenticated_buffers_are_limited_but_a_large_request_after_auth_succ
 async fn peer_port_limits_unauthenticated_connections() {
     let rig = Rig::start().await;
     let addr = rig.status().await.members[0].peer_address.parse().expect("an address");
-    let mut unauthenticated = Vec::new();
+    let mut unauthenticated_connections = Vec::new();
     for prefix in [&b""[..], b"P"].into_iter().cycle().take(100) {
-        unauthenticated.push(connect_and_send(addr, prefix).await);
+        unauthenticated_connections.push(connect_and_send(addr, prefix).await);
     }
 
     // The node has evicted the oldest connections.
-    for connection in &mut unauthenticated[..60] {
+    for connection in &mut unauthenticated_connections[..60] {
         assert!(is_closed(connection).await);
     }
     rig.stop().await;

@@ -26,14 +26,14 @@ struct WaitingNode {
     addr: std::net::SocketAddr,
     channel: Channel,
     stop: oneshot::Sender<()>,
-    running: JoinHandle<Result<(), RunError>>,
+    server_task: JoinHandle<Result<(), RunError>>,
     _dir: tempfile::TempDir,
 }
 
 /// Adds a learner to the rig's cluster, then stops the learner.
 pub async fn add_stopped_learner(rig: &Rig) {
     let peer = jeton_harness::ports::free_address().expect("a free port");
-    let WaitingNode { stop, running, _dir, .. } =
+    let WaitingNode { stop, server_task, _dir, .. } =
         WaitingNode::start_with(|config| config.peer_listen = peer).await;
 
     let add = admin::AddMemberRequest { peer_address: peer.to_string(), voter: false };
@@ -43,7 +43,7 @@ pub async fn add_stopped_learner(rig: &Rig) {
         .expect("added");
 
     drop(stop);
-    running.await.expect("no panic").expect("an orderly stop");
+    server_task.await.expect("no panic").expect("an orderly stop");
 }
 
 impl WaitingNode {
@@ -61,12 +61,12 @@ impl WaitingNode {
         let addr = app.client_addr();
         let endpoint = Endpoint::from_shared(format!("http://{addr}"));
         let (stop, stop_receiver) = oneshot::channel::<()>();
-        let running = tokio::spawn(app.run(async move {
+        let server_task = tokio::spawn(app.run(async move {
             let _ = stop_receiver.await;
         }));
 
         let channel = endpoint.expect("a valid address").connect().await.expect("a connection");
-        let node = Self { addr, channel, stop, running, _dir: dir };
+        let node = Self { addr, channel, stop, server_task, _dir: dir };
         node.wait_for_state(admin::NodeState::Waiting).await;
         node
     }
@@ -96,7 +96,7 @@ impl WaitingNode {
 
     async fn stop(self) {
         let _ = self.stop.send(());
-        let join_result = tokio::time::timeout(TEST_TIMEOUT, self.running).await;
+        let join_result = tokio::time::timeout(TEST_TIMEOUT, self.server_task).await;
         join_result.expect("the node stops in time").expect("no panic").expect("a clean shutdown");
     }
 }
@@ -130,8 +130,8 @@ async fn node_without_a_cluster_reports_why_it_is_not_ready_and_refuses_other_ca
     let pipeline_result = pipelines.pipeline(requests).await;
     assert_not_started(&pipeline_result.expect_err("Pipeline needs a cluster"));
 
-    let ready = get(node.addr, "/readyz").await;
-    assert_eq!(ready.status, 503);
+    let readiness_response = get(node.addr, "/readyz").await;
+    assert_eq!(readiness_response.status, 503);
     assert_eq!(get(node.addr, "/livez").await.status, 200);
     assert_eq!(get(node.addr, "/metrics").await.status, 503);
     node.stop().await;
@@ -148,10 +148,14 @@ async fn a_node_forms_its_cluster_on_request_and_serves_on_the_same_connection()
     let failure = Failure::from(&result.expect_err("the node is not in the list"));
     assert_eq!((failure.code, &*failure.reason), (Code::InvalidArgument, "INVALID_REQUEST"));
 
-    let init = || admin::InitClusterRequest { members: Vec::new() };
-    let initialized =
-        node.cluster().init_cluster(with_deadline(init())).await.expect("a cluster").into_inner();
-    assert!(initialized.created);
+    let build_init_request = || admin::InitClusterRequest { members: Vec::new() };
+    let init_response = node
+        .cluster()
+        .init_cluster(with_deadline(build_init_request()))
+        .await
+        .expect("a cluster")
+        .into_inner();
+    assert!(init_response.created);
 
     node.wait_for_state(admin::NodeState::Running).await;
     let deadline = Instant::now() + TEST_TIMEOUT;
@@ -161,20 +165,27 @@ async fn a_node_forms_its_cluster_on_request_and_serves_on_the_same_connection()
     }
 
     // Repeating the call returns the existing cluster, even with a different member list.
-    let again =
-        node.cluster().init_cluster(with_deadline(init())).await.expect("a response").into_inner();
-    assert_eq!((&again.cluster_id, again.created), (&initialized.cluster_id, false));
+    let repeated_response = node
+        .cluster()
+        .init_cluster(with_deadline(build_init_request()))
+        .await
+        .expect("a response")
+        .into_inner();
+    assert_eq!(
+        (&repeated_response.cluster_id, repeated_response.created),
+        (&init_response.cluster_id, false)
+    );
     let other_members = vec!["10.9.9.9:7402".to_owned()];
     let other_request = admin::InitClusterRequest { members: other_members };
-    let repeated = node
+    let other_members_response = node
         .cluster()
         .init_cluster(with_deadline(other_request))
         .await
         .expect("a response")
         .into_inner();
     assert_eq!(
-        (repeated.cluster_id, repeated.created),
-        (initialized.cluster_id, false),
+        (other_members_response.cluster_id, other_members_response.created),
+        (init_response.cluster_id, false),
         "the member list of a repeated call is ignored"
     );
 
@@ -195,9 +206,9 @@ async fn node_with_a_required_audit_log_can_form_a_cluster() {
     });
     let node = node.await;
 
-    let initialized =
+    let init_response =
         node.cluster().init_cluster(with_deadline(admin::InitClusterRequest::default())).await;
-    assert!(initialized.expect("a cluster").into_inner().created);
+    assert!(init_response.expect("a cluster").into_inner().created);
 
     let deadline = Instant::now() + TEST_TIMEOUT;
     while !std::fs::read_to_string(&file).expect("a log").contains("\"InitCluster\"") {

@@ -67,9 +67,9 @@ impl Watcher {
 
     /// Sends a heartbeat request. The node responds with an `Echo` that carries `nonce`.
     async fn send_probe(&mut self, nonce: u64) {
-        let probe = v1::watch_request::Request::Probe(v1::WatchProbe { nonce });
+        let heartbeat_request = v1::watch_request::Request::Probe(v1::WatchProbe { nonce });
         self.requests
-            .send(v1::WatchRequest { request: Some(probe) })
+            .send(v1::WatchRequest { request: Some(heartbeat_request) })
             .await
             .expect("an open stream");
     }
@@ -96,7 +96,7 @@ fn position(event: &v1::RevocationEvent) -> u64 {
 async fn watcher_gets_each_event_immediately_and_before_the_next_heartbeat_response() {
     let rig = Rig::start().await;
     let mut watcher = try_watch(&rig, None).await.expect("watching");
-    let mut other = try_watch(&rig, None).await.expect("watching");
+    let mut other_watcher = try_watch(&rig, None).await.expect("watching");
 
     let first = revoke_subject(&rig, "alice", 20).await;
     assert_eq!(position(&watcher.next_event().await), first, "pushed without a probe");
@@ -110,7 +110,7 @@ async fn watcher_gets_each_event_immediately_and_before_the_next_heartbeat_respo
 
     for expected in [first, second] {
         assert_eq!(
-            position(&other.next_event().await),
+            position(&other_watcher.next_event().await),
             expected,
             "every watcher receives every event"
         );
@@ -119,7 +119,7 @@ async fn watcher_gets_each_event_immediately_and_before_the_next_heartbeat_respo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heartbeat_reports_missing_events_until_all_events_of_a_bulk_revocation_are_sent() {
+async fn heartbeat_reports_that_events_are_still_pending() {
     let rig = Rig::start().await;
     let mut watcher = try_watch(&rig, None).await.expect("watching");
 
@@ -135,7 +135,7 @@ async fn heartbeat_reports_missing_events_until_all_events_of_a_bulk_revocation_
     // revocation event must have arrived by then.
     let mut event_count = 0;
     watcher.send_probe(1).await;
-    let echo = loop {
+    let heartbeat_response = loop {
         match watcher.next().await {
             Response::Echo(echo) if echo.incomplete => watcher.send_probe(echo.nonce + 1).await,
             Response::Echo(echo) => break echo,
@@ -146,7 +146,10 @@ async fn heartbeat_reports_missing_events_until_all_events_of_a_bulk_revocation_
 
     // The heartbeat response reports when the retained event history begins. That time must be
     // nonzero and in the past.
-    assert!((1..echo.at.expect("a position").at_unix_ms).contains(&echo.horizon_unix_ms));
+    assert!(
+        (1..heartbeat_response.at.expect("a position").at_unix_ms)
+            .contains(&heartbeat_response.horizon_unix_ms)
+    );
     rig.stop().await;
 }
 
@@ -162,12 +165,13 @@ async fn watch_resumes_from_a_valid_position_and_refuses_invalid_ones() {
         positions.push(revoke_subject(&rig, subject, number).await);
     }
 
-    let mut resumed = try_watch(&rig, Some(cursor.clone())).await.expect("a valid position");
-    let first = resumed.next_event().await;
-    assert_eq!(position(&first), positions[0]);
-    let mut later = try_watch(&rig, first.at).await.expect("a valid position");
+    let mut resumed_watcher =
+        try_watch(&rig, Some(cursor.clone())).await.expect("a valid position");
+    let first_event = resumed_watcher.next_event().await;
+    assert_eq!(position(&first_event), positions[0]);
+    let mut later_watcher = try_watch(&rig, first_event.at).await.expect("a valid position");
     assert_eq!(
-        position(&later.next_event().await),
+        position(&later_watcher.next_event().await),
         positions[1],
         "received events are not sent again"
     );
@@ -210,8 +214,8 @@ async fn watch_request_with_several_errors_reports_them_in_the_documented_order(
     ];
 
     for (tenant, from, reason) in cases {
-        let refused = try_watch_over(rig.channel.clone(), tenant, Some(from)).await;
-        let failure = Failure::from(&refused.err().expect(reason));
+        let watch_result = try_watch_over(rig.channel.clone(), tenant, Some(from)).await;
+        let failure = Failure::from(&watch_result.err().expect(reason));
         assert_eq!(failure.reason, reason, "{tenant:?}: {failure}");
     }
     assert!(try_watch(&rig, Some(cursor)).await.is_ok());
@@ -294,9 +298,9 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
     let rig = Rig::start().await;
     // The idle watcher gets its own connection, so that its unread messages delay no other stream.
     let channel = rig.connect().await;
-    let mut idle = try_watch_over(channel, TENANT, None).await.expect("watching");
-    let cursor = idle.started.clone();
-    let mut eager = try_watch(&rig, None).await.expect("watching");
+    let mut idle_watcher = try_watch_over(channel, TENANT, None).await.expect("watching");
+    let cursor = idle_watcher.started.clone();
+    let mut reading_watcher = try_watch(&rig, None).await.expect("watching");
 
     // Far more events than the buffers between the node and the idle watcher can hold.
     const REVOCATIONS: usize = 6_000;
@@ -306,7 +310,7 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
     let read_all = async {
         let mut positions = Vec::new();
         for _ in 0..REVOCATIONS {
-            positions.push(position(&eager.next_event().await));
+            positions.push(position(&reading_watcher.next_event().await));
         }
         positions
     };
@@ -325,7 +329,7 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
     let mut received = Vec::new();
     let mut last_position = cursor;
     let failure = loop {
-        match timeout(TEST_TIMEOUT, idle.responses.message()).await.expect("in time") {
+        match timeout(TEST_TIMEOUT, idle_watcher.responses.message()).await.expect("in time") {
             Ok(Some(message)) => match message.response {
                 Some(Response::Event(event)) => {
                     received.push(position(&event));
@@ -348,9 +352,9 @@ async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
     assert_eq!(received[..], revoked[..received.len()]);
 
     // Resuming from the last received position yields the remaining events.
-    let mut resumed = try_watch(&rig, Some(last_position)).await.expect("a valid position");
+    let mut resumed_watcher = try_watch(&rig, Some(last_position)).await.expect("a valid position");
     for expected in &revoked[received.len()..] {
-        assert_eq!(position(&resumed.next_event().await), *expected);
+        assert_eq!(position(&resumed_watcher.next_event().await), *expected);
     }
     rig.stop().await;
 }
@@ -369,7 +373,7 @@ async fn node_reads_a_revocation_once_to_send_it_to_a_thousand_watchers() {
     }
     assert_eq!(metric(&rig, "jeton_watchers").await, WATCHERS as u64);
 
-    let before = metric(&rig, "jeton_feed_reads_total").await;
+    let feed_reads_before = metric(&rig, "jeton_feed_reads_total").await;
     let event_position = |event: v1::RevocationEvent| position(&event);
     let expected = revoke_subject(&rig, "alice", 20).await;
     for watcher in &mut watchers {
@@ -378,7 +382,7 @@ async fn node_reads_a_revocation_once_to_send_it_to_a_thousand_watchers() {
 
     // The node reads the revocation feed once for all watchers. It may read twice if a read races
     // with the revocation.
-    let feed_reads = metric(&rig, "jeton_feed_reads_total").await - before;
+    let feed_reads = metric(&rig, "jeton_feed_reads_total").await - feed_reads_before;
     assert!((1..=2).contains(&feed_reads), "{feed_reads} feed reads");
 
     // The node forgets watchers that have disconnected.

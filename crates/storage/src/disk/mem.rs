@@ -47,7 +47,7 @@ struct State {
     /// Directory changes (creations, renames, removals) that are not durable yet, oldest first.
     names_pending: Vec<DirectoryChange>,
     locks: BTreeSet<PathBuf>,
-    syncs: u64,
+    sync_count: u64,
     /// Number of fsyncs left before they start to fail; `None` if they never fail.
     syncs_left: Option<u64>,
     bytes_max: Option<u64>,
@@ -77,9 +77,9 @@ struct Inode {
     /// The bytes that reads return, including unsynced changes.
     content: Vec<u8>,
     /// The bytes that are durable.
-    synced: Vec<u8>,
+    synced_content: Vec<u8>,
     /// The changes since the last fsync, oldest first.
-    pending: Vec<UnsyncedFileChange>,
+    unsynced_changes: Vec<UnsyncedFileChange>,
 }
 
 #[derive(Debug)]
@@ -164,13 +164,13 @@ impl MemDisk {
     /// Returns the total size of all files, in bytes.
     #[must_use]
     pub fn used(&self) -> u64 {
-        self.state.lock().used()
+        self.state.lock().used_bytes()
     }
 
     /// Returns the number of file fsyncs so far.
     #[must_use]
     pub fn syncs(&self) -> u64 {
-        self.state.lock().syncs
+        self.state.lock().sync_count
     }
 
     /// Flips one bit of a file, durably, as a failing disk would.
@@ -186,7 +186,7 @@ impl MemDisk {
         let state = &mut *self.state.lock();
         let inode = state.find_inode(path).unwrap_or_else(|| panic!("no file {}", path.display()));
         change(&mut state.inodes[inode].content);
-        change(&mut state.inodes[inode].synced);
+        change(&mut state.inodes[inode].synced_content);
     }
 
     /// Returns a file's content including unsynced writes, or `None` if the file doesn't exist.
@@ -202,16 +202,16 @@ impl MemDisk {
         let copy = Self::new();
         {
             let from = self.state.lock();
-            let to = &mut *copy.state.lock();
-            to.inodes = (from.inodes.iter())
+            let copied_state = &mut *copy.state.lock();
+            copied_state.inodes = (from.inodes.iter())
                 .map(|inode| Inode {
                     content: inode.content.clone(),
-                    synced: inode.content.clone(),
-                    pending: Vec::new(),
+                    synced_content: inode.content.clone(),
+                    unsynced_changes: Vec::new(),
                 })
                 .collect();
-            to.names.clone_from(&from.names);
-            to.names_synced.clone_from(&from.names);
+            copied_state.names.clone_from(&from.names);
+            copied_state.names_synced.clone_from(&from.names);
         }
         copy
     }
@@ -308,7 +308,9 @@ impl Disk for MemDisk {
 
     fn free_bytes(&self, _dir: &Path) -> io::Result<u64> {
         let state = self.state.lock();
-        Ok(state.bytes_max.map_or(u64::MAX, |bytes_max| bytes_max.saturating_sub(state.used())))
+        Ok(state
+            .bytes_max
+            .map_or(u64::MAX, |bytes_max| bytes_max.saturating_sub(state.used_bytes())))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<Lock>> {
@@ -346,20 +348,22 @@ impl State {
 
         // Each sector of an unsynced write survives or is lost independently.
         for inode in &mut self.inodes {
-            for change in std::mem::take(&mut inode.pending) {
+            for change in std::mem::take(&mut inode.unsynced_changes) {
                 match change {
-                    UnsyncedFileChange::SetLen(len) if survives() => inode.synced.resize(len, 0),
+                    UnsyncedFileChange::SetLen(len) if survives() => {
+                        inode.synced_content.resize(len, 0)
+                    }
                     UnsyncedFileChange::SetLen(_) => {}
                     UnsyncedFileChange::Write { at, bytes } => {
                         for (at, sector) in sectors(at, &bytes) {
                             if survives() {
-                                write(&mut inode.synced, at, sector);
+                                write(&mut inode.synced_content, at, sector);
                             }
                         }
                     }
                 }
             }
-            inode.content.clone_from(&inode.synced);
+            inode.content.clone_from(&inode.synced_content);
         }
 
         // A path is lost if one of its parent directories was lost.
@@ -416,7 +420,7 @@ impl State {
         Err(io::Error::new(io::ErrorKind::NotFound, format!("no directory {}", dir.display())))
     }
 
-    fn used(&self) -> u64 {
+    fn used_bytes(&self) -> u64 {
         let files = self.names.values().filter_map(|node| match node {
             DirectoryEntry::File(inode) => Some(self.inodes[*inode].content.len() as u64),
             DirectoryEntry::Dir => None,
@@ -448,14 +452,14 @@ impl MemFile {
         };
         if let Some(bytes_max) = state.bytes_max
             && added_bytes > 0
-            && state.used() + added_bytes as u64 > bytes_max
+            && state.used_bytes() + added_bytes as u64 > bytes_max
         {
             return Err(io::ErrorKind::StorageFull.into());
         }
 
         let inode = &mut state.inodes[self.inode];
         apply(&mut inode.content, &change);
-        inode.pending.push(change);
+        inode.unsynced_changes.push(change);
         if succeeds { Ok(()) } else { Err(stopped_error()) }
     }
 }
@@ -472,8 +476,8 @@ impl DiskFile for MemFile {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         // An empty write never extends the file, whatever its offset.
-        let at = if bytes.is_empty() { 0 } else { offset as usize };
-        self.apply_change(UnsyncedFileChange::Write { at, bytes: bytes.to_vec() })
+        let write_offset = if bytes.is_empty() { 0 } else { offset as usize };
+        self.apply_change(UnsyncedFileChange::Write { at: write_offset, bytes: bytes.to_vec() })
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -482,14 +486,14 @@ impl DiskFile for MemFile {
             return Err(stopped_error());
         }
 
-        state.syncs += 1;
+        state.sync_count += 1;
         let inode = &mut state.inodes[self.inode];
         // Take the pending writes first, so that a failed fsync drops them.
-        let pending = std::mem::take(&mut inode.pending);
+        let unsynced_changes = std::mem::take(&mut inode.unsynced_changes);
         if state.syncs_left == Some(0) {
             return Err(io::Error::other("the disk failed to sync"));
         }
-        pending.iter().for_each(|change| apply(&mut inode.synced, change));
+        unsynced_changes.iter().for_each(|change| apply(&mut inode.synced_content, change));
         state.syncs_left = state.syncs_left.map(|left| left - 1);
         Ok(())
     }
@@ -504,8 +508,11 @@ impl DiskFile for MemFile {
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
         let current_len = self.len()? as usize;
-        let missing = (len as usize).saturating_sub(current_len);
-        self.apply_change(UnsyncedFileChange::Write { at: current_len, bytes: vec![0; missing] })
+        let missing_bytes = (len as usize).saturating_sub(current_len);
+        self.apply_change(UnsyncedFileChange::Write {
+            at: current_len,
+            bytes: vec![0; missing_bytes],
+        })
     }
 }
 
@@ -534,17 +541,17 @@ fn write(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 
 /// Splits a write at sector boundaries.
 fn sectors(offset: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
-    let mut consumed = 0;
+    let mut consumed_bytes = 0;
     std::iter::from_fn(move || {
-        let remaining = bytes.len() - consumed;
-        if remaining == 0 {
+        let remaining_bytes = bytes.len() - consumed_bytes;
+        if remaining_bytes == 0 {
             return None;
         }
 
-        let start = offset + consumed;
-        let piece_len = remaining.min(SECTOR_BYTES - start % SECTOR_BYTES);
-        consumed += piece_len;
-        Some((start, &bytes[consumed - piece_len..consumed]))
+        let start = offset + consumed_bytes;
+        let piece_len = remaining_bytes.min(SECTOR_BYTES - start % SECTOR_BYTES);
+        consumed_bytes += piece_len;
+        Some((start, &bytes[consumed_bytes - piece_len..consumed_bytes]))
     })
 }
 

@@ -17,16 +17,18 @@ use crate::encrypted_backup::Passphrase;
 /// The progress of migrating a directory's files to the configured encryption.
 pub struct EncryptionMigration {
     dir: Arc<DataDir>,
-    operator: OperatorKeys,
+    operator_keys: OperatorKeys,
     keyring: Arc<Keyring>,
     /// The number of files that still used the previous encryption when they were last counted.
-    outdated: AtomicUsize,
+    outdated_file_count: AtomicUsize,
     is_complete: AtomicBool,
 }
 
 impl fmt::Debug for EncryptionMigration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Change").field("outdated", &self.outdated).finish_non_exhaustive()
+        f.debug_struct("Change")
+            .field("outdated", &self.outdated_file_count)
+            .finish_non_exhaustive()
     }
 }
 
@@ -36,30 +38,30 @@ impl EncryptionMigration {
     /// single data key, and marks the directory as fully encrypted.
     pub(super) fn begin(
         dir: Arc<DataDir>,
-        operator: OperatorKeys,
+        operator_keys: OperatorKeys,
         keyring: Arc<Keyring>,
         keys_are_final: bool,
     ) -> Result<Self, EncryptionError> {
-        let outdated = AtomicUsize::new(0);
+        let outdated_file_count = AtomicUsize::new(0);
         let is_complete = AtomicBool::new(false);
-        let change = Self { dir, operator, keyring, outdated, is_complete };
-        change
+        let migration = Self { dir, operator_keys, keyring, outdated_file_count, is_complete };
+        migration
             .is_complete
-            .store(change.count_outdated()? == 0 && keys_are_final, Ordering::Release);
-        Ok(change)
+            .store(migration.count_outdated()? == 0 && keys_are_final, Ordering::Release);
+        Ok(migration)
     }
 
     /// Returns the operator's key that protects new files, or `None` if they are plaintext.
     #[must_use]
     pub fn operator_key(&self) -> Option<&Arc<Passphrase>> {
-        self.operator.current.as_ref()
+        self.operator_keys.current.as_ref()
     }
 
     /// Returns the number of files that still used the previous encryption when they were last
     /// counted.
     #[must_use]
     pub fn outdated(&self) -> usize {
-        self.outdated.load(Ordering::Acquire)
+        self.outdated_file_count.load(Ordering::Acquire)
     }
 
     /// Returns whether all files have been migrated to the configured encryption: to the current
@@ -89,10 +91,15 @@ impl EncryptionMigration {
             self.dir.disk().sync_dir(&subdir).map_err(io_error("sync", &subdir))?;
         }
 
-        if let Some(operator) = &self.operator.current {
+        if let Some(operator) = &self.operator_keys.current {
             // Keep only the newest data key, and mark the directory as fully encrypted.
             let file = KeysFile { keys: self.keyring.keys[..1].to_vec(), is_fully_encrypted: true };
-            file.write(&self.dir, operator, self.operator.cost, self.keyring.random.next_bytes())?;
+            file.write(
+                &self.dir,
+                operator,
+                self.operator_keys.cost,
+                self.keyring.random.next_bytes(),
+            )?;
             self.keyring.refuse_plaintext();
         } else {
             // Encryption was turned off, so `KEYS` is no longer needed.
@@ -109,27 +116,27 @@ impl EncryptionMigration {
     }
 
     fn count_outdated(&self) -> Result<usize, EncryptionError> {
-        let mut outdated = usize::from(self.history_is_outdated()?);
+        let mut outdated_file_count = usize::from(self.history_is_outdated()?);
         for subdir in data_subdirs(&self.dir)? {
             let files = outdated_files(self.dir.disk().as_ref(), &subdir, &self.keyring);
-            outdated += files.map_err(io_error("read", &subdir))?.len();
+            outdated_file_count += files.map_err(io_error("read", &subdir))?.len();
         }
-        self.outdated.store(outdated, Ordering::Release);
-        Ok(outdated)
+        self.outdated_file_count.store(outdated_file_count, Ordering::Release);
+        Ok(outdated_file_count)
     }
 
     /// Returns whether the history of logins still uses the previous encryption. The history has
     /// its own key, and re-encrypts itself.
     fn history_is_outdated(&self) -> Result<bool, EncryptionError> {
         let disk = self.dir.disk().as_ref();
-        let logins = self.dir.path().join(LOGINS);
+        let logins_dir = self.dir.path().join(LOGINS);
         // Check `LOGINS_KEY` before `LOGINS_REKEYING`. A key rotation creates `LOGINS_REKEYING`
         // first, and then replaces `LOGINS_KEY`. Checks in the opposite order could miss a rotation
         // that starts between them.
-        let check = || -> io::Result<bool> {
-            Ok(is_outdated(disk, &logins.join(LOGINS_KEY), &self.keyring)?
-                || disk.exists(&logins.join(LOGINS_REKEYING))?)
+        let check_history_key = || -> io::Result<bool> {
+            Ok(is_outdated(disk, &logins_dir.join(LOGINS_KEY), &self.keyring)?
+                || disk.exists(&logins_dir.join(LOGINS_REKEYING))?)
         };
-        check().map_err(io_error("read", &logins))
+        check_history_key().map_err(io_error("read", &logins_dir))
     }
 }

@@ -40,7 +40,7 @@ const SEALED_CHUNK_BYTES: usize = CHUNK_BYTES + SEAL_BYTES;
 pub struct EncryptedDisk {
     inner: Arc<dyn Disk>,
     keyring: Arc<Keyring>,
-    change: Option<EncryptionMigration>,
+    migration: Option<EncryptionMigration>,
 }
 
 impl fmt::Debug for EncryptedDisk {
@@ -53,11 +53,11 @@ impl EncryptedDisk {
     /// Creates a disk that stores encrypted files on `inner`.
     #[must_use]
     pub fn new(inner: Arc<dyn Disk>, keyring: Arc<Keyring>) -> Self {
-        Self { inner, keyring, change: None }
+        Self { inner, keyring, migration: None }
     }
 
     pub(crate) fn with_change(self, change: EncryptionMigration) -> Self {
-        Self { change: Some(change), ..self }
+        Self { migration: Some(change), ..self }
     }
 
     /// Returns the underlying disk, which holds the encrypted files.
@@ -73,7 +73,7 @@ impl EncryptedDisk {
     /// if this disk migrates nothing, like one from [`open_copies`](super::open_copies).
     #[must_use]
     pub fn change(&self) -> Option<&EncryptionMigration> {
-        self.change.as_ref()
+        self.migration.as_ref()
     }
 
     /// Whether new files are encrypted.
@@ -253,11 +253,11 @@ impl EncryptedChunks {
         let end_chunk = to.div_ceil(chunk_bytes);
         let start = chunk_offset(first_chunk);
         let end = chunk_offset(end_chunk).min(self.end);
-        let mut sealed = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
-        file.read_exact_at(&mut sealed, start)?;
+        let mut sealed_bytes = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
+        file.read_exact_at(&mut sealed_bytes, start)?;
 
         let mut content = Vec::with_capacity((to - first_chunk * chunk_bytes) as usize);
-        for (index, chunk) in (first_chunk..).zip(sealed.chunks_mut(SEALED_CHUNK_BYTES)) {
+        for (index, chunk) in (first_chunk..).zip(sealed_bytes.chunks_mut(SEALED_CHUNK_BYTES)) {
             let plaintext_range =
                 self.cipher.open(&index.to_be_bytes(), chunk).ok_or_else(|| {
                     let from = chunk_offset(index);
@@ -286,21 +286,22 @@ impl EncryptedChunks {
         };
         content.extend_from_slice(bytes);
 
-        let chunks = content.len().div_ceil(CHUNK_BYTES);
-        let mut sealed = Vec::with_capacity(FILE_HEADER_BYTES + chunks * SEALED_CHUNK_BYTES);
+        let chunk_count = content.len().div_ceil(CHUNK_BYTES);
+        let mut sealed_bytes =
+            Vec::with_capacity(FILE_HEADER_BYTES + chunk_count * SEALED_CHUNK_BYTES);
         let mut start = chunk_offset(full_chunks);
         // The first append also writes the header.
         if self.len == 0 {
-            sealed.extend_from_slice(&encode_header(&self.id));
+            sealed_bytes.extend_from_slice(&encode_header(&self.id));
             start = 0;
         }
         for (index, chunk) in (full_chunks..).zip(content.chunks(CHUNK_BYTES)) {
-            self.cipher.seal(&index.to_be_bytes(), chunk, &mut sealed);
+            self.cipher.seal(&index.to_be_bytes(), chunk, &mut sealed_bytes);
         }
-        file.write_at(&sealed, start)?;
+        file.write_at(&sealed_bytes, start)?;
 
         self.len += bytes.len() as u64;
-        self.end = start + sealed.len() as u64;
+        self.end = start + sealed_bytes.len() as u64;
         // Keep the plaintext of the incomplete last chunk, because the next append must encrypt
         // that chunk again.
         content.drain(..content.len() - content.len() % CHUNK_BYTES);
@@ -317,7 +318,7 @@ fn encode_header(id: &FileId) -> [u8; FILE_HEADER_BYTES] {
     header
 }
 
-fn unsupported(message: &str) -> io::Error {
+fn unsupported_error(message: &str) -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, message)
 }
 
@@ -367,10 +368,12 @@ impl DiskFile for EncryptedFile {
             Encoding::Encrypted(chunks) if chunks.len == offset => {
                 chunks.append(self.inner.as_ref(), bytes)
             }
-            Encoding::Encrypted(_) => Err(unsupported("an encrypted file supports only appends")),
+            Encoding::Encrypted(_) => {
+                Err(unsupported_error("an encrypted file supports only appends"))
+            }
             // The file is plaintext, but encryption is on.
             _ if self.keyring.is_outdated(None) => {
-                Err(unsupported("the file was created before its directory was encrypted"))
+                Err(unsupported_error("the file was created before its directory was encrypted"))
             }
             _ => self.inner.write_at(bytes, offset),
         }
@@ -397,11 +400,11 @@ impl DiskFile for EncryptedFile {
                 Ok(())
             }
             Encoding::Plaintext => self.inner.set_len(len),
-            _ => Err(unsupported("an encrypted file can only be emptied")),
+            _ => Err(unsupported_error("an encrypted file can only be emptied")),
         }
     }
 
     fn preallocate(&self, _: u64) -> io::Result<()> {
-        Err(unsupported("an encrypted file can't be preallocated"))
+        Err(unsupported_error("an encrypted file can't be preallocated"))
     }
 }

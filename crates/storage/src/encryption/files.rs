@@ -33,20 +33,19 @@ pub fn find_plaintext_file(dir: &DataDir) -> Result<Option<PathBuf>, EncryptionE
     for subdir in data_subdirs(dir)? {
         for name in disk.list(&subdir).map_err(io_error("list", &subdir))? {
             let path = subdir.join(&name);
-            let head = || read_header(disk, &path).map_err(io_error("read", &path));
+            let read_file_header = || read_header(disk, &path).map_err(io_error("read", &path));
             // Skip file names with an extension, such as the names of temporary files.
             let is_plaintext = match name.split_once('-').filter(|_| !name.contains('.')) {
                 // Early releases stored rows in a `rows-` directory, always unencrypted.
                 Some(("rows", _)) => true,
                 // A plaintext segment has no file id in its header, and a valid checksum.
-                Some(("log", _)) => head()?.is_some_and(|head| {
+                Some(("log", _)) => read_file_header()?.is_some_and(|head| {
                     let mut plaintext_header = head;
                     finish_header(&mut plaintext_header, None);
                     plaintext_header == head
                 }),
-                Some(("base" | "redo", _)) => {
-                    head()?.is_some_and(|head| PLAINTEXT_STATE_MAGICS.contains(&&head[..8]))
-                }
+                Some(("base" | "redo", _)) => read_file_header()?
+                    .is_some_and(|head| PLAINTEXT_STATE_MAGICS.contains(&&head[..8])),
                 _ => false,
             };
             if is_plaintext {
@@ -56,9 +55,9 @@ pub fn find_plaintext_file(dir: &DataDir) -> Result<Option<PathBuf>, EncryptionE
     }
 
     // An unencrypted audit key is stored as ASCII text.
-    let audit = dir.path().join(AUDIT);
-    let head = read_header(disk, &audit).map_err(io_error("read", &audit))?;
-    Ok(head.is_some_and(|head| head.is_ascii()).then_some(audit))
+    let audit_path = dir.path().join(AUDIT);
+    let head = read_header(disk, &audit_path).map_err(io_error("read", &audit_path))?;
+    Ok(head.is_some_and(|head| head.is_ascii()).then_some(audit_path))
 }
 
 /// Returns the data files in `subdir` that don't use the current encryption.
@@ -68,15 +67,15 @@ pub(crate) fn outdated_files(
     keyring: &Keyring,
 ) -> io::Result<Vec<PathBuf>> {
     const PREFIXES: [&str; 5] = ["log-", "base-", "redo-", "incoming-", "rows-"];
-    let mut outdated = Vec::new();
+    let mut outdated_paths = Vec::new();
     for name in raw_disk.list(subdir)? {
         let is_data = PREFIXES.iter().any(|prefix| name.starts_with(prefix))
             || [".part", ".tmp"].iter().any(|suffix| name.ends_with(suffix));
         if is_data && is_outdated(raw_disk, &subdir.join(&name), keyring)? {
-            outdated.push(subdir.join(name));
+            outdated_paths.push(subdir.join(name));
         }
     }
-    Ok(outdated)
+    Ok(outdated_paths)
 }
 
 /// Returns whether the file at `path` is encrypted differently from new files.

@@ -44,11 +44,11 @@ pub(crate) fn finish_header(header: &mut [u8; FILE_HEADER_BYTES], id: Option<&Fi
 
 /// Derives `N` bytes from `secret` with HKDF-SHA256. `purpose` and `context` form HKDF's `info`.
 fn derive<const N: usize>(secret: &[u8; 32], purpose: &[u8], context: &[u8]) -> [u8; N] {
-    let mut derived = [0; N];
-    let expanded =
-        Hkdf::<Sha256>::new(None, secret).expand_multi_info(&[purpose, context], &mut derived);
-    expanded.expect("HKDF gives up to 8,160 bytes");
-    derived
+    let mut derived_bytes = [0; N];
+    let expand_result = Hkdf::<Sha256>::new(None, secret)
+        .expand_multi_info(&[purpose, context], &mut derived_bytes);
+    expand_result.expect("HKDF gives up to 8,160 bytes");
+    derived_bytes
 }
 
 /// A secret from which the keys of files are derived.
@@ -178,8 +178,8 @@ impl Keyring {
     /// Returns whether a file is encrypted differently from new files, for example with an older
     /// data key. Pass `None` as the `file_id` of a plaintext file.
     pub(crate) fn is_outdated(&self, file_id: Option<&FileId>) -> bool {
-        let current = self.ids.first().filter(|_| self.encrypts);
-        current.map(|id| &id[..]) != file_id.map(|file_id| &file_id[..8])
+        let current_key_id = self.ids.first().filter(|_| self.encrypts);
+        current_key_id.map(|id| &id[..]) != file_id.map(|file_id| &file_id[..8])
     }
 }
 

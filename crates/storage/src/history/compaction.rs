@@ -49,10 +49,10 @@ impl History {
         for name in RealDisk.list(&self.dir)? {
             let Some((day, kind @ ("new" | "old"))) = name.split_once('.') else { continue };
             let path = self.dir.join(&name);
-            let day = self.dir.join(day);
-            let is_complete = kind == "new" && RealDisk.exists(&day.with_extension("old"))?;
-            if is_complete && !RealDisk.exists(&day)? {
-                RealDisk.rename(&path, &day)?;
+            let day_path = self.dir.join(day);
+            let is_complete = kind == "new" && RealDisk.exists(&day_path.with_extension("old"))?;
+            if is_complete && !RealDisk.exists(&day_path)? {
+                RealDisk.rename(&path, &day_path)?;
             } else {
                 RealDisk.remove_dir_all(&path)?;
             }
@@ -67,7 +67,7 @@ impl History {
     /// # Errors
     /// The operating system's error.
     pub fn plan_compaction(&mut self, all: bool) -> io::Result<bool> {
-        if self.copy.is_none() {
+        if self.compaction_copy.is_none() {
             self.recover()?;
         }
 
@@ -110,7 +110,7 @@ impl History {
         day_id: DayId,
         recode: impl Fn(Entry) -> Option<Entry>,
     ) -> io::Result<bool> {
-        if self.failed.contains(&day_id) || !RealDisk.exists(&self.path(day_id))? {
+        if self.failed_databases.contains(&day_id) || !RealDisk.exists(&self.path(day_id))? {
             self.abandon_copy();
             return Ok(false);
         }
@@ -119,13 +119,14 @@ impl History {
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
 
-        let cursor = self.copy.as_ref().map(|copy| copy.cursor.clone()).unwrap_or_default();
+        let cursor =
+            self.compaction_copy.as_ref().map(|copy| copy.cursor.clone()).unwrap_or_default();
         let batch: Vec<Entry> = self.with_database(day_id, move |db| {
             let batch = db.range(cursor..).take(COPY_BATCH_ENTRIES);
             batch.map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
         })?;
 
-        let mut copy = match self.copy.take() {
+        let mut copy = match self.compaction_copy.take() {
             Some(copy) => copy,
             None => {
                 remove_dir(&self.copy_path(day_id))?;
@@ -146,15 +147,15 @@ impl History {
             |entry: Entry| if entry.0 == DAY_START_KEY { Some(entry) } else { recode(entry) };
         let entries = batch.into_iter().filter_map(recode).collect();
         let write_result = copy.db.call(self.timeout, move |db| apply(db, entries, Vec::new()));
-        self.copy = Some(copy);
+        self.compaction_copy = Some(copy);
         write_result.map(|()| true)
     }
 
     /// Replaces a day's database with its finished copy.
     fn install_copy(&mut self, mut copy: CompactionCopy) -> io::Result<()> {
-        let day = self.path(copy.source);
+        let day_path = self.path(copy.source);
         let new_path = self.copy_path(copy.source);
-        let old_path = day.with_extension("old");
+        let old_path = day_path.with_extension("old");
 
         let mut move_original_aside = || {
             copy.db.call(self.timeout, |db| db.flush().map(drop))?;
@@ -164,7 +165,7 @@ impl History {
                 RealDisk.open_or_create(&new_path.join(COMPACT_MARKER))?;
             }
             RealDisk.sync_dir(&new_path)?;
-            RealDisk.rename(&day, &old_path)?;
+            RealDisk.rename(&day_path, &old_path)?;
             RealDisk.sync_dir(&self.dir)
         };
 
@@ -185,7 +186,7 @@ impl History {
     /// Durably marks a day's database as needing compaction. Call this before overwriting any of
     /// its values.
     pub(super) fn mark_for_compaction(&mut self, day_id: DayId) -> io::Result<()> {
-        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.source == day_id) {
+        if let Some(copy) = self.compaction_copy.as_mut().filter(|copy| copy.source == day_id) {
             copy.is_compact = false;
         }
         disk::remove_if_exists(&RealDisk, &self.path(day_id).join(COMPACT_MARKER))?;
@@ -195,10 +196,12 @@ impl History {
     /// If the day's database is being compacted, applies a write to the compacted copy, too. If
     /// that write fails, the compaction starts over.
     pub(super) fn write_copy(&mut self, day_id: DayId, entries: &[Entry], removed: &[Vec<u8>]) {
-        let Some(copy) = self.copy.as_mut().filter(|copy| copy.source == day_id) else { return };
+        let Some(copy) = self.compaction_copy.as_mut().filter(|copy| copy.source == day_id) else {
+            return;
+        };
         let entries = entries.to_vec();
-        let removed = removed.to_vec();
-        if copy.db.call(self.timeout, move |db| apply(db, entries, removed)).is_err() {
+        let removed_keys = removed.to_vec();
+        if copy.db.call(self.timeout, move |db| apply(db, entries, removed_keys)).is_err() {
             self.abandon_copy();
         }
     }
@@ -206,10 +209,10 @@ impl History {
     /// Abandons the running compaction and removes its partial copy, if the database that it was
     /// copying has been removed.
     pub(super) fn abandon_orphaned_copy(&mut self) {
-        let is_gone = |copy: &CompactionCopy| {
+        let is_source_removed = |copy: &CompactionCopy| {
             RealDisk.exists(&self.path(copy.source)).is_ok_and(|exists| !exists)
         };
-        if self.copy.as_ref().is_some_and(is_gone) {
+        if self.compaction_copy.as_ref().is_some_and(is_source_removed) {
             self.abandon_copy();
         }
     }
@@ -220,7 +223,7 @@ impl History {
     }
 
     fn abandon_copy(&mut self) {
-        let Some(day_id) = self.copy.take().map(|copy| copy.source) else { return };
+        let Some(day_id) = self.compaction_copy.take().map(|copy| copy.source) else { return };
         // Ignore a failure to remove the partial copy, because the next `plan_compaction` removes
         // it.
         let _ = RealDisk.remove_dir_all(&self.copy_path(day_id));

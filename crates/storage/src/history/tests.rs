@@ -44,10 +44,10 @@ fn files_are_readable_only_by_their_owner() {
     let mut history = open_history(&dir, 2);
     put(&mut history, NOON, b"a", b"alice").expect("put succeeds");
 
-    let day = dir.path().join("20000-0");
+    let day_path = dir.path().join("20000-0");
     let mode = |path: &Path| fs::metadata(path).expect("file metadata").permissions().mode();
-    assert_eq!(mode(&day) & 0o777, 0o700);
-    for file in fs::read_dir(&day).expect("a day").map(|file| file.expect("a file").path()) {
+    assert_eq!(mode(&day_path) & 0o777, 0o700);
+    for file in fs::read_dir(&day_path).expect("a day").map(|file| file.expect("a file").path()) {
         assert_eq!(mode(&file) & 0o077, 0, "{}", file.display());
     }
 }
@@ -82,8 +82,8 @@ fn history_databases_are_removed_after_their_retention_period() {
 #[test]
 fn oldest_days_are_removed_when_disk_space_is_low() {
     let dir = tempfile::tempdir().expect("a directory");
-    let shortage = Arc::new(AtomicU64::new(0));
-    let shared_shortage = Arc::clone(&shortage);
+    let missing_disk_bytes = Arc::new(AtomicU64::new(0));
+    let shared_shortage = Arc::clone(&missing_disk_bytes);
     let bytes_to_free = Box::new(move || shared_shortage.load(Ordering::Relaxed));
     let mut history = History::new(dir.path().to_owned(), 4, bytes_to_free);
     for day in 0..4_u8 {
@@ -91,14 +91,14 @@ fn oldest_days_are_removed_when_disk_space_is_low() {
     }
 
     // If only a little disk space is needed, the history removes only its oldest day.
-    shortage.store(1, Ordering::Relaxed);
+    missing_disk_bytes.store(1, Ordering::Relaxed);
     let maintenance_at = days_later(3).plus(MAINTENANCE_INTERVAL);
     put(&mut history, maintenance_at, b"b", b"b").expect("removing one day frees enough space");
     assert_eq!(history.list_days().expect("the days"), [(20_001, 0), (20_002, 0), (20_003, 0)]);
 
     // If the history can't free enough disk space, it removes all days before today, and the write
     // fails.
-    shortage.store(u64::MAX, Ordering::Relaxed);
+    missing_disk_bytes.store(u64::MAX, Ordering::Relaxed);
     let maintenance_at = maintenance_at.plus(MAINTENANCE_INTERVAL);
     let error = put(&mut history, maintenance_at, b"c", b"c").expect_err("the disk is full");
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
@@ -110,7 +110,7 @@ fn oldest_days_are_removed_when_disk_space_is_low() {
 
     // Writes succeed again after the backoff. Entries were lost in the meantime, so the history
     // reports that it is complete only from this write on.
-    shortage.store(0, Ordering::Relaxed);
+    missing_disk_bytes.store(0, Ordering::Relaxed);
     put(&mut history, maintenance_at.plus(MAINTENANCE_INTERVAL), b"c", b"c")
         .expect("the disk has free space again");
     assert_eq!(
@@ -140,7 +140,7 @@ fn transient_os_error_does_not_delete_a_history_database() {
 }
 
 #[test]
-fn history_rewrite_covers_all_key_prefixes_even_if_they_need_several_batches() {
+fn history_rewrite_covers_all_key_prefixes() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut history = open_history(&dir, 2);
     let keys: Vec<_> = (0..=u8::MAX).map(|index| vec![0, index]).collect();
@@ -286,9 +286,11 @@ fn compact(history: &mut History) {
 fn history_with_erasure(dir: &TempDir) -> History {
     let mut history = open_history(dir, 3);
     for day in 0..2 {
-        let others =
+        let unrelated_entries =
             (0..1_500_u16).map(|index| ([b"o", &index.to_be_bytes()[..]].concat(), vec![1]));
-        history.put(days_later(day), others.collect(), Vec::new()).expect("put succeeds");
+        history
+            .put(days_later(day), unrelated_entries.collect(), Vec::new())
+            .expect("put succeeds");
         let (key, value) = [(b"a", b"of-alice"), (b"c", b"of-carol")][day as usize];
         put(&mut history, days_later(day), key, value).expect("put succeeds");
     }
@@ -325,7 +327,7 @@ fn writes_and_erasures_during_a_compaction_are_not_lost() {
     // Start to compact the databases of all days. Pause once the first batch of today's entries has
     // been copied.
     history.plan_compaction(true).expect("planning succeeds");
-    while history.compaction_queue.len() > 1 || history.copy.is_none() {
+    while history.compaction_queue.len() > 1 || history.compaction_copy.is_none() {
         assert!(history.compact(Some).expect("a batch is copied"));
     }
 

@@ -15,7 +15,7 @@ const OVERHEAD_BYTES: usize = 64;
 #[derive(Debug, Default)]
 pub struct Cache {
     /// Log index of the first cached entry.
-    first: u64,
+    first_index: u64,
     /// The entries, each with the sequence number of the write that appended it.
     entries: VecDeque<(u64, Bytes)>,
     bytes: usize,
@@ -24,12 +24,12 @@ pub struct Cache {
 impl Cache {
     /// Creates an empty cache for a log whose next index is `next`.
     pub fn new(next: u64) -> Self {
-        Self { first: next, ..Self::default() }
+        Self { first_index: next, ..Self::default() }
     }
 
     /// Returns the index of the first cached entry, or the log's next index if the cache is empty.
     pub fn first(&self) -> u64 {
-        self.first
+        self.first_index
     }
 
     pub fn bytes(&self) -> usize {
@@ -38,7 +38,7 @@ impl Cache {
 
     pub fn append(&mut self, index: u64, entries: &[Bytes], ticket: u64) {
         if self.entries.is_empty() {
-            self.first = index;
+            self.first_index = index;
         }
         self.bytes += entries.iter().map(|entry| entry.len() + OVERHEAD_BYTES).sum::<usize>();
         self.entries.extend(entries.iter().map(|entry| (ticket, entry.clone())));
@@ -46,18 +46,18 @@ impl Cache {
 
     /// Drops the entries from `index` on.
     pub fn truncate(&mut self, index: u64) {
-        while self.first + self.entries.len() as u64 > index
+        while self.first_index + self.entries.len() as u64 > index
             && let Some((_, entry)) = self.entries.pop_back()
         {
             self.bytes -= entry.len() + OVERHEAD_BYTES;
         }
-        self.first = self.first.min(index);
+        self.first_index = self.first_index.min(index);
     }
 
     /// Drops the entries up to and including `index`.
     pub fn purge(&mut self, index: u64) {
-        while self.first <= index && self.pop_front_if(|_| true) {}
-        self.first = self.first.max(index + 1);
+        while self.first_index <= index && self.pop_front_if(|_| true) {}
+        self.first_index = self.first_index.max(index + 1);
     }
 
     /// Evicts the oldest entries until the cache fits into `bytes_max`. `synced_ticket` is the
@@ -69,14 +69,14 @@ impl Cache {
     /// Returns the sequence number of the write that appended entry `index`, or `None` if the entry
     /// is not cached.
     pub fn ticket(&self, index: u64) -> Option<u64> {
-        let offset = usize::try_from(index.checked_sub(self.first)?).ok()?;
+        let offset = usize::try_from(index.checked_sub(self.first_index)?).ok()?;
         self.entries.get(offset).map(|(ticket, _)| *ticket)
     }
 
     /// Iterates over the entries starting at index `from`, which must not be below `first_index`.
     pub fn from(&self, from: u64) -> impl Iterator<Item = &Bytes> {
-        let skip = (from - self.first) as usize;
-        self.entries.range(skip.min(self.entries.len())..).map(|(_, entry)| entry)
+        let skip_count = (from - self.first_index) as usize;
+        self.entries.range(skip_count.min(self.entries.len())..).map(|(_, entry)| entry)
     }
 
     fn pop_front_if(&mut self, can_evict: impl Fn(u64) -> bool) -> bool {
@@ -84,7 +84,7 @@ impl Cache {
             return false;
         };
         self.bytes -= entry.len() + OVERHEAD_BYTES;
-        self.first += 1;
+        self.first_index += 1;
         true
     }
 }

@@ -43,11 +43,11 @@ pub struct Shared {
     /// Whether the log runs in a simulation. There is no flusher thread then, and writes schedule
     /// [`Shared::run_once`] instead.
     is_simulated: bool,
-    core: Mutex<WriteQueueState>,
+    queue_state: Mutex<WriteQueueState>,
     /// Signals that a write was queued, or that the log is closing.
-    queued: Condvar,
+    write_queued: Condvar,
     /// Signals that a batch was synced, or that the log has failed.
-    synced: Condvar,
+    batch_synced: Condvar,
     writer: Mutex<Writer>,
     pub index: Arc<Mutex<Index>>,
     pub spare: Arc<SegmentAllocator>,
@@ -65,22 +65,22 @@ struct WriteQueueState {
     /// Whether the latest committed log id still has to be written to the segment.
     committed_is_dirty: bool,
     /// Sequence number of the last queued write.
-    ticket: u64,
+    last_queued_sequence: u64,
     /// Sequence number of the last durable write.
     ticket_synced: u64,
     /// Number of truncations so far. A read uses it to detect a concurrent truncation.
-    truncations: u64,
-    failed: Option<LogError>,
-    closing: bool,
+    truncation_count: u64,
+    failure: Option<LogError>,
+    is_closing: bool,
     /// Whether the flusher is waiting for work, so that the next write must wake it.
-    idle: bool,
+    is_flusher_idle: bool,
     stats: LogStats,
 }
 
 struct PendingWrite {
     op: WriteOperation,
-    ticket: u64,
-    done: Option<WriteCallback>,
+    write_sequence: u64,
+    on_complete: Option<WriteCallback>,
 }
 
 impl Shared {
@@ -89,50 +89,51 @@ impl Shared {
         dir: &Path,
         options: LogOptions,
     ) -> Result<(Arc<Self>, LogReport), LogError> {
-        let recovered = recovery::recover(disk.as_ref(), dir, options.segment_bytes)?;
+        let recovered_log = recovery::recover(disk.as_ref(), dir, options.segment_bytes)?;
         let segment_bytes = options.segment_bytes;
         let is_encrypted = disk.encryption().is_some();
-        let reserved = if is_encrypted { ENCRYPTED_RESERVED_BYTES } else { RESERVED_BYTES };
+        let reserved_bytes = if is_encrypted { ENCRYPTED_RESERVED_BYTES } else { RESERVED_BYTES };
         let is_simulated = !options.inline && background::is_simulated();
 
         // Don't use a preallocated segment whose encryption differs from the current setting. The
         // allocator will create that segment again.
-        let blank = recovered.blank.filter(|(_, file)| !file.outdated);
-        let spare = SegmentAllocator::new(disk, dir.into(), segment_bytes, options.inline, blank);
-        let spare = Arc::new(spare);
-        spare.remove(recovered.obsolete);
+        let blank_segment = recovered_log.blank.filter(|(_, file)| !file.outdated);
+        let segment_allocator =
+            SegmentAllocator::new(disk, dir.into(), segment_bytes, options.inline, blank_segment);
+        let segment_allocator = Arc::new(segment_allocator);
+        segment_allocator.remove(recovered_log.obsolete);
 
-        let index = Arc::new(Mutex::new(recovered.index));
+        let index = Arc::new(Mutex::new(recovered_log.index));
         let mut writer = Writer::new(
             dir.to_owned(),
-            recovered.tail,
-            recovered.metadata.clone(),
+            recovered_log.tail,
+            recovered_log.metadata.clone(),
             Arc::clone(&index),
-            Arc::clone(&spare),
-            recovered.report.marked,
+            Arc::clone(&segment_allocator),
+            recovered_log.report.marked,
         );
         writer.rotate_if_outdated()?;
 
-        let core = WriteQueueState {
-            cache: Cache::new(recovered.metadata.next),
-            metadata: recovered.metadata,
-            idle: is_simulated,
+        let queue_state = WriteQueueState {
+            cache: Cache::new(recovered_log.metadata.next),
+            metadata: recovered_log.metadata,
+            is_flusher_idle: is_simulated,
             stats: LogStats { remaining_bytes: writer.remaining_bytes(), ..LogStats::default() },
             ..WriteQueueState::default()
         };
         let shared = Self {
             dir: dir.to_owned(),
             options,
-            entry_bytes_max: segment_bytes as usize - reserved,
+            entry_bytes_max: segment_bytes as usize - reserved_bytes,
             is_simulated,
-            core: Mutex::new(core),
-            queued: Condvar::new(),
-            synced: Condvar::new(),
+            queue_state: Mutex::new(queue_state),
+            write_queued: Condvar::new(),
+            batch_synced: Condvar::new(),
             writer: Mutex::new(writer),
             index,
-            spare,
+            spare: segment_allocator,
         };
-        Ok((Arc::new(shared), recovered.report))
+        Ok((Arc::new(shared), recovered_log.report))
     }
 
     /// Starts the flusher and the thread that prepares segments.
@@ -142,32 +143,33 @@ impl Shared {
         }
 
         let shared = Arc::clone(self);
-        let spare = Arc::clone(&self.spare);
-        let allocator = background::thread("jeton-log-spare", move || spare.run())
-            .map_err(LogError::io("start a thread for", dir))?;
+        let segment_allocator = Arc::clone(&self.spare);
+        let allocator_thread =
+            background::thread("jeton-log-spare", move || segment_allocator.run())
+                .map_err(LogError::io("start a thread for", dir))?;
         let flusher = background::thread("jeton-log", move || shared.run()).map_err(|error| {
             self.spare.stop();
             LogError::io("start a thread for", dir)(error)
         })?;
-        Ok(vec![flusher, allocator])
+        Ok(vec![flusher, allocator_thread])
     }
 
     /// Queues a write, and makes it visible to readers.
-    pub fn submit(self: &Arc<Self>, op: WriteOperation, done: Option<WriteCallback>) {
-        let mut core = self.core.lock();
-        if let Err(error) = core.accept_write(&op, self.entry_bytes_max) {
-            drop(core);
-            if let Some(done) = done {
+    pub fn submit(self: &Arc<Self>, op: WriteOperation, on_complete: Option<WriteCallback>) {
+        let mut queue_state = self.queue_state.lock();
+        if let Err(error) = queue_state.accept_write(&op, self.entry_bytes_max) {
+            drop(queue_state);
+            if let Some(done) = on_complete {
                 done(Err(error));
             }
             return;
         }
 
-        let ticket = core.ticket;
-        core.unwritten_bytes += op.record_bytes();
-        core.queue.push_back(PendingWrite { op, ticket, done });
-        let needs_wakeup = std::mem::take(&mut core.idle);
-        drop(core);
+        let write_sequence = queue_state.last_queued_sequence;
+        queue_state.unwritten_bytes += op.record_bytes();
+        queue_state.queue.push_back(PendingWrite { op, write_sequence, on_complete });
+        let needs_wakeup = std::mem::take(&mut queue_state.is_flusher_idle);
+        drop(queue_state);
 
         if needs_wakeup {
             self.wake();
@@ -182,7 +184,7 @@ impl Shared {
 
     fn wake(self: &Arc<Self>) {
         if !self.is_simulated {
-            self.queued.notify_one();
+            self.write_queued.notify_one();
             return;
         }
         let shared = Arc::clone(self);
@@ -195,15 +197,15 @@ impl Shared {
     fn run_once(self: &Arc<Self>) {
         self.flush();
 
-        let mut core = self.core.lock();
-        if core.closing {
+        let mut queue_state = self.queue_state.lock();
+        if queue_state.is_closing {
             return;
         }
-        core.idle = core.queue.is_empty();
-        let idle = core.idle;
-        drop(core);
+        queue_state.is_flusher_idle = queue_state.queue.is_empty();
+        let is_flusher_idle = queue_state.is_flusher_idle;
+        drop(queue_state);
 
-        if idle {
+        if is_flusher_idle {
             self.write_sync_marker();
         } else {
             self.wake();
@@ -227,14 +229,14 @@ impl Shared {
             return;
         }
 
-        let mut core = self.core.lock();
-        core.metadata.committed = Some(committed);
-        core.committed_is_dirty = true;
+        let mut queue_state = self.queue_state.lock();
+        queue_state.metadata.committed = Some(committed);
+        queue_state.committed_is_dirty = true;
     }
 
     pub fn state(&self) -> LogState {
         let LogMetadata { first, next, purged, vote, committed, owner } =
-            self.core.lock().metadata.clone();
+            self.queue_state.lock().metadata.clone();
         LogState {
             first: (first < next).then_some(first),
             last: (first < next).then(|| next - 1),
@@ -246,11 +248,11 @@ impl Shared {
     }
 
     pub fn stats(&self) -> LogStats {
-        let core = self.core.lock();
+        let queue_state = self.queue_state.lock();
         let segments = self.index.lock().segment_count();
         let full = self.spare.full();
-        let cache_bytes = core.cache.bytes();
-        LogStats { segments, cache_bytes, full, ..core.stats }
+        let cache_bytes = queue_state.cache.bytes();
+        LogStats { segments, cache_bytes, full, ..queue_state.stats }
     }
 
     pub fn has_capacity(&self, bytes: usize) -> bool {
@@ -258,31 +260,32 @@ impl Shared {
             return true;
         }
 
-        let core = self.core.lock();
-        let reserved = self.options.segment_bytes / RESERVED_SEGMENT_DIVISOR;
-        (core.unwritten_bytes + bytes) as u64 + reserved <= core.stats.remaining_bytes
+        let queue_state = self.queue_state.lock();
+        let reserved_bytes = self.options.segment_bytes / RESERVED_SEGMENT_DIVISOR;
+        (queue_state.unwritten_bytes + bytes) as u64 + reserved_bytes
+            <= queue_state.stats.remaining_bytes
     }
 
     pub fn wait_synced(&self, index: u64) -> Result<(), LogError> {
-        let mut core = self.core.lock();
-        if index >= core.metadata.next {
+        let mut queue_state = self.queue_state.lock();
+        if index >= queue_state.metadata.next {
             return Err(LogError::Absent { index });
         }
 
         // An entry that is not cached is durable, because unsynced entries are never evicted.
-        let Some(ticket) = core.cache.ticket(index) else { return Ok(()) };
-        while core.ticket_synced < ticket {
-            if let Some(error) = &core.failed {
+        let Some(write_sequence) = queue_state.cache.ticket(index) else { return Ok(()) };
+        while queue_state.ticket_synced < write_sequence {
+            if let Some(error) = &queue_state.failure {
                 return Err(error.clone());
             }
             if self.is_simulated {
                 // A simulation has no flusher thread to wait for.
-                drop(core);
+                drop(queue_state);
                 self.flush();
-                core = self.core.lock();
+                queue_state = self.queue_state.lock();
                 continue;
             }
-            self.synced.wait(&mut core);
+            self.batch_synced.wait(&mut queue_state);
         }
         Ok(())
     }
@@ -293,45 +296,47 @@ impl Shared {
         to: u64,
         bytes_max: usize,
     ) -> Result<Vec<(u64, Bytes)>, LogError> {
-        let mut collected = CollectedEntries { entries: Vec::new(), bytes: 0, bytes_max };
+        let mut collected_entries = CollectedEntries { entries: Vec::new(), bytes: 0, bytes_max };
         let mut truncations_at_start = None;
         let mut next_index = from;
         loop {
-            let core = self.core.lock();
-            if *truncations_at_start.get_or_insert(core.truncations) != core.truncations {
+            let queue_state = self.queue_state.lock();
+            if *truncations_at_start.get_or_insert(queue_state.truncation_count)
+                != queue_state.truncation_count
+            {
                 // A truncation replaced entries while a file was being read. Start again, so that
                 // the result is the log's content at one moment.
                 truncations_at_start = None;
                 next_index = from;
-                collected.clear();
+                collected_entries.clear();
                 continue;
             }
 
-            next_index = next_index.max(core.metadata.first);
-            let to = to.min(core.metadata.next);
+            next_index = next_index.max(queue_state.metadata.first);
+            let to = to.min(queue_state.metadata.next);
             if next_index >= to {
-                return Ok(collected.entries);
+                return Ok(collected_entries.entries);
             }
 
             // The cache holds all entries from its first index to the end of the log.
-            if next_index >= core.cache.first() {
-                for (index, entry) in (next_index..to).zip(core.cache.from(next_index)) {
-                    if !collected.add(index, entry.clone()) {
+            if next_index >= queue_state.cache.first() {
+                for (index, entry) in (next_index..to).zip(queue_state.cache.from(next_index)) {
+                    if !collected_entries.add(index, entry.clone()) {
                         break;
                     }
                 }
-                return Ok(collected.entries);
+                return Ok(collected_entries.entries);
             }
 
             // Read older entries from their segment, without holding the lock during the I/O.
-            let to = to.min(core.cache.first());
-            let remaining_bytes = bytes_max.saturating_sub(collected.bytes);
+            let to = to.min(queue_state.cache.first());
+            let remaining_bytes = bytes_max.saturating_sub(collected_entries.bytes);
             let run = self.index.lock().find_run(next_index, to, remaining_bytes);
-            drop(core);
+            drop(queue_state);
             let run = run.ok_or(LogError::Absent { index: next_index })?;
             for (index, entry) in (next_index..).zip(read_run(&self.dir, &run)?) {
-                if !collected.add(index, entry) {
-                    return Ok(collected.entries);
+                if !collected_entries.add(index, entry) {
+                    return Ok(collected_entries.entries);
                 }
                 next_index = index + 1;
             }
@@ -341,12 +346,12 @@ impl Shared {
     /// Refuses further writes, and asks the threads to exit once the queued writes are flushed.
     pub fn close(&self) {
         self.spare.close();
-        let mut core = self.core.lock();
-        let was_open = !std::mem::replace(&mut core.closing, true);
-        core.idle = false;
-        drop(core);
+        let mut queue_state = self.queue_state.lock();
+        let was_open = !std::mem::replace(&mut queue_state.is_closing, true);
+        queue_state.is_flusher_idle = false;
+        drop(queue_state);
 
-        self.queued.notify_all();
+        self.write_queued.notify_all();
         if was_open && (self.options.inline || self.is_simulated) {
             self.finish();
         }
@@ -359,22 +364,26 @@ impl Shared {
         let mut has_sync_marker = true;
         loop {
             // Wait for writes. If none arrives soon after a batch, write a sync marker.
-            let mut core = self.core.lock();
-            while core.queue.is_empty() && !core.closing {
-                core.idle = true;
+            let mut queue_state = self.queue_state.lock();
+            while queue_state.queue.is_empty() && !queue_state.is_closing {
+                queue_state.is_flusher_idle = true;
                 if has_sync_marker {
-                    self.queued.wait(&mut core);
-                } else if self.queued.wait_for(&mut core, SYNC_MARKER_DELAY).timed_out() {
-                    drop(core);
+                    self.write_queued.wait(&mut queue_state);
+                } else if self
+                    .write_queued
+                    .wait_for(&mut queue_state, SYNC_MARKER_DELAY)
+                    .timed_out()
+                {
+                    drop(queue_state);
                     self.write_sync_marker();
                     has_sync_marker = true;
-                    core = self.core.lock();
+                    queue_state = self.queue_state.lock();
                 }
             }
 
-            core.idle = false;
-            let is_drained = core.queue.is_empty();
-            drop(core);
+            queue_state.is_flusher_idle = false;
+            let is_drained = queue_state.queue.is_empty();
+            drop(queue_state);
             if is_drained {
                 break;
             }
@@ -388,7 +397,7 @@ impl Shared {
     /// Writes and syncs one batch, calls its callbacks, and returns whether more items are queued.
     fn flush(&self) -> bool {
         let mut writer = self.writer.lock();
-        let (batch, committed) = self.core.lock().next_batch(self.options.batch_bytes_max);
+        let (batch, committed) = self.queue_state.lock().next_batch(self.options.batch_bytes_max);
 
         // Group commit: buffer all writes, then fsync once. The first error skips the remaining
         // steps, and fails the whole batch.
@@ -405,7 +414,7 @@ impl Shared {
         drop(writer);
 
         // Run the callbacks without any lock, because they may call the log.
-        for done in batch.into_iter().filter_map(|item| item.done) {
+        for done in batch.into_iter().filter_map(|item| item.on_complete) {
             done(outcome.clone());
         }
         has_more
@@ -418,27 +427,29 @@ impl Shared {
         batch: &[PendingWrite],
         failure: Option<&LogError>,
     ) -> bool {
-        let mut core = self.core.lock();
+        let mut queue_state = self.queue_state.lock();
         if let Some(error) = failure {
-            core.failed.get_or_insert_with(|| {
+            queue_state.failure.get_or_insert_with(|| {
                 tracing::error!(%error, "the log has failed: it accepts no more writes");
                 error.clone()
             });
         } else {
-            core.unwritten_bytes -= batch.iter().map(|item| item.op.record_bytes()).sum::<usize>();
-            core.ticket_synced = batch.last().map_or(core.ticket_synced, |item| item.ticket);
-            let synced_ticket = core.ticket_synced;
-            core.cache.evict(synced_ticket, self.options.cache_bytes);
+            queue_state.unwritten_bytes -=
+                batch.iter().map(|item| item.op.record_bytes()).sum::<usize>();
+            queue_state.ticket_synced =
+                batch.last().map_or(queue_state.ticket_synced, |item| item.write_sequence);
+            let synced_ticket = queue_state.ticket_synced;
+            queue_state.cache.evict(synced_ticket, self.options.cache_bytes);
             let entries = batch.iter().map(|item| item.op.entry_count() as u64);
-            core.stats.entries += entries.sum::<u64>();
-            core.stats.syncs = writer.syncs;
-            core.stats.bytes = writer.bytes;
-            core.stats.remaining_bytes = writer.remaining_bytes();
+            queue_state.stats.entries += entries.sum::<u64>();
+            queue_state.stats.syncs = writer.syncs;
+            queue_state.stats.bytes = writer.bytes;
+            queue_state.stats.remaining_bytes = writer.remaining_bytes();
         }
 
-        let has_more = !core.queue.is_empty();
-        drop(core);
-        self.synced.notify_all();
+        let has_more = !queue_state.queue.is_empty();
+        drop(queue_state);
+        self.batch_synced.notify_all();
         has_more
     }
 
@@ -460,7 +471,7 @@ impl Shared {
     }
 
     fn failure(&self) -> Option<LogError> {
-        self.core.lock().failed.clone()
+        self.queue_state.lock().failure.clone()
     }
 }
 
@@ -471,13 +482,16 @@ struct FailWritesOnExit<'a>(&'a Shared);
 impl Drop for FailWritesOnExit<'_> {
     fn drop(&mut self) {
         self.0.spare.stop();
-        let mut core = self.0.core.lock();
-        core.failed.get_or_insert(LogError::Closed);
-        let queue = std::mem::take(&mut core.queue);
-        drop(core);
+        let mut queue_state = self.0.queue_state.lock();
+        queue_state.failure.get_or_insert(LogError::Closed);
+        let queue = std::mem::take(&mut queue_state.queue);
+        drop(queue_state);
 
-        self.0.synced.notify_all();
-        queue.into_iter().filter_map(|item| item.done).for_each(|done| done(Err(LogError::Closed)));
+        self.0.batch_synced.notify_all();
+        queue
+            .into_iter()
+            .filter_map(|item| item.on_complete)
+            .for_each(|done| done(Err(LogError::Closed)));
     }
 }
 
@@ -489,10 +503,10 @@ impl WriteQueueState {
         op: &WriteOperation,
         entry_bytes_max: usize,
     ) -> Result<(), LogError> {
-        if let Some(error) = &self.failed {
+        if let Some(error) = &self.failure {
             return Err(error.clone());
         }
-        if self.closing {
+        if self.is_closing {
             return Err(LogError::Closed);
         }
 
@@ -505,11 +519,11 @@ impl WriteQueueState {
             return Err(LogError::TooLarge { bytes, bytes_max });
         }
 
-        let ticket = self.ticket + 1;
+        let write_sequence = self.last_queued_sequence + 1;
         match op {
             WriteOperation::Entries { first, entries } => {
                 self.metadata.append(*first, entries.len())?;
-                self.cache.append(*first, entries, ticket);
+                self.cache.append(*first, entries, write_sequence);
             }
             WriteOperation::Vote(vote) => self.metadata.vote = Some(vote.clone()),
             WriteOperation::Committed(committed) => {
@@ -519,7 +533,7 @@ impl WriteQueueState {
             WriteOperation::Truncate(index) => {
                 self.metadata.truncate(*index);
                 self.cache.truncate(self.metadata.next);
-                self.truncations += 1;
+                self.truncation_count += 1;
             }
             WriteOperation::Purge(index, log_id) => {
                 self.metadata.purge(*index, log_id.clone());
@@ -528,7 +542,7 @@ impl WriteQueueState {
             WriteOperation::Seal => {}
         }
 
-        self.ticket = ticket;
+        self.last_queued_sequence = write_sequence;
         Ok(())
     }
 

@@ -20,9 +20,9 @@ struct Segment {
     sequence: u64,
     file: SegmentFile,
     /// Offset of the end of the segment's last record.
-    end: u32,
+    end_offset: u32,
     /// Log index of the entry at `offsets[0]`.
-    first: u64,
+    first_index: u64,
     offsets: Vec<u32>,
 }
 
@@ -39,14 +39,15 @@ pub struct EntryRun {
 }
 
 impl Segment {
-    fn next(&self) -> u64 {
-        self.first + self.offsets.len() as u64
+    fn next_index(&self) -> u64 {
+        self.first_index + self.offsets.len() as u64
     }
 }
 
 impl Index {
     pub fn add_segment(&mut self, sequence: u64, file: SegmentFile, next: u64) {
-        let segment = Segment { sequence, file, end: 0, first: next, offsets: Vec::new() };
+        let segment =
+            Segment { sequence, file, end_offset: 0, first_index: next, offsets: Vec::new() };
         self.segments.push_back(segment);
     }
 
@@ -54,27 +55,27 @@ impl Index {
     pub fn add(&mut self, index: u64, offset: u32) {
         if let Some(segment) = self.segments.back_mut() {
             if segment.offsets.is_empty() {
-                segment.first = index;
+                segment.first_index = index;
             }
-            debug_assert_eq!(segment.next(), index, "entries of a segment are consecutive");
+            debug_assert_eq!(segment.next_index(), index, "entries of a segment are consecutive");
             segment.offsets.push(offset);
         }
     }
 
     pub fn set_end(&mut self, end: u32) {
         if let Some(segment) = self.segments.back_mut() {
-            segment.end = end;
+            segment.end_offset = end;
         }
     }
 
     /// Drops the entries from `index` on.
     pub fn truncate(&mut self, index: u64) {
         for segment in self.segments.iter_mut().rev() {
-            if segment.next() <= index {
+            if segment.next_index() <= index {
                 break;
             }
-            segment.offsets.truncate(index.saturating_sub(segment.first) as usize);
-            segment.first = segment.first.min(index);
+            segment.offsets.truncate(index.saturating_sub(segment.first_index) as usize);
+            segment.first_index = segment.first_index.min(index);
         }
     }
 
@@ -82,46 +83,48 @@ impl Index {
     /// segments themselves remain listed until [`Index::remove_unneeded`] is called.
     pub fn purge(&mut self, index: u64) {
         for segment in &mut self.segments {
-            if segment.next() > index + 1 {
+            if segment.next_index() > index + 1 {
                 break;
             }
             segment.offsets.clear();
-            segment.first = index + 1;
+            segment.first_index = index + 1;
         }
     }
 
     /// Removes leading segments that have no entries left, and returns their sequence numbers. The
     /// newest segment is never removed.
     pub fn remove_unneeded(&mut self) -> Vec<u64> {
-        let mut removed = Vec::new();
+        let mut removed_segments = Vec::new();
         while self.segments.len() > 1
             && let Some(segment) = self.segments.pop_front_if(|front| front.offsets.is_empty())
         {
-            removed.push(segment.sequence);
+            removed_segments.push(segment.sequence);
         }
-        removed
+        removed_segments
     }
 
     /// Returns the oldest segment's sequence number, and the index of the first stored entry.
     pub fn oldest(&self) -> Option<(u64, Option<u64>)> {
         let first = self.segments.iter().find(|segment| !segment.offsets.is_empty());
-        Some((self.segments.front()?.sequence, first.map(|segment| segment.first)))
+        Some((self.segments.front()?.sequence, first.map(|segment| segment.first_index)))
     }
 
     /// Finds the entry `from` in its segment file, together with the following entries before `to`
     /// in the same file. The result covers at most `bytes_max` bytes, but at least one entry.
     /// Returns `None` if the entry `from` is not stored.
     pub fn find_run(&self, from: u64, to: u64, bytes_max: usize) -> Option<EntryRun> {
-        let segment_index = self.segments.partition_point(|segment| segment.next() <= from);
-        let segment = self.segments.get(segment_index).filter(|segment| segment.first <= from)?;
+        let segment_index = self.segments.partition_point(|segment| segment.next_index() <= from);
+        let segment =
+            self.segments.get(segment_index).filter(|segment| segment.first_index <= from)?;
 
-        let skip_count = (from - segment.first) as usize;
-        let count_max = (to.min(segment.next()) - from) as usize;
+        let skip_count = (from - segment.first_index) as usize;
+        let count_max = (to.min(segment.next_index()) - from) as usize;
         let offsets = &segment.offsets[skip_count..];
 
         // Include further entries while their total size is within `bytes_max`. Each entry is
         // assumed to extend to the start of the next entry.
-        let end_offset = |entry: usize| offsets.get(entry + 1).copied().unwrap_or(segment.end);
+        let end_offset =
+            |entry: usize| offsets.get(entry + 1).copied().unwrap_or(segment.end_offset);
         let mut count = 1;
         while count < count_max && (end_offset(count) - offsets[0]) as usize <= bytes_max {
             count += 1;
@@ -138,10 +141,10 @@ impl Index {
 
     /// Returns how many bytes the entry `index` and all later records occupy in the log's files.
     pub fn bytes_since(&self, index: u64) -> u64 {
-        let newer = self.segments.iter().filter(|segment| segment.next() > index);
-        let bytes = newer.map(|segment| {
-            let skip = index.saturating_sub(segment.first) as usize;
-            u64::from(segment.end - segment.offsets.get(skip).copied().unwrap_or(0))
+        let newer_segments = self.segments.iter().filter(|segment| segment.next_index() > index);
+        let bytes = newer_segments.map(|segment| {
+            let skip_count = index.saturating_sub(segment.first_index) as usize;
+            u64::from(segment.end_offset - segment.offsets.get(skip_count).copied().unwrap_or(0))
         });
         bytes.sum()
     }
@@ -150,21 +153,21 @@ impl Index {
     /// result keeps as many of the newest segments as fit completely.
     pub fn first_within(&self, bytes: u64) -> u64 {
         let mut bytes_left = bytes;
-        let mut first = self.segments.back().map_or(0, Segment::next);
+        let mut first_index = self.segments.back().map_or(0, Segment::next_index);
         for segment in self.segments.iter().rev() {
-            let Some(rest) = bytes_left.checked_sub(u64::from(segment.end)) else { break };
+            let Some(rest) = bytes_left.checked_sub(u64::from(segment.end_offset)) else { break };
             bytes_left = rest;
-            first = segment.first;
+            first_index = segment.first_index;
         }
-        first
+        first_index
     }
 
     /// Returns the highest log index in the segments whose encryption differs from the current
     /// setting, or `None` if there is no such segment. Ignores the segment that is being written.
     pub fn outdated_upto(&self) -> Option<u64> {
-        let sealed = self.segments.iter().rev().skip(1);
-        let outdated = sealed.filter(|segment| segment.file.outdated);
-        outdated.map(|segment| segment.next().saturating_sub(1)).max()
+        let closed_segments = self.segments.iter().rev().skip(1);
+        let outdated_segments = closed_segments.filter(|segment| segment.file.outdated);
+        outdated_segments.map(|segment| segment.next_index().saturating_sub(1)).max()
     }
 
     pub fn segment_count(&self) -> usize {

@@ -126,8 +126,9 @@ impl Header {
     /// Returns the payload of the record at the start of `bytes`, or `None` if the payload is
     /// incomplete or corrupt.
     pub fn payload<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
-        let padded = bytes.get(HEADER_BYTES..size(self.payload_bytes))?;
-        (crc32fast::hash(padded) == self.payload_crc).then(|| &padded[..self.payload_bytes])
+        let padded_payload = bytes.get(HEADER_BYTES..size(self.payload_bytes))?;
+        (crc32fast::hash(padded_payload) == self.payload_crc)
+            .then(|| &padded_payload[..self.payload_bytes])
     }
 }
 

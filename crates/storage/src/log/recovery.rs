@@ -116,12 +116,12 @@ struct SegmentReplay {
     /// The sequence number of the last segment read, and whether it ends with a `Seal` record.
     last_segment: Option<(u64, bool)>,
     /// The last records read, which may not have been fsynced.
-    unsynced: Option<UnsyncedTail>,
+    unsynced_tail: Option<UnsyncedTail>,
     /// The offset and segment at which the log ends; `None` until recovery has reached it.
     tail: Option<ActiveSegment>,
-    torn: Option<TornBatch>,
+    torn_batch: Option<TornBatch>,
     ends_with_sync_marker: bool,
-    blank: Option<(u64, SegmentFile)>,
+    blank_segment: Option<(u64, SegmentFile)>,
 }
 
 /// The byte range at the end of the log that may not have been fsynced. It lies within one segment,
@@ -152,7 +152,7 @@ impl SegmentReplay {
         if let Some((last, _)) = self.last_segment
             && sequence != last + 1
         {
-            return Err(self.missing(last + 1, "there are newer segments"));
+            return Err(self.missing_segment_error(last + 1, "there are newer segments"));
         }
 
         // After the end of the log, only preallocated segments without any records may exist.
@@ -163,7 +163,7 @@ impl SegmentReplay {
                 let reason = format!("the log ends here, but segment {sequence} is in use");
                 return Err(LogError::damaged(&path, tail.offset, reason));
             }
-            self.blank.get_or_insert((sequence, file));
+            self.blank_segment.get_or_insert((sequence, file));
             self.last_segment = Some((sequence, false));
             return Ok(());
         }
@@ -171,14 +171,14 @@ impl SegmentReplay {
         // Only a new log starts with an empty segment, and that segment has number 1. If the oldest
         // segment is empty but has a higher number, the segment before it was lost.
         if self.last_crc.is_none() && sequence > 1 && is_blank {
-            return Err(self.missing(sequence - 1, "a blank segment follows it"));
+            return Err(self.missing_segment_error(sequence - 1, "a blank segment follows it"));
         }
 
         self.index.add_segment(sequence, file.clone(), self.metadata.next);
         let end = self.replay_records(sequence, &file, content)?;
         self.last_segment = Some((sequence, matches!(end, SegmentEnd::Sealed)));
         if let SegmentEnd::At(offset) = end {
-            self.torn = self.classify_tail(sequence, content, offset)?;
+            self.torn_batch = self.classify_tail(sequence, content, offset)?;
             let crc = self.last_crc.unwrap_or(0);
             self.tail = Some(ActiveSegment { sequence, file, bytes: content.len(), offset, crc });
         }
@@ -200,12 +200,15 @@ impl SegmentReplay {
 
             // If a record's header has a valid checksum but doesn't belong at this offset, the log
             // is corrupt. A torn write can't produce such a header.
-            let damaged = |reason: String| Err(LogError::damaged(&path, offset, reason));
+            let corruption_error = |reason: String| Err(LogError::damaged(&path, offset, reason));
             if (header.kind == Kind::Begin) != (offset == FIRST_RECORD_OFFSET) {
-                return damaged(format!("a record of kind {:?} can't be here", header.kind));
+                return corruption_error(format!(
+                    "a record of kind {:?} can't be here",
+                    header.kind
+                ));
             }
             if self.last_crc.is_some_and(|crc| crc != header.previous_crc) {
-                return damaged("the record does not follow the one before it".into());
+                return corruption_error("the record does not follow the one before it".into());
             }
 
             let Some(payload) = header.payload(rest) else { break };
@@ -215,10 +218,10 @@ impl SegmentReplay {
                 _ => file.decrypt_payload(&header, Bytes::copy_from_slice(payload)),
             };
             let Some(content) = content else {
-                return damaged("the record can't be decrypted: it was altered".into());
+                return corruption_error("the record can't be decrypted: it was altered".into());
             };
             if let Err(reason) = self.apply_record(&header, content, offset) {
-                return damaged(reason);
+                return corruption_error(reason);
             }
 
             self.last_crc = Some(header.crc);
@@ -227,7 +230,7 @@ impl SegmentReplay {
             self.index.set_end(offset as u32);
             let file = file.clone();
             let synced_to = header.synced_to as usize;
-            self.unsynced = Some(UnsyncedTail { sequence, file, synced_to, end: offset });
+            self.unsynced_tail = Some(UnsyncedTail { sequence, file, synced_to, end: offset });
             if header.kind == Kind::Seal {
                 return Ok(SegmentEnd::Sealed);
             }
@@ -295,15 +298,15 @@ impl SegmentReplay {
         content: &[u8],
         records_end: usize,
     ) -> Result<Option<TornBatch>, LogError> {
-        let used = used_len(content);
-        if used <= records_end {
+        let used_bytes = used_len(content);
+        if used_bytes <= records_end {
             return Ok(None);
         }
 
         // Look for a later record that reports the unreadable bytes as fsynced. Records are aligned
         // to 8 bytes.
         let path = segment::path(&self.dir, sequence);
-        let later_record_offset = (records_end..used).step_by(8).find(|&offset| {
+        let later_record_offset = (records_end..used_bytes).step_by(8).find(|&offset| {
             record::decode_header(&content[offset..]).is_some_and(|header| {
                 (records_end + 1..=offset).contains(&(header.synced_to as usize))
             })
@@ -317,7 +320,7 @@ impl SegmentReplay {
             None => Ok(Some(TornBatch {
                 file: path,
                 offset: records_end as u64,
-                bytes: (used - records_end) as u64,
+                bytes: (used_bytes - records_end) as u64,
             })),
         }
     }
@@ -325,49 +328,55 @@ impl SegmentReplay {
     /// Checks that no segment is missing, and makes the recovered log durable.
     fn finish(mut self) -> Result<RecoveredLog, LogError> {
         let Some(tail) = self.tail.take() else {
-            let next = self.last_segment.map_or(1, |(sequence, _)| sequence + 1);
-            return Err(self.missing(next, "the one before it ends with a seal"));
+            let next_sequence = self.last_segment.map_or(1, |(sequence, _)| sequence + 1);
+            return Err(
+                self.missing_segment_error(next_sequence, "the one before it ends with a seal")
+            );
         };
         let (oldest, first) = self.index.oldest().unwrap_or((1, None));
         if !self.metadata.is_empty() && first.is_none_or(|first| first > self.metadata.first) {
-            return Err(self.missing(oldest.saturating_sub(1), "it contained unpurged entries"));
+            return Err(self
+                .missing_segment_error(oldest.saturating_sub(1), "it contained unpurged entries"));
         }
 
         self.rewrite_unsynced_tail()?;
         self.zero_torn_batch(&tail)?;
 
-        let obsolete = self.index.remove_unneeded();
+        let obsolete_segments = self.index.remove_unneeded();
         let report = LogReport {
             segments: self.index.segment_count(),
             entries: self.metadata.next - self.metadata.first,
-            marked: self.ends_with_sync_marker && self.torn.is_none(),
-            torn: self.torn,
+            marked: self.ends_with_sync_marker && self.torn_batch.is_none(),
+            torn: self.torn_batch,
         };
         let index = self.index;
         let metadata = self.metadata;
-        let blank = self.blank;
-        Ok(RecoveredLog { index, metadata, tail, blank, obsolete, report })
+        let blank = self.blank_segment;
+        Ok(RecoveredLog { index, metadata, tail, blank, obsolete: obsolete_segments, report })
     }
 
     /// Writes the log's last records again, and fsyncs them. If an earlier process failed to fsync
     /// these records, they may exist only in the page cache. The kernel then treats their pages as
     /// clean, so another fsync alone would not write them.
     fn rewrite_unsynced_tail(&self) -> Result<(), LogError> {
-        let Some(unsynced) = &self.unsynced else { return Ok(()) };
-        let path = segment::path(&self.dir, unsynced.sequence);
-        let mut bytes = vec![0; unsynced.end.saturating_sub(unsynced.synced_to)];
-        let offset = unsynced.synced_to as u64;
-        unsynced.file.read_exact_at(&mut bytes, offset).map_err(LogError::io("read", &path))?;
-        unsynced.file.write_at(&bytes, offset).map_err(LogError::io("write", &path))?;
-        unsynced.file.sync().map_err(LogError::sync(&path))
+        let Some(unsynced_tail) = &self.unsynced_tail else { return Ok(()) };
+        let path = segment::path(&self.dir, unsynced_tail.sequence);
+        let mut bytes = vec![0; unsynced_tail.end.saturating_sub(unsynced_tail.synced_to)];
+        let offset = unsynced_tail.synced_to as u64;
+        unsynced_tail
+            .file
+            .read_exact_at(&mut bytes, offset)
+            .map_err(LogError::io("read", &path))?;
+        unsynced_tail.file.write_at(&bytes, offset).map_err(LogError::io("write", &path))?;
+        unsynced_tail.file.sync().map_err(LogError::sync(&path))
     }
 
     fn zero_torn_batch(&self, tail: &ActiveSegment) -> Result<(), LogError> {
-        let Some(TornBatch { file: path, offset, bytes }) = &self.torn else { return Ok(()) };
-        let mut torn = vec![0; *bytes as usize];
-        tail.file.read_exact_at(&mut torn, *offset).map_err(LogError::io("read", path))?;
+        let Some(TornBatch { file: path, offset, bytes }) = &self.torn_batch else { return Ok(()) };
+        let mut torn_bytes = vec![0; *bytes as usize];
+        tail.file.read_exact_at(&mut torn_bytes, *offset).map_err(LogError::io("read", path))?;
 
-        let zeros = vec![0; torn.len()];
+        let zeros = vec![0; torn_bytes.len()];
         tail.file.write_at(&zeros, *offset).map_err(LogError::io("write", path))?;
         tail.file.sync().map_err(|error| {
             // The fsync has failed, so the disk may still contain the torn batch while the page
@@ -375,12 +384,12 @@ impl SegmentReplay {
             // zeroes it again. Otherwise new records would overwrite only part of the batch on
             // disk, and a later start would find the rest. If this write fails too, nothing more
             // can be done.
-            let _ = tail.file.write_at(&torn, *offset);
+            let _ = tail.file.write_at(&torn_bytes, *offset);
             LogError::sync(path)(error)
         })
     }
 
-    fn missing(&self, sequence: u64, reason: &'static str) -> LogError {
+    fn missing_segment_error(&self, sequence: u64, reason: &'static str) -> LogError {
         LogError::Missing { file: segment::path(&self.dir, sequence), reason }
     }
 }
@@ -410,9 +419,9 @@ mod tests {
         let dir = Path::new("/log");
         disk.create_dir_all(dir).unwrap();
         let file = segment::create(&disk, dir, 1, 4_096)?;
-        let mut begin = Vec::new();
-        record::encode(&mut begin, Kind::Begin, next, &first.to_le_bytes(), 0, 0);
-        file.write_at(&begin, FIRST_RECORD_OFFSET as u64).unwrap();
+        let mut begin_record = Vec::new();
+        record::encode(&mut begin_record, Kind::Begin, next, &first.to_le_bytes(), 0, 0);
+        file.write_at(&begin_record, FIRST_RECORD_OFFSET as u64).unwrap();
         recover(&disk, dir, 4_096)
     }
 

@@ -96,9 +96,9 @@ impl SegmentFile {
         let Some(cipher) = self.cipher.as_ref().filter(|_| !payload.is_empty()) else {
             return Cow::Borrowed(payload);
         };
-        let mut sealed = Vec::with_capacity(payload.len() + SEAL_BYTES);
-        cipher.seal(&associated_data(kind, index, previous_crc), payload, &mut sealed);
-        Cow::Owned(sealed)
+        let mut sealed_bytes = Vec::with_capacity(payload.len() + SEAL_BYTES);
+        cipher.seal(&associated_data(kind, index, previous_crc), payload, &mut sealed_bytes);
+        Cow::Owned(sealed_bytes)
     }
 
     /// Decrypts the payload of a record, if this segment is encrypted. Returns `None` if the record
@@ -107,10 +107,10 @@ impl SegmentFile {
         let Some(cipher) = self.cipher.as_ref().filter(|_| !payload.is_empty()) else {
             return Some(payload);
         };
-        let mut sealed = payload.to_vec();
+        let mut sealed_bytes = payload.to_vec();
         let aad = associated_data(header.kind, header.index, header.previous_crc);
-        let plaintext_range = cipher.open(&aad, &mut sealed)?;
-        Some(Bytes::from(sealed).slice(plaintext_range))
+        let plaintext_range = cipher.open(&aad, &mut sealed_bytes)?;
+        Some(Bytes::from(sealed_bytes).slice(plaintext_range))
     }
 }
 
@@ -203,34 +203,34 @@ fn encode_header(sequence: u64, bytes: u64, id: Option<&FileId>) -> [u8; FIRST_R
 /// Validates a segment's header: its checksum, magic and format, its sequence number, and the file
 /// length that it records.
 fn check_header(file: &Path, content: &[u8], expected_sequence: u64) -> Result<(), LogError> {
-    let damaged = |reason: &str| LogError::damaged(file, 0, reason);
+    let corruption_error = |reason: &str| LogError::damaged(file, 0, reason);
     let Some(header) = content.first_chunk::<FIRST_RECORD_OFFSET>() else {
-        return Err(damaged("the file is shorter than a segment's header"));
+        return Err(corruption_error("the file is shorter than a segment's header"));
     };
 
     // The CRC in bytes 60..64 is the upper half of the little-endian `u64` at offset 56.
     let u64_at = |offset: usize| (&header[offset..]).get_u64_le();
     if crc32fast::hash(&header[..60]) != (u64_at(56) >> 32) as u32 {
-        return Err(damaged("the checksum of the segment's header does not match"));
+        return Err(corruption_error("the checksum of the segment's header does not match"));
     }
     if header[..8] != MAGIC {
-        return Err(damaged("the segment's magic bytes are invalid"));
+        return Err(corruption_error("the segment's magic bytes are invalid"));
     }
 
     let format = u64_at(8) as u32;
     if ![FORMAT, ENCRYPTED_FORMAT].contains(&format) {
         let file = file.into();
-        let known = ENCRYPTED_FORMAT;
-        return Err(LogError::NewerFormat { file, found: format, known });
+        let newest_known_format = ENCRYPTED_FORMAT;
+        return Err(LogError::NewerFormat { file, found: format, known: newest_known_format });
     }
 
     // The sequence number is at offset 16, and the file length at offset 24.
     if u64_at(16) != expected_sequence {
-        return Err(damaged("its header names another segment: the file was renamed"));
+        return Err(corruption_error("its header names another segment: the file was renamed"));
     }
     if u64_at(24) != content.len() as u64 {
         let reason = format!("its header names {} bytes, it has {}", u64_at(24), content.len());
-        return Err(damaged(&reason));
+        return Err(corruption_error(&reason));
     }
     Ok(())
 }

@@ -39,26 +39,26 @@ pub struct SegmentAllocator {
     reserved_bytes: OnceLock<Arc<AtomicU64>>,
     /// Called when the disk becomes full or has space again.
     on_disk_full_change: OnceLock<Box<dyn Fn(bool) + Send + Sync>>,
-    full: AtomicBool,
+    is_disk_full: AtomicBool,
     state: Mutex<AllocatorState>,
-    changed: Condvar,
+    state_changed: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct AllocatorState {
     /// Sequence number of the segment to create next.
-    requested: Option<u64>,
+    requested_sequence: Option<u64>,
     /// The preallocated segment that the writer has not taken yet.
-    ready: Option<(u64, SegmentFile)>,
+    preallocated_segment: Option<(u64, SegmentFile)>,
     /// Sequence numbers of the segments to remove, oldest first.
-    obsolete: VecDeque<u64>,
-    failed: Option<LogError>,
+    obsolete_segments: VecDeque<u64>,
+    failure: Option<LogError>,
     /// Whether removing a segment has failed. No further segments are removed then, because that
     /// would leave a gap in the sequence numbers.
     removal_failed: bool,
     /// Whether the log is closing. A full disk is then an error, instead of a reason to wait.
-    closing: bool,
-    stop: bool,
+    is_closing: bool,
+    should_stop: bool,
 }
 
 impl SegmentAllocator {
@@ -77,9 +77,12 @@ impl SegmentAllocator {
             is_simulated: !inline && background::is_simulated(),
             reserved_bytes: OnceLock::new(),
             on_disk_full_change: OnceLock::new(),
-            full: AtomicBool::new(false),
-            state: Mutex::new(AllocatorState { ready: blank, ..AllocatorState::default() }),
-            changed: Condvar::new(),
+            is_disk_full: AtomicBool::new(false),
+            state: Mutex::new(AllocatorState {
+                preallocated_segment: blank,
+                ..AllocatorState::default()
+            }),
+            state_changed: Condvar::new(),
         }
     }
 
@@ -91,7 +94,7 @@ impl SegmentAllocator {
     /// Records whether the disk is full, and reports a change to the callback. Returns whether the
     /// value changed.
     fn set_full(&self, full: bool) -> bool {
-        let has_changed = self.full.swap(full, Ordering::AcqRel) != full;
+        let has_changed = self.is_disk_full.swap(full, Ordering::AcqRel) != full;
         if let Some(callback) = self.on_disk_full_change.get().filter(|_| has_changed) {
             callback(full);
         }
@@ -107,8 +110,8 @@ impl SegmentAllocator {
     /// Requests a segment that [`SegmentAllocator::take`] will return later.
     pub fn prepare(self: &Arc<Self>, sequence: u64) {
         let mut state = self.state.lock();
-        if state.ready.as_ref().is_none_or(|(ready, _)| *ready != sequence) {
-            state.requested = Some(sequence);
+        if state.preallocated_segment.as_ref().is_none_or(|(ready, _)| *ready != sequence) {
+            state.requested_sequence = Some(sequence);
             drop(state);
             self.wake();
         }
@@ -116,11 +119,11 @@ impl SegmentAllocator {
 
     fn wake(self: &Arc<Self>) {
         if !self.is_simulated {
-            self.changed.notify_all();
+            self.state_changed.notify_all();
             return;
         }
-        let spare = Arc::clone(self);
-        background::start("jeton-log-spare", move || spare.run_once())
+        let segment_allocator = Arc::clone(self);
+        background::start("jeton-log-spare", move || segment_allocator.run_once())
             .expect("a simulated task always starts");
     }
 
@@ -128,7 +131,8 @@ impl SegmentAllocator {
     /// [`Self::run`] on a thread.
     fn run_once(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        let Some(sequence) = state.requested.take().filter(|_| !state.stop && !state.closing)
+        let Some(sequence) =
+            state.requested_sequence.take().filter(|_| !state.should_stop && !state.is_closing)
         else {
             return;
         };
@@ -142,30 +146,32 @@ impl SegmentAllocator {
 
     /// Whether [`SegmentAllocator::take`] returns without waiting for another thread.
     pub fn is_ready(&self) -> bool {
-        self.inline || self.state.lock().ready.is_some()
+        self.inline || self.state.lock().preallocated_segment.is_some()
     }
 
     /// Returns the requested segment, waiting until it is ready.
     pub fn take(&self, sequence: u64) -> Result<SegmentFile, LogError> {
         let mut state = self.state.lock();
         loop {
-            if let Some((_, file)) = state.ready.take_if(|(ready, _)| *ready == sequence) {
+            if let Some((_, file)) =
+                state.preallocated_segment.take_if(|(ready, _)| *ready == sequence)
+            {
                 return Ok(file);
             }
 
             // There is no thread to wait for, so create the segment here.
             if self.inline || self.is_simulated {
-                state.requested = None;
+                state.requested_sequence = None;
                 return self.create(sequence).map_err(|error| self.map_full_error(error));
             }
 
-            if let Some(error) = &state.failed {
+            if let Some(error) = &state.failure {
                 return Err(error.clone());
             }
-            if state.closing && self.full() {
+            if state.is_closing && self.full() {
                 return Err(LogError::Full { dir: self.dir.clone() });
             }
-            self.changed.wait(&mut state);
+            self.state_changed.wait(&mut state);
         }
     }
 
@@ -175,10 +181,10 @@ impl SegmentAllocator {
     pub fn wait_for_space(&self) -> Result<(), LogError> {
         let mut state = self.state.lock();
         self.set_full(true);
-        if !self.inline && !self.is_simulated && !state.closing {
-            self.changed.wait_for(&mut state, DISK_FULL_RETRY_INTERVAL);
+        if !self.inline && !self.is_simulated && !state.is_closing {
+            self.state_changed.wait_for(&mut state, DISK_FULL_RETRY_INTERVAL);
         }
-        if self.inline || self.is_simulated || state.closing {
+        if self.inline || self.is_simulated || state.is_closing {
             return Err(LogError::Full { dir: self.dir.clone() });
         }
         Ok(())
@@ -189,7 +195,7 @@ impl SegmentAllocator {
         // Clear the disk-full flag, unless the next segment is still waiting to be created. In that
         // case, `run` clears the flag once it has created the segment.
         let state = self.state.lock();
-        if state.ready.is_some() || state.failed.is_some() {
+        if state.preallocated_segment.is_some() || state.failure.is_some() {
             self.set_full(false);
         }
     }
@@ -204,9 +210,9 @@ impl SegmentAllocator {
 
         let mut state = self.state.lock();
         // After a failure, ask the background thread to retry. Otherwise `take` would wait forever.
-        state.requested = result.is_err().then_some(sequence);
-        state.ready = result.ok().map(|file| (sequence, file));
-        state.ready.is_some()
+        state.requested_sequence = result.is_err().then_some(sequence);
+        state.preallocated_segment = result.ok().map(|file| (sequence, file));
+        state.preallocated_segment.is_some()
     }
 
     /// Removes the segments with these sequence numbers, oldest first. If a removal fails, the
@@ -216,26 +222,26 @@ impl SegmentAllocator {
             sequences.into_iter().for_each(|sequence| self.remove_one(sequence));
             return;
         }
-        self.state.lock().obsolete.extend(sequences);
-        self.changed.notify_all();
+        self.state.lock().obsolete_segments.extend(sequences);
+        self.state_changed.notify_all();
     }
 
     /// Returns whether the disk is too full for the next segment.
     pub fn full(&self) -> bool {
-        self.full.load(Ordering::Acquire)
+        self.is_disk_full.load(Ordering::Acquire)
     }
 
     /// Prepares for shutdown: from now on, calls fail on a full disk instead of waiting for space.
     pub fn close(&self) {
-        self.state.lock().closing = true;
-        self.changed.notify_all();
+        self.state.lock().is_closing = true;
+        self.state_changed.notify_all();
     }
 
     /// Ends [`SegmentAllocator::run`] after it has removed all segments passed to
     /// [`SegmentAllocator::remove`].
     pub fn stop(&self) {
-        self.state.lock().stop = true;
-        self.changed.notify_all();
+        self.state.lock().should_stop = true;
+        self.state_changed.notify_all();
     }
 
     /// Creates and removes segments until [`SegmentAllocator::stop`]. Runs on its own thread.
@@ -244,26 +250,26 @@ impl SegmentAllocator {
         loop {
             // If the disk has space, create the next segment before removing obsolete ones.
             // Removals are slow, and writes may be waiting for the next segment.
-            let creates_first = state.requested.is_some()
-                && !state.stop
+            let creates_first = state.requested_sequence.is_some()
+                && !state.should_stop
                 && self.check_free_space().is_ok()
                 && !self.full();
-            if let Some(sequence) = state.obsolete.pop_front_if(|_| !creates_first) {
+            if let Some(sequence) = state.obsolete_segments.pop_front_if(|_| !creates_first) {
                 drop(state);
                 self.remove_one(sequence);
                 state = self.state.lock();
-            } else if state.stop {
+            } else if state.should_stop {
                 return;
-            } else if let Some(sequence) = state.requested.take() {
+            } else if let Some(sequence) = state.requested_sequence.take() {
                 drop(state);
                 let result = self.create(sequence);
                 state = self.state.lock();
                 let is_disk_full = self.record_result(&mut state, sequence, result);
-                if is_disk_full && state.obsolete.is_empty() && !state.stop {
-                    self.changed.wait_for(&mut state, DISK_FULL_RETRY_INTERVAL);
+                if is_disk_full && state.obsolete_segments.is_empty() && !state.should_stop {
+                    self.state_changed.wait_for(&mut state, DISK_FULL_RETRY_INTERVAL);
                 }
             } else {
-                self.changed.wait(&mut state);
+                self.state_changed.wait(&mut state);
             }
         }
     }
@@ -283,8 +289,8 @@ impl SegmentAllocator {
                 if self.set_full(false) {
                     tracing::debug!(dir = %self.dir.display(), "the log has disk space again");
                 }
-                state.ready = Some((sequence, file));
-                self.changed.notify_all();
+                state.preallocated_segment = Some((sequence, file));
+                self.state_changed.notify_all();
                 false
             }
             Err(error) if error.is_full() => {
@@ -292,13 +298,13 @@ impl SegmentAllocator {
                     let cause: &dyn std::error::Error = &error;
                     tracing::debug!(cause, "the disk is full: can't create the next segment");
                 }
-                state.requested.get_or_insert(sequence);
-                self.changed.notify_all();
+                state.requested_sequence.get_or_insert(sequence);
+                self.state_changed.notify_all();
                 true
             }
             Err(error) => {
-                state.failed = Some(error);
-                self.changed.notify_all();
+                state.failure = Some(error);
+                self.state_changed.notify_all();
                 false
             }
         }
@@ -307,8 +313,8 @@ impl SegmentAllocator {
     fn check_free_space(&self) -> Result<(), LogError> {
         let reserved_bytes =
             self.reserved_bytes.get().map_or(0, |bytes| bytes.load(Ordering::Acquire));
-        let needed = self.segment_bytes.saturating_add(reserved_bytes);
-        disk::check_free_space(self.disk.as_ref(), &self.dir, needed)
+        let needed_bytes = self.segment_bytes.saturating_add(reserved_bytes);
+        disk::check_free_space(self.disk.as_ref(), &self.dir, needed_bytes)
             .map_err(LogError::io("make the next segment in", &self.dir))
     }
 

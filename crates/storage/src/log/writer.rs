@@ -51,14 +51,14 @@ pub struct Writer {
     /// Everything below this offset is synced.
     synced_to: usize,
     /// Whether records have been written to the file since the last fsync.
-    dirty: bool,
+    has_unsynced_records: bool,
     /// Whether the log needs no further sync marker, which is the record that confirms the last
     /// fsync. True if that record has been written, or if there is nothing to confirm.
     has_sync_marker: bool,
     may_have_obsolete_segments: bool,
     metadata: LogMetadata,
     index: Arc<Mutex<Index>>,
-    spare: Arc<SegmentAllocator>,
+    segment_allocator: Arc<SegmentAllocator>,
     pub syncs: u64,
     pub bytes: u64,
 }
@@ -69,23 +69,23 @@ impl Writer {
         tail: ActiveSegment,
         metadata: LogMetadata,
         index: Arc<Mutex<Index>>,
-        spare: Arc<SegmentAllocator>,
+        segment_allocator: Arc<SegmentAllocator>,
         has_sync_marker: bool,
     ) -> Self {
         let synced_to = tail.offset;
         let has_records = tail.offset > FIRST_RECORD_OFFSET;
-        spare.prepare(tail.sequence + 1);
+        segment_allocator.prepare(tail.sequence + 1);
         let mut writer = Self {
             dir,
             tail,
             buffer: Vec::new(),
             synced_to,
-            dirty: false,
+            has_unsynced_records: false,
             has_sync_marker: has_sync_marker || !has_records,
             may_have_obsolete_segments: false,
             metadata,
             index,
-            spare,
+            segment_allocator,
             syncs: 0,
             bytes: 0,
         };
@@ -104,7 +104,7 @@ impl Writer {
                     self.metadata.append(index, 1)?;
                     let mut offset_index = self.index.lock();
                     offset_index.add(index, offset);
-                    offset_index.set_end(self.end() as u32);
+                    offset_index.set_end(self.end_offset() as u32);
                 }
             }
             WriteOperation::Vote(vote) => {
@@ -132,7 +132,7 @@ impl Writer {
             }
             // Stay in the current segment if the next one has not been preallocated yet. Waiting
             // for it could block all writes for as long as the disk is full.
-            WriteOperation::Seal if !self.spare.is_ready() => {}
+            WriteOperation::Seal if !self.segment_allocator.is_ready() => {}
             WriteOperation::Seal => {
                 self.rotate()?;
                 self.may_have_obsolete_segments = true;
@@ -145,20 +145,20 @@ impl Writer {
     /// needed, which is safe only once their purge is durable.
     pub fn sync(&mut self) -> Result<(), LogError> {
         self.flush_buffer()?;
-        if self.dirty {
+        if self.has_unsynced_records {
             let path = || segment::path(&self.dir, self.tail.sequence);
             if !Fault::LostSync.is_planted() {
                 self.tail.file.sync().map_err(|error| LogError::sync(&path())(error))?;
             }
             self.syncs += 1;
             self.synced_to = self.tail.offset;
-            self.dirty = false;
+            self.has_unsynced_records = false;
             self.has_sync_marker = false;
         }
 
         if std::mem::take(&mut self.may_have_obsolete_segments) {
-            let obsolete = self.index.lock().remove_unneeded();
-            self.spare.remove(obsolete);
+            let obsolete_segments = self.index.lock().remove_unneeded();
+            self.segment_allocator.remove(obsolete_segments);
         }
         Ok(())
     }
@@ -168,7 +168,7 @@ impl Writer {
     pub fn write_sync_marker(&mut self) -> Result<(), LogError> {
         // Write no sync marker if none is needed, or if the segment lacks space for both the marker
         // and the `Seal` record that must end the segment.
-        if self.has_sync_marker || self.end() + 2 * record::HEADER_BYTES > self.tail.bytes {
+        if self.has_sync_marker || self.end_offset() + 2 * record::HEADER_BYTES > self.tail.bytes {
             return Ok(());
         }
 
@@ -179,11 +179,11 @@ impl Writer {
 
     /// Returns how many bytes are left for entries in the segment that is being written.
     pub fn remaining_bytes(&self) -> u64 {
-        self.tail.bytes.saturating_sub(self.end() + record::HEADER_BYTES) as u64
+        self.tail.bytes.saturating_sub(self.end_offset() + record::HEADER_BYTES) as u64
     }
 
     /// Returns the offset at which the records end, including the buffered ones.
-    fn end(&self) -> usize {
+    fn end_offset(&self) -> usize {
         self.tail.offset + self.buffer.len()
     }
 
@@ -191,8 +191,9 @@ impl Writer {
     /// doesn't fit into the current one.
     fn append_record(&mut self, kind: Kind, index: u64, payload: &[u8]) -> Result<u32, LogError> {
         // Always leave space for the final `Seal` record.
-        let needed = record::size(self.tail.file.stored_bytes(payload)) + record::HEADER_BYTES;
-        if self.end() + needed > self.tail.bytes {
+        let needed_bytes =
+            record::size(self.tail.file.stored_bytes(payload)) + record::HEADER_BYTES;
+        if self.end_offset() + needed_bytes > self.tail.bytes {
             self.rotate()?;
         }
         Ok(self.buffer_record(kind, index, payload))
@@ -200,7 +201,7 @@ impl Writer {
 
     /// Buffers one record without checking that it fits, and returns its offset.
     fn buffer_record(&mut self, kind: Kind, index: u64, payload: &[u8]) -> u32 {
-        let offset = self.end();
+        let offset = self.end_offset();
         let stored_payload = self.tail.file.encrypt_payload(kind, index, payload, self.tail.crc);
         let synced_to = self.synced_to as u32;
         self.tail.crc = record::encode(
@@ -220,8 +221,8 @@ impl Writer {
         }
 
         let offset = self.tail.offset as u64;
-        let mut waited = false;
-        let end = self.end();
+        let mut has_waited = false;
+        let end = self.end_offset();
 
         // If the write extends into a new page of the page cache, pad it with zeros to the end of
         // that page. For a partial write, the kernel would first have to read the page from disk if
@@ -239,24 +240,24 @@ impl Writer {
             }
             // Copy-on-write file systems need free blocks even for overwrites. None of the buffer
             // has been synced, so the retry writes all of it again.
-            self.spare.wait_for_space()?;
-            waited = true;
+            self.segment_allocator.wait_for_space()?;
+            has_waited = true;
         }
-        if waited {
-            self.spare.report_space_available();
+        if has_waited {
+            self.segment_allocator.report_space_available();
         }
 
         self.bytes += (end - self.tail.offset) as u64;
         self.tail.offset = end;
         self.buffer.clear();
-        self.dirty = true;
+        self.has_unsynced_records = true;
         Ok(())
     }
 
     /// Switches to a new segment if the current one doesn't use the configured encryption. If the
     /// disk is too full for a new segment, the log keeps using the current one until that fills up.
     pub fn rotate_if_outdated(&mut self) -> Result<(), LogError> {
-        if !self.tail.file.outdated || !self.spare.create_now(self.tail.sequence + 1) {
+        if !self.tail.file.outdated || !self.segment_allocator.create_now(self.tail.sequence + 1) {
             return Ok(());
         }
 
@@ -273,12 +274,12 @@ impl Writer {
     /// written, and the old segment is fsynced before the new one gets a record.
     fn rotate(&mut self) -> Result<(), LogError> {
         let sequence = self.tail.sequence + 1;
-        let file = self.spare.take(sequence)?;
+        let file = self.segment_allocator.take(sequence)?;
         let path = segment::path(&self.dir, sequence);
         let bytes = file.len().map_err(LogError::io("measure", &path))?;
 
         self.buffer_record(Kind::Seal, self.metadata.next, &[]);
-        self.index.lock().set_end(self.end() as u32);
+        self.index.lock().set_end(self.end_offset() as u32);
         self.sync()?;
 
         self.index.lock().add_segment(sequence, file.clone(), self.metadata.next);
@@ -291,7 +292,7 @@ impl Writer {
             crc,
         };
         self.synced_to = FIRST_RECORD_OFFSET;
-        self.spare.prepare(sequence + 1);
+        self.segment_allocator.prepare(sequence + 1);
         self.begin_segment();
         Ok(())
     }
@@ -313,6 +314,6 @@ impl Writer {
         if let Some((index, log_id)) = &metadata.purged {
             self.buffer_record(Kind::Purge, *index, log_id);
         }
-        self.index.lock().set_end(self.end() as u32);
+        self.index.lock().set_end(self.end_offset() as u32);
     }
 }

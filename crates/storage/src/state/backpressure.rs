@@ -14,7 +14,7 @@ struct GateState {
     /// writing.
     bytes: usize,
     /// Whether enough writes have accumulated for a checkpoint.
-    due: bool,
+    is_checkpoint_due: bool,
     /// The error that stopped the store.
     stop_reason: Option<String>,
     /// The last checkpoint failed because the disk was full.
@@ -35,7 +35,7 @@ impl GateState {
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     state: Mutex<GateState>,
-    changed: Condvar,
+    state_changed: Condvar,
 }
 
 impl Gate {
@@ -47,18 +47,18 @@ impl Gate {
     /// is always due, even without new writes.
     pub(super) fn is_checkpoint_due(&self) -> bool {
         let state = self.state.lock();
-        state.due || state.disk_full
+        state.is_checkpoint_due || state.disk_full
     }
 
     /// Records the size of the buffered writes and whether a checkpoint is due, and wakes waiting
     /// threads.
-    pub(super) fn set(&self, bytes: usize, due: bool) {
+    pub(super) fn set_buffered_bytes(&self, bytes: usize, due: bool) {
         let mut state = self.state.lock();
-        let shrunk = bytes < state.bytes;
+        let has_shrunk = bytes < state.bytes;
         state.bytes = bytes;
-        state.due = due;
-        if shrunk || due {
-            self.changed.notify_all();
+        state.is_checkpoint_due = due;
+        if has_shrunk || due {
+            self.state_changed.notify_all();
         }
     }
 
@@ -67,7 +67,7 @@ impl Gate {
     pub(super) fn stop(&self, error: &StateError) {
         let mut state = self.state.lock();
         state.stop_reason.get_or_insert_with(|| jeton_core::text::error_chain(error));
-        self.changed.notify_all();
+        self.state_changed.notify_all();
     }
 
     /// Fails if an earlier error has stopped the store.
@@ -80,7 +80,7 @@ impl Gate {
         let mut state = self.state.lock();
         let changed = std::mem::replace(&mut state.disk_full, full) != full;
         if changed {
-            self.changed.notify_all();
+            self.state_changed.notify_all();
         }
         changed
     }
@@ -96,7 +96,7 @@ impl Gate {
         let mut state = self.state.lock();
         while state.bytes >= bytes_max << u32::from(state.disk_full) && state.stop_reason.is_none()
         {
-            self.changed.wait(&mut state);
+            self.state_changed.wait(&mut state);
         }
         state.check()
     }
@@ -104,7 +104,7 @@ impl Gate {
     /// Blocks until a checkpoint is due, [`Gate::wake`] is called, the store stops, or `timeout`
     /// expires.
     pub(super) fn wait_due(&self, timeout: Duration) {
-        self.wait_once(timeout, |state| !state.due && !state.disk_full);
+        self.wait_once(timeout, |state| !state.is_checkpoint_due && !state.disk_full);
     }
 
     /// Blocks until the backpressure state changes or `timeout` expires.
@@ -120,13 +120,16 @@ impl Gate {
     /// than `bytes_max`, no checkpoint is due, the disk is not full, and the store has not stopped.
     pub(super) fn is_open(&self, bytes_max: usize) -> bool {
         let state = self.state.lock();
-        state.bytes < bytes_max && !state.due && !state.disk_full && state.stop_reason.is_none()
+        state.bytes < bytes_max
+            && !state.is_checkpoint_due
+            && !state.disk_full
+            && state.stop_reason.is_none()
     }
 
     fn wait_once(&self, timeout: Duration, should_wait: impl Fn(&GateState) -> bool) {
         let mut state = self.state.lock();
         if should_wait(&state) && !state.wake_requested && state.stop_reason.is_none() {
-            self.changed.wait_for(&mut state, timeout);
+            self.state_changed.wait_for(&mut state, timeout);
         }
         state.wake_requested = false;
     }
@@ -134,6 +137,6 @@ impl Gate {
     /// Interrupts [`Gate::wait_due`] and [`Gate::wait_for_change`].
     pub(super) fn wake(&self) {
         self.state.lock().wake_requested = true;
-        self.changed.notify_all();
+        self.state_changed.notify_all();
     }
 }

@@ -47,7 +47,7 @@ impl BackupReader {
     /// and its digest covers the rows in the file.
     #[must_use]
     pub fn marker(&self) -> &Marker {
-        &self.reader.head().marker
+        &self.reader.file_header().marker
     }
 
     /// Returns the next page of rows. Returns `None` at the end, once the whole file is verified.
@@ -72,7 +72,7 @@ pub fn write_backup(
     base: &Path,
     path: &Path,
     filter: RowFilter<'_>,
-    header: &dyn Fn(&Marker, u64) -> Result<Bytes, StateError>,
+    build_header: &dyn Fn(&Marker, u64) -> Result<Bytes, StateError>,
 ) -> Result<(Arc<dyn DiskFile>, u64), StateError> {
     let mut digest = 0_u128;
     let mut rows = 0_u64;
@@ -90,10 +90,12 @@ pub fn write_backup(
     })?;
 
     // Second pass: write the header and the rows.
-    let opaque = header(&marker, rows)?;
-    let head =
-        FileHeader { marker: Marker { index: marker.index, rows: digest, opaque }, previous: None };
-    let mut writer = Writer::create(disk, path, Kind::Backup, &head)?;
+    let header_bytes = build_header(&marker, rows)?;
+    let file_header = FileHeader {
+        marker: Marker { index: marker.index, rows: digest, opaque: header_bytes },
+        previous_index: None,
+    };
+    let mut writer = Writer::create(disk, path, Kind::Backup, &file_header)?;
     let copy_result =
         for_each_row(copy_reader, base, filter, &mut |key, value| writer.push((key, Some(value))));
     if let Err(error) = copy_result {
@@ -140,8 +142,8 @@ pub fn convert_backup_to_base(
     path: &Path,
     marker: &Marker,
 ) -> Result<(), StateError> {
-    let head = FileHeader { marker: marker.clone(), previous: None };
-    let mut writer = Writer::create(disk, path, Kind::Base, &head)?;
+    let file_header = FileHeader { marker: marker.clone(), previous_index: None };
+    let mut writer = Writer::create(disk, path, Kind::Base, &file_header)?;
     while let Some(page) = reader.next_rows()? {
         for (key, value) in &page {
             writer.push((key, Some(value)))?;

@@ -37,7 +37,7 @@ pub struct BaseInfo {
 
 impl BaseInfo {
     pub(super) fn from_reader(base: &Reader) -> Self {
-        let marker = base.head().marker.clone();
+        let marker = base.file_header().marker.clone();
         let path = base.path().to_owned();
         Self { marker, path, bytes: base.file_bytes() }
     }
@@ -60,7 +60,7 @@ impl BaseReader {
     /// Returns the log index and digest of the state in the file.
     #[must_use]
     pub fn marker(&self) -> &Marker {
-        &self.reader.head().marker
+        &self.reader.file_header().marker
     }
 
     /// Returns the next page of rows. Returns `None` at the end, once the whole file is verified.
@@ -79,15 +79,15 @@ impl BaseReader {
     pub fn verify(disk: &dyn Disk, path: &Path) -> Result<u64, StateError> {
         let mut reader = Self::open(disk, path)?;
         let mut rows = 0;
-        let mut sum = 0_u128;
+        let mut digest_sum = 0_u128;
         while let Some(page) = reader.next_rows()? {
             for (key, value) in &page {
-                sum = sum.wrapping_add(row_digest(key, value));
+                digest_sum = digest_sum.wrapping_add(row_digest(key, value));
                 rows += 1;
             }
         }
 
-        reader.marker().check(sum)?;
+        reader.marker().check(digest_sum)?;
         Ok(rows)
     }
 }
@@ -104,13 +104,13 @@ pub(super) fn write(
     disk: &dyn Disk,
     dir: &Path,
     marker: &Marker,
-    older: &Frames,
+    previous_base: &Frames,
     mut changes: RedoFiles<'_>,
     should_continue: &dyn Fn() -> Result<bool, StateError>,
 ) -> Result<Option<Frames>, StateError> {
     let path = base_path(dir, marker.index);
     let mut builder = BaseBuilder::new(disk, &path, marker)?;
-    match builder.write(older, &mut changes, should_continue) {
+    match builder.write(previous_base, &mut changes, should_continue) {
         Ok(true) => builder.finish(&path, marker).map(Some),
         Ok(false) => builder.writer.abandon().map(|()| None),
         Err(error) => {
@@ -149,8 +149,8 @@ struct BaseBuilder<'d> {
 
 impl<'d> BaseBuilder<'d> {
     fn new(disk: &'d dyn Disk, path: &Path, marker: &Marker) -> Result<Self, StateError> {
-        let head = FileHeader { marker: marker.clone(), previous: None };
-        let writer = Writer::create(disk, path, Kind::Base, &head)?;
+        let file_header = FileHeader { marker: marker.clone(), previous_index: None };
+        let writer = Writer::create(disk, path, Kind::Base, &file_header)?;
         Ok(Self {
             writer,
             frames: Directory::default(),
@@ -254,9 +254,9 @@ impl<'d> BaseBuilder<'d> {
     }
 
     fn close_frame(&mut self) -> Result<(), StateError> {
-        let closed = self.writer.close_frame()?;
+        let closed_frame = self.writer.close_frame()?;
         if let Some((first_key, summary)) =
-            closed.and_then(|location| self.open_frame.finish(location))
+            closed_frame.and_then(|location| self.open_frame.finish(location))
         {
             self.frames.insert(first_key, Frame::new(summary));
         }

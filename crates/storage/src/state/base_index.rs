@@ -58,7 +58,7 @@ impl State {
     /// # Errors
     /// Corruption and I/O errors stop the store. A full disk does not.
     pub fn maintain_base(&self) -> Result<(), StateError> {
-        let Some(_building) = self.inner.building.try_lock() else { return Ok(()) };
+        let Some(_building) = self.inner.base_build_lock.try_lock() else { return Ok(()) };
         let base = self.layers().base();
         let result = match base.info() {
             Some(info) if self.lacks_index(&base) => write(&self.inner.location, &base, info),
@@ -83,8 +83,8 @@ impl State {
 /// which contains a checksum of all preceding bytes. An index file therefore matches only the exact
 /// base file that it was built from.
 fn index_header(base: &Reader) -> Result<FileHeader, StateError> {
-    let marker = Marker { opaque: base.last_frame()?, ..base.head().marker };
-    Ok(FileHeader { marker, previous: None })
+    let marker = Marker { opaque: base.last_frame()?, ..base.file_header().marker };
+    Ok(FileHeader { marker, previous_index: None })
 }
 
 fn write(location: &Location, base: &Frames, info: &BaseInfo) -> Result<(), StateError> {
@@ -96,8 +96,8 @@ fn write(location: &Location, base: &Frames, info: &BaseInfo) -> Result<(), Stat
     check_free_space(disk, &location.dir, info.bytes / 8 * 9)
         .map_err(disk_error("write", &path))?;
 
-    let head = index_header(&Reader::open(disk, &info.path, Kind::Base)?)?;
-    let mut writer = Writer::create(disk, &path, Kind::Index, &head)?;
+    let file_header = index_header(&Reader::open(disk, &info.path, Kind::Base)?)?;
+    let mut writer = Writer::create(disk, &path, Kind::Index, &file_header)?;
     let frames = base.frames();
     for slot in frames.iter_from(b"") {
         let value = encode(&frames[slot].summary);
@@ -117,7 +117,7 @@ pub(super) fn read(location: &Location, index: u64) -> Result<Frames, StateError
     let path = index_path(&location.dir, index);
     let base = Reader::open(disk, &base_path(&location.dir, index), Kind::Base)?;
     let mut reader = Reader::open(disk, &path, Kind::Index)?;
-    if *reader.head() != index_header(&base)? {
+    if *reader.file_header() != index_header(&base)? {
         return Err(StateError::Damaged { path, reason: "it belongs to another base file".into() });
     }
 
@@ -134,28 +134,28 @@ pub(super) fn read(location: &Location, index: u64) -> Result<Frames, StateError
     Ok(frames)
 }
 
-fn encode(FrameSummary { location, rows, digest, keys }: &FrameSummary) -> Vec<u8> {
-    let mut value = Vec::with_capacity(FIXED_BYTES + size_of_val(keys.words()));
+fn encode(FrameSummary { location, rows, digest, key_filter }: &FrameSummary) -> Vec<u8> {
+    let mut value = Vec::with_capacity(FIXED_BYTES + size_of_val(key_filter.words()));
     value.put_u64(location.offset);
-    value.put_u32(location.stored as u32);
-    value.put_u32(location.raw as u32);
+    value.put_u32(location.stored_len as u32);
+    value.put_u32(location.uncompressed_len as u32);
     value.put_u64(*rows);
     value.put_u128(*digest);
-    keys.words().iter().for_each(|word| value.put_u64(*word));
+    key_filter.words().iter().for_each(|word| value.put_u64(*word));
     value
 }
 
 fn decode(mut value: Bytes) -> Option<FrameSummary> {
     // The filter must consist of one or more whole 64-bit words.
     let (words @ [_, ..], []) = value.get(FIXED_BYTES..)?.as_chunks() else { return None };
-    let keys =
+    let key_filter =
         BloomFilter::from_words(words.iter().map(|word| u64::from_be_bytes(*word)).collect());
 
     let offset = value.get_u64();
-    let stored = value.get_u32() as usize;
-    let raw = value.get_u32() as usize;
-    let location = FrameLocation { offset, stored, raw };
-    Some(FrameSummary { location, rows: value.get_u64(), digest: value.get_u128(), keys })
+    let stored_len = value.get_u32() as usize;
+    let uncompressed_len = value.get_u32() as usize;
+    let location = FrameLocation { offset, stored_len, uncompressed_len };
+    Some(FrameSummary { location, rows: value.get_u64(), digest: value.get_u128(), key_filter })
 }
 
 #[cfg(test)]
@@ -170,9 +170,13 @@ mod tests {
     #[test]
     fn frame_summary_encoding_is_stable() {
         let hashes: Vec<_> = (0..6).map(|key| hash(&[key])).collect();
-        let location = FrameLocation { offset: 1, stored: 2, raw: 3 };
-        let summary =
-            FrameSummary { location, rows: 6, digest: 5, keys: BloomFilter::from_hashes(&hashes) };
+        let location = FrameLocation { offset: 1, stored_len: 2, uncompressed_len: 3 };
+        let summary = FrameSummary {
+            location,
+            rows: 6,
+            digest: 5,
+            key_filter: BloomFilter::from_hashes(&hashes),
+        };
         let golden = "\
             00000000000000010000000200000003000000000000000600000000000000000000000000000005\
             8104a0004a000000a808581e08080000";

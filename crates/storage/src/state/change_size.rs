@@ -36,74 +36,84 @@ pub(super) struct ChangeSizeTracker {
     /// The sequence number of the last write that the base file contains.
     last_base_write: WriteNumber,
     /// The checkpoints since the base file, oldest first, including one that is being written.
-    closed: VecDeque<CheckpointSize>,
+    checkpoint_sizes: VecDeque<CheckpointSize>,
     /// The size of the writes that belong to no checkpoint yet.
-    open: ChangeSize,
+    size_since_checkpoint: ChangeSize,
 }
 
 /// Tracks how much memory the rows that one checkpoint wrote still take. A row stops counting when
 /// a later write replaces it.
 struct CheckpointSize {
     /// The sequence number of the last write that this checkpoint contains.
-    last: WriteNumber,
+    last_write: WriteNumber,
     /// The current size.
     now: ChangeSize,
     /// The value of `now` at the moment when the latest checkpoint began.
-    frozen: ChangeSize,
+    size_at_checkpoint_start: ChangeSize,
     /// The value of `now` at the beginning of the latest checkpoint that has been completely
     /// written to disk.
-    written: ChangeSize,
+    size_on_disk: ChangeSize,
 }
 
 impl ChangeSizeTracker {
     /// Adds the size of a write to the total. If the write replaces a row that is newer than the
     /// base file, subtracts the old row's size from the checkpoint that wrote it.
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>, replaced: Option<ReplacedRow>) {
-        self.open =
-            self.open.combine(ChangeSize::from_row(key, value.map(<[u8]>::len)), |a, b| a + b);
+        self.size_since_checkpoint = self
+            .size_since_checkpoint
+            .combine(ChangeSize::from_row(key, value.map(<[u8]>::len)), |a, b| a + b);
 
-        if let Some(old) = replaced.filter(|old| old.number > self.last_base_write) {
-            let index = self.closed.partition_point(|checkpoint| checkpoint.last < old.number);
-            let amount =
-                self.closed.get_mut(index).map_or(&mut self.open, |checkpoint| &mut checkpoint.now);
-            *amount = amount.combine(ChangeSize::from_row(key, old.value_bytes), |a, b| a - b);
+        if let Some(old) = replaced.filter(|old| old.write_number > self.last_base_write) {
+            let index = self
+                .checkpoint_sizes
+                .partition_point(|checkpoint| checkpoint.last_write < old.write_number);
+            let affected_size = self
+                .checkpoint_sizes
+                .get_mut(index)
+                .map_or(&mut self.size_since_checkpoint, |checkpoint| &mut checkpoint.now);
+            *affected_size =
+                affected_size.combine(ChangeSize::from_row(key, old.value_bytes), |a, b| a - b);
         }
     }
 
     /// Records that a checkpoint has begun, which contains the writes up to the sequence number
     /// `last`.
-    pub(super) fn record_freeze(&mut self, last: WriteNumber) {
-        self.closed.iter_mut().for_each(|checkpoint| checkpoint.frozen = checkpoint.now);
-        let now = std::mem::take(&mut self.open);
-        self.closed.push_back(CheckpointSize {
-            last,
+    pub(super) fn record_freeze(&mut self, last_write: WriteNumber) {
+        self.checkpoint_sizes
+            .iter_mut()
+            .for_each(|checkpoint| checkpoint.size_at_checkpoint_start = checkpoint.now);
+        let now = std::mem::take(&mut self.size_since_checkpoint);
+        self.checkpoint_sizes.push_back(CheckpointSize {
+            last_write,
             now,
-            frozen: now,
-            written: ChangeSize::default(),
+            size_at_checkpoint_start: now,
+            size_on_disk: ChangeSize::default(),
         });
     }
 
     pub(super) fn record_checkpoint(&mut self) {
-        self.closed.iter_mut().for_each(|checkpoint| checkpoint.written = checkpoint.frozen);
+        self.checkpoint_sizes
+            .iter_mut()
+            .for_each(|checkpoint| checkpoint.size_on_disk = checkpoint.size_at_checkpoint_start);
     }
 
     /// Records that a base contains all writes up to `last_base_write`.
     pub(super) fn record_base(&mut self, last_base_write: WriteNumber) {
         self.last_base_write = last_base_write;
-        self.closed.retain(|checkpoint| checkpoint.last > last_base_write);
+        self.checkpoint_sizes.retain(|checkpoint| checkpoint.last_write > last_base_write);
     }
 
     /// Returns the size of the rows that were written or removed between the base file and the last
     /// checkpoint.
-    pub(super) fn checkpointed(&self) -> ChangeSize {
-        self.closed.iter().fold(ChangeSize::default(), |sum, checkpoint| {
-            sum.combine(checkpoint.written, |a, b| a + b)
+    pub(super) fn checkpointed_size(&self) -> ChangeSize {
+        self.checkpoint_sizes.iter().fold(ChangeSize::default(), |sum, checkpoint| {
+            sum.combine(checkpoint.size_on_disk, |a, b| a + b)
         })
     }
 
     /// Returns the number of checkpoints since the base. All checkpoints from before startup count
     /// as one.
-    pub(super) fn checkpoints(&self) -> usize {
-        self.closed.len()
+    pub(super) fn checkpoint_count(&self) -> usize {
+        self.checkpoint_sizes.len()
     }
 }

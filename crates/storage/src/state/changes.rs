@@ -15,13 +15,13 @@ use super::view::tables_error;
 
 /// Static storage for every one-byte value, so that such values need no allocation.
 static SINGLE_BYTE_VALUES: [u8; 256] = {
-    let mut all = [0; 256];
+    let mut all_byte_values = [0; 256];
     let mut byte = 0;
     while byte < 256 {
-        all[byte] = byte as u8;
+        all_byte_values[byte] = byte as u8;
         byte += 1;
     }
-    all
+    all_byte_values
 };
 
 /// Maximum number of rows that a log entry may read when it is applied on a thread that must not
@@ -124,9 +124,9 @@ impl ReadTables for Changes {
         to: &[u8],
         rows_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, TablesError> {
-        let pending = Some(&self.writes);
+        let pending_writes = Some(&self.writes);
         let scan = |layers: &Layers, rows_max, read_mode| {
-            layers.scan(pending, from, to, rows_max, read_mode)
+            layers.scan(pending_writes, from, to, rows_max, read_mode)
         };
         self.read(rows_max, scan, Vec::len)
     }
@@ -170,13 +170,14 @@ mod tests {
     fn state_with_rows(options: StateOptions, rows: u64) -> (State, u128) {
         let (state, _) = State::open(Arc::new(MemDisk::new()), Path::new("/s"), options).unwrap();
         let mut changes = state.begin().unwrap();
-        let mut sum = 0_u128;
+        let mut digest_sum = 0_u128;
         for (key, value) in (0..rows).map(row) {
-            sum = sum.wrapping_add(jeton_core::tables::digest::row_digest(&key, &value));
+            digest_sum =
+                digest_sum.wrapping_add(jeton_core::tables::digest::row_digest(&key, &value));
             changes.put(key, value);
         }
-        changes.commit(marker(1, sum));
-        (state, sum)
+        changes.commit(marker(1, digest_sum));
+        (state, digest_sum)
     }
 
     #[test]
@@ -187,12 +188,18 @@ mod tests {
             found.map(|found| found.len()).ok()
         };
 
-        let nonblocking = state.try_begin().unwrap();
-        assert_eq!((scan(&nonblocking, 500), nonblocking.would_block()), (Some(500), false));
-        assert_eq!((scan(&nonblocking, 2_000), nonblocking.would_block()), (None, true));
+        let nonblocking_changes = state.try_begin().unwrap();
+        assert_eq!(
+            (scan(&nonblocking_changes, 500), nonblocking_changes.would_block()),
+            (Some(500), false)
+        );
+        assert_eq!(
+            (scan(&nonblocking_changes, 2_000), nonblocking_changes.would_block()),
+            (None, true)
+        );
 
         // With `begin` instead of `try_begin`, a log entry may read any number of rows.
-        drop(nonblocking);
+        drop(nonblocking_changes);
         assert_eq!(scan(&state.begin().unwrap(), 2_000), Some(2_000));
     }
 
@@ -205,9 +212,9 @@ mod tests {
 
         let is_only_on_disk = |number: &u64| {
             let changes = state.try_begin().unwrap();
-            let failed = changes.get(&row(*number).0).is_err();
-            assert_eq!(failed, changes.would_block());
-            failed
+            let read_failed = changes.get(&row(*number).0).is_err();
+            assert_eq!(read_failed, changes.would_block());
+            read_failed
         };
         let number = (0..8_000).find(is_only_on_disk).expect("most rows are only on disk");
 

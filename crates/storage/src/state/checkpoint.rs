@@ -55,34 +55,34 @@ impl State {
     /// If the disk is full ([`StateError::is_disk_full`]), nothing is lost and the caller may try
     /// again. Any other error stops the store.
     pub fn checkpoint(&self, wait_for_log: WaitForLog<'_>) -> Result<Option<Marker>, StateError> {
-        let mut durable = self.inner.durable.lock();
-        self.inner.gate.check()?;
+        let mut durable_marker = self.inner.durable_marker.lock();
+        self.inner.backpressure_gate.check()?;
 
-        let Some(mut frozen) = self.freeze(durable.as_ref()) else {
+        let Some(mut frozen) = self.freeze(durable_marker.as_ref()) else {
             // Nothing needs to be written. Clear the disk-full flag in case an earlier checkpoint
             // set it: a snapshot from another node may have made that checkpoint unnecessary.
-            self.inner.gate.set_disk_full(false);
-            return Ok(durable.clone());
+            self.inner.backpressure_gate.set_disk_full(false);
+            return Ok(durable_marker.clone());
         };
 
-        let previous = durable.as_ref().map(|marker| marker.index);
-        let write_result = self.write_redo(previous, &frozen, wait_for_log);
-        let full = write_result.as_ref().is_err_and(|error| error.is_disk_full());
+        let previous_index = durable_marker.as_ref().map(|marker| marker.index);
+        let write_result = self.write_redo(previous_index, &frozen, wait_for_log);
+        let is_disk_full = write_result.as_ref().is_err_and(|error| error.is_disk_full());
         // Log changes of the disk-full state only at debug level. A higher layer alerts the
         // operator if the disk stays full.
-        if self.inner.gate.set_disk_full(full) {
-            tracing::debug!(full, "the disk-full status of checkpoints has changed");
+        if self.inner.backpressure_gate.set_disk_full(is_disk_full) {
+            tracing::debug!(full = is_disk_full, "the disk-full status of checkpoints has changed");
         }
         let bytes = write_result.map_err(|error| self.stop_on_error(error))?;
 
         // The redo file is durable: advance the checkpoint, and free the overlay.
         self.checkpoint_sled(&frozen);
-        *durable = Some(frozen.marker.clone());
-        self.inner.checkpointed.store(frozen.marker.index, Ordering::Release);
+        *durable_marker = Some(frozen.marker.clone());
+        self.inner.checkpointed_index.store(frozen.marker.index, Ordering::Release);
         self.inner.redo_bytes.fetch_add(bytes, Ordering::AcqRel);
         self.inner.layers.write().release_frozen(&mut frozen);
         self.update_accounting();
-        Ok(durable.clone())
+        Ok(durable_marker.clone())
     }
 
     /// Returns whether a new base file should be built. That is the case if:
@@ -110,7 +110,7 @@ impl State {
     pub fn base_due_percent(&self) -> usize {
         let layers = self.layers();
         let base_raw_bytes = layers.base().raw_bytes();
-        let changes = layers.changes();
+        let changes = layers.checkpointed_change_size();
         let redo_bytes = self.inner.redo_bytes.load(Ordering::Acquire) as usize;
         let memory_bytes = self.inner.options.memory_bytes;
 
@@ -120,7 +120,7 @@ impl State {
         let percent = |bytes: usize, limit: usize| bytes * 100 / limit.max(1);
         percent(changes.cold_bytes, (base_raw_bytes / COLD_BYTES_DIVISOR).max(COLD_BYTES_MIN))
             .max(percent(changes.bytes, memory_bytes / 4))
-            .max(percent(layers.checkpoints(), (memory_bytes / MEMORY_PER_REDO_FILE).max(32)))
+            .max(percent(layers.checkpoint_count(), (memory_bytes / MEMORY_PER_REDO_FILE).max(32)))
             .max(percent(
                 redo_bytes,
                 base_raw_bytes
@@ -143,7 +143,7 @@ impl State {
     /// automatically.
     #[must_use]
     pub fn disk_full(&self) -> bool {
-        self.inner.gate.disk_full()
+        self.inner.backpressure_gate.disk_full()
     }
 
     /// Writes the state of the last checkpoint to a base file. Returns `None` if there was no
@@ -155,12 +155,13 @@ impl State {
     /// restarted, which rebuilds the rows from files. Every error stops the store, except a full
     /// disk ([`StateError::is_disk_full`]), which is detected before anything is written.
     pub fn build_base(&self) -> Result<Option<BaseInfo>, StateError> {
-        let _building = self.inner.building.lock();
-        self.inner.gate.check()?;
-        let Some(target) = self.inner.durable.lock().clone() else { return Ok(None) };
-        let is_current = self.base().is_some_and(|base| base.marker.index >= target.index)
+        let _building = self.inner.base_build_lock.lock();
+        self.inner.backpressure_gate.check()?;
+        let Some(target_marker) = self.inner.durable_marker.lock().clone() else { return Ok(None) };
+        let is_current = self.base().is_some_and(|base| base.marker.index >= target_marker.index)
             && !self.inner.has_outdated_encryption.load(Ordering::Acquire);
-        let is_built = is_current || self.build().map_err(|error| self.stop_on_error(error))?;
+        let is_built = is_current
+            || self.build_base_from_redo_files().map_err(|error| self.stop_on_error(error))?;
         Ok(self.base().filter(|_| is_built))
     }
 
@@ -171,11 +172,15 @@ impl State {
     fn ensure_free_space(&self) -> Result<(), StateError> {
         let disk = self.inner.location.disk.as_ref();
         let dir = self.inner.location.dir.as_path();
-        let needed = next_base_bytes(&self.layers());
+        let needed_bytes = next_base_bytes(&self.layers());
 
-        let Err(disk_full_error) = disk::check_free_space(disk, dir, needed) else { return Ok(()) };
+        let Err(disk_full_error) = disk::check_free_space(disk, dir, needed_bytes) else {
+            return Ok(());
+        };
         let bytes = self.inner.fallback_bytes.load(Ordering::Acquire);
-        if bytes == 0 || disk::check_free_space(disk, dir, needed.saturating_sub(bytes)).is_err() {
+        if bytes == 0
+            || disk::check_free_space(disk, dir, needed_bytes.saturating_sub(bytes)).is_err()
+        {
             return Err(disk_error("write the next base file in", dir)(disk_full_error));
         }
 
@@ -190,7 +195,7 @@ impl State {
     /// # Errors
     /// Any I/O error. The store keeps running unless the newest base can't be read.
     pub fn remove_older_files(&self) -> Result<(), StateError> {
-        let _building = self.inner.building.lock();
+        let _building = self.inner.base_build_lock.lock();
         let disk = self.inner.location.disk.as_ref();
         let dir = self.inner.location.dir.as_path();
         self.check_rest_of_base().map_err(|error| self.stop_on_error(error))?;
@@ -224,8 +229,8 @@ impl State {
 
     fn fallback_files(&self) -> Result<Vec<(PathBuf, u64)>, StateError> {
         let location = &self.inner.location;
-        let Some(newest) = self.base() else { return Ok(Vec::new()) };
-        files::fallback_files(location.disk.as_ref(), &location.dir, newest.marker.index)
+        let Some(newest_base) = self.base() else { return Ok(Vec::new()) };
+        files::fallback_files(location.disk.as_ref(), &location.dir, newest_base.marker.index)
     }
 
     /// Recomputes two totals: the size of the older files that are kept in case the base file is
@@ -243,14 +248,14 @@ impl State {
 
     /// Builds a new base from the current base and the redo files up to the last checkpoint.
     /// Returns `false` if there is no checkpoint, or if an install has aborted the build.
-    fn build(&self) -> Result<bool, StateError> {
+    fn build_base_from_redo_files(&self) -> Result<bool, StateError> {
         self.ensure_free_space()?;
         // Hold `durable_marker`, so that no checkpoint completes while these values are read.
         let (marker, checkpointed, rows) = {
-            let durable = self.inner.durable.lock();
-            let Some(marker) = durable.clone() else { return Ok(false) };
+            let durable_marker = self.inner.durable_marker.lock();
+            let Some(marker) = durable_marker.clone() else { return Ok(false) };
             let layers = self.layers();
-            (marker, layers.checkpointed(), Arc::clone(layers.rows()))
+            (marker, layers.last_checkpointed_write(), Arc::clone(layers.rows()))
         };
 
         let disk = self.inner.location.disk.as_ref();
@@ -259,8 +264,8 @@ impl State {
             if !self.inner.is_overdue.load(Ordering::Relaxed) {
                 background::maybe_yield();
             }
-            self.inner.gate.check()?;
-            Ok(!self.inner.installing.load(Ordering::Acquire))
+            self.inner.backpressure_gate.check()?;
+            Ok(!self.inner.is_installing_base.load(Ordering::Acquire))
         };
 
         let old_base_index = self.base().map(|base| base.marker.index);
@@ -274,7 +279,7 @@ impl State {
 
         // Switch reads over to the new base.
         self.inner.layers.write().record_base(checkpointed);
-        rows.rebase(new_base, checkpointed, || matches!(should_continue(), Ok(true)))?;
+        rows.switch_to_base(new_base, checkpointed, || matches!(should_continue(), Ok(true)))?;
         self.update_accounting();
 
         // The state can now be rebuilt from the previous base file if the new one is corrupt. The
@@ -295,7 +300,7 @@ impl State {
     /// `None` if nothing has changed.
     fn freeze(&self, durable: Option<&Marker>) -> Option<Arc<FrozenOverlay>> {
         let mut layers = self.inner.layers.write();
-        if let Some(frozen) = layers.frozen() {
+        if let Some(frozen) = layers.frozen_overlay() {
             return Some(Arc::clone(frozen));
         }
         if layers.marker() == durable {
@@ -328,7 +333,7 @@ impl State {
     /// Stops the store unless `error` only reports a full disk, and returns `error`.
     pub(super) fn stop_on_error(&self, error: StateError) -> StateError {
         if !error.is_disk_full() {
-            self.inner.gate.stop(&error);
+            self.inner.backpressure_gate.stop(&error);
         }
 
         // If the error reports corruption, remove the base file's index file. The next start must

@@ -67,7 +67,7 @@ impl Drop for Checkpointer {
     fn drop(&mut self) {
         *self.state.inner.inline_sync_log.lock() = None;
         self.stop.store(true, Ordering::Release);
-        self.state.inner.gate.wake();
+        self.state.inner.backpressure_gate.wake();
         if let Some(thread) = self.thread.lock().take()
             && thread.join().is_err()
         {
@@ -81,7 +81,7 @@ impl State {
     /// in use.
     pub(super) fn run_inline_checkpoint(&self) -> Result<(), StateError> {
         let Some(sync_log) = self.inner.inline_sync_log.lock().clone() else { return Ok(()) };
-        if !self.inner.gate.is_checkpoint_due() {
+        if !self.inner.backpressure_gate.is_checkpoint_due() {
             return Ok(());
         }
 
@@ -107,26 +107,28 @@ impl Drop for StopStoreOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let error = StateError::Stopped("the checkpointer panicked".to_owned());
-            self.0.inner.gate.stop(&error);
+            self.0.inner.backpressure_gate.stop(&error);
         }
     }
 }
 
 fn run(state: &State, sync_log: &SyncLog, stop: &AtomicBool) {
     let _guard = StopStoreOnPanic(state);
-    let gate = &state.inner.gate;
+    let backpressure_gate = &state.inner.backpressure_gate;
     loop {
-        gate.wait_due(IDLE_TIMEOUT);
-        if stop.load(Ordering::Acquire) || gate.check().is_err() {
+        backpressure_gate.wait_due(IDLE_TIMEOUT);
+        if stop.load(Ordering::Acquire) || backpressure_gate.check().is_err() {
             return;
         }
-        if !gate.is_checkpoint_due() {
+        if !backpressure_gate.is_checkpoint_due() {
             continue;
         }
 
         match state.checkpoint(sync_log.as_ref()) {
             Ok(_) => {}
-            Err(error) if error.is_disk_full() => gate.wait_for_change(DISK_FULL_RETRY_INTERVAL),
+            Err(error) if error.is_disk_full() => {
+                backpressure_gate.wait_for_change(DISK_FULL_RETRY_INTERVAL)
+            }
             Err(error) => {
                 let cause: &dyn Error = &error;
                 tracing::error!(cause, "the checkpoint failed: this node accepts no more writes");

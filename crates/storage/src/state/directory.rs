@@ -35,7 +35,7 @@ pub(super) struct Slot {
 pub(super) struct Directory<T> {
     /// The first 32 bytes of the key at which each group starts. A lookup searches them to find the
     /// group of a key.
-    starts: Vec<KeyStart>,
+    group_start_keys: Vec<KeyStart>,
     groups: Vec<Group<T>>,
 }
 
@@ -44,14 +44,14 @@ struct Group<T> {
     prefix_len: usize,
     /// For each lower bound, the first bytes after the shared prefix as an integer. A search
     /// compares these hints first, and needs the full keys only if they are equal.
-    hints: Vec<u32>,
+    abbreviated_keys: Vec<u32>,
     lower_bounds: Vec<Box<[u8]>>,
     parts: Vec<T>,
 }
 
 impl<T> Default for Directory<T> {
     fn default() -> Self {
-        Self { starts: Vec::new(), groups: Vec::new() }
+        Self { group_start_keys: Vec::new(), groups: Vec::new() }
     }
 }
 
@@ -78,14 +78,15 @@ fn find_floor_index<H: Ord>(hints: &[H], hint: &H, is_before: impl Fn(usize) -> 
 impl<T> Directory<T> {
     /// Returns the location of the key range that contains `key`, or `None` if there are no ranges.
     pub(super) fn find(&self, key: &[u8]) -> Option<Slot> {
-        let group = find_floor_index(&self.starts, &key_start(key), |group_index| {
+        let group = find_floor_index(&self.group_start_keys, &key_start(key), |group_index| {
             *self.groups[group_index].lower_bounds[0] <= *key
         });
-        let Group { prefix_len, hints, lower_bounds, .. } = self.groups.get(group)?;
-        let index =
-            find_floor_index(hints, &leading_bytes_as_u32(&key[*prefix_len..]), |part_index| {
-                *lower_bounds[part_index] <= *key
-            });
+        let Group { prefix_len, abbreviated_keys, lower_bounds, .. } = self.groups.get(group)?;
+        let index = find_floor_index(
+            abbreviated_keys,
+            &leading_bytes_as_u32(&key[*prefix_len..]),
+            |part_index| *lower_bounds[part_index] <= *key,
+        );
         Some(Slot { group, index })
     }
 
@@ -129,7 +130,9 @@ impl<T> Directory<T> {
             // index's memory would be unused.
             group.parts.reserve_exact(GROUP_PARTS_MAX / 8);
         }
-        group.hints.insert(index, leading_bytes_as_u32(&lower_bound[group.prefix_len..]));
+        group
+            .abbreviated_keys
+            .insert(index, leading_bytes_as_u32(&lower_bound[group.prefix_len..]));
         group.lower_bounds.insert(index, lower_bound);
         group.parts.insert(index, part);
 
@@ -149,7 +152,7 @@ impl<T> Directory<T> {
     /// keys, so the first range must not be removed.
     pub(super) fn remove(&mut self, Slot { group: group_index, index }: Slot) -> T {
         let group = &mut self.groups[group_index];
-        group.hints.remove(index);
+        group.abbreviated_keys.remove(index);
         group.lower_bounds.remove(index);
         let part = group.parts.remove(index);
         if index > 0 {
@@ -160,9 +163,9 @@ impl<T> Directory<T> {
         // previous group's keys may therefore share a shorter prefix, so its search hints must be
         // rebuilt.
         if let Some(lower_bound) = group.lower_bounds.first() {
-            self.starts[group_index] = key_start(lower_bound);
+            self.group_start_keys[group_index] = key_start(lower_bound);
         } else {
-            self.starts.remove(group_index);
+            self.group_start_keys.remove(group_index);
             self.groups.remove(group_index);
         }
         self.rebuild_hints(group_index - 1);
@@ -170,9 +173,11 @@ impl<T> Directory<T> {
     }
 
     fn insert_group(&mut self, group_index: usize, lower_bounds: Vec<Box<[u8]>>, parts: Vec<T>) {
-        self.starts.insert(group_index, key_start(&lower_bounds[0]));
-        self.groups
-            .insert(group_index, Group { prefix_len: 0, hints: Vec::new(), lower_bounds, parts });
+        self.group_start_keys.insert(group_index, key_start(&lower_bounds[0]));
+        self.groups.insert(
+            group_index,
+            Group { prefix_len: 0, abbreviated_keys: Vec::new(), lower_bounds, parts },
+        );
         self.rebuild_hints(group_index);
     }
 
@@ -187,9 +192,11 @@ impl<T> Directory<T> {
         };
 
         let group = &mut self.groups[group_index];
-        if (group.prefix_len, group.hints.len()) != (prefix_len, group.lower_bounds.len()) {
+        if (group.prefix_len, group.abbreviated_keys.len())
+            != (prefix_len, group.lower_bounds.len())
+        {
             group.prefix_len = prefix_len;
-            group.hints = group
+            group.abbreviated_keys = group
                 .lower_bounds
                 .iter()
                 .map(|lower_bound| leading_bytes_as_u32(&lower_bound[prefix_len..]))
@@ -235,8 +242,8 @@ mod tests {
         ) {
             // A `Directory` requires that the range with the smallest start key is inserted first,
             // and is never removed.
-            let least = (0..edges.len()).min_by_key(|at| &edges[*at]).unwrap();
-            edges.swap(0, least);
+            let lowest_edge_index = (0..edges.len()).min_by_key(|at| &edges[*at]).unwrap();
+            edges.swap(0, lowest_edge_index);
             let mut directory = Directory::default();
             edges.iter().for_each(|edge| directory.insert(edge[..].into(), edge.clone()));
 

@@ -27,13 +27,13 @@ pub(super) const SLED_DIR: &str = "rows-999999";
 /// log index from the file's name.
 #[derive(Debug, Default)]
 pub(super) struct StateFiles {
-    pub(super) redos: Vec<u64>,
-    pub(super) bases: Vec<u64>,
+    pub(super) redo_indexes: Vec<u64>,
+    pub(super) base_indexes: Vec<u64>,
     pub(super) indexes: Vec<u64>,
-    pub(super) incoming: Vec<u64>,
+    pub(super) incoming_base_indexes: Vec<u64>,
     /// The numbers of the `rows-` directories that early releases wrote.
-    pub(super) generations: Vec<u64>,
-    pub(super) unfinished: Vec<String>,
+    pub(super) legacy_dir_numbers: Vec<u64>,
+    pub(super) unfinished_files: Vec<String>,
 }
 
 pub(super) fn redo_path(dir: &Path, index: u64) -> PathBuf {
@@ -56,13 +56,13 @@ pub(super) fn incoming_path(dir: &Path, index: u64) -> PathBuf {
 }
 
 /// Lists the files in the state's directory by kind. Ignores unknown names.
-pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<StateFiles, StateError> {
+pub(super) fn list_state_files(disk: &dyn Disk, dir: &Path) -> Result<StateFiles, StateError> {
     let mut files = StateFiles::default();
     for name in disk.list(dir).map_err(disk_error("list", dir))? {
         if let Some(stem) = name.strip_suffix(".tmp") {
             match stem.strip_prefix("index-").and_then(|number| number.parse().ok()) {
                 Some(number) => files.indexes.push(number),
-                None => files.unfinished.push(name),
+                None => files.unfinished_files.push(name),
             }
             continue;
         }
@@ -70,16 +70,20 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<StateFiles, StateError
         let Some((kind, number)) = name.split_once('-') else { continue };
         let Ok(number) = number.parse() else { continue };
         match kind {
-            "redo" => files.redos.push(number),
-            "base" => files.bases.push(number),
-            "incoming" => files.incoming.push(number),
-            "rows" if name != SLED_DIR => files.generations.push(number),
+            "redo" => files.redo_indexes.push(number),
+            "base" => files.base_indexes.push(number),
+            "incoming" => files.incoming_base_indexes.push(number),
+            "rows" if name != SLED_DIR => files.legacy_dir_numbers.push(number),
             _ => {}
         }
     }
 
-    for numbers in [&mut files.redos, &mut files.bases, &mut files.incoming, &mut files.generations]
-    {
+    for numbers in [
+        &mut files.redo_indexes,
+        &mut files.base_indexes,
+        &mut files.incoming_base_indexes,
+        &mut files.legacy_dir_numbers,
+    ] {
         numbers.sort_unstable();
     }
     Ok(files)
@@ -89,17 +93,24 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<StateFiles, StateError
 /// files, all base files except the newest two, and the redo files that the second-newest base file
 /// already includes.
 pub(super) fn remove_obsolete(disk: &dyn Disk, dir: &Path) -> Result<(), StateError> {
-    let files = find(disk, dir)?;
+    let files = list_state_files(disk, dir)?;
     files.indexes.iter().try_for_each(|index| remove(disk, &index_path(dir, *index)))?;
 
-    let Some(previous_base) = files.bases.len().checked_sub(2).map(|index| files.bases[index])
+    let Some(previous_base) =
+        files.base_indexes.len().checked_sub(2).map(|index| files.base_indexes[index])
     else {
         return Ok(());
     };
-    let bases =
-        files.bases.iter().filter(|base| **base < previous_base).map(|base| base_path(dir, *base));
-    let redos =
-        files.redos.iter().filter(|redo| **redo <= previous_base).map(|redo| redo_path(dir, *redo));
+    let bases = files
+        .base_indexes
+        .iter()
+        .filter(|base| **base < previous_base)
+        .map(|base| base_path(dir, *base));
+    let redos = files
+        .redo_indexes
+        .iter()
+        .filter(|redo| **redo <= previous_base)
+        .map(|redo| redo_path(dir, *redo));
     bases.chain(redos).for_each(|path| remove_best_effort(disk, &path));
     Ok(())
 }
@@ -109,11 +120,15 @@ pub(super) fn remove_obsolete(disk: &dyn Disk, dir: &Path) -> Result<(), StateEr
 pub(super) fn fallback_files(
     disk: &dyn Disk,
     dir: &Path,
-    newest: u64,
+    newest_base: u64,
 ) -> Result<Vec<(PathBuf, u64)>, StateError> {
-    let files = find(disk, dir)?;
-    let bases = files.bases.iter().filter(|base| **base < newest).map(|base| base_path(dir, *base));
-    let redos = files.redos.iter().filter(|redo| **redo <= newest);
+    let files = list_state_files(disk, dir)?;
+    let bases = files
+        .base_indexes
+        .iter()
+        .filter(|base| **base < newest_base)
+        .map(|base| base_path(dir, *base));
+    let redos = files.redo_indexes.iter().filter(|redo| **redo <= newest_base);
     let paths = bases.chain(redos.map(|redo| redo_path(dir, *redo)));
     paths.map(|path| file_len(disk, &path).map(|bytes| (path, bytes))).collect()
 }
@@ -124,8 +139,9 @@ pub(super) fn redo_bytes(
     dir: &Path,
     base: Option<u64>,
 ) -> Result<u64, StateError> {
-    let later = find(disk, dir)?.redos.into_iter().filter(|redo| Some(*redo) > base);
-    later.map(|redo| file_len(disk, &redo_path(dir, redo))).sum()
+    let later_redo_files =
+        list_state_files(disk, dir)?.redo_indexes.into_iter().filter(|redo| Some(*redo) > base);
+    later_redo_files.map(|redo| file_len(disk, &redo_path(dir, redo))).sum()
 }
 
 fn file_len(disk: &dyn Disk, path: &Path) -> Result<u64, StateError> {
@@ -136,18 +152,18 @@ fn file_len(disk: &dyn Disk, path: &Path) -> Result<u64, StateError> {
 /// outdated encryption are removed and not counted: their transfers can't be resumed, and will
 /// start over.
 pub(super) fn has_outdated_encryption(disk: &dyn Disk, dir: &Path) -> Result<bool, StateError> {
-    let Some(encrypted) = disk.encryption() else { return Ok(false) };
-    let mut outdated = outdated_files(encrypted.inner(), dir, encrypted.keyring())
+    let Some(encrypted_disk) = disk.encryption() else { return Ok(false) };
+    let mut outdated_paths = outdated_files(encrypted_disk.inner(), dir, encrypted_disk.keyring())
         .map_err(disk_error("read", dir))?;
 
     let is_incoming = |path: &mut PathBuf| {
         let name = path.file_name().unwrap_or_default().as_encoded_bytes();
         name.starts_with(b"incoming-") || name.ends_with(b".part")
     };
-    for incoming in outdated.extract_if(.., is_incoming) {
+    for incoming in outdated_paths.extract_if(.., is_incoming) {
         remove(disk, &incoming)?;
     }
-    Ok(!outdated.is_empty())
+    Ok(!outdated_paths.is_empty())
 }
 
 /// Removes a file that is no longer needed, if it exists.

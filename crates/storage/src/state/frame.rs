@@ -26,7 +26,7 @@ pub(super) struct FrameSummary {
     /// The wrapping sum of the digests of the frame's rows.
     pub(super) digest: u128,
     /// A probabilistic filter of the frame's keys. It lets most reads of absent keys skip the disk.
-    pub(super) keys: BloomFilter,
+    pub(super) key_filter: BloomFilter,
 }
 
 impl FrameSummary {
@@ -38,8 +38,8 @@ impl FrameSummary {
     /// would produce the same size.
     pub(super) fn is_well_sized(&self) -> bool {
         let is_small_enough =
-            self.location.raw <= BASE_FRAME_BYTES * 4 || self.rows <= UNSPLIT_ROWS_MAX;
-        self.location.raw >= BASE_FRAME_BYTES / 4 && is_small_enough
+            self.location.uncompressed_len <= BASE_FRAME_BYTES * 4 || self.rows <= UNSPLIT_ROWS_MAX;
+        self.location.uncompressed_len >= BASE_FRAME_BYTES / 4 && is_small_enough
     }
 }
 
@@ -69,10 +69,10 @@ impl FrameSummaryBuilder {
     /// Returns `None` if no rows were added.
     pub(super) fn finish(&mut self, location: FrameLocation) -> Option<(Box<[u8]>, FrameSummary)> {
         let rows = self.hashes.len() as u64;
-        let keys = BloomFilter::from_hashes(&self.hashes);
+        let key_filter = BloomFilter::from_hashes(&self.hashes);
         self.hashes.clear();
         let digest = std::mem::take(&mut self.digest);
-        Some((self.first_key.take()?, FrameSummary { location, rows, digest, keys }))
+        Some((self.first_key.take()?, FrameSummary { location, rows, digest, key_filter }))
     }
 }
 
@@ -94,24 +94,24 @@ pub(super) struct Frame {
     pub(super) summary: FrameSummary,
     /// A [`FrameCacheState`], stored as a byte. Relaxed ordering suffices, because the table's lock
     /// orders all changes.
-    presence: AtomicU8,
+    cache_state: AtomicU8,
 }
 
 impl Frame {
     pub(super) fn new(summary: FrameSummary) -> Self {
-        Self { summary, presence: AtomicU8::new(FrameCacheState::New as u8) }
+        Self { summary, cache_state: AtomicU8::new(FrameCacheState::New as u8) }
     }
 
-    pub(super) fn presence(&self) -> FrameCacheState {
+    pub(super) fn cache_state(&self) -> FrameCacheState {
         let variants = [FrameCacheState::New, FrameCacheState::Loaded, FrameCacheState::Unloaded];
-        variants[usize::from(self.presence.load(Ordering::Relaxed))]
+        variants[usize::from(self.cache_state.load(Ordering::Relaxed))]
     }
 
     pub(super) fn set_presence(&self, presence: FrameCacheState) {
-        self.presence.store(presence as u8, Ordering::Relaxed);
+        self.cache_state.store(presence as u8, Ordering::Relaxed);
     }
 
     pub(super) fn is_loaded(&self) -> bool {
-        self.presence() == FrameCacheState::Loaded
+        self.cache_state() == FrameCacheState::Loaded
     }
 }

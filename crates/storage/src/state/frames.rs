@@ -41,7 +41,7 @@ pub(super) fn digest(frames: &Directory<Frame>) -> u128 {
 impl Frames {
     /// Wraps a base file whose frames are already known.
     pub(super) fn new(file: Arc<dyn DiskFile>, info: BaseInfo, frames: Directory<Frame>) -> Self {
-        let raw_bytes = frames.parts().map(|frame| frame.summary.location.raw).sum();
+        let raw_bytes = frames.parts().map(|frame| frame.summary.location.uncompressed_len).sum();
         Self { file: Some((file, info)), frames, raw_bytes, ..Self::default() }
     }
 
@@ -51,7 +51,7 @@ impl Frames {
         reader: &Reader,
         frames: Directory<Frame>,
     ) -> Result<Self, StateError> {
-        reader.head().marker.check(digest(&frames))?;
+        reader.file_header().marker.check(digest(&frames))?;
         Ok(Self::new(Arc::clone(reader.file()), BaseInfo::from_reader(reader), frames))
     }
 
@@ -149,27 +149,29 @@ impl Frames {
     }
 
     /// Reads a frame from the file and passes it to `decode`, which must verify its checksum.
-    fn fetch<T>(
+    fn read_and_decode<T>(
         &self,
         frame: &Frame,
         decode: impl FnOnce(Bytes) -> Result<T, RowsError>,
     ) -> Result<T, RowsError> {
         let Some((file, _)) = &self.file else { return Err(RowsError::Damaged("no base")) };
-        let stored = read_frame(file.as_ref(), frame.summary.location);
-        stored.and_then(decode).inspect_err(|_| self.invalidate_index())
+        let stored_frame = read_frame(file.as_ref(), frame.summary.location);
+        stored_frame.and_then(decode).inspect_err(|_| self.invalidate_index())
     }
 
     /// Reads and verifies a frame's bytes as they are stored in the file.
     pub(super) fn read_stored_bytes(&self, frame: &Frame) -> Result<Bytes, RowsError> {
-        self.fetch(frame, |stored| check_frame(&stored).map(|()| stored))
+        self.read_and_decode(frame, |stored| check_frame(&stored).map(|()| stored))
     }
 
     /// Reads and decompresses a frame's rows. If the read fails, schedules the frame for
     /// verification by [`Frames::check_next`], unless another verification is already pending.
     pub(super) fn payload(&self, slot: Slot) -> Result<Bytes, RowsError> {
-        self.fetch(&self.frames[slot], |stored| rows_in_frame(&stored)).inspect_err(|_| {
-            self.verification_cursor.lock().get_or_insert(slot);
-        })
+        self.read_and_decode(&self.frames[slot], |stored| rows_in_frame(&stored)).inspect_err(
+            |_| {
+                self.verification_cursor.lock().get_or_insert(slot);
+            },
+        )
     }
 
     /// Returns the key range of a frame. The frames' ranges cover the whole key space.

@@ -17,21 +17,22 @@ const GAP_TOMBSTONES_MIN: usize = 32;
 #[derive(Debug)]
 struct EmptyKeyRange {
     from: Bytes,
-    to: Bytes,
+    end_key: Bytes,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct EmptyKeyRanges {
-    gaps: Vec<EmptyKeyRange>,
+    empty_ranges: Vec<EmptyKeyRange>,
 }
 
 impl EmptyKeyRanges {
     /// Returns the key at which a scan of `from..to` may start. This is after `from` if `from` lies
     /// in a range that is known to contain no rows.
-    pub(super) fn skip(&self, from: &[u8], to: &[u8]) -> Bytes {
-        let enclosing_gap = self.gaps.iter().find(|gap| gap.from <= from && from < gap.to);
+    pub(super) fn skip_empty_range(&self, from: &[u8], to: &[u8]) -> Bytes {
+        let enclosing_gap =
+            self.empty_ranges.iter().find(|gap| gap.from <= from && from < gap.end_key);
         match enclosing_gap {
-            Some(gap) if gap.to < to => gap.to.clone(),
+            Some(gap) if gap.end_key < to => gap.end_key.clone(),
             Some(_) => Bytes::copy_from_slice(to),
             None => Bytes::copy_from_slice(from),
         }
@@ -45,30 +46,32 @@ impl EmptyKeyRanges {
         }
 
         // Extend an existing gap if the new range starts inside it or at its end.
-        if let Some(gap) = self.gaps.iter_mut().find(|gap| gap.from <= from && from <= gap.to) {
-            if gap.to < to {
-                gap.to = Bytes::copy_from_slice(to);
+        if let Some(gap) =
+            self.empty_ranges.iter_mut().find(|gap| gap.from <= from && from <= gap.end_key)
+        {
+            if gap.end_key < to {
+                gap.end_key = Bytes::copy_from_slice(to);
             }
             return;
         }
 
-        if self.gaps.len() == GAPS_MAX {
-            self.gaps.remove(0);
+        if self.empty_ranges.len() == GAPS_MAX {
+            self.empty_ranges.remove(0);
         }
-        self.gaps.push(EmptyKeyRange {
+        self.empty_ranges.push(EmptyKeyRange {
             from: Bytes::copy_from_slice(from),
-            to: Bytes::copy_from_slice(to),
+            end_key: Bytes::copy_from_slice(to),
         });
     }
 
     /// Records that a row was written to `key`. If `key` lies in a range that is remembered as
     /// empty, that range is shortened to end just before `key`.
     pub(super) fn record_write(&mut self, key: &[u8]) {
-        self.gaps.retain_mut(|gap| {
-            if gap.from <= key && key < gap.to {
-                gap.to = Bytes::copy_from_slice(key);
+        self.empty_ranges.retain_mut(|gap| {
+            if gap.from <= key && key < gap.end_key {
+                gap.end_key = Bytes::copy_from_slice(key);
             }
-            gap.from < gap.to
+            gap.from < gap.end_key
         });
     }
 }
@@ -79,39 +82,39 @@ mod tests {
 
     #[test]
     fn scans_skip_a_known_empty_key_range_until_a_row_is_written_into_it() {
-        let mut gaps = EmptyKeyRanges::default();
-        gaps.record_gap(b"b", b"m", GAP_TOMBSTONES_MIN);
+        let mut empty_ranges = EmptyKeyRanges::default();
+        empty_ranges.record_gap(b"b", b"m", GAP_TOMBSTONES_MIN);
 
-        assert_eq!(gaps.skip(b"b", b"z"), "m");
-        assert_eq!(gaps.skip(b"c", b"z"), "m");
-        assert_eq!(gaps.skip(b"c", b"d"), "d");
-        assert_eq!(gaps.skip(b"a", b"z"), "a");
-        assert_eq!(gaps.skip(b"m", b"z"), "m");
+        assert_eq!(empty_ranges.skip_empty_range(b"b", b"z"), "m");
+        assert_eq!(empty_ranges.skip_empty_range(b"c", b"z"), "m");
+        assert_eq!(empty_ranges.skip_empty_range(b"c", b"d"), "d");
+        assert_eq!(empty_ranges.skip_empty_range(b"a", b"z"), "a");
+        assert_eq!(empty_ranges.skip_empty_range(b"m", b"z"), "m");
 
         // A write into the gap shortens it.
-        gaps.record_write(b"f");
-        assert_eq!(gaps.skip(b"b", b"z"), "f");
-        assert_eq!(gaps.skip(b"g", b"z"), "g");
+        empty_ranges.record_write(b"f");
+        assert_eq!(empty_ranges.skip_empty_range(b"b", b"z"), "f");
+        assert_eq!(empty_ranges.skip_empty_range(b"g", b"z"), "g");
 
         // A write to the gap's first key removes the gap.
-        gaps.record_write(b"b");
-        assert_eq!(gaps.skip(b"b", b"z"), "b");
+        empty_ranges.record_write(b"b");
+        assert_eq!(empty_ranges.skip_empty_range(b"b", b"z"), "b");
     }
 
     #[test]
     fn adjacent_empty_key_ranges_are_merged() {
-        let mut gaps = EmptyKeyRanges::default();
-        gaps.record_gap(b"b", b"f", GAP_TOMBSTONES_MIN);
-        gaps.record_gap(b"f", b"k", GAP_TOMBSTONES_MIN);
-        assert_eq!(gaps.skip(b"b", b"z"), "k");
+        let mut empty_ranges = EmptyKeyRanges::default();
+        empty_ranges.record_gap(b"b", b"f", GAP_TOMBSTONES_MIN);
+        empty_ranges.record_gap(b"f", b"k", GAP_TOMBSTONES_MIN);
+        assert_eq!(empty_ranges.skip_empty_range(b"b", b"z"), "k");
     }
 
     #[test]
     fn only_a_limited_number_of_empty_key_ranges_is_remembered() {
-        let mut gaps = EmptyKeyRanges::default();
+        let mut empty_ranges = EmptyKeyRanges::default();
         for first in b'a'..=b'y' {
-            gaps.record_gap(&[first], &[first, 1], GAP_TOMBSTONES_MIN);
+            empty_ranges.record_gap(&[first], &[first, 1], GAP_TOMBSTONES_MIN);
         }
-        assert_eq!(gaps.gaps.len(), GAPS_MAX);
+        assert_eq!(empty_ranges.empty_ranges.len(), GAPS_MAX);
     }
 }

@@ -52,12 +52,12 @@ pub(super) fn run(
     open_legacy: OpenLegacyRows<'_>,
     findings: &mut Vec<Finding>,
 ) -> Result<(), StateError> {
-    let state_files = files::find(disk, dir)?;
+    let state_files = files::list_state_files(disk, dir)?;
     let exists = |path: PathBuf| disk.exists(&path).map_err(disk_error("look for", &path));
 
     // Find the newest directory that has a `ready` file, which marks it as complete.
     let mut ready_generation = None;
-    for generation in &state_files.generations {
+    for generation in &state_files.legacy_dir_numbers {
         if exists(rows_dir(dir, *generation).join("ready"))? {
             ready_generation = Some(*generation);
         }
@@ -84,7 +84,7 @@ pub(super) fn run(
 
     // Remove all legacy directories. The `ready` file goes first, so that a crash can't leave a
     // partly removed directory that looks complete.
-    for generation in state_files.generations {
+    for generation in state_files.legacy_dir_numbers {
         let legacy_dir = rows_dir(dir, generation);
         let ready_file = legacy_dir.join("ready");
         if exists(ready_file.clone())? {
@@ -107,18 +107,18 @@ fn import_rows(
     open_legacy: OpenLegacyRows<'_>,
     findings: &mut Vec<Finding>,
 ) -> Result<(), StateError> {
-    let legacy = open_legacy(legacy_dir)?;
-    let stored_marker = legacy.marker()?.as_deref().map(Marker::decode).transpose()?;
+    let legacy_rows = open_legacy(legacy_dir)?;
+    let stored_marker = legacy_rows.marker()?.as_deref().map(Marker::decode).transpose()?;
     let mut index = stored_marker.as_ref().map(|marker| marker.index);
-    let newest_base = state_files.bases.last().copied();
+    let newest_base = state_files.base_indexes.last().copied();
 
     // If the early release crashed during a checkpoint, sled may contain any part of that
     // checkpoint. Find the checkpoint's redo file, so that it can be applied on top of the rows.
     let mut interrupted_redo = None;
     let mut marker = stored_marker;
-    for redo in state_files.redos.iter().rev() {
+    for redo in state_files.redo_indexes.iter().rev() {
         let head = match redo::read_head(disk, dir, *redo) {
-            Ok(head) if head.previous <= index && index <= Some(head.marker.index) => head,
+            Ok(head) if head.previous_index <= index && index <= Some(head.marker.index) => head,
             Ok(_) => continue,
             Err(error) if describe_damage(&error).is_some() => continue,
             Err(error) => return Err(error),
@@ -141,7 +141,7 @@ fn import_rows(
 
     // The sled database must record the log index and digest of its rows, unless it has no rows.
     let Some(marker) = marker else {
-        if legacy.page(b"", 1)?.is_empty() {
+        if legacy_rows.page(b"", 1)?.is_empty() {
             return Ok(());
         }
         return Err(RowsError::Damaged("there are rows, but no record of their index").into());
@@ -164,7 +164,7 @@ fn import_rows(
 
     let mut from = Vec::new();
     let mut next_page = || {
-        let page = legacy.page(&from, PAGE_ROWS)?;
+        let page = legacy_rows.page(&from, PAGE_ROWS)?;
         if let Some((last, _)) = page.last() {
             // Appending a zero byte gives the smallest key after `last`.
             from = [last, [0].as_slice()].concat();
@@ -178,7 +178,7 @@ fn import_rows(
     // Remove the early release's redo files. The new base file already contains their changes up to
     // its log index. They can't serve to rebuild the state either, because they don't continue an
     // older base file without gaps.
-    for redo in &state_files.redos {
+    for redo in &state_files.redo_indexes {
         remove(disk, &files::redo_path(dir, *redo))?;
     }
     Ok(())
@@ -273,22 +273,22 @@ mod tests {
         // Remove every file except the requested base file and redo file.
         let dir = Path::new(DIR);
         for name in disk.list(dir).unwrap() {
-            let retained = [
+            let retained_paths = [
                 base.map(|log_index| base_path(dir, log_index)),
                 redo.map(|log_index| files::redo_path(dir, log_index)),
             ];
-            if !retained.iter().flatten().any(|path| path.ends_with(&name)) {
+            if !retained_paths.iter().flatten().any(|path| path.ends_with(&name)) {
                 disk.remove(&dir.join(name)).unwrap();
             }
         }
 
         // Create the legacy directory. Its files stay empty, because `TestRows` supplies the rows.
-        let generation = rows_dir(dir, 1);
-        disk.create_dir_all(&generation).unwrap();
+        let legacy_dir = rows_dir(dir, 1);
+        disk.create_dir_all(&legacy_dir).unwrap();
         for name in ["ready", "db"] {
-            disk.create_new(&generation.join(name)).unwrap().sync().unwrap();
+            disk.create_new(&legacy_dir.join(name)).unwrap().sync().unwrap();
         }
-        disk.sync_dir(&generation).unwrap();
+        disk.sync_dir(&legacy_dir).unwrap();
         disk.sync_dir(dir).unwrap();
         disk
     }
@@ -301,13 +301,15 @@ mod tests {
 
     /// Asserts that the state reopens at `index` with all its rows and no findings.
     fn assert_reopens_at(disk: &MemDisk, index: u64) {
-        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let (state, report) = State::open(shared, Path::new(DIR), StateOptions::default()).unwrap();
+        let shared_disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        let (state, report) =
+            State::open(shared_disk, Path::new(DIR), StateOptions::default()).unwrap();
         assert_eq!((report.applied, report.findings), (Some(marker(index)), vec![]));
 
-        let found = state.view().scan(&[0], &[0xff], usize::MAX).unwrap();
-        let found: Rows = found.into_iter().map(|(k, v)| (k.to_vec(), v.to_vec())).collect();
-        assert!(found == rows(index));
+        let scanned_rows = state.view().scan(&[0], &[0xff], usize::MAX).unwrap();
+        let scanned_rows: Rows =
+            scanned_rows.into_iter().map(|(k, v)| (k.to_vec(), v.to_vec())).collect();
+        assert!(scanned_rows == rows(index));
         assert!(disk.list(Path::new(DIR)).unwrap().iter().all(|name| !name.starts_with("rows")));
     }
 
@@ -316,8 +318,8 @@ mod tests {
         // Each case consists of the base file's log index, the redo file's log index, the rows in
         // sled, and the log index that sled has recorded. In the last case, a crash interrupted
         // checkpoint 3 when only half of its rows had been copied to sled.
-        let half: Rows = rows(3).into_iter().filter(|(key, _)| key[8] % 2 == 0).collect();
-        let partly_copied: Rows = rows(2).into_iter().chain(half).collect();
+        let half_of_rows: Rows = rows(3).into_iter().filter(|(key, _)| key[8] % 2 == 0).collect();
+        let partly_copied: Rows = rows(2).into_iter().chain(half_of_rows).collect();
         let cases = [
             (None, None, rows(3), 3),
             (Some(1), None, rows(3), 3),
@@ -327,20 +329,20 @@ mod tests {
 
         let mut crash_count = 0;
         for (base, redo, rows, marker_index) in cases {
-            let legacy = TestRows { rows, marker: Some(marker(marker_index)) };
+            let legacy_rows = TestRows { rows, marker: Some(marker(marker_index)) };
             // Cut the power after 0, 1, 2, … disk calls, until the import completes before the
             // power cut.
             for calls in 0.. {
                 let disk = legacy_disk(base, redo);
                 disk.stop_after(calls);
-                let opened = open(&disk, &legacy);
+                let open_result = open(&disk, &legacy_rows);
                 disk.crash(CrashLoss::Some(calls));
 
-                let reopened = open(&disk, &legacy).unwrap();
+                let reopened = open(&disk, &legacy_rows).unwrap();
                 assert_eq!(reopened.applied, Some(marker(3)), "{base:?}, {redo:?}: call {calls}");
                 assert_reopens_at(&disk, 3);
                 crash_count += 1;
-                if opened.is_ok() {
+                if open_result.is_ok() {
                     break;
                 }
             }
@@ -350,13 +352,13 @@ mod tests {
     }
 
     #[test]
-    fn damaged_legacy_sled_rows_are_reported_and_the_state_opens_from_the_base_file() {
-        let mut incomplete = rows(3);
-        incomplete.remove(&rows(1).into_keys().next().unwrap());
-        let legacy = TestRows { rows: incomplete, marker: Some(marker(3)) };
+    fn base_file_is_used_if_legacy_sled_rows_are_corrupt() {
+        let mut incomplete_rows = rows(3);
+        incomplete_rows.remove(&rows(1).into_keys().next().unwrap());
+        let legacy_rows = TestRows { rows: incomplete_rows, marker: Some(marker(3)) };
         let disk = legacy_disk(Some(2), None);
 
-        let report = open(&disk, &legacy).unwrap();
+        let report = open(&disk, &legacy_rows).unwrap();
         assert!(matches!(report.findings[..], [Finding::RowsDamaged { .. }]), "{report:?}");
         assert!(report.rebuilt);
         assert_reopens_at(&disk, 2);
@@ -364,9 +366,9 @@ mod tests {
 
     #[test]
     fn legacy_sled_rows_are_ignored_if_the_base_file_is_newer() {
-        let legacy = TestRows { rows: rows(1), marker: Some(marker(1)) };
+        let legacy_rows = TestRows { rows: rows(1), marker: Some(marker(1)) };
         let disk = legacy_disk(Some(3), None);
-        let report = open(&disk, &legacy).unwrap();
+        let report = open(&disk, &legacy_rows).unwrap();
         assert_eq!(report.findings, [Finding::BaseAhead { base: 3, rows: Some(1) }]);
         assert_reopens_at(&disk, 3);
     }

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use super::error::StateError;
-use super::files::{StateFiles, base_path, find, incoming_path, index_path, redo_path, remove};
+use super::files::{
+    StateFiles, base_path, incoming_path, index_path, list_state_files, redo_path, remove,
+};
 use super::layers::Layers;
 use super::marker::Marker;
 use super::recovery::LoadedBase;
@@ -19,14 +21,14 @@ use super::{State, base};
 /// A base that was read completely and is ready to be installed.
 pub struct ReceivedBase {
     file: PathBuf,
-    loaded: LoadedBase,
+    loaded_base: LoadedBase,
 }
 
 impl ReceivedBase {
     /// Returns the log index and digest of the state in the received base file.
     #[must_use]
     pub fn marker(&self) -> &Marker {
-        self.loaded.marker.as_ref().unwrap_or_else(|| unreachable!("a base has a marker"))
+        self.loaded_base.marker.as_ref().unwrap_or_else(|| unreachable!("a base has a marker"))
     }
 }
 
@@ -41,8 +43,8 @@ impl State {
     pub fn receive(&self, file: &Path) -> Result<ReceivedBase, StateError> {
         let disk = self.inner.location.disk.as_ref();
         self.refuse_older(base::read_info(disk, file)?.marker.index)?;
-        let loaded = LoadedBase::read(disk, Some(file), &ReplayedChanges::default())?;
-        Ok(ReceivedBase { file: file.to_owned(), loaded })
+        let loaded_base = LoadedBase::read(disk, Some(file), &ReplayedChanges::default())?;
+        Ok(ReceivedBase { file: file.to_owned(), loaded_base })
     }
 
     /// Replaces the whole state by a received base, durably.
@@ -54,8 +56,8 @@ impl State {
     /// # Panics
     /// If an entry is being applied at the same time.
     pub fn install_received(&self, received: ReceivedBase) -> Result<Marker, StateError> {
-        let ReceivedBase { file, loaded } = received;
-        self.install_loaded(&file, || Ok(loaded))
+        let ReceivedBase { file, loaded_base } = received;
+        self.install_loaded(&file, || Ok(loaded_base))
     }
 
     /// Replaces the whole state by the base file at `file`, durably. The file must be in the
@@ -73,7 +75,7 @@ impl State {
     /// # Panics
     /// If an entry is being applied at the same time.
     pub fn install(&self, file: &Path) -> Result<Marker, StateError> {
-        self.install_loaded(file, || Ok(self.receive(file)?.loaded))
+        self.install_loaded(file, || Ok(self.receive(file)?.loaded_base))
     }
 
     fn install_loaded(
@@ -83,19 +85,19 @@ impl State {
     ) -> Result<Marker, StateError> {
         // The `is_installing_base` flag makes a running build of a base file stop and release its
         // lock.
-        self.inner.installing.store(true, Ordering::Release);
-        let _building = self.inner.building.lock();
-        self.inner.installing.store(false, Ordering::Release);
+        self.inner.is_installing_base.store(true, Ordering::Release);
+        let _building = self.inner.base_build_lock.lock();
+        self.inner.is_installing_base.store(false, Ordering::Release);
 
-        let mut durable = self.inner.durable.lock();
-        self.inner.gate.check()?;
-        let loaded = load()?;
-        self.refuse_older(loaded.marker.as_ref().map_or(0, |marker| marker.index))?;
+        let mut durable_marker = self.inner.durable_marker.lock();
+        self.inner.backpressure_gate.check()?;
+        let loaded_base = load()?;
+        self.refuse_older(loaded_base.marker.as_ref().map_or(0, |marker| marker.index))?;
 
         let marker =
-            self.switch_to_base(file, loaded).map_err(|error| self.stop_on_error(error))?;
-        *durable = Some(marker.clone());
-        self.inner.checkpointed.store(marker.index, Ordering::Release);
+            self.switch_to_base(file, loaded_base).map_err(|error| self.stop_on_error(error))?;
+        *durable_marker = Some(marker.clone());
+        self.inner.checkpointed_index.store(marker.index, Ordering::Release);
 
         if let Err(error) = self.remove_replaced_files(marker.index) {
             tracing::warn!(%error, "replaced files could not be removed yet");
@@ -122,13 +124,16 @@ impl State {
         let path = base_path(&location.dir, marker.index);
 
         // The code that downloaded the file may not have fsynced it.
-        let received = disk.open(file).map_err(disk_error("open", file))?;
-        received.sync().map_err(disk_error("sync", file))?;
+        let received_file = disk.open(file).map_err(disk_error("open", file))?;
+        received_file.sync().map_err(disk_error("sync", file))?;
         publish(disk, file, &path)?;
-        let opened = disk.open(&path).map_err(disk_error("open", &path))?;
-        loaded.base = loaded.base.with_file(opened, path);
+        let base_file = disk.open(&path).map_err(disk_error("open", &path))?;
+        loaded.base = loaded.base.with_file(base_file, path);
 
-        assert!(!self.inner.writing.load(Ordering::Acquire), "a write ran during the install");
+        assert!(
+            !self.inner.is_applying_entry.load(Ordering::Acquire),
+            "a write ran during the install"
+        );
         self.discard_sled()?;
         let layers =
             Layers::new(loaded, ReplayedChanges::default(), self.inner.options.memory_bytes);
@@ -150,13 +155,14 @@ impl State {
     fn remove_replaced_files(&self, index: u64) -> Result<(), StateError> {
         let disk = self.inner.location.disk.as_ref();
         let dir = &self.inner.location.dir;
-        let StateFiles { redos, bases, indexes, incoming, .. } = find(disk, dir)?;
+        let StateFiles { redo_indexes, base_indexes, indexes, incoming_base_indexes, .. } =
+            list_state_files(disk, dir)?;
 
         let indexes = indexes.into_iter().map(|older| index_path(dir, older));
-        let redos = redos.into_iter().map(|redo| redo_path(dir, redo));
-        let incoming = incoming.into_iter().filter(|older| *older <= index);
+        let redos = redo_indexes.into_iter().map(|redo| redo_path(dir, redo));
+        let incoming = incoming_base_indexes.into_iter().filter(|older| *older <= index);
         let incoming = incoming.map(|older| incoming_path(dir, older));
-        let bases = bases.into_iter().filter(|older| *older < index);
+        let bases = base_indexes.into_iter().filter(|older| *older < index);
         let bases = bases.map(|older| base_path(dir, older));
 
         indexes.chain(redos).chain(incoming).chain(bases).try_for_each(|path| remove(disk, &path))

@@ -45,12 +45,12 @@ pub(super) struct Layers {
     /// `last_checkpointed_write`.
     sled: Option<Arc<Database>>,
     /// Recent writes that are in the log, but not in any redo file yet.
-    active: Overlay,
-    frozen: Option<Arc<FrozenOverlay>>,
+    active_overlay: Overlay,
+    frozen_overlay: Option<Arc<FrozenOverlay>>,
     /// The sequence number of the last write that is stored in a redo file.
-    checkpointed: WriteNumber,
-    tally: ChangeSizeTracker,
-    pinned: BTreeMap<Bytes, Bytes>,
+    last_checkpointed_write: WriteNumber,
+    size_tracker: ChangeSizeTracker,
+    pinned_rows: BTreeMap<Bytes, Bytes>,
     pinned_bytes: usize,
     /// The approximate net number of rows added to the expiry index (writes minus removals), since
     /// the state was opened or replaced by a snapshot.
@@ -58,8 +58,8 @@ pub(super) struct Layers {
     /// The state's log index and digest after the last applied log entry, or `None` if no entry has
     /// been applied.
     marker: Option<Marker>,
-    gaps: Mutex<EmptyKeyRanges>,
-    touched: Mutex<TouchedKeyCollector>,
+    empty_ranges: Mutex<EmptyKeyRanges>,
+    key_collector: Mutex<TouchedKeyCollector>,
 }
 
 /// Returns whether the row with this key is pinned, which means that it always stays in memory.
@@ -74,31 +74,31 @@ fn pinned_bytes(key: &[u8], value: &[u8]) -> usize {
 
 impl Layers {
     pub(super) fn new(loaded: LoadedBase, replayed: ReplayedChanges, memory_bytes: usize) -> Self {
-        let LoadedBase { base, pinned, marker, .. } = loaded;
-        let ReplayedChanges { table, mut tally } = replayed;
+        let LoadedBase { base, pinned_rows, marker, .. } = loaded;
+        let ReplayedChanges { table, mut size_tracker } = replayed;
 
         // The replayed changes come from redo files, so they count as already checkpointed.
-        tally.record_freeze(REPLAYED_WRITE);
-        tally.record_checkpoint();
+        size_tracker.record_freeze(REPLAYED_WRITE);
+        size_tracker.record_checkpoint();
 
         Self {
             rows: Arc::new(Rows::new(base, table, memory_bytes)),
             sled: None,
-            active: Overlay::starting_after(REPLAYED_WRITE),
-            frozen: None,
-            checkpointed: REPLAYED_WRITE,
-            tally,
-            pinned_bytes: pinned.iter().map(|(key, value)| pinned_bytes(key, value)).sum(),
-            pinned,
+            active_overlay: Overlay::starting_after(REPLAYED_WRITE),
+            frozen_overlay: None,
+            last_checkpointed_write: REPLAYED_WRITE,
+            size_tracker,
+            pinned_bytes: pinned_rows.iter().map(|(key, value)| pinned_bytes(key, value)).sum(),
+            pinned_rows,
             expiry_growth: 0,
             marker,
-            gaps: Mutex::default(),
-            touched: Mutex::default(),
+            empty_ranges: Mutex::default(),
+            key_collector: Mutex::default(),
         }
     }
 
-    pub(super) fn touched(&self) -> &Mutex<TouchedKeyCollector> {
-        &self.touched
+    pub(super) fn key_collector(&self) -> &Mutex<TouchedKeyCollector> {
+        &self.key_collector
     }
 
     pub(super) fn marker(&self) -> Option<&Marker> {
@@ -122,22 +122,22 @@ impl Layers {
         self.rows.base()
     }
 
-    pub(super) fn checkpointed(&self) -> WriteNumber {
-        self.checkpointed
+    pub(super) fn last_checkpointed_write(&self) -> WriteNumber {
+        self.last_checkpointed_write
     }
 
     /// Returns the size of the changes between the base file and the last checkpoint.
-    pub(super) fn changes(&self) -> ChangeSize {
-        self.tally.checkpointed()
+    pub(super) fn checkpointed_change_size(&self) -> ChangeSize {
+        self.size_tracker.checkpointed_size()
     }
 
-    pub(super) fn checkpoints(&self) -> usize {
-        self.tally.checkpoints()
+    pub(super) fn checkpoint_count(&self) -> usize {
+        self.size_tracker.checkpoint_count()
     }
 
     /// Records that a base contains all writes up to `last_write`.
     pub(super) fn record_base(&mut self, last_write: WriteNumber) {
-        self.tally.record_base(last_write);
+        self.size_tracker.record_base(last_write);
     }
 
     /// Returns the memory usage of the rows that always stay in memory (pinned rows), in bytes.
@@ -152,11 +152,12 @@ impl Layers {
     /// Returns the memory taken by the buffered writes, including those that a checkpoint is
     /// currently writing.
     pub(super) fn bytes(&self) -> usize {
-        self.active.bytes() + self.frozen.as_ref().map_or(0, |frozen| frozen.overlay.bytes())
+        self.active_overlay.bytes()
+            + self.frozen_overlay.as_ref().map_or(0, |frozen| frozen.overlay.bytes())
     }
 
     pub(super) fn writes_since_freeze(&self) -> usize {
-        self.active.writes()
+        self.active_overlay.write_count()
     }
 
     /// Applies the writes of a log entry to all layers, which makes them visible to readers.
@@ -165,27 +166,27 @@ impl Layers {
         for (key, value) in &writes {
             let key = &key[..];
             let value = value.as_deref();
-            let replaced = table.put(key, value, self.active.last_write() + 1);
-            self.active.push((key, value), replaced.map(|old| old.number));
-            self.tally.add(key, value, replaced);
-            self.touched.get_mut().add(key, value);
+            let replaced_row = table.put(key, value, self.active_overlay.last_write() + 1);
+            self.active_overlay.push((key, value), replaced_row.map(|old| old.write_number));
+            self.size_tracker.add(key, value, replaced_row);
+            self.key_collector.get_mut().add(key, value);
 
             if key.first() == Some(&EXPIRY_KIND) {
                 self.expiry_growth += if value.is_some() { 1 } else { -1 };
             }
             if value.is_some() {
-                self.gaps.get_mut().record_write(key);
+                self.empty_ranges.get_mut().record_write(key);
             }
         }
 
         // Update the map of the rows that always stay in memory (pinned rows). Their keys sort
         // first, so stop at the first other key.
         for (key, value) in writes.into_iter().take_while(|(key, _)| is_pinned(key)) {
-            let old = self.pinned.remove(&key[..]);
+            let old = self.pinned_rows.remove(&key[..]);
             self.pinned_bytes -= old.map_or(0, |old| pinned_bytes(&key, &old));
             if let Some(value) = value {
                 self.pinned_bytes += pinned_bytes(&key, &value);
-                self.pinned.insert(key.into(), value);
+                self.pinned_rows.insert(key.into(), value);
             }
         }
 
@@ -196,38 +197,38 @@ impl Layers {
     /// previous checkpoint must have released its buffer. Returns `None` if no log entry has been
     /// applied yet.
     pub(super) fn freeze(&mut self) -> Option<Arc<FrozenOverlay>> {
-        assert!(self.frozen.is_none(), "one overlay is frozen at a time");
+        assert!(self.frozen_overlay.is_none(), "one overlay is frozen at a time");
         let marker = self.marker.clone()?;
 
-        let overlay = self.active.freeze();
-        self.tally.record_freeze(overlay.last_write());
-        self.frozen = Some(Arc::new(FrozenOverlay { overlay, marker }));
-        self.frozen.clone()
+        let overlay = self.active_overlay.freeze();
+        self.size_tracker.record_freeze(overlay.last_write());
+        self.frozen_overlay = Some(Arc::new(FrozenOverlay { overlay, marker }));
+        self.frozen_overlay.clone()
     }
 
-    pub(super) fn frozen(&self) -> Option<&Arc<FrozenOverlay>> {
-        self.frozen.as_ref()
+    pub(super) fn frozen_overlay(&self) -> Option<&Arc<FrozenOverlay>> {
+        self.frozen_overlay.as_ref()
     }
 
     /// Releases the read-only buffer of writes that a checkpoint has stored in a redo file, and
     /// reuses its memory for new writes. The caller should drop `written` after unlocking the
     /// layers, because that frees the remaining memory.
     pub(super) fn release_frozen(&mut self, written: &mut Arc<FrozenOverlay>) {
-        self.frozen = None;
-        self.checkpointed = written.overlay.last_write();
-        self.tally.record_checkpoint();
+        self.frozen_overlay = None;
+        self.last_checkpointed_write = written.overlay.last_write();
+        self.size_tracker.record_checkpoint();
 
         if let Some(written) = Arc::get_mut(written) {
-            self.active.recycle_chunks(&mut written.overlay);
+            self.active_overlay.recycle_chunks(&mut written.overlay);
         }
     }
 
     pub(super) fn get(&self, key: &[u8], mode: ReadMode) -> Result<Option<Bytes>, RowsError> {
         if is_pinned(key) {
-            return Ok(self.pinned.get(key).cloned());
+            return Ok(self.pinned_rows.get(key).cloned());
         }
         match self.sled() {
-            Some(sled) => sled.get(&self.rows, self.checkpointed, key, mode),
+            Some(sled) => sled.get(&self.rows, self.last_checkpointed_write, key, mode),
             None => self.rows.get(key, mode),
         }
     }
@@ -246,9 +247,9 @@ impl Layers {
             return Ok(Vec::new());
         }
 
-        let uncommitted =
+        let uncommitted_rows =
             uncommitted.map(|uncommitted| uncommitted.range::<[u8], _>(key_range(from, to)));
-        let mut uncommitted = uncommitted.into_iter().flatten().peekable();
+        let mut uncommitted_rows = uncommitted_rows.into_iter().flatten().peekable();
         let mut results = Vec::new();
         let copy_unless_removed = |(key, value): (&Vec<u8>, &Option<Bytes>)| {
             value.clone().map(|value| (Bytes::copy_from_slice(key), value))
@@ -256,15 +257,17 @@ impl Layers {
 
         self.visit(from, to, mode, |key, value| {
             // First add the uncommitted rows that sort before this committed row.
-            let earlier = std::iter::from_fn(|| {
-                uncommitted.next_if(|(pending_key, _)| pending_key[..] < key[..])
+            let preceding_rows = std::iter::from_fn(|| {
+                uncommitted_rows.next_if(|(pending_key, _)| pending_key[..] < key[..])
             });
-            results.extend(earlier.filter_map(copy_unless_removed).take(rows_max - results.len()));
+            results.extend(
+                preceding_rows.filter_map(copy_unless_removed).take(rows_max - results.len()),
+            );
 
             // Then add the committed row, unless an uncommitted write replaces or removes it.
             if results.len() < rows_max {
                 results.extend(
-                    uncommitted
+                    uncommitted_rows
                         .next_if(|(pending_key, _)| **pending_key == key)
                         .map_or(Some((key, value)), copy_unless_removed),
                 );
@@ -278,7 +281,9 @@ impl Layers {
         })?;
 
         // Add the uncommitted rows that sort after the last committed row.
-        results.extend(uncommitted.filter_map(copy_unless_removed).take(rows_max - results.len()));
+        results.extend(
+            uncommitted_rows.filter_map(copy_unless_removed).take(rows_max - results.len()),
+        );
         Ok(results)
     }
 
@@ -291,23 +296,23 @@ impl Layers {
         mut visitor: impl FnMut(Bytes, Bytes) -> ControlFlow<()>,
     ) -> Result<(), RowsError> {
         // Pinned rows sort first, and come from their own map.
-        let mut pinned = self.pinned.range::<[u8], _>(key_range(from, to));
+        let mut pinned_rows = self.pinned_rows.range::<[u8], _>(key_range(from, to));
         let from = from.max(&[PINNED_END]);
-        if pinned.try_for_each(|(key, value)| visitor(key.clone(), value.clone())).is_break()
+        if pinned_rows.try_for_each(|(key, value)| visitor(key.clone(), value.clone())).is_break()
             || from >= to
         {
             return Ok(());
         }
 
         // Skip a range that is known to be empty.
-        let start = self.gaps.lock().skip(from, to);
+        let start = self.empty_ranges.lock().skip_empty_range(from, to);
 
         // Count the tombstones before the first row, so that later scans can skip them.
-        let mut removals = 0;
+        let mut tombstone_count = 0;
         let mut first_key = None;
         let each_row = |row: Row<'_>| {
             let Some(value) = row.value else {
-                removals += usize::from(first_key.is_none());
+                tombstone_count += usize::from(first_key.is_none());
                 return ControlFlow::Continue(());
             };
 
@@ -317,11 +322,17 @@ impl Layers {
         };
 
         match self.sled() {
-            Some(sled) => sled.visit(&self.rows, self.checkpointed, (&start, to), mode, each_row),
+            Some(sled) => {
+                sled.visit(&self.rows, self.last_checkpointed_write, (&start, to), mode, each_row)
+            }
             None => self.rows.visit((&start, to), mode, each_row),
         }?;
 
-        self.gaps.lock().record_gap(from, first_key.as_deref().unwrap_or(to), removals);
+        self.empty_ranges.lock().record_gap(
+            from,
+            first_key.as_deref().unwrap_or(to),
+            tombstone_count,
+        );
         Ok(())
     }
 }

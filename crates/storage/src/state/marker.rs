@@ -118,9 +118,9 @@ mod tests {
     fn every_flipped_bit_is_detected() {
         let encoded = sample().encode();
         for bit in 0..encoded.len() * 8 {
-            let mut flipped = encoded.clone();
-            flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Marker::decode(&flipped), Err(MarkerError::Damaged), "bit {bit}");
+            let mut corrupt_bytes = encoded.clone();
+            corrupt_bytes[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(Marker::decode(&corrupt_bytes), Err(MarkerError::Damaged), "bit {bit}");
         }
     }
 

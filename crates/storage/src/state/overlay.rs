@@ -43,11 +43,11 @@ impl Overlay {
 
     /// Returns the sequence number of the most recent write.
     pub(super) fn last_write(&self) -> WriteNumber {
-        self.previous_write + self.writes() as u64
+        self.previous_write + self.write_count() as u64
     }
 
     /// Returns the number of writes, including repeated writes of a key.
-    pub(super) fn writes(&self) -> usize {
+    pub(super) fn write_count(&self) -> usize {
         self.slots.len()
     }
 
@@ -119,10 +119,10 @@ impl Overlay {
     }
 
     /// Returns the latest write of each key, in key order.
-    pub(super) fn sorted(&self) -> impl Iterator<Item = StoredRow<'_>> {
+    pub(super) fn sorted_rows(&self) -> impl Iterator<Item = StoredRow<'_>> {
         let row = |slot: &RowLocation| {
-            let mut stored = &self.chunks[slot.chunk as usize][slot.offset as usize..];
-            take_row(&mut stored).expect("every non-empty slot holds an encoded row")
+            let mut encoded_row = &self.chunks[slot.chunk as usize][slot.offset as usize..];
+            take_row(&mut encoded_row).expect("every non-empty slot holds an encoded row")
         };
 
         // Skip replaced writes. Sort by the keys' leading bytes, and compare whole keys only on a
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repeatedly_growing_one_row_keeps_buffer_memory_proportional_to_the_row_size() {
+    fn buffer_memory_stays_bounded_when_a_row_keeps_growing() {
         let mut overlay = Overlay::starting_after(7);
         let value = vec![1; 100_000];
         overlay.push((b"b", None), Some(7));
@@ -147,7 +147,7 @@ mod tests {
             overlay.push((b"a", Some(&value[..len])), (len > 0).then(|| overlay.last_write()));
         }
 
-        assert!(overlay.sorted().eq([(&b"a"[..], Some(&value[..])), (b"b", None)]));
+        assert!(overlay.sorted_rows().eq([(&b"a"[..], Some(&value[..])), (b"b", None)]));
         assert!(overlay.bytes() < 7 * value.len(), "{}", overlay.bytes());
     }
 }

@@ -36,19 +36,19 @@ pub(super) struct Row<'r> {
     head: &'r [u8],
     tail: &'r [u8],
     pub(super) value: Option<&'r [u8]>,
-    pub(super) number: WriteNumber,
+    pub(super) write_number: WriteNumber,
 }
 
 /// Metadata of an overwritten row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ReplacedRow {
-    pub(super) number: WriteNumber,
+    pub(super) write_number: WriteNumber,
     pub(super) value_bytes: Option<usize>,
 }
 
 impl<'r> Row<'r> {
-    pub(super) fn new(key: &'r [u8], value: Option<&'r [u8]>, number: WriteNumber) -> Self {
-        Self { head: key, tail: &[], value, number }
+    pub(super) fn new(key: &'r [u8], value: Option<&'r [u8]>, write_number: WriteNumber) -> Self {
+        Self { head: key, tail: &[], value, write_number }
     }
 
     pub(super) fn key(&self) -> Vec<u8> {
@@ -84,8 +84,8 @@ impl<'r> Row<'r> {
         HEAD_BYTES + self.key_len() + self.value.map_or(0, <[u8]>::len)
     }
 
-    pub(super) fn replaced(&self) -> ReplacedRow {
-        ReplacedRow { number: self.number, value_bytes: self.value.map(<[u8]>::len) }
+    pub(super) fn to_replaced_row(&self) -> ReplacedRow {
+        ReplacedRow { write_number: self.write_number, value_bytes: self.value.map(<[u8]>::len) }
     }
 }
 
@@ -120,8 +120,8 @@ fn size_class(len: usize) -> usize {
 /// these buffers get the same capacity, so the allocator can reuse one buffer's memory for another.
 /// Buffers of many different sizes would fragment the heap.
 fn capacity_for(len: usize, rows: usize) -> usize {
-    let is_typical = rows > 2 && (PIECE_BYTES_MAX / 3..=PIECE_BYTES_MAX).contains(&len);
-    if is_typical { PIECE_BYTES_MAX } else { size_class(len) }
+    let has_typical_size = rows > 2 && (PIECE_BYTES_MAX / 3..=PIECE_BYTES_MAX).contains(&len);
+    if has_typical_size { PIECE_BYTES_MAX } else { size_class(len) }
 }
 
 impl PackedRows {
@@ -141,14 +141,14 @@ impl PackedRows {
         bytes.resize(len, 0);
 
         let slots = Vec::with_capacity(size_class(rows.len() + 1));
-        let mut packed = Self { slots, bytes, prefix_len };
+        let mut packed_rows = Self { slots, bytes, prefix_len };
         let mut offset = prefix_len;
         for row in rows {
-            let slot = packed.write(offset, row);
-            packed.slots.push(slot);
+            let slot = packed_rows.write(offset, row);
+            packed_rows.slots.push(slot);
             offset += row.encoded_len() - prefix_len;
         }
-        packed
+        packed_rows
     }
 
     /// Encodes `row` into the buffer at `offset`, and returns a slot that points to it.
@@ -157,12 +157,12 @@ impl PackedRows {
     /// If the key is longer than [`KEY_BYTES_MAX`]; the state machine has no such key.
     fn write(&mut self, offset: usize, row: &Row<'_>) -> RowPointer {
         assert!(row.key_len() <= KEY_BYTES_MAX, "a key of {} bytes", row.key_len());
-        assert!(row.number >> 48 == 0, "the write counter has overflowed: restart the node");
+        assert!(row.write_number >> 48 == 0, "the write counter has overflowed: restart the node");
 
         let suffix_len = row.key_len() - self.prefix_len;
         let mut output = &mut self.bytes[offset..];
         // The first word packs the write number (48 bits) and the suffix length (16 bits).
-        output.put_u64_ne(row.number << 16 | suffix_len as u64);
+        output.put_u64_ne(row.write_number << 16 | suffix_len as u64);
         output.put_u32_ne(row.value.map_or(TOMBSTONE_VALUE_LEN, |value| value.len() as u32));
 
         // Write the key without the common prefix, which may end in `head` or in `tail`.
@@ -189,8 +189,12 @@ impl PackedRows {
             self.find_suffix(key.strip_prefix(&self.bytes[..self.prefix_len]).ok_or(DoesNotFit)?);
         let (offset, old_bytes, replaced) = match search_result.map(|index| self.slots[index]) {
             Ok(slot) => {
-                let old = self.row(slot);
-                (slot.offset as usize, old.encoded_len() - self.prefix_len, Some(old.replaced()))
+                let old_row = self.row(slot);
+                (
+                    slot.offset as usize,
+                    old_row.encoded_len() - self.prefix_len,
+                    Some(old_row.to_replaced_row()),
+                )
             }
             Err(_) => (self.bytes.len(), 0, None),
         };
@@ -248,17 +252,17 @@ impl PackedRows {
     }
 
     fn row(&self, slot: RowPointer) -> Row<'_> {
-        let mut stored = &self.bytes[slot.offset as usize..];
-        let number_and_suffix_len = stored.get_u64_ne();
-        let value_len = stored.get_u32_ne();
+        let mut encoded_row = &self.bytes[slot.offset as usize..];
+        let number_and_suffix_len = encoded_row.get_u64_ne();
+        let value_len = encoded_row.get_u32_ne();
 
-        let (tail, value) = stored.split_at(usize::from(number_and_suffix_len as u16));
+        let (tail, value) = encoded_row.split_at(usize::from(number_and_suffix_len as u16));
         let value = (value_len != TOMBSTONE_VALUE_LEN).then(|| &value[..value_len as usize]);
         Row {
             head: &self.bytes[..self.prefix_len],
             tail,
             value,
-            number: number_and_suffix_len >> 16,
+            write_number: number_and_suffix_len >> 16,
         }
     }
 
@@ -293,8 +297,8 @@ impl PackedRows {
 /// Returns the first four bytes, padded with zeros, as a big-endian number. If the numbers of two
 /// byte strings differ, the strings sort in the same order as the numbers.
 pub(super) fn leading_bytes_as_u32(bytes: &[u8]) -> u32 {
-    let padded = || std::array::from_fn(|index| bytes.get(index).copied().unwrap_or(0));
-    u32::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(padded))
+    let pad_with_zeros = || std::array::from_fn(|index| bytes.get(index).copied().unwrap_or(0));
+    u32::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(pad_with_zeros))
 }
 
 /// Returns the length of the common prefix of two keys.
@@ -332,36 +336,36 @@ mod tests {
     proptest! {
         #[test]
         fn packed_rows_match_a_btree_map_after_random_writes(mut model in rows(), probes in rows()) {
-            let mut packed = pack(&model);
+            let mut packed_rows = pack(&model);
             // Overwrite every third row, then write more rows. Skip writes that don't fit.
-            let resized = model.keys().step_by(3).map(|key| (key.clone(), Some(vec![9; 4])));
-            for (key, value) in resized.chain(probes.clone()).collect::<Vec<_>>() {
-                if let Ok(replaced) = packed.put(&key, &Row::new(&key, value.as_deref(), 1 << 47)) {
+            let resized_rows = model.keys().step_by(3).map(|key| (key.clone(), Some(vec![9; 4])));
+            for (key, value) in resized_rows.chain(probes.clone()).collect::<Vec<_>>() {
+                if let Ok(replaced) = packed_rows.put(&key, &Row::new(&key, value.as_deref(), 1 << 47)) {
                     let old = model.insert(key, value).map(|old| old.map(|value| value.len()));
                     prop_assert_eq!(replaced.map(|row| row.value_bytes), old);
                 }
             }
 
-            prop_assert_eq!(packed.len(), model.len());
+            prop_assert_eq!(packed_rows.len(), model.len());
             for (at, (key, value)) in model.iter().enumerate() {
-                let row = packed.rows_from(at).next().unwrap();
+                let row = packed_rows.rows_from(at).next().unwrap();
                 prop_assert_eq!((&row.key(), row.value), (key, value.as_deref()));
-                prop_assert_eq!((packed.find(key), row.number), (Ok(at), 1 << 47));
+                prop_assert_eq!((packed_rows.find(key), row.write_number), (Ok(at), 1 << 47));
             }
 
             for key in probes.keys() {
-                let known = model.get(key).map(Option::as_deref);
-                prop_assert_eq!(packed.get(key).map(|row| row.value), known);
+                let expected_value = model.get(key).map(Option::as_deref);
+                prop_assert_eq!(packed_rows.get(key).map(|row| row.value), expected_value);
                 prop_assert_eq!(
-                    packed.find(key).unwrap_or_else(|at| at),
+                    packed_rows.find(key).unwrap_or_else(|at| at),
                     model.range(..key.clone()).count()
                 );
             }
 
             // Rows that are read from `PackedRows` have their keys split into a prefix and a
             // suffix. Packing such rows must give the same bytes as packing rows with whole keys.
-            let again: Vec<_> = packed.rows_from(0).collect();
-            prop_assert_eq!(PackedRows::from_rows(&again).bytes, pack(&model).bytes);
+            let unpacked_rows: Vec<_> = packed_rows.rows_from(0).collect();
+            prop_assert_eq!(PackedRows::from_rows(&unpacked_rows).bytes, pack(&model).bytes);
         }
     }
 }

@@ -74,7 +74,7 @@ pub enum Finding {
 
 /// The result of recovery: the state as loaded from the base file and the redo files.
 pub(super) struct RecoveredState {
-    pub(super) loaded: LoadedBase,
+    pub(super) loaded_base: LoadedBase,
     pub(super) changes: ReplayedChanges,
     /// Whether the base file is irreplaceable: if it became corrupt, the other files would not
     /// suffice to rebuild the state.
@@ -93,7 +93,7 @@ pub(super) fn recover(
     let dir = location.dir.as_path();
     disk.create_dir_all(dir).map_err(disk_error("create", dir))?;
 
-    for name in files::find(disk, dir)?.unfinished {
+    for name in files::list_state_files(disk, dir)?.unfinished_files {
         remove(disk, &dir.join(name))?;
     }
     // The node may purge its log up to a base file in this directory. So fsync the directory, to
@@ -103,14 +103,15 @@ pub(super) fn recover(
     let mut findings = Vec::new();
     import::run(disk, dir, open_legacy, &mut findings)?;
 
-    let state_files = files::find(disk, dir)?;
+    let state_files = files::list_state_files(disk, dir)?;
     let report = OpenReport { findings, ..OpenReport::default() };
-    let recovered = Recovery { location, uses_index, disk, dir, state_files, report }.run()?;
+    let recovered_state =
+        Recovery { location, uses_index, disk, dir, state_files, report }.run()?;
 
-    for finding in &recovered.report.findings {
+    for finding in &recovered_state.report.findings {
         tracing::warn!(?finding, "opening the state");
     }
-    Ok(recovered)
+    Ok(recovered_state)
 }
 
 struct Recovery<'p> {
@@ -126,7 +127,7 @@ impl Recovery<'_> {
     fn run(mut self) -> Result<RecoveredState, StateError> {
         // Try the base files from the newest to the oldest.
         let mut first_error = None;
-        for base in self.state_files.bases.clone().into_iter().rev() {
+        for base in self.state_files.base_indexes.clone().into_iter().rev() {
             match self.load_from_base(Some(base)) {
                 Ok((loaded, changes)) => return self.finish(loaded, changes),
                 Err(error) => {
@@ -165,14 +166,14 @@ impl Recovery<'_> {
 
         // Without an index file, read all rows, and verify their digest against the marker of the
         // last redo file.
-        let mut loaded = LoadedBase::read(self.disk, path.as_deref(), &changes)?;
-        let (Some(last_marker), Some(sums)) = (last_marker, loaded.sums) else {
-            return Ok((loaded, changes));
+        let mut loaded_base = LoadedBase::read(self.disk, path.as_deref(), &changes)?;
+        let (Some(last_marker), Some(sums)) = (last_marker, loaded_base.count_and_digest) else {
+            return Ok((loaded_base, changes));
         };
         match last_marker.check(sums.digest) {
             Ok(()) => {
-                loaded.marker = Some(last_marker);
-                Ok((loaded, changes))
+                loaded_base.marker = Some(last_marker);
+                Ok((loaded_base, changes))
             }
             Err(error) => {
                 // The rows that result from the redo files don't match the digest in the last redo
@@ -182,8 +183,8 @@ impl Recovery<'_> {
                 let reason = error.to_string();
                 self.report.findings.push(Finding::RedoDamaged { index, reason });
                 let changes = ReplayedChanges::default();
-                let loaded = LoadedBase::read(self.disk, path.as_deref(), &changes)?;
-                Ok((loaded, changes))
+                let loaded_base = LoadedBase::read(self.disk, path.as_deref(), &changes)?;
+                Ok((loaded_base, changes))
             }
         }
     }
@@ -197,8 +198,10 @@ impl Recovery<'_> {
         }
 
         let frames = base_index::read(self.location, base);
-        let loaded = frames.and_then(|frames| LoadedBase::from_frames(frames, changes, None));
-        loaded.inspect_err(|error| tracing::warn!(%error, "the whole base file must be read")).ok()
+        let loaded_base = frames.and_then(|frames| LoadedBase::from_frames(frames, changes, None));
+        loaded_base
+            .inspect_err(|error| tracing::warn!(%error, "the whole base file must be read"))
+            .ok()
     }
 
     /// Reads the chain of redo files that continues from log index `index`, and stops before the
@@ -210,7 +213,7 @@ impl Recovery<'_> {
         // Determine the chain from the file headers alone.
         let mut chain = Vec::new();
         let mut markers = Vec::new();
-        for redo in self.state_files.redos.clone() {
+        for redo in self.state_files.redo_indexes.clone() {
             if Some(redo) <= index {
                 continue;
             }
@@ -255,34 +258,42 @@ impl Recovery<'_> {
     /// Removes the files that the opened state has no use for, and completes the report.
     fn finish(
         mut self,
-        loaded: LoadedBase,
+        loaded_base: LoadedBase,
         changes: ReplayedChanges,
     ) -> Result<RecoveredState, StateError> {
-        let applied = loaded.marker.as_ref().map(|marker| marker.index);
-        let opened_base = loaded.base.info().map(|info| info.marker.index);
+        let applied_index = loaded_base.marker.as_ref().map(|marker| marker.index);
+        let opened_base = loaded_base.base.info().map(|info| info.marker.index);
 
         // Remove the redo files that are ahead of the opened state: they are corrupt or follow a
         // gap. The log still contains their writes, and the next checkpoints store them again.
-        for redo in self.state_files.redos.iter().filter(|redo| Some(**redo) > applied) {
+        for redo in self.state_files.redo_indexes.iter().filter(|redo| Some(**redo) > applied_index)
+        {
             remove(self.disk, &files::redo_path(self.dir, *redo))?;
         }
 
         // Any base file that is newer than the opened one is corrupt. Remove it if the redo files
         // have brought the state up to at least that base file's log index.
-        for damaged in self.state_files.bases.iter().filter(|base| Some(**base) > opened_base) {
-            if Some(*damaged) <= applied {
+        for damaged in
+            self.state_files.base_indexes.iter().filter(|base| Some(**base) > opened_base)
+        {
+            if Some(*damaged) <= applied_index {
                 remove(self.disk, &base_path(self.dir, *damaged))?;
             }
         }
 
         // Remove snapshot downloads that are not ahead of the state.
-        for incoming in self.state_files.incoming.iter().filter(|index| Some(**index) <= applied) {
+        for incoming in self
+            .state_files
+            .incoming_base_indexes
+            .iter()
+            .filter(|index| Some(**index) <= applied_index)
+        {
             remove(self.disk, &incoming_path(self.dir, *incoming))?;
         }
 
         // Remove all index files, except the one that was used to open the base file. An index file
         // was used if and only if `count_and_digest` is `None`.
-        let used_index_file = opened_base.filter(|_| loaded.sums.is_none());
+        let used_index_file = opened_base.filter(|_| loaded_base.count_and_digest.is_none());
         for index in
             self.state_files.indexes.iter().filter(|index| Some(**index) != used_index_file)
         {
@@ -293,9 +304,9 @@ impl Recovery<'_> {
         self.report.rebuilt = self.report.findings.iter().any(|finding| {
             matches!(finding, Finding::BaseDamaged { .. } | Finding::RowsDamaged { .. })
         });
-        self.report.rows = loaded.sums.map(|sums| sums.rows);
-        self.report.applied.clone_from(&loaded.marker);
-        Ok(RecoveredState { loaded, changes, base_is_only_copy, report: self.report })
+        self.report.rows = loaded_base.count_and_digest.map(|sums| sums.rows);
+        self.report.applied.clone_from(&loaded_base.marker);
+        Ok(RecoveredState { loaded_base, changes, base_is_only_copy, report: self.report })
     }
 
     /// Returns whether the state could be rebuilt without the base file at `index`. That requires
@@ -303,8 +314,8 @@ impl Recovery<'_> {
     /// state.
     fn can_rebuild_without(&self, index: u64) -> bool {
         let mut chain_end =
-            self.state_files.bases.iter().copied().filter(|older| *older < index).max();
-        for redo in &self.state_files.redos {
+            self.state_files.base_indexes.iter().copied().filter(|older| *older < index).max();
+        for redo in &self.state_files.redo_indexes {
             if Some(*redo) <= chain_end || chain_end >= Some(index) {
                 continue;
             }
@@ -324,13 +335,13 @@ impl Recovery<'_> {
 /// index and digest, and the rows that always stay in memory.
 pub(super) struct LoadedBase {
     pub(super) base: Frames,
-    pub(super) pinned: BTreeMap<Bytes, Bytes>,
+    pub(super) pinned_rows: BTreeMap<Bytes, Bytes>,
     /// The state's log index and digest after applying the redo files. `None` if there is neither a
     /// base file nor a redo file.
     pub(super) marker: Option<Marker>,
     /// The row count and digest of the state after applying the redo files. `None` unless all rows
     /// of the base file were read.
-    sums: Option<RowCountAndDigest>,
+    count_and_digest: Option<RowCountAndDigest>,
 }
 
 /// The count and the summed digest of a set of rows.
@@ -356,12 +367,12 @@ impl LoadedBase {
     ) -> Result<Self, StateError> {
         // Compute the count and digest of the base file's rows, except those that a redo file
         // replaces or removes.
-        let mut sums = RowCountAndDigest::default();
+        let mut count_and_digest = RowCountAndDigest::default();
         let mut changed_rows = changes.table.range((&[], None)).peekable();
         let visit_row = |key: &[u8], digest| {
             while changed_rows.next_if(|change| change.cmp_key(key).is_lt()).is_some() {}
             if changed_rows.next_if(|change| change.cmp_key(key).is_eq()).is_none() {
-                sums.add(digest);
+                count_and_digest.add(digest);
             }
         };
         let base = match path {
@@ -373,11 +384,11 @@ impl LoadedBase {
         let mut key = Vec::new();
         for change in changes.table.range((&[], None)) {
             if let Some(value) = change.value {
-                sums.add(row_digest(change.key_in(&mut key), value));
+                count_and_digest.add(row_digest(change.key_in(&mut key), value));
             }
         }
 
-        Self::from_frames(base, changes, Some(sums))
+        Self::from_frames(base, changes, Some(count_and_digest))
     }
 
     /// Creates a `LoadedBase`. Reads the rows that always stay in memory (pinned rows) from `base`,
@@ -385,9 +396,9 @@ impl LoadedBase {
     fn from_frames(
         base: Frames,
         changes: &ReplayedChanges,
-        sums: Option<RowCountAndDigest>,
+        count_and_digest: Option<RowCountAndDigest>,
     ) -> Result<Self, StateError> {
-        let mut pinned = BTreeMap::new();
+        let mut pinned_rows = BTreeMap::new();
         let frames = base.frames();
         let end = [PINNED_END].as_slice();
         let copy = Bytes::copy_from_slice;
@@ -395,18 +406,18 @@ impl LoadedBase {
         for frame in frames.iter_from(b"").take_while(|frame| frames.lower_bound(*frame) < end) {
             let payload = base.payload(frame)?;
             let rows = base_rows(&payload)?.into_iter().take_while(|(key, _)| *key < end);
-            pinned.extend(rows.map(|(key, value)| (copy(key), copy(value))));
+            pinned_rows.extend(rows.map(|(key, value)| (copy(key), copy(value))));
         }
 
         for row in changes.table.range((&[], Some(end))) {
             match row.value {
-                Some(value) => pinned.insert(row.key().into(), copy(value)),
-                None => pinned.remove(&row.key()[..]),
+                Some(value) => pinned_rows.insert(row.key().into(), copy(value)),
+                None => pinned_rows.remove(&row.key()[..]),
             };
         }
 
         let marker = base.info().map(|info| info.marker.clone());
-        Ok(Self { base, pinned, marker, sums })
+        Ok(Self { base, pinned_rows, marker, count_and_digest })
     }
 }
 

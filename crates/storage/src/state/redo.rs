@@ -14,7 +14,7 @@ use bytes::{Buf as _, Bytes};
 use super::change_size::ChangeSizeTracker;
 use super::directory::{KeyStart, key_start};
 use super::error::StateError;
-use super::files::{find, redo_path, remove_best_effort};
+use super::files::{list_state_files, redo_path, remove_best_effort};
 use super::layers::FrozenOverlay;
 use super::packed::{Row, WriteNumber};
 use super::row_file::{FileHeader, Kind, Reader, StoredRow, Writer, put_row, row_bytes, take_row};
@@ -37,11 +37,11 @@ pub(super) fn estimate_bytes(frozen: &FrozenOverlay) -> u64 {
 pub(super) fn write(
     disk: &dyn Disk,
     dir: &Path,
-    previous: Option<u64>,
-    frozen: &FrozenOverlay,
+    previous_index: Option<u64>,
+    frozen_overlay: &FrozenOverlay,
 ) -> Result<u64, StateError> {
-    let path = redo_path(dir, frozen.marker.index);
-    let result = write_to(disk, &path, previous, frozen);
+    let path = redo_path(dir, frozen_overlay.marker.index);
+    let result = write_to(disk, &path, previous_index, frozen_overlay);
     if result.is_err() {
         // Remove the partial file, because the disk may be full.
         remove_best_effort(disk, &tmp_path(&path));
@@ -52,19 +52,19 @@ pub(super) fn write(
 fn write_to(
     disk: &dyn Disk,
     path: &Path,
-    previous: Option<u64>,
-    frozen: &FrozenOverlay,
+    previous_index: Option<u64>,
+    frozen_overlay: &FrozenOverlay,
 ) -> Result<u64, StateError> {
-    let head = FileHeader { marker: frozen.marker.clone(), previous };
-    let mut writer = Writer::create(disk, path, Kind::Redo, &head)?;
-    frozen.overlay.sorted().try_for_each(|row| writer.push(row))?;
+    let file_header = FileHeader { marker: frozen_overlay.marker.clone(), previous_index };
+    let mut writer = Writer::create(disk, path, Kind::Redo, &file_header)?;
+    frozen_overlay.overlay.sorted_rows().try_for_each(|row| writer.push(row))?;
     writer.finish()
 }
 
 /// Reads the header of the redo file for the log index `index`.
 pub(super) fn read_head(disk: &dyn Disk, dir: &Path, index: u64) -> Result<FileHeader, StateError> {
     let reader = Reader::open(disk, &redo_path(dir, index), Kind::Redo)?;
-    Ok(reader.head().clone())
+    Ok(reader.file_header().clone())
 }
 
 /// Returns the indexes of the redo files that lead from log index `from` to `to`.
@@ -74,7 +74,7 @@ pub(super) fn find_chain(
     mut from: Option<u64>,
     to: u64,
 ) -> Result<Vec<u64>, StateError> {
-    let mut redos = find(disk, dir)?.redos;
+    let mut redos = list_state_files(disk, dir)?.redo_indexes;
     redos.retain(|redo| from < Some(*redo) && *redo <= to);
 
     let missing_file_error =
@@ -82,7 +82,7 @@ pub(super) fn find_chain(
     // Check for gaps: each file must start at or before the index where the previous file ends.
     for &redo in &redos {
         if let Some(previous) =
-            read_head(disk, dir, redo)?.previous.filter(|index| Some(*index) > from)
+            read_head(disk, dir, redo)?.previous_index.filter(|index| Some(*index) > from)
         {
             return Err(missing_file_error(previous));
         }
@@ -108,7 +108,7 @@ impl From<UnreadableRedo> for StateError {
 #[derive(Default)]
 pub(super) struct ReplayedChanges {
     pub(super) table: SortedTable,
-    pub(super) tally: ChangeSizeTracker,
+    pub(super) size_tracker: ChangeSizeTracker,
 }
 
 /// Reads the redo files with the given log indexes, and merges their changes into one table.
@@ -118,11 +118,11 @@ pub(super) fn read(
     indexes: &[u64],
 ) -> Result<ReplayedChanges, UnreadableRedo> {
     let mut files = RedoFiles::open(disk, dir, indexes)?;
-    let mut replayed = ReplayedChanges::default();
+    let mut replayed_changes = ReplayedChanges::default();
     let mut batch = Vec::new();
 
     while let Some((key, value)) = files.peek() {
-        replayed.tally.add(key, value, None);
+        replayed_changes.size_tracker.add(key, value, None);
         put_row(&mut batch, (key, value));
         files.advance()?;
 
@@ -131,12 +131,12 @@ pub(super) fn read(
             let rows = std::iter::from_fn(|| take_row(&mut rest));
             let rows: Vec<_> =
                 rows.map(|(key, value)| Row::new(key, value, REPLAYED_WRITE)).collect();
-            replayed.table.merge(&rows);
+            replayed_changes.table.merge(&rows);
             batch.clear();
         }
     }
 
-    Ok(replayed)
+    Ok(replayed_changes)
 }
 
 /// A k-way merge of redo files that yields the latest write of each key, in key order.
@@ -159,7 +159,7 @@ impl<'d> RedoFiles<'d> {
             let reader = Reader::open(disk, &redo_path(dir, index), Kind::Redo);
             let reader = reader.map_err(|error| UnreadableRedo { index, error })?;
             let mut file =
-                RedoFile { index, reader, unread: Bytes::new(), start: KeyStart::default() };
+                RedoFile { index, reader, unread_bytes: Bytes::new(), start: KeyStart::default() };
             if file.load_next_row(disk)? {
                 files.push(Box::new(file));
             }
@@ -183,7 +183,7 @@ impl<'d> RedoFiles<'d> {
             self.files.peek_mut().filter(|next| next.row().0 == self.skipped_key)
         {
             let bytes = row_bytes(file.row());
-            file.unread.advance(bytes);
+            file.unread_bytes.advance(bytes);
 
             // A file that is exhausted or unreadable has no row to compare, so it must leave the
             // heap.
@@ -203,22 +203,22 @@ struct RedoFile {
     index: u64,
     reader: Reader,
     /// The unread part of the current frame.
-    unread: Bytes,
+    unread_bytes: Bytes,
     /// The leading bytes of the first key in `unread`, which speed up comparisons.
     start: KeyStart,
 }
 
 impl RedoFile {
     fn row(&self) -> StoredRow<'_> {
-        take_row(&mut &self.unread[..]).expect("the reader has checked the frame")
+        take_row(&mut &self.unread_bytes[..]).expect("the reader has checked the frame")
     }
 
     /// Loads the next frame if the current frame is exhausted. Returns `false` at the end of the
     /// file.
     fn load_next_row(&mut self, disk: &dyn Disk) -> Result<bool, UnreadableRedo> {
-        while self.unread.is_empty() {
+        while self.unread_bytes.is_empty() {
             match self.reader.next_payload(disk) {
-                Ok(Some(payload)) => self.unread = payload,
+                Ok(Some(payload)) => self.unread_bytes = payload,
                 Ok(None) => return Ok(false),
                 Err(error) => return Err(UnreadableRedo { index: self.index, error }),
             }
@@ -231,8 +231,8 @@ impl RedoFile {
 
 impl Ord for RedoFile {
     fn cmp(&self, other: &Self) -> Ordering {
-        let keys = other.start.cmp(&self.start).then_with(|| other.row().0.cmp(self.row().0));
-        keys.then(self.index.cmp(&other.index))
+        let key_order = other.start.cmp(&self.start).then_with(|| other.row().0.cmp(self.row().0));
+        key_order.then(self.index.cmp(&other.index))
     }
 }
 
@@ -254,5 +254,5 @@ impl Eq for RedoFile {}
 /// file must start at or before `index`, and end after it. A file that starts earlier repeats some
 /// changes. That is harmless, because it contains only the latest change of each key.
 pub(super) fn continues_from(head: &FileHeader, index: Option<u64>) -> bool {
-    head.previous <= index && index < Some(head.marker.index)
+    head.previous_index <= index && index < Some(head.marker.index)
 }

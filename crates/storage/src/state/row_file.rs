@@ -101,13 +101,13 @@ pub(super) struct FileHeader {
     /// The state's log index and digest after this file's rows have been applied.
     pub(super) marker: Marker,
     /// Log index of the state to which the rows apply. `None` means the empty state.
-    pub(super) previous: Option<u64>,
+    pub(super) previous_index: Option<u64>,
 }
 
 impl FileHeader {
     fn encode(&self) -> Vec<u8> {
-        let mut out = vec![u8::from(self.previous.is_some())];
-        out.extend_from_slice(&self.previous.unwrap_or(0).to_be_bytes());
+        let mut out = vec![u8::from(self.previous_index.is_some())];
+        out.extend_from_slice(&self.previous_index.unwrap_or(0).to_be_bytes());
         out.extend_from_slice(&self.marker.encode());
         out
     }
@@ -115,8 +115,8 @@ impl FileHeader {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (has_previous, rest) = bytes.split_first()?;
         let (previous, marker) = rest.split_first_chunk::<8>()?;
-        let previous = (*has_previous == 1).then_some(u64::from_be_bytes(*previous));
-        Some(Self { marker: Marker::decode(marker).ok()?, previous })
+        let previous_index = (*has_previous == 1).then_some(u64::from_be_bytes(*previous));
+        Some(Self { marker: Marker::decode(marker).ok()?, previous_index })
     }
 }
 
@@ -138,9 +138,9 @@ pub(super) fn disk_error(
 pub(super) struct FrameLocation {
     pub(super) offset: u64,
     /// The frame's size in the file, in bytes, including its header.
-    pub(super) stored: usize,
+    pub(super) stored_len: usize,
     /// The uncompressed size of the frame's rows, in bytes.
-    pub(super) raw: usize,
+    pub(super) uncompressed_len: usize,
 }
 
 /// Writes a row file under a temporary name, and renames it when it is complete.
@@ -153,7 +153,7 @@ pub(super) struct Writer<'d> {
     offset: u64,
     /// The bytes that have not been written to the file yet. They end at the file offset `offset`.
     /// All bytes before them are written and fsynced.
-    unwritten: Vec<u8>,
+    write_buffer: Vec<u8>,
     hash: Xxh3,
     compressor: Option<Compressor<'static>>,
     frame: Vec<u8>,
@@ -183,7 +183,7 @@ impl<'d> Writer<'d> {
             file,
             kind,
             offset: 0,
-            unwritten: Vec::new(),
+            write_buffer: Vec::new(),
             hash: Xxh3::new(),
             compressor,
             frame: Vec::with_capacity(kind.frame_bytes() + 4096),
@@ -191,9 +191,9 @@ impl<'d> Writer<'d> {
             rows: 0,
         };
 
-        let mut start = [kind.magic().as_slice(), &VERSION.to_be_bytes()].concat();
-        start.extend_from_slice(&crc32fast::hash(&start).to_be_bytes());
-        writer.append(&start)?;
+        let mut file_prefix = [kind.magic().as_slice(), &VERSION.to_be_bytes()].concat();
+        file_prefix.extend_from_slice(&crc32fast::hash(&file_prefix).to_be_bytes());
+        writer.append(&file_prefix)?;
         writer.write_frame(HEAD_FRAME, &head.encode())?;
         Ok(writer)
     }
@@ -247,9 +247,9 @@ impl<'d> Writer<'d> {
     fn write_end_and_publish(&mut self) -> Result<(), StateError> {
         self.close_frame()?;
 
-        let mut end = self.rows.to_be_bytes().to_vec();
-        end.extend_from_slice(&self.hash.digest128().to_be_bytes());
-        self.write_frame(END_FRAME, &end)?;
+        let mut trailer = self.rows.to_be_bytes().to_vec();
+        trailer.extend_from_slice(&self.hash.digest128().to_be_bytes());
+        self.write_frame(END_FRAME, &trailer)?;
 
         self.sync()?;
         publish(self.disk, &self.tmp, &self.path)
@@ -269,7 +269,7 @@ impl<'d> Writer<'d> {
 
         let mut rows = std::mem::take(&mut self.frame);
         let offset = self.offset;
-        let raw = rows.len();
+        let uncompressed_len = rows.len();
         self.write_frame(ROWS_FRAME, &rows)?;
         self.rows += std::mem::take(&mut self.frame_rows);
 
@@ -277,8 +277,9 @@ impl<'d> Writer<'d> {
         rows.clear();
         self.frame = rows;
 
-        let stored = usize::try_from(self.offset - offset).expect("a frame's size fits in usize");
-        Ok(Some(FrameLocation { offset, stored, raw }))
+        let stored_len =
+            usize::try_from(self.offset - offset).expect("a frame's size fits in usize");
+        Ok(Some(FrameLocation { offset, stored_len, uncompressed_len }))
     }
 
     fn write_frame(&mut self, kind: u8, payload: &[u8]) -> Result<(), StateError> {
@@ -290,31 +291,35 @@ impl<'d> Writer<'d> {
             }
             _ => None,
         };
-        let raw = if compressed.is_some() { payload.len() } else { 0 };
-        let stored = compressed.as_deref().unwrap_or(payload);
+        let uncompressed_len = if compressed.is_some() { payload.len() } else { 0 };
+        let stored_payload = compressed.as_deref().unwrap_or(payload);
 
-        let mut frame = Vec::with_capacity(FRAME_HEAD_BYTES + stored.len());
+        let mut frame = Vec::with_capacity(FRAME_HEAD_BYTES + stored_payload.len());
         frame.push(kind);
-        frame.extend_from_slice(&len_u32(stored.len()).to_be_bytes());
-        frame.extend_from_slice(&len_u32(raw).to_be_bytes());
-        let crc = frame_crc(&frame, stored);
+        frame.extend_from_slice(&len_u32(stored_payload.len()).to_be_bytes());
+        frame.extend_from_slice(&len_u32(uncompressed_len).to_be_bytes());
+        let crc = frame_crc(&frame, stored_payload);
         frame.extend_from_slice(&crc.to_be_bytes());
-        frame.extend_from_slice(stored);
+        frame.extend_from_slice(stored_payload);
 
         self.append(&frame)
     }
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), StateError> {
-        self.unwritten.extend_from_slice(bytes);
+        self.write_buffer.extend_from_slice(bytes);
         self.hash.update(bytes);
         self.offset += bytes.len() as u64;
-        if self.unwritten.len() as u64 >= disk::UNSYNCED_BYTES_MAX { self.sync() } else { Ok(()) }
+        if self.write_buffer.len() as u64 >= disk::UNSYNCED_BYTES_MAX {
+            self.sync()
+        } else {
+            Ok(())
+        }
     }
 
     fn sync(&mut self) -> Result<(), StateError> {
-        let from = self.offset - self.unwritten.len() as u64;
-        self.file.write_at(&self.unwritten, from).map_err(disk_error("write", &self.tmp))?;
-        self.unwritten.clear();
+        let from = self.offset - self.write_buffer.len() as u64;
+        self.file.write_at(&self.write_buffer, from).map_err(disk_error("write", &self.tmp))?;
+        self.write_buffer.clear();
         self.file.sync().map_err(disk_error("sync", &self.tmp))
     }
 }
@@ -334,7 +339,7 @@ pub(super) struct Reader {
     len: u64,
     offset: u64,
     hash: Xxh3,
-    head: FileHeader,
+    file_header: FileHeader,
     /// The location in the file of the frame that was read last.
     location: FrameLocation,
     rows: u64,
@@ -358,9 +363,9 @@ impl Reader {
     ) -> Result<Self, StateError> {
         let len = file.len().map_err(disk_error("read", path))?;
         // A placeholder until the real header has been read below.
-        let head = FileHeader {
+        let file_header = FileHeader {
             marker: Marker { index: 0, rows: 0, opaque: Bytes::new() },
-            previous: None,
+            previous_index: None,
         };
 
         let mut reader = Self {
@@ -369,8 +374,8 @@ impl Reader {
             len,
             offset: 0,
             hash: Xxh3::new(),
-            head,
-            location: FrameLocation { offset: 0, stored: 0, raw: 0 },
+            file_header,
+            location: FrameLocation { offset: 0, stored_len: 0, uncompressed_len: 0 },
             rows: 0,
             last_key: None,
             kind,
@@ -379,14 +384,14 @@ impl Reader {
 
         reader.check_magic_and_version()?;
         let (frame_kind, payload) = reader.next_frame()?;
-        let head = FileHeader::decode(&payload).filter(|_| frame_kind == HEAD_FRAME);
-        reader.head =
-            head.ok_or_else(|| reader.corruption_error("its header is missing or invalid"))?;
+        let file_header = FileHeader::decode(&payload).filter(|_| frame_kind == HEAD_FRAME);
+        reader.file_header = file_header
+            .ok_or_else(|| reader.corruption_error("its header is missing or invalid"))?;
         Ok(reader)
     }
 
-    pub(super) fn head(&self) -> &FileHeader {
-        &self.head
+    pub(super) fn file_header(&self) -> &FileHeader {
+        &self.file_header
     }
 
     /// Returns the path of the file.
@@ -411,8 +416,11 @@ impl Reader {
     /// Returns the file's final frame, with the file's length appended. The frame's checksum is not
     /// verified.
     pub(super) fn last_frame(&self) -> Result<Bytes, StateError> {
-        let location =
-            FrameLocation { offset: self.len - END_BYTES as u64, stored: END_BYTES, raw: 0 };
+        let location = FrameLocation {
+            offset: self.len - END_BYTES as u64,
+            stored_len: END_BYTES,
+            uncompressed_len: 0,
+        };
         Ok([&read_frame(self.file().as_ref(), location)?[..], &self.len.to_be_bytes()]
             .concat()
             .into())
@@ -445,9 +453,9 @@ impl Reader {
         match frame_kind {
             ROWS_FRAME => self.decode_rows(&payload, visitor).map(|()| Some(payload)),
             END_FRAME => {
-                let expected =
+                let expected_trailer =
                     [self.rows.to_be_bytes().as_slice(), &hash_before_frame.to_be_bytes()].concat();
-                if payload != expected {
+                if payload != expected_trailer {
                     return Err(
                         self.corruption_error("its row count or file checksum does not match")
                     );
@@ -507,8 +515,8 @@ impl Reader {
     }
 
     fn check_magic_and_version(&mut self) -> Result<(), StateError> {
-        let start = self.read_bytes(START_BYTES)?;
-        let (body, crc) = start.split_at(START_BYTES - 4);
+        let file_prefix = self.read_bytes(START_BYTES)?;
+        let (body, crc) = file_prefix.split_at(START_BYTES - 4);
         let (magic, version) = body.split_at(8);
         if crc32fast::hash(body).to_be_bytes() != crc || magic != self.kind.magic() {
             return Err(self.corruption_error("its magic number or header checksum is invalid"));
@@ -523,15 +531,20 @@ impl Reader {
 
     fn next_frame(&mut self) -> Result<(u8, Bytes), StateError> {
         let offset = self.offset;
-        let head = self.read_bytes(FRAME_HEAD_BYTES)?;
-        let head = FrameHeader::decode(&head).map_err(|reason| self.corruption_error(reason))?;
-        let stored = self.read_bytes(head.stored)?;
-        let payload =
-            head.decode_payload(stored).map_err(|reason| self.corruption_error(reason))?;
+        let header_bytes = self.read_bytes(FRAME_HEAD_BYTES)?;
+        let frame_header =
+            FrameHeader::decode(&header_bytes).map_err(|reason| self.corruption_error(reason))?;
+        let stored_payload = self.read_bytes(frame_header.stored_len)?;
+        let payload = frame_header
+            .decode_payload(stored_payload)
+            .map_err(|reason| self.corruption_error(reason))?;
 
-        self.location =
-            FrameLocation { offset, stored: FRAME_HEAD_BYTES + head.stored, raw: payload.len() };
-        Ok((head.kind, payload))
+        self.location = FrameLocation {
+            offset,
+            stored_len: FRAME_HEAD_BYTES + frame_header.stored_len,
+            uncompressed_len: payload.len(),
+        };
+        Ok((frame_header.kind, payload))
     }
 
     fn read_bytes(&mut self, bytes: usize) -> Result<Bytes, StateError> {
@@ -560,8 +573,8 @@ impl Reader {
 /// The header of a frame.
 struct FrameHeader {
     kind: u8,
-    stored: usize,
-    raw: usize,
+    stored_len: usize,
+    uncompressed_len: usize,
     crc: u32,
     /// The header's bytes before the CRC. The CRC covers these bytes and the payload.
     checksummed: [u8; FRAME_HEAD_BYTES - 4],
@@ -571,15 +584,21 @@ impl FrameHeader {
     fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
         let (checksummed, mut crc) =
             bytes.split_first_chunk().ok_or("a frame's header is truncated")?;
-        let mut head = checksummed.as_slice();
-        let kind = head.get_u8();
-        let stored = head.get_u32() as usize;
-        let raw = head.get_u32() as usize;
+        let mut header_bytes = checksummed.as_slice();
+        let kind = header_bytes.get_u8();
+        let stored_len = header_bytes.get_u32() as usize;
+        let uncompressed_len = header_bytes.get_u32() as usize;
 
-        if raw > FRAME_BYTES_MAX || stored > FRAME_BYTES_MAX {
+        if uncompressed_len > FRAME_BYTES_MAX || stored_len > FRAME_BYTES_MAX {
             return Err("a frame is too long");
         }
-        Ok(Self { kind, stored, raw, crc: crc.get_u32(), checksummed: *checksummed })
+        Ok(Self {
+            kind,
+            stored_len,
+            uncompressed_len,
+            crc: crc.get_u32(),
+            checksummed: *checksummed,
+        })
     }
 
     /// Verifies the checksum of `stored`, the bytes that follow this header, and decompresses them.
@@ -589,14 +608,14 @@ impl FrameHeader {
         }
 
         // A raw size of 0 means that the payload is not compressed.
-        if self.raw == 0 {
+        if self.uncompressed_len == 0 {
             return Ok(stored);
         }
 
         match DECOMPRESSOR
-            .with_borrow_mut(|decompressor| decompressor.decompress(&stored, self.raw))
+            .with_borrow_mut(|decompressor| decompressor.decompress(&stored, self.uncompressed_len))
         {
-            Ok(payload) if payload.len() == self.raw => Ok(payload.into()),
+            Ok(payload) if payload.len() == self.uncompressed_len => Ok(payload.into()),
             _ => Err("a frame can't be decompressed"),
         }
     }
@@ -609,18 +628,18 @@ thread_local! {
 
 /// Reads the bytes of one frame from an open file, without verifying their checksum.
 pub(super) fn read_frame(file: &dyn DiskFile, location: FrameLocation) -> Result<Bytes, RowsError> {
-    let mut stored = vec![0; location.stored];
-    file.read_exact_at(&mut stored, location.offset).map_err(|error| match error.kind() {
+    let mut stored_frame = vec![0; location.stored_len];
+    file.read_exact_at(&mut stored_frame, location.offset).map_err(|error| match error.kind() {
         ErrorKind::InvalidData => RowsError::Damaged("its encrypted bytes have changed"),
         _ => RowsError::Disk(error),
     })?;
-    Ok(stored.into())
+    Ok(stored_frame.into())
 }
 
 /// Verifies the checksum of a frame.
 pub(super) fn check_frame(frame: &Bytes) -> Result<(), RowsError> {
-    let head = FrameHeader::decode(frame).map_err(RowsError::Damaged)?;
-    if frame_crc(&head.checksummed, &frame[FRAME_HEAD_BYTES..]) == head.crc {
+    let frame_header = FrameHeader::decode(frame).map_err(RowsError::Damaged)?;
+    if frame_crc(&frame_header.checksummed, &frame[FRAME_HEAD_BYTES..]) == frame_header.crc {
         return Ok(());
     }
     Err(RowsError::Damaged("a frame's checksum does not match"))
@@ -628,10 +647,10 @@ pub(super) fn check_frame(frame: &Bytes) -> Result<(), RowsError> {
 
 /// Checks a frame and returns its rows, uncompressed.
 pub(super) fn rows_in_frame(frame: &Bytes) -> Result<Bytes, RowsError> {
-    let head = FrameHeader::decode(frame).map_err(RowsError::Damaged)?;
+    let frame_header = FrameHeader::decode(frame).map_err(RowsError::Damaged)?;
     let payload =
-        head.decode_payload(frame.slice(FRAME_HEAD_BYTES..)).map_err(RowsError::Damaged)?;
-    if head.kind == ROWS_FRAME {
+        frame_header.decode_payload(frame.slice(FRAME_HEAD_BYTES..)).map_err(RowsError::Damaged)?;
+    if frame_header.kind == ROWS_FRAME {
         Ok(payload)
     } else {
         Err(RowsError::Damaged("a frame has no rows"))

@@ -86,7 +86,7 @@ impl Inner {
     fn mark_loaded(&mut self, frame_index: Slot) {
         let frame = &self.base.frames()[frame_index];
         frame.set_presence(FrameCacheState::Loaded);
-        self.loaded_bytes += frame.summary.location.raw;
+        self.loaded_bytes += frame.summary.location.uncompressed_len;
         self.cold_bytes += cold_bytes(&self.base, frame_index);
         self.loaded_frames.push_back(frame_index);
     }
@@ -103,14 +103,14 @@ impl Inner {
         // them to the back of the eviction queue.
         let is_used =
             |frame_index: &&Slot| self.table.take_used_flag(self.base.span(**frame_index));
-        let skipped =
+        let skipped_frame_count =
             self.loaded_frames.iter().take(EVICTION_SKIPS_MAX).take_while(is_used).count();
-        self.loaded_frames.rotate_left(skipped);
+        self.loaded_frames.rotate_left(skipped_frame_count);
 
         let frame_index = self.loaded_frames.pop_front()?;
         let frame = &self.base.frames()[frame_index];
         frame.set_presence(FrameCacheState::Unloaded);
-        self.loaded_bytes -= frame.summary.location.raw;
+        self.loaded_bytes -= frame.summary.location.uncompressed_len;
         self.cold_bytes -= cold_bytes(&self.base, frame_index);
         Some(frame_index)
     }
@@ -131,7 +131,7 @@ fn cold_bytes(base: &Frames, frame_index: Slot) -> usize {
     if should_cache(base, frame_index) {
         0
     } else {
-        base.frames()[frame_index].summary.location.raw
+        base.frames()[frame_index].summary.location.uncompressed_len
     }
 }
 
@@ -176,7 +176,7 @@ impl Rows {
         // The table lacks the key, so the row can only be in a frame that is not loaded. The
         // frame's key filter rules out most absent keys without a disk read.
         let may_contain_key = |frame_index: &Slot| {
-            inner.base.frames()[*frame_index].summary.keys.may_contain(hash(key))
+            inner.base.frames()[*frame_index].summary.key_filter.may_contain(hash(key))
         };
         let Some(frame_index) = inner.missing_frame(key).filter(may_contain_key) else {
             return Ok(None);
@@ -239,7 +239,7 @@ impl Rows {
     ) -> Option<RwLockWriteGuard<'_, Inner>> {
         // Evict up to twice as many bytes as this frame adds. Over several reads, that brings the
         // table back below its memory limit, while each read does a bounded amount of work.
-        self.evict(2 * base.frames()[frame_index].summary.location.raw);
+        self.evict(2 * base.frames()[frame_index].summary.location.uncompressed_len);
 
         let rows: Vec<_> = rows.iter().map(|(key, value)| Row::new(key, Some(value), 0)).collect();
         let mut inner = self.lock_if_current(base)?;
@@ -251,7 +251,7 @@ impl Rows {
     }
 
     /// Reserves `bytes` of memory for other uses, and evicts frames that no longer fit.
-    pub(super) fn reserve(&self, bytes: usize) {
+    pub(super) fn reserve_memory(&self, bytes: usize) {
         self.0.write().reserved_bytes = bytes;
         self.evict(usize::MAX);
     }
@@ -265,7 +265,8 @@ impl Rows {
             RwLockWriteGuard::unlock_fair(inner);
 
             self.trim(&base, frame_index);
-            bytes = bytes.saturating_sub(base.frames()[frame_index].summary.location.raw);
+            bytes =
+                bytes.saturating_sub(base.frames()[frame_index].summary.location.uncompressed_len);
         }
     }
 
@@ -290,7 +291,7 @@ impl Rows {
     /// Switches reads to a new base file, which contains all writes up to the sequence number
     /// `last_base_write`. Frequently read rows stay in memory, so that reads don't slow down. The
     /// other rows are evicted; this stops early if `should_continue` returns `false`.
-    pub(super) fn rebase(
+    pub(super) fn switch_to_base(
         &self,
         base: Frames,
         last_base_write: WriteNumber,
@@ -317,7 +318,7 @@ impl Rows {
             // Only mark a frame as loaded if it is still `New`. Otherwise another thread may have
             // loaded and evicted it since the base file was replaced, so its rows may no longer be
             // in memory.
-            if base.frames()[frame_index].presence() == FrameCacheState::New
+            if base.frames()[frame_index].cache_state() == FrameCacheState::New
                 && (should_cache(&base, frame_index)
                     || inner.table.take_used_flag(base.span(frame_index)))
             {
@@ -342,9 +343,9 @@ impl Rows {
     /// and the memory limit allows it.
     fn load_if_half_cached(&self, frame_index: Slot) -> Result<(), RowsError> {
         let inner = self.0.read();
-        let half = inner.base.frames()[frame_index].summary.rows as usize / 2;
+        let half_row_count = inner.base.frames()[frame_index].summary.rows as usize / 2;
         if inner.has_capacity()
-            && inner.table.range(inner.base.span(frame_index)).nth(half).is_some()
+            && inner.table.range(inner.base.span(frame_index)).nth(half_row_count).is_some()
         {
             let (base, payload) = unlock_and_read_frame(inner, frame_index, ReadMode::Disk)?;
             drop(self.load(&base, frame_index, &base_rows(&payload)?));

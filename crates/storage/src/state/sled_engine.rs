@@ -70,7 +70,7 @@ pub(super) struct SledEngine {
     database: Option<(Arc<Database>, DatabasePhase)>,
     /// The number of failures since a checkpoint last verified the database's digest. It determines
     /// the backoff.
-    failures: u32,
+    failure_count: u32,
     /// The number of maintenance steps to wait before a new database is created.
     backoff_steps: u32,
     /// The number of maintenance steps since the database was opened.
@@ -258,8 +258,8 @@ impl State {
         let Err(error) = result else { return };
         tracing::warn!(%error, "sled is unusable: reads use the base file until it is rebuilt");
 
-        engine.backoff_steps = 1 << engine.failures.min(BACKOFF_DOUBLINGS_MAX);
-        engine.failures += 1;
+        engine.backoff_steps = 1 << engine.failure_count.min(BACKOFF_DOUBLINGS_MAX);
+        engine.failure_count += 1;
 
         if let Err(error) = self.remove_database(engine) {
             tracing::warn!(%error, "the sled database could not be removed yet");
@@ -287,11 +287,12 @@ impl State {
 
     /// Fails unless the disk has `bytes` free, beyond the reserves for the log and the next base.
     fn check_sled_space(&self, bytes: u64) -> io::Result<()> {
-        let reserve = self.inner.reserved_disk_bytes.load(Ordering::Acquire) + LOG_RESERVE_BYTES;
+        let reserved_bytes =
+            self.inner.reserved_disk_bytes.load(Ordering::Acquire) + LOG_RESERVE_BYTES;
         disk::check_free_space(
             self.inner.location.disk.as_ref(),
             &self.inner.location.dir,
-            reserve + bytes,
+            reserved_bytes + bytes,
         )
     }
 
@@ -307,7 +308,7 @@ impl SledEngine {
         let Some((database, phase)) = &self.database else { return Ok(()) };
 
         let mut batch = Batch::default();
-        for (key, value) in frozen.overlay.sorted() {
+        for (key, value) in frozen.overlay.sorted_rows() {
             batch.push(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice));
             if batch.is_full() {
                 database.write(std::mem::take(&mut batch))?;
@@ -318,7 +319,7 @@ impl SledEngine {
         if matches!(phase, DatabasePhase::Serving { exact_from } if *exact_from <= frozen.marker.index)
         {
             frozen.marker.check(database.digest()).map_err(io::Error::other)?;
-            self.failures = 0;
+            self.failure_count = 0;
         }
         Ok(())
     }

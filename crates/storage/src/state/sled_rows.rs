@@ -102,8 +102,8 @@ fn assemble_value(chunks: &sled::Tree, key: &[u8], item: &[u8]) -> Result<Bytes,
             let value_len = chunked_len(encoded_len)?;
             let mut value = Vec::with_capacity(value_len);
             for number in 0..chunk_count(value_len) {
-                let part = chunks.get(chunk_key(key, number))?;
-                value.extend_from_slice(&part.ok_or(RowsError::Damaged("a chunk is missing"))?);
+                let chunk = chunks.get(chunk_key(key, number))?;
+                value.extend_from_slice(&chunk.ok_or(RowsError::Damaged("a chunk is missing"))?);
             }
 
             if value.len() != value_len {

@@ -42,7 +42,7 @@ struct Part {
     /// Whether a row in this leaf page was read recently. The flag is cleared when rows are
     /// redistributed among adjacent pages. Otherwise it would spread to pages whose rows were never
     /// read.
-    used: AtomicBool,
+    was_recently_read: AtomicBool,
 }
 
 /// Selects what [`SortedTable::trim`] drops among the writes with a sequence number of at most
@@ -57,9 +57,9 @@ impl Part {
     fn from_rows(rows: &[Row<'_>]) -> Self {
         Self {
             rows: PackedRows::from_rows(rows),
-            oldest_write: rows.iter().map(|row| row.number).min().unwrap_or(0),
+            oldest_write: rows.iter().map(|row| row.write_number).min().unwrap_or(0),
             may_have_removals: rows.iter().any(|row| row.value.is_none()),
-            used: false.into(),
+            was_recently_read: false.into(),
         }
     }
 
@@ -69,8 +69,8 @@ impl Part {
 
     fn mark_used(&self) {
         // An unconditional store would invalidate the cache line on other cores.
-        if !self.used.load(Ordering::Relaxed) {
-            self.used.store(true, Ordering::Relaxed);
+        if !self.was_recently_read.load(Ordering::Relaxed) {
+            self.was_recently_read.store(true, Ordering::Relaxed);
         }
     }
 
@@ -130,7 +130,8 @@ impl SortedTable {
     /// Returns whether a leaf page in the key range `span` was read recently, and clears the
     /// `was_recently_read` flags of the pages that it checks.
     pub(super) fn take_used_flag(&self, span: Span<'_>) -> bool {
-        let is_used = |index: &Slot| self.parts[*index].used.swap(false, Ordering::Relaxed);
+        let is_used =
+            |index: &Slot| self.parts[*index].was_recently_read.swap(false, Ordering::Relaxed);
         self.overlapping_parts(span).take(TRIM_STEP_LIMITS.0).filter(is_used).count() > 0
     }
 
@@ -155,9 +156,9 @@ impl SortedTable {
 
         // The row doesn't fit into its leaf page, so redistribute the rows of that page and its
         // neighbours.
-        let replaced = part.rows.get(key).map(|old| old.replaced());
+        let replaced_row = part.rows.get(key).map(|old| old.to_replaced_row());
         self.merge(&[row]);
-        replaced
+        replaced_row
     }
 
     /// Adds sorted rows, skipping each row for which the table has a later write.
@@ -209,8 +210,9 @@ impl SortedTable {
         let mut rows = self.collect_rows(&run);
         let [from, end] =
             [Some(span.0), span.1].map(|key| rows.partition_point(|row| row.is_before(key)));
-        let should_drop =
-            |row: &mut Row<'_>| row.number <= filter.up_to && (filter.rows || row.value.is_none());
+        let should_drop = |row: &mut Row<'_>| {
+            row.write_number <= filter.up_to && (filter.rows || row.value.is_none())
+        };
         if rows.extract_if(from.min(end)..end, should_drop).count() > 0 {
             let new_parts = split(&rows);
             self.replace(&run, new_parts);
@@ -252,7 +254,7 @@ impl SortedTable {
 
 /// Merges two sorted lists of rows. For equal keys, the later write wins.
 fn merge_rows<'r>(mut existing: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> {
-    let mut merged = Vec::with_capacity(existing.len() + others.len());
+    let mut merged_rows = Vec::with_capacity(existing.len() + others.len());
     let mut key = Vec::new();
     for other in others {
         let key = other.key_in(&mut key);
@@ -264,17 +266,19 @@ fn merge_rows<'r>(mut existing: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> 
         };
 
         let index = search_result.unwrap_or_else(|index| index);
-        merged.extend_from_slice(&existing[..index]);
-        merged.push(if search_result.is_ok() && existing[index].number > other.number {
-            existing[index]
-        } else {
-            *other
-        });
+        merged_rows.extend_from_slice(&existing[..index]);
+        merged_rows.push(
+            if search_result.is_ok() && existing[index].write_number > other.write_number {
+                existing[index]
+            } else {
+                *other
+            },
+        );
         existing = &existing[index + usize::from(search_result.is_ok())..];
     }
 
-    merged.extend_from_slice(existing);
-    merged
+    merged_rows.extend_from_slice(existing);
+    merged_rows
 }
 
 /// Distributes rows over leaf pages of similar size, and returns each page with its start key. A
@@ -282,7 +286,7 @@ fn merge_rows<'r>(mut existing: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> 
 fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
     let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Vec::new() };
     let prefix_len = common_prefix(&first.key(), &last.key());
-    let mut remaining: usize = rows.iter().map(|row| row.encoded_len() - prefix_len).sum();
+    let mut remaining_bytes: usize = rows.iter().map(|row| row.encoded_len() - prefix_len).sum();
     // Spread the remaining bytes evenly over as few parts as possible.
     let target_size = |remaining: usize| remaining / remaining.div_ceil(TARGET_FILL_BYTES).max(1);
 
@@ -290,18 +294,20 @@ fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
     let mut start_key = Vec::new();
     let mut from = 0;
     let mut bytes = 0;
-    let mut target = target_size(remaining);
+    let mut target_bytes = target_size(remaining_bytes);
 
     for (index, row) in rows.iter().enumerate() {
         bytes += row.encoded_len() - prefix_len;
         let next = rows.get(index + 1);
-        if bytes >= target || next.is_none_or(|next| bytes + next.encoded_len() > PIECE_BYTES_MAX) {
+        if bytes >= target_bytes
+            || next.is_none_or(|next| bytes + next.encoded_len() > PIECE_BYTES_MAX)
+        {
             parts.push((start_key, Part::from_rows(&rows[from..=index])));
             start_key = next.map(|next| separator_key(row, next)).unwrap_or_default();
             from = index + 1;
-            remaining -= bytes;
+            remaining_bytes -= bytes;
             bytes = 0;
-            target = target_size(remaining);
+            target_bytes = target_size(remaining_bytes);
         }
     }
 
@@ -357,18 +363,18 @@ mod tests {
                 1..6,
             ),
         ) {
-            let mut sorted = SortedTable::default();
+            let mut table = SortedTable::default();
             let mut model = BTreeMap::new();
             for ((written, loaded, from, end, up_to, rows), number) in steps.into_iter().zip(1..) {
                 for (key, value) in written.into_iter().rev() {
-                    let replaced = sorted.put(&key, value.as_deref(), number).map(|old| old.number);
-                    prop_assert_eq!(replaced, model.insert(key, (value, number)).map(|old| old.1));
+                    let replaced_write_number = table.put(&key, value.as_deref(), number).map(|old| old.write_number);
+                    prop_assert_eq!(replaced_write_number, model.insert(key, (value, number)).map(|old| old.1));
                 }
 
                 // Rows that are loaded from a base file have the sequence number 0, and must not
                 // replace rows that were written later.
-                let older = loaded.iter().map(|(key, value)| Row::new(key, value.as_deref(), 0));
-                sorted.merge(&older.collect::<Vec<_>>());
+                let older_rows = loaded.iter().map(|(key, value)| Row::new(key, value.as_deref(), 0));
+                table.merge(&older_rows.collect::<Vec<_>>());
                 for (key, value) in loaded {
                     if model.get(&key).is_none_or(|(_, number)| *number == 0) {
                         model.insert(key, (value, 0));
@@ -378,24 +384,24 @@ mod tests {
                 let end = end.as_deref();
                 let mut next = Some(from.clone());
                 let is_inside = |key: &[u8]| *key >= *from && end.is_none_or(|end| key < end);
-                let keys = sorted.range((&from, end)).map(|row| row.key());
+                let keys = table.range((&from, end)).map(|row| row.key());
                 prop_assert!(keys.eq(model.keys().filter(|key| is_inside(key)).cloned()));
 
                 // Trim the range in both the table and the model.
                 while let Some(from) = next {
-                    next = sorted.trim((&from, end), TrimFilter { up_to, rows });
+                    next = table.trim((&from, end), TrimFilter { up_to, rows });
                 }
                 model.retain(|key, (value, number)| {
                     !is_inside(key) || *number > up_to || value.is_some() && !rows
                 });
 
                 for key in (0..600).map(|key| key.to_string().into_bytes()) {
-                    let found = sorted.get(&key).map(|row| (row.value, row.number));
-                    prop_assert_eq!(found, model.get(&key).map(|row| (row.0.as_deref(), row.1)));
+                    let actual_row = table.get(&key).map(|row| (row.value, row.write_number));
+                    prop_assert_eq!(actual_row, model.get(&key).map(|row| (row.0.as_deref(), row.1)));
                 }
 
-                let parts = || sorted.parts.parts();
-                prop_assert_eq!(sorted.bytes(), parts().map(Part::bytes).sum::<usize>());
+                let parts = || table.parts.parts();
+                prop_assert_eq!(table.bytes(), parts().map(Part::bytes).sum::<usize>());
                 prop_assert!(parts().skip(1).all(|part| part.rows.len() > 0));
             }
         }

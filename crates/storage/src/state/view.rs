@@ -37,7 +37,7 @@ impl View<'_> {
     /// which must always pass the same filter.
     #[must_use]
     pub fn touched(&self, filter: WriteFilter) -> TouchedKeys {
-        self.layers.touched().lock().take(filter)
+        self.layers.key_collector().lock().take(filter)
     }
 }
 

@@ -89,28 +89,28 @@ mod tests {
     }
 
     #[test]
-    fn reader_gets_all_written_keys_that_match_its_filter_or_learns_that_some_are_missing() {
-        let mut touched = TouchedKeyCollector::default();
+    fn collector_returns_all_matching_keys_or_reports_an_incomplete_list() {
+        let mut key_collector = TouchedKeyCollector::default();
         let take = |touched: &mut TouchedKeyCollector| {
             touched.take(|key, _| (key[0] == b'a').then_some(7))
         };
 
-        add(&mut touched, &[b"a0"]);
-        assert!(!take(&mut touched).complete, "keys are not collected before the first take");
+        add(&mut key_collector, &[b"a0"]);
+        assert!(!take(&mut key_collector).complete, "keys are not collected before the first take");
 
-        add(&mut touched, &[b"a1", b"b1"]);
-        add(&mut touched, &[b"a", b"a1"]);
-        let keys = take(&mut touched);
+        add(&mut key_collector, &[b"a1", b"b1"]);
+        add(&mut key_collector, &[b"a", b"a1"]);
+        let keys = take(&mut key_collector);
         assert!(keys.complete);
         assert_eq!(keys.iter().collect::<Vec<_>>(), [(&b"a1"[..], 7), (b"a", 7), (b"a1", 7)]);
-        assert!(take(&mut touched).iter().next().is_none(), "take must empty the buffer");
+        assert!(take(&mut key_collector).iter().next().is_none(), "take must empty the buffer");
 
         // Overflow the buffer. All keys are dropped, and collecting resumes after the next take.
         let long_key = vec![b'a'; 60_000];
-        (0..=BUFFER_BYTES_MAX / long_key.len()).for_each(|_| add(&mut touched, &[&long_key]));
-        add(&mut touched, &[b"a2"]);
-        let keys = take(&mut touched);
+        (0..=BUFFER_BYTES_MAX / long_key.len()).for_each(|_| add(&mut key_collector, &[&long_key]));
+        add(&mut key_collector, &[b"a2"]);
+        let keys = take(&mut key_collector);
         assert!(!keys.complete && keys.bytes() == 0);
-        assert!(take(&mut touched).complete);
+        assert!(take(&mut key_collector).complete);
     }
 }

@@ -29,17 +29,17 @@ fn entries_and_metadata_survive_a_restart() {
     log.save_committed(Bytes::from("90"));
     wait(|done| log.purge(49, Bytes::from("id 49"), done)).unwrap();
 
-    let before = (log.state(), read_all(&log));
-    assert_eq!((before.0.first, before.0.last), (Some(50), Some(99)));
+    let contents_before = (log.state(), read_all(&log));
+    assert_eq!((contents_before.0.first, contents_before.0.last), (Some(50), Some(99)));
 
     drop(log);
     disk.crash(CrashLoss::Unsynced);
     let (log, report) = open(&disk);
-    assert_eq!((log.state(), read_all(&log)), before);
+    assert_eq!((log.state(), read_all(&log)), contents_before);
     assert_eq!(report.entries, 50);
     assert!(report.marked && report.torn.is_none(), "{report:?}");
-    assert_eq!(before.0.vote.as_deref(), Some(&b"term 3"[..]));
-    assert_eq!(before.0.committed.as_deref(), Some(&b"90"[..]));
+    assert_eq!(contents_before.0.vote.as_deref(), Some(&b"term 3"[..]));
+    assert_eq!(contents_before.0.committed.as_deref(), Some(&b"90"[..]));
 }
 
 #[test]
@@ -82,16 +82,16 @@ fn reads_are_clamped_to_the_log_and_inverted_ranges_are_empty() {
     let (log, _) = open(&MemDisk::new());
     append(&log, 0, &entries(0, 60)).unwrap();
     wait(|done| log.purge(9, Bytes::new(), done)).unwrap();
-    let indexes = |from, to| {
-        let found = log.read(from, to, usize::MAX).unwrap();
-        found.into_iter().map(|(index, _)| index).collect::<Vec<_>>()
+    let read_indexes = |from, to| {
+        let read_entries = log.read(from, to, usize::MAX).unwrap();
+        read_entries.into_iter().map(|(index, _)| index).collect::<Vec<_>>()
     };
 
-    assert_eq!(indexes(0, 12), [10, 11]);
-    assert_eq!(indexes(58, u64::MAX), [58, 59]);
-    assert_eq!(indexes(10, 60), (10..60).collect::<Vec<_>>());
+    assert_eq!(read_indexes(0, 12), [10, 11]);
+    assert_eq!(read_indexes(58, u64::MAX), [58, 59]);
+    assert_eq!(read_indexes(10, 60), (10..60).collect::<Vec<_>>());
     for (from, to) in [(20, 20), (30, 20), (60, 70), (u64::MAX, 0), (0, 10)] {
-        assert_eq!(indexes(from, to), [0; 0], "{from}..{to}");
+        assert_eq!(read_indexes(from, to), [0; 0], "{from}..{to}");
     }
 }
 
@@ -103,19 +103,19 @@ fn read_respects_byte_limit_but_returns_at_least_one_entry() {
     for options in [small_options(), LogOptions { cache_bytes: 1 << 20, ..small_options() }] {
         // The first round reads from the files, the second partly or wholly from the cache.
         let (log, _) = open_with(&disk, options).unwrap();
-        let next = log.state().last.unwrap() + 1;
-        append(&log, next, &entries(next, 30)).unwrap();
+        let next_index = log.state().last.unwrap() + 1;
+        append(&log, next_index, &entries(next_index, 30)).unwrap();
 
-        for from in 0..next + 30 {
+        for from in 0..next_index + 30 {
             // Each entry has 100 bytes.
             for (bytes_max, entries_max) in [(0, 1), (99, 1), (100, 1), (250, 2), (1000, 10)] {
-                let found = log.read(from, u64::MAX, bytes_max).unwrap();
+                let read_entries = log.read(from, u64::MAX, bytes_max).unwrap();
                 assert_eq!(
-                    found.len(),
-                    entries_max.min((next + 30 - from) as usize),
+                    read_entries.len(),
+                    entries_max.min((next_index + 30 - from) as usize),
                     "from {from}"
                 );
-                assert!(found.iter().zip(from..).all(|((index, entry), expected)| {
+                assert!(read_entries.iter().zip(from..).all(|((index, entry), expected)| {
                     *index == expected && *entry == super::entry(expected, 0, 100)
                 }));
             }
@@ -179,17 +179,17 @@ fn purge_beyond_the_end_advances_the_next_index() {
 
     // A purge below the already purged index has no effect.
     wait(|done| log.purge(500, Bytes::from("old"), done)).unwrap();
-    let before = (log.state(), read_all(&log));
-    assert_eq!(before.0.first, Some(1001));
-    assert_eq!(before.0.purged, Some((1000, Bytes::from("snapshot"))));
+    let contents_before = (log.state(), read_all(&log));
+    assert_eq!(contents_before.0.first, Some(1001));
+    assert_eq!(contents_before.0.purged, Some((1000, Bytes::from("snapshot"))));
 
     drop(log);
     let (log, _) = open(&disk);
-    assert_eq!((log.state(), read_all(&log)), before);
+    assert_eq!((log.state(), read_all(&log)), contents_before);
 }
 
 #[test]
-fn log_size_measured_from_an_index_is_smaller_for_each_later_index() {
+fn remaining_log_size_shrinks_as_the_start_index_grows() {
     let (log, _) = open(&MemDisk::new());
     append(&log, 0, &entries(0, 100)).unwrap();
     let bytes: Vec<_> = (0..=100).map(|index| log.bytes_since(index)).collect();
@@ -213,11 +213,11 @@ fn group_commit_calls_callbacks_in_order() {
     let callback_count = Arc::new(AtomicU64::new(0));
     for index in 0..2000 {
         let callback_count = Arc::clone(&callback_count);
-        let done = move |outcome: Result<(), LogError>| {
+        let on_complete = move |outcome: Result<(), LogError>| {
             outcome.unwrap();
             assert_eq!(callback_count.fetch_add(1, Ordering::SeqCst), index);
         };
-        log.append(index, vec![entry(index, 0, 20)], Box::new(done));
+        log.append(index, vec![entry(index, 0, 20)], Box::new(on_complete));
         assert_eq!(log.read(index, index + 1, 0).unwrap(), [(index, entry(index, 0, 20))]);
     }
 
@@ -241,9 +241,9 @@ fn one_batch_takes_one_fsync() {
     let disk = MemDisk::new();
     let options = LogOptions { segment_bytes: 1 << 20, ..small_options() };
     let (log, _) = open_with(&disk, options).unwrap();
-    let before = disk.syncs();
+    let syncs_before = disk.syncs();
     append(&log, 0, &entries(0, 1000)).unwrap();
-    assert_eq!(disk.syncs() - before, 1);
+    assert_eq!(disk.syncs() - syncs_before, 1);
 }
 
 #[test]
@@ -257,13 +257,13 @@ fn callback_can_drop_the_last_handle_of_the_log() {
     let clone = log.clone();
     let barrier = Arc::new(std::sync::Barrier::new(2));
     let callback_barrier = Arc::clone(&barrier);
-    let done = Box::new(move |outcome: Result<(), LogError>| {
+    let on_complete = Box::new(move |outcome: Result<(), LogError>| {
         callback_barrier.wait();
         drop(clone);
         sender.send(outcome).unwrap();
     });
 
-    log.append(0, entries(0, 1), done);
+    log.append(0, entries(0, 1), on_complete);
     drop(log);
     barrier.wait();
     receiver.recv().unwrap().unwrap();
@@ -278,11 +278,11 @@ fn log_survives_a_restart_on_the_real_disk() {
 
     append(&log, 0, &entries(0, 1000)).unwrap();
     wait(|done| log.purge(900, Bytes::from("900"), done)).unwrap();
-    let before = (log.state(), read_all(&log));
+    let contents_before = (log.state(), read_all(&log));
     log.shutdown();
 
     let (log, report) = RaftLog::open(Arc::new(RealDisk), &path, options).unwrap();
-    assert_eq!((log.state(), read_all(&log)), before);
+    assert_eq!((log.state(), read_all(&log)), contents_before);
     assert!(report.marked && report.segments < 3, "{report:?}");
 
     // The purged segments are gone. The count allows for one preallocated segment.

@@ -27,16 +27,16 @@ fn run_and_crash(
         drop(log);
     }
 
-    let stopped = disk.stopped();
+    let disk_has_stopped = disk.stopped();
     disk.crash(loss);
 
     let (log, report) = open_with(disk, small_options())?;
     history.check_recovered(&log);
     drop(log);
-    if loss == CrashLoss::Nothing && !stopped {
+    if loss == CrashLoss::Nothing && !disk_has_stopped {
         assert_eq!(report.torn, None);
     }
-    Ok(stopped)
+    Ok(disk_has_stopped)
 }
 
 /// Returns steps that cover every log operation and span several segments.
@@ -75,8 +75,8 @@ pub fn power_cut_at_every_call_keeps_what_was_acknowledged() {
 
             // Check that the recovered log is fully usable. First append a batch that needs a new
             // segment, and then run every kind of operation.
-            let more = [Step::Append(4, 700)];
-            run_and_crash(&disk, &mut history, &more, 1000, CrashLoss::Unsynced).unwrap();
+            let extra_steps = [Step::Append(4, 700)];
+            run_and_crash(&disk, &mut history, &extra_steps, 1000, CrashLoss::Unsynced).unwrap();
             run_and_crash(&disk, &mut history, &all_operations(), 1000, CrashLoss::Unsynced)
                 .unwrap();
 
@@ -110,8 +110,8 @@ pub fn power_cut_while_recovering_from_a_power_cut_loses_nothing_more() {
 
         for calls in 0..8 {
             disk.stop_after(calls);
-            let opened = open_with(&disk, options.clone());
-            torn_tails += u32::from(opened.is_ok_and(|(_, report)| report.torn.is_some()));
+            let open_result = open_with(&disk, options.clone());
+            torn_tails += u32::from(open_result.is_ok_and(|(_, report)| report.torn.is_some()));
             disk.crash(CrashLoss::Some(seed + calls));
         }
 

@@ -45,8 +45,8 @@ fn used_len(content: &[u8]) -> usize {
 /// Returns the offsets of the bits to flip in a segment: every bit before the trailing zeros, and
 /// every 61st bit of those zeros.
 fn bits_to_flip(content: &[u8]) -> impl Iterator<Item = u64> {
-    let used = used_len(content) as u64 * 8;
-    (0..used).chain((used..content.len() as u64 * 8).step_by(61))
+    let used_bits = used_len(content) as u64 * 8;
+    (0..used_bits).chain((used_bits..content.len() as u64 * 8).step_by(61))
 }
 
 fn files(disk: &MemDisk) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -58,7 +58,7 @@ fn files(disk: &MemDisk) -> BTreeMap<PathBuf, Vec<u8>> {
 /// a torn tail, or `None` if the log was refused as corrupt. Asserts that a refusal reports a
 /// location at or before the flipped bit, and modifies no file.
 fn open_damaged(disk: &MemDisk, file: &PathBuf, bit: u64) -> Option<(RaftLog, bool)> {
-    let before = files(disk);
+    let files_before = files(disk);
     match open_with(disk, small_options()) {
         Ok((log, report)) => Some((log, report.torn.is_some())),
         Err(LogError::Damaged { file: reported, offset, .. }) => {
@@ -73,7 +73,7 @@ fn open_damaged(disk: &MemDisk, file: &PathBuf, bit: u64) -> Option<(RaftLog, bo
                 "flip at {}, error at {offset}",
                 bit / 8
             );
-            assert_eq!(files(disk), before, "a refused log was changed");
+            assert_eq!(files(disk), files_before, "a refused log was changed");
             None
         }
         Err(other) => panic!("bit {bit} of {}: {other}", file.display()),
@@ -82,91 +82,102 @@ fn open_damaged(disk: &MemDisk, file: &PathBuf, bit: u64) -> Option<(RaftLog, bo
 
 #[test]
 fn after_any_bit_flip_the_log_either_refuses_to_open_or_has_all_its_data() {
-    let original = MemDisk::new();
-    let before = read_contents(&sample_log(&original));
-    original.crash(CrashLoss::Nothing);
+    let original_disk = MemDisk::new();
+    let contents_before = read_contents(&sample_log(&original_disk));
+    original_disk.crash(CrashLoss::Nothing);
 
-    let mut refused = 0;
-    let mut truncated = 0;
-    for file in segments(&original) {
-        for bit in bits_to_flip(&original.content(&file).unwrap()) {
-            let disk = original.fork();
+    let mut refusal_count = 0;
+    let mut truncation_count = 0;
+    for file in segments(&original_disk) {
+        for bit in bits_to_flip(&original_disk.content(&file).unwrap()) {
+            let disk = original_disk.fork();
             disk.flip_bit(&file, bit);
             let Some((log, torn)) = open_damaged(&disk, &file, bit) else {
-                refused += 1;
+                refusal_count += 1;
                 continue;
             };
-            assert_eq!(read_contents(&log), before, "bit {bit} of {}", file.display());
-            truncated += u32::from(torn);
+            assert_eq!(read_contents(&log), contents_before, "bit {bit} of {}", file.display());
+            truncation_count += u32::from(torn);
         }
     }
 
-    assert!(refused > 30_000, "only {refused} flips were refused");
-    assert!(truncated > 200, "only {truncated} flips were reported as a torn tail");
+    assert!(refusal_count > 30_000, "only {refusal_count} flips were refused");
+    assert!(truncation_count > 200, "only {truncation_count} flips were reported as a torn tail");
 }
 
 #[test]
-fn bit_flip_loses_at_most_the_last_batch_if_no_record_confirms_its_fsync() {
-    let original = MemDisk::new();
-    let log = sample_log(&original);
-    let before = read_contents(&log);
+fn bit_flip_after_an_unclean_shutdown_loses_at_most_the_last_batch() {
+    let original_disk = MemDisk::new();
+    let log = sample_log(&original_disk);
+    let contents_before = read_contents(&log);
 
     // Cut the power before a shutdown can write the sync mark, the record which proves that the
     // last batch was fsynced.
-    original.crash(CrashLoss::Unsynced);
+    original_disk.crash(CrashLoss::Unsynced);
     drop(log);
-    let report = open(&original.fork()).1;
+    let report = open(&original_disk.fork()).1;
     assert!(!report.marked && report.torn.is_none());
 
     let last_batch_start = 25;
-    let mut refused = 0;
-    let mut truncated = 0;
+    let mut refusal_count = 0;
+    let mut truncation_count = 0;
     // Skip the first segment. Because a later segment has records, recovery never mistakes
     // corruption in the first segment for a torn write, even without a sync marker.
-    for file in segments(&original).split_off(1) {
-        for bit in bits_to_flip(&original.content(&file).unwrap()) {
-            let disk = original.fork();
+    for file in segments(&original_disk).split_off(1) {
+        for bit in bits_to_flip(&original_disk.content(&file).unwrap()) {
+            let disk = original_disk.fork();
             disk.flip_bit(&file, bit);
             let Some((log, torn)) = open_damaged(&disk, &file, bit) else {
-                refused += 1;
+                refusal_count += 1;
                 continue;
             };
 
-            let after = read_contents(&log);
-            let is_prefix = before.1.starts_with(&after.1) && before.0.vote == after.0.vote;
+            let contents_after = read_contents(&log);
+            let is_prefix = contents_before.1.starts_with(&contents_after.1)
+                && contents_before.0.vote == contents_after.0.vote;
             assert!(is_prefix, "bit {bit} of {} changed something", file.display());
-            assert!(after.0.last >= Some(last_batch_start - 1), "more than a batch is gone");
-            assert!(torn || after == before, "bit {bit} of {} is not detected", file.display());
-            truncated += u32::from(after != before);
+            assert!(
+                contents_after.0.last >= Some(last_batch_start - 1),
+                "more than a batch is gone"
+            );
+            assert!(
+                torn || contents_after == contents_before,
+                "bit {bit} of {} is not detected",
+                file.display()
+            );
+            truncation_count += u32::from(contents_after != contents_before);
         }
     }
 
-    assert!(refused > 5000 && truncated > 2000, "{refused} refused, {truncated} cut");
+    assert!(
+        refusal_count > 5000 && truncation_count > 2000,
+        "{refusal_count} refused, {truncation_count} cut"
+    );
 }
 
 #[test]
 pub fn torn_tail_of_any_length_is_truncated_and_earlier_entries_survive() {
-    let original = MemDisk::new();
-    drop(sample_log(&original));
-    original.crash(CrashLoss::Unsynced);
-    let file = segments(&original).pop().unwrap();
-    let start = used_len(&original.content(&file).unwrap());
+    let original_disk = MemDisk::new();
+    drop(sample_log(&original_disk));
+    original_disk.crash(CrashLoss::Unsynced);
+    let file = segments(&original_disk).pop().unwrap();
+    let start = used_len(&original_disk.content(&file).unwrap());
 
     // Append the batch that will be torn. It occupies the bytes from `start` to `end`.
-    let (log, _) = open(&original);
-    let synced = read_contents(&log);
+    let (log, _) = open(&original_disk);
+    let synced_contents = read_contents(&log);
     append(&log, 28, &entries(28, 4)).unwrap();
-    let complete = read_contents(&log);
+    let complete_contents = read_contents(&log);
     drop(log);
-    original.crash(CrashLoss::Unsynced);
-    let content = original.content(&file).unwrap();
+    original_disk.crash(CrashLoss::Unsynced);
+    let content = original_disk.content(&file).unwrap();
     let end = used_len(&content);
 
     let mut torn_tails = 0;
     for len in start..=end {
         // Tear the batch after `len` bytes, followed either by zeros or by garbage.
         for garbage in [0, 0xa5] {
-            let disk = original.fork();
+            let disk = original_disk.fork();
             disk.damage(&file, |bytes| {
                 let garbage_end = (len + 16).min(bytes.len());
                 bytes[len..].fill(0);
@@ -174,23 +185,24 @@ pub fn torn_tail_of_any_length_is_truncated_and_earlier_entries_survive() {
             });
 
             let (log, report) = open(&disk);
-            let recovered = read_contents(&log);
+            let recovered_contents = read_contents(&log);
             assert!(
-                recovered.1.starts_with(&synced.1) && complete.1.starts_with(&recovered.1),
+                recovered_contents.1.starts_with(&synced_contents.1)
+                    && complete_contents.1.starts_with(&recovered_contents.1),
                 "{len}"
             );
-            assert_eq!(recovered.1.len() as u64, report.entries);
+            assert_eq!(recovered_contents.1.len() as u64, report.entries);
             if let Some(torn_tail) = &report.torn {
                 assert_eq!(torn_tail.file, file);
                 torn_tails += 1;
             }
 
             // The recovered log accepts appends, and the next start finds no torn tail.
-            let next = recovered.0.last.unwrap() + 1;
-            append(&log, next, &[entry(next, 5, 10)]).unwrap();
+            let next_index = recovered_contents.0.last.unwrap() + 1;
+            append(&log, next_index, &[entry(next_index, 5, 10)]).unwrap();
             drop(log);
             let (log, report) = open(&disk);
-            assert_eq!((log.state().last, report.torn), (Some(next), None));
+            assert_eq!((log.state().last, report.torn), (Some(next_index), None));
         }
     }
 
@@ -199,15 +211,15 @@ pub fn torn_tail_of_any_length_is_truncated_and_earlier_entries_survive() {
 
 #[test]
 pub fn missing_segment_is_detected() {
-    let original = MemDisk::new();
-    let (log, _) = open(&original);
+    let original_disk = MemDisk::new();
+    let (log, _) = open(&original_disk);
     append(&log, 0, &entries(0, 150)).unwrap();
     drop(log);
-    let files = segments(&original);
+    let files = segments(&original_disk);
     assert!(files.len() > 4);
 
     for lost in &files {
-        let disk = original.fork();
+        let disk = original_disk.fork();
         disk.remove(lost).unwrap();
         let error = open_with(&disk, small_options()).unwrap_err();
         assert!(
@@ -220,14 +232,14 @@ pub fn missing_segment_is_detected() {
 
 #[test]
 pub fn resized_zeroed_and_duplicated_segments_are_detected() {
-    let original = MemDisk::new();
-    let (log, _) = open(&original);
+    let original_disk = MemDisk::new();
+    let (log, _) = open(&original_disk);
     append(&log, 0, &entries(0, 150)).unwrap();
     drop(log);
-    let files = segments(&original);
+    let files = segments(&original_disk);
 
     let is_refused_after = |change: &dyn Fn(&MemDisk)| {
-        let disk = original.fork();
+        let disk = original_disk.fork();
         change(&disk);
         matches!(open_with(&disk, small_options()), Err(LogError::Damaged { .. }))
     };
@@ -240,25 +252,27 @@ pub fn resized_zeroed_and_duplicated_segments_are_detected() {
         assert!(is_refused_after(&|disk| disk.damage(file, |bytes| bytes.fill(0))));
     }
 
-    let other = original.content(&files[1]).unwrap();
-    assert!(is_refused_after(&|disk| disk.damage(&files[2], |bytes| bytes.clone_from(&other))));
+    let other_segment = original_disk.content(&files[1]).unwrap();
+    assert!(is_refused_after(
+        &|disk| disk.damage(&files[2], |bytes| bytes.clone_from(&other_segment))
+    ));
 }
 
 #[test]
 fn intact_segment_from_another_log_is_detected() {
-    let ours = MemDisk::new();
-    let theirs = MemDisk::new();
-    for (disk, version) in [(&ours, 1), (&theirs, 2)] {
+    let our_disk = MemDisk::new();
+    let other_disk = MemDisk::new();
+    for (disk, version) in [(&our_disk, 1), (&other_disk, 2)] {
         let (log, _) = open(disk);
         let entries: Vec<_> = (0..150).map(|index| entry(index, version, 100)).collect();
         append(&log, 0, &entries).unwrap();
     }
 
-    let file = &segments(&ours)[2];
-    let foreign = theirs.content(file).unwrap();
-    ours.damage(file, |bytes| bytes.clone_from(&foreign));
+    let file = &segments(&our_disk)[2];
+    let foreign_content = other_disk.content(file).unwrap();
+    our_disk.damage(file, |bytes| bytes.clone_from(&foreign_content));
 
-    let error = open_with(&ours, small_options()).unwrap_err();
+    let error = open_with(&our_disk, small_options()).unwrap_err();
     assert!(matches!(&error, LogError::Damaged { file: named, offset: 64, .. } if named == file));
     assert!(error.to_string().contains("does not follow"), "{error}");
 }
@@ -333,7 +347,8 @@ fn written_bytes_match_the_first_released_format() {
     wait(|done| log.purge(5, Bytes::from("id 5"), done)).unwrap();
     log.shutdown();
 
-    let written = disk.content(&segments(&disk)[0]).unwrap();
-    let lines: Vec<_> = written[..used_len(&written)].chunks(32).map(hex::encode).collect();
+    let written_bytes = disk.content(&segments(&disk)[0]).unwrap();
+    let lines: Vec<_> =
+        written_bytes[..used_len(&written_bytes)].chunks(32).map(hex::encode).collect();
     assert_eq!(lines.join("\n"), golden.trim(), "the on-disk format has changed");
 }

@@ -73,15 +73,15 @@ fn data_recovered_after_a_failed_fsync_is_made_durable() {
         // After a restart, fail the fsync of a batch of entries in the same way.
         let (log, _) = open(&disk);
         disk.fail_syncs(true);
-        let more = (20..20 + count).map(|index| entry(index, 1, len)).collect::<Vec<_>>();
-        append(&log, 20, &more).unwrap_err();
+        let extra_entries = (20..20 + count).map(|index| entry(index, 1, len)).collect::<Vec<_>>();
+        append(&log, 20, &extra_entries).unwrap_err();
         drop(log);
         disk.crash(CrashLoss::Nothing);
 
         // Whatever the next start recovers must also survive a power cut.
         let (log, _) = open(&disk);
         let state = log.state();
-        let recovered = read_all(&log);
+        let recovered_entries = read_all(&log);
         assert_eq!(state.vote.as_deref(), Some(b"term".as_slice()));
 
         drop(log);
@@ -89,14 +89,14 @@ fn data_recovered_after_a_failed_fsync_is_made_durable() {
         let (log, _) = open(&disk);
         assert_eq!(
             (log.state(), read_all(&log)),
-            (state, recovered),
+            (state, recovered_entries),
             "{count} entries of {len} bytes"
         );
     }
 }
 
 #[test]
-fn next_start_erases_a_torn_batch_again_if_the_first_attempt_failed_to_fsync() {
+fn erasing_a_torn_batch_is_retried_at_the_next_start() {
     let options = LogOptions { segment_bytes: 16 << 10, ..small_options() };
     let mut torn_tails = 0;
     for seed in 0..100 {
@@ -118,16 +118,16 @@ fn next_start_erases_a_torn_batch_again_if_the_first_attempt_failed_to_fsync() {
         disk.crash(CrashLoss::Nothing);
 
         let (log, _) = open_with(&disk, options.clone()).unwrap();
-        let next = log.state().last.unwrap() + 1;
+        let next_index = log.state().last.unwrap() + 1;
         // Append an entry that is exactly as long as the torn entry that recovery discarded. If
         // recovery had not erased the torn batch durably, the batch's other records would directly
         // follow the new entry.
-        append(&log, next, &[entry(next, 2, 600)]).unwrap();
+        append(&log, next_index, &[entry(next_index, 2, 600)]).unwrap();
         disk.crash(CrashLoss::Unsynced);
         drop(log);
 
         let (log, _) = open_with(&disk, options.clone()).unwrap();
-        assert_eq!(log.state().last, Some(next), "seed {seed}");
+        assert_eq!(log.state().last, Some(next_index), "seed {seed}");
     }
 
     assert!(torn_tails > 50, "only {torn_tails} torn tails");
@@ -144,8 +144,9 @@ fn every_append_queued_behind_a_failed_fsync_fails() {
     let (sender, receiver) = mpsc::channel();
     for index in 0..100 {
         let sender = sender.clone();
-        let done = move |outcome: Result<(), LogError>| sender.send((index, outcome)).unwrap();
-        log.append(index, entries(index, 1), Box::new(done));
+        let on_complete =
+            move |outcome: Result<(), LogError>| sender.send((index, outcome)).unwrap();
+        log.append(index, entries(index, 1), Box::new(on_complete));
     }
     drop(sender);
 
@@ -174,27 +175,30 @@ fn full_disk_is_reported_and_the_log_reopens_without_loss() {
     let (log, _) = open(&disk);
     disk.limit(Some(disk.used()));
 
-    let mut acknowledged = 0;
+    let mut acknowledged_count = 0;
     let error = loop {
-        match append(&log, acknowledged, &entries(acknowledged, 1)) {
-            Ok(()) => acknowledged += 1,
+        match append(&log, acknowledged_count, &entries(acknowledged_count, 1)) {
+            Ok(()) => acknowledged_count += 1,
             Err(error) => break error,
         }
     };
 
-    assert!(acknowledged > 20, "too few entries fit the preallocated segment: {acknowledged}");
+    assert!(
+        acknowledged_count > 20,
+        "too few entries fit the preallocated segment: {acknowledged_count}"
+    );
     assert!(error.to_string().contains("free some disk space"), "{error}");
-    assert!(matches!(append(&log, acknowledged, &entries(0, 1)), Err(LogError::Full { .. })));
-    assert_eq!(read_all(&log)[..acknowledged as usize].len(), acknowledged as usize);
+    assert!(matches!(append(&log, acknowledged_count, &entries(0, 1)), Err(LogError::Full { .. })));
+    assert_eq!(read_all(&log)[..acknowledged_count as usize].len(), acknowledged_count as usize);
     drop(log);
 
     // The log can be opened and read while the disk is still full.
     let (log, _) = open(&disk);
-    assert_eq!(log.state().last, Some(acknowledged - 1));
-    assert_eq!(read_all(&log).len(), acknowledged as usize);
+    assert_eq!(log.state().last, Some(acknowledged_count - 1));
+    assert_eq!(read_all(&log).len(), acknowledged_count as usize);
 
     disk.limit(None);
-    append(&log, acknowledged, &entries(acknowledged, 50)).unwrap();
+    append(&log, acknowledged_count, &entries(acknowledged_count, 50)).unwrap();
 }
 
 #[test]
@@ -207,8 +211,8 @@ fn full_disk_blocks_writes_until_space_is_freed() {
     let (sender, receiver) = mpsc::channel();
     for index in 0..100 {
         let sender = sender.clone();
-        let done = move |outcome: Result<(), LogError>| sender.send(outcome).unwrap();
-        log.append(index, entries(index, 1), Box::new(done));
+        let on_complete = move |outcome: Result<(), LogError>| sender.send(outcome).unwrap();
+        log.append(index, entries(index, 1), Box::new(on_complete));
     }
 
     wait_until("the log reports a full disk", || log.stats().full);
@@ -235,8 +239,8 @@ fn full_copy_on_write_disk_blocks_writes() {
     disk.limit(Some(disk.used()));
 
     let (sender, receiver) = mpsc::channel();
-    let done = move |outcome: Result<(), LogError>| sender.send(outcome).unwrap();
-    log.append(1, entries(1, 1), Box::new(done));
+    let on_complete = move |outcome: Result<(), LogError>| sender.send(outcome).unwrap();
+    log.append(1, entries(1, 1), Box::new(on_complete));
     wait_until("the log reports a full disk", || log.stats().full);
     assert!(receiver.try_recv().is_err(), "the write was acknowledged on a full disk");
 
@@ -258,8 +262,8 @@ fn shutdown_does_not_wait_for_disk_space() {
     disk.limit(Some(disk.used()));
 
     let (sender, receiver) = mpsc::channel();
-    let done = move |outcome: Result<(), LogError>| sender.send(outcome).unwrap();
-    log.append(0, entries(0, 100), Box::new(done));
+    let on_complete = move |outcome: Result<(), LogError>| sender.send(outcome).unwrap();
+    log.append(0, entries(0, 100), Box::new(on_complete));
     wait_until("the log reports a full disk", || log.stats().full);
 
     log.shutdown();
@@ -321,8 +325,8 @@ fn panicking_callback_closes_the_log_without_hanging() {
 
     wait_until("the log is closed", || {
         let (sender, receiver) = mpsc::channel();
-        let done = move |outcome: Result<(), LogError>| drop(sender.send(outcome));
-        log.save_vote("term".into(), Box::new(done));
+        let on_complete = move |outcome: Result<(), LogError>| drop(sender.send(outcome));
+        log.save_vote("term".into(), Box::new(on_complete));
         // If this write was in the same batch as the panicking callback, its own callback is never
         // called, so the test retries. Writes in later batches fail with `Closed`.
         matches!(receiver.recv(), Ok(Err(LogError::Closed)))

@@ -20,12 +20,12 @@ const DIR_ENV_VAR: &str = "JETON_TEST_KILL_DIR";
 const ROUND_ENV_VAR: &str = "JETON_TEST_KILL_ROUND";
 
 fn open(dir: &Path) -> (DataDir, RaftLog) {
-    let data = DataDir::open(Arc::new(RealDisk), dir, ExpectedOwner::default()).unwrap();
-    data.stamp(ClusterId([1; 16]), 1).unwrap();
+    let data_dir = DataDir::open(Arc::new(RealDisk), dir, ExpectedOwner::default()).unwrap();
+    data_dir.stamp(ClusterId([1; 16]), 1).unwrap();
     let options =
         LogOptions { segment_bytes: 32 << 10, cache_bytes: 4096, ..LogOptions::default() };
     let (log, _) = RaftLog::open(Arc::new(RealDisk), &dir.join("log"), options).unwrap();
-    (data, log)
+    (data_dir, log)
 }
 
 /// Writes to the log until the parent kills the process. Reports each acknowledged write to the
@@ -42,25 +42,26 @@ fn child_process() {
         std::io::stdout().write_all(line.as_bytes()).unwrap();
     };
 
-    let pending = Arc::new(AtomicU64::new(0));
+    let pending_write_count = Arc::new(AtomicU64::new(0));
     let on_durable = |line: String| {
-        let pending = Arc::clone(&pending);
-        pending.fetch_add(1, Ordering::SeqCst);
+        let pending_write_count = Arc::clone(&pending_write_count);
+        pending_write_count.fetch_add(1, Ordering::SeqCst);
         Box::new(move |outcome: Result<(), LogError>| {
             outcome.unwrap();
             std::io::stdout().write_all(line.as_bytes()).unwrap();
-            pending.fetch_sub(1, Ordering::SeqCst);
+            pending_write_count.fetch_sub(1, Ordering::SeqCst);
         })
     };
 
     let state = log.state();
-    let mut next = state.last.or(state.purged.map(|(index, _)| index)).map_or(0, |last| last + 1);
+    let mut next_index =
+        state.last.or(state.purged.map(|(index, _)| index)).map_or(0, |last| last + 1);
     for step in 0u64.. {
         // Steps 11 and 31 of every 37 remove log entries. Report a removal to the parent before it
         // runs, because the process may be killed before the removal's callback. First wait until
         // all earlier writes have been reported, so that the parent sees the events in order.
         let removes_entries = matches!(step % 37, 11 | 31);
-        while pending.load(Ordering::SeqCst) > if removes_entries { 0 } else { 20 } {
+        while pending_write_count.load(Ordering::SeqCst) > if removes_entries { 0 } else { 20 } {
             std::thread::yield_now();
         }
 
@@ -72,21 +73,23 @@ fn child_process() {
                 on_durable(format!("\nvote {version}\n")),
             ),
             11 => {
-                let from = next.saturating_sub(3).max(log.state().first.unwrap_or(next));
+                let from =
+                    next_index.saturating_sub(3).max(log.state().first.unwrap_or(next_index));
                 print_line(format!("\ncut {from}\n"));
                 log.truncate_from(from, on_durable(String::new()));
-                next = from;
+                next_index = from;
             }
-            31 if next > 100 => {
-                print_line(format!("\npurge {}\n", next - 100));
-                log.purge(next - 100, Bytes::from("id"), on_durable(String::new()));
+            31 if next_index > 100 => {
+                print_line(format!("\npurge {}\n", next_index - 100));
+                log.purge(next_index - 100, Bytes::from("id"), on_durable(String::new()));
             }
             cycle_step => {
                 let count = cycle_step % 5 + 1;
-                let entries = (next..next + count).map(|index| entry(index, version, 150));
-                let line = format!("\nentries {next} {count} {version}\n");
-                log.append(next, entries.collect(), on_durable(line));
-                next += count;
+                let entries =
+                    (next_index..next_index + count).map(|index| entry(index, version, 150));
+                let line = format!("\nentries {next_index} {count} {version}\n");
+                log.append(next_index, entries.collect(), on_durable(line));
+                next_index += count;
             }
         }
     }
@@ -125,7 +128,7 @@ impl AcknowledgedWrites {
 #[test]
 fn kill_9_loses_nothing_that_was_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
-    let mut acknowledged = AcknowledgedWrites::default();
+    let mut acknowledged_writes = AcknowledgedWrites::default();
     let mut total = 0;
 
     for round in 1..=12u64 {
@@ -139,31 +142,39 @@ fn kill_9_loses_nothing_that_was_acknowledged() {
             .unwrap();
 
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut received = 0;
+        let mut received_count = 0;
         // Kill the child after a different number of reports in each round. The exact moment
         // depends on the scheduler.
-        while received < 17 * round * round % 401 + round {
+        while received_count < 17 * round * round % 401 + round {
             let line = lines.next().expect("the child writes until it is killed").unwrap();
-            received += u64::from(acknowledged.record_line(&line));
+            received_count += u64::from(acknowledged_writes.record_line(&line));
         }
         child.kill().unwrap();
         child.wait().unwrap();
 
         // Read the reports that are still in the pipe.
         for line in lines {
-            received += u64::from(acknowledged.record_line(&line.unwrap()));
+            received_count += u64::from(acknowledged_writes.record_line(&line.unwrap()));
         }
-        total += received;
+        total += received_count;
 
         let (_data, log) = open(dir.path());
-        let recovered: BTreeMap<_, _> = read_all(&log).into_iter().collect();
-        for (index, version) in &acknowledged.entries {
-            assert_eq!(recovered.get(index), Some(&entry(*index, *version, 150)), "round {round}");
+        let recovered_entries: BTreeMap<_, _> = read_all(&log).into_iter().collect();
+        for (index, version) in &acknowledged_writes.entries {
+            assert_eq!(
+                recovered_entries.get(index),
+                Some(&entry(*index, *version, 150)),
+                "round {round}"
+            );
         }
 
         let vote = log.state().vote.map(|vote| String::from_utf8(vote.to_vec()).unwrap());
         let vote: u64 = vote.map_or(0, |vote| vote.parse().unwrap());
-        assert!(vote >= acknowledged.vote, "round {round}: vote {vote}, not {}", acknowledged.vote);
+        assert!(
+            vote >= acknowledged_writes.vote,
+            "round {round}: vote {vote}, not {}",
+            acknowledged_writes.vote
+        );
     }
 
     assert!(total > 1000, "only {total} acknowledgements");

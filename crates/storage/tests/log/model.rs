@@ -37,7 +37,7 @@ pub fn step() -> impl Strategy<Value = Step> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Model {
     entries: BTreeMap<u64, Bytes>,
-    next: u64,
+    next_index: u64,
     purged: Option<(u64, Bytes)>,
     vote: Option<Bytes>,
 }
@@ -45,7 +45,7 @@ pub struct Model {
 /// The model of a log, and all states to which the log may validly recover after a crash.
 #[derive(Debug, Default)]
 pub struct History {
-    current: Model,
+    current_model: Model,
     /// The states that the log may validly have after a crash: the state after the last
     /// acknowledged write, and the state after each later record. Empty if all writes were
     /// acknowledged.
@@ -59,81 +59,89 @@ impl History {
     pub fn step(&mut self, log: &RaftLog, step: &Step) -> Result<(), LogError> {
         self.step_count += 1;
         if self.crash_states.is_empty() {
-            self.crash_states.push(self.current.clone());
+            self.crash_states.push(self.current_model.clone());
         }
 
         let outcome = match *step {
             Step::Append(count, len) => {
-                let first = self.current.next;
+                let first = self.current_model.next_index;
                 let new_entries: Vec<_> = (first..first + count)
                     .map(|index| entry(index, self.step_count, len))
                     .collect();
                 for (index, entry) in (first..).zip(&new_entries) {
-                    self.current.entries.insert(index, entry.clone());
-                    self.current.next = index + 1;
-                    self.crash_states.push(self.current.clone());
+                    self.current_model.entries.insert(index, entry.clone());
+                    self.current_model.next_index = index + 1;
+                    self.crash_states.push(self.current_model.clone());
                 }
                 append(log, first, &new_entries)
             }
             Step::Vote => {
                 let vote = Bytes::from(format!("vote {}", self.step_count));
-                self.current.vote = Some(vote.clone());
+                self.current_model.vote = Some(vote.clone());
                 wait(|done| log.save_vote(vote, done))
             }
             Step::Committed => {
-                self.committed = self.current.next;
+                self.committed = self.current_model.next_index;
                 log.save_committed(Bytes::copy_from_slice(&self.committed.to_le_bytes()));
                 return Ok(());
             }
             Step::Truncate(count) => {
-                let from = self.current.next.saturating_sub(count).max(self.committed);
-                self.current.entries.split_off(&from);
-                self.current.next = from;
+                let from = self.current_model.next_index.saturating_sub(count).max(self.committed);
+                self.current_model.entries.split_off(&from);
+                self.current_model.next_index = from;
                 wait(|done| log.truncate_from(from, done))
             }
             Step::Purge(count) => {
-                let upto = self
-                    .current
+                let purge_index = self
+                    .current_model
                     .entries
                     .keys()
                     .next()
-                    .map_or(self.current.next, |first| first + count);
-                let id = Bytes::from(format!("id {upto}"));
-                self.current.entries = self.current.entries.split_off(&(upto + 1));
-                self.current.next = self.current.next.max(upto + 1);
-                self.current.purged = Some((upto, id.clone()));
-                self.committed = self.committed.max(upto + 1);
-                wait(|done| log.purge(upto, id, done))
+                    .map_or(self.current_model.next_index, |first| first + count);
+                let id = Bytes::from(format!("id {purge_index}"));
+                self.current_model.entries =
+                    self.current_model.entries.split_off(&(purge_index + 1));
+                self.current_model.next_index = self.current_model.next_index.max(purge_index + 1);
+                self.current_model.purged = Some((purge_index, id.clone()));
+                self.committed = self.committed.max(purge_index + 1);
+                wait(|done| log.purge(purge_index, id, done))
             }
         };
 
         // Once the log has acknowledged the step, only the current state is valid after a crash.
-        self.crash_states.push(self.current.clone());
+        self.crash_states.push(self.current_model.clone());
         outcome.inspect(|()| self.crash_states.clear())
     }
 
     /// Asserts that the recovered log is in one of the states that are valid after the crash, and
     /// sets the model to that state.
     pub fn check_recovered(&mut self, log: &RaftLog) {
-        let recovered = observe(log);
-        let current = [self.current.clone()];
-        let possible = if self.crash_states.is_empty() { &current[..] } else { &self.crash_states };
-        assert!(possible.contains(&recovered), "{recovered:#?}\nis none of\n{possible:#?}");
+        let recovered_model = observe(log);
+        let current = [self.current_model.clone()];
+        let possible_states =
+            if self.crash_states.is_empty() { &current[..] } else { &self.crash_states };
+        assert!(
+            possible_states.contains(&recovered_model),
+            "{recovered_model:#?}\nis none of\n{possible_states:#?}"
+        );
 
         if let Some(committed) = log.state().committed {
             let committed = u64::from_le_bytes(committed[..].try_into().unwrap());
             assert!(committed <= self.committed);
-            assert!(committed <= recovered.next, "committed before {committed}: {recovered:?}");
+            assert!(
+                committed <= recovered_model.next_index,
+                "committed before {committed}: {recovered_model:?}"
+            );
         }
 
-        self.committed = self.committed.min(recovered.next);
-        self.current = recovered;
+        self.committed = self.committed.min(recovered_model.next_index);
+        self.current_model = recovered_model;
         self.crash_states.clear();
     }
 
     /// Asserts that the running log matches the model.
     pub fn check(&self, log: &RaftLog) {
-        assert_eq!(observe(log), self.current);
+        assert_eq!(observe(log), self.current_model);
     }
 }
 
@@ -145,7 +153,7 @@ fn observe(log: &RaftLog) -> Model {
 
     let after_purge = state.purged.as_ref().map_or(0, |(index, _)| index + 1);
     Model {
-        next: state.last.map_or(after_purge, |last| last + 1),
+        next_index: state.last.map_or(after_purge, |last| last + 1),
         entries: entries.into_iter().collect(),
         purged: state.purged,
         vote: state.vote,

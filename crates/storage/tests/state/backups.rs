@@ -16,7 +16,7 @@ const BACKUP_PATH: &str = "/state/taken";
 type Rows = Vec<(Bytes, Bytes)>;
 
 /// The backup filter of these tests: omits the secret row, and truncates other values to 3 bytes.
-fn strip(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
+fn filter_backup_row(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
     Ok((key != b"\x60secret").then(|| value.slice(..value.len().min(3))))
 }
 
@@ -31,25 +31,26 @@ fn create_backup(rows: u32, bytes: usize) -> (SimulatedMachine, Rows) {
     let secret = (b"\x60secret".to_vec(), Some(vec![1]));
     log.push((0..rows).map(row).chain([secret]).collect());
 
-    let world = SimulatedMachine::default();
-    let (state, _) = world.open().unwrap();
+    let machine = SimulatedMachine::default();
+    let (state, _) = machine.open().unwrap();
     log.apply(&state, 1).unwrap();
     state.checkpoint(&skip_log_sync).unwrap();
     let base = state.build_base().unwrap().unwrap();
 
     let path = Path::new(DIR).join("outgoing-0.tmp");
-    let header = |_: &_, rows: u64| Ok::<_, StateError>(format!("{rows} rows").into());
-    let (file, len) = write_backup(&world.disk, &base.path, &path, &strip, &header).unwrap();
-    assert!(!world.disk.exists(&path).unwrap(), "the temporary file must be unlinked");
+    let build_header = |_: &_, rows: u64| Ok::<_, StateError>(format!("{rows} rows").into());
+    let (file, len) =
+        write_backup(&machine.disk, &base.path, &path, &filter_backup_row, &build_header).unwrap();
+    assert!(!machine.disk.exists(&path).unwrap(), "the temporary file must be unlinked");
     let content = file.read_all().unwrap();
     assert_eq!(content.len() as u64, len);
-    overwrite_backup(&world, &content);
+    overwrite_backup(&machine, &content);
 
     let expected = log.rows(1).into_iter().filter_map(|(key, value)| {
-        Some((Bytes::from(key.clone()), strip(&key, &value.into()).unwrap()?))
+        Some((Bytes::from(key.clone()), filter_backup_row(&key, &value.into()).unwrap()?))
     });
     let expected = expected.collect();
-    (world, expected)
+    (machine, expected)
 }
 
 fn overwrite_backup(world: &SimulatedMachine, content: &[u8]) {
@@ -83,8 +84,10 @@ fn backup_contains_filtered_rows_and_converts_back_to_a_base() {
     let reader = open(&world, Path::new(BACKUP_PATH)).unwrap();
     let mut marker = reader.marker().clone();
     assert_eq!(marker.opaque, "1000 rows");
-    let sum = expected.iter().fold(0_u128, |sum, (k, v)| sum.wrapping_add(row_digest(k, v)));
-    assert_eq!(marker.rows, sum, "the digest must cover the filtered rows");
+    let digest_sum = expected
+        .iter()
+        .fold(0_u128, |digest_sum, (k, v)| digest_sum.wrapping_add(row_digest(k, v)));
+    assert_eq!(marker.rows, digest_sum, "the digest must cover the filtered rows");
 
     marker.index = 1;
     let base = Path::new(DIR).join("incoming-new");
@@ -102,7 +105,7 @@ fn backup_contains_filtered_rows_and_converts_back_to_a_base() {
 #[test]
 fn every_bit_flip_and_truncation_is_reported_with_its_offset() {
     let (world, _) = create_backup(40, 9);
-    let intact = content(&world);
+    let intact_bytes = content(&world);
     let assert_detected = |case: &str| match read(&world) {
         Err(StateError::Damaged { reason, .. }) => {
             assert!(reason.contains("byte"), "{case}: {reason}")
@@ -110,16 +113,16 @@ fn every_bit_flip_and_truncation_is_reported_with_its_offset() {
         other => panic!("{case}: {other:?}"),
     };
 
-    for offset in 0..intact.len() {
-        let mut flipped = intact.clone();
-        flipped[offset] ^= 1 << (offset % 8);
-        overwrite_backup(&world, &flipped);
+    for offset in 0..intact_bytes.len() {
+        let mut corrupt_bytes = intact_bytes.clone();
+        corrupt_bytes[offset] ^= 1 << (offset % 8);
+        overwrite_backup(&world, &corrupt_bytes);
         assert_detected(&format!("byte {offset}"));
-        overwrite_backup(&world, &intact[..offset]);
+        overwrite_backup(&world, &intact_bytes[..offset]);
         assert_detected(&format!("truncated at {offset}"));
     }
 
-    overwrite_backup(&world, &[&intact[..], &[0]].concat());
+    overwrite_backup(&world, &[&intact_bytes[..], &[0]].concat());
     assert_detected("one byte appended");
 }
 
@@ -127,36 +130,44 @@ fn every_bit_flip_and_truncation_is_reported_with_its_offset() {
 fn missing_or_reordered_frames_are_detected() {
     // `strip` truncates values to 3 bytes, so filling several frames takes many rows.
     let (world, _) = create_backup(60_000, 3);
-    let intact = content(&world);
+    let intact_bytes = content(&world);
 
     // Find the offset of each frame. The first frame starts at byte 14. A frame's 13-byte header
     // holds the payload length in bytes 1 to 4.
-    let mut starts = vec![14];
+    let mut frame_offsets = vec![14];
     loop {
-        let offset = starts[starts.len() - 1];
-        let Some(head) = intact.get(offset..offset + 13) else { break };
-        let stored = u32::from_be_bytes(head[1..5].try_into().unwrap()) as usize;
-        starts.push(offset + 13 + stored);
+        let offset = frame_offsets[frame_offsets.len() - 1];
+        let Some(header_bytes) = intact_bytes.get(offset..offset + 13) else { break };
+        let stored_len = u32::from_be_bytes(header_bytes[1..5].try_into().unwrap()) as usize;
+        frame_offsets.push(offset + 13 + stored_len);
     }
 
-    assert_eq!(starts.last(), Some(&intact.len()), "the frames must cover the whole file");
-    let frames = starts.len() - 1;
-    assert!(frames >= 5, "expected a head, three row frames and an end: {frames}");
+    assert_eq!(
+        frame_offsets.last(),
+        Some(&intact_bytes.len()),
+        "the frames must cover the whole file"
+    );
+    let frame_count = frame_offsets.len() - 1;
+    assert!(frame_count >= 5, "expected a head, three row frames and an end: {frame_count}");
 
-    for frame in 0..frames {
-        let from = starts[frame];
-        let to = starts[frame + 1];
-        overwrite_backup(&world, &[&intact[..from], &intact[to..]].concat());
+    for frame in 0..frame_count {
+        let from = frame_offsets[frame];
+        let to = frame_offsets[frame + 1];
+        overwrite_backup(&world, &[&intact_bytes[..from], &intact_bytes[to..]].concat());
         assert!(read(&world).is_err(), "frame {frame} is missing");
-        overwrite_backup(&world, &intact[..to]);
-        assert_eq!(read(&world).is_ok(), frame + 1 == frames, "truncated after frame {frame}");
+        overwrite_backup(&world, &intact_bytes[..to]);
+        assert_eq!(read(&world).is_ok(), frame + 1 == frame_count, "truncated after frame {frame}");
     }
 
-    let middle = &intact[starts[2]..starts[3]];
-    let exchanged =
-        [&intact[..starts[1]], middle, &intact[starts[1]..starts[2]], &intact[starts[3]..]]
-            .concat();
-    overwrite_backup(&world, &exchanged);
+    let middle_frame = &intact_bytes[frame_offsets[2]..frame_offsets[3]];
+    let with_swapped_frames = [
+        &intact_bytes[..frame_offsets[1]],
+        middle_frame,
+        &intact_bytes[frame_offsets[1]..frame_offsets[2]],
+        &intact_bytes[frame_offsets[3]..],
+    ]
+    .concat();
+    overwrite_backup(&world, &with_swapped_frames);
     assert!(read(&world).is_err(), "two frames are exchanged");
 }
 
@@ -166,15 +177,16 @@ fn read_with_bad_frame(frame: &[u8], raw: u32) -> String {
     let (world, _) = create_backup(1, 1);
 
     // Build a frame header with a valid CRC. Kind 2 is a frame of rows.
-    let mut head = [&[2][..], &(frame.len() as u32).to_be_bytes(), &raw.to_be_bytes()].concat();
-    let crc = crc32fast::hash(&[&head[..], frame].concat());
-    head.extend_from_slice(&crc.to_be_bytes());
+    let mut header_bytes =
+        [&[2][..], &(frame.len() as u32).to_be_bytes(), &raw.to_be_bytes()].concat();
+    let crc = crc32fast::hash(&[&header_bytes[..], frame].concat());
+    header_bytes.extend_from_slice(&crc.to_be_bytes());
 
-    let intact = content(&world);
+    let intact_bytes = content(&world);
     // Keep the start of the file: the magic bytes, the format version, and the frame with the file
     // header.
-    let head_len = 13 + u32::from_be_bytes(intact[15..19].try_into().unwrap()) as usize;
-    overwrite_backup(&world, &[&intact[..14 + head_len], &head, frame].concat());
+    let head_len = 13 + u32::from_be_bytes(intact_bytes[15..19].try_into().unwrap()) as usize;
+    overwrite_backup(&world, &[&intact_bytes[..14 + head_len], &header_bytes, frame].concat());
 
     let Err(StateError::Damaged { reason, .. }) = read(&world) else {
         panic!("the frame was not reported as corrupt")

@@ -9,26 +9,26 @@ use super::world::{Entry, Log, SimulatedMachine, scale_iterations, skip_log_sync
 /// The progress and the result of one run of the workload.
 struct WorkloadOutcome {
     /// The index up to which the log is purged.
-    purged: u64,
+    purged_index: u64,
     /// The index of the last acknowledged checkpoint.
-    durable: u64,
+    checkpointed_index: u64,
     result: Result<(), StateError>,
 }
 
 /// Runs two checkpoints, a base build, a checkpoint, a snapshot install and a final checkpoint.
 fn run_workload(
-    world: &SimulatedMachine,
+    machine: &SimulatedMachine,
     state: &State,
     log: &Log,
     snapshot: &[u8],
 ) -> WorkloadOutcome {
-    let mut outcome = WorkloadOutcome { purged: 0, durable: 0, result: Ok(()) };
-    outcome.result = run_workload_steps(world, state, log, snapshot, &mut outcome);
+    let mut outcome = WorkloadOutcome { purged_index: 0, checkpointed_index: 0, result: Ok(()) };
+    outcome.result = run_workload_steps(machine, state, log, snapshot, &mut outcome);
     outcome
 }
 
 fn run_workload_steps(
-    world: &SimulatedMachine,
+    machine: &SimulatedMachine,
     state: &State,
     log: &Log,
     snapshot: &[u8],
@@ -37,26 +37,26 @@ fn run_workload_steps(
     for index in 1..=6 {
         log.apply(state, index)?;
         if index % 2 == 0 {
-            outcome.durable = state.checkpoint(&skip_log_sync)?.unwrap().index;
+            outcome.checkpointed_index = state.checkpoint(&skip_log_sync)?.unwrap().index;
         }
         if index == 4 {
-            outcome.purged = state.build_base()?.unwrap().marker.index;
+            outcome.purged_index = state.build_base()?.unwrap().marker.index;
         }
     }
 
     // The node falls behind after entry 7, and installs a snapshot at index 10.
     log.apply(state, 7)?;
     let file = state.incoming_path(10);
-    if super::model::receive(world, snapshot, &file).is_err() {
+    if super::model::receive(machine, snapshot, &file).is_err() {
         return Err(StateError::Stopped("receiving failed".into()));
     }
     let installed = state.install(&file)?;
     assert_eq!(installed, log.marker(10));
-    outcome.purged = 10;
-    outcome.durable = 10;
+    outcome.purged_index = 10;
+    outcome.checkpointed_index = 10;
 
     log.apply(state, 11)?;
-    outcome.durable = state.checkpoint(&skip_log_sync)?.unwrap().index;
+    outcome.checkpointed_index = state.checkpoint(&skip_log_sync)?.unwrap().index;
     Ok(())
 }
 
@@ -96,17 +96,17 @@ pub fn a_crash_at_any_call_of_the_disk_loses_nothing() {
 pub fn recovered_state_survives_a_later_power_cut() {
     let (log, snapshot) = log_and_snapshot();
     for calls in 0.. {
-        let world = SimulatedMachine::default();
-        let (state, _) = world.open().unwrap();
-        world.disk.stop_after(calls);
-        let outcome = run_workload(&world, &state, &log, &snapshot);
+        let machine = SimulatedMachine::default();
+        let (state, _) = machine.open().unwrap();
+        machine.disk.stop_after(calls);
+        let outcome = run_workload(&machine, &state, &log, &snapshot);
         drop(state);
 
-        world.disk.crash(CrashLoss::Nothing);
-        let (_, after_kill) = world.open().unwrap();
+        machine.disk.crash(CrashLoss::Nothing);
+        let (_, after_kill) = machine.open().unwrap();
 
-        world.disk.crash(CrashLoss::Unsynced);
-        let (_, after_power_cut) = world.open().unwrap();
+        machine.disk.crash(CrashLoss::Unsynced);
+        let (_, after_power_cut) = machine.open().unwrap();
         assert_eq!(after_kill.applied, after_power_cut.applied, "killed at call {calls}");
 
         if outcome.result.is_ok() {
@@ -122,34 +122,35 @@ fn crash_at_each_call(seed: u64, log: &Log, snapshot: &[u8]) -> u32 {
     for calls in 0.. {
         let mut completed = false;
         for recovery_calls in 0.. {
-            let world = SimulatedMachine::default();
-            let (state, _) = world.open().unwrap();
-            world.disk.stop_after(calls);
-            let outcome = run_workload(&world, &state, log, snapshot);
+            let machine = SimulatedMachine::default();
+            let (state, _) = machine.open().unwrap();
+            machine.disk.stop_after(calls);
+            let outcome = run_workload(&machine, &state, log, snapshot);
             drop(state);
             completed = outcome.result.is_ok();
-            world.crash(seed << 32 | (calls * 1_000 + recovery_calls));
+            machine.crash(seed << 32 | (calls * 1_000 + recovery_calls));
 
             // Crash a second time during the recovery, once at each of the recovery's disk calls.
-            world.disk.stop_after(recovery_calls);
-            let interrupted = world.open();
-            let recovery_completed = interrupted.is_ok();
-            drop(interrupted);
-            world.crash(seed << 33 | (calls * 7_777 + recovery_calls));
+            machine.disk.stop_after(recovery_calls);
+            let interrupted_open = machine.open();
+            let recovery_completed = interrupted_open.is_ok();
+            drop(interrupted_open);
+            machine.crash(seed << 33 | (calls * 7_777 + recovery_calls));
 
-            let (state, report) = world.open().unwrap();
-            let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
+            let (state, report) = machine.open().unwrap();
+            let applied_index = report.applied.as_ref().map_or(0, |marker| marker.index);
             assert!(
-                applied >= outcome.purged && applied >= outcome.durable,
+                applied_index >= outcome.purged_index
+                    && applied_index >= outcome.checkpointed_index,
                 "crash at {calls} and {recovery_calls}: {report:?}"
             );
 
             let base = state.base().map_or(0, |base| base.marker.index);
-            assert!(base <= applied, "the base file is ahead of the state");
+            assert!(base <= applied_index, "the base file is ahead of the state");
             // The node never applied entries 8 to 10 itself. So if its state has reached index 10,
             // it must also have the installed snapshot as its base file.
             assert!(
-                applied < 10 || base >= 10,
+                applied_index < 10 || base >= 10,
                 "crash at {calls} and {recovery_calls}: {report:?}"
             );
             log.assert_matches(&state);
@@ -159,9 +160,9 @@ fn crash_at_each_call(seed: u64, log: &Log, snapshot: &[u8]) -> u32 {
             log.assert_matches(&state);
             state.checkpoint(&skip_log_sync).unwrap();
             drop(state);
-            world.crash(0);
+            machine.crash(0);
 
-            let (state, report) = world.open().unwrap();
+            let (state, report) = machine.open().unwrap();
             assert_eq!(report.applied, Some(log.marker(11)));
             assert!(!report.rebuilt, "crash at {calls} and {recovery_calls}: {report:?}");
             log.assert_matches(&state);
@@ -183,32 +184,32 @@ fn crash_at_each_call(seed: u64, log: &Log, snapshot: &[u8]) -> u32 {
 #[test]
 fn install_does_not_reread_the_received_base() {
     let (log, snapshot) = log_and_snapshot();
-    let world = SimulatedMachine::default();
-    let (state, _) = world.open().unwrap();
+    let machine = SimulatedMachine::default();
+    let (state, _) = machine.open().unwrap();
     log.apply(&state, 1).unwrap();
 
     let file = state.incoming_path(10);
-    super::model::receive(&world, &snapshot, &file).unwrap();
+    super::model::receive(&machine, &snapshot, &file).unwrap();
     drop(state.receive(&file).unwrap());
     let received_base = state.receive(&file).unwrap();
     assert_eq!(*received_base.marker(), log.marker(10));
 
     // Zero the file, so that the install would fail if it read the file again.
-    world.disk.damage(&file, |content| content.fill(0));
+    machine.disk.damage(&file, |content| content.fill(0));
     assert_eq!(state.install_received(received_base).unwrap(), log.marker(10));
 }
 
 #[test]
 fn a_failed_sync_stops_the_store() {
     let (log, _) = log_and_snapshot();
-    let world = SimulatedMachine::default();
-    let (state, _) = world.open().unwrap();
+    let machine = SimulatedMachine::default();
+    let (state, _) = machine.open().unwrap();
     log.apply(&state, 1).unwrap();
 
-    world.disk.fail_syncs(true);
+    machine.disk.fail_syncs(true);
     assert!(state.checkpoint(&skip_log_sync).is_err());
 
-    world.disk.fail_syncs(false);
+    machine.disk.fail_syncs(false);
     assert!(matches!(state.checkpoint(&skip_log_sync), Err(StateError::Stopped(_))));
     assert!(matches!(state.begin(), Err(StateError::Stopped(_))));
     assert!(matches!(state.build_base(), Err(StateError::Stopped(_))));
@@ -217,8 +218,8 @@ fn a_failed_sync_stops_the_store() {
 #[test]
 fn the_state_on_disk_is_never_ahead_of_the_log() {
     let (log, _) = log_and_snapshot();
-    let world = SimulatedMachine::default();
-    let (state, _) = world.open().unwrap();
+    let machine = SimulatedMachine::default();
+    let (state, _) = machine.open().unwrap();
     log.apply(&state, 1).unwrap();
 
     let result = state.checkpoint(&|index| {
@@ -228,21 +229,21 @@ fn the_state_on_disk_is_never_ahead_of_the_log() {
     assert!(matches!(result, Err(StateError::Log { index: 1, .. })));
 
     drop(state);
-    world.crash(1);
-    assert_eq!(world.open().unwrap().1.applied, None);
+    machine.crash(1);
+    assert_eq!(machine.open().unwrap().1.applied, None);
 }
 
 #[test]
 fn checkpoint_and_base_build_recover_from_a_full_disk() {
     let (log, _) = log_and_snapshot();
-    let world = SimulatedMachine::default();
-    let (state, _) = world.open().unwrap();
+    let machine = SimulatedMachine::default();
+    let (state, _) = machine.open().unwrap();
     log.apply(&state, 1).unwrap();
 
-    let used = world.disk.used();
-    world.disk.limit(Some(used + 100));
+    let used_bytes = machine.disk.used();
+    machine.disk.limit(Some(used_bytes + 100));
     assert!(state.checkpoint(&skip_log_sync).unwrap_err().is_disk_full());
-    assert_eq!(world.disk.used(), used, "a failed checkpoint must free its partial file");
+    assert_eq!(machine.disk.used(), used_bytes, "a failed checkpoint must free its partial file");
 
     log.apply(&state, 2).unwrap();
     log.assert_matches(&state);
@@ -250,16 +251,16 @@ fn checkpoint_and_base_build_recover_from_a_full_disk() {
 
     // Once there is disk space, the next checkpoint repeats the failed one, which ended at entry 1.
     // Only the checkpoint after that includes entry 2.
-    world.disk.limit(None);
+    machine.disk.limit(None);
     assert_eq!(state.checkpoint(&skip_log_sync).unwrap(), Some(log.marker(1)));
     assert_eq!(state.checkpoint(&skip_log_sync).unwrap(), Some(log.marker(2)));
     assert_eq!(state.overlay_bytes(), 0);
 
-    world.disk.limit(Some(world.disk.used() + 100));
+    machine.disk.limit(Some(machine.disk.used() + 100));
     assert!(state.build_base().unwrap_err().is_disk_full());
-    world.disk.limit(None);
+    machine.disk.limit(None);
     assert_eq!(state.build_base().unwrap().unwrap().marker, log.marker(2));
-    assert!(world.disk.exists(&state.base().unwrap().path).unwrap());
+    assert!(machine.disk.exists(&state.base().unwrap().path).unwrap());
     log.assert_matches(&state);
 }
 
@@ -275,10 +276,10 @@ fn random_rows(rows: u64, seed: u64) -> Entry {
 }
 
 #[test]
-fn older_base_file_is_removed_if_that_makes_the_new_one_fit_on_a_full_disk() {
+fn older_base_file_is_removed_to_free_disk_space() {
     let mut log = Log::default();
-    let world = SimulatedMachine::default();
-    let (state, _) = world.open().unwrap();
+    let machine = SimulatedMachine::default();
+    let (state, _) = machine.open().unwrap();
 
     for seed in 1..=3 {
         let index = log.push(random_rows(200, seed));
@@ -289,26 +290,26 @@ fn older_base_file_is_removed_if_that_makes_the_new_one_fit_on_a_full_disk() {
         }
     }
 
-    world.disk.limit(Some(world.disk.used() + 10_000));
+    machine.disk.limit(Some(machine.disk.used() + 10_000));
     assert_eq!(state.build_base().unwrap().unwrap().marker, log.marker(3));
     log.assert_matches(&state);
-    let names = world.files();
+    let names = machine.files();
     assert!(!names.contains(&"base-00000000000000000001".to_owned()), "{names:?}");
 
     // If the new base file wouldn't fit even after removing the older one, the build fails and
     // removes nothing.
     let index = log.push(random_rows(600, 4));
-    world.disk.limit(None);
+    machine.disk.limit(None);
     log.apply(&state, index).unwrap();
     state.checkpoint(&skip_log_sync).unwrap();
-    world.disk.limit(Some(world.disk.used()));
-    let before = world.files();
+    machine.disk.limit(Some(machine.disk.used()));
+    let files_before = machine.files();
     assert!(state.build_base().unwrap_err().is_disk_full());
-    assert_eq!(world.files(), before);
+    assert_eq!(machine.files(), files_before);
 
     drop(state);
-    world.crash(1);
-    let (state, report) = world.open().unwrap();
+    machine.crash(1);
+    let (state, report) = machine.open().unwrap();
     assert_eq!((report.applied, report.rebuilt), (Some(log.marker(4)), false));
     log.assert_matches(&state);
 }

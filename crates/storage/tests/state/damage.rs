@@ -21,8 +21,8 @@ fn log() -> Log {
 
 /// Builds a state with checkpoints at indexes 1 to 4, and bases at the indexes in `bases`.
 fn populated_world(log: &Log, bases: &[u64]) -> (SimulatedMachine, State) {
-    let world = SimulatedMachine::default();
-    let (state, _) = world.open().unwrap();
+    let machine = SimulatedMachine::default();
+    let (state, _) = machine.open().unwrap();
     for index in 1..=4 {
         log.apply(&state, index).unwrap();
         state.checkpoint(&skip_log_sync).unwrap();
@@ -30,7 +30,7 @@ fn populated_world(log: &Log, bases: &[u64]) -> (SimulatedMachine, State) {
             state.build_base().unwrap().unwrap();
         }
     }
-    (world, state)
+    (machine, state)
 }
 
 fn newest_file(world: &SimulatedMachine, name: &str) -> PathBuf {
@@ -66,9 +66,9 @@ pub fn every_bit_flip_in_a_base_is_detected_and_repaired() {
         let (intact, state) = populated_world(&log, bases);
         drop(state);
         let path = newest_file(&intact, "base-");
-        let bits = intact.disk.content(&path).unwrap().len() as u64 * 8;
+        let bit_count = intact.disk.content(&path).unwrap().len() as u64 * 8;
 
-        for bit in (0..bits).step_by(bit_step()) {
+        for bit in (0..bit_count).step_by(bit_step()) {
             let (world, state) = populated_world(&log, bases);
             drop(state);
             world.disk.flip_bit(&path, bit);
@@ -141,9 +141,9 @@ pub fn reading_a_corrupt_frame_returns_an_error() {
     let (state, _) = world.open().unwrap();
 
     let path = newest_file(&world, "base-");
-    let bits = world.disk.content(&path).unwrap().len() as u64 * 8;
+    let bit_count = world.disk.content(&path).unwrap().len() as u64 * 8;
     // Flip a bit in the middle of the file's only frame of rows.
-    world.disk.flip_bit(&path, bits * 3 / 4);
+    world.disk.flip_bit(&path, bit_count * 3 / 4);
     assert!(state.view().get(&[0x50, 1]).is_err());
     assert!(state.view().scan(b"\x50", b"\x60", 9).is_err());
 
@@ -166,8 +166,8 @@ pub fn every_bit_flip_in_a_redo_file_is_detected() {
     drop(state);
     for (damaged, recovered) in [(3, 2), (4, 3)] {
         let path = newest_file(&intact, &format!("redo-{damaged:020}"));
-        let bits = intact.disk.content(&path).unwrap().len() as u64 * 8;
-        for bit in (0..bits).step_by(bit_step()) {
+        let bit_count = intact.disk.content(&path).unwrap().len() as u64 * 8;
+        for bit in (0..bit_count).step_by(bit_step()) {
             let (world, state) = populated_world(&log, &[2]);
             drop(state);
             world.disk.flip_bit(&path, bit);
@@ -203,9 +203,9 @@ fn corrupt_snapshot_from_another_node_is_not_installed() {
     // Try every bit flip, every truncation, and two kinds of trailing bytes.
     let corrupt_copies = (0..base.len() * 8)
         .map(|bit| {
-            let mut damaged = base.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            damaged
+            let mut corrupt_bytes = base.clone();
+            corrupt_bytes[bit / 8] ^= 1 << (bit % 8);
+            corrupt_bytes
         })
         .chain((0..base.len()).map(|len| base[..len].to_vec()))
         .chain([[base.as_slice(), &[0]].concat(), [base.as_slice(), &base].concat()]);
@@ -243,15 +243,15 @@ fn received_base_that_is_not_newer_than_the_state_is_refused() {
 }
 
 #[test]
-fn installing_a_snapshot_makes_a_second_base_file_due_as_a_guard_against_corruption() {
+fn second_base_file_is_due_after_installing_a_snapshot() {
     let log = log();
     let (other, state) = populated_world(&log, &[4]);
     let base = other.disk.content(&state.base().unwrap().path).unwrap();
 
-    let world = SimulatedMachine::default();
-    let (state, _) = world.open().unwrap();
+    let machine = SimulatedMachine::default();
+    let (state, _) = machine.open().unwrap();
     let file = state.incoming_path(4);
-    super::model::receive(&world, &base, &file).unwrap();
+    super::model::receive(&machine, &base, &file).unwrap();
     state.install(&file).unwrap();
     assert!(!state.wants_base(), "no base is needed before the next write");
 
@@ -262,15 +262,15 @@ fn installing_a_snapshot_makes_a_second_base_file_due_as_a_guard_against_corrupt
     drop(state);
 
     // The need for a new base survives a restart.
-    let (state, _) = world.open().unwrap();
+    let (state, _) = machine.open().unwrap();
     assert!(state.wants_base());
     state.build_base().unwrap().unwrap();
     assert!(!state.wants_base());
     drop(state);
 
     // If the new base file is corrupt, the installed one now serves as the fallback.
-    world.disk.flip_bit(&base_file(&world, 5), 999);
-    let (state, report) = world.open().unwrap();
+    machine.disk.flip_bit(&base_file(&machine, 5), 999);
+    let (state, report) = machine.open().unwrap();
     assert_eq!(report.applied, Some(log.marker(5)));
     log.assert_matches(&state);
 }

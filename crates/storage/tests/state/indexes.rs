@@ -17,8 +17,9 @@ fn log(filler: u8) -> Log {
     let mut log = Log::default();
     log.push((0..40).map(|number| (key(number), Some(vec![filler; 1_000]))).collect());
     for number in 0..3 {
-        let pinned = [(vec![0x10, number + 1], Some(vec![filler])), (vec![0x10, number], None)];
-        log.push(pinned.into_iter().chain([(key(number * 15), None)]).collect());
+        let pinned_rows =
+            [(vec![0x10, number + 1], Some(vec![filler])), (vec![0x10, number], None)];
+        log.push(pinned_rows.into_iter().chain([(key(number * 15), None)]).collect());
     }
     log
 }
@@ -42,9 +43,9 @@ fn run_workload(state: &State, log: &Log) -> Result<(), StateError> {
 }
 
 fn populated_world(log: &Log) -> SimulatedMachine {
-    let world = SimulatedMachine::default();
-    run_workload(&open(&world).0, log).unwrap();
-    world
+    let machine = SimulatedMachine::default();
+    run_workload(&open(&machine).0, log).unwrap();
+    machine
 }
 
 fn path(kind: &str) -> PathBuf {
@@ -58,11 +59,11 @@ fn file_bits(world: &SimulatedMachine, kind: &str) -> u64 {
 #[test]
 pub fn startup_uses_the_index_file_and_verifies_the_base_afterwards() {
     let log = log(1);
-    let world = populated_world(&log);
-    assert_eq!(world.files().iter().filter(|name| name.starts_with("index-")).count(), 1);
+    let machine = populated_world(&log);
+    assert_eq!(machine.files().iter().filter(|name| name.starts_with("index-")).count(), 1);
 
     // The report has no row count, which shows that the index file was used.
-    let (state, report) = open(&world);
+    let (state, report) = open(&machine);
     assert_eq!(report, OpenReport { applied: Some(log.marker(4)), ..OpenReport::default() });
     log.assert_matches(&state);
 
@@ -78,16 +79,19 @@ pub fn startup_uses_the_index_file_and_verifies_the_base_afterwards() {
 pub fn power_cut_at_any_disk_call_loses_at_most_the_index_file() {
     let log = log(1);
     for calls in 0.. {
-        let world = SimulatedMachine::default();
-        let (state, _) = open(&world);
-        world.disk.stop_after(calls);
+        let machine = SimulatedMachine::default();
+        let (state, _) = open(&machine);
+        machine.disk.stop_after(calls);
         let result = run_workload(&state, &log);
-        let durable = state.checkpointed();
+        let checkpointed_index = state.checkpointed();
         drop(state);
-        world.crash(calls);
+        machine.crash(calls);
 
-        let (state, report) = open(&world);
-        assert!(state.checkpointed() >= durable && report.findings.is_empty(), "call {calls}");
+        let (state, report) = open(&machine);
+        assert!(
+            state.checkpointed() >= checkpointed_index && report.findings.is_empty(),
+            "call {calls}"
+        );
         log.assert_matches(&state);
         if result.is_ok() {
             break;
@@ -98,25 +102,25 @@ pub fn power_cut_at_any_disk_call_loses_at_most_the_index_file() {
 #[test]
 fn corrupt_or_mismatched_index_file_is_replaced() {
     let log = log(1);
-    let world = populated_world(&log);
+    let machine = populated_world(&log);
 
     // The report only has a row count if startup ignored the index file and read the whole base
     // file. `maintain_base` then writes a new index file.
     let assert_index_is_rebuilt = || {
-        let (state, report) = open(&world);
+        let (state, report) = open(&machine);
         assert_eq!((report.applied, report.rows), (Some(log.marker(4)), Some(38)));
         log.assert_matches(&state);
         state.maintain_base().unwrap();
     };
 
-    for bit in (0..file_bits(&world, "index")).step_by(7) {
-        world.disk.flip_bit(&path("index"), bit);
+    for bit in (0..file_bits(&machine, "index")).step_by(7) {
+        machine.disk.flip_bit(&path("index"), bit);
         assert_index_is_rebuilt();
     }
 
     // An intact index file of a different base file must be ignored, too.
-    let foreign = populated_world(&self::log(2)).disk.content(&path("index")).unwrap();
-    world.disk.damage(&path("index"), |content| *content = foreign.clone());
+    let foreign_content = populated_world(&self::log(2)).disk.content(&path("index")).unwrap();
+    machine.disk.damage(&path("index"), |content| *content = foreign_content.clone());
     assert_index_is_rebuilt();
 }
 
@@ -134,14 +138,14 @@ fn base_corruption_detected_at_run_time_is_repaired_at_next_start() {
 
     let mut late_detections = 0;
     for bit in (0..file_bits(&populated_world(&log), "base")).step_by(13) {
-        let world = populated_world(&log);
-        world.disk.flip_bit(&path("base"), bit);
+        let machine = populated_world(&log);
+        machine.disk.flip_bit(&path("base"), bit);
 
-        let (mut state, mut report) = open(&world);
+        let (mut state, mut report) = open(&machine);
         if !report.rebuilt {
             assert!(detectors[late_detections % detectors.len()](&state), "bit {bit}");
             late_detections += 1;
-            (state, report) = open(&world);
+            (state, report) = open(&machine);
         }
 
         assert_eq!((report.rebuilt, report.applied), (true, Some(log.marker(4))), "bit {bit}");

@@ -37,11 +37,11 @@ impl EntryGenerator {
     }
 
     pub fn at_index(index: u64) -> Self {
-        let mut history = Self::new();
-        while history.index < index {
-            history.step();
+        let mut generator = Self::new();
+        while generator.index < index {
+            generator.step();
         }
-        history
+        generator
     }
 
     /// Generates the next entry, applies it to the expected rows, and returns it.
@@ -99,9 +99,9 @@ impl EntryGenerator {
             assert_eq!(view.marker(), Some(&self.marker()));
         }
 
-        let found = view.scan(&[0], &[0xff], usize::MAX).unwrap();
-        assert_eq!(found.len(), self.rows.len());
-        for ((key, value), (expected_key, expected)) in found.iter().zip(&self.rows) {
+        let scanned_rows = view.scan(&[0], &[0xff], usize::MAX).unwrap();
+        assert_eq!(scanned_rows.len(), self.rows.len());
+        for ((key, value), (expected_key, expected)) in scanned_rows.iter().zip(&self.rows) {
             assert_eq!(key, expected_key);
             assert!(value == expected, "unexpected value for key {key:?}");
             assert!(view.get(key).unwrap().unwrap() == *expected);
@@ -123,14 +123,14 @@ pub fn open(dir: &Path) -> (State, OpenReport) {
 fn child_process() {
     let dir = std::env::var_os(DIR_ENV_VAR).unwrap();
     let (state, report) = open(Path::new(&dir));
-    let applied = report.applied.map_or(0, |marker| marker.index);
-    println!("\nopened {applied}");
+    let applied_index = report.applied.map_or(0, |marker| marker.index);
+    println!("\nopened {applied_index}");
 
-    let mut history = EntryGenerator::at_index(applied);
+    let mut generator = EntryGenerator::at_index(applied_index);
     if let Some(base) = std::env::var_os(INSTALL_ENV_VAR) {
         let installed = state.install(Path::new(&base)).unwrap();
         println!("installed {}", installed.index);
-        history = EntryGenerator::at_index(installed.index);
+        generator = EntryGenerator::at_index(installed.index);
     }
 
     let _checkpointer = Checkpointer::start(
@@ -152,7 +152,7 @@ fn child_process() {
             }
         });
         loop {
-            history.apply_next(&state);
+            generator.apply_next(&state);
         }
     });
 }
@@ -181,7 +181,7 @@ fn start(dir: &Path, install: Option<&Path>) -> Child {
 fn run_and_kill(mut child: Child, trigger: &str, lines: u32, delay: Duration) -> ChildProgress {
     let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut progress = ChildProgress { base: 0, checkpoint: 0 };
-    let mut seen = 0;
+    let mut trigger_count = 0;
     let mut last_started = 0;
 
     let mut record_line = |line: String| {
@@ -195,9 +195,9 @@ fn run_and_kill(mut child: Child, trigger: &str, lines: u32, delay: Duration) ->
         event == trigger
     };
 
-    while seen < lines {
+    while trigger_count < lines {
         let line = output.next().expect("the child lives until it is killed").unwrap();
-        seen += u32::from(record_line(line));
+        trigger_count += u32::from(record_line(line));
     }
 
     // The sleep only varies the moment of the kill. It is not for synchronization.
@@ -219,7 +219,7 @@ fn rounds() -> u64 {
 #[test]
 fn a_killed_process_loses_nothing_that_was_durable() {
     let mut dir = tempfile::tempdir().unwrap();
-    let mut interrupted = 0;
+    let mut interruption_count = 0;
     let mut previous_applied = 0;
     let mut highest_applied = 0;
 
@@ -239,33 +239,33 @@ fn a_killed_process_loses_nothing_that_was_durable() {
 
         // A leftover `.tmp` file shows that the kill interrupted the writing of a file.
         let files = RealDisk.list(dir.path()).unwrap();
-        interrupted += usize::from(files.iter().any(|name| name.ends_with(".tmp")));
+        interruption_count += usize::from(files.iter().any(|name| name.ends_with(".tmp")));
 
         let (state, report) = open(dir.path());
-        let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
+        let applied_index = report.applied.as_ref().map_or(0, |marker| marker.index);
         assert_eq!(report.findings, [], "round {round}: {report:?}");
         assert!(
-            applied >= progress.base.max(progress.checkpoint).max(previous_applied),
+            applied_index >= progress.base.max(progress.checkpoint).max(previous_applied),
             "{report:?}"
         );
         assert!(state.base().is_none_or(|base| base.marker.index >= progress.base));
 
-        previous_applied = applied;
-        highest_applied = applied.max(highest_applied);
-        EntryGenerator::at_index(applied).assert_matches(&state);
+        previous_applied = applied_index;
+        highest_applied = applied_index.max(highest_applied);
+        EntryGenerator::at_index(applied_index).assert_matches(&state);
     }
 
-    assert!(highest_applied > 0 && interrupted > 0, "no kill interrupted a file write");
+    assert!(highest_applied > 0 && interruption_count > 0, "no kill interrupted a file write");
 }
 
 #[test]
 fn kill_during_install_leaves_the_old_or_the_new_state() {
     // Build the snapshot on another node.
-    let other = tempfile::tempdir().unwrap();
-    let (state, _) = open(other.path());
-    let mut history = EntryGenerator::new();
-    while history.index < 3_000 {
-        history.apply_next(&state);
+    let other_dir = tempfile::tempdir().unwrap();
+    let (state, _) = open(other_dir.path());
+    let mut generator = EntryGenerator::new();
+    while generator.index < 3_000 {
+        generator.apply_next(&state);
     }
     state.checkpoint(&skip_log_sync).unwrap();
     let base = state.build_base().unwrap().unwrap();
@@ -276,33 +276,36 @@ fn kill_during_install_leaves_the_old_or_the_new_state() {
         // Prepare a node at index 10 that has received the snapshot.
         let dir = tempfile::tempdir().unwrap();
         let (state, _) = open(dir.path());
-        let mut history = EntryGenerator::new();
-        while history.index < 10 {
-            history.apply_next(&state);
+        let mut generator = EntryGenerator::new();
+        while generator.index < 10 {
+            generator.apply_next(&state);
         }
         state.checkpoint(&skip_log_sync).unwrap();
-        let incoming: PathBuf = state.incoming_path(base.marker.index);
+        let incoming_path: PathBuf = state.incoming_path(base.marker.index);
         drop(state);
-        copy(&base.path, &incoming);
+        copy(&base.path, &incoming_path);
 
         let mut random = SmallRng::seed_from_u64(round);
         // An install takes a few milliseconds, so short delays tend to kill the child before it has
         // finished, and long delays afterwards.
         let delay_us_max = if round % 2 == 0 { 1_000 } else { 60_000 };
         let delay = Duration::from_micros(random.random_range(0..delay_us_max));
-        let progress = run_and_kill(start(dir.path(), Some(&incoming)), "opened", 1, delay);
+        let progress = run_and_kill(start(dir.path(), Some(&incoming_path)), "opened", 1, delay);
 
         let (state, report) = open(dir.path());
-        let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
-        assert!(applied >= progress.base, "round {round}: {report:?}");
-        assert!(applied == 10 || applied >= base.marker.index, "round {round}: {report:?}");
+        let applied_index = report.applied.as_ref().map_or(0, |marker| marker.index);
+        assert!(applied_index >= progress.base, "round {round}: {report:?}");
+        assert!(
+            applied_index == 10 || applied_index >= base.marker.index,
+            "round {round}: {report:?}"
+        );
 
-        if applied == 10 {
+        if applied_index == 10 {
             old_state_count += 1
         } else {
             new_state_count += 1
         }
-        EntryGenerator::at_index(applied).assert_matches(&state);
+        EntryGenerator::at_index(applied_index).assert_matches(&state);
     }
 
     assert!(
@@ -336,9 +339,9 @@ fn open_intact(dir: &Path, engine: StateEngine) -> State {
 fn conversion_to_and_from_sled_survives_a_kill() {
     let dir = tempfile::tempdir().unwrap();
     let (state, _) = open(dir.path());
-    let mut history = EntryGenerator::new();
-    while history.index < 50 {
-        history.apply_next(&state);
+    let mut generator = EntryGenerator::new();
+    while generator.index < 50 {
+        generator.apply_next(&state);
     }
     state.checkpoint(&skip_log_sync).unwrap();
     drop(state);
@@ -359,7 +362,7 @@ fn conversion_to_and_from_sled_survives_a_kill() {
 
             let delay = Duration::from_micros(random.random_range(0..8_000));
             run_and_kill(child.unwrap(), "step", step, delay);
-            history.assert_matches(&open_intact(dir.path(), engine));
+            generator.assert_matches(&open_intact(dir.path(), engine));
         }
     }
 }

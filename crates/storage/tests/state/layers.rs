@@ -18,8 +18,9 @@ fn model_scan(
     to: &[u8],
     rows_max: usize,
 ) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let inside = model.iter().filter(|(key, _)| from <= key.as_slice() && key.as_slice() < to);
-    inside.take(rows_max).map(|(key, value)| (key.clone(), value.clone())).collect()
+    let rows_in_range =
+        model.iter().filter(|(key, _)| from <= key.as_slice() && key.as_slice() < to);
+    rows_in_range.take(rows_max).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 /// Generates short keys, both for rows that always stay in memory (pinned rows) and for other rows.
@@ -47,8 +48,8 @@ proptest! {
         own in small_entry(30),
         scans in proptest::collection::vec((small_key(), small_key(), 0_usize..40), 1..8),
     ) {
-        let world = SimulatedMachine::default();
-        let (state, _) = world.open().unwrap();
+        let machine = SimulatedMachine::default();
+        let (state, _) = machine.open().unwrap();
         let mut log = Log::default();
 
         // Put one log entry into each storage layer: a redo file, the read-only buffer of an
@@ -61,7 +62,7 @@ proptest! {
         log.apply(&state, second).unwrap();
         // Make a checkpoint fail on a full disk. Its writes then remain in memory, in the frozen
         // (read-only) buffer.
-        world.disk.limit(Some(world.disk.used()));
+        machine.disk.limit(Some(machine.disk.used()));
         prop_assert!(state.checkpoint(&skip_log_sync).unwrap_err().is_disk_full());
 
         let third = log.push(active);
@@ -86,20 +87,20 @@ proptest! {
         // Run each scan twice, so that the second run uses the empty ranges that the first
         // recorded.
         for (from, to, rows_max) in scans.iter().chain(&scans) {
-            let seen = rows(changes.scan(from, to, *rows_max).unwrap());
-            prop_assert_eq!(seen, model_scan(&with_own, from, to, *rows_max));
-            let seen = rows(state.view().scan(from, to, *rows_max).unwrap());
-            prop_assert_eq!(seen, model_scan(&log.rows(third), from, to, *rows_max));
+            let scanned_rows = rows(changes.scan(from, to, *rows_max).unwrap());
+            prop_assert_eq!(scanned_rows, model_scan(&with_own, from, to, *rows_max));
+            let scanned_rows = rows(state.view().scan(from, to, *rows_max).unwrap());
+            prop_assert_eq!(scanned_rows, model_scan(&log.rows(third), from, to, *rows_max));
         }
 
         for (key, _) in &own {
-            let seen = changes.get(key).unwrap().map(|value| value.to_vec());
-            prop_assert_eq!(seen.as_ref(), with_own.get(key));
+            let actual_value = changes.get(key).unwrap().map(|value| value.to_vec());
+            prop_assert_eq!(actual_value.as_ref(), with_own.get(key));
         }
 
         drop(changes);
         log.assert_matches(&state);
-        world.disk.limit(None);
+        machine.disk.limit(None);
         state.checkpoint(&skip_log_sync).unwrap();
         log.assert_matches(&state);
     }
@@ -128,8 +129,8 @@ fn scan_skips_a_range_of_removed_rows_but_finds_rows_written_there_later() {
 
     // Remove rows from the front, as a sweep does. The scans record that range as empty.
     for batch in 0..19 {
-        let swept = batch * 100..(batch + 1) * 100;
-        let index = log.push(swept.map(|number| (key(number), None)).collect());
+        let removed_range = batch * 100..(batch + 1) * 100;
+        let index = log.push(removed_range.map(|number| (key(number), None)).collect());
         log.apply(&state, index).unwrap();
         let next = state.view().scan(b"\x60", b"\x61", 3).unwrap();
         assert_eq!(next[0].0, key((batch + 1) * 100));

@@ -52,19 +52,19 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// One node under test, and the log that it would replay.
 struct Node {
-    world: SimulatedMachine,
+    machine: SimulatedMachine,
     log: Log,
     /// The index up to which the log is purged. A state below this index can't be recovered.
-    purged: u64,
+    purged_index: u64,
     state: Option<State>,
 }
 
 impl Node {
-    fn new(world: SimulatedMachine) -> Self {
-        let (state, report) = world.open().unwrap();
-        let empty = OpenReport { rows: Some(0), ..OpenReport::default() };
-        assert_eq!(report, empty, "a new state must open without findings");
-        Self { world, log: Log::default(), purged: 0, state: Some(state) }
+    fn new(machine: SimulatedMachine) -> Self {
+        let (state, report) = machine.open().unwrap();
+        let empty_report = OpenReport { rows: Some(0), ..OpenReport::default() };
+        assert_eq!(report, empty_report, "a new state must open without findings");
+        Self { machine, log: Log::default(), purged_index: 0, state: Some(state) }
     }
 
     fn state(&self) -> &State {
@@ -82,7 +82,7 @@ impl Node {
             }
             Step::Base => {
                 if let Some(base) = self.state().build_base()? {
-                    self.purged = self.purged.max(base.marker.index);
+                    self.purged_index = self.purged_index.max(base.marker.index);
                 }
             }
             Step::Install(ahead) => self.install(*ahead)?,
@@ -105,7 +105,7 @@ impl Node {
         }
 
         let file = self.state().incoming_path(index);
-        receive(&self.world, &build_remote_base(&self.log), &file).map_err(|_| {
+        receive(&self.machine, &build_remote_base(&self.log), &file).map_err(|_| {
             StateError::Stopped("the disk stopped while the base was received".into())
         })?;
 
@@ -117,7 +117,7 @@ impl Node {
 
         // Installing a snapshot purges the log up to the snapshot's index.
         if ahead > 0 {
-            self.purged = index;
+            self.purged_index = index;
         }
         Ok(())
     }
@@ -128,12 +128,16 @@ impl Node {
             self.state().close();
         }
         self.state = None;
-        self.world.crash(seed);
+        self.machine.crash(seed);
 
-        let (state, report) = self.world.open().unwrap();
-        let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
-        assert!(applied >= self.purged, "at {applied}, purged {}: {report:?}", self.purged);
-        assert_eq!(report.rows, Some(self.log.rows(applied).len() as u64));
+        let (state, report) = self.machine.open().unwrap();
+        let applied_index = report.applied.as_ref().map_or(0, |marker| marker.index);
+        assert!(
+            applied_index >= self.purged_index,
+            "at {applied_index}, purged {}: {report:?}",
+            self.purged_index
+        );
+        assert_eq!(report.rows, Some(self.log.rows(applied_index).len() as u64));
         self.log.assert_matches(&state);
 
         self.log.replay(&state).unwrap();
@@ -143,32 +147,32 @@ impl Node {
 
 /// Returns the base file that another node builds after applying the whole log.
 pub fn build_remote_base(log: &Log) -> Vec<u8> {
-    let other = SimulatedMachine::default();
-    let (state, _) = other.open().unwrap();
+    let other_machine = SimulatedMachine::default();
+    let (state, _) = other_machine.open().unwrap();
     log.replay(&state).unwrap();
     state.checkpoint(&skip_log_sync).unwrap();
     let base = state.build_base().unwrap().unwrap();
-    other.state_disk().open(&base.path).unwrap().read_all().unwrap()
+    other_machine.state_disk().open(&base.path).unwrap().read_all().unwrap()
 }
 
 /// Writes a snapshot to `file` without an fsync, as a download from another node may.
 pub fn receive(world: &SimulatedMachine, bytes: &[u8], file: &Path) -> std::io::Result<()> {
-    let received = world.state_disk().open_or_create(file)?;
-    received.set_len(0)?;
-    received.write_at(bytes, 0)
+    let received_file = world.state_disk().open_or_create(file)?;
+    received_file.set_len(0)?;
+    received_file.write_at(bytes, 0)
 }
 
 #[test]
 fn latest_write_wins_across_many_redo_files() {
     let mut node = Node::new(SimulatedMachine::default());
     for number in 0..150_u8 {
-        let written = (vec![0x50, number % 100], Some(vec![number; 3_000]));
-        node.run(&Step::Entry(vec![written, (vec![0x50, number / 5], None)])).unwrap();
+        let written_row = (vec![0x50, number % 100], Some(vec![number; 3_000]));
+        node.run(&Step::Entry(vec![written_row, (vec![0x50, number / 5], None)])).unwrap();
         node.run(&Step::Checkpoint).unwrap();
     }
 
     // With the whole log purged, the restart must recover everything from the redo files.
-    node.purged = 150;
+    node.purged_index = 150;
     node.restart(0);
 }
 
@@ -211,7 +215,7 @@ fn check_history(world: SimulatedMachine, steps: &[Step]) {
         match step {
             Step::Crash(seed) => node.restart(*seed),
             Step::DiskStops(calls, seed) => {
-                node.world.disk.stop_after(*calls);
+                node.machine.disk.stop_after(*calls);
                 pending_crash = Some(*seed);
             }
             _ => {}
@@ -220,7 +224,7 @@ fn check_history(world: SimulatedMachine, steps: &[Step]) {
         if pending_crash.is_none() {
             node.state().maintain_base().unwrap();
             let is_sled = node.state().serving_engine() == StateEngine::Sled;
-            assert_eq!(is_sled, node.world.sled_dir.is_some());
+            assert_eq!(is_sled, node.machine.sled_dir.is_some());
             node.log.assert_matches(node.state());
         }
     }
@@ -228,5 +232,5 @@ fn check_history(world: SimulatedMachine, steps: &[Step]) {
     node.restart(0);
     node.log.assert_matches(node.state());
     assert_eq!(node.state().marker().map_or(0, |m| m.index), node.log.last());
-    assert!(node.world.files().iter().all(|name| !name.ends_with(".tmp")), "{DIR}");
+    assert!(node.machine.files().iter().all(|name| !name.ends_with(".tmp")), "{DIR}");
 }

@@ -38,12 +38,12 @@ fn writers_block_until_a_checkpoint_frees_memory() {
     // Each checkpoint first asks for an fsync of the log, and blocks until the test allows it.
     let (request_sync, sync_requests) = mpsc::channel();
     let (grant, grants) = mpsc::channel::<()>();
-    let grants = parking_lot::Mutex::new(grants);
+    let sync_permits = parking_lot::Mutex::new(grants);
     let checkpointer = Checkpointer::start(
         &state,
         Arc::new(move |index| {
             request_sync.send(index)?;
-            grants.lock().recv()?;
+            sync_permits.lock().recv()?;
             Ok(())
         }),
     )
@@ -65,8 +65,8 @@ fn writers_block_until_a_checkpoint_frees_memory() {
             std::thread::yield_now();
         }
         assert!(!writer.is_finished());
-        let applied = state.marker().unwrap().index;
-        assert!(applied < ENTRIES / 2, "the writer is at {applied} and should wait");
+        let applied_index = state.marker().unwrap().index;
+        assert!(applied_index < ENTRIES / 2, "the writer is at {applied_index} and should wait");
 
         // Allow every checkpoint from now on.
         grant.send(()).unwrap();
@@ -93,8 +93,8 @@ fn writers_block_until_a_checkpoint_frees_memory() {
 #[test]
 fn repeated_writes_to_few_rows_trigger_a_checkpoint() {
     const ROWS: usize = 1_000;
-    let world = SimulatedMachine::default();
-    let (state, _) = world.open().unwrap();
+    let machine = SimulatedMachine::default();
+    let (state, _) = machine.open().unwrap();
     let mut log = Log::default();
     for entry in 0..=CHECKPOINT_WRITES / ROWS {
         let rows = (0..ROWS).map(|row| {
@@ -106,7 +106,7 @@ fn repeated_writes_to_few_rows_trigger_a_checkpoint() {
 
     let _checkpointer = Checkpointer::start(&state, Arc::new(|_| Ok(()))).unwrap();
     // A checkpoint that hits a full disk is retried, even if almost nothing more is written.
-    world.disk.limit(Some(0));
+    machine.disk.limit(Some(0));
     log.replay(&state).unwrap();
     while !state.disk_full() {
         std::thread::yield_now();
@@ -114,7 +114,7 @@ fn repeated_writes_to_few_rows_trigger_a_checkpoint() {
 
     let last = log.push(vec![(b"\x50last".to_vec(), Some(vec![1]))]);
     log.apply(&state, last).unwrap();
-    world.disk.limit(None);
+    machine.disk.limit(None);
     while state.disk_full() || state.checkpointed() == 0 {
         std::thread::yield_now();
     }
@@ -124,10 +124,10 @@ fn repeated_writes_to_few_rows_trigger_a_checkpoint() {
 
 #[test]
 fn committed_entries_are_still_applied_while_the_disk_is_full() {
-    let world = SimulatedMachine::default();
-    let (state, _) = world.open_with(options()).unwrap();
+    let machine = SimulatedMachine::default();
+    let (state, _) = machine.open_with(options()).unwrap();
     let log = log(400);
-    world.disk.limit(Some(0));
+    machine.disk.limit(Some(0));
     let _checkpointer = Checkpointer::start(&state, Arc::new(|_| Ok(()))).unwrap();
 
     std::thread::scope(|scope| {
@@ -137,7 +137,7 @@ fn committed_entries_are_still_applied_while_the_disk_is_full() {
             std::thread::yield_now();
         }
         assert!(state.disk_full());
-        world.disk.limit(None);
+        machine.disk.limit(None);
     });
 
     log.assert_matches(&state);
@@ -168,12 +168,12 @@ fn applying_entries_fails_instead_of_hanging_after_a_checkpoint_panics() {
 
 #[test]
 fn inline_checkpointer_runs_on_the_writer_thread() {
-    let world = SimulatedMachine::default();
-    let (state, _) = world.open_with(options()).unwrap();
+    let machine = SimulatedMachine::default();
+    let (state, _) = machine.open_with(options()).unwrap();
     let log = log(400);
     let sync_count = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&sync_count);
-    let inline = Checkpointer::inline(
+    let inline_checkpointer = Checkpointer::inline(
         &state,
         Arc::new(move |_| {
             counter.fetch_add(1, Ordering::Relaxed);
@@ -187,7 +187,7 @@ fn inline_checkpointer_runs_on_the_writer_thread() {
     }
     assert!(sync_count.load(Ordering::Relaxed) > 10);
     log.assert_matches(&state);
-    drop(inline);
+    drop(inline_checkpointer);
 
     // On a full disk, entries are still applied until the buffered writes reach their memory limit.
     // The next entry then fails with a disk-full error.

@@ -19,8 +19,8 @@ fn history() -> Log {
     for index in 1..=ENTRIES {
         let entry = (0..KEY_COUNT).map(|number| {
             let key = vec![if number % 4 == 0 { 0x10 } else { 0x50 }, number];
-            let removed = index % 3 == 0 && number % 2 == 0;
-            (key, (!removed).then(|| [&index.to_be_bytes(), [0; 100].as_slice()].concat()))
+            let is_removed = index % 3 == 0 && number % 2 == 0;
+            (key, (!is_removed).then(|| [&index.to_be_bytes(), [0; 100].as_slice()].concat()))
         });
         log.push(entry.collect());
     }

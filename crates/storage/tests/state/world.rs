@@ -87,11 +87,11 @@ impl Log {
         }
 
         let rows = self.rows(index);
-        let scanned = view.scan(b"", &[0xff; 40], usize::MAX).unwrap();
+        let scanned_rows = view.scan(b"", &[0xff; 40], usize::MAX).unwrap();
         let expected: Vec<(Bytes, Bytes)> =
             rows.iter().map(|(k, v)| (k.clone().into(), v.clone().into())).collect();
-        assert_eq!(scanned.len(), expected.len(), "rows at {index}");
-        assert!(scanned == expected, "the rows at {index} differ");
+        assert_eq!(scanned_rows.len(), expected.len(), "rows at {index}");
+        assert!(scanned_rows == expected, "the rows at {index} differ");
 
         for (key, value) in &rows {
             assert_eq!(view.get(key).unwrap().as_deref(), Some(value.as_slice()));

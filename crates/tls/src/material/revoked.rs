@@ -21,8 +21,8 @@ pub(crate) struct RevokedCertificates(BTreeSet<Vec<u8>>);
 /// Returns the unique id of a certificate: its issuer, followed by its serial number without
 /// leading zeros.
 pub(crate) fn id(issuer: &X509Name<'_>, serial: &[u8]) -> Vec<u8> {
-    let zeros = serial.iter().take_while(|byte| **byte == 0).count();
-    [issuer.as_raw(), &serial[zeros..]].concat()
+    let leading_zeros = serial.iter().take_while(|byte| **byte == 0).count();
+    [issuer.as_raw(), &serial[leading_zeros..]].concat()
 }
 
 impl RevokedCertificates {

@@ -16,7 +16,7 @@ use crate::material::revoked::RevokedCertificates;
 #[derive(Debug)]
 pub(crate) struct RevocationVerifier {
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,
-    pub(crate) revoked: RevokedCertificates,
+    pub(crate) revoked_certificates: RevokedCertificates,
 }
 
 impl ClientCertVerifier for RevocationVerifier {
@@ -28,7 +28,9 @@ impl ClientCertVerifier for RevocationVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.verifier.verify_client_cert(end_entity, intermediates, now)?;
         let chain = [std::slice::from_ref(end_entity), intermediates].concat();
-        if parse_peer_chain(&chain).is_some_and(|certificate| self.revoked.contains(&certificate)) {
+        if parse_peer_chain(&chain)
+            .is_some_and(|certificate| self.revoked_certificates.contains(&certificate))
+        {
             return Err(CertificateError::Revoked.into());
         }
         Ok(verified)

@@ -120,16 +120,16 @@ impl Operation {
             | Self::SendSignal(_) => (Use, Never),
 
             Self::Transact(transact) => {
-                let strongest = transact.parts().map(Part::ending).max().unwrap_or(Nothing);
+                let strongest_effect = transact.parts().map(Part::ending).max().unwrap_or(Nothing);
                 let has_rotation = transact.parts().any(|part| matches!(part, Part::Rotate(_)));
 
                 // A transaction gets the strongest `Ending` among its operations, but at most
                 // `Removal`. A transaction with a rotation and no revocation gets at most
                 // `Overwrite`, because a deletion in it only removes the access token that the
                 // refresh replaces.
-                let ceiling =
-                    if has_rotation && strongest < Revocation { Overwrite } else { Removal };
-                (strongest.min(ceiling), ByReply)
+                let max_effect =
+                    if has_rotation && strongest_effect < Revocation { Overwrite } else { Removal };
+                (strongest_effect.min(max_effect), ByReply)
             }
 
             Self::CreateTenant(_)
@@ -168,7 +168,7 @@ mod tests {
     use crate::command::{RevokeFamily, TouchSession, Transact};
     use crate::ids::{FamilyId, SessionId};
 
-    fn touch(payload: Option<Bytes>) -> Part {
+    fn touch_session_operation(payload: Option<Bytes>) -> Part {
         Part::from(TouchSession {
             session: SessionId::new("browser").unwrap(),
             version: Some(1),
@@ -180,20 +180,24 @@ mod tests {
     }
 
     #[test]
-    fn may_revoke_is_true_for_touch_session_only_if_it_changes_session_data() {
-        assert!(Operation::from(touch(Some(Bytes::new()))).may_revoke());
-        assert!(!Operation::from(touch(None)).may_revoke());
+    fn changing_session_data_counts_as_a_possible_revocation() {
+        assert!(Operation::from(touch_session_operation(Some(Bytes::new()))).may_revoke());
+        assert!(!Operation::from(touch_session_operation(None)).may_revoke());
     }
 
     #[test]
-    fn transaction_containing_a_revocation_ranks_as_a_removal_not_a_pure_revocation() {
-        let ending = |otherwise| {
-            let transact = Transact { compare: Vec::new(), then: vec![touch(None)], otherwise };
+    fn transaction_with_a_revocation_is_classified_as_a_removal() {
+        let classify_transaction = |otherwise| {
+            let transact = Transact {
+                compare: Vec::new(),
+                then: vec![touch_session_operation(None)],
+                otherwise,
+            };
             Operation::Transact(Box::new(transact)).ending()
         };
         let revoke = RevokeFamily { family: FamilyId([1; 16]), reason: None };
 
-        assert_eq!(ending(vec![Part::RevokeFamily(revoke)]), Ending::Removal);
-        assert_eq!(ending(Vec::new()), Ending::Nothing);
+        assert_eq!(classify_transaction(vec![Part::RevokeFamily(revoke)]), Ending::Removal);
+        assert_eq!(classify_transaction(Vec::new()), Ending::Nothing);
     }
 }

@@ -88,9 +88,9 @@ impl RunKeys {
     /// does.
     #[must_use]
     pub fn only_deletes(&self) -> bool {
-        let deletes =
+        let is_delete =
             |step: &RedisCommand| matches!(step, RedisCommand::Any(AnyCommand::Delete { .. }));
-        self.steps.iter().all(deletes)
+        self.steps.iter().all(is_delete)
     }
 }
 
@@ -255,17 +255,18 @@ impl RedisCommandSpec {
     #[must_use]
     pub fn accepts_arity(&self, argc: usize) -> bool {
         let argc = argc as u64;
-        let required = self.arity.unsigned_abs();
-        if self.arity < 0 { argc >= required } else { argc == required }
+        let required_arg_count = self.arity.unsigned_abs();
+        if self.arity < 0 { argc >= required_arg_count } else { argc == required_arg_count }
     }
 
     /// Returns the keys among a command's arguments. `argv` includes the command's name.
     pub fn names<'a>(&self, argv: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
         let [first, last, step] = self.keys;
-        let last = if last < 0 { last + argv.len() as i64 } else { last };
+        let last_key_index = if last < 0 { last + argv.len() as i64 } else { last };
         let to_index = |index: i64| usize::try_from(index).unwrap_or(usize::MAX);
 
-        let argv = argv.iter().take(to_index(last).saturating_add(1)).skip(to_index(first));
+        let argv =
+            argv.iter().take(to_index(last_key_index).saturating_add(1)).skip(to_index(first));
 
         // `first` is the argument index of the command's first Redis key. The value 0 means that
         // the command has no key arguments.
@@ -318,7 +319,7 @@ mod tests {
 
     #[test]
     fn redis_key_names_are_extracted_from_a_commands_arguments() {
-        let names = |line: &str| {
+        let extract_key_names = |line: &str| {
             let argv: Vec<Bytes> =
                 line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
             let name = line.split(' ').next().unwrap().to_lowercase();
@@ -326,11 +327,11 @@ mod tests {
             keys.map(|name| String::from_utf8_lossy(name).into_owned()).collect::<Vec<_>>()
         };
 
-        assert_eq!(names("GET a"), ["a"]);
-        assert_eq!(names("MSET a 1 b 2"), ["a", "b"]);
-        assert_eq!(names("DEL a b c"), ["a", "b", "c"]);
-        assert_eq!(names("HSET a f v g w"), ["a"]);
-        assert_eq!(names("RENAME a b"), ["a", "b"]);
-        assert!(names("FLUSHDB").is_empty());
+        assert_eq!(extract_key_names("GET a"), ["a"]);
+        assert_eq!(extract_key_names("MSET a 1 b 2"), ["a", "b"]);
+        assert_eq!(extract_key_names("DEL a b c"), ["a", "b", "c"]);
+        assert_eq!(extract_key_names("HSET a f v g w"), ["a"]);
+        assert_eq!(extract_key_names("RENAME a b"), ["a", "b"]);
+        assert!(extract_key_names("FLUSHDB").is_empty());
     }
 }

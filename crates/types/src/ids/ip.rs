@@ -76,25 +76,27 @@ impl FromStr for IpRange {
             Some((network, prefix)) => (network, Some(prefix)),
             None => (text, None),
         };
-        let parsed: IpAddr = network.parse().map_err(|_| IpRangeError::Address)?;
+        let parsed_address: IpAddr = network.parse().map_err(|_| IpRangeError::Address)?;
 
-        let max = left_aligned_bits(parsed).0;
+        let max_prefix_len = left_aligned_bits(parsed_address).0;
         let prefix = match prefix {
             // Require the prefix length to consist only of digits, because `str::parse` would also
             // accept a leading `+`.
             Some(digits) if !digits.bytes().all(|digit| digit.is_ascii_digit()) => {
-                return Err(IpRangeError::Prefix { max });
+                return Err(IpRangeError::Prefix { max: max_prefix_len });
             }
-            Some(digits) => digits.parse().map_err(|_| IpRangeError::Prefix { max })?,
-            None => max,
+            Some(digits) => {
+                digits.parse().map_err(|_| IpRangeError::Prefix { max: max_prefix_len })?
+            }
+            None => max_prefix_len,
         };
-        if prefix > max {
-            return Err(IpRangeError::Prefix { max });
+        if prefix > max_prefix_len {
+            return Err(IpRangeError::Prefix { max: max_prefix_len });
         }
 
-        let network = network_address(parsed, prefix);
+        let network = network_address(parsed_address, prefix);
         let mut meant = Self { network, prefix };
-        if network != parsed {
+        if network != parsed_address {
             return Err(IpRangeError::Ambiguous { meant });
         }
 

@@ -28,7 +28,7 @@ mod tests {
     fn error_chain_does_not_repeat_a_cause() {
         let disk = Failure("no space left", None);
         let file = Failure("cannot write a: no space left", Some(Box::new(disk)));
-        let top = Failure("not saved", Some(Box::new(file)));
-        assert_eq!(error_chain(&top), "not saved: cannot write a: no space left");
+        let outer_error = Failure("not saved", Some(Box::new(file)));
+        assert_eq!(error_chain(&outer_error), "not saved: cannot write a: no space left");
     }
 }

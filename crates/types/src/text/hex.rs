@@ -30,11 +30,11 @@ mod tests {
 
     #[test]
     fn hex_encoding_round_trips_every_byte_value() {
-        let all: Vec<u8> = (0..=255).collect();
-        let text = encode(&all);
+        let all_bytes: Vec<u8> = (0..=255).collect();
+        let text = encode(&all_bytes);
         assert!(text.starts_with("000102") && text.ends_with("fdfeff"), "{text}");
-        assert_eq!(decode(&text).as_ref(), Some(&all));
-        assert_eq!(decode(&text.to_uppercase()).as_ref(), Some(&all));
+        assert_eq!(decode(&text).as_ref(), Some(&all_bytes));
+        assert_eq!(decode(&text.to_uppercase()).as_ref(), Some(&all_bytes));
     }
 
     #[test]

@@ -110,7 +110,7 @@ pub fn decode_response(
 
 fn decode_access(pb: v1::Access) -> Result<Access, Violation> {
     use v1::access::Verdict;
-    let denied = match check::required("answers.verdict", pb.verdict)? {
+    let denial = match check::required("answers.verdict", pb.verdict)? {
         Verdict::Active(true) => return Ok(Access::Active),
         Verdict::Active(false) => {
             return Err(Violation::new("answers.active", "is false, without a reason"));
@@ -118,8 +118,8 @@ fn decode_access(pb: v1::Access) -> Result<Access, Violation> {
         Verdict::Denied(denied) => denied,
     };
 
-    let basis = decode_field("answers.denied.basis", denied.basis)?;
-    let revoked = check::required("answers.denied.revoked", denied.revoked)?;
+    let basis = decode_field("answers.denied.basis", denial.basis)?;
+    let revoked = check::required("answers.denied.revoked", denial.revoked)?;
     Ok(Access::Denied(Denied {
         basis,
         cause: decode_field("answers.denied.revoked.cause", revoked.cause)?,

@@ -35,9 +35,9 @@ pub(crate) fn encode_response(
         Done::SessionEnded(session) => {
             let result = if session.already { Revocation::Already } else { Revocation::Revoked };
             // If the list of clients is truncated, add a page token for `ListSessionClients`.
-            let last = session.clients.last().filter(|_| session.more);
+            let last_client = session.clients.last().filter(|_| session.more);
             let next_page_token =
-                last.map(|client| encode_page_token(client.as_str())).unwrap_or_default();
+                last_client.map(|client| encode_page_token(client.as_str())).unwrap_or_default();
             let clients = session.clients.iter().map(|client| client.to_wire()).collect();
             v1::EndedSession { result: result.to_wire(), clients, next_page_token }
         }

@@ -62,11 +62,11 @@ response_decoder!(
     /// Decodes the new family's first token and the evicted families.
     (r: CreateFamilyResponse, position) -> WriteOutcome<CreatedFamily> {
         Outcome::Created(token) => {
-            let evicted = r.evicted_family_ids.iter();
-            let evicted = evicted.map(|family| check::family("evicted_family_ids", family));
+            let evicted_ids = r.evicted_family_ids.iter();
+            let evicted_ids = evicted_ids.map(|family| check::family("evicted_family_ids", family));
             CreatedFamily {
                 token: decode_issued("created", &token)?,
-                evicted: evicted.collect::<Result<_, _>>()?,
+                evicted: evicted_ids.collect::<Result<_, _>>()?,
                 over_soft_quota: r.over_soft_quota,
             }
         }

@@ -339,25 +339,38 @@ fn invalid_tenant_settings_are_rejected() {
     use jeton_wire::pb::admin_v1::{CreateTenantRequest, TenantSettings};
     let violation_for =
         |changes: TenantSettings| admin::settings_change(&changes).expect_err("out of range");
-    let unset = TenantSettings::default();
+    let default_settings = TenantSettings::default();
 
-    let grace = TenantSettings { grace_default_ms: Some(3_600_001), ..unset };
-    expect_violation(&violation_for(grace), "settings.grace_default_ms", "the limit is 3600000 ms");
+    let excessive_grace = TenantSettings { grace_default_ms: Some(3_600_001), ..default_settings };
+    expect_violation(
+        &violation_for(excessive_grace),
+        "settings.grace_default_ms",
+        "the limit is 3600000 ms",
+    );
 
-    let lifetime = TenantSettings { family_lifetime_max_ms: Some(0), ..unset };
-    expect_violation(&violation_for(lifetime), "settings.family_lifetime_max_ms", "is 0");
+    let zero_lifetime = TenantSettings { family_lifetime_max_ms: Some(0), ..default_settings };
+    expect_violation(&violation_for(zero_lifetime), "settings.family_lifetime_max_ms", "is 0");
 
-    let idle = TenantSettings { idle_default_ms: Some(u64::MAX), ..unset };
-    expect_violation(&violation_for(idle), "settings.idle_default_ms", "the limit is");
+    let excessive_idle_lifetime =
+        TenantSettings { idle_default_ms: Some(u64::MAX), ..default_settings };
+    expect_violation(
+        &violation_for(excessive_idle_lifetime),
+        "settings.idle_default_ms",
+        "the limit is",
+    );
 
-    let ttl = TenantSettings { access_ttl_max_ms: Some(0), ..unset };
-    expect_violation(&violation_for(ttl), "settings.access_ttl_max_ms", "is 0");
+    let zero_ttl = TenantSettings { access_ttl_max_ms: Some(0), ..default_settings };
+    expect_violation(&violation_for(zero_ttl), "settings.access_ttl_max_ms", "is 0");
 
-    let burst = TenantSettings { rotation_burst: Some(0), ..unset };
-    expect_violation(&violation_for(burst), "settings.rotation_burst", "allow at least one");
+    let zero_burst = TenantSettings { rotation_burst: Some(0), ..default_settings };
+    expect_violation(&violation_for(zero_burst), "settings.rotation_burst", "allow at least one");
 
-    let rate = TenantSettings { rotations_per_s: Some(1_001), ..unset };
-    expect_violation(&violation_for(rate), "settings.rotations_per_s", "the limit is 1000");
+    let excessive_rate = TenantSettings { rotations_per_s: Some(1_001), ..default_settings };
+    expect_violation(
+        &violation_for(excessive_rate),
+        "settings.rotations_per_s",
+        "the limit is 1000",
+    );
 
     let request = CreateTenantRequest { tenant: "acme".into(), ..CreateTenantRequest::default() };
     let violation =

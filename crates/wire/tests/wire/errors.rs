@@ -20,7 +20,7 @@ fn detailed_failure() -> Failure {
 }
 
 #[test]
-fn failure_is_unchanged_when_sent_as_a_grpc_status_or_as_a_pipeline_result() {
+fn failure_survives_encoding_and_decoding() {
     let failure = detailed_failure();
     assert_eq!(Failure::from(Status::from(failure.clone())), failure);
     assert_eq!(Failure::from(v1::Failure::from(failure.clone())), failure);
@@ -37,13 +37,17 @@ fn failure_without_details_round_trips() {
 
 #[test]
 fn transport_error_has_an_unknown_outcome() {
-    let transport = Failure::from(Status::unavailable("connection reset"));
-    assert_eq!((transport.code, &*transport.reason), (Code::Unavailable, "TRANSPORT"));
-    assert!(!transport.not_executed, "whether it was executed is unknown");
+    let transport_failure = Failure::from(Status::unavailable("connection reset"));
+    assert_eq!(
+        (transport_failure.code, &*transport_failure.reason),
+        (Code::Unavailable, "TRANSPORT")
+    );
+    assert!(!transport_failure.not_executed, "whether it was executed is unknown");
 
     // A status with undecodable details is treated as a transport error, too.
-    let garbage = Status::with_details(Code::Aborted, "odd", Bytes::from_static(b"\xff\xff\xff"));
-    assert_eq!(&*Failure::from(garbage).reason, "TRANSPORT");
+    let malformed_status =
+        Status::with_details(Code::Aborted, "odd", Bytes::from_static(b"\xff\xff\xff"));
+    assert_eq!(&*Failure::from(malformed_status).reason, "TRANSPORT");
 }
 
 #[test]
@@ -153,7 +157,7 @@ fn debug_output_redacts_secrets() {
     };
     let family = v1::Family { payload: secret_marker(), ..v1::Family::default() };
 
-    let printed = format!("{request:?} {create:?} {family:?}");
-    assert!(printed.contains("generation: 2"));
-    assert!(!printed.contains("planted"), "{printed}");
+    let debug_output = format!("{request:?} {create:?} {family:?}");
+    assert!(debug_output.contains("generation: 2"));
+    assert!(!debug_output.contains("planted"), "{debug_output}");
 }

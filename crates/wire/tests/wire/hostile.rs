@@ -121,12 +121,14 @@ proptest! {
 
 #[test]
 fn request_with_too_many_list_entries_is_rejected() {
-    let transact = |parts| {
+    let build_transaction = |parts| {
         let then = vec![v1::TransactOperation::default(); parts];
         v1::TransactRequest { then, ..v1::TransactRequest::default() }
     };
     let decode = |parts| {
-        codec::decode_message::<v1::TransactRequest>(Bytes::from(transact(parts).encode_to_vec()))
+        codec::decode_message::<v1::TransactRequest>(Bytes::from(
+            build_transaction(parts).encode_to_vec(),
+        ))
     };
 
     // Each operation counts as eight list entries.
@@ -140,7 +142,7 @@ fn request_with_too_many_list_entries_is_rejected() {
     assert!(failure.not_executed && failure.message.contains("too many entries"));
 
     // Inside a pipeline, the transaction itself counts as one more operation.
-    let request = Some(v1::operation::Request::Transact(transact(max_operations)));
+    let request = Some(v1::operation::Request::Transact(build_transaction(max_operations)));
     let operation = v1::Operation { request, ..v1::Operation::default() };
     let pipeline = v1::PipelineRequest { operations: vec![operation] }.encode_to_vec();
     let result = codec::decode_message::<v1::PipelineRequest>(Bytes::from(pipeline));

@@ -92,14 +92,17 @@ fn invalid_field(field: &str) -> Result<CheckedRequest, String> {
 
 #[test]
 fn invalid_lock_request_reports_the_invalid_field() {
-    let long = || "x".repeat(257);
+    let oversized_text = || "x".repeat(257);
     assert_eq!(decode_with!(Acquire, |r| r.tenant.clear()), invalid_field("tenant"));
     assert_eq!(decode_with!(Acquire, |r| r.request = None), invalid_field("request"));
     assert_eq!(decode_with!(Acquire, |r| r.lock.clear()), invalid_field("lock"));
-    assert_eq!(decode_with!(Acquire, |r| r.lock = long()), invalid_field("lock"));
+    assert_eq!(decode_with!(Acquire, |r| r.lock = oversized_text()), invalid_field("lock"));
     assert_eq!(decode_with!(Acquire, |r| r.holder = "a\n".into()), invalid_field("holder"));
     assert_eq!(decode_with!(Renew, |r| r.leases.clear()), invalid_field("leases"));
-    assert_eq!(decode_with!(Renew, |r| r.leases[1].lock = long()), invalid_field("leases[1].lock"));
+    assert_eq!(
+        decode_with!(Renew, |r| r.leases[1].lock = oversized_text()),
+        invalid_field("leases[1].lock")
+    );
     assert_eq!(
         decode_with!(Renew, |r| r.leases[0].holder.clear()),
         invalid_field("leases[0].holder")
@@ -111,8 +114,8 @@ fn invalid_lock_request_reports_the_invalid_field() {
     );
     assert_eq!(decode_with!(Withdraw, |r| r.lock.clear()), invalid_field("lock"));
     assert_eq!(decode_with!(Publish, |r| r.lease = None), invalid_field("lease"));
-    assert_eq!(decode_with!(Await, |r| r.lock = long()), invalid_field("lock"));
-    assert_eq!(decode_with!(GetLock, |r| r.tenant = long()), invalid_field("tenant"));
+    assert_eq!(decode_with!(Await, |r| r.lock = oversized_text()), invalid_field("lock"));
+    assert_eq!(decode_with!(GetLock, |r| r.tenant = oversized_text()), invalid_field("tenant"));
 }
 
 #[test]
@@ -176,25 +179,26 @@ fn lock_write_responses_round_trip() {
 }
 
 #[test]
-fn encoding_a_response_for_a_lock_request_that_is_still_queued_is_an_internal_error() {
-    let queued = Done::Queued { asked: Position(3) };
-    let failure = arrival::encode_success(Kind::Acquire, queued, None)
+fn encoding_a_queued_lock_request_as_success_fails() {
+    let queued_reply = Done::Queued { asked: Position(3) };
+    let failure = arrival::encode_success(Kind::Acquire, queued_reply, None)
         .expect_err("a queued request has no response yet");
     assert_eq!(failure.reason, "INTERNAL");
 }
 
 #[test]
-fn lock_read_responses_survive_encoding_and_debug_output_hides_the_published_result() {
+fn lock_read_responses_round_trip() {
     let held = HeldView {
         holder: holder(),
         fence: Fence(4),
         ttl: DurationMs(15_000),
         remaining: DurationMs(900),
     };
-    let landed = Flight::Landed { fence: Fence(5), sealed: Bytes::from_static(b"the result") };
+    let published_result =
+        Flight::Landed { fence: Fence(5), sealed: Bytes::from_static(b"the result") };
     let read = read_mark(Position(12), Some(DurationMs(15)));
 
-    for flight in [landed, Flight::Flying(held.clone()), Flight::Grounded] {
+    for flight in [published_result, Flight::Flying(held.clone()), Flight::Grounded] {
         let response = r#await::encode_response(read, flight.clone());
         assert!(!format!("{response:?}").contains("the result"));
         let decoded =

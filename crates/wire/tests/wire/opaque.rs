@@ -54,14 +54,14 @@ fn token_with_both_an_opaque_digest_and_native_token_fields_is_rejected() {
 }
 
 #[test]
-fn only_opaque_token_rotations_may_allow_extra_successors_or_omit_the_sealed_successor() {
+fn native_token_rotation_rejects_options_meant_for_opaque_tokens() {
     let decode_with = |sample, mutate: fn(&mut v1::RotateRequest)| {
         decode_mutated(&sample, mutate).map_err(|violation| violation.field)
     };
 
     // `samples::rotate` presents a native token, and `samples::adopt` presents an opaque token.
-    let adopt = |r: &mut v1::RotateRequest| r.losers = v1::Losers::Adopt.into();
-    assert_eq!(decode_with(samples::rotate(), adopt), Err("losers".to_owned()));
+    let set_adopt_policy = |r: &mut v1::RotateRequest| r.losers = v1::Losers::Adopt.into();
+    assert_eq!(decode_with(samples::rotate(), set_adopt_policy), Err("losers".to_owned()));
     // 2 is not a value of the `Losers` enum.
     assert_eq!(decode_with(samples::adopt(), |r| r.losers = 2), Err("losers".to_owned()));
 
@@ -90,15 +90,16 @@ fn get_family_requires_either_an_id_or_a_token() {
     };
 
     let presented = encode::presented(&samples::opaque_token(), None);
-    let both = v1::GetFamilyRequest { token: Some(presented), ..by_id.clone() };
-    let violation = operation::decode(Some(Request::GetFamily(both.clone()))).unwrap_err();
+    let with_id_and_token = v1::GetFamilyRequest { token: Some(presented), ..by_id.clone() };
+    let violation =
+        operation::decode(Some(Request::GetFamily(with_id_and_token.clone()))).unwrap_err();
     assert_eq!(violation.field, "family_id");
 
-    let neither = v1::GetFamilyRequest { family_id: Bytes::new(), ..by_id };
-    let violation = operation::decode(Some(Request::GetFamily(neither))).unwrap_err();
+    let without_id_or_token = v1::GetFamilyRequest { family_id: Bytes::new(), ..by_id };
+    let violation = operation::decode(Some(Request::GetFamily(without_id_or_token))).unwrap_err();
     assert_eq!(violation.field, "family_id");
 
-    let by_token = v1::GetFamilyRequest { family_id: Bytes::new(), ..both };
+    let by_token = v1::GetFamilyRequest { family_id: Bytes::new(), ..with_id_and_token };
     assert!(operation::decode(Some(Request::GetFamily(by_token))).is_ok());
 }
 

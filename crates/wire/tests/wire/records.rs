@@ -195,26 +195,27 @@ fn record_write_responses_round_trip() {
         expires_at: None,
     };
 
-    let put = received!(PutRecord by record::put_record: Done::RecordPut { version: 4 });
-    assert_eq!(put.outcome, Ok(4));
+    let put_response = received!(PutRecord by record::put_record: Done::RecordPut { version: 4 });
+    assert_eq!(put_response.outcome, Ok(4));
 
-    let updated = received!(UpdateRecord by record::update_record: Done::RecordPut { version: 5 });
-    assert_eq!(updated.outcome, Ok(5));
+    let update_response =
+        received!(UpdateRecord by record::update_record: Done::RecordPut { version: 5 });
+    assert_eq!(update_response.outcome, Ok(5));
 
     let found_reply = Done::RecordFound(Box::new(sample_record()));
-    let found = received!(LookUpRecord by record::look_up_record: found_reply);
-    assert_eq!(found.outcome, Ok(sample_record()));
+    let lookup_response = received!(LookUpRecord by record::look_up_record: found_reply);
+    assert_eq!(lookup_response.outcome, Ok(sample_record()));
 
     let deleted_reply = Done::RecordDeleted { existed: true };
-    let deleted = received!(DeleteRecord by record::delete_record: deleted_reply);
-    assert_eq!(deleted.outcome, Ok(true));
+    let delete_response = received!(DeleteRecord by record::delete_record: deleted_reply);
+    assert_eq!(delete_response.outcome, Ok(true));
 
     let deleted_by_index = received!(DeleteRecords by record::delete_records: Done::Cut);
     assert_eq!(deleted_by_index.outcome, Ok(()));
 
     let collected_reply = Done::Collected { count: 3, more: true };
-    let collected = received!(CollectExpired by record::collect_expired: collected_reply);
-    assert_eq!(collected.outcome, Ok(Collected { count: 3, more: true }));
+    let collect_response = received!(CollectExpired by record::collect_expired: collected_reply);
+    assert_eq!(collect_response.outcome, Ok(Collected { count: 3, more: true }));
 
     let done = Done::Consumed(Box::new(consumed.clone()));
     assert_eq!(received!(Consume by record::consume: done).outcome, Ok(consumed));
@@ -273,7 +274,7 @@ fn preconditions(count: usize) -> Vec<v1::Precondition> {
 }
 
 #[test]
-fn record_values_exactly_at_their_limits_are_accepted_and_invalid_values_are_rejected() {
+fn record_requests_are_checked_against_their_limits() {
     let max = limits::RECORD_VALUE_BYTES_MAX;
     let day = 24 * 60 * 60 * 1_000;
 
@@ -322,9 +323,9 @@ fn record_values_exactly_at_their_limits_are_accepted_and_invalid_values_are_rej
 #[test]
 fn digests_and_values_are_never_printed() {
     let request = samples::request(&write_request(Operation::PutRecord(Box::new(put()))));
-    let printed = format!("{request:?}");
+    let debug_output = format!("{request:?}");
     // The sample's value is "value", and the digest in its precondition consists of 0x07 bytes.
-    assert!(!printed.contains("value") && !printed.contains("\\x07"), "{printed}");
+    assert!(!debug_output.contains("value") && !debug_output.contains("\\x07"), "{debug_output}");
 }
 
 #[test]

@@ -140,9 +140,9 @@ fn refusals() -> Vec<Refusal> {
 fn every_refusal_round_trips_for_every_operation() {
     for refusal in refusals() {
         for kind in Kind::ALL {
-            let at = read_mark(Position(99), Some(DurationMs(3)));
-            let response =
-                operation::refuse(*kind, at, refusal.clone()).expect("the refusal should encode");
+            let read_metadata = read_mark(Position(99), Some(DurationMs(3)));
+            let response = operation::refuse(*kind, read_metadata, refusal.clone())
+                .expect("the refusal should encode");
             let (response_kind, pb) = operation::outcome(&response).expect("no failure");
             assert_eq!((response_kind, pb.is_some()), (*kind, true), "{refusal:?}");
             let decoded = samples::refusal(pipeline_round_trip(response)).expect("well formed");
@@ -153,13 +153,15 @@ fn every_refusal_round_trips_for_every_operation() {
 
 #[test]
 fn response_with_a_refusal_contains_the_position_of_the_write_or_read() {
-    let at = read_mark(Position(99), Some(DurationMs(3)));
-    let refuse =
-        |kind| operation::refuse(kind, at, Refusal::NotFound).expect("the refusal should encode");
+    let read_metadata = read_mark(Position(99), Some(DurationMs(3)));
+    let refuse = |kind| {
+        operation::refuse(kind, read_metadata, Refusal::NotFound)
+            .expect("the refusal should encode")
+    };
     let Response::Touch(touch) = refuse(Kind::Touch) else { panic!("unexpected response") };
     assert_eq!(touch.position, 99);
     let Response::GetLock(lock) = refuse(Kind::GetLock) else { panic!("unexpected response") };
-    assert_eq!(lock.read, Some(at));
+    assert_eq!(lock.read, Some(read_metadata));
 }
 
 #[test]
@@ -192,8 +194,8 @@ fn rotation_responses_round_trip_with_mac_and_seal() {
     };
 
     let rotate = |done, mac| received!(Rotate by token::rotate: done, mac).outcome;
-    let first = rotate(Done::Rotated(rotated.clone()), Some(&mac));
-    assert_eq!(first, Ok(RotateOutcome::Rotated(token)));
+    let first_rotation = rotate(Done::Rotated(rotated.clone()), Some(&mac));
+    assert_eq!(first_rotation, Ok(RotateOutcome::Rotated(token)));
 
     let seal = Bytes::from_static(b"sealed");
     let successor = jeton_types::ids::SecretDigest([1; 16]);
@@ -205,11 +207,11 @@ fn rotation_responses_round_trip_with_mac_and_seal() {
     assert!(!format!("{replay_outcome:?}").contains("sealed"), "seals are never printed");
 
     // An opaque token has no MAC. Encoding it with a MAC is an error.
-    let opaque = Rotated { kid: None, ..rotated };
-    let adopted = Adopted { rotated: opaque.clone(), origin_match };
+    let opaque_rotation = Rotated { kid: None, ..rotated };
+    let adopted = Adopted { rotated: opaque_rotation.clone(), origin_match };
     let adopt_outcome = rotate(Done::Adopted(adopted), None);
     assert_eq!(adopt_outcome, Ok(RotateOutcome::Adopted(IssuedTokenParts { key: None, ..token })));
-    assert!(encode_success(Kind::Rotate, Done::Rotated(opaque), Some(&mac)).is_err());
+    assert!(encode_success(Kind::Rotate, Done::Rotated(opaque_rotation), Some(&mac)).is_err());
 
     let superseded = rotate(Done::Superseded { head: Generation(50) }, None);
     assert_eq!(superseded, Ok(RotateOutcome::Superseded { head: Generation(50) }));
@@ -267,11 +269,11 @@ fn family_and_revocation_responses_round_trip() {
 
     let status_entry = StatusPlace { uri: "https://j/t/acme/status-lists/3".into(), index: 9 };
     let done = Done::AccessTokenTracked(Box::new(status_entry.clone()));
-    let tracked = received!(TrackAccessToken by revocation::track_access_token: done);
-    assert_eq!(tracked.outcome, Ok(status_entry));
+    let track_response = received!(TrackAccessToken by revocation::track_access_token: done);
+    assert_eq!(track_response.outcome, Ok(status_entry));
 
-    let sent = received!(SendSignal by revocation::send_signal: Done::SignalSent);
-    assert_eq!(sent.outcome, Ok(()));
+    let signal_response = received!(SendSignal by revocation::send_signal: Done::SignalSent);
+    assert_eq!(signal_response.outcome, Ok(()));
 }
 
 #[test]
@@ -318,7 +320,7 @@ pub fn sample_family(dead: Option<Refusal>) -> FamilyView {
 }
 
 #[test]
-fn family_read_responses_keep_their_data_position_and_age_when_encoded_and_decoded() {
+fn family_read_responses_round_trip() {
     let read = read_mark(Position(12), Some(DurationMs(15)));
     for family in [sample_family(None), sample_family(Some(cutoff_refusal()))] {
         let response = validate::encode_response(read, family.clone()).expect("a response");
@@ -351,7 +353,7 @@ fn responses_preserve_stored_control_characters() {
 
 #[test]
 fn results_of_access_token_checks_are_unchanged_after_encoding_and_decoding() {
-    let denied = |(basis, cause)| {
+    let build_denial = |(basis, cause)| {
         Access::Denied(Denied { basis, cause, position: Position(40), at: UnixMs(4) })
     };
     let denial_reasons = [
@@ -365,7 +367,8 @@ fn results_of_access_token_checks_are_unchanged_after_encoding_and_decoding() {
         (Basis::Session, RevocationCause::Session),
     ];
 
-    let answers: Vec<_> = denial_reasons.into_iter().map(denied).chain([Access::Active]).collect();
+    let answers: Vec<_> =
+        denial_reasons.into_iter().map(build_denial).chain([Access::Active]).collect();
     let response = check_access::encode_response(read_mark(Position(12), None), answers.clone());
     let decoded = check_access::decode_response(round_trip(&response)).expect("well formed");
     assert_eq!((decoded.position, decoded.age, decoded.outcome), (Position(12), None, Ok(answers)));
@@ -411,6 +414,6 @@ fn tenant_round_trips_and_partial_update_keeps_other_settings() {
 
     let changes =
         jeton_wire::pb::admin_v1::TenantSettings { rotations_per_s: Some(0), ..Default::default() };
-    let changed = admin::settings_change(&changes).expect("valid").over(&view.settings);
-    assert_eq!(changed, TenantSettings { rotations_per_s: 0, ..view.settings });
+    let updated_settings = admin::settings_change(&changes).expect("valid").over(&view.settings);
+    assert_eq!(updated_settings, TenantSettings { rotations_per_s: 0, ..view.settings });
 }

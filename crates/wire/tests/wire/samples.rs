@@ -158,7 +158,7 @@ pub fn revoke_where(whole_tenant: bool) -> CheckedRequest {
     write_request(Operation::RevokeWhere(Box::new(revoke)), None)
 }
 
-fn criteria() -> Criteria {
+fn sample_criteria() -> Criteria {
     Criteria {
         region: Some("eu".into()),
         ip: Some("10.0.0.0/8".parse().expect("a range")),
@@ -168,12 +168,16 @@ fn criteria() -> Criteria {
     }
 }
 
-fn except() -> Except {
+fn sample_exceptions() -> Except {
     Except { families: vec![FamilyId([7; 16]), FamilyId([8; 16])], sessions: vec![session()] }
 }
 
 pub fn revoke_by_predicate() -> CheckedRequest {
-    let revoke = RevokeWhere { matching: criteria(), except: except(), ..RevokeWhere::default() };
+    let revoke = RevokeWhere {
+        matching: sample_criteria(),
+        except: sample_exceptions(),
+        ..RevokeWhere::default()
+    };
     write_request(Operation::RevokeWhere(Box::new(revoke)), None)
 }
 
@@ -184,7 +188,11 @@ pub fn revoke_grant() -> CheckedRequest {
 }
 
 pub fn dry_run() -> CheckedRequest {
-    let revoke = RevokeWhere { matching: criteria(), except: except(), ..RevokeWhere::default() };
+    let revoke = RevokeWhere {
+        matching: sample_criteria(),
+        except: sample_exceptions(),
+        ..RevokeWhere::default()
+    };
     let query = Query::Matching(Box::new(revoke));
     CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }

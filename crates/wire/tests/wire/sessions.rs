@@ -83,7 +83,7 @@ fn sample_session(dead: Option<Refusal>) -> SessionView {
 }
 
 #[test]
-fn session_read_responses_keep_their_data_position_and_age_when_encoded_and_decoded() {
+fn session_read_responses_round_trip() {
     let read = read_mark(Position(12), Some(DurationMs(15)));
     // Stored attributes must round-trip even if they contain control characters.
     let with_newline =
@@ -114,7 +114,8 @@ fn session_read_responses_keep_their_data_position_and_age_when_encoded_and_deco
 
 #[test]
 fn payloads_of_sessions_are_not_printed() {
-    let secret = SessionView { payload: Bytes::from_static(b"planted"), ..sample_session(None) };
-    let response = get_session::encode_response(read_mark(Position(1), None), secret);
+    let session_with_payload =
+        SessionView { payload: Bytes::from_static(b"planted"), ..sample_session(None) };
+    let response = get_session::encode_response(read_mark(Position(1), None), session_with_payload);
     assert!(!format!("{response:?}").contains("planted"));
 }

@@ -21,7 +21,7 @@ use crate::{records, samples};
 
 /// Returns a sample of every operation that a transaction can contain, and the MACs of the tokens
 /// that those operations present.
-fn parts() -> (Vec<Part>, Vec<Option<Mac>>) {
+fn sample_operations() -> (Vec<Part>, Vec<Option<Mac>>) {
     let all = samples::all().into_iter().chain(records::all());
     let mut has_rotation = false;
     let all = all.filter_map(|sample| {
@@ -48,7 +48,7 @@ fn comparisons() -> Vec<Comparison> {
 }
 
 pub fn sample_transaction() -> CheckedRequest {
-    let (then, part_macs) = parts();
+    let (then, part_macs) = sample_operations();
     // The `otherwise` branch repeats the first operation, so its MAC is repeated too.
     let otherwise = vec![then[0].clone()];
     let part_macs = part_macs.iter().chain(&part_macs[..1]).copied().collect();
@@ -72,17 +72,22 @@ fn decode(request: v1::TransactRequest) -> Result<CheckedRequest, Violation> {
 
 #[test]
 fn every_transaction_operation_round_trips() {
-    let names: std::collections::BTreeSet<_> = parts().0.iter().map(Part::name).collect();
+    let names: std::collections::BTreeSet<_> =
+        sample_operations().0.iter().map(Part::name).collect();
     assert_eq!(names.len(), 14, "{names:?}");
     assert_eq!(decode(request()).expect("valid"), sample_transaction());
 }
 
 #[test]
-fn list_of_tokens_that_a_transaction_presents_contains_only_native_tokens() {
+fn transaction_lists_only_its_native_tokens_as_presented() {
     let CheckedRequest::Write(write) = sample_transaction() else { panic!("expected a write") };
-    let presented: Vec<_> = write.presented_tokens().collect();
-    assert_eq!(presented.len(), 3, "a rotation, a touch, and the rotation of the other branch");
-    assert!(presented.iter().all(|(token, mac)| {
+    let presented_tokens: Vec<_> = write.presented_tokens().collect();
+    assert_eq!(
+        presented_tokens.len(),
+        3,
+        "a rotation, a touch, and the rotation of the other branch"
+    );
+    assert!(presented_tokens.iter().all(|(token, mac)| {
         matches!(token, Presented::Native(_)) && **mac.as_ref().expect("a mac") == Mac([13; 16])
     }));
 }
@@ -184,8 +189,12 @@ fn transaction_exactly_at_its_limits_is_accepted() {
     assert_eq!(field_over_limit(&|r| r.then.push(touch.clone())), "then");
     assert_eq!(field_over_limit(&|r| r.otherwise.push(touch.clone())), "otherwise");
 
-    let empty = v1::TransactRequest { then: Vec::new(), otherwise: Vec::new(), ..request };
-    assert_eq!(decode(empty).expect_err("an empty transaction is invalid").field, "then");
+    let empty_transaction =
+        v1::TransactRequest { then: Vec::new(), otherwise: Vec::new(), ..request };
+    assert_eq!(
+        decode(empty_transaction).expect_err("an empty transaction is invalid").field,
+        "then"
+    );
 }
 
 fn reply(position: u64, outcome: Result<Done, Refusal>) -> Reply {
@@ -203,7 +212,7 @@ fn round_trip_response(
 }
 
 #[test]
-fn transaction_response_keeps_the_order_of_its_results_and_the_macs_of_its_tokens() {
+fn committed_transaction_response_round_trips() {
     let rotated = Rotated {
         family: FamilyId([7; 16]),
         generation: Generation(3),
@@ -241,14 +250,15 @@ fn transaction_response_keeps_the_order_of_its_results_and_the_macs_of_its_token
 
 #[test]
 fn aborted_transaction_reports_the_failed_operation() {
-    let stopped = |answer| reply::Transacted {
+    let aborted_reply = |answer| reply::Transacted {
         unmet: None,
         ran: reply::TransactionRun::Stopped { operation: 1, answer: Box::new(answer) },
     };
     let kinds = [Kind::PutRecord, Kind::Rotate];
 
     for outcome in [Err(Refusal::ClientMismatch), Ok(Done::Superseded { head: Generation(4) })] {
-        let done = round_trip_response(stopped(reply(99, outcome.clone())), &kinds, &[]).outcome;
+        let done =
+            round_trip_response(aborted_reply(reply(99, outcome.clone())), &kinds, &[]).outcome;
         let BranchResult::Aborted { operation, answer } =
             done.expect("the transaction should be evaluated").ran
         else {
@@ -283,6 +293,9 @@ fn debug_output_omits_record_keys() {
             key: Bytes::from_static(b"0123456789abcdef"),
         })),
     };
-    let printed = format!("{request:?}");
-    assert!(printed.contains("code") && !printed.contains("0123456789"), "{printed}");
+    let debug_output = format!("{request:?}");
+    assert!(
+        debug_output.contains("code") && !debug_output.contains("0123456789"),
+        "{debug_output}"
+    );
 }

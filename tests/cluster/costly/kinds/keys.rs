@@ -71,20 +71,20 @@ fn repeated_requests(setup: &Setup<'_>, commands: &[Commands]) -> Vec<Request> {
     let rng = &setup.rng;
     let mut requests = Vec::new();
     for command in sample(setup, commands) {
-        let repeated = |count| command.with_key_prefix(rng.text(2)).numbered(count);
+        let repeat_command = |count| command.with_key_prefix(rng.text(2)).numbered(count);
         for count in rng.sizes_up_to(command.times_max()) {
             // `INCR` makes the transaction a write, so it enters the log and every node applies it.
-            requests.push(line("INCR n").then(&repeated(count)).transaction().request());
+            requests.push(line("INCR n").then(&repeat_command(count)).transaction().request());
         }
 
-        requests.push(repeated(rng.scaled(rng.near(BULK_COUNT / 4))).request());
+        requests.push(repeat_command(rng.scaled(rng.near(BULK_COUNT / 4))).request());
     }
     requests
 }
 
 /// Returns all items in the soak test, but only one random item in the short version of the test.
 pub fn sample<'a, T>(setup: &Setup<'_>, all: &'a [T]) -> &'a [T] {
-    if setup.rng.is_slice { &all[setup.rng.below(all.len())..][..1] } else { all }
+    if setup.rng.is_short_run { &all[setup.rng.below(all.len())..][..1] } else { all }
 }
 
 /// Builds Redis commands whose last argument is repeated up to `count_max` times. In each
@@ -138,12 +138,12 @@ pub async fn setrange(setup: &Setup<'_>) -> Result<RepeatedRequests> {
 /// the commands also store their result.
 pub async fn combine(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_collections(setup).await?;
-    let stores =
+    let store_commands =
         ["SUNIONSTORE %%##### set", "SINTERSTORE %%##### set set", "SDIFFSTORE %%##### set no"];
     let commands = ["SUNIONSTORE to", "SINTERSTORE to", "SDIFFSTORE to set", "SUNION", "SINTER"];
-    let wide =
+    let many_key_requests =
         wide_requests(setup, &commands.map(|command| (command, "set")), REQUEST_WORDS_MAX - 3);
-    Ok([repeated_requests(setup, &stores.map(line)), wide].concat().into())
+    Ok([repeated_requests(setup, &store_commands.map(line)), many_key_requests].concat().into())
 }
 
 /// Returns glob patterns of about `bytes` bytes or fewer. They are slow to match against a long
@@ -293,17 +293,21 @@ pub async fn getset(setup: &Setup<'_>) -> Result<RepeatedRequests> {
 /// remove.
 pub async fn expiry(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_text(setup).await?;
-    let large = line("COPY text k##### REPLACE").then(&line("PEXPIRE k##### 500"));
-    let small = line("SET small##### v PX 500").numbered(setup.rng.scaled(20_000));
-    Ok(vec![large.numbered(setup.rng.scaled(BULK_COUNT)).request(), small.request()].into())
+    let large_key_commands = line("COPY text k##### REPLACE").then(&line("PEXPIRE k##### 500"));
+    let small_key_commands = line("SET small##### v PX 500").numbered(setup.rng.scaled(20_000));
+    Ok(vec![
+        large_key_commands.numbered(setup.rng.scaled(BULK_COUNT)).request(),
+        small_key_commands.request(),
+    ]
+    .into())
 }
 
 /// Builds requests that keep writing Redis keys and flushing the database. Meanwhile, the
 /// background sweep has to remove the keys that earlier flushes have deleted.
 pub async fn flush(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_many(setup).await?;
-    let large = line(format!("SETRANGE k##### {} x", KEY_VALUE_BYTES_MAX - 1));
-    let fill = large.numbered(setup.rng.scaled(50)).then(&line("FLUSHDB")).request();
+    let large_write = line(format!("SETRANGE k##### {} x", KEY_VALUE_BYTES_MAX - 1));
+    let fill = large_write.numbered(setup.rng.scaled(50)).then(&line("FLUSHDB")).request();
     let commands = [line("FLUSHDB"), line("SET k##### v").then(&line("FLUSHDB"))];
     Ok(RepeatedRequests {
         requests: [repeated_requests(setup, &commands), vec![fill]].concat(),

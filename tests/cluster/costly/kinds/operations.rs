@@ -40,7 +40,7 @@ fn attributes(setup: &Setup<'_>) -> Map<String, Value> {
 }
 
 /// Returns the request fields that families and sessions share.
-fn login(setup: &Setup<'_>, subject: &str, payload_bytes: usize) -> Value {
+fn login_fields(setup: &Setup<'_>, subject: &str, payload_bytes: usize) -> Value {
     let device = setup.rng.text(ID_BYTES_MAX);
     let payload = setup.rng.base64(payload_bytes);
     let attributes = attributes(setup);
@@ -49,11 +49,11 @@ fn login(setup: &Setup<'_>, subject: &str, payload_bytes: usize) -> Value {
 
 pub fn family(setup: &Setup<'_>, subject: &str, payload_bytes: usize) -> Value {
     let extra = json!({"client": "web", "mint": true, "ip": "192.0.2.1"});
-    merge(login(setup, subject, payload_bytes), extra)
+    merge(login_fields(setup, subject, payload_bytes), extra)
 }
 
 fn session(setup: &Setup<'_>, name: &str, payload_bytes: usize) -> Value {
-    merge(login(setup, setup.subject(), payload_bytes), json!({"session": name}))
+    merge(login_fields(setup, setup.subject(), payload_bytes), json!({"session": name}))
 }
 
 /// Returns the JSON fields of a record that has the maximum number of index keys. The subject of
@@ -66,9 +66,10 @@ fn record(setup: &Setup<'_>, key: &str, bytes: usize) -> Value {
 
 /// Stores `count` records of about the maximum size, under the keys `id(0)`, `id(1)` and so on.
 async fn store_records(setup: &Setup<'_>, count: usize) -> Result<()> {
-    let large = record(setup, "", setup.rng.near(RECORD_VALUE_BYTES_MAX));
-    let calls = (0..count)
-        .map(|index| Call::new("PutRecord", merge(large.clone(), json!({"key": id(index)}))));
+    let large_record = record(setup, "", setup.rng.near(RECORD_VALUE_BYTES_MAX));
+    let calls = (0..count).map(|index| {
+        Call::new("PutRecord", merge(large_record.clone(), json!({"key": id(index)})))
+    });
     setup.store(calls.map(|call| Ok(call?.grpc())).collect::<Result<Vec<_>>>()?).await.map(drop)
 }
 
@@ -76,9 +77,11 @@ async fn store_records(setup: &Setup<'_>, count: usize) -> Result<()> {
 async fn store_large_subject(setup: &Setup<'_>) -> Result<()> {
     if setup.claim_fixture(LARGE_SUBJECT) {
         for client in ["web", "app"] {
-            let large =
+            let large_family =
                 merge(family(setup, LARGE_SUBJECT, PAYLOAD_BYTES_MAX), json!({"client": client}));
-            setup.repeat(setup.rng.scaled(ROSTER_MEMBERS_MAX - 24), "CreateFamily", large).await?;
+            setup
+                .repeat(setup.rng.scaled(ROSTER_MEMBERS_MAX - 24), "CreateFamily", large_family)
+                .await?;
         }
     }
     Ok(())
@@ -104,9 +107,9 @@ pub async fn create(setup: &Setup<'_>) -> Result<RepeatedRequests> {
 
 /// Builds short requests that read or rewrite a maximum-size family or session.
 pub async fn touch(setup: &Setup<'_>) -> Result<RepeatedRequests> {
-    let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
-    let token = json!({"text": setup.call("CreateFamily", large.clone()).await?["token"]});
-    let rotated = json!({"text": setup.call("CreateFamily", large).await?["token"]});
+    let large_family = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
+    let token = json!({"text": setup.call("CreateFamily", large_family.clone()).await?["token"]});
+    let token_to_rotate = json!({"text": setup.call("CreateFamily", large_family).await?["token"]});
     let name = setup.subject();
     setup.call("CreateSession", session(setup, name, PAYLOAD_BYTES_MAX)).await?;
 
@@ -114,7 +117,7 @@ pub async fn touch(setup: &Setup<'_>) -> Result<RepeatedRequests> {
         ("Validate", json!({"token": token})),
         ("GetFamily", json!({"token": token})),
         ("Touch", json!({"token": token})),
-        ("Rotate", json!({"token": rotated, "client": "web"})),
+        ("Rotate", json!({"token": token_to_rotate, "client": "web"})),
         ("GetSession", json!({"session": name})),
         ("TouchSession", json!({"session": name, "proof": {"methods": [UNIQUE_TEXT]}})),
     ];
@@ -181,21 +184,25 @@ pub async fn transactions(setup: &Setup<'_>) -> Result<RepeatedRequests> {
 pub async fn caps(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_large_subject(setup).await?;
 
-    let capped = |scope: &str, policy: &str| {
+    let family_with_cap = |scope: &str, policy: &str| {
         let cap = json!({"max": 1, "scope": scope, "policy": policy});
         let fields = json!({"familyId": UNIQUE_ID, "secretDigest": UNIQUE_ID, "cap": cap});
         merge(fields, json!({"subject": LARGE_SUBJECT, "client": "web"}))
     };
-    let evict = json!({"createFamily": capped("SCOPE_SUBJECT_CLIENT", "POLICY_EVICT_OLDEST")});
+    let evict =
+        json!({"createFamily": family_with_cap("SCOPE_SUBJECT_CLIENT", "POLICY_EVICT_OLDEST")});
     // Consuming a missing record aborts the transaction.
-    let missing = json!({"consume": {"record": {"kind": "none", "key": id(0)}}});
+    let consume_missing_record = json!({"consume": {"record": {"kind": "none", "key": id(0)}}});
     let small_subject = json!({"subject": setup.subject()});
 
     let calls = [
-        ("CreateFamily", capped("SCOPE_SUBJECT", "POLICY_DENY")),
-        ("CreateFamily", capped("SCOPE_SUBJECT_CLIENT", "POLICY_DENY")),
-        ("Transact", json!({"then": [evict, missing]})),
-        ("CreateFamily", merge(capped("SCOPE_SUBJECT", "POLICY_EVICT_OLDEST"), small_subject)),
+        ("CreateFamily", family_with_cap("SCOPE_SUBJECT", "POLICY_DENY")),
+        ("CreateFamily", family_with_cap("SCOPE_SUBJECT_CLIENT", "POLICY_DENY")),
+        ("Transact", json!({"then": [evict, consume_missing_record]})),
+        (
+            "CreateFamily",
+            merge(family_with_cap("SCOPE_SUBJECT", "POLICY_EVICT_OLDEST"), small_subject),
+        ),
     ];
     Ok(RepeatedRequests { requests: setup.calls(64, calls)?, operations_max: 20_000 })
 }
@@ -204,13 +211,15 @@ pub async fn caps(setup: &Setup<'_>) -> Result<RepeatedRequests> {
 /// thousand maximum-size families to meet the cap. Each later request finds the subject at its cap,
 /// and has to check the list of the subject's families.
 pub async fn evictions(setup: &Setup<'_>) -> Result<RepeatedRequests> {
-    let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
-    setup.repeat(setup.rng.scaled(ROSTER_MEMBERS_MAX), "CreateFamily", large.clone()).await?;
+    let large_family = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
+    setup
+        .repeat(setup.rng.scaled(ROSTER_MEMBERS_MAX), "CreateFamily", large_family.clone())
+        .await?;
 
     let max = setup.rng.near(CAP_FAMILIES_MAX as usize);
     let cap =
         json!({"cap": {"max": max, "scope": "SCOPE_SUBJECT", "policy": "POLICY_EVICT_OLDEST"}});
-    let requests = setup.calls(FULL, [("CreateFamily", merge(large, cap))])?;
+    let requests = setup.calls(FULL, [("CreateFamily", merge(large_family, cap))])?;
     Ok(RepeatedRequests { requests, operations_max: 1_500 })
 }
 
@@ -246,15 +255,16 @@ pub async fn counts(setup: &Setup<'_>) -> Result<RepeatedRequests> {
 
 /// Builds lookups by an index key that many maximum-size records share.
 pub async fn find(setup: &Setup<'_>) -> Result<RepeatedRequests> {
-    let large = record(setup, UNIQUE_ID, setup.rng.near(RECORD_VALUE_BYTES_MAX));
-    setup.repeat(setup.rng.scaled(NEWEST_RECORDS_MAX / 2), "PutRecord", large).await?;
+    let large_record = record(setup, UNIQUE_ID, setup.rng.near(RECORD_VALUE_BYTES_MAX));
+    setup.repeat(setup.rng.scaled(NEWEST_RECORDS_MAX / 2), "PutRecord", large_record).await?;
 
-    let indexed = json!({"kind": setup.subject(), "indexKey": id(0)});
-    let page = merge(indexed.clone(), json!({"pageSize": PAGE_ROWS_MAX}));
-    let mut requests = setup.calls(32, [("FindRecords", page), ("GetRecord", indexed.clone())])?;
+    let index_query = json!({"kind": setup.subject(), "indexKey": id(0)});
+    let page = merge(index_query.clone(), json!({"pageSize": PAGE_ROWS_MAX}));
+    let mut requests =
+        setup.calls(32, [("FindRecords", page), ("GetRecord", index_query.clone())])?;
     // Send `LookUpRecord` singly rather than in batches, because the nodes cache each of its large
     // replies for retries.
-    requests.push(Call::new("LookUpRecord", merge(indexed, json!({"guesser": id(0)})))?.grpc());
+    requests.push(Call::new("LookUpRecord", merge(index_query, json!({"guesser": id(0)})))?.grpc());
     Ok(RepeatedRequests { requests, operations_max: 4_000 })
 }
 
@@ -262,10 +272,11 @@ pub async fn find(setup: &Setup<'_>) -> Result<RepeatedRequests> {
 pub async fn collect(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let kind = setup.subject();
     setup.call("SetRecordKind", json!({"kind": {"kind": kind, "keepExpired": true}})).await?;
-    let lasting = record(setup, UNIQUE_ID, RECORD_VALUE_BYTES_MAX);
-    let expired = merge(lasting.clone(), json!({"lifetimeMs": 1, "indexKeys": []}));
-    setup.repeat(setup.rng.scaled(400), "PutRecord", expired).await?;
-    setup.repeat(setup.rng.scaled(CUT_ROWS_MAX as usize), "PutRecord", lasting).await?;
+    let long_lived_record = record(setup, UNIQUE_ID, RECORD_VALUE_BYTES_MAX);
+    let expired_record =
+        merge(long_lived_record.clone(), json!({"lifetimeMs": 1, "indexKeys": []}));
+    setup.repeat(setup.rng.scaled(400), "PutRecord", expired_record).await?;
+    setup.repeat(setup.rng.scaled(CUT_ROWS_MAX as usize), "PutRecord", long_lived_record).await?;
 
     let deletions =
         (0..TRANSACTION_OPERATIONS_MAX).map(|index| json!({"kind": kind, "indexKey": id(index)}));
@@ -337,10 +348,10 @@ pub async fn sessions(setup: &Setup<'_>) -> Result<RepeatedRequests> {
 /// Builds requests that check access tokens. Each token's family has the maximum number of ancestor
 /// families, all of which are large.
 pub async fn access(setup: &Setup<'_>) -> Result<RepeatedRequests> {
-    let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
+    let large_family = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
     let mut last_family = json!("");
     for _ in 0..setup.rng.scaled(PARENTS_MAX) {
-        let child = merge(large.clone(), json!({"parentFamilyId": last_family}));
+        let child = merge(large_family.clone(), json!({"parentFamilyId": last_family}));
         last_family = setup.call("CreateFamily", child).await?["created"]["familyId"].take();
     }
 
@@ -373,9 +384,9 @@ pub async fn waiters(setup: &Setup<'_>) -> Result<RepeatedRequests> {
 pub async fn flights(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let lock = setup.rng.text(ID_BYTES_MAX);
     let lock_fields = json!({"lock": lock, "holder": "first"});
-    let granted =
+    let acquire_response =
         setup.call("Acquire", merge(lock_fields.clone(), json!({"ttlMs": HOUR_MS}))).await?;
-    let lease = merge(lock_fields, json!({"fence": granted["granted"]["fence"]}));
+    let lease = merge(lock_fields, json!({"fence": acquire_response["granted"]["fence"]}));
 
     let result = setup.rng.base64(setup.rng.near(RESULT_BYTES_MAX));
     let publish = json!({"lease": lease, "sealedResult": result, "ttlMs": 60_000});

@@ -17,7 +17,7 @@ fn eval(script: &str, key: &str, n: usize) -> Commands {
 /// Builds the requests for `scripts`, each of which is a Lua source and the maximum for its
 /// argument `n`. Each script is run with various values of `n`. Further requests are transactions
 /// that repeat a script with one of those values.
-fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> RepeatedRequests {
+fn build_script_requests(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> RepeatedRequests {
     let rng = &setup.rng;
     let mut requests = Vec::new();
     for (script, n_max) in sample(setup, scripts) {
@@ -43,7 +43,7 @@ pub async fn loops(setup: &Setup<'_>) -> Result<RepeatedRequests> {
         ("local t = {} for i = 1, n do table.insert(t, 1, i) end", 1_000_000),
         ("local t = {} for i = 1, n do t[i] = -i end for i = 1, n do table.sort(t) end", 400_000),
     ];
-    Ok(flood(setup, &scripts))
+    Ok(build_script_requests(setup, &scripts))
 }
 
 /// Builds scripts that allocate much memory, or that copy or compare megabytes in one instruction.
@@ -60,7 +60,7 @@ pub async fn memory(setup: &Setup<'_>) -> Result<RepeatedRequests> {
         ("local s = ('x'):rep(2e6) for i = 1, n do redis.sha1hex(s) end", 100_000),
         ("return (''):rep(n)", 2_000_000_000),
     ];
-    Ok(flood(setup, &scripts))
+    Ok(build_script_requests(setup, &scripts))
 }
 
 /// Builds scripts whose Lua patterns cause heavy backtracking.
@@ -73,21 +73,24 @@ pub async fn patterns(setup: &Setup<'_>) -> Result<RepeatedRequests> {
         ("local s = ('a'):rep(n) return #s:gsub('.', s)", 100_000),
         ("return ('a'):rep(2 * n):find(('a'):rep(n) .. 'b', 1, true)", 2_000_000),
     ];
-    Ok(flood(setup, &scripts))
+    Ok(build_script_requests(setup, &scripts))
 }
 
 /// Builds scripts that pass the same large Lua string to the node as thousands of arguments.
 pub async fn arguments(setup: &Setup<'_>) -> Result<RepeatedRequests> {
-    let table =
+    let table_script =
         |bytes| format!("local s, t = ('x'):rep({bytes}), {{}} for i = 1, n do t[i] = s end");
-    let large = table(4_000_000);
-    let name = table(1_000);
+    let large_values_script = table_script(4_000_000);
+    let key_names_script = table_script(1_000);
     let scripts = [
-        (&*format!("{large} redis.pcall('exists', unpack(t))"), 7_990),
-        (&*format!("{large} redis.log(redis.LOG_DEBUG, unpack(t))"), 7_990),
-        (&*format!("{name} for i = 1, n do redis.pcall('exists', unpack(t)) end"), 7_990),
+        (&*format!("{large_values_script} redis.pcall('exists', unpack(t))"), 7_990),
+        (&*format!("{large_values_script} redis.log(redis.LOG_DEBUG, unpack(t))"), 7_990),
+        (
+            &*format!("{key_names_script} for i = 1, n do redis.pcall('exists', unpack(t)) end"),
+            7_990,
+        ),
     ];
-    Ok(flood(setup, &scripts))
+    Ok(build_script_requests(setup, &scripts))
 }
 
 /// Builds scripts that call expensive Redis commands in a loop.
@@ -105,7 +108,7 @@ pub async fn calls(setup: &Setup<'_>) -> Result<RepeatedRequests> {
         "'incr', KEYS[1] .. i",
     ];
     let scripts = commands.map(|command| format!("for i = 1, n do redis.call({command}) end"));
-    Ok(flood(setup, &scripts.each_ref().map(|script| (script.as_str(), 20_000))))
+    Ok(build_script_requests(setup, &scripts.each_ref().map(|script| (script.as_str(), 20_000))))
 }
 
 /// Builds scripts that encode small Lua values into huge outputs, or decode short inputs into huge
@@ -119,7 +122,7 @@ pub async fn json(setup: &Setup<'_>) -> Result<RepeatedRequests> {
         ("local s = ('x'):rep(1e5) for i = 1, n do struct.pack(s) end", 100_000),
         ("return #cjson.encode({[n] = 1})", 2_000_000_000),
     ];
-    Ok(flood(setup, &scripts))
+    Ok(build_script_requests(setup, &scripts))
 }
 
 /// Builds scripts whose results are small in Lua, because they share values, but huge as Redis
@@ -135,7 +138,7 @@ pub async fn results(setup: &Setup<'_>) -> Result<RepeatedRequests> {
         ),
         ("if n > 1 then error(('x'):rep(n)) end", 8_000_000),
     ];
-    Ok(flood(setup, &scripts))
+    Ok(build_script_requests(setup, &scripts))
 }
 
 /// Builds maximum-length scripts, which fill the script cache and are slow to compile.
@@ -143,9 +146,10 @@ pub async fn compile(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let mut requests = Vec::new();
     // For each `or` and each `elseif`, Lua's compiler traverses its whole list of pending jumps, so
     // the compile time is quadratic.
-    let shapes = [("local a ", "a=1 ", ""), ("local a return a ", "or a ", "")];
-    let more = [("local a if a then ", "elseif a then ", "end")];
-    for (first, middle, last) in sample(setup, &[&shapes[..], &more].concat()) {
+    let script_templates = [("local a ", "a=1 ", ""), ("local a return a ", "or a ", "")];
+    let extra_templates = [("local a if a then ", "elseif a then ", "end")];
+    for (first, middle, last) in sample(setup, &[&script_templates[..], &extra_templates].concat())
+    {
         for count in setup.rng.sizes_up_to((REQUEST_BYTES_MAX - 100) / middle.len()) {
             let script = [first, &*middle.repeat(count), last, " --#####"].concat();
             requests.push(Commands::new(["EVAL", &script, "0"]).request());
@@ -161,10 +165,11 @@ pub async fn compile(setup: &Setup<'_>) -> Result<RepeatedRequests> {
 /// Builds scripts with infinite loops, whose clients disconnect without waiting for the reply.
 pub async fn abandoned(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let disconnect_after = Duration::from_millis(setup.rng.scaled(500) as u64);
-    let endless = || eval("while true do end", setup.rng.text(8), 0);
-    let requests = setup.rng.sizes_up_to(endless().times_max()).into_iter().flat_map(|count| {
-        let scripts = endless().times(count);
-        [scripts.transaction().unread(disconnect_after), scripts.unread(disconnect_after)]
-    });
+    let endless_script = || eval("while true do end", setup.rng.text(8), 0);
+    let requests =
+        setup.rng.sizes_up_to(endless_script().times_max()).into_iter().flat_map(|count| {
+            let scripts = endless_script().times(count);
+            [scripts.transaction().unread(disconnect_after), scripts.unread(disconnect_after)]
+        });
     Ok(requests.collect::<Vec<_>>().into())
 }

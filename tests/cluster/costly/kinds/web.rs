@@ -55,11 +55,12 @@ pub fn flags(dir: &Path) -> Result<Vec<String>> {
 
     let hash = hex(digest(&SHA256, SECRET.as_bytes()).as_ref());
     let permissions = format!(r#"tenant = "{COSTLY}", revoke = "any", introspect = "any""#);
-    let web = format!(r#"id = "web", secret_sha256 = "{hash}", access_token_kind = "access""#);
+    let web_client_config =
+        format!(r#"id = "web", secret_sha256 = "{hash}", access_token_kind = "access""#);
     Ok(vec![
         "--gateway-clients".into(),
         format!(
-            r#"[{{ {web}, {permissions} }}, {{ id = "signer", keys = {file:?}, {permissions} }}]"#
+            r#"[{{ {web_client_config}, {permissions} }}, {{ id = "signer", keys = {file:?}, {permissions} }}]"#
         ),
         "--access-token-keys".into(),
         format!(r#"[{{ tenant = "{COSTLY}", file = {file:?}, issuer = "{ISSUER}" }}]"#),
@@ -89,9 +90,9 @@ fn basic_auth_header() -> String {
     format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("web:{SECRET}")))
 }
 
-fn form(endpoint: &str, headers: &str, form: String) -> Request {
+fn form_request(endpoint: &str, headers: &str, form_request: String) -> Request {
     let headers = format!("{headers}Content-Type: application/x-www-form-urlencoded\r\n");
-    post(&format!("oauth2/{endpoint}"), &headers, form)
+    post(&format!("oauth2/{endpoint}"), &headers, form_request)
 }
 
 /// Builds maximum-size JSON bodies that are filled with whitespace, escapes, list items, map
@@ -127,31 +128,32 @@ pub async fn bodies(setup: &Setup<'_>) -> Result<RepeatedRequests> {
 pub async fn forms(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     store_issuer(setup).await?;
     let subject = setup.subject();
-    let created = setup.call("CreateFamily", family(setup, subject, PAYLOAD_BYTES_MAX)).await?;
-    let refresh = created["token"].as_str().context("no family was created")?;
+    let create_response =
+        setup.call("CreateFamily", family(setup, subject, PAYLOAD_BYTES_MAX)).await?;
+    let refresh_token = create_response["token"].as_str().context("no family was created")?;
 
     // Store a reference token whose record is a large JSON document.
-    let reference = setup.rng.text(4_096);
+    let reference_token = setup.rng.text(4_096);
     let numbers = "0,".repeat(setup.rng.near(RECORD_VALUE_BYTES_MAX / 2 - 32));
     let value = STANDARD.encode(format!(r#"{{"client_id":"web","numbers":[{numbers}0]}}"#));
-    let key = STANDARD.encode(&digest(&SHA256, reference.as_bytes()).as_ref()[..16]);
+    let key = STANDARD.encode(&digest(&SHA256, reference_token.as_bytes()).as_ref()[..16]);
     let record = json!({"kind": "access", "key": key, "value": value, "lifetimeMs": 600_000,
         "roots": {"subject": subject}});
     setup.call("PutRecord", record).await?;
 
     let mut requests = Vec::new();
-    for token in [refresh, reference] {
+    for token in [refresh_token, reference_token] {
         // Fill the rest of the form with 31 parameters of percent-encoded text.
         let capacity = (FORM_BYTES_MAX - token.len() - 6) / 31 - 5;
         let padding: String =
             (1..32).map(|index| format!("&p{index}={}", "%61".repeat(capacity / 3))).collect();
         for headers in [basic_auth_header(), basic_auth_header() + ACCEPT_JWT_HEADER] {
-            requests.push(form("introspect", &headers, format!("token={token}{padding}")));
+            requests.push(form_request("introspect", &headers, format!("token={token}{padding}")));
         }
     }
 
     for bytes in [4_000, FORM_BYTES_MAX] {
-        requests.push(form(
+        requests.push(form_request(
             "revoke",
             &basic_auth_header(),
             format!("token={UNIQUE_TEXT}{}", setup.rng.text(bytes)),
@@ -169,13 +171,13 @@ fn jwt(setup: &Setup<'_>, algorithm: &str, subject: &str, bytes: usize) -> Resul
         "numbers": vec![0; bytes * 3 / 8]});
     let header = json!({"alg": algorithm, "kid": algorithm, "typ": kind});
 
-    let signed =
+    let signing_input =
         [header, claims].map(|part: Value| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     let signature = match algorithm {
-        "EdDSA" => signing_key()?.sign(signed.as_bytes()).as_ref().to_vec(),
+        "EdDSA" => signing_key()?.sign(signing_input.as_bytes()).as_ref().to_vec(),
         _ => vec![0x55; RSA_BYTES],
     };
-    Ok(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
+    Ok(format!("{signing_input}.{}", URL_SAFE_NO_PAD.encode(signature)))
 }
 
 /// Builds requests with maximum-size JWT access tokens and client assertions.
@@ -185,18 +187,18 @@ pub async fn tokens(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let mut requests = Vec::new();
     for algorithm in ["EdDSA", "RS256"] {
         let token = format!("token={}", jwt(setup, algorithm, "alice", bytes)?);
-        requests.push(form(
+        requests.push(form_request(
             "introspect",
             &(basic_auth_header() + ACCEPT_JWT_HEADER),
             token.clone(),
         ));
-        requests.push(form("revoke", &basic_auth_header(), token));
+        requests.push(form_request("revoke", &basic_auth_header(), token));
     }
 
     let kind = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
     let assertion = jwt(setup, "EdDSA", "signer", bytes)?;
     let fields = format!("token=none&client_assertion_type={kind}&client_assertion={assertion}");
-    requests.push(form("introspect", "", fields));
+    requests.push(form_request("introspect", "", fields));
     Ok(requests.into())
 }
 
@@ -237,8 +239,8 @@ pub async fn signals(setup: &Setup<'_>) -> Result<RepeatedRequests> {
     let mut requests = setup.calls(8, [("SendSignal", signal)])?;
     requests.push(get("ssf/stream", ""));
     for count in rng.sizes_up_to(ACKNOWLEDGED_AHEAD_MAX) {
-        let unknown: Vec<_> = (0..count).map(|_| rng.text(48)).collect();
-        let poll = json!({"maxEvents": 100, "returnImmediately": true, "ack": unknown});
+        let unknown_event_ids: Vec<_> = (0..count).map(|_| rng.text(48)).collect();
+        let poll = json!({"maxEvents": 100, "returnImmediately": true, "ack": unknown_event_ids});
         let stream = format!("s{}", rng.below(streams));
         requests.push(post(&format!("ssf/poll/{stream}"), JSON_HEADER, poll.to_string()));
         requests.push(post("ssf/verify", JSON_HEADER, json!({"stream_id": stream}).to_string()));

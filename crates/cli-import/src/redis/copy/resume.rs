@@ -21,12 +21,16 @@ impl Copier<'_> {
     /// crash can't leave a copy that the journal doesn't list.
     pub(super) async fn record_intents(&mut self, changes: &[ChangedKey<'_>]) -> Result<()> {
         let is_new = |change: &&ChangedKey<'_>| {
-            change.old.state == CopyState::Missing && change.old.last_seen_pass == 0
+            change.previous.state == CopyState::Missing && change.previous.last_seen_pass == 0
         };
-        for ChangedKey { key, value, subject, old } in changes.iter().filter(is_new) {
+        for ChangedKey { key, value, subject, previous } in changes.iter().filter(is_new) {
             let subject_hash = subject.as_ref().map(|user| user_hash(&key.name, user.as_str()));
-            let copy =
-                TrackedRedisKey { value: *value, subject_hash, copy_expiry: key.expiry, ..*old };
+            let copy = TrackedRedisKey {
+                value: *value,
+                subject_hash,
+                copy_expiry: key.expiry,
+                ..*previous
+            };
             self.journal.record(&key.name, self.copy_record(&copy, KeyImportStage::Intended));
         }
 
@@ -85,14 +89,14 @@ impl Copier<'_> {
         counts: &mut CopyPassCounts,
     ) -> Result<()> {
         let unknown_keys = page.keys.iter().filter(|key| !self.known_keys.contains_key(&key.name));
-        let mut journaled: Vec<_> = unknown_keys
+        let mut journaled_keys: Vec<_> = unknown_keys
             .filter_map(|key| Some((key, self.journal.mark_seen(&key.name)?)))
             .collect();
-        self.adopt_copies(&mut journaled).await?;
+        self.adopt_copies(&mut journaled_keys).await?;
 
-        let names: Vec<_> = journaled.iter().map(|(key, _)| &key.name).collect();
+        let names: Vec<_> = journaled_keys.iter().map(|(key, _)| &key.name).collect();
         let copy_exists = self.target.has_keys(&names).await?;
-        for ((key, old), has_copy) in journaled.into_iter().zip(copy_exists) {
+        for ((key, old), has_copy) in journaled_keys.into_iter().zip(copy_exists) {
             if let Some(known) = self.reconcile_key(key, page.shard, old, has_copy, counts) {
                 self.known_keys.insert(key.name.clone(), known);
             }
@@ -109,7 +113,7 @@ impl Copier<'_> {
         for (key, old) in journaled {
             if old.subject.is_none()
                 && let Ok(value) = &key.value
-                && let Some(subject) = self.owners.subject(&key.name, value)
+                && let Some(subject) = self.owner_resolver.subject(&key.name, value)
             {
                 commands.push(command(&adopt_command, &key.name));
                 // Record the user for the copy only if the value in Redis hasn't changed since it
@@ -140,7 +144,7 @@ impl Copier<'_> {
         counts: &mut CopyPassCounts,
     ) -> Option<TrackedRedisKey> {
         let (value, subject_hash) = key.value.as_ref().map_or((old.value, old.subject), |value| {
-            let subject = self.owners.subject(&key.name, value);
+            let subject = self.owner_resolver.subject(&key.name, value);
             (value_hash(key, value), subject.map(|user| user_hash(&key.name, user.as_str())))
         });
         let clock = self.journal.clock;
@@ -159,7 +163,7 @@ impl Copier<'_> {
                 .unwrap_or(old)
         });
 
-        let restored = TrackedRedisKey {
+        let restored_entry = TrackedRedisKey {
             state: if has_copy { CopyState::Copied } else { CopyState::Foreign },
             value: old.value,
             subject_hash: old.subject,
@@ -177,13 +181,13 @@ impl Copier<'_> {
             counts.uncertain += u64::from(!self.recreates_copies);
             return Some(TrackedRedisKey {
                 value: if self.recreates_copies { 0 } else { value },
-                ..restored
+                ..restored_entry
             });
         }
 
         if has_copy && (has_same_value || is_source_trusted) {
             counts.existing += u64::from(has_same_value);
-            return Some(restored);
+            return Some(restored_entry);
         }
 
         // The value in Redis differs from the copy, but it may be older, because a restart can roll
@@ -192,9 +196,13 @@ impl Copier<'_> {
         if has_copy {
             counts.uncertain += 1;
             let may_be_logout = old.subject.is_some() && subject_hash.is_none();
-            let unchanged =
-                TrackedRedisKey { value, subject_hash, existed_in_cluster: false, ..restored };
-            return Some(if may_be_logout { restored } else { unchanged });
+            let unchanged_entry = TrackedRedisKey {
+                value,
+                subject_hash,
+                existed_in_cluster: false,
+                ..restored_entry
+            };
+            return Some(if may_be_logout { restored_entry } else { unchanged_entry });
         }
 
         // In all remaining cases, the key's copy no longer exists in the cluster.
@@ -206,14 +214,14 @@ impl Copier<'_> {
         // or revoked there.
         if old.stage == KeyImportStage::Copied && has_same_value && !old.has_expired(clock.now()) {
             counts.ended += 1;
-            return Some(restored);
+            return Some(restored_entry);
         }
 
         // It is unknown whether the copy has expired or was deleted by a logout. So that no logout
         // is undone, copy the key again only if it can't be a session.
         self.may_be_session(subject_hash.or(old.subject)).then(|| {
             counts.uncertain += 1;
-            TrackedRedisKey { existed_in_cluster: false, ..restored }
+            TrackedRedisKey { existed_in_cluster: false, ..restored_entry }
         })
     }
 

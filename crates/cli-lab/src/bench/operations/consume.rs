@@ -24,9 +24,9 @@ const SURPLUS_FACTOR: f64 = 1.5;
 /// Runs `jeton bench consume`.
 pub async fn run(load: LoadArgs, format: Format) -> Result<Exit> {
     let plot = load.validate(UNLIMITED_PARTS, "records")?;
-    let step_count = u32::try_from(load.steps()?.len())?;
+    let step_count = u32::try_from(load.load_steps()?.len())?;
     let mut cluster = load.nodes.start().await?;
-    let tenants = load.tenants(&cluster).await?;
+    let tenants = load.connect_tenants(&cluster).await?;
 
     let creation_time =
         Duration::from_secs(load.warmup + load.seconds).mul_f64(SURPLUS_FACTOR) * step_count;

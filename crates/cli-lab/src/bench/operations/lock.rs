@@ -26,7 +26,7 @@ pub struct LockArgs {
 pub async fn run(LockArgs { load, locks }: LockArgs, format: Format) -> Result<Exit> {
     let plot = load.validate(locks, "locks")?;
     let mut cluster = load.nodes.start().await?;
-    let tenants = load.tenants(&cluster).await?;
+    let tenants = load.connect_tenants(&cluster).await?;
 
     let items = (0..locks).map(|number| Lock { name: format!("lock-{number}") }).collect();
     let (_, steps) = load.measure(&cluster, &tenants, items).await?;

@@ -65,16 +65,16 @@ impl LoadReport {
 
     fn steps_printout(&self) -> Printout {
         let headings = ["IN FLIGHT", "ASKED/S", "DONE/S", "P50", "P99", "P99.9", "CPU/1,000"];
-        let latency = |micros: u64| format!("{:.1} ms", as_f64(micros) / 1_000.0);
+        let format_latency = |micros: u64| format!("{:.1} ms", as_f64(micros) / 1_000.0);
         let table = self.steps.iter().fold(Printout::with_headings(headings), |table, step| {
             let LoadStepResult { in_flight, rate, figures } = step;
             table.cells([
                 in_flight.to_string(),
                 or_dash(*rate),
                 format!("{:.0}", figures.ops_per_s),
-                latency(figures.p50_us),
-                latency(figures.p99_us),
-                latency(figures.p999_us),
+                format_latency(figures.p50_us),
+                format_latency(figures.p99_us),
+                format_latency(figures.p999_us),
                 format!("{:.4} s", figures.server_cpu_s_per_1k),
             ])
         });
@@ -90,20 +90,20 @@ impl LoadReport {
         let max_throughput =
             self.steps.iter().map(|step| step.figures.ops_per_s).fold(1.0, f64::max);
         // Round to three significant digits: more would only show noise.
-        let unit = 10_f64.powf(max_throughput.log10().floor() - 2.0);
+        let rounding_unit = 10_f64.powf(max_throughput.log10().floor() - 2.0);
 
-        let line = |name, latency: fn(&LoadSummary) -> u64| {
-            let point = |LoadStepResult { figures, .. }: &LoadStepResult| {
-                let throughput = (figures.ops_per_s / unit).round() * unit;
+        let build_series = |name, latency: fn(&LoadSummary) -> u64| {
+            let to_point = |LoadStepResult { figures, .. }: &LoadStepResult| {
+                let throughput = (figures.ops_per_s / rounding_unit).round() * rounding_unit;
                 (throughput, as_f64(latency(figures)) / 1_000.0)
             };
-            Series { name, points: self.steps.iter().map(point).collect() }
+            Series { name, points: self.steps.iter().map(to_point).collect() }
         };
 
         let lines = vec![
-            line("99.9 %", |figures| figures.p999_us),
-            line("99 %", |figures| figures.p99_us),
-            line("half of them", |figures| figures.p50_us),
+            build_series("99.9 %", |figures| figures.p999_us),
+            build_series("99 %", |figures| figures.p99_us),
+            build_series("half of them", |figures| figures.p50_us),
         ];
         let panel = Panel {
             title: "answered within, milliseconds".to_owned(),

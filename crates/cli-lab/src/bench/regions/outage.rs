@@ -27,7 +27,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct OutageResults {
     /// The sorted latencies of the successful calls.
     latencies: Vec<Duration>,
-    failed: usize,
+    failed_count: usize,
 }
 
 /// Returns the nodes in the leader's region.
@@ -39,17 +39,17 @@ pub fn leader_region_nodes(trips: &RoundTrips, nodes: usize, leader: usize) -> V
 /// write from every other region, both through the client library and through the Redis protocol.
 pub async fn measure(
     cluster: &mut Cluster,
-    trips: &RoundTrips,
+    round_trips: &RoundTrips,
     leader: usize,
-    times: u8,
+    repetitions: u8,
 ) -> Result<OutageResults> {
-    let other_regions = (0..trips.regions()).filter(|node| *node != leader);
+    let other_regions = (0..round_trips.regions()).filter(|node| *node != leader);
     let other_regions =
         other_regions.map(|node| RegionClients::new(cluster, node)).collect::<Result<Vec<_>>>()?;
-    let nodes_to_freeze = leader_region_nodes(trips, cluster.len(), leader);
+    let nodes_to_freeze = leader_region_nodes(round_trips, cluster.len(), leader);
 
     let mut outages = OutageResults::default();
-    for _ in 0..times {
+    for _ in 0..repetitions {
         make_leader(cluster, leader).await?;
 
         // Prepare the calls. They don't start until they are awaited below.
@@ -61,8 +61,8 @@ pub async fn measure(
             for command in [vec!["SET", "waits", "1"], vec!["GET", "waits"]] {
                 let mut redis = region.redis().await?;
                 let request = async move { redis.ask(&[command]).await };
-                let succeeded = |replies: Vec<_>| !matches!(replies[..], [RedisAnswer::Error(_)]);
-                calls.push(request.map(move |result| result.is_ok_and(succeeded)).boxed());
+                let is_success = |replies: Vec<_>| !matches!(replies[..], [RedisAnswer::Error(_)]);
+                calls.push(request.map(move |result| result.is_ok_and(is_success)).boxed());
             }
         }
 
@@ -74,7 +74,7 @@ pub async fn measure(
         let results =
             join_all(calls.into_iter().map(async |call| call.await.then(|| started_at.elapsed())))
                 .await;
-        outages.failed += results.iter().filter(|result| result.is_none()).count();
+        outages.failed_count += results.iter().filter(|result| result.is_none()).count();
         outages.latencies.extend(results.into_iter().flatten());
 
         // Let the cluster recover before the next outage.
@@ -91,20 +91,20 @@ impl OutageResults {
     /// Adds the outage measurements to the benchmark's printout.
     pub fn add_to(&self, printout: Printout) -> Printout {
         let median = percentile(&self.latencies, 50);
-        let longest = self.latencies.last().copied().unwrap_or_default();
-        let failed = self.failed;
-        let calls = self.failed + self.latencies.len();
+        let max_latency = self.latencies.last().copied().unwrap_or_default();
+        let failed_count = self.failed_count;
+        let call_count = self.failed_count + self.latencies.len();
 
         printout
-            .json("outage_calls", calls)
-            .json("outage_calls_failed", failed)
+            .json("outage_calls", call_count)
+            .json("outage_calls_failed", failed_count)
             .json("outage_p50_us", micros(median))
-            .json("outage_max_us", micros(longest))
+            .json("outage_max_us", micros(max_latency))
             .note(format!(
-                "Without the leader's region, {failed} of {calls} calls failed. The others waited \
+                "Without the leader's region, {failed_count} of {call_count} calls failed. The others waited \
                  {} ms in the median, and {} ms at most.",
                 median.as_millis(),
-                longest.as_millis()
+                max_latency.as_millis()
             ))
     }
 }

@@ -65,15 +65,15 @@ impl RegionClients {
             tenant.create_family(NewFamily::new(name, CLIENT), STEP_TIMEOUT).await?.token;
         record_latency();
 
-        let rotated = tenant.rotate(&first_token, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
-        let Rotation::Rotated(successor) = rotated else {
-            bail!("a rotation returned {rotated:?}")
+        let rotation =
+            tenant.rotate(&first_token, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
+        let Rotation::Rotated(successor) = rotation else {
+            bail!("a rotation returned {rotation:?}")
         };
         record_latency();
 
-        let replayed =
-            tenant.rotate(&first_token, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
-        ensure!(matches!(replayed, Rotation::Replayed(_)), "a replay returned {replayed:?}");
+        let replay = tenant.rotate(&first_token, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
+        ensure!(matches!(replay, Rotation::Replayed(_)), "a replay returned {replay:?}");
         record_latency();
 
         let validation = tenant.validate(&successor.token, Check::default(), STEP_TIMEOUT).await?;
@@ -104,8 +104,8 @@ impl RegionClients {
         ];
         for command in commands {
             let replies = redis.ask(std::slice::from_ref(&command)).await?;
-            let failed = matches!(replies[..], [RedisAnswer::Error(_) | RedisAnswer::Nil]);
-            ensure!(!failed, "{} returned {replies:?}", command[0]);
+            let has_failed = matches!(replies[..], [RedisAnswer::Error(_) | RedisAnswer::Nil]);
+            ensure!(!has_failed, "{} returned {replies:?}", command[0]);
             record_latency();
         }
         Ok(latencies)

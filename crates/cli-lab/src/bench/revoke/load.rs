@@ -111,13 +111,13 @@ impl Family {
         let context = RotateContext::new(CLIENT).ip(ip);
         match tenant.rotate(&self.token, context, STEP_TIMEOUT).await? {
             Rotation::Rotated(issued) => {
-                let previous = self.token.generation();
-                let current = issued.generation;
+                let previous_generation = self.token.generation();
+                let current_generation = issued.generation;
                 ensure!(
-                    current == previous.next(),
+                    current_generation == previous_generation.next(),
                     "generation {} was rotated into {}",
-                    previous.0,
-                    current.0
+                    previous_generation.0,
+                    current_generation.0
                 );
 
                 self.position = issued.position;
@@ -127,8 +127,11 @@ impl Family {
             }
             Rotation::Refused(Refusal::Revoked(by)) => {
                 let position = predicate_position(&by)?;
-                let known = *self.revoked_at.get_or_insert(position);
-                ensure!(known == position, "revoked at {known}, and again at {position}");
+                let first_revoked_at = *self.revoked_at.get_or_insert(position);
+                ensure!(
+                    first_revoked_at == position,
+                    "revoked at {first_revoked_at}, and again at {position}"
+                );
                 self.refused += 1;
                 Ok(false)
             }

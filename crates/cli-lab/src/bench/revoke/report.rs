@@ -91,9 +91,9 @@ struct WindowStats {
 impl WindowStats {
     /// Summarises the window from `from` to `to`. `samples` must be sorted by completion time.
     fn new(samples: &[Sample], from: Duration, to: Duration) -> Result<Self> {
-        let first = samples.partition_point(|sample| sample.completed_at < from);
-        let last = samples.partition_point(|sample| sample.completed_at < to);
-        let samples = &samples[first..last];
+        let start_index = samples.partition_point(|sample| sample.completed_at < from);
+        let end_index = samples.partition_point(|sample| sample.completed_at < to);
+        let samples = &samples[start_index..end_index];
 
         let mut latencies = Histogram::<u64>::new(3)?;
         let mut longest_gap = Duration::ZERO;
@@ -148,16 +148,18 @@ pub fn printout(
 
     let Timeline { measurement_start, requested_at, acknowledged_at, swept_at, end } =
         result.timeline;
-    let before = WindowStats::new(&samples, measurement_start, requested_at)?;
+    let stats_before_revocation = WindowStats::new(&samples, measurement_start, requested_at)?;
     // The `stats_during_sweep` window starts at the revocation request, and ends when the
     // revocation's sweep finishes.
-    let during = WindowStats::new(&samples, requested_at, swept_at)?;
-    let after = WindowStats::new(&samples, swept_at, end)?;
-    let during_per_before = rounded_ratio(during.rotations_per_s, before.rotations_per_s);
-    let after_per_before = rounded_ratio(after.rotations_per_s, before.rotations_per_s);
+    let stats_during_sweep = WindowStats::new(&samples, requested_at, swept_at)?;
+    let stats_after_sweep = WindowStats::new(&samples, swept_at, end)?;
+    let during_per_before =
+        rounded_ratio(stats_during_sweep.rotations_per_s, stats_before_revocation.rotations_per_s);
+    let after_per_before =
+        rounded_ratio(stats_after_sweep.rotations_per_s, stats_before_revocation.rotations_per_s);
 
-    let revoked = result.inside.len();
-    let families = result.inside.len() + result.outside.len();
+    let revoked_count = result.families_in_range.len();
+    let families = result.families_in_range.len() + result.families_outside_range.len();
     // The latency of the revocation request, without the sweep.
     let revoke_ms = rounded((acknowledged_at - requested_at).as_secs_f64() * 1_000.0);
     // The sweep is timed by the cluster's clock.
@@ -169,10 +171,10 @@ pub fn printout(
     let headings = ["", "SECONDS", "ROTATIONS/S", "P50", "P99", "LONGEST", "GAP"];
     Ok(Printout::with_headings(headings)
         .json("families", families)
-        .json("revoked", revoked)
-        .part("before", before.printout("before"))
-        .part("during", during.printout("during"))
-        .part("after", after.printout("after"))
+        .json("revoked", revoked_count)
+        .part("before", stats_before_revocation.printout("before"))
+        .part("during", stats_during_sweep.printout("during"))
+        .part("after", stats_after_sweep.printout("after"))
         .json("during_per_before", during_per_before)
         .json("after_per_before", after_per_before)
         .note(format!(
@@ -183,7 +185,7 @@ pub fn printout(
         .json("sweep_s", sweep_s)
         .json("swept_families_per_s", swept_per_s)
         .note(format!(
-            "Revoked: {revoked} of {families} families, in {revoke_ms:.1} ms; swept in \
+            "Revoked: {revoked_count} of {families} families, in {revoke_ms:.1} ms; swept in \
              {sweep_s:.1} s, {swept_per_s:.0} a second."
         ))
         .json("refused", *refused)
@@ -203,13 +205,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_window_reports_only_its_own_rotations_and_the_longest_gap_between_them() {
-        let sample = |completed_ms, latency_us| {
+    fn window_statistics_cover_only_rotations_within_the_window() {
+        let new_sample = |completed_ms, latency_us| {
             let completed_at = Duration::from_millis(completed_ms);
             let latency = Duration::from_micros(latency_us);
             Sample { completed_at, latency }
         };
-        let samples = [sample(5, 9), sample(10, 1), sample(20, 3), sample(60, 2), sample(100, 9)];
+        let samples = [
+            new_sample(5, 9),
+            new_sample(10, 1),
+            new_sample(20, 3),
+            new_sample(60, 2),
+            new_sample(100, 9),
+        ];
 
         let window =
             WindowStats::new(&samples, Duration::from_millis(10), Duration::from_millis(100))
@@ -222,10 +230,10 @@ mod tests {
 
         // The time before the window's first rotation, or after its last, also counts as a gap.
         let from = Duration::from_millis(61);
-        let to = Duration::from_millis(200);
-        assert_eq!(WindowStats::new(&samples, from, to).unwrap().longest_gap_ms, 100.0);
-        let empty = WindowStats::new(&[], from, to).unwrap();
-        assert_eq!((empty.rotations_per_s, empty.longest_gap_ms), (0.0, 139.0));
+        let window_end = Duration::from_millis(200);
+        assert_eq!(WindowStats::new(&samples, from, window_end).unwrap().longest_gap_ms, 100.0);
+        let empty_window = WindowStats::new(&[], from, window_end).unwrap();
+        assert_eq!((empty_window.rotations_per_s, empty_window.longest_gap_ms), (0.0, 139.0));
     }
 
     #[test]

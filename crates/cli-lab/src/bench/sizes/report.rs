@@ -50,19 +50,22 @@ fn median<T: Copy + Default + PartialOrd>(
     rounds: &[LoadSummary],
     metric: fn(&LoadSummary) -> T,
 ) -> T {
-    let mut sorted: Vec<T> = rounds.iter().map(metric).collect();
-    sorted.sort_by(|a, b| a.partial_cmp(b).unwrap_or(Ordering::Equal));
-    sorted.get(sorted.len() / 2).copied().unwrap_or_default()
+    let mut sorted_values: Vec<T> = rounds.iter().map(metric).collect();
+    sorted_values.sort_by(|a, b| a.partial_cmp(b).unwrap_or(Ordering::Equal));
+    sorted_values.get(sorted_values.len() / 2).copied().unwrap_or_default()
 }
 
 impl SizeReport {
     /// Describes the latencies at the steady rate, if they were measured.
     fn steady_note(&self) -> Option<String> {
-        let worst = self.steady_rounds.iter().max_by_key(|round| round.max_us)?;
+        let slowest_round = self.steady_rounds.iter().max_by_key(|round| round.max_us)?;
         let p99 = median(&self.steady_rounds, |round| round.p99_us);
-        let [p99, longest, stall] =
-            [p99, worst.max_us, worst.stall_us.max(worst.disk_stall_us.unwrap_or(0))]
-                .map(|us| as_f64(us) / 1_000.0);
+        let [p99, longest, stall] = [
+            p99,
+            slowest_round.max_us,
+            slowest_round.stall_us.max(slowest_round.disk_stall_us.unwrap_or(0)),
+        ]
+        .map(|us| as_f64(us) / 1_000.0);
         Some(format!(
             "At the steady rate, {} families had a p99 of {p99:.1} ms. The longest wait was \
              {longest:.0} ms, in a turn in which machine or disk paused for {stall:.0} ms.",
@@ -83,7 +86,7 @@ impl SizeReport {
     }
 
     fn printout(&self) -> Printout {
-        let steady = self.steady_rounds.iter().map(|round| round.printout("rotations"));
+        let steady_printouts = self.steady_rounds.iter().map(|round| round.printout("rotations"));
         let rates = || self.rounds.iter().map(|round| round.ops_per_s);
         Printout::default()
             .json("families", self.families)
@@ -98,7 +101,7 @@ impl SizeReport {
             .json("server_cpu_s_per_1k", median(&self.rounds, |round| round.server_cpu_s_per_1k))
             .json("checkpoints", self.min_file_count(|round| &round.checkpoints))
             .json("bases", self.min_file_count(|round| &round.bases))
-            .json("steady", steady.collect::<Json>())
+            .json("steady", steady_printouts.collect::<Json>())
             .and(self.footprint.printout())
             .json("restart_s", self.restart_s)
             .json("join_s", self.join_s)
@@ -125,7 +128,7 @@ impl SizesReport {
 
         let format_mib =
             |bytes: Option<u64>| or_dash(bytes.map(|bytes| format!("{:.0} MiB", mebibytes(bytes))));
-        let seconds = |time: Option<f64>| or_dash(time.map(|time| format!("{time:.1} s")));
+        let format_seconds = |time: Option<f64>| or_dash(time.map(|time| format!("{time:.1} s")));
 
         let table = self.sizes.iter().fold(Printout::with_headings(headings), |table, size| {
             let memory = size.footprint.memory_bytes_per_family;
@@ -138,8 +141,8 @@ impl SizesReport {
                 format_mib(size.footprint.memory_bytes()),
                 or_dash(memory.map(|bytes| format!("{bytes:.0} B"))),
                 format!("{:.0} B", size.footprint.disk_bytes_per_family),
-                seconds(size.restart_s),
-                seconds(size.join_s),
+                format_seconds(size.restart_s),
+                format_seconds(size.join_s),
                 format_mib(size.join_peak_bytes),
             ])
         });
@@ -164,7 +167,7 @@ impl SizesReport {
 
     /// Plots speed, memory, disk space and recovery time against the number of families.
     pub fn plot(&self) -> Plot {
-        let line = |name, value: fn(&SizeReport) -> Option<f64>| {
+        let build_series = |name, value: fn(&SizeReport) -> Option<f64>| {
             let points =
                 self.sizes.iter().filter_map(|size| Some((as_f64(size.families), value(size)?)));
             let mut points: Vec<_> = points.collect();
@@ -172,7 +175,7 @@ impl SizesReport {
             Series { name, points }
         };
 
-        let panel = |title: &str, y_log, lines| Panel {
+        let build_panel = |title: &str, y_log, lines| Panel {
             title: title.to_owned(),
             x: "families",
             x_log: true,
@@ -184,28 +187,28 @@ impl SizesReport {
             title: "Speed and size against the number of families".to_owned(),
             subtitle: format!("Nodes and callers on one machine; {}", self.durability),
             panels: vec![
-                panel(
+                build_panel(
                     "Operations a second",
                     false,
                     vec![
-                        line("rotations", |size| Some(size.rotations_per_s())),
-                        line("creations", |size| Some(size.created.ops_per_s)),
+                        build_series("rotations", |size| Some(size.rotations_per_s())),
+                        build_series("creations", |size| Some(size.created.ops_per_s)),
                     ],
                 ),
-                panel(
+                build_panel(
                     "MiB of the largest node",
                     true,
                     vec![
-                        line("memory", |size| size.footprint.memory_bytes().map(mebibytes)),
-                        line("disk", |size| Some(mebibytes(size.footprint.disk_bytes()))),
+                        build_series("memory", |size| size.footprint.memory_bytes().map(mebibytes)),
+                        build_series("disk", |size| Some(mebibytes(size.footprint.disk_bytes()))),
                     ],
                 ),
-                panel(
+                build_panel(
                     "Seconds until a node serves",
                     false,
                     vec![
-                        line("after SIGKILL", |size| size.restart_s),
-                        line("new, under load", |size| size.join_s),
+                        build_series("after SIGKILL", |size| size.restart_s),
+                        build_series("new, under load", |size| size.join_s),
                     ],
                 ),
             ],

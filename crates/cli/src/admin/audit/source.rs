@@ -69,13 +69,14 @@ impl LogSource {
         connection: &Connection,
         mut on_line: impl FnMut(u64, &[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let mut number = 0;
+        let mut line_number = 0;
         let mut handle_line = |line: &[u8]| {
-            number += 1;
+            line_number += 1;
             let line = line.strip_suffix(b"\r").unwrap_or(line);
-            let line = if number == 1 { line.strip_prefix(UTF8_BOM).unwrap_or(line) } else { line };
+            let line =
+                if line_number == 1 { line.strip_prefix(UTF8_BOM).unwrap_or(line) } else { line };
 
-            if number == 1 && COMPRESSION_MAGICS.iter().any(|magic| line.starts_with(magic)) {
+            if line_number == 1 && COMPRESSION_MAGICS.iter().any(|magic| line.starts_with(magic)) {
                 let message = format!("{self} is compressed: unpack it first");
                 return Err(UsageError::error(message));
             }
@@ -84,14 +85,14 @@ impl LogSource {
                 return Err(UsageError::error(message));
             }
 
-            if line.is_empty() { Ok(()) } else { on_line(number, line) }
+            if line.is_empty() { Ok(()) } else { on_line(line_number, line) }
         };
 
         match self {
             Self::File(file) => {
-                let opened = OpenOptions::new().read(true).open(file);
+                let open_result = OpenOptions::new().read(true).open(file);
                 let mut reader =
-                    BufReader::new(opened.with_context(|| file.display().to_string())?);
+                    BufReader::new(open_result.with_context(|| file.display().to_string())?);
                 let mut line = Vec::new();
                 while reader.read_until(b'\n', &mut line)? > 0 {
                     handle_line(line.strip_suffix(b"\n").unwrap_or(&line))?;

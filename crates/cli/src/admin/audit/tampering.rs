@@ -170,7 +170,7 @@ pub fn find_faults(
     chains: &[AuditChain],
     allow_missing_prefix: bool,
 ) -> Vec<Fault> {
-    let mut logs: BTreeMap<ChainId, Vec<LineRun<'_>>> = BTreeMap::new();
+    let mut runs_by_chain: BTreeMap<ChainId, Vec<LineRun<'_>>> = BTreeMap::new();
     let mut faults = Vec::new();
 
     // Group the lines by MAC chain, that is, by the log that they belong to. The chain id in a
@@ -190,13 +190,13 @@ pub fn find_faults(
         }
 
         for (chain, part) in lines_by_chain {
-            logs.entry(chain).or_default().extend(LineRun::split(part));
+            runs_by_chain.entry(chain).or_default().extend(LineRun::split(part));
         }
     }
 
     // Check each chain that the cluster knows, in the order of its sequence numbers.
     for chain in chains {
-        let mut runs = logs.remove(&chain.chain).unwrap_or_default();
+        let mut runs = runs_by_chain.remove(&chain.chain).unwrap_or_default();
         if runs.is_empty() && allow_missing_prefix {
             continue;
         }
@@ -232,7 +232,7 @@ pub fn find_faults(
 
     // The remaining lines claim to belong to audit logs that the cluster has never recorded, so
     // report them as inserted.
-    for line in logs.into_values().flatten().flat_map(|run| run.lines) {
+    for line in runs_by_chain.into_values().flatten().flat_map(|run| run.lines) {
         faults.push(Fault::Inserted { location: (line.file, line.line_number) });
     }
 
@@ -315,13 +315,16 @@ impl ChainCheck<'_> {
             // that doesn't claim another of the missing numbers.
             let matching =
                 self.forged_lines.iter().position(|line| line.sequence == Some(self.next_sequence));
-            let unnumbered = self.forged_lines.iter().position(|line| {
+            let unnumbered_line_index = self.forged_lines.iter().position(|line| {
                 line.sequence.is_none_or(|claimed| !(self.next_sequence..end).contains(&claimed))
             });
 
             let sequence = self.next_sequence;
             self.next_sequence += 1;
-            match matching.or(unnumbered).and_then(|index| self.forged_lines.remove(index)) {
+            match matching
+                .or(unnumbered_line_index)
+                .and_then(|index| self.forged_lines.remove(index))
+            {
                 Some(line) => {
                     report_gap(self.faults, gap.take());
                     let location = (line.file, line.line_number);
@@ -357,7 +360,7 @@ mod tests {
         Mac([sequence as u8; 16])
     }
 
-    fn chain(sequence: u64) -> AuditChain {
+    fn chain_ending_at(sequence: u64) -> AuditChain {
         AuditChain { chain: CHAIN, node: 3, sequence, told_at: UnixMs(1), code: test_mac(sequence) }
     }
 
@@ -412,14 +415,17 @@ mod tests {
             });
         }
 
-        let faults = find_faults(&lines, &[chain(last_known_sequence)], allow_missing_prefix);
+        let faults =
+            find_faults(&lines, &[chain_ending_at(last_known_sequence)], allow_missing_prefix);
         let location =
             |fault: &Fault| fault.location().map(|(file, line)| format!(" {file}:{line}"));
-        let numbers = |fault: &Fault| fault.sequence_range().map(|(a, b)| format!(" {a}-{b}"));
+        let format_range = |fault: &Fault| fault.sequence_range().map(|(a, b)| format!(" {a}-{b}"));
         let describe = |fault: &Fault| {
             let location = location(fault);
-            let numbers = numbers(fault);
-            fault.name().to_owned() + &location.unwrap_or_default() + &numbers.unwrap_or_default()
+            let range_text = format_range(fault);
+            fault.name().to_owned()
+                + &location.unwrap_or_default()
+                + &range_text.unwrap_or_default()
         };
         faults.iter().map(describe).collect()
     }
@@ -459,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn each_of_several_manipulations_of_one_audit_log_is_reported_separately() {
+    fn each_manipulation_of_an_audit_log_is_reported() {
         assert_eq!(
             faults_in("1 x3 4 x 5", 7),
             ["MISSING 2-2", "CHANGED 0:2 3-3", "INSERTED 0:4", "CUT_OFF 6-7"]
@@ -470,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn log_may_lack_its_first_lines_if_option_allows_it_or_node_logged_their_deletion() {
+    fn deliberate_removal_of_the_oldest_audit_lines_is_accepted() {
         assert_eq!(faults_with_prefix_option("7 8 9", 9, true), [""; 0]);
         assert_eq!(faults_with_prefix_option("7 9", 9, true), ["MISSING 8-8"]);
 

@@ -35,8 +35,8 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
         break;
     }
 
-    let mut seen = BTreeSet::new();
-    endpoints.retain(|endpoint| seen.insert(endpoint.clone()));
+    let mut seen_endpoints = BTreeSet::new();
+    endpoints.retain(|endpoint| seen_endpoints.insert(endpoint.clone()));
     let nodes =
         join_all(endpoints.iter().map(|endpoint| fetch_diagnostics(connection, endpoint))).await;
 
@@ -44,8 +44,8 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
     write_private_file(to, "check.json", &Format::Json.text(&check_report)?)?;
 
     // Write one folder per node, named after the node's id or, if it has none, its address.
-    let mut reachable = Vec::new();
-    let mut unreachable = Vec::new();
+    let mut reachable_nodes = Vec::new();
+    let mut unreachable_nodes = Vec::new();
     for (endpoint, (status, diagnostics)) in endpoints.iter().zip(nodes) {
         let mut errors = Vec::new();
         let folder = match &status {
@@ -65,11 +65,11 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
                     "status.json",
                     &Format::Json.text(&status::printout(status))?,
                 )?;
-                reachable.push(endpoint.clone());
+                reachable_nodes.push(endpoint.clone());
             }
             Err(error) => {
                 errors.push(full_message(&error));
-                unreachable.push(endpoint.clone());
+                unreachable_nodes.push(endpoint.clone());
             }
         }
 
@@ -95,8 +95,8 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
     let note = format!("To send it as one file: tar czf {0}.tar.gz {0}", to.display());
     let printout = Printout::result("COLLECTED")
         .field("directory", to.display().to_string())
-        .field("nodes", reachable)
-        .field("unreachable", unreachable)
+        .field("nodes", reachable_nodes)
+        .field("unreachable", unreachable_nodes)
         .note(note);
     format.print(&printout)?;
     Ok(Exit::Ok)
@@ -117,13 +117,13 @@ async fn fetch_diagnostics(
 
 /// Creates a directory that other users can't read.
 fn create_private_dir(path: &Path) -> anyhow::Result<()> {
-    let created = DirBuilder::new().mode(0o700).create(path);
-    created.with_context(|| format!("can't create the directory {}", path.display()))
+    let create_result = DirBuilder::new().mode(0o700).create(path);
+    create_result.with_context(|| format!("can't create the directory {}", path.display()))
 }
 
 fn write_private_file(folder: &Path, name: &str, text: &str) -> anyhow::Result<()> {
     let path: PathBuf = folder.join(name);
-    let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-    let written = opened.and_then(|mut file| file.write_all(text.as_bytes()));
-    written.with_context(|| format!("can't write {}", path.display()))
+    let open_result = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
+    let write_result = open_result.and_then(|mut file| file.write_all(text.as_bytes()));
+    write_result.with_context(|| format!("can't write {}", path.display()))
 }

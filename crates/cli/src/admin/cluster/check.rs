@@ -68,7 +68,7 @@ type EndpointStatus = (String, Result<ClusterStatus, StatusError>);
 struct StatusError {
     reason: String,
     /// Whether the node responded, but denied this caller access.
-    denied: bool,
+    is_access_denied: bool,
 }
 
 async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus {
@@ -76,18 +76,19 @@ async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus
     let node_connection = Connection { timeout, ..connection.with_endpoint(endpoint) };
     let result = match tokio::time::timeout(timeout, connect::status(&node_connection)).await {
         Ok(result) => result.map_err(|error| {
-            let denied = matches!(error.downcast_ref(), Some(jeton_client::Error::Denied { .. }));
+            let is_access_denied =
+                matches!(error.downcast_ref(), Some(jeton_client::Error::Denied { .. }));
             let reason = match error.downcast_ref() {
                 // Report only the error's cause. Its full message would claim that no node is
                 // reachable, although only one node was queried.
                 Some(jeton_client::Error::Unavailable { why }) => why.clone(),
                 _ => format!("{error:#}"),
             };
-            StatusError { reason, denied }
+            StatusError { reason, is_access_denied }
         }),
         Err(_) => {
             let reason = format!("no answer within {} s", timeout.as_secs_f32());
-            Err(StatusError { reason, denied: false })
+            Err(StatusError { reason, is_access_denied: false })
         }
     };
 
@@ -96,27 +97,27 @@ async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus
 
 /// Returns the worst status, the problems, and the summary to print if there are no problems.
 fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<ProblemReport>, String) {
-    let mut reachable = Vec::new();
+    let mut reachable_nodes = Vec::new();
     let mut failures = Vec::new();
     for (endpoint, result) in responses {
         match result {
-            Ok(status) => reachable.push((endpoint, status)),
+            Ok(status) => reachable_nodes.push((endpoint, status)),
             Err(reason) => failures.push((endpoint, reason)),
         }
     }
 
     // Sort the most reliable status first: prefer ready nodes, then the leader, then nodes that
     // know a leader, then the latest term.
-    reachable.sort_by_key(|(_, status)| {
+    reachable_nodes.sort_by_key(|(_, status)| {
         let is_leader = status.leader_id == Some(status.node_id);
         let knows_leader = status.leader_id.is_some();
         std::cmp::Reverse((status.not_ready.is_none(), is_leader, knows_leader, status.term))
     });
-    let mut reachable = reachable.into_iter();
-    let Some((endpoint, best_status)) = reachable.next() else {
+    let mut reachable_nodes = reachable_nodes.into_iter();
+    let Some((endpoint, best_status)) = reachable_nodes.next() else {
         // If a node denies access, the node is running, but this command can't determine its
         // health.
-        let check_status = if failures.iter().any(|(_, failure)| failure.denied) {
+        let check_status = if failures.iter().any(|(_, failure)| failure.is_access_denied) {
             CheckStatus::Unknown
         } else {
             CheckStatus::Critical
@@ -131,11 +132,12 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
     // reports.
     let is_ready = best_status.not_ready.is_none();
     let is_reported_silent = |endpoint: &String| {
-        let mut silent = best_status.members.iter().filter(|member| member.silent.is_some());
-        silent.any(|member| member.client_address == *endpoint)
+        let mut unresponsive_members =
+            best_status.members.iter().filter(|member| member.silent.is_some());
+        unresponsive_members.any(|member| member.client_address == *endpoint)
     };
     let mut other_endpoint_problems = Vec::new();
-    for (other_endpoint, status) in reachable {
+    for (other_endpoint, status) in reachable_nodes {
         if status.cluster != best_status.cluster && status.cluster.is_some() {
             return (
                 CheckStatus::Unknown,
@@ -234,34 +236,38 @@ fn lost_majority_problem(
     unreachable_endpoints: &[String],
 ) -> Option<ProblemReport> {
     let voters = members.iter().filter(|member| member.voter);
-    let silent: Vec<_> = voters.clone().filter(|member| member.silent.is_some()).collect();
+    let unresponsive_voters: Vec<_> =
+        voters.clone().filter(|member| member.silent.is_some()).collect();
     let voter_count = voters.count();
-    if voter_count == 0 || silent.len() * 2 < voter_count {
+    if voter_count == 0 || unresponsive_voters.len() * 2 < voter_count {
         return None;
     }
 
-    let advice =
-        if silent.iter().all(|member| unreachable_endpoints.contains(&member.client_address)) {
-            "start them, and check the network between the nodes; if the disks of a majority are \
+    let advice = if unresponsive_voters
+        .iter()
+        .all(|member| unreachable_endpoints.contains(&member.client_address))
+    {
+        "start them, and check the network between the nodes; if the disks of a majority are \
              lost for good, use jeton recover"
-        } else {
-            "check the network to them, and ask them, too: they may work without this node"
-        };
+    } else {
+        "check the network to them, and ask them, too: they may work without this node"
+    };
 
-    let names =
-        silent.iter().map(|member| format!("node {} at {}", member.node_id, member.client_address));
+    let names = unresponsive_voters
+        .iter()
+        .map(|member| format!("node {} at {}", member.node_id, member.client_address));
     let names = names.collect::<Vec<_>>().join(", ");
-    let what = format!(
+    let description = format!(
         "{endpoint} reaches no majority: {} of {voter_count} voters are silent ({names})",
-        silent.len()
+        unresponsive_voters.len()
     );
-    Some(ProblemReport::new("CRITICAL", "no_majority", what, advice))
+    Some(ProblemReport::new("CRITICAL", "no_majority", description, advice))
 }
 
 fn cluster_mismatch_problem(endpoint: &str, other_endpoint: &str) -> ProblemReport {
-    let what = format!("{endpoint} and {other_endpoint} belong to different clusters");
+    let description = format!("{endpoint} and {other_endpoint} belong to different clusters");
     let advice = "correct the endpoints, or if these should be one cluster, choose one";
-    ProblemReport::new("WARNING", "other_cluster", what, advice)
+    ProblemReport::new("WARNING", "other_cluster", description, advice)
 }
 
 /// Returns `problem` with the given severity, and with "ENDPOINT is not ready: " in front of its
@@ -271,8 +277,8 @@ fn not_ready_problem(
     endpoint: &str,
     problem: ProblemReport,
 ) -> ProblemReport {
-    let what = format!("{endpoint} is not ready: {}", problem.what);
-    ProblemReport { severity, what, ..problem }
+    let description = format!("{endpoint} is not ready: {}", problem.what);
+    ProblemReport { severity, what: description, ..problem }
 }
 
 fn no_response_problem(
@@ -280,8 +286,8 @@ fn no_response_problem(
     endpoint: &str,
     failure: StatusError,
 ) -> ProblemReport {
-    let StatusError { reason, denied } = failure;
-    let (what, advice) = if denied {
+    let StatusError { reason, is_access_denied } = failure;
+    let (what, advice) = if is_access_denied {
         ("denies access to its status", "call with the API key or certificate of a known identity")
     } else {
         ("does not answer", "start the node, or check the network to it and your TLS settings")
@@ -294,9 +300,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn check_result_is_unknown_instead_of_critical_if_node_denies_access() {
-        let evaluate = |denied| {
-            let failure = StatusError { reason: "why".to_owned(), denied };
+    fn cluster_check_reports_unknown_when_access_is_denied() {
+        let evaluate = |is_access_denied| {
+            let failure = StatusError { reason: "why".to_owned(), is_access_denied };
             let (check_status, problems, _) =
                 evaluate_statuses(vec![("a:1".to_owned(), Err(failure))]);
             (check_status as u8, problems[0].what.clone())

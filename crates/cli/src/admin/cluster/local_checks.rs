@@ -50,16 +50,17 @@ pub fn notes(status: &ClusterStatus) -> Vec<String> {
         return Vec::new();
     }
 
-    let shares: Vec<String> = status.members.iter().filter_map(format_local_share).collect();
-    let share_note = if shares.is_empty() {
+    let local_check_shares: Vec<String> =
+        status.members.iter().filter_map(format_local_share).collect();
+    let share_note = if local_check_shares.is_empty() {
         "Local checks are on, and nothing was checked yet".to_owned()
     } else {
-        format!("Checks answered locally: {}", shares.join(", "))
+        format!("Checks answered locally: {}", local_check_shares.join(", "))
     };
 
-    let unreachable = status.members.iter().filter(|member| member.silent.is_some());
+    let unreachable_members = status.members.iter().filter(|member| member.silent.is_some());
     let unreachable: Vec<String> =
-        unreachable.map(|member| format!("node {}", member.node_id)).collect();
+        unreachable_members.map(|member| format!("node {}", member.node_id)).collect();
     let delay_note = status.members.iter().find(|member| member.leader).and_then(|leader| {
         if !unreachable.is_empty() {
             return Some(format!("Each revocation waits 1.1 s for {}", unreachable.join(" and ")));

@@ -50,11 +50,11 @@ mod tests {
     /// row for each kind.
     #[test]
     fn each_problem_kind_links_to_the_same_page_as_the_health_reference() {
-        let list = include_str!("../../../../../docs/reference/health.md");
-        let rows = list.lines().filter(|line| line.contains("| critical |"));
-        let rows = rows.chain(list.lines().filter(|line| line.contains("| warning |")));
+        let health_reference = include_str!("../../../../../docs/reference/health.md");
+        let rows = health_reference.lines().filter(|line| line.contains("| critical |"));
+        let rows = rows.chain(health_reference.lines().filter(|line| line.contains("| warning |")));
 
-        let mut checked = 0;
+        let mut checked_count = 0;
         for row in rows {
             let kind = row.split('`').nth(1).expect("a row begins with the problem's name");
             // Links in the table are relative to health.md.
@@ -66,9 +66,9 @@ mod tests {
                 page(kind) != PROBLEM_LIST_PAGE && row.contains(&link),
                 "{kind}: {link} is not in {row}"
             );
-            checked += 1;
+            checked_count += 1;
         }
 
-        assert!(checked > 20, "only {checked} problems: has the list changed?");
+        assert!(checked_count > 20, "only {checked_count} problems: has the list changed?");
     }
 }

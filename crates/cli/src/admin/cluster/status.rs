@@ -35,10 +35,10 @@ impl ProblemReport {
 
     /// Formats the problem, its remedy and its manual page as one sentence.
     pub fn sentence(&self) -> String {
-        let page = page(&self.kind);
+        let manual_page = page(&self.kind);
         match self.advice.as_str() {
-            "" => format!("{} (see {page})", self.what),
-            advice => format!("{}: {advice} (see {page})", self.what),
+            "" => format!("{} (see {manual_page})", self.what),
+            advice => format!("{}: {advice} (see {manual_page})", self.what),
         }
     }
 
@@ -144,12 +144,12 @@ pub fn role(member: &Member) -> &'static str {
 /// Formats the known round-trip times between reachable members.
 fn round_trips_note(members: &[Member]) -> Option<String> {
     // Both members of a pair measure the round trip. Use the shorter measurement.
-    let mut pairs: BTreeMap<(u64, u64), Duration> = BTreeMap::new();
+    let mut round_trips_by_pair: BTreeMap<(u64, u64), Duration> = BTreeMap::new();
     for member in members {
         for (other, round_trip) in &member.round_trips {
-            let pair = (member.node_id.min(*other), member.node_id.max(*other));
-            pairs
-                .entry(pair)
+            let node_pair = (member.node_id.min(*other), member.node_id.max(*other));
+            round_trips_by_pair
+                .entry(node_pair)
                 .and_modify(|shortest| *shortest = (*shortest).min(*round_trip))
                 .or_insert(*round_trip);
         }
@@ -157,12 +157,12 @@ fn round_trips_note(members: &[Member]) -> Option<String> {
 
     let is_unreachable =
         |id| members.iter().any(|member| member.node_id == id && member.reachable == Some(false));
-    pairs.retain(|&(a, b), _| !is_unreachable(a) && !is_unreachable(b));
+    round_trips_by_pair.retain(|&(a, b), _| !is_unreachable(a) && !is_unreachable(b));
 
     let format_pair = |((a, b), round_trip): (&(u64, u64), &Duration)| {
         format!("{a}–{b} {:.1} ms", round_trip.as_secs_f64() * 1_000.0)
     };
-    let pairs: Vec<String> = pairs.iter().map(format_pair).collect();
+    let pairs: Vec<String> = round_trips_by_pair.iter().map(format_pair).collect();
     (!pairs.is_empty()).then(|| format!("Round trips: {}", pairs.join(", ")))
 }
 
@@ -186,11 +186,11 @@ fn certificate_names_note(members: &[Member]) -> Option<String> {
         return None;
     }
 
-    let name = |member: &Member| {
+    let format_member_name = |member: &Member| {
         let name = member.name.as_deref().unwrap_or("no certificate yet");
         format!("{} {name}", member.node_id)
     };
-    let names: Vec<String> = members.iter().map(name).collect();
+    let names: Vec<String> = members.iter().map(format_member_name).collect();
     Some(format!("Certificates: {}", names.join(", ")))
 }
 
@@ -198,17 +198,22 @@ fn certificate_names_note(members: &[Member]) -> Option<String> {
 /// Returns `None` unless `status` comes from the leader, because only the leader knows every
 /// member's level.
 fn pending_level_note(status: &ClusterStatus) -> Option<String> {
-    let next = status.members.iter().filter_map(|member| member.level).max()?;
-    if status.leader_id != Some(status.node_id) || next <= status.level {
+    let highest_level = status.members.iter().filter_map(|member| member.level).max()?;
+    if status.leader_id != Some(status.node_id) || highest_level <= status.level {
         return None;
     }
 
-    let behind = status.members.iter().filter(|member| member.level < Some(next));
-    let behind: Vec<_> = behind.map(|member| member.node_id.to_string()).collect();
-    Some(if behind.is_empty() {
-        format!("Level {next} comes into force in a moment")
+    let outdated_members =
+        status.members.iter().filter(|member| member.level < Some(highest_level));
+    let outdated_node_ids: Vec<_> =
+        outdated_members.map(|member| member.node_id.to_string()).collect();
+    Some(if outdated_node_ids.is_empty() {
+        format!("Level {highest_level} comes into force in a moment")
     } else {
-        format!("Level {next} waits for newer releases on: {}", behind.join(", "))
+        format!(
+            "Level {highest_level} waits for newer releases on: {}",
+            outdated_node_ids.join(", ")
+        )
     })
 }
 
@@ -236,10 +241,10 @@ pub fn member_state(status: &ClusterStatus, member: &Member) -> String {
 /// Describes whether a member encrypts its files, and how many old files it still has to rewrite
 /// under its current encryption settings.
 fn describe_encryption(report: &MemberReport) -> Option<String> {
-    let encrypted = if report.encrypted? { "yes" } else { "no" };
+    let encryption_label = if report.encrypted? { "yes" } else { "no" };
     Some(match report.files_to_replace {
-        None | Some(0) => encrypted.to_owned(),
-        Some(files) => format!("{encrypted}, {files} old files left"),
+        None | Some(0) => encryption_label.to_owned(),
+        Some(files) => format!("{encryption_label}, {files} old files left"),
     })
 }
 
@@ -288,10 +293,10 @@ fn member_table(status: &ClusterStatus) -> Printout {
         .problems
         .iter()
         .partition(|problem| Some(&problem.what) == status.not_ready.as_ref());
-    let sentence = |problem: &Problem| ProblemReport::from(problem.clone()).sentence();
+    let describe_problem = |problem: &Problem| ProblemReport::from(problem.clone()).sentence();
     let not_ready = readiness_problems
         .first()
-        .map(|problem| sentence(problem))
+        .map(|problem| describe_problem(problem))
         .or_else(|| status.not_ready.clone());
 
     printout
@@ -317,7 +322,7 @@ fn member_table(status: &ClusterStatus) -> Printout {
         .notes(local_checks::notes(status))
         .notes(pending_level_note(status))
         .notes(not_ready.map(|reason| format!("Not ready: {reason}")))
-        .notes(other_problems.into_iter().map(|problem| capitalized(&sentence(problem))))
+        .notes(other_problems.into_iter().map(|problem| capitalized(&describe_problem(problem))))
         .notes(certificate_names_note(&status.members))
         .notes(status.unprotected.iter().map(|text| format!("Not protected: {text}")))
 }

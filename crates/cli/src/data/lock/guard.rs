@@ -103,18 +103,18 @@ impl GuardedCommand {
     /// Has the guard process send SIGTERM to the user's command. No SIGKILL follows, so the command
     /// may keep running.
     pub fn terminate(&self) {
-        self.signal(Signal::TERM);
+        self.send_signal(Signal::TERM);
     }
 
     /// Stops the command with SIGTERM, followed by SIGKILL after the shutdown timeout.
     pub fn stop(&self) {
-        self.signal(Signal::USR1);
+        self.send_signal(Signal::USR1);
     }
 
-    fn signal(&self, signal: Signal) {
+    fn send_signal(&self, send_signal: Signal) {
         // Errors are ignored, because the guard may have just exited.
         if let Some(pid) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            let _ = kill_process(pid, signal);
+            let _ = kill_process(pid, send_signal);
         }
     }
 }
@@ -169,13 +169,13 @@ fn parse_arg<T: std::str::FromStr>(args: &[OsString], index: usize) -> Option<T>
 /// Replaces this process with the user's command, and returns only on failure. `args` holds the
 /// guard's pid, the output format, and then the command line.
 fn exec_command(args: &[OsString]) -> ExitCode {
-    let Some(guard) = parse_arg(args, 0) else { return Exit::Usage.into() };
+    let Some(guard_pid) = parse_arg(args, 0) else { return Exit::Usage.into() };
     let Some(format) = args.get(1) else { return Exit::Usage.into() };
     let Some((program, arguments)) = args.get(2..).and_then(|command| command.split_first()) else {
         return Exit::Usage.into();
     };
 
-    if !set_parent_death_signal(guard, Signal::KILL) {
+    if !set_parent_death_signal(guard_pid, Signal::KILL) {
         return Exit::Failed.into();
     }
 
@@ -191,7 +191,7 @@ fn run_guard(args: &[OsString]) -> ExitCode {
             kill_after: Duration::from_millis(kill_after),
             without_holder: Duration::from_millis(remaining),
         });
-    let Some(holder) = parse_arg(args, 0) else { return Exit::Usage.into() };
+    let Some(holder_pid) = parse_arg(args, 0) else { return Exit::Usage.into() };
     let Some(delays) = delays else { return Exit::Usage.into() };
 
     // Use a single-threaded runtime, so that the main thread spawns the user's command. The kernel
@@ -199,7 +199,7 @@ fn run_guard(args: &[OsString]) -> ExitCode {
     // before the process does.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
-        runtime.block_on(supervise(holder, &delays, args.get(3..).unwrap_or_default()))
+        runtime.block_on(supervise(holder_pid, &delays, args.get(3..).unwrap_or_default()))
     });
 
     match result {
@@ -221,7 +221,7 @@ struct KillDelays {
 /// when signalled to do so by `holder`, the pid of the process that holds the lock.
 async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Result<i32> {
     let mut signals = UnixSignals::termination()?;
-    let mut children = signal(SignalKind::child())?;
+    let mut child_signals = signal(SignalKind::child())?;
     set_subreaper();
     if !set_parent_death_signal(holder, Signal::TERM) {
         return Ok(i32::from(Exit::Failed.code()));
@@ -236,7 +236,7 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
         .spawn()
         .context("can't start the command")?;
 
-    let mut terminated = false;
+    let mut has_sent_sigterm = false;
     let mut kill_deadline = None;
     let status = loop {
         let kill_timer = async {
@@ -258,7 +258,7 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
                     // command has received it too.
                     _ => continue,
                 };
-                terminated = true;
+                has_sent_sigterm = true;
                 process_tree::signal_descendants(guard_pid, Signal::TERM);
                 kill_deadline = delay.map(|delay| Instant::now() + delay).or(kill_deadline);
             }
@@ -266,14 +266,14 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
                 kill_deadline = None;
                 kill_descendants(guard_pid).await;
             }
-            _ = children.recv() => process_tree::reap_orphans(child.id()),
+            _ = child_signals.recv() => process_tree::reap_orphans(child.id()),
         }
     };
 
-    if terminated {
+    if has_sent_sigterm {
         // The user's command has exited, but processes that it started may still run. Stop them
         // before the lock is released.
-        let remaining = kill_deadline.map_or(delays.kill_after, |deadline| {
+        let remaining_time = kill_deadline.map_or(delays.kill_after, |deadline| {
             deadline.saturating_duration_since(Instant::now())
         });
         let all_exited = async {
@@ -281,7 +281,7 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
                 sleep_until(Instant::now() + KILL_POLL_INTERVAL * 10).await;
             }
         };
-        if timeout(remaining, all_exited).await.is_err() {
+        if timeout(remaining_time, all_exited).await.is_err() {
             kill_descendants(guard_pid).await;
         }
     }

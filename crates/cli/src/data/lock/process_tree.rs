@@ -19,7 +19,7 @@ pub fn reap_orphans(awaited_child: Option<u32>) {
     let current_pid = std::process::id();
     let children = read_process_table()
         .into_iter()
-        .filter(|(pid, info)| info.parent == current_pid && Some(*pid) != awaited_child);
+        .filter(|(pid, info)| info.parent_pid == current_pid && Some(*pid) != awaited_child);
     for (pid, _) in children.filter(|(_, info)| info.is_zombie) {
         let _ = waitpid(Pid::from_raw(pid.cast_signed()), WaitOptions::NOHANG);
     }
@@ -28,7 +28,7 @@ pub fn reap_orphans(awaited_child: Option<u32>) {
 /// A process according to `/proc`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Process {
-    parent: u32,
+    parent_pid: u32,
     /// Whether the process has exited and is waiting to be reaped.
     is_zombie: bool,
 }
@@ -48,19 +48,22 @@ fn read_process_table() -> BTreeMap<u32, Process> {
 fn parse_stat(stat: &str) -> Option<Process> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
     let state = fields.next()?;
-    Some(Process { parent: fields.next()?.parse().ok()?, is_zombie: state == "Z" || state == "X" })
+    Some(Process {
+        parent_pid: fields.next()?.parse().ok()?,
+        is_zombie: state == "Z" || state == "X",
+    })
 }
 
 /// Returns the descendants of the process `root`, with each parent before its children. Killing
 /// them in this order keeps a parent from restarting a killed child.
 fn descendants(root: u32, processes: &BTreeMap<u32, Process>) -> Vec<u32> {
     let mut queue = vec![root];
-    let mut next = 0;
-    while let Some(parent) = queue.get(next).copied() {
+    let mut next_index = 0;
+    while let Some(parent) = queue.get(next_index).copied() {
         let children =
-            processes.iter().filter(|(_, info)| info.parent == parent && !info.is_zombie);
+            processes.iter().filter(|(_, info)| info.parent_pid == parent && !info.is_zombie);
         queue.extend(children.map(|(pid, _)| *pid));
-        next += 1;
+        next_index += 1;
     }
 
     // Leave out `root` itself.

@@ -53,13 +53,13 @@ pub async fn run(
     if let KindCommand::Set(set) = command {
         let window = jeton_core::ids::millis(set.window);
         let limits = set.misses.zip(set.misses_per_tenant);
-        let attempts = limits.map(|(misses_per_guesser, misses_per_tenant)| AttemptLimits {
+        let attempt_limits = limits.map(|(misses_per_guesser, misses_per_tenant)| AttemptLimits {
             misses_per_guesser,
             misses_per_tenant,
             window: jeton_core::ids::DurationMs(window),
         });
         let on_expiry = if set.keep_expired { OnExpiry::Keep } else { OnExpiry::Hide };
-        let settings = RecordKindSettings { on_expiry, attempts };
+        let settings = RecordKindSettings { on_expiry, attempts: attempt_limits };
         admin.set_record_kind_with_logins(tenant, &set.kind, settings, set.logins, timeout).await?;
     }
 
@@ -72,19 +72,23 @@ pub async fn run(
 
 fn printout(kind: &RecordKind, settings: &RecordKindSettings, logins: Option<bool>) -> Printout {
     let keep_expired = settings.on_expiry == OnExpiry::Keep;
-    let attempts = settings.attempts.as_ref();
+    let attempt_limits = settings.attempts.as_ref();
 
     Printout::default()
         .field("kind", kind.as_str())
         .json("keep_expired", keep_expired)
         .row("expired", if keep_expired { "kept" } else { "hidden" })
-        .labelled("misses_per_guesser", "misses", attempts.map(|limits| limits.misses_per_guesser))
+        .labelled(
+            "misses_per_guesser",
+            "misses",
+            attempt_limits.map(|limits| limits.misses_per_guesser),
+        )
         .labelled(
             "misses_per_tenant",
             "per tenant",
-            attempts.map(|limits| limits.misses_per_tenant),
+            attempt_limits.map(|limits| limits.misses_per_tenant),
         )
-        .duration("window_ms", "window", attempts.map(|limits| limits.window.0))
+        .duration("window_ms", "window", attempt_limits.map(|limits| limits.window.0))
         .json_if("logins", logins)
         .row("logins", logins.map_or("default", |logins| if logins { "yes" } else { "no" }))
 }

@@ -329,7 +329,7 @@ impl Operation {
             },
             Self::UpdateFamily { family, version, attributes, grace } => {
                 let grace = grace.map(|grace| grace.0);
-                let attributes = attributes.as_ref().map(pairs);
+                let attributes = attributes.as_ref().map(string_pairs);
                 let update =
                     with!(FamilyUpdate::new(version), grace = grace, attributes = attributes);
                 Step::update_family(family.0, update)
@@ -350,7 +350,7 @@ impl Operation {
     }
 }
 
-fn pairs(texts: &StringMap) -> impl Iterator<Item = (&str, &str)> {
+fn string_pairs(texts: &StringMap) -> impl Iterator<Item = (&str, &str)> {
     texts.iter().map(|(name, value)| (name.as_str(), value.as_str()))
 }
 
@@ -411,7 +411,7 @@ impl Create {
             grace = self.grace.map(|duration| duration.0)
         );
         let request = if self.grace_until_used { request.grace_until_used() } else { request };
-        let attributes = pairs(&self.attributes);
+        let attributes = string_pairs(&self.attributes);
         let request =
             attributes.fold(request, |request, (name, value)| request.attribute(name, value));
 
@@ -450,12 +450,13 @@ fn printout(response: Transacted) -> anyhow::Result<Printout> {
 
     Ok(match response.outcome {
         Ok(performed) => {
-            let performed: Vec<Value> = performed.into_iter().map(performed_to_json).collect();
-            let rows = performed.iter().enumerate();
+            let operation_results: Vec<Value> =
+                performed.into_iter().map(performed_to_json).collect();
+            let rows = operation_results.iter().enumerate();
             let table =
                 rows.fold(table, |table, (index, outcome)| table.cells(format_row(index, outcome)));
             with_result(table, "DONE")
-                .json_if("performed", (!performed.is_empty()).then_some(performed))
+                .json_if("performed", (!operation_results.is_empty()).then_some(operation_results))
                 .note(format!("Done at position {position}."))
         }
         Err(stopped) => {
@@ -481,29 +482,30 @@ fn format_row(index: usize, outcome: &Value) -> [String; 3] {
         Some(reason) => format!("REFUSED ({reason})"),
         None => string_field("result").unwrap_or_default(),
     };
-    let version = || outcome["version"].as_u64().map(|version| format!("version {version}"));
+    let format_version =
+        || outcome["version"].as_u64().map(|format_version| format!("version {format_version}"));
     let details =
         string_field("token").or_else(|| string_field("value")).or_else(|| string_field("message"));
-    [index.to_string(), result, details.or_else(version).unwrap_or_default()]
+    [index.to_string(), result, details.or_else(format_version).unwrap_or_default()]
 }
 
-fn issued<T>(result: &str, token: &str, issued: &Issued<T>) -> Value {
+fn issued_token_json<T>(result: &str, token: &str, issued_token_json: &Issued<T>) -> Value {
     json!({
         "result": result,
         "token": token,
-        "family": issued.family.to_string(),
-        "generation": issued.generation.0,
-        "expires_at_unix_ms": issued.expires_at.0,
-        "idle_expires_at_unix_ms": issued.idle_expires_at.0,
+        "family": issued_token_json.family.to_string(),
+        "generation": issued_token_json.generation.0,
+        "expires_at_unix_ms": issued_token_json.expires_at.0,
+        "idle_expires_at_unix_ms": issued_token_json.idle_expires_at.0,
     })
 }
 
 fn native_to_json(result: &str, issuance: &Issued) -> Value {
-    issued(result, issuance.token.expose().expose(), issuance)
+    issued_token_json(result, issuance.token.expose().expose(), issuance)
 }
 
 fn opaque_to_json(result: &str, issuance: &Issued<OpaqueToken>) -> Value {
-    issued(result, issuance.token.expose(), issuance)
+    issued_token_json(result, issuance.token.expose(), issuance)
 }
 
 fn performed_to_json(performed: Performed) -> Value {
@@ -564,10 +566,10 @@ pub async fn run(
 
     let has_no_fallback = document.otherwise.is_empty();
     let response = build_transaction(tenant, document)?.send(timeout).await?;
-    let failed = response.outcome.is_err() || (response.unmet.is_some() && has_no_fallback);
+    let has_failed = response.outcome.is_err() || (response.unmet.is_some() && has_no_fallback);
 
     format.print(&printout(response)?)?;
-    Ok(if failed { Exit::Refused } else { Exit::Ok })
+    Ok(if has_failed { Exit::Refused } else { Exit::Ok })
 }
 
 #[cfg(test)]
@@ -577,8 +579,8 @@ mod tests {
     #[test]
     fn example_document_in_help_is_valid() {
         let from = DOCUMENT_HELP.find("  {").unwrap();
-        let to = DOCUMENT_HELP.find("Conditions:").unwrap();
-        let document: Document = serde_json::from_str(&DOCUMENT_HELP[from..to]).unwrap();
+        let example_end = DOCUMENT_HELP.find("Conditions:").unwrap();
+        let document: Document = serde_json::from_str(&DOCUMENT_HELP[from..example_end]).unwrap();
         assert_eq!((document.when.len(), document.then.len()), (2, 3));
         for operation in document.then {
             operation.into_step().unwrap();

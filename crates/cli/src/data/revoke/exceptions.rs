@@ -12,22 +12,22 @@ pub async fn collect_warnings(tenant: &Tenant, args: &RevokeArgs) -> Vec<String>
     let mut warnings = Vec::new();
 
     for session in &args.except_session {
-        let name = format!("session {session}");
+        let label = format!("session {session}");
         warnings.extend(
             match tenant.get_session(session, consistency, timeout).await.map(|read| read.value) {
-                Ok(view) => state_warning(args, &name, &view.subject, view.dead.as_ref()),
-                Err(error) => matches!(error, Error::Refused(_)).then(|| missing_warning(&name)),
+                Ok(view) => state_warning(args, &label, &view.subject, view.dead.as_ref()),
+                Err(error) => matches!(error, Error::Refused(_)).then(|| missing_warning(&label)),
             },
         );
     }
 
     for family in &args.except_family {
-        let name = format!("login {family}");
+        let label = format!("login {family}");
         warnings.extend(
             match tenant.get_family(*family, consistency, timeout).await.map(|read| read.value) {
-                Ok(view) => state_warning(args, &name, &view.subject, view.dead.as_ref())
+                Ok(view) => state_warning(args, &label, &view.subject, view.dead.as_ref())
                     .or_else(|| root_warning(args, &view)),
-                Err(error) => matches!(error, Error::Refused(_)).then(|| missing_warning(&name)),
+                Err(error) => matches!(error, Error::Refused(_)).then(|| missing_warning(&label)),
             },
         );
     }
@@ -43,25 +43,25 @@ fn missing_warning(name: &str) -> String {
 /// user than `--subject`.
 fn state_warning(
     args: &RevokeArgs,
-    name: &str,
+    label: &str,
     owner: &SubjectId,
     refusal: Option<&Refusal>,
 ) -> Option<String> {
     let is_suspended =
         matches!(refusal, Some(Refusal::Revoked(by)) if by.cause == RevocationCause::Suspension);
     if refusal.is_some() && !is_suspended {
-        return Some(missing_warning(name));
+        return Some(missing_warning(label));
     }
 
     let subject = args.what.subject.as_ref().filter(|subject| *subject != owner.as_str())?;
-    Some(format!("The {name} belongs to {owner}, not to {subject}."))
+    Some(format!("The {label} belongs to {owner}, not to {subject}."))
 }
 
 /// Returns a warning if a family is exempted from the revocation, but its session or parent family
 /// is not. Revoking that session or parent would still revoke the family.
 fn root_warning(args: &RevokeArgs, view: &FamilyView) -> Option<String> {
-    let is_kept = |id: &str| args.except_session.iter().any(|session| session == id);
-    let session = view.session.as_ref().filter(|session| !is_kept(session.as_str()));
+    let is_session_exempt = |id: &str| args.except_session.iter().any(|session| session == id);
+    let session = view.session.as_ref().filter(|session| !is_session_exempt(session.as_str()));
     let parent = view.parent.filter(|parent| !args.except_family.contains(parent));
 
     let (root, flag) = match session {

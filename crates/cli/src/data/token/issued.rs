@@ -6,7 +6,7 @@ use jeton_cli_base::output::Printout;
 
 /// Formats an issued token. This deliberately prints the token in plain text.
 pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Printout {
-    let evicted: Vec<String> = issued.evicted.iter().map(ToString::to_string).collect();
+    let evicted_families: Vec<String> = issued.evicted.iter().map(ToString::to_string).collect();
     let quota_note = "The tenant keeps more families than its soft quota.";
 
     Printout::result(result)
@@ -16,8 +16,8 @@ pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Print
         .field("position", issued.position.to_string())
         .json("expires_at_unix_ms", issued.expires_at.0)
         .json("idle_expires_at_unix_ms", issued.idle_expires_at.0)
-        .notes(evicted.iter().map(|family| format!("Revoked to make room: {family}")))
-        .json_if("evicted", (!evicted.is_empty()).then_some(evicted))
+        .notes(evicted_families.iter().map(|family| format!("Revoked to make room: {family}")))
+        .json_if("evicted", (!evicted_families.is_empty()).then_some(evicted_families))
         .json_if("over_soft_quota", issued.over_soft_quota.then_some(true))
         .notes(issued.over_soft_quota.then_some(quota_note))
 }

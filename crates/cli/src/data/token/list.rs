@@ -60,7 +60,7 @@ impl FilterArgs {
         let subject = self.subject.as_ref().or(self.user.as_ref());
         // Each constructor of `Families` takes one criterion, so start with the first criterion
         // that the user gave. The other criteria are added below.
-        let mut families = match (subject, &self.client, &self.device, &self.session) {
+        let mut query = match (subject, &self.client, &self.device, &self.session) {
             (Some(subject), ..) => Families::of_subject(subject),
             (None, Some(client), ..) => Families::of_client(client),
             (None, None, Some(device), _) => Families::on_device(device),
@@ -74,18 +74,18 @@ impl FilterArgs {
             },
         };
 
-        families = with!(
-            families,
+        query = with!(
+            query,
             grant = &self.grant,
             session = &self.session,
             client = &self.client,
             device = &self.device
         );
         if self.ended {
-            families = families.include_dead();
+            query = query.include_dead();
         }
         let pairs = self.attributes.iter();
-        Ok(pairs.fold(families, |families, (name, value)| families.attribute(name, value)))
+        Ok(pairs.fold(query, |families, (name, value)| families.attribute(name, value)))
     }
 }
 
@@ -97,14 +97,14 @@ pub async fn list(
     timeout: std::time::Duration,
 ) -> anyhow::Result<Printout> {
     let limit = args.limit;
-    let families = args.filter.to_query()?;
+    let base_query = args.filter.to_query()?;
     let tenant = connect_tenant().await?;
 
     let mut rows = Vec::new();
     let mut page_token = args.page.clone();
     loop {
-        let remaining = limit - u32::try_from(rows.len()).unwrap_or(limit);
-        let query = families.clone().page_size(remaining);
+        let remaining_rows = limit - u32::try_from(rows.len()).unwrap_or(limit);
+        let query = base_query.clone().page_size(remaining_rows);
         let read = tenant.list_families(&query, page_token.as_deref(), timeout).await?;
         let Read { value: FamilyPage { families, next: cursor }, position, .. } = read;
         rows.extend(families.into_iter().map(printout));
@@ -127,8 +127,8 @@ pub async fn list(
 /// Formats a family with its idle lifetime.
 fn printout(view: FamilyView) -> Printout {
     let idle_ms = view.idle_expires_at.0.saturating_sub(view.rotated_at.0);
-    let idle = view.dead.is_none().then(|| duration::format(idle_ms));
-    family::printout(view).row("idle", or_dash(idle))
+    let idle_time = view.dead.is_none().then(|| duration::format(idle_ms));
+    family::printout(view).row("idle", or_dash(idle_time))
 }
 
 /// Counts the families that match the filter, and formats the count.
@@ -137,8 +137,8 @@ pub async fn count(
     connect_tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
     timeout: std::time::Duration,
 ) -> anyhow::Result<Printout> {
-    let families = args.to_query()?;
-    let read = connect_tenant().await?.count_families(&families, timeout).await?;
+    let query = args.to_query()?;
+    let read = connect_tenant().await?.count_families(&query, timeout).await?;
     let FamilyCount { families, at_least } = read.value;
 
     let prefix = if at_least { "at least " } else { "" };

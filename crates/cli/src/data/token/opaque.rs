@@ -123,9 +123,9 @@ mod tests {
 
     #[test]
     fn minted_tokens_are_opaque_and_differ() {
-        let first = mint().unwrap();
-        let second = mint().unwrap();
-        assert!(first != second && first.expose().len() == 64);
-        assert!(matches!(TokenArgument::read(first.expose()), Ok(TokenArgument::Opaque(_))));
+        let first_token = mint().unwrap();
+        let second_token = mint().unwrap();
+        assert!(first_token != second_token && first_token.expose().len() == 64);
+        assert!(matches!(TokenArgument::read(first_token.expose()), Ok(TokenArgument::Opaque(_))));
     }
 }

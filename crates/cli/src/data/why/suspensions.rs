@@ -39,11 +39,12 @@ pub async fn notes(
             _ => return None,
         };
 
-        let since = time::format(suspension.at_unix_ms);
+        let suspended_since = time::format(suspension.at_unix_ms);
         let reason =
             if suspension.reason.is_empty() { "none was given" } else { &suspension.reason };
-        let description =
-            format!("Logins of {description} have been suspended since {since}. Reason: {reason}");
+        let description = format!(
+            "Logins of {description} have been suspended since {suspended_since}. Reason: {reason}"
+        );
         Some((description, flag))
     });
 
@@ -88,8 +89,8 @@ async fn list_suspensions(
 /// Formats `name` for appending to a flag in a shell command: as ` name` if that is safe, otherwise
 /// quoted as `='name'`.
 fn quote_flag_value(name: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "@._-".contains(c);
-    if name.chars().all(is_plain) && !name.starts_with('-') {
+    let is_shell_safe = |c: char| c.is_ascii_alphanumeric() || "@._-".contains(c);
+    if name.chars().all(is_shell_safe) && !name.starts_with('-') {
         format!(" {name}")
     } else {
         format!("='{}'", name.replace('\'', r"'\''"))

@@ -37,9 +37,9 @@ impl PassphraseArgs {
         if path == Path::new(STDIO_PATH) {
             read(&mut std::io::stdin())?;
         } else {
-            let opened = std::fs::OpenOptions::new().read(true).open(path);
+            let open_result = std::fs::OpenOptions::new().read(true).open(path);
             let mut file =
-                opened.map_err(|error| UsageError::error(format!("{context}: {error}")))?;
+                open_result.map_err(|error| UsageError::error(format!("{context}: {error}")))?;
             read(&mut file)?;
         }
 

@@ -39,14 +39,14 @@ impl BackupSource {
         }
 
         let mut spool = tempfile::tempfile().context("can't store the data from standard input")?;
-        let copied = if is_stdin {
+        let copy_result = if is_stdin {
             io::copy(&mut io::stdin(), &mut spool)
         } else {
-            let opened = std::fs::OpenOptions::new().read(true).open(path);
-            opened.and_then(|mut pipe| io::copy(&mut pipe, &mut spool))
+            let open_result = std::fs::OpenOptions::new().read(true).open(path);
+            open_result.and_then(|mut pipe| io::copy(&mut pipe, &mut spool))
         };
         let temp_dir = std::env::temp_dir();
-        copied.with_context(|| {
+        copy_result.with_context(|| {
             format!("can't copy {} to {} (TMPDIR)", path.display(), temp_dir.display())
         })?;
 

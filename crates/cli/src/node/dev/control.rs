@@ -74,9 +74,9 @@ async fn read_line() -> Result<Option<String>> {
 async fn kill(cluster: &mut Cluster, address: &str) -> Result<()> {
     let endpoints = cluster.endpoints();
     let Some(index) = endpoints.iter().position(|endpoint| endpoint == address) else {
-        let known = endpoints.join(", ");
+        let known_endpoints = endpoints.join(", ");
         return Err(UsageError::error(format!(
-            "no node has the address {address}: use one of {known}"
+            "no node has the address {address}: use one of {known_endpoints}"
         )));
     };
 

@@ -44,8 +44,8 @@ impl ServiceManager {
     pub fn from_env() -> Self {
         let socket =
             std::env::var_os(SOCKET_ENV_VAR).filter(|name| !name.is_empty()).and_then(|name| {
-                let connected = connect(&name);
-                connected
+                let connect_result = connect(&name);
+                connect_result
                     .inspect_err(|error| warn!(%error, ?name, "can't use {SOCKET_ENV_VAR}"))
                     .ok()
             });
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn unready_node_is_reported_to_systemd_as_started_after_the_startup_timeout() {
+    async fn systemd_is_notified_when_the_startup_timeout_passes() {
         let (socket, manager) = UnixDatagram::pair().unwrap();
         manager.set_nonblocking(true).unwrap();
         let receive = || {

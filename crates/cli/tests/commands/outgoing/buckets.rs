@@ -10,19 +10,19 @@ use sha2::{Digest as _, Sha256};
 
 use super::storage::{MockS3, S3Fault, corrupt};
 use super::{Node, read_log, wait_until};
-use crate::{TEST_TIMEOUT, code, jeton, json, stderr_text};
+use crate::{TEST_TIMEOUT, exit_code, jeton, json, stderr_text};
 
 const AWS_CREDENTIALS: &str = "AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret";
 const BACKUP_TRIAL_METRIC: &str = "jeton_backup_trial_time_seconds ";
 
 /// Starts a node that takes a backup every second, and waits for the first one.
 async fn start_with_backups(dir: &Path, url: &str, keep: usize, variables: &str) -> Node {
-    let node = Node::start(dir, &flags(url, keep), variables).await;
+    let node = Node::start(dir, &backup_flags(url, keep), variables).await;
     node.wait_for_metric(BACKUP_TRIAL_METRIC).await;
     node
 }
 
-fn flags(url: &str, keep: usize) -> String {
+fn backup_flags(url: &str, keep: usize) -> String {
     format!(
         "--backup-to s3://bucket/nodes --backup-s3-endpoint {url} --backup-every-s 1 \
          --backup-keep {keep}"
@@ -31,8 +31,9 @@ fn flags(url: &str, keep: usize) -> String {
 
 /// Waits for `count` further requests that contain `text`.
 async fn wait_for_requests(storage: &Mutex<MockS3>, count: usize, text: &str) {
-    let before = storage.lock().count_requests(text);
-    wait_until(text, async || storage.lock().count_requests(text) >= before + count).await;
+    let initial_request_count = storage.lock().count_requests(text);
+    wait_until(text, async || storage.lock().count_requests(text) >= initial_request_count + count)
+        .await;
 }
 
 /// Returns the number of stored backups that pass verification.
@@ -71,7 +72,7 @@ async fn last_valid_backup_survives_faults_and_crashes() {
         // Crash the node in about a quarter of the rounds.
         if random[1] < 64 {
             node.kill().await;
-            node = Node::start(dir.path(), &flags(&url, 1), AWS_CREDENTIALS).await;
+            node = Node::start(dir.path(), &backup_flags(&url, 1), AWS_CREDENTIALS).await;
         }
         assert!(
             count_valid_backups(&storage, dir.path()) > 0,
@@ -112,7 +113,7 @@ async fn failed_backup_is_a_warning_and_having_no_valid_backup_is_critical() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_takes_a_new_backup_if_the_newest_one_has_an_older_backups_content() {
+async fn backup_overwritten_with_old_content_triggers_a_new_backup() {
     let (storage, url) = MockS3::start().await;
     let dir = tempfile::tempdir().unwrap();
     let node = start_with_backups(dir.path(), &url, 0, AWS_CREDENTIALS).await;
@@ -122,12 +123,12 @@ async fn node_takes_a_new_backup_if_the_newest_one_has_an_older_backups_content(
     node.kill().await;
 
     // Overwrite the newest backup with the content of the oldest.
-    let oldest = storage.lock().objects.values().next().unwrap().clone();
-    *storage.lock().objects.values_mut().next_back().unwrap() = oldest;
+    let oldest_backup = storage.lock().objects.values().next().unwrap().clone();
+    *storage.lock().objects.values_mut().next_back().unwrap() = oldest_backup;
 
-    let hourly = flags(&url, 0).replace("every-s 1", "every-s 3600");
+    let hourly_backup_flags = backup_flags(&url, 0).replace("every-s 1", "every-s 3600");
     let uploads = storage.lock().count_requests("PUT ");
-    Node::start(dir.path(), &hourly, AWS_CREDENTIALS)
+    Node::start(dir.path(), &hourly_backup_flags, AWS_CREDENTIALS)
         .await
         .wait_for_metric(BACKUP_TRIAL_METRIC)
         .await;
@@ -140,7 +141,7 @@ async fn node_takes_a_new_backup_if_the_newest_one_has_an_older_backups_content(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failure_to_delete_old_backups_is_reported_until_their_deletion_is_turned_off() {
+async fn failure_to_delete_old_backups_is_reported() {
     let (storage, url) = MockS3::start().await;
     let dir = tempfile::tempdir().unwrap();
     storage.lock().fault = Some(S3Fault::Refuses("DELETE"));
@@ -150,8 +151,8 @@ async fn failure_to_delete_old_backups_is_reported_until_their_deletion_is_turne
 
     // After a restart, the node must still report that it can't delete old backups, even though no
     // new backup is due.
-    let hourly = flags(&url, 2).replace("every-s 1", "every-s 3600");
-    let node = Node::start(dir.path(), &hourly, AWS_CREDENTIALS).await;
+    let hourly_backup_flags = backup_flags(&url, 2).replace("every-s 1", "every-s 3600");
+    let node = Node::start(dir.path(), &hourly_backup_flags, AWS_CREDENTIALS).await;
     node.wait_for_problems(&["backup_not_deleted"]).await;
     node.kill().await;
 
@@ -171,28 +172,30 @@ async fn old_backups_are_deleted_even_while_new_uploads_fail() {
     node.wait_for_problems(&["backup_failed"]).await;
     node.kill().await;
 
-    let _node = Node::start(dir.path(), &flags(&url, 1), AWS_CREDENTIALS).await;
+    let _node = Node::start(dir.path(), &backup_flags(&url, 1), AWS_CREDENTIALS).await;
     wait_until("old backups are deleted", async || storage.lock().objects.len() == 1).await;
     assert_eq!(count_valid_backups(&storage, dir.path()), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_picks_up_renewed_aws_credentials_from_sts_or_a_credentials_file() {
-    let role = "AWS_WEB_IDENTITY_TOKEN_FILE=secret AWS_ROLE_ARN=role AWS_ENDPOINT_URL_STS=URL/sts";
+    let role_variables =
+        "AWS_WEB_IDENTITY_TOKEN_FILE=secret AWS_ROLE_ARN=role AWS_ENDPOINT_URL_STS=URL/sts";
     let file = "AWS_SHARED_CREDENTIALS_FILE=secret AWS_PROFILE=jeton";
     let profiles = "\u{feff}[default]\r\naws_access_key_id=other\r\n[jeton]\r\n\
                     aws_access_key_id = ID\r\naws_secret_access_key = s\r\n";
-    for (variables, content) in [(role, "ID"), (file, profiles)] {
+    for (variables, content) in [(role_variables, "ID"), (file, profiles)] {
         let (storage, url) = MockS3::start().await;
         let dir = tempfile::tempdir().unwrap();
-        let renew = |id| std::fs::write(dir.path().join("secret"), content.replace("ID", id));
+        let renew_credentials =
+            |id| std::fs::write(dir.path().join("secret"), content.replace("ID", id));
 
-        renew("first").unwrap();
+        renew_credentials("first").unwrap();
         let variables = variables.replace("=URL", &format!("={url}")) + " AWS_REGION=eu-west-3";
         let _node = start_with_backups(dir.path(), &url, 1, &variables).await;
         assert!(storage.lock().count_requests("Credential=first/") > 0);
 
-        renew("second").unwrap();
+        renew_credentials("second").unwrap();
         wait_for_requests(&storage, 1, "Credential=second/").await;
         assert!(storage.lock().count_requests("/eu-west-3/s3/") > 0);
     }
@@ -203,7 +206,7 @@ async fn a_large_backup_is_uploaded_in_parts_through_the_proxy() {
     let (storage, url) = MockS3::start().await;
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(dir.path(), "", "").await;
-    assert_eq!(code(&jeton("tenant create acme", &node.address).await), 0);
+    assert_eq!(exit_code(&jeton("tenant create acme", &node.address).await), 0);
     let client = Client::connect(Config::new([&*node.address])).await.unwrap();
 
     // Store 9 MB of incompressible data, which needs more than one upload part.
@@ -255,11 +258,11 @@ async fn new_encryption_key_triggers_a_backup_and_a_missing_old_key_is_reported(
     files.sort();
     assert_eq!(files.len(), 2, "expected one backup per key, and none from the last start");
 
-    let verify = |file: usize, key| {
+    let verify_command = |file: usize, key| {
         format!("backup verify {} --encryption-keys file:{root}/{key}", files[file].display())
     };
-    assert_eq!(code(&jeton(&verify(1, "new"), "").await), 0);
-    let id = json(&verify(0, "old"), "").await.0["key_id"].as_str().unwrap().to_owned();
-    let refused = stderr_text(&jeton(&verify(0, "new"), "").await);
-    assert!(refused.contains(&id) && report.contains(&id), "{id}: {refused} {report}");
+    assert_eq!(exit_code(&jeton(&verify_command(1, "new"), "").await), 0);
+    let id = json(&verify_command(0, "old"), "").await.0["key_id"].as_str().unwrap().to_owned();
+    let error_text = stderr_text(&jeton(&verify_command(0, "new"), "").await);
+    assert!(error_text.contains(&id) && report.contains(&id), "{id}: {error_text} {report}");
 }

@@ -43,7 +43,7 @@ async fn caller_with_a_revoked_certificate_gets_an_error_that_names_the_cause() 
 }
 
 #[tokio::test]
-async fn an_unchecked_redis_password_and_a_misspelt_redis_user_are_reported() {
+async fn redis_authentication_mistakes_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(dir.path(), "", "").await;
     assert_eq!(node.wait_for_problems(&[]).await["unprotected"], serde_json::json!([]));

@@ -6,62 +6,67 @@ use crate::{jeton, json, stderr_text};
 const REDIS_GET_REQUEST: &str = "*2\r\n$3\r\nGET\r\n$1\r\na\r\n*1\r\n$4\r\nQUIT\r\n";
 
 #[tokio::test]
-async fn newer_cluster_stops_serving_after_discovering_older_cluster() {
+async fn newer_of_two_clusters_stops_serving_when_they_meet() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let older = Node::start(dirs[0].path(), "", "").await;
-    let younger = Node::start(dirs[1].path(), "", "").await;
-    for node in [&older, &younger] {
+    let older_cluster_node = Node::start(dirs[0].path(), "", "").await;
+    let newer_cluster_node = Node::start(dirs[1].path(), "", "").await;
+    for node in [&older_cluster_node, &newer_cluster_node] {
         json("tenant create default", &node.address).await;
     }
 
     // A request whose header names another cluster is rejected.
     let request = "POST /v1/none HTTP/1.1\r\nHost: node\r\nJeton-Cluster: 00\r\n\
                    Connection: close\r\n\r\n";
-    assert!(younger.send(request).await.contains("OTHER_CLUSTER"));
+    assert!(newer_cluster_node.send(request).await.contains("OTHER_CLUSTER"));
 
     // Restart the newer cluster's node with `--join`, so that it discovers the older cluster.
-    younger.kill().await;
-    let flags = format!("--bootstrap-expect 0 --join {}", older.peer);
-    let younger = Node::start(dirs[1].path(), &flags, "").await;
+    newer_cluster_node.kill().await;
+    let flags = format!("--bootstrap-expect 0 --join {}", older_cluster_node.peer);
+    let newer_cluster_node = Node::start(dirs[1].path(), &flags, "").await;
     wait_until("the newer cluster stops serving", async || {
-        younger.send(REDIS_GET_REQUEST).await.starts_with("-CLUSTERDOWN")
+        newer_cluster_node.send(REDIS_GET_REQUEST).await.starts_with("-CLUSTERDOWN")
     })
     .await;
 
-    let refused = stderr_text(&jeton("revoke --subject ann --timeout 3s", &younger.address).await);
-    assert!(refused.contains("an older cluster"), "{refused}");
-    let (status, _) = json("cluster status", &younger.address).await;
-    assert!(status.to_string().contains(&younger.peer), "{status}");
+    let error_text =
+        stderr_text(&jeton("revoke --subject ann --timeout 3s", &newer_cluster_node.address).await);
+    assert!(error_text.contains("an older cluster"), "{error_text}");
+    let (status, _) = json("cluster status", &newer_cluster_node.address).await;
+    assert!(status.to_string().contains(&newer_cluster_node.peer), "{status}");
 
     // A client that knows both addresses must always write to the older cluster.
     for _ in 0..4 {
-        let both = format!("{},{}", younger.address, older.address);
-        json("token create --subject ann --client web", &both).await;
+        let both_endpoints =
+            format!("{},{}", newer_cluster_node.address, older_cluster_node.address);
+        json("token create --subject ann --client web", &both_endpoints).await;
     }
-    assert_eq!(json("token count --subject ann", &older.address).await.0["families"], 4);
+    assert_eq!(
+        json("token count --subject ann", &older_cluster_node.address).await.0["families"],
+        4
+    );
 }
 
 #[tokio::test]
-async fn newer_cluster_with_logins_serves_reads_until_older_cluster_has_logins() {
+async fn newer_of_two_clusters_serves_reads_while_only_it_has_logins() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     // Start two separate clusters of one node each. `stray_node` is the older cluster and stays
     // without logins for now. `production_node` is the newer cluster and gets logins.
-    let stray = Node::start(dirs[0].path(), "", "").await;
-    let real = Node::start(dirs[1].path(), "", "").await;
-    for node in [&stray, &real] {
+    let stray_node = Node::start(dirs[0].path(), "", "").await;
+    let production_node = Node::start(dirs[1].path(), "", "").await;
+    for node in [&stray_node, &production_node] {
         json("tenant create default", &node.address).await;
     }
-    json("token create --subject ann --client web", &real.address).await;
-    json("oauth-client set web --tenant default --public", &real.address).await;
-    json("tenant rotate-key default", &real.address).await;
-    let token = json("token create --subject eve --client web", &real.address).await.0;
+    json("token create --subject ann --client web", &production_node.address).await;
+    json("oauth-client set web --tenant default --public", &production_node.address).await;
+    json("tenant rotate-key default", &production_node.address).await;
+    let token = json("token create --subject eve --client web", &production_node.address).await.0;
 
     // After it discovers the empty older cluster, the newer cluster still serves reads.
-    real.kill().await;
-    let flags = format!("--bootstrap-expect 0 --join {}", stray.peer);
-    let real = Node::start(dirs[1].path(), &flags, "").await;
-    real.wait_for_problems(&["older_cluster"]).await;
-    assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);
+    production_node.kill().await;
+    let flags = format!("--bootstrap-expect 0 --join {}", stray_node.peer);
+    let production_node = Node::start(dirs[1].path(), &flags, "").await;
+    production_node.wait_for_problems(&["older_cluster"]).await;
+    assert_eq!(json("token count --subject ann", &production_node.address).await.0["families"], 1);
 
     // While the newer cluster knows of the older cluster, it must reject every write that could be
     // a logout. Such a logout would take effect in only one of the two clusters.
@@ -69,7 +74,7 @@ async fn newer_cluster_with_logins_serves_reads_until_older_cluster_has_logins()
         let args: Vec<_> =
             command.split(' ').map(|arg| format!("${}\r\n{arg}\r\n", arg.len())).collect();
         let request = format!("*{}\r\n{}*1\r\n$4\r\nQUIT\r\n", args.len(), args.concat());
-        let reply = real.send(&request).await;
+        let reply = production_node.send(&request).await;
         assert!(reply.starts_with('-') && reply.contains("an older cluster"), "{command}: {reply}");
     }
 
@@ -79,7 +84,7 @@ async fn newer_cluster_with_logins_serves_reads_until_older_cluster_has_logins()
          Content-Type: application/x-www-form-urlencoded\r\n\r\n{form}",
         form.len()
     );
-    let response = real.send(&request).await;
+    let response = production_node.send(&request).await;
     assert!(response.starts_with("HTTP/1.1 503"), "{response}");
 
     for command in [
@@ -87,14 +92,14 @@ async fn newer_cluster_with_logins_serves_reads_until_older_cluster_has_logins()
         "oauth-client set web --tenant default --public",
         "tenant compromise-key default 1",
     ] {
-        let refused = stderr_text(&jeton(command, &real.address).await);
-        assert!(refused.contains("only one of two clusters"), "{command}: {refused}");
+        let error_text = stderr_text(&jeton(command, &production_node.address).await);
+        assert!(error_text.contains("only one of two clusters"), "{command}: {error_text}");
     }
 
     // Once both clusters contain logins, the newer cluster stops serving even reads.
-    json("token create --subject bob --client web", &stray.address).await;
+    json("token create --subject bob --client web", &stray_node.address).await;
     wait_until("the newer cluster stops serving", async || {
-        real.send(REDIS_GET_REQUEST).await.starts_with("-CLUSTERDOWN")
+        production_node.send(REDIS_GET_REQUEST).await.starts_with("-CLUSTERDOWN")
     })
     .await;
     let file = dirs[1].path().join("data/YIELDED");
@@ -102,17 +107,19 @@ async fn newer_cluster_with_logins_serves_reads_until_older_cluster_has_logins()
 
     // The node has recorded the older cluster in a file. Because of that file, the node still
     // refuses requests after a restart, even though the older cluster is down.
-    stray.kill().await;
-    real.kill().await;
-    let real = Node::start(dirs[1].path(), "", "").await;
-    let report = real.wait_for_problems(&["older_cluster"]).await;
-    assert!(real.send(REDIS_GET_REQUEST).await.starts_with("-CLUSTERDOWN"));
-    let older = std::fs::read_to_string(&file).unwrap();
-    assert!(report.to_string().contains(older.trim()), "{report}");
+    stray_node.kill().await;
+    production_node.kill().await;
+    let production_node = Node::start(dirs[1].path(), "", "").await;
+    let report = production_node.wait_for_problems(&["older_cluster"]).await;
+    assert!(production_node.send(REDIS_GET_REQUEST).await.starts_with("-CLUSTERDOWN"));
+    let other_clusters_value = std::fs::read_to_string(&file).unwrap();
+    assert!(report.to_string().contains(other_clusters_value.trim()), "{report}");
 
     // The node serves requests again once the operator marks the older cluster as unrelated, by
     // listing it in `JETON_OTHER_CLUSTERS`.
-    real.kill().await;
-    let real = Node::start(dirs[1].path(), "", &format!("JETON_OTHER_CLUSTERS={older}")).await;
-    assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);
+    production_node.kill().await;
+    let production_node =
+        Node::start(dirs[1].path(), "", &format!("JETON_OTHER_CLUSTERS={other_clusters_value}"))
+            .await;
+    assert_eq!(json("token count --subject ann", &production_node.address).await.0["families"], 1);
 }

@@ -43,7 +43,7 @@ pub struct MockS3 {
     /// The method, the target and the header `Authorization` of each request.
     pub requests: Vec<String>,
     /// The concatenated parts of the multipart upload in progress.
-    parts: Vec<u8>,
+    multipart_bytes: Vec<u8>,
 }
 
 impl MockS3 {
@@ -52,11 +52,11 @@ impl MockS3 {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let storage = Arc::<Mutex<Self>>::default();
-        let shared = Arc::clone(&storage);
+        let shared_storage = Arc::clone(&storage);
 
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let storage = Arc::clone(&shared);
+                let storage = Arc::clone(&shared_storage);
                 let service = service_fn(move |request| serve(Arc::clone(&storage), request));
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
             }
@@ -70,8 +70,8 @@ impl MockS3 {
     }
 
     fn respond(&mut self, head: &Parts, body: Vec<u8>) -> (u16, Vec<u8>) {
-        let header = |name| head.headers.get(name).map_or("", |value| value.to_str().unwrap());
-        self.requests.push(format!("{} {} {}", head.method, head.uri, header("authorization")));
+        let get_header = |name| head.headers.get(name).map_or("", |value| value.to_str().unwrap());
+        self.requests.push(format!("{} {} {}", head.method, head.uri, get_header("authorization")));
 
         let query = percent_decode_str(head.uri.query().unwrap_or_default()).decode_utf8_lossy();
         let query: BTreeMap<_, _> =
@@ -80,7 +80,9 @@ impl MockS3 {
         let error = |status, code| (status, format!("<Error><Code>{code}</Code></Error>").into());
 
         match (head.method.as_str(), self.fault) {
-            _ if head.uri.path() == "/sts" => (200, credentials(query["WebIdentityToken"])),
+            _ if head.uri.path() == "/sts" => {
+                (200, credentials_response(query["WebIdentityToken"]))
+            }
             (method, Some(S3Fault::Refuses(refused))) if refused == method => {
                 error(403, "AccessDenied")
             }
@@ -93,18 +95,19 @@ impl MockS3 {
                 None => error(404, "NoSuchKey"),
             },
             ("PUT", _)
-                if header("x-amz-checksum-sha256") != STANDARD.encode(Sha256::digest(&body)) =>
+                if get_header("x-amz-checksum-sha256")
+                    != STANDARD.encode(Sha256::digest(&body)) =>
             {
                 error(400, "BadDigest")
             }
             ("PUT", _) if query.contains_key("partNumber") => {
-                self.parts.extend(body);
+                self.multipart_bytes.extend(body);
                 (200, Vec::new())
             }
             ("PUT", _) => self.store(key, body),
             ("POST", _) if query.contains_key("uploadId") => {
-                let assembled = std::mem::take(&mut self.parts);
-                self.store(key, assembled)
+                let assembled_object = std::mem::take(&mut self.multipart_bytes);
+                self.store(key, assembled_object)
             }
             ("POST", _) => (200, "<Result><UploadId>1</UploadId></Result>".into()),
             _ => {
@@ -115,32 +118,34 @@ impl MockS3 {
     }
 
     fn store(&mut self, key: String, object: Vec<u8>) -> (u16, Vec<u8>) {
-        let stored = match self.fault {
+        let stored_object = match self.fault {
             Some(S3Fault::CorruptsUploads) => Some(corrupt(object)),
             Some(S3Fault::TruncatesUploads) => Some(object[..object.len() / 2].to_vec()),
             Some(S3Fault::LosesUploads) => None,
             Some(S3Fault::StoresStaleObject) => self.objects.values().next().cloned(),
             _ => Some(object),
         };
-        self.objects.extend(stored.map(|object| (key, object)));
+        self.objects.extend(stored_object.map(|object| (key, object)));
         (200, "<Result><ETag>1</ETag></Result>".into())
     }
 
     fn list(&self, query: &BTreeMap<&str, &str>) -> String {
-        let after = query.get("continuation-token").copied().unwrap_or_default();
-        let matching = self.objects.keys().filter(|key| key.starts_with(query["prefix"]));
-        let remaining: Vec<_> = matching.filter(|key| key.as_str() > after).collect();
+        let continuation_token = query.get("continuation-token").copied().unwrap_or_default();
+        let matching_keys = self.objects.keys().filter(|key| key.starts_with(query["prefix"]));
+        let remaining_keys: Vec<_> =
+            matching_keys.filter(|key| key.as_str() > continuation_token).collect();
 
         let mut page = String::new();
-        for key in remaining.iter().take(2) {
+        for key in remaining_keys.iter().take(2) {
             page += &format!(
                 "<Contents><Key>{key}</Key><Size>{}</Size>\
                  <LastModified>2020-01-02T03:04:05Z</LastModified></Contents>",
                 self.objects[*key].len()
             );
         }
-        if remaining.len() > 2 {
-            page += &format!("<NextContinuationToken>{}</NextContinuationToken>", remaining[1]);
+        if remaining_keys.len() > 2 {
+            page +=
+                &format!("<NextContinuationToken>{}</NextContinuationToken>", remaining_keys[1]);
         }
 
         let namespace = "http://doc.s3.amazonaws.com/2006-03-01";
@@ -166,7 +171,7 @@ async fn serve(
 
 /// Returns a response of the AWS Security Token Service (STS), with `token` as the access key id.
 /// The credentials have already expired, which forces the node to fetch new credentials.
-fn credentials(token: &str) -> Vec<u8> {
+fn credentials_response(token: &str) -> Vec<u8> {
     let xml = format!(
         "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>{token}</AccessKeyId>\
          <SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken>\

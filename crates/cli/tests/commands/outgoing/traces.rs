@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::protections::certificates;
 use super::{Node, read_log, wait_until};
-use crate::{TEST_TIMEOUT, code, jeton};
+use crate::{TEST_TIMEOUT, exit_code, jeton};
 
 /// Acts as a proxy that requires a password, and accepts a tunnel to `collector`.
 async fn accept_tunnel(proxy: &TcpListener, collector: &str) -> TcpStream {
@@ -28,7 +28,7 @@ async fn accept_tunnel(proxy: &TcpListener, collector: &str) -> TcpStream {
 
 /// Sends a request with a sampled `traceparent` header, so that the node records spans.
 async fn send_traced_request(node: &Node) {
-    assert_eq!(code(&jeton("tenant create acme", &node.address).await), 0);
+    assert_eq!(exit_code(&jeton("tenant create acme", &node.address).await), 0);
 
     let body = r#"{"tenant":"acme","session":"s","subject":"alice"}"#;
     let request = format!(
@@ -43,7 +43,7 @@ async fn send_traced_request(node: &Node) {
 }
 
 #[tokio::test]
-async fn span_export_uses_otel_variables_retries_and_counts_lost_spans() {
+async fn spans_are_exported_as_the_otel_variables_specify() {
     let dir = certificates().await;
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let [certificate, key] = ["node/cert.pem", "node/key.pem"].map(|file| dir.path().join(file));
@@ -72,8 +72,8 @@ async fn span_export_uses_otel_variables_retries_and_counts_lost_spans() {
 
         let host = format!("host: {collector}");
         // This is `me:hush1` in Base64, in lowercase like all of `call.head`.
-        let basic = "authorization: basic bwu6ahvzade=";
-        for line in ["post /hush2/v1/traces ", &host, basic, "x-key: hush3"] {
+        let basic_auth_header = "authorization: basic bwu6ahvzade=";
+        for line in ["post /hush2/v1/traces ", &host, basic_auth_header, "x-key: hush3"] {
             assert!(call.head.contains(line), "{line} is not in {}", call.head);
         }
         for value in ["logins", "a test", "CreateSession"] {

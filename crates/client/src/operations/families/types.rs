@@ -35,8 +35,8 @@ impl NewFamily {
     /// Describes a family for the authorization that `subject` gave to `client`.
     pub fn new(subject: impl IntoId<SubjectId>, client: impl IntoId<ClientId>) -> Self {
         let mut validator = Validator::default();
-        let subject = validator.required("subject", subject);
-        let client = validator.required("client", client);
+        let subject = validator.validate_required_id("subject", subject);
+        let client = validator.validate_required_id("client", client);
         // The all-zero family id and token digest are placeholders. `into_command` fills in the
         // real values.
         let family = FamilyId([0; 16]);
@@ -154,7 +154,7 @@ impl RotateContext {
     /// Creates the context for the OAuth client that presents the token.
     pub fn new(client: impl IntoId<ClientId>) -> Self {
         let mut validator = Validator::default();
-        let client = validator.required("client", client);
+        let client = validator.validate_required_id("client", client);
         Self {
             validator,
             client,

@@ -30,8 +30,8 @@ pub fn digest(key: impl AsRef<[u8]>) -> KeyDigest {
 }
 
 fn truncate_digest(bytes: &[u8]) -> KeyDigest {
-    let half = bytes.first_chunk::<16>().expect("a SHA-256 has 32 bytes");
-    KeyDigest(*half)
+    let truncated_hash = bytes.first_chunk::<16>().expect("a SHA-256 has 32 bytes");
+    KeyDigest(*truncated_hash)
 }
 
 /// A secret that all of your authorization servers share, and that the cluster never receives. It
@@ -84,7 +84,7 @@ impl NewRecord {
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
         let mut validator = Validator::default();
         let put = PutRecord {
-            kind: validator.required("kind", kind),
+            kind: validator.validate_required_id("kind", kind),
             key,
             when: PutWhen::Always,
             value: Bytes::new(),
@@ -203,7 +203,7 @@ impl RecordUpdate {
     /// restarts the record's idle lifetime.
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
         let mut validator = Validator::default();
-        let update = UpdateRecord::touch(validator.required("kind", kind), key);
+        let update = UpdateRecord::touch(validator.validate_required_id("kind", kind), key);
         Self { validator, update, request: None }
     }
 
@@ -262,7 +262,7 @@ impl Consumption {
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
         let mut validator = Validator::default();
         let consume = Consume {
-            kind: validator.required("kind", kind),
+            kind: validator.validate_required_id("kind", kind),
             key,
             preconditions: Vec::new(),
             guesser: None,

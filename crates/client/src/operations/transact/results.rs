@@ -81,10 +81,10 @@ fn decode_step(
 ) -> Result<Performed, Error> {
     Ok(match (context, response) {
         (ResponseContext::Family(family, secret), PartAnswer::CreateFamily(outcome)) => {
-            let first = Issued::from_creation(family, outcome, |token, position| {
+            let first_token = Issued::from_creation(family, outcome, |token, position| {
                 Issued::new(tenant.id(), secret, token, position)
             });
-            Performed::FamilyCreated(Box::new(first?))
+            Performed::FamilyCreated(Box::new(first_token?))
         }
         (ResponseContext::OpaqueFamily(family, first), PartAnswer::CreateFamily(outcome)) => {
             let issued = Issued::from_creation(family, outcome, |token, position| {

@@ -90,8 +90,8 @@ impl Step {
         key: KeyDigest,
         version: Option<u64>,
     ) -> Self {
-        let delete = |kind| DeleteRecord { kind, key, version, created: None };
-        Self::plain(validate_id("kind", kind).map(delete).map(Part::DeleteRecord))
+        let build_delete_command = |kind| DeleteRecord { kind, key, version, created: None };
+        Self::plain(validate_id("kind", kind).map(build_delete_command).map(Part::DeleteRecord))
     }
 
     /// Deletes a record only if it was created at the position `created`. A newer record with the
@@ -101,8 +101,9 @@ impl Step {
         key: KeyDigest,
         created: Position,
     ) -> Self {
-        let delete = |kind| DeleteRecord { kind, key, version: None, created: Some(created) };
-        Self::plain(validate_id("kind", kind).map(delete).map(Part::DeleteRecord))
+        let build_delete_command =
+            |kind| DeleteRecord { kind, key, version: None, created: Some(created) };
+        Self::plain(validate_id("kind", kind).map(build_delete_command).map(Part::DeleteRecord))
     }
 
     /// Deletes all records that had the index key `index` before the transaction. This step must
@@ -229,8 +230,8 @@ impl Step {
 
     /// Ends a session and everything bound to it.
     pub fn end_session(session: impl IntoId<SessionId>, reason: Option<&str>) -> Self {
-        let end = |session| EndSession { session, reason: reason.map(Into::into) };
-        Self::plain(validate_id("session", session).map(end).map(Part::EndSession))
+        let build_end_command = |session| EndSession { session, reason: reason.map(Into::into) };
+        Self::plain(validate_id("session", session).map(build_end_command).map(Part::EndSession))
     }
 
     /// Builds the step's command, and generates the token secrets that it needs.
@@ -250,13 +251,13 @@ impl Step {
                 PreparedStep { part: create.into(), mac: None, response_context }
             }
             StepKind::Rotate(token, context) => {
-                let prepared = tenant.prepare_native_rotation(&token, *context)?;
-                let part = Part::Rotate(Box::new(prepared.rotate));
-                let mac = Some(prepared.mac);
+                let prepared_rotation = tenant.prepare_native_rotation(&token, *context)?;
+                let part = Part::Rotate(Box::new(prepared_rotation.rotate));
+                let mac = Some(prepared_rotation.mac);
                 PreparedStep {
                     part,
                     mac,
-                    response_context: ResponseContext::Rotation(prepared.parts),
+                    response_context: ResponseContext::Rotation(prepared_rotation.parts),
                 }
             }
             StepKind::RotateOpaque(token, successor, context) => {

@@ -21,15 +21,15 @@ type OutcomeCounts = BTreeMap<&'static str, usize>;
 
 struct Scenario {
     seed: u64,
-    draws: u64,
+    random_draw_count: u64,
     history: History,
     access_ttl: DurationMs,
 }
 
 impl Scenario {
     fn random_below(&mut self, bound: u64) -> u64 {
-        self.draws += 1;
-        xxh3_64_with_seed(&self.draws.to_le_bytes(), self.seed) % bound
+        self.random_draw_count += 1;
+        xxh3_64_with_seed(&self.random_draw_count.to_le_bytes(), self.seed) % bound
     }
 
     fn apply(&mut self, operation: Operation) {
@@ -99,8 +99,8 @@ impl Scenario {
 
     /// Runs one batch of a revocation's sweep. Returns `false` if no sweep was due.
     fn sweep(&mut self) -> bool {
-        let due = read::next_revocation_sweep(&self.history.tables, None).unwrap();
-        let Some(read::DueSweep { tenant, revocation, .. }) = due else { return false };
+        let due_sweep = read::next_revocation_sweep(&self.history.tables, None).unwrap();
+        let Some(read::DueSweep { tenant, revocation, .. }) = due_sweep else { return false };
         let rows_max = 1 + self.random_below(80) as u32;
         self.apply(Operation::SweepRevocation(SweepRevocation { tenant, revocation, rows_max }));
         true
@@ -161,9 +161,9 @@ impl Scenario {
 
 /// A view that reads the revocation feed directly from the state machine, as a node would send it.
 struct SimulatedView {
-    marks: RevocationIndex,
+    revocation_index: RevocationIndex,
     position: Position,
-    horizon: HorizonCursor,
+    history_start_cursor: HorizonCursor,
 }
 
 impl SimulatedView {
@@ -175,8 +175,12 @@ impl SimulatedView {
             let (part, is_last) = snapshot.next_part(&history.tables, meta, &tenant(), 64).unwrap();
             entries.extend(part.into_iter().map(wire_round_trip));
             if is_last {
-                let marks = RevocationIndex::from_snapshot(7, &entries);
-                return Self { marks, position: meta.position, horizon: HorizonCursor::default() };
+                let revocation_index = RevocationIndex::from_snapshot(7, &entries);
+                return Self {
+                    revocation_index,
+                    position: meta.position,
+                    history_start_cursor: HorizonCursor::default(),
+                };
             }
         }
     }
@@ -185,17 +189,18 @@ impl SimulatedView {
     fn receive_heartbeat(&mut self, history: &History) {
         let meta = history.machine.meta();
         for entry in feed::entries(&history.tables, &tenant(), self.position, 10_000).unwrap() {
-            if let Some(grown) = self.marks.apply(&wire_round_trip(entry)) {
-                self.marks = grown;
+            if let Some(grown) = self.revocation_index.apply(&wire_round_trip(entry)) {
+                self.revocation_index = grown;
             }
         }
         self.position = meta.position;
 
         let now = FeedClock::load(&history.tables, meta).unwrap().confirmed_now();
-        let horizon = self.horizon.advance(&history.tables, meta, &tenant(), now).unwrap();
-        self.marks.set_horizon(horizon, UnixMs(0));
-        if let Some(pruned) = self.marks.prune(now) {
-            self.marks = pruned;
+        let history_start =
+            self.history_start_cursor.advance(&history.tables, meta, &tenant(), now).unwrap();
+        self.revocation_index.set_horizon(history_start, UnixMs(0));
+        if let Some(pruned) = self.revocation_index.prune(now) {
+            self.revocation_index = pruned;
         }
     }
 
@@ -207,20 +212,22 @@ impl SimulatedView {
         let claims = [claims];
         let cluster = read::check_access(&history.tables, now, &tenant(), &claims).unwrap()[0];
         let claims = claims[0].as_claims();
-        let Ok(view) = access::check_claims(&self.marks, &claims);
+        let Ok(view_verdict) = access::check_claims(&self.revocation_index, &claims);
 
-        match (view, cluster) {
+        match (view_verdict, cluster) {
             (Access::Denied(_), Access::Denied(_)) => "denied",
             (Access::Denied(_), Access::Active) if token.expires_at <= now => "expired",
             // If one ancestor family has expired, the cluster may overlook the suspension of
             // another ancestor, whereas the view still denies the token.
             (Access::Denied(_), Access::Active) if has_ended(history, claims.family) => "expired",
-            (Access::Active, _) if !self.marks.covers(&claims) => {
+            (Access::Active, _) if !self.revocation_index.covers(&claims) => {
                 assert!(token.expires_at <= now, "seed {seed}: {claims:?} predates the history");
                 if cluster == Access::Active { "expired" } else { "revoked, then pruned" }
             }
             (Access::Active, Access::Active) => "active",
-            _ => panic!("seed {seed}: {claims:?}: the view has {view:?}, the cluster {cluster:?}"),
+            _ => panic!(
+                "seed {seed}: {claims:?}: the view has {view_verdict:?}, the cluster {cluster:?}"
+            ),
         }
     }
 }
@@ -233,15 +240,15 @@ fn has_ended(history: &History, family: Option<FamilyId>) -> bool {
 
 fn run(seed: u64, coverage: &mut OutcomeCounts) {
     let access_ttl = DurationMs::from_secs(120);
-    let mut scenario = Scenario { seed, draws: 0, history: History::new(), access_ttl };
-    let mut suspended = Vec::new();
+    let mut scenario = Scenario { seed, random_draw_count: 0, history: History::new(), access_ttl };
+    let mut suspended_targets = Vec::new();
     scenario.apply(scenario.ttl_change());
     scenario.apply(Operation::RaiseLevel(Level::RELEASE_0_3));
     let mut view = SimulatedView::load(&scenario.history);
 
     // For some seeds, write part of the history before the upgrade to the newest level.
     if seed % 3 == 1 {
-        (0..20).for_each(|_| scenario.step(&mut suspended));
+        (0..20).for_each(|_| scenario.step(&mut suspended_targets));
     }
     scenario.apply(Operation::RaiseLevel(Level::KNOWN));
     while scenario.sweep() {}
@@ -250,7 +257,7 @@ fn run(seed: u64, coverage: &mut OutcomeCounts) {
         if seed % 8 == 2 && step == 12 {
             scenario.exchange_many();
         }
-        scenario.step(&mut suspended);
+        scenario.step(&mut suspended_targets);
         while scenario.random_below(2) == 0 && scenario.sweep() {}
         view.receive_heartbeat(&scenario.history);
 

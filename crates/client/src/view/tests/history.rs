@@ -97,7 +97,7 @@ impl Replies for CollectedReplies {
 /// The committed entries of a test, with the resulting state, events and tokens.
 #[derive(Default)]
 pub(super) struct History {
-    pub(super) committed: Vec<Entry>,
+    pub(super) committed_entries: Vec<Entry>,
     /// The events that every watcher must receive, in order. They are derived from the commands'
     /// replies, so they are independent of the revocation feed that is being tested.
     pub(super) expected_events: Vec<(Position, Change)>,
@@ -109,7 +109,7 @@ pub(super) struct History {
     sessions: Vec<Session>,
     families: Vec<Family>,
     /// Revoked access tokens, and until when they are denied.
-    denied: BTreeMap<(Jti, ClientId), UnixMs>,
+    denied_access_tokens: BTreeMap<(Jti, ClientId), UnixMs>,
     id_counter: u64,
 }
 
@@ -153,13 +153,13 @@ impl History {
         });
 
         let commands = commands.collect();
-        let stamp = START_TIME.plus(self.elapsed);
-        let entry = Entry { stamp, lease_advance: DurationMs(0), commands };
+        let timestamp = START_TIME.plus(self.elapsed);
+        let entry = Entry { stamp: timestamp, lease_advance: DurationMs(0), commands };
 
-        let index = LogIndex(self.committed.len() as u64 + 1);
+        let index = LogIndex(self.committed_entries.len() as u64 + 1);
         let mut replies = CollectedReplies::default();
         self.machine.apply(&mut self.tables, index, &entry, &mut replies).unwrap();
-        self.committed.push(entry);
+        self.committed_entries.push(entry);
         replies.0
     }
 
@@ -320,9 +320,9 @@ impl History {
                 return self.issue_for_session(session, reply);
             }
             (Operation::CreateFamily(command), Ok(Done::FamilyCreated(created))) => {
-                let evicted = created.evicted.iter();
-                let revocations =
-                    evicted.map(|family| family_revoked(*family, RevocationCause::Evicted));
+                let evicted_families = created.evicted.iter();
+                let revocations = evicted_families
+                    .map(|family| family_revoked(*family, RevocationCause::Evicted));
                 self.expected_events.extend(revocations.map(|change| (reply.position, change)));
 
                 self.families.push(Family {
@@ -371,14 +371,14 @@ impl History {
                 // Revoking a token again produces a new event only if it extends the time for which
                 // the token is denied.
                 let existing_denial = self
-                    .denied
+                    .denied_access_tokens
                     .get(&token_key)
                     .filter(|existing_denial| denied_until <= **existing_denial);
                 if existing_denial.is_some() {
                     return;
                 }
 
-                self.denied.insert(token_key.clone(), denied_until);
+                self.denied_access_tokens.insert(token_key.clone(), denied_until);
                 Change::AccessTokenRevoked { jti: token_key.0, client: token_key.1 }
             }
             (Operation::Suspend(command), Ok(Done::Suspended { already: false })) => {

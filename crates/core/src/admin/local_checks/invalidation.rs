@@ -22,7 +22,7 @@ pub fn invalidation_position(
     reply: &Reply,
     is_local: IsKindCheckedLocally<'_>,
 ) -> Option<Position> {
-    let invalidates = match operation.classify().1 {
+    let invalidates_local_checks = match operation.classify().1 {
         LocalImpact::Never => false,
         LocalImpact::Always => true,
         LocalImpact::Records(kind) => {
@@ -33,7 +33,7 @@ pub fn invalidation_position(
         }
         LocalImpact::ByReply => return position_from_reply(operation, reply, is_local),
     };
-    invalidates.then_some(reply.position)
+    invalidates_local_checks.then_some(reply.position)
 }
 
 /// Implements [`invalidation_position`] for operations whose effect depends on their outcome.
@@ -51,7 +51,7 @@ fn position_from_reply(
         is_local(&code.kind) || is_replay && code.revoke_on_replay
     };
 
-    let invalidates = match operation {
+    let invalidates_local_checks = match operation {
         Operation::Rotate(_) => match outcome {
             // An earlier attempt of this request may have revoked the family because of token
             // reuse. So delay this reply, too, until all nodes have applied the revocation.
@@ -72,7 +72,7 @@ fn position_from_reply(
         // For any other operation, conservatively treat every reply as an invalidation.
         _ => true,
     };
-    invalidates.then_some(reply.position)
+    invalidates_local_checks.then_some(reply.position)
 }
 
 /// Returns the highest invalidation position among the steps of a transaction.

@@ -50,7 +50,7 @@ pub enum CredentialKind {
 /// Returns the credentials that a row contains.
 pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>> {
     let mut credentials = Vec::new();
-    let mut add = |name: &str, tenant: Option<&TenantId>, kind, ends_at| {
+    let mut add_credential = |name: &str, tenant: Option<&TenantId>, kind, ends_at| {
         credentials.push(Credential {
             name: name.to_owned(),
             tenant: tenant.cloned(),
@@ -65,23 +65,28 @@ pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>>
     {
         let KeptIdentity { identity, .. } = decode_row(value)?;
         for ApiKey { number, ends_at, .. } in identity.keys {
-            add(name.as_str(), None, CredentialKind::ApiKey(number), ends_at);
+            add_credential(name.as_str(), None, CredentialKind::ApiKey(number), ends_at);
         }
         for certificate in identity.certificates {
-            add(name.as_str(), None, CredentialKind::Certificate(certificate), None);
+            add_credential(name.as_str(), None, CredentialKind::Certificate(certificate), None);
         }
     } else if has_kind(kind::OAUTH_CLIENT)
         && let Some((tenant, id)) = keys::parse_oauth_client(key)
     {
         let KeptOauthClient { client, .. } = decode_row(value)?;
         for ApiKey { number, ends_at, .. } in client.secrets {
-            add(id.as_str(), Some(&tenant), CredentialKind::ClientSecret(number), ends_at);
+            add_credential(
+                id.as_str(),
+                Some(&tenant),
+                CredentialKind::ClientSecret(number),
+                ends_at,
+            );
         }
     } else if has_kind(kind::STREAM)
         && let Some(((tenant, _), id)) = keys::split_tenant(key).zip(keys::parse_stream(key))
         && decode_row::<StoredStream>(value)?.stream.status != Status::Disabled
     {
-        add(id.as_str(), Some(&tenant), CredentialKind::Stream, None);
+        add_credential(id.as_str(), Some(&tenant), CredentialKind::Stream, None);
     }
 
     Ok(credentials)

@@ -272,19 +272,19 @@ mod tests {
         let expected = format!(r#"{{"kind":"family","tenant":"acme","family":"{hex}"}}"#);
         assert_eq!(to_json(&family), expected);
 
-        let due = keys::expiry(UnixMs(7), &family);
+        let expiry_key = keys::expiry(UnixMs(7), &family);
         assert_eq!(
-            to_json(&due),
+            to_json(&expiry_key),
             format!(r#"{{"kind":"expiry","due_unix_ms":7,"of":{expected}}}"#)
         );
 
         // The mask 9 selects the subject and the session.
-        let cutoff = keys::cutoff(&id, 9, [Some("alice"), None, None, Some("sid")]);
+        let cutoff_key = keys::cutoff(&id, 9, [Some("alice"), None, None, Some("sid")]);
         let expected = r#"{"kind":"cutoff","tenant":"acme","subject":"alice","session":"sid"}"#;
-        assert_eq!(to_json(&cutoff), expected);
+        assert_eq!(to_json(&cutoff_key), expected);
 
-        let feed = keys::feed(&id, Position(u64::MAX));
-        assert!(to_json(&feed).ends_with(r#""position":"18446744073709551615"}"#));
+        let feed_key = keys::feed(&id, Position(u64::MAX));
+        assert!(to_json(&feed_key).ends_with(r#""position":"18446744073709551615"}"#));
     }
 
     #[test]

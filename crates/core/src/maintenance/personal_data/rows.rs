@@ -125,8 +125,11 @@ pub(crate) fn erase_session(
         devices::remove(ctx, candidate.id, &session, &row)?;
     }
 
-    let dead = row.dead.take().map(|dead| RevokedBy { reason: None, ..dead });
-    row.dead = Some(dead.unwrap_or_else(|| cutoff_revocation(ctx, cutoff)));
+    let redacted_revocation = row
+        .dead
+        .take()
+        .map(|redacted_revocation| RevokedBy { reason: None, ..redacted_revocation });
+    row.dead = Some(redacted_revocation.unwrap_or_else(|| cutoff_revocation(ctx, cutoff)));
     row.subject = erased_subject();
     row.device = None;
     row.proof = None;

@@ -56,7 +56,7 @@ impl<'a> SubjectScan<'a> {
     ) -> Self {
         let progress = progress.filter(|progress| progress.source >= FIRST_INDEXED_SOURCE).cloned();
         let progress = progress.unwrap_or(SubjectCursor::from_source(FIRST_INDEXED_SOURCE));
-        let sources = sources::indexed(id, subject, true);
+        let sources = sources::with_subject_index(id, subject, true);
         Self { id, subject, is_erasure: true, sources, progress, cursor: None, root: None }
     }
 
@@ -77,9 +77,10 @@ impl<'a> SubjectScan<'a> {
         let progress = progress.cloned().unwrap_or(SubjectCursor::from_source(first_source));
 
         let sources = if progress.source >= FIRST_INDEXED_SOURCE {
-            sources::indexed(id, subject, false)
+            sources::with_subject_index(id, subject, false)
         } else {
-            let ranges = sources::unindexed(id, subject, false, level::in_force(tables)?);
+            let ranges =
+                sources::without_subject_index(id, subject, false, level::in_force(tables)?);
             ranges.into_iter().map(RowSource::Rows).collect()
         };
         Ok(Self { id, subject, is_erasure: false, sources, progress, cursor: None, root: None })

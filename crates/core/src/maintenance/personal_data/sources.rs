@@ -69,7 +69,7 @@ macro_rules! assert_all_covered {
 every_kind!(assert_all_covered);
 
 /// Returns the ranges to search without the subject index. They include other subjects' rows.
-pub(super) fn unindexed(
+pub(super) fn without_subject_index(
     id: &TenantId,
     subject: &SubjectId,
     is_erasure: bool,
@@ -90,7 +90,11 @@ pub(super) fn unindexed(
 /// Returns the indexes and key ranges in which to search for a subject's rows, when the index by
 /// subject is available. The records of a family or session are found through that family or
 /// session.
-pub(super) fn indexed(id: &TenantId, subject: &SubjectId, is_erasure: bool) -> Vec<RowSource> {
+pub(super) fn with_subject_index(
+    id: &TenantId,
+    subject: &SubjectId,
+    is_erasure: bool,
+) -> Vec<RowSource> {
     let name = subject.as_str();
     let index_source =
         |kind| RowSource::Index(keys::subject::entries(id, NameDigest::from_subject(name), kind));

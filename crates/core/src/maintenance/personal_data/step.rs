@@ -41,26 +41,26 @@ impl StepBudget {
 
     /// Wraps `tables` so that all bytes read are charged to this step.
     pub(super) fn metered<'a>(&'a self, tables: &'a dyn ReadTables) -> CountedReads<'a> {
-        CountedReads { step: self, tables }
+        CountedReads { step_budget: self, tables }
     }
 }
 
 /// A wrapper around the tables that charges all bytes read to a [`StepBudget`].
 pub(super) struct CountedReads<'a> {
-    step: &'a StepBudget,
+    step_budget: &'a StepBudget,
     tables: &'a dyn ReadTables,
 }
 
 impl ReadTables for CountedReads<'_> {
     fn get(&self, key: &[u8]) -> RowsResult<Option<Bytes>> {
         let value = self.tables.get(key)?;
-        self.step.count_bytes(key.len() + value.as_ref().map_or(0, Bytes::len));
+        self.step_budget.count_bytes(key.len() + value.as_ref().map_or(0, Bytes::len));
         Ok(value)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], rows_max: usize) -> RowsResult<Vec<(Bytes, Bytes)>> {
         let rows = self.tables.scan(from, to, rows_max)?;
-        self.step.count_bytes(rows.iter().map(|(key, value)| key.len() + value.len()).sum());
+        self.step_budget.count_bytes(rows.iter().map(|(key, value)| key.len() + value.len()).sum());
         Ok(rows)
     }
 

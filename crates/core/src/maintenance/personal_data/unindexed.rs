@@ -24,7 +24,7 @@ pub(super) fn erase(
     cutoff: Position,
 ) -> RowsResult<(u32, Option<SubjectCursor>)> {
     let SubjectCursor { source, after, .. } = place.clone().unwrap_or_default();
-    let sources = sources::unindexed(id, subject, true, ctx.level);
+    let sources = sources::without_subject_index(id, subject, true, ctx.level);
     let Some((begin, to)) = sources.get(usize::from(source)) else { return Ok((0, None)) };
 
     let from = after.map(|after| keys::successor(&after)).unwrap_or_default().max(begin.clone());
@@ -46,9 +46,9 @@ pub(super) fn erase(
         }
     }
 
-    let mut erased = 0;
+    let mut erased_count = 0;
     for row in subject_rows {
-        erased += u32::from(erase_row(ctx, row, cutoff)?);
+        erased_count += u32::from(erase_row(ctx, row, cutoff)?);
     }
 
     // Continue in the current key range if it has more rows, and otherwise in the next key range.
@@ -57,5 +57,5 @@ pub(super) fn erase(
         None => (usize::from(source) + 1 < sources.len())
             .then(|| SubjectCursor::from_source(source + 1)),
     };
-    Ok((erased, next))
+    Ok((erased_count, next))
 }

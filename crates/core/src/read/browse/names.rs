@@ -19,11 +19,11 @@ impl NameSearch {
     /// Returns two subject searches: one in the family index, and one in the session index.
     #[must_use]
     pub fn for_subjects(id: &TenantId, prefix: &str) -> [Self; 2] {
-        let mut sessions = keys::session_index(id, SessionIndex::BySubject, "");
+        let mut session_index_prefix = keys::session_index(id, SessionIndex::BySubject, "");
         // The key above ends with the two-byte length of an empty subject. Remove those bytes to
         // get the prefix that all keys of the session index share.
-        sessions.truncate(sessions.len() - size_of::<u16>());
-        [keys::family_index(id, index::SUBJECT, &[]), sessions]
+        session_index_prefix.truncate(session_index_prefix.len() - size_of::<u16>());
+        [keys::family_index(id, index::SUBJECT, &[]), session_index_prefix]
             .map(|index_key| Self::new(index_key, prefix))
     }
 

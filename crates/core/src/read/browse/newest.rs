@@ -16,7 +16,7 @@ const STEP_ROWS_MAX: usize = 16;
 #[derive(Debug)]
 pub(super) struct ReverseScan {
     prefixes: Vec<Vec<u8>>,
-    before: u64,
+    before_position: u64,
     window_width: u64,
     /// The lowest position of the most recent scan window that contained too many rows for one
     /// step.
@@ -27,7 +27,7 @@ impl ReverseScan {
     pub(super) fn new(prefixes: Vec<Vec<u8>>, before: Position) -> Self {
         Self {
             prefixes,
-            before: before.0,
+            before_position: before.0,
             window_width: 16 << Position::PLACE_BITS,
             overflow_start: None,
         }
@@ -35,7 +35,7 @@ impl ReverseScan {
 
     /// Returns the exclusive upper bound of the remaining positions, or `None` at the end.
     pub(super) fn cursor(&self) -> Option<Position> {
-        (self.before > 0).then_some(Position(self.before))
+        (self.before_position > 0).then_some(Position(self.before_position))
     }
 
     /// Returns the next rows, newest first. An empty result doesn't mean that the scan is complete.
@@ -43,15 +43,19 @@ impl ReverseScan {
         &mut self,
         tables: &dyn ReadTables,
     ) -> RowsResult<Vec<(Position, Bytes, Bytes)>> {
-        let from = self.before.saturating_sub(self.window_width);
+        let from = self.before_position.saturating_sub(self.window_width);
         // Limit the number of rows, unless the scan window covers only a single position. Such a
         // window can't be narrowed, so all its rows must be read at once.
-        let rows_max = if self.before - from > 1 { STEP_ROWS_MAX + 1 } else { usize::MAX };
+        let rows_max = if self.before_position - from > 1 { STEP_ROWS_MAX + 1 } else { usize::MAX };
 
         let mut window_rows = Vec::new();
         for prefix in &self.prefixes {
             let key = |position: u64| [prefix, &position.to_be_bytes()[..]].concat();
-            let rows = tables.scan(&key(from), &key(self.before), rows_max - window_rows.len())?;
+            let rows = tables.scan(
+                &key(from),
+                &key(self.before_position),
+                rows_max - window_rows.len(),
+            )?;
             window_rows.extend(rows.into_iter().filter_map(|(key, value)| {
                 Some((
                     Position(u64::from_be_bytes(*key[prefix.len()..].first_chunk()?)),
@@ -64,12 +68,12 @@ impl ReverseScan {
             // the next step scan a window that is half as wide.
             if window_rows.len() == rows_max {
                 self.overflow_start = Some(from);
-                self.window_width = (self.before - from) / 2;
+                self.window_width = (self.before_position - from) / 2;
                 return Ok(Vec::new());
             }
         }
 
-        self.before = from;
+        self.before_position = from;
         // Choose the width of the next window. If a recent window had too many rows and none of
         // them has been reached yet, scan half of what remains of it. Otherwise widen the window:
         // the fewer rows this step found, the more.
@@ -94,7 +98,7 @@ mod tests {
     use crate::tables::{MemTables, Tables as _};
 
     #[test]
-    fn reverse_scan_lists_all_rows_in_few_steps_whether_positions_are_dense_or_sparse() {
+    fn reverse_scan_lists_all_rows_in_few_steps() {
         // Three dense ranges with large gaps between them, and 40 rows at a single position.
         let bursts = [0..40, 5_000..5_003, 1 << 40..(1 << 40) + 100];
         let mut positions: Vec<u64> = bursts.into_iter().flatten().chain([77_777; 40]).collect();

@@ -68,19 +68,25 @@ impl RevocationListing {
         now: UnixMs,
         id: &TenantId,
     ) -> Result<(Vec<RevocationOrSuspension>, Option<Position>), Error> {
-        let mut endings = Vec::new();
+        let mut revocations = Vec::new();
         for (position, key, value) in self.0.step(tables)? {
             if key[0] != kind::FEED {
-                endings.extend(load_ending(tables, now, id, position, RevocationCause::Predicate)?);
+                revocations.extend(load_ending(
+                    tables,
+                    now,
+                    id,
+                    position,
+                    RevocationCause::Predicate,
+                )?);
                 continue;
             }
 
             let FeedRow { at, changes, .. } = decode_row(&value)?;
             for change in changes.into_iter().take(CHANGES_MAX) {
-                endings.extend(ending_from_change(tables, now, id, (position, at), change)?);
+                revocations.extend(ending_from_change(tables, now, id, (position, at), change)?);
             }
         }
-        Ok((endings, self.0.cursor()))
+        Ok((revocations, self.0.cursor()))
     }
 }
 
@@ -92,9 +98,9 @@ fn load_ending(
     cause: RevocationCause,
 ) -> Result<Option<RevocationOrSuspension>, Error> {
     Ok(ignore_not_found(read::revocation(tables, now, id, position))?.map(|view| {
-        let by = RevokedBy { cause, position, at: view.at, reason: view.reason };
+        let revoked_by = RevokedBy { cause, position, at: view.at, reason: view.reason };
         RevocationOrSuspension {
-            by,
+            by: revoked_by,
             target: AffectedLogins::Matching(Box::new(view.matching), view.kept),
         }
     }))
@@ -121,31 +127,34 @@ fn ending_from_change(
         Change::FamilyRevoked { family, .. }
         | Change::Suspended { what: Suspendable::Family(family) } => {
             ignore_not_found(read::past_family(tables, now, id, family))?.and_then(|login| {
-                let by = revoked_at_position(&login.dead)?;
-                Some(RevocationOrSuspension { by, target: AffectedLogins::Login(Box::new(login)) })
+                let revoked_by = revoked_at_position(&login.dead)?;
+                Some(RevocationOrSuspension {
+                    by: revoked_by,
+                    target: AffectedLogins::Login(Box::new(login)),
+                })
             })
         }
         Change::SessionEnded { session } => {
             ignore_not_found(read::session(tables, now, id, &session))?.and_then(|view| {
                 let subject = Some(view.subject);
                 let session = Some(session);
-                let matching = Criteria { subject, session, device: view.device, ..no_criteria };
-                Some(RevocationOrSuspension::new(revoked_at_position(&view.dead)?, matching))
+                let criteria = Criteria { subject, session, device: view.device, ..no_criteria };
+                Some(RevocationOrSuspension::new(revoked_at_position(&view.dead)?, criteria))
             })
         }
         Change::Cutoff { .. } => load_ending(tables, now, id, position, RevocationCause::Cutoff)?,
         Change::Reauthentication { subject } => {
-            let matching = Criteria { subject: Some(subject), ..no_criteria };
+            let criteria = Criteria { subject: Some(subject), ..no_criteria };
             Some(RevocationOrSuspension::new(
                 revocation_with_cause(RevocationCause::Reauthentication),
-                matching,
+                criteria,
             ))
         }
         Change::AccessTokenRevoked { client, .. } => {
-            let matching = Criteria { client: Some(client), ..no_criteria };
+            let criteria = Criteria { client: Some(client), ..no_criteria };
             Some(RevocationOrSuspension::new(
                 revocation_with_cause(RevocationCause::AccessToken),
-                matching,
+                criteria,
             ))
         }
         _ => None,
@@ -166,22 +175,25 @@ pub fn suspensions(
     let (first, to) = keys::tenant_range(kind::SUSPENSION, id);
     let rows = tables.scan(&[&first, cursor].concat(), &to, rows_max + 1)?;
 
-    let mut endings = Vec::new();
+    let mut revocations = Vec::new();
     for (key, row) in rows.iter().take(rows_max) {
-        let mut matching = Criteria::default();
+        let mut criteria = Criteria::default();
         match keys::parse_suspension(key)
             .and_then(|(kind, name)| suspension::parse_target(kind, name))
         {
-            Some(Suspendable::Subject(subject)) => matching.subject = Some(subject),
-            Some(Suspendable::Client(client)) => matching.client = Some(client),
+            Some(Suspendable::Subject(subject)) => criteria.subject = Some(subject),
+            Some(Suspendable::Client(client)) => criteria.client = Some(client),
             _ => {}
         }
-        endings.push(RevocationOrSuspension::new(decode_row::<Suspended>(row)?.by(), matching));
+        revocations.push(RevocationOrSuspension::new(
+            decode_row::<Suspended>(row)?.into_revoked_by(),
+            criteria,
+        ));
     }
 
     // If the scan found a row beyond this page, that row's key without the tenant's prefix is the
     // cursor of the next page.
-    Ok((endings, rows.get(rows_max).map(|(key, _)| key[first.len()..].to_vec())))
+    Ok((revocations, rows.get(rows_max).map(|(key, _)| key[first.len()..].to_vec())))
 }
 
 /// Returns the suspension of a subject or of its tenant.

@@ -81,7 +81,7 @@ fn from_record(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession
 
     let ended_by =
         roots::revoked_by(rows, &record::logins::stored_roots(rows, &kind, &loaded.row)?)?;
-    let is_blocked_or_visible = ended_by.is_some() || loaded.visible(rows.now).is_some();
+    let is_blocked_or_visible = ended_by.is_some() || loaded.visible_row(rows.now).is_some();
     let is_listed =
         is_blocked_or_visible && loaded.is_unexpired(rows.now) && loaded.row.consumed_at.is_none();
 

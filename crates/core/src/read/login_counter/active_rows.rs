@@ -39,7 +39,7 @@ pub(super) struct OwnerCounts {
 #[derive(Default)]
 pub(super) struct ActiveRows {
     shards: Vec<HashTable<(u64, ActiveRow)>>,
-    tally: CachedCounts,
+    cached_counts: CachedCounts,
 }
 
 /// The login counts as of the Unix second `at_s`, and the upcoming expiries that will reduce those
@@ -77,8 +77,8 @@ impl ActiveRows {
             (Entry::Vacant(_), None) => None,
         };
 
-        old.inspect(|old| self.tally.add(*old, -1));
-        new.inspect(|new| self.tally.add(*new, 1));
+        old.inspect(|old| self.cached_counts.add(*old, -1));
+        new.inspect(|new| self.cached_counts.add(*new, 1));
         old
     }
 
@@ -104,40 +104,40 @@ impl ActiveRows {
     /// Returns the login counts of every group (*owner*) at the Unix second `now_s`, indexed by the
     /// group's number. `owners` is the number of groups.
     pub(super) fn count(&mut self, now_s: u32, owners: usize) -> &[OwnerCounts] {
-        if !(self.tally.at_s..self.tally.until_s).contains(&now_s) {
+        if !(self.cached_counts.at_s..self.cached_counts.until_s).contains(&now_s) {
             self.rebuild_tally(now_s);
         }
 
         // Subtract the rows that have expired since the last count.
-        let tally = &mut self.tally;
+        let cached_counts = &mut self.cached_counts;
         while let Some(expired) =
-            tally.expiries.first_entry().filter(|entry| entry.key().0 <= now_s)
+            cached_counts.expiries.first_entry().filter(|entry| entry.key().0 <= now_s)
         {
             let ((_, owner), rows) = expired.remove_entry();
-            tally.owners[owner as usize].active -= rows;
+            cached_counts.owners[owner as usize].active -= rows;
         }
 
-        tally.at_s = now_s;
-        tally.owners.resize(owners, OwnerCounts::default());
-        &tally.owners
+        cached_counts.at_s = now_s;
+        cached_counts.owners.resize(owners, OwnerCounts::default());
+        &cached_counts.owners
     }
 
     /// Renumbers the groups in which logins are counted: a login of group `owner` moves to group
     /// `numbers[owner]`.
-    pub(super) fn renumber(&mut self, numbers: &[u32]) {
+    pub(super) fn renumber_owners(&mut self, numbers: &[u32]) {
         for (_, row) in self.shards.iter_mut().flatten() {
             row.owner = numbers[row.owner as usize];
         }
-        self.rebuild_tally(self.tally.at_s);
+        self.rebuild_tally(self.cached_counts.at_s);
     }
 
     fn rebuild_tally(&mut self, at_s: u32) {
-        self.tally = CachedCounts {
+        self.cached_counts = CachedCounts {
             at_s,
             until_s: at_s.saturating_add(RESCAN_INTERVAL_S),
             ..CachedCounts::default()
         };
-        self.shards.iter().flatten().for_each(|(_, row)| self.tally.add(*row, 1));
+        self.shards.iter().flatten().for_each(|(_, row)| self.cached_counts.add(*row, 1));
     }
 }
 
@@ -174,19 +174,19 @@ mod tests {
         ) {
             let mut rows = ActiveRows::default();
             let mut model = [None; 8];
-            let seconds = |quarters| quarters * RESCAN_INTERVAL_S / 4;
+            let quarter_intervals_to_seconds = |quarters| quarters * RESCAN_INTERVAL_S / 4;
 
             for (hash, new, now) in steps {
-                let new = new.map(|(ends, owner)| ActiveRow { ends_s: seconds(ends), owner });
+                let new = new.map(|(ends, owner)| ActiveRow { ends_s: quarter_intervals_to_seconds(ends), owner });
                 let old = std::mem::replace(&mut model[hash as usize], new);
                 prop_assert_eq!(rows.set(hash, new, now % 2 == 0), old);
 
                 let mut expected = [OwnerCounts::default(); 3];
                 for row in model.iter().flatten() {
                     expected[row.owner as usize].total += 1;
-                    expected[row.owner as usize].active += u64::from(row.ends_s > seconds(now));
+                    expected[row.owner as usize].active += u64::from(row.ends_s > quarter_intervals_to_seconds(now));
                 }
-                prop_assert_eq!(rows.count(seconds(now), 3), expected);
+                prop_assert_eq!(rows.count(quarter_intervals_to_seconds(now), 3), expected);
             }
         }
     }

@@ -89,10 +89,10 @@ impl Members<'_> {
 
     /// Returns all members sorted by name, or in list order for a list.
     pub fn all(&self) -> Result<Vec<&Member>, CommandAbort> {
-        let mut all = self.range(0..self.collection.members.len())?;
-        all.retain(|member| self.is_unexpired(member));
-        all.sort_by_key(|member| &member.name);
-        Ok(all)
+        let mut all_members = self.range(0..self.collection.members.len())?;
+        all_members.retain(|member| self.is_unexpired(member));
+        all_members.sort_by_key(|member| &member.name);
+        Ok(all_members)
     }
 
     /// Returns the list elements at `indexes`.
@@ -164,36 +164,43 @@ impl Members<'_> {
     pub fn choose(&self, seed: u64, count: i64) -> Result<Vec<&Member>, CommandAbort> {
         let len = self.len()?;
         let max_count = if count < 0 && len > 0 { limits::KEY_CHOICES_MAX } else { len };
-        let wanted = max_count.min(count.unsigned_abs() as usize);
+        let wanted_count = max_count.min(count.unsigned_abs() as usize);
 
-        if count < 0 && self.expired_count()? > len && wanted > len {
+        if count < 0 && self.expired_count()? > len && wanted_count > len {
             // Most random picks would hit an expired field, so pick from the unexpired fields only.
-            let all = self.all()?;
+            let all_members = self.all()?;
             let indexes = SeededRandom(seed).indexes(len, true);
-            return Ok(indexes.take(wanted).filter_map(|index| all.get(index).copied()).collect());
+            return Ok(indexes
+                .take(wanted_count)
+                .filter_map(|index| all_members.get(index).copied())
+                .collect());
         }
 
         let mut indexes = SeededRandom(seed).indexes(self.collection.members.len(), count < 0);
-        let mut chosen = Vec::new();
-        while chosen.len() < wanted
+        let mut chosen_members = Vec::new();
+        while chosen_members.len() < wanted_count
             && let Some(index) = indexes.next()
         {
-            chosen.extend(
+            chosen_members.extend(
                 self.range(index..index + 1)?
                     .into_iter()
                     .filter(|member| self.is_unexpired(member)),
             );
         }
-        Ok(chosen)
+        Ok(chosen_members)
     }
 
     /// Returns a deep copy that shares no pages with this collection.
     pub fn copy(&self) -> Result<Collection, CommandAbort> {
         let members = self.range(0..self.collection.members.len())?.into_iter().cloned();
         let ordered_entries = self.ranked(0..self.collection.ordered.len())?.into_iter().cloned();
-        let ordered = Tree::new(ordered_entries.collect());
+        let ordered_tree = Tree::new(ordered_entries.collect());
         let field_ends = self.collection.field_ends;
-        Ok(Collection { ordered, field_ends, ..Collection::new(self.collection.kind, members) })
+        Ok(Collection {
+            ordered: ordered_tree,
+            field_ends,
+            ..Collection::new(self.collection.kind, members)
+        })
     }
 
     /// Adds or replaces a member, and returns whether it is new.
@@ -208,7 +215,7 @@ impl Members<'_> {
         end: KeyEnd,
         set: Position,
     ) -> Result<bool, CommandAbort> {
-        let field = Member { number: end.at.0, ..Member::field(field) };
+        let field = Member { number: end.at.0, ..Member::from_hash_field(field) };
         let value = if end.set == set { Bytes::new() } else { ABSOLUTE_EXPIRY_MARKER };
         self.put_with_ordered_entry(
             field.ordered_entry().map(|ordered_entry| Member {
@@ -274,7 +281,7 @@ impl Members<'_> {
 
     /// Inserts an element into a list.
     pub fn insert(&mut self, index: usize, value: &Bytes) -> Result<(), CommandAbort> {
-        let new = Member::element(value.clone());
+        let new = Member::from_list_element(value.clone());
         self.is_changed = true;
         self.collection.bytes += member_bytes(self.collection.kind, &new);
         self.collection.members.put(&self.reader, Some(index), new).map(drop)
@@ -282,8 +289,8 @@ impl Members<'_> {
 
     /// Removes elements of a list, and returns them.
     pub fn drain(&mut self, indexes: Range<usize>) -> Result<Vec<Bytes>, CommandAbort> {
-        let removed = self.collection.members.remove(&self.reader, indexes)?;
-        removed
+        let removed_members = self.collection.members.remove(&self.reader, indexes)?;
+        removed_members
             .into_iter()
             .map(|old| self.record_removal(&old, false).map(|()| old.value))
             .collect()

@@ -60,14 +60,15 @@ pub(in crate::redis) fn drop_batch(
     ctx: &mut Context<'_>,
     tenant: &TenantId,
     id: PagesId,
-    next: &mut u64,
+    next_page_number: &mut u64,
 ) -> RowsResult<u32> {
-    let [from, to] = [*next, u64::MAX].map(|number| keys::redis::page(tenant, id, number));
+    let [from, to] =
+        [*next_page_number, u64::MAX].map(|number| keys::redis::page(tenant, id, number));
     let pages = ctx.tables.scan(&from, &to, READ_BATCH_ROWS)?;
     for (key, page) in &pages {
         ctx.delete(key, page);
         // A page's row key ends with the page number.
-        *next = key.last_chunk().copied().map_or(0, u64::from_be_bytes);
+        *next_page_number = key.last_chunk().copied().map_or(0, u64::from_be_bytes);
     }
     Ok(pages.len() as u32)
 }
@@ -76,14 +77,14 @@ pub(in crate::redis) fn drop_batch(
 /// [`DroppedPages`] row until no pages are left.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let (tenant, id) = keys::redis::parse_dropped(key).expect("the key is for dropped pages");
-    let mut dropped: DroppedPages =
+    let mut dropped_pages: DroppedPages =
         read_row(ctx.tables, key)?.expect("the sweep just read this row");
 
     let mut rows = 0;
-    while let removed @ 1.. = drop_batch(ctx, &tenant, id, &mut dropped.next)? {
+    while let removed @ 1.. = drop_batch(ctx, &tenant, id, &mut dropped_pages.next)? {
         rows += removed;
         if rows >= rows_max || ctx.tables.is_spent() {
-            ctx.write(key.to_vec(), &dropped)?;
+            ctx.write(key.to_vec(), &dropped_pages)?;
             return Ok(VisitResult::Bulk { rows, next: Some(ctx.now) });
         }
     }

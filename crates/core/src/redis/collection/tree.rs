@@ -66,7 +66,7 @@ pub(crate) struct Subtree {
 pub(super) struct Tree {
     root: Subtree,
     /// The numbers of pages that were removed.
-    freed: Vec<u64>,
+    freed_page_numbers: Vec<u64>,
 }
 
 /// Reads the pages of one collection, and charges the work to the budget.
@@ -148,15 +148,15 @@ impl MemberPage {
     fn split_off(&mut self) -> Option<Subtree> {
         let (edge, half) = match (self.bytes() > PAGE_BYTES_MAX, self) {
             (true, Self::Leaf(members)) if members.len() >= 2 => {
-                let half = members.split_off(members.len() / 2);
+                let upper_half = members.split_off(members.len() / 2);
                 members.shrink_to_fit();
-                (half[0].separator_after(&members[members.len() - 1]), Self::Leaf(half))
+                (upper_half[0].separator_after(&members[members.len() - 1]), Self::Leaf(upper_half))
             }
             // Each half must keep at least two children. Otherwise long separator keys could make
             // the tree's height linear in its size.
             (true, Self::Branch(subtrees)) if subtrees.len() >= 4 => {
-                let mut half = subtrees.split_off(subtrees.len() / 2);
-                (std::mem::take(&mut half[0].edge), Self::Branch(half))
+                let mut upper_half = subtrees.split_off(subtrees.len() / 2);
+                (std::mem::take(&mut upper_half[0].edge), Self::Branch(upper_half))
             }
             _ => return None,
         };
@@ -173,11 +173,11 @@ fn child_index(subtrees: &[Subtree], key: SortKey<'_>) -> usize {
 /// `subtrees` and the rank of its first member.
 fn overlapping_subtrees(
     subtrees: &[Subtree],
-    first: usize,
+    first_rank: usize,
     ranks: &Range<usize>,
 ) -> Vec<(usize, usize)> {
     let mut overlaps = Vec::new();
-    let mut next_rank = first;
+    let mut next_rank = first_rank;
     for (index, subtree) in subtrees.iter().enumerate() {
         if next_rank < ranks.end && ranks.start < next_rank + subtree.len() {
             overlaps.push((index, next_rank));
@@ -231,9 +231,9 @@ impl Subtree {
 
         // After one split, either half of the page may still be too large, so split both
         // recursively.
-        let before = self.split();
-        let after = half.split();
-        before.into_iter().chain([half]).chain(after).collect()
+        let lower_siblings = self.split();
+        let upper_siblings = half.split();
+        lower_siblings.into_iter().chain([half]).chain(upper_siblings).collect()
     }
 
     /// Inserts a member at `rank`, or by its sort key if `rank` is `None`. Returns the replaced
@@ -374,22 +374,23 @@ impl Subtree {
 impl Tree {
     /// Opens a stored tree from the link to its root page.
     pub(super) fn from_link(link: PageLink) -> Self {
-        Self { root: Subtree { link, ..Subtree::default() }, freed: Vec::new() }
+        Self { root: Subtree { link, ..Subtree::default() }, freed_page_numbers: Vec::new() }
     }
 
     /// Builds a tree in memory. Members with equal sort keys keep their order.
     pub(super) fn new(mut members: Vec<Member>) -> Self {
         members.sort_by(|left, right| left.sort_key().cmp(&right.sort_key()));
-        let mut tree = Self { root: Subtree::new(MemberPage::Leaf(members)), freed: Vec::new() };
+        let mut tree =
+            Self { root: Subtree::new(MemberPage::Leaf(members)), freed_page_numbers: Vec::new() };
         tree.split_root();
         tree
     }
 
     /// Returns the members of a tree that was never stored.
     pub(super) fn into_members(self) -> Vec<Member> {
-        let mut all = Vec::with_capacity(self.len());
-        self.root.drain_into(&mut all);
-        all
+        let mut all_members = Vec::with_capacity(self.len());
+        self.root.drain_into(&mut all_members);
+        all_members
     }
 
     pub(super) fn len(&self) -> usize {
@@ -442,8 +443,8 @@ impl Tree {
     ) -> Result<Option<Member>, CommandAbort> {
         // If the collection has no pages yet, the draft charges for writing it as a whole. Charge
         // only a read here, so that the write isn't counted twice.
-        let cost = if reader.origin.is_some() { Work::written } else { Work::read };
-        reader.charge(Work::built(1) + cost(new.bytes()))?;
+        let compute_cost = if reader.origin.is_some() { Work::written } else { Work::read };
+        reader.charge(Work::built(1) + compute_cost(new.bytes()))?;
         let old = self.root.put(reader, rank, new)?;
         self.split_root();
         Ok(old)
@@ -455,21 +456,25 @@ impl Tree {
         reader: &PageReader<'_>,
         ranks: Range<usize>,
     ) -> Result<Vec<Member>, CommandAbort> {
-        let mut removed = Vec::new();
+        let mut removed_members = Vec::new();
         if !ranks.is_empty() {
             reader.charge(Work::built(ranks.len()))?;
-            self.root.remove(reader, (0, &ranks), (&mut removed, &mut self.freed))?;
+            self.root.remove(
+                reader,
+                (0, &ranks),
+                (&mut removed_members, &mut self.freed_page_numbers),
+            )?;
         }
 
         // While the root has a single child, make that child the root.
         while let Some(MemberPage::Branch(subtrees)) = self.root.page.get_mut()
             && let [only] = &mut subtrees[..]
         {
-            self.freed.push(self.root.link.number);
+            self.freed_page_numbers.push(self.root.link.number);
             self.root = std::mem::take(only);
         }
 
-        Ok(removed)
+        Ok(removed_members)
     }
 
     /// Removes and returns the member with the sort key `key`, if there is one.
@@ -504,19 +509,23 @@ impl Tree {
         ranks: Range<usize>,
     ) -> Result<Vec<&Member>, CommandAbort> {
         reader.charge(Work::built(ranks.len()))?;
-        let mut found = Vec::with_capacity(ranks.len());
+        let mut members_in_range = Vec::with_capacity(ranks.len());
         self.traverse(reader, ranks, false, &mut |_, member| {
-            found.push(member);
+            members_in_range.push(member);
             true
         })?;
-        Ok(found)
+        Ok(members_in_range)
     }
 
     /// Allocates numbers for the new pages, and appends all changed and removed pages to `changes`.
     /// Returns the link to the root page.
     pub(super) fn write(mut self, last_number: &mut u64, changes: &mut PageChanges) -> PageLink {
-        changes
-            .extend(self.freed.iter().filter(|number| **number > 0).map(|number| (*number, None)));
+        changes.extend(
+            self.freed_page_numbers
+                .iter()
+                .filter(|number| **number > 0)
+                .map(|number| (*number, None)),
+        );
         self.root.write(last_number, changes);
         self.root.link
     }

@@ -27,7 +27,7 @@ impl Draft<'_> {
         let collection = match self.cached_keys.get_mut(name).and_then(|cached| cached.key.as_mut())
         {
             Some(key) => key.unpack(),
-            None => self.empty.insert(Collection::new(kind, [])),
+            None => self.empty_collection.insert(Collection::new(kind, [])),
         };
         Ok(collection.open(&*self.source, &self.budget, self.now))
     }
@@ -88,27 +88,27 @@ impl Draft<'_> {
         is_empty: bool,
         rollback: Option<Key>,
     ) -> Result<(), CommandAbort> {
-        let touched = self.cached_keys.get_mut(name).expect("the edit loaded the key");
-        let key = touched.key.get_or_insert_with(|| Key {
-            collection: self.empty.take().map(Box::new),
+        let edited_key = self.cached_keys.get_mut(name).expect("the edit loaded the key");
+        let key = edited_key.key.get_or_insert_with(|| Key {
+            collection: self.empty_collection.take().map(Box::new),
             ..Key::new(KeyValue::empty(kind), None)
         });
-        touched.bytes = key.written_bytes();
+        edited_key.bytes = key.written_bytes();
 
         if self.level < Level::OF_PAGED_COLLECTIONS {
-            check_value_size(key.bytes()).inspect_err(|_| touched.key = rollback)?;
+            check_value_size(key.bytes()).inspect_err(|_| edited_key.key = rollback)?;
         }
 
         if is_empty {
             return self.delete(name).map(drop);
         }
-        self.budget.spend(touched.mark_changed(name));
+        self.budget.spend(edited_key.mark_changed(name));
         Ok(())
     }
 
     /// Replaces a key with a set or sorted set, and replies with the number of members.
     pub(in crate::redis) fn store(&mut self, name: &Bytes, value: KeyValue) -> CommandResult {
-        let count = value.elements();
+        let count = value.element_count();
         if count == 0 {
             self.delete(name)?;
         } else {

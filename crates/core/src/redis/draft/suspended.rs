@@ -136,13 +136,13 @@ impl Draft<'_> {
         change: EndChange,
         when: EndWhen,
     ) -> Result<(), CommandAbort> {
-        let Some(end) = self.resolve_expiry(change, None) else { return Ok(()) };
+        let Some(new_expiry) = self.resolve_expiry(change, None) else { return Ok(()) };
         let Some(session) = self.suspended_key(name)? else { return Ok(()) };
-        if !shortens_expiry(when, session.end.map(|old| old.at), end.at) {
+        if !shortens_expiry(when, session.end.map(|old| old.at), new_expiry.at) {
             return Ok(());
         }
 
-        if end.at <= self.now { self.log_out(name) } else { self.mark_changed(name) }
+        if new_expiry.at <= self.now { self.log_out(name) } else { self.mark_changed(name) }
     }
 
     /// Handles a new expiry for fields of a suspended session. An expiry in the past counts as
@@ -154,15 +154,15 @@ impl Draft<'_> {
         change: EndChange,
         when: EndWhen,
     ) -> Result<(), CommandAbort> {
-        let Some(end) = self.resolve_expiry(change, None) else { return Ok(()) };
+        let Some(new_expiry) = self.resolve_expiry(change, None) else { return Ok(()) };
         let Some(mut stored) = self.suspended_fields(name, fields.iter())? else {
             return self.mark_changed(name);
         };
 
         stored.retain(|field| {
-            shortens_expiry(when, (field.number > 0).then_some(UnixMs(field.number)), end.at)
+            shortens_expiry(when, (field.number > 0).then_some(UnixMs(field.number)), new_expiry.at)
         });
-        if end.at <= self.now {
+        if new_expiry.at <= self.now {
             return self.handle_field_changes(name, stored.iter().map(|field| &field.name));
         }
         if stored.is_empty() { Ok(()) } else { self.mark_changed(name) }
@@ -175,8 +175,8 @@ impl Draft<'_> {
         name: &Bytes,
         fields: impl Iterator<Item = &'f Bytes>,
     ) -> Result<(), CommandAbort> {
-        let Some(stored) = self.suspended_fields(name, fields)? else { return Ok(()) };
-        let pairs = stored.into_iter().map(|field| (field.name, field.value));
+        let Some(stored_fields) = self.suspended_fields(name, fields)? else { return Ok(()) };
+        let pairs = stored_fields.into_iter().map(|field| (field.name, field.value));
         if self.names_owner(name, &KeyValue::Hash(pairs.collect())) == Some(true) {
             self.log_out(name)?;
         }
@@ -201,10 +201,12 @@ impl Draft<'_> {
             return Ok(None);
         }
 
-        let Some(found) = self.source.find(name)? else { return Ok(None) };
-        let value = &found.key.value;
-        self.charge(Work::rows(3) + Work::read(value.bytes()) + Work::built(value.elements()))?;
-        Ok(Some(Key::from_row(name, found.key)))
+        let Some(stored_key) = self.source.find(name)? else { return Ok(None) };
+        let value = &stored_key.key.value;
+        self.charge(
+            Work::rows(3) + Work::read(value.bytes()) + Work::built(value.element_count()),
+        )?;
+        Ok(Some(Key::from_row(name, stored_key.key)))
     }
 
     /// Reads the given fields of a suspended session that is stored as a hash. Returns `None` for
@@ -221,11 +223,11 @@ impl Draft<'_> {
         }
 
         let hash = session.unpack().open(&*self.source, &self.budget, self.now);
-        let mut stored = Vec::new();
+        let mut stored_fields = Vec::new();
         for field in fields {
-            stored.extend(hash.get(field)?.cloned());
+            stored_fields.extend(hash.get(field)?.cloned());
         }
-        Ok(Some(stored))
+        Ok(Some(stored_fields))
     }
 }
 

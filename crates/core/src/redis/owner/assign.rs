@@ -70,17 +70,17 @@ impl OwnerAssignment<'_> {
         let RunKeys { owners, owner_rules, .. } = self.command;
         let explicit_owners: BTreeMap<_, _> =
             owners.iter().map(|(name, subject)| (name, subject)).collect();
-        let mut owned = OwnedChanges::default();
-        let mut dropped = BTreeSet::new();
+        let mut owned_changes = OwnedChanges::default();
+        let mut dropped_keys = BTreeSet::new();
 
         for (name, mut key) in changes {
             let explicit_owner = explicit_owners.get(&name).copied();
             if let Some(key) =
                 key.as_mut().filter(|_| explicit_owner.is_some() || !owner_rules.is_empty())
-                && !self.assign(&name, key, explicit_owner, &mut owned.unreadable)?
+                && !self.assign(&name, key, explicit_owner, &mut owned_changes.unreadable)?
             {
-                dropped.insert(name);
-                owned.late += 1;
+                dropped_keys.insert(name);
+                owned_changes.late += 1;
                 continue;
             }
 
@@ -89,7 +89,7 @@ impl OwnerAssignment<'_> {
             {
                 key = None;
             }
-            owned.keys.push((name, key));
+            owned_changes.keys.push((name, key));
         }
 
         // Two kinds of writes must be refused instead of being dropped silently. The first is a
@@ -99,14 +99,14 @@ impl OwnerAssignment<'_> {
         // The second is a write to a key whose pages a rename has given to another key. If that
         // write were dropped, both keys would refer to the same pages.
         let page_source_names =
-            owned.keys.iter().filter_map(|(_, key)| Some(&key.as_ref()?.origin()?.name));
-        if owned.late > 0
-            && created_names.chain(page_source_names).any(|name| dropped.contains(name))
+            owned_changes.keys.iter().filter_map(|(_, key)| Some(&key.as_ref()?.origin()?.name));
+        if owned_changes.late > 0
+            && created_names.chain(page_source_names).any(|name| dropped_keys.contains(name))
         {
             return Err(RedisError::OwnerRevoked.into());
         }
 
-        Ok(owned)
+        Ok(owned_changes)
     }
 
     /// Sets the owner of a key. Returns `false` if the key must not be written.
@@ -118,7 +118,7 @@ impl OwnerAssignment<'_> {
         unreadable: &mut u32,
     ) -> Result<bool, CommandAbort> {
         let rules = KeyRules::new(&self.command.owner_rules, name);
-        let finding = match explicit_owner {
+        let owner_lookup = match explicit_owner {
             Some(subject) => OwnerFinding::Read(PathContent::Subject(subject.clone())),
             None => rules.find_in_key(key, self.rows, self.budget)?,
         };
@@ -128,7 +128,7 @@ impl OwnerAssignment<'_> {
         // owner of that original key.
         let carried_owner = key.owner.take();
         let is_hash = matches!(key.value, KeyValue::Hash(_));
-        let may_be_owned = match finding {
+        let may_be_owned = match owner_lookup {
             OwnerFinding::Read(PathContent::Subject(_)) => true,
             OwnerFinding::Read(PathContent::Nothing) => false,
             OwnerFinding::Read(_) | OwnerFinding::Collection => {
@@ -147,7 +147,7 @@ impl OwnerAssignment<'_> {
             return Err(RedisError::ValueTooLarge { bytes: key.bytes() as u64 }.into());
         }
 
-        let content = match finding {
+        let content = match owner_lookup {
             OwnerFinding::Read(content) if is_hash || content != PathContent::Nothing => content,
             // The value names no user. If the key's session was just revoked, drop the write: it
             // typically comes from the request that logged the user out everywhere, and then saves
@@ -214,16 +214,19 @@ impl OwnerAssignment<'_> {
         let DatabaseRows { rows, db, .. } = self.rows;
         let is_adopted = self.adopted.contains_key(name);
         if is_new {
-            let ended = EndedKey::load(rows, db, name, head.as_ref())?;
-            if ended.is_late_save(rows, name, subject.as_ref(), has_unique_name)? {
+            let tombstone = EndedKey::load(rows, db, name, head.as_ref())?;
+            if tombstone.is_late_save(rows, name, subject.as_ref(), has_unique_name)? {
                 return Ok(false);
             }
             if let Some(subject) = &subject
-                && ended.is_revoked_after_logout(rows, name, subject, closes_name)?
+                && tombstone.is_revoked_after_logout(rows, name, subject, closes_name)?
             {
                 return Ok(false);
             }
-            if closes_name && !is_adopted && ended.blocks_name(self.rows, name, head.as_ref())? {
+            if closes_name
+                && !is_adopted
+                && tombstone.blocks_name(self.rows, name, head.as_ref())?
+            {
                 return Ok(false);
             }
         }
@@ -231,8 +234,13 @@ impl OwnerAssignment<'_> {
         // If the key's user is unchanged, keep the position since which that user has owned the
         // key. That position decides which cutoffs revoke the key.
         let Some(subject) = subject else { return Ok(true) };
-        let since = stored_owner.map_or(self.position, |owner| owner.since);
-        let owner = key.owner.insert(KeyOwner { subject, since, has_unique_name, closes_name });
+        let owned_since = stored_owner.map_or(self.position, |owner| owner.since);
+        let owner = key.owner.insert(KeyOwner {
+            subject,
+            since: owned_since,
+            has_unique_name,
+            closes_name,
+        });
         if !is_adopted && roots::suspended_by(rows, &owner.roots())?.is_some() {
             return Err(RedisError::OwnerSuspended.into());
         }
@@ -273,13 +281,13 @@ impl OwnerAssignment<'_> {
         }
 
         self.charge(Work::rows(3))?;
-        let Some(found) = self.rows.find(name)? else { return Ok(false) };
-        let mut stored = Key::from_row(name, found.key);
-        let finding = rules.find_in_key(&mut stored, self.rows, self.budget)?;
+        let Some(found_key) = self.rows.find(name)? else { return Ok(false) };
+        let mut stored_key = Key::from_row(name, found_key.key);
+        let owner_lookup = rules.find_in_key(&mut stored_key, self.rows, self.budget)?;
         // Fail if the search for the user id has exhausted the budget, because its result is then
         // unreliable. Charging no work performs only that check.
         self.charge(Work::NONE)?;
-        Ok(finding == OwnerFinding::Read(PathContent::Nothing))
+        Ok(owner_lookup == OwnerFinding::Read(PathContent::Nothing))
     }
 
     /// Returns whether the session under `name` was revoked a short time ago, and no new key has

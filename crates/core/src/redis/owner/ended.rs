@@ -72,11 +72,11 @@ impl EndedKey {
     ) -> RowsResult<Self> {
         let tombstone: Option<Self> =
             read_row(rows.tables, &keys::redis::ended(rows.id(), db, name))?;
-        let mut ended = tombstone.unwrap_or_default();
+        let mut ended_key = tombstone.unwrap_or_default();
         if let Some(head) = head {
-            ended.sessions.extend(EndedSession::from_revoked_row(rows, name, head)?);
+            ended_key.sessions.extend(EndedSession::from_revoked_row(rows, name, head)?);
         }
-        Ok(ended)
+        Ok(ended_key)
     }
 
     /// Returns whether writing the key would recreate a revoked session of `subject`, or of any
@@ -89,10 +89,10 @@ impl EndedKey {
         subject: Option<&SubjectId>,
         has_unique_name: bool,
     ) -> RowsResult<bool> {
-        let revoked = self
+        let revoked_sessions = self
             .blocking_sessions(rows, has_unique_name)?
             .filter(|session| session.logged_out.is_none());
-        let mut owners = revoked.map(|session| session.owner);
+        let mut owners = revoked_sessions.map(|session| session.owner);
         Ok(owners.any(|owner| subject.is_none_or(|subject| owner == owner_digest(name, subject))))
     }
 
@@ -153,11 +153,12 @@ impl EndedKey {
             .blocking_sessions(rows, false)?
             .filter(|session| closes_name || !session.was_switched)
             .filter(|session| session.owner == owner_digest(name, subject));
-        let Some(since) = subject_sessions.filter_map(|session| session.logged_out).min() else {
+        let Some(earliest_logout) = subject_sessions.filter_map(|session| session.logged_out).min()
+        else {
             return Ok(false);
         };
 
-        let owner = KeyOwner::new(subject.clone(), since);
+        let owner = KeyOwner::new(subject.clone(), earliest_logout);
         Ok(revoked_by(rows, &owner)?.is_some())
     }
 
@@ -254,8 +255,10 @@ impl EndedSession {
 
 /// Returns whether a key was unexpired at `at`, ignoring a clock jump that may still be undone.
 fn had_not_expired(rows: TenantRows<'_>, head: &KeyHead, at: UnixMs) -> RowsResult<bool> {
-    let Some(end) = head.ends_at().filter(|end| *end <= at) else { return Ok(true) };
-    Ok(clock::certain_time(rows.tables, rows.now)? < end)
+    let Some(expires_at) = head.ends_at().filter(|expires_at| *expires_at <= at) else {
+        return Ok(true);
+    };
+    Ok(clock::certain_time(rows.tables, rows.now)? < expires_at)
 }
 
 fn revoked_by(rows: TenantRows<'_>, owner: &KeyOwner) -> RowsResult<Option<RevokedBy>> {

@@ -70,9 +70,10 @@ impl<'a> KeyRules<'a> {
     /// Selects the tenant's rules that match the key `name`.
     #[must_use]
     pub fn new(tenant_rules: &'a [OwnerRule], name: &'a [u8]) -> Self {
-        let matching = tenant_rules.iter().filter(|rule| name.starts_with(rule.prefix.as_bytes()));
+        let matching_rules =
+            tenant_rules.iter().filter(|rule| name.starts_with(rule.prefix.as_bytes()));
         let (unprefixed, mut rules): (Vec<_>, Vec<_>) =
-            matching.partition(|rule| rule.prefix.is_empty());
+            matching_rules.partition(|rule| rule.prefix.is_empty());
 
         let is_excluded = !unprefixed.is_empty() && is_deny_list_or_lock(name);
         if !is_excluded {
@@ -98,10 +99,10 @@ impl<'a> KeyRules<'a> {
     /// rule has `names=unique`.
     pub(super) fn has_unique_name(&self, subject: Option<&SubjectId>) -> bool {
         let Some(rule) = self.rules.first().filter(|_| self.has_prefix()) else { return false };
-        let mut parts = self.name[rule.prefix.len()..].split(|byte| *byte == b':');
+        let mut name_segments = self.name[rule.prefix.len()..].split(|byte| *byte == b':');
         let is_subject = |subject: &SubjectId| {
             let subject = subject.as_str().as_bytes();
-            self.name[rule.prefix.len()..] == *subject || parts.any(|part| part == subject)
+            self.name[rule.prefix.len()..] == *subject || name_segments.any(|part| part == subject)
         };
 
         rule.closes_names || !rule.reuses_names && !subject.is_some_and(is_subject)
@@ -159,12 +160,12 @@ impl<'a> KeyRules<'a> {
         let hash = hash.open(&database, budget, confirmed_now);
 
         // Load only the fields that the rules name, and those that session libraries use.
-        let pair = |field: &Member| (field.name.clone(), field.value.clone());
+        let to_name_and_value = |field: &Member| (field.name.clone(), field.value.clone());
         let paths = self.rules.iter().map(|rule| &*rule.place);
         let first_segments = paths.clone().filter_map(|path| Some(path.split_once('.')?.0));
         let mut known_fields = Hash::new();
         for field in paths.chain(first_segments).chain(SESSION_FIELDS) {
-            known_fields.extend(hash.get(field.as_bytes())?.map(pair));
+            known_fields.extend(hash.get(field.as_bytes())?.map(to_name_and_value));
         }
 
         Ok(match self.find_in_known_fields(&known_fields, budget) {
@@ -176,10 +177,11 @@ impl<'a> KeyRules<'a> {
 
     /// Searches the known session fields. Returns `None` if the other fields must be searched, too.
     fn find_in_known_fields(&self, hash: &Hash, budget: &Budget) -> Option<OwnerFinding> {
-        let known =
+        let known_field_contents =
             self.rules.iter().filter_map(|rule| find_in_known_field(hash, &rule.place, budget));
-        let found = best_match(known);
-        (found != PathContent::Nothing || self.has_prefix()).then_some(OwnerFinding::Read(found))
+        let best_content = best_match(known_field_contents);
+        (best_content != PathContent::Nothing || self.has_prefix())
+            .then_some(OwnerFinding::Read(best_content))
     }
 
     /// Searches the values of all hash fields for a user id. Returns [`OwnerFinding::Shared`] if
@@ -189,24 +191,24 @@ impl<'a> KeyRules<'a> {
         values: impl Iterator<Item = &'v Bytes>,
         budget: &Budget,
     ) -> OwnerFinding {
-        let mut found = PathContent::Nothing;
+        let mut best_content = PathContent::Nothing;
         for value in values {
             let contents = self.rules.iter().map(|rule| find_in_text(value, &rule.place, budget));
-            match (best_match(contents), &found) {
+            match (best_match(contents), &best_content) {
                 (PathContent::Subject(current), PathContent::Subject(other))
                     if current != *other =>
                 {
                     return OwnerFinding::Shared;
                 }
                 (PathContent::OtherFormat, _) => {}
-                (content, _) => found = best_match([found, content]),
+                (content, _) => best_content = best_match([best_content, content]),
             }
 
             if budget.is_spent() {
                 break;
             }
         }
-        OwnerFinding::Read(found)
+        OwnerFinding::Read(best_content)
     }
 }
 
@@ -215,10 +217,12 @@ fn is_deny_list_or_lock(name: &[u8]) -> bool {
     let prefix = &name[..name.iter().rposition(|byte| *byte == b':').unwrap_or(0)];
     let is_one_word =
         |current: &u8, next: &u8| !current.is_ascii_lowercase() || !next.is_ascii_uppercase();
-    let parts = || prefix.chunk_by(is_one_word).chain([name]);
-    let words = || parts().flat_map(|part| part.split(|byte| !byte.is_ascii_alphanumeric()));
+    let name_segments = || prefix.chunk_by(is_one_word).chain([name]);
+    let words_in_key_name =
+        || name_segments().flat_map(|part| part.split(|byte| !byte.is_ascii_alphanumeric()));
     let contains_any = |list: &[&str]| {
-        words().any(|word| list.iter().any(|listed| word.eq_ignore_ascii_case(listed.as_bytes())))
+        words_in_key_name()
+            .any(|word| list.iter().any(|listed| word.eq_ignore_ascii_case(listed.as_bytes())))
     };
 
     // Don't treat the key as a lock if its name also contains a word like "session". The word
@@ -230,15 +234,15 @@ fn is_deny_list_or_lock(name: &[u8]) -> bool {
 /// Returns the first of `contents` that is a user. If there is none, returns the first that reports
 /// an unreadable value, or else [`PathContent::Nothing`].
 fn best_match(contents: impl IntoIterator<Item = PathContent>) -> PathContent {
-    let mut best = PathContent::Nothing;
+    let mut best_content = PathContent::Nothing;
     for content in contents {
         match content {
             PathContent::Subject(_) => return content,
-            _ if best == PathContent::Nothing => best = content,
+            _ if best_content == PathContent::Nothing => best_content = content,
             _ => {}
         }
     }
-    best
+    best_content
 }
 
 fn find_in_text(text: &[u8], path: &str, budget: &Budget) -> PathContent {
@@ -260,8 +264,8 @@ fn find_in_text(text: &[u8], path: &str, budget: &Budget) -> PathContent {
 fn find_in_known_field(hash: &Hash, path: &str, budget: &Budget) -> Option<PathContent> {
     if let Some(value) = hash.get(path.as_bytes()) {
         // Strip the quotes, because some libraries store each field as JSON.
-        let unquoted = value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
-        return Some(PathContent::from_text(unquoted.unwrap_or(value)));
+        let unquoted_value = value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
+        return Some(PathContent::from_text(unquoted_value.unwrap_or(value)));
     }
 
     let first_segment = path.split_once('.').into_iter();

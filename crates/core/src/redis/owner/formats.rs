@@ -51,10 +51,10 @@ type FormatParser = (fn(&[u8]) -> bool, fn(&[u8], &[&str]) -> Option<PathContent
 
 /// The formats in detection order. PHP sessions come last, because they can start with any name.
 const FORMATS: [FormatParser; 5] = [
-    (json::detect, json::read),
-    (pickle::detect, pickle::read),
-    (msgpack::detect, msgpack::read),
-    (php::detect, php::read),
+    (json::matches_format, json::read),
+    (pickle::matches_format, pickle::read),
+    (msgpack::matches_format, msgpack::read),
+    (php::matches_format, php::read),
     (php::detect_session, php::read_session),
 ];
 
@@ -81,7 +81,7 @@ pub fn read_path(value: &[u8], path: &[&str]) -> PathContent {
 struct RemainingInput<'a>(&'a [u8]);
 
 impl<'a> RemainingInput<'a> {
-    fn byte(&mut self) -> Option<u8> {
+    fn read_byte(&mut self) -> Option<u8> {
         self.0.split_off_first().copied()
     }
 
@@ -97,8 +97,8 @@ impl<'a> RemainingInput<'a> {
 
     /// Consumes the input through the next `end`, and returns the bytes before it.
     fn take_until(&mut self, end: u8) -> Option<&'a [u8]> {
-        let before = self.take(self.0.iter().position(|byte| *byte == end)?)?;
-        self.byte().map(|_| before)
+        let bytes_before_delimiter = self.take(self.0.iter().position(|byte| *byte == end)?)?;
+        self.read_byte().map(|_| bytes_before_delimiter)
     }
 
     /// Returns the bytes consumed since `earlier`.

@@ -55,7 +55,7 @@ pub fn report(
     {
         let budget = Budget::new(Work::COMMAND);
         let mut key = Key::from_row(name, key);
-        let finding = rules.find_in_key(&mut key, database, &budget)?;
+        let owner_lookup = rules.find_in_key(&mut key, database, &budget)?;
         tables.spend(budget.spent());
         if budget.is_spent() {
             return Err(Refusal::too_costly().into());
@@ -63,14 +63,15 @@ pub fn report(
 
         let subject = key.owner.map(|owner| owner.subject);
         let is_suspended = state == KeyState::Suspended;
-        return Ok(OwnerReport::Stored { subject, is_suspended, finding });
+        return Ok(OwnerReport::Stored { subject, is_suspended, finding: owner_lookup });
     }
 
     // The key doesn't exist. Check whether writes to this key name are still blocked because a
     // session under it has ended.
     let head = database.head(name)?;
-    let ended = EndedKey::load(database.rows, db, name, head.as_ref())?;
-    let is_ended = ended.is_late_save(database.rows, name, None, rules.has_unique_name(None))?
-        || rules.closes_name() && ended.blocks_name(database, name, head.as_ref())?;
+    let tombstone = EndedKey::load(database.rows, db, name, head.as_ref())?;
+    let is_ended =
+        tombstone.is_late_save(database.rows, name, None, rules.has_unique_name(None))?
+            || rules.closes_name() && tombstone.blocks_name(database, name, head.as_ref())?;
     Ok(if is_ended { OwnerReport::Ended } else { OwnerReport::Absent })
 }

@@ -56,6 +56,7 @@ pub fn predates(claims: &Claims<'_>, time: UnixMs) -> bool {
 /// is reported as a cutoff at position 0, with the time that [`horizon`] returned.
 #[must_use]
 pub fn denial(horizon: UnixMs) -> Access {
-    let forming = Mark { cause: RevocationCause::Cutoff, position: Position(0), at: horizon };
-    forming.into_denial(Basis::IssuedAt)
+    let cluster_creation_cutoff =
+        Mark { cause: RevocationCause::Cutoff, position: Position(0), at: horizon };
+    cluster_creation_cutoff.into_denial(Basis::IssuedAt)
 }

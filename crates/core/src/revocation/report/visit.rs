@@ -100,18 +100,20 @@ fn report_session_to_views(
     }
 
     let rows = ctx.tenant_rows(tenant);
-    let Some(by) = revocation::find_cutoff(rows, &row.roots(&session))? else { return Ok(()) };
-    if !report.covers(by.position)
+    let Some(revoked_by) = revocation::find_cutoff(rows, &row.roots(&session))? else {
+        return Ok(());
+    };
+    if !report.covers(revoked_by.position)
         || is_cutoff_visible_in_claims(rows, row.roots(&session))?
-        || is_outdated(ctx, tenant, report, by.at.min(row.idle_expires_at))?
+        || is_outdated(ctx, tenant, report, revoked_by.at.min(row.idle_expires_at))?
     {
         return Ok(());
     }
 
     // If the session had already expired, store the revocation in its row. That keeps its id from
     // being reused while views still deny the id.
-    if row.idle_expires_at < by.at {
-        row.dead = Some(by);
+    if row.idle_expires_at < revoked_by.at {
+        row.dead = Some(revoked_by);
         ctx.write(key, &row)?;
     }
 
@@ -142,7 +144,7 @@ fn report_family_to_views(
     }
 
     let exchange: Option<Exchange> = read_row(ctx.tables, &exchange::key(id, family))?;
-    let Some(by) = family::find_revocation(ctx.tenant_rows(tenant), family)? else {
+    let Some(revoked_by) = family::find_revocation(ctx.tenant_rows(tenant), family)? else {
         return exchange
             .map_or(Ok(()), |found| report_suspension(ctx, tenant, family, &row, found));
     };
@@ -150,13 +152,14 @@ fn report_family_to_views(
     // A family from a token exchange loses its `Exchange` row when its revocation is reported. So
     // if that row still exists, the revocation has not been reported yet.
     let is_exchanged = row.links.parent.is_some();
-    let is_unreported = if is_exchanged { exchange.is_some() } else { report.covers(by.position) };
+    let is_unreported =
+        if is_exchanged { exchange.is_some() } else { report.covers(revoked_by.position) };
     exchange::remove(ctx, id, family, &row)?;
 
     let rows = ctx.tenant_rows(tenant);
     if !is_unreported
         || is_cutoff_visible_in_claims(rows, row.roots(family))?
-        || is_outdated(ctx, tenant, report, by.at.min(row.idle_expires_at))?
+        || is_outdated(ctx, tenant, report, revoked_by.at.min(row.idle_expires_at))?
     {
         return Ok(());
     }
@@ -170,12 +173,12 @@ fn report_family_to_views(
     }
 
     let already_notified = revocation::find_cutoff(rows, &row.roots(family))?.is_some();
-    let change = Change::FamilyRevoked { family, cause: by.cause };
+    let change = Change::FamilyRevoked { family, cause: revoked_by.cause };
 
     // If the family had already expired, store the revocation in its row. That keeps its id from
     // being reused while views still deny the id.
-    if row.idle_expires_at < by.at {
-        row.mark_revoked(by);
+    if row.idle_expires_at < revoked_by.at {
+        row.mark_revoked(revoked_by);
         ctx.put(key, Some(&bytes), row.encode());
     }
     push_change(ctx, id, change, already_notified)
@@ -212,10 +215,10 @@ fn report_suspension(
 /// because that revocation has already produced an event.
 fn should_report(
     report: &PendingReport,
-    end: Option<RevokedBy>,
+    revoked_by: Option<RevokedBy>,
     row_revocation: Option<&RevokedBy>,
 ) -> bool {
-    end.is_some_and(|by| {
+    revoked_by.is_some_and(|by| {
         by.is_permanent()
             && report.covers(by.position)
             && row_revocation.is_none_or(|row_revocation| row_revocation.position != by.position)
@@ -228,8 +231,10 @@ fn report_session_to_receivers(
     report: &PendingReport,
     session: SessionId,
 ) -> RowsResult<()> {
-    let Some(loaded) = session::load(ctx.tenant_rows(tenant), &session)? else { return Ok(()) };
-    if should_report(report, loaded.ended(ctx.now), loaded.row.dead.as_ref()) {
+    let Some(loaded_session) = session::load(ctx.tenant_rows(tenant), &session)? else {
+        return Ok(());
+    };
+    if should_report(report, loaded_session.ended(ctx.now), loaded_session.row.dead.as_ref()) {
         append_to_listing(ctx, &tenant.id, report, |ended| ended.sessions.push(session));
     }
     Ok(())
@@ -241,10 +246,10 @@ fn report_family_to_receivers(
     report: &PendingReport,
     family: FamilyId,
 ) -> RowsResult<()> {
-    let Some(loaded) = family::load(ctx.tenant_rows(tenant), family)? else { return Ok(()) };
+    let Some(loaded_family) = family::load(ctx.tenant_rows(tenant), family)? else { return Ok(()) };
     // Ignore a revocation that came after the family had expired.
-    let end = loaded.revoked.filter(|by| by.at < loaded.row.idle_expires_at);
-    if should_report(report, end, loaded.row.dead.as_ref()) {
+    let revoked_by = loaded_family.revoked.filter(|by| by.at < loaded_family.row.idle_expires_at);
+    if should_report(report, revoked_by, loaded_family.row.dead.as_ref()) {
         append_to_listing(ctx, &tenant.id, report, |ended| ended.families.push(family));
     }
     Ok(())
@@ -267,7 +272,7 @@ fn append_to_listing(
         return add(last_list);
     }
 
-    let mut ended = Ended { but_for_some: has_exceptions, ..Ended::default() };
-    add(&mut ended);
-    ctx.changes.push((id.clone(), Change::Ended(Box::new(ended))));
+    let mut ended_logins = Ended { but_for_some: has_exceptions, ..Ended::default() };
+    add(&mut ended_logins);
+    ctx.changes.push((id.clone(), Change::Ended(Box::new(ended_logins))));
 }

@@ -95,7 +95,7 @@ fn split_at_subject(key: &[u8]) -> Option<(&[u8], &str, &[u8])> {
     let (_, rest) = take_text(&target[1..])?;
     let (tag, names) = rest.split_first()?;
 
-    let names = match (target[0], *tag) {
+    let bytes_from_subject = match (target[0], *tag) {
         // If a cutoff names a subject, its mask has the lowest bit set and the subject comes first.
         (kind::CUTOFF, mask) if mask & 1 != 0 => names,
         (kind::REAUTHENTICATION, _) => rest,
@@ -104,6 +104,6 @@ fn split_at_subject(key: &[u8]) -> Option<(&[u8], &str, &[u8])> {
         _ => return None,
     };
 
-    let (subject, after) = take_text(names)?;
-    Some((&key[..key.len() - names.len()], subject, after))
+    let (subject, after) = take_text(bytes_from_subject)?;
+    Some((&key[..key.len() - bytes_from_subject.len()], subject, after))
 }

@@ -41,7 +41,7 @@ async fn three_nodes_bootstrap_in_any_start_order() {
 }
 
 #[tokio::test]
-async fn three_nodes_form_a_cluster_when_the_node_with_the_first_address_starts_last() {
+async fn cluster_forms_when_the_initiating_node_starts_last() {
     for order in [[1, 2, 0], [2, 1, 0], [2, 0, 1]] {
         assert_bootstrap_in_order(order).await;
     }
@@ -53,13 +53,17 @@ async fn single_node_needs_no_join_list() {
     let disk = MemDisk::new();
     let node = Node::start(&addresses[0], &disk, false).await;
 
-    let formed =
+    let bootstrap_outcome =
         expect_formed(node.spawn_bootstrap(BootstrapFlags { expect: 1, join: vec![] })).await;
-    assert_eq!(formed.identity.node, 1);
-    assert_eq!(formed.first_members.unwrap().len(), 1);
+    assert_eq!(bootstrap_outcome.identity.node, 1);
+    assert_eq!(bootstrap_outcome.first_members.unwrap().len(), 1);
 
     node.crash(None).await;
-    assert_eq!(read_stamp(&disk), Some(formed.identity), "the identity must be stored on disk");
+    assert_eq!(
+        read_stamp(&disk),
+        Some(bootstrap_outcome.identity),
+        "the identity must be stored on disk"
+    );
 }
 
 /// No node writes a cluster id and a node id to its disk until all initial members have responded,
@@ -88,9 +92,9 @@ async fn no_node_stores_a_cluster_id_until_all_initial_members_respond() {
     for (address, disk) in addresses.iter().zip(&disks) {
         nodes.push(Node::start(address, disk, false).await);
     }
-    let forming: Vec<_> =
+    let bootstrap_tasks: Vec<_> =
         nodes.iter().map(|node| node.spawn_bootstrap(flags(&addresses))).collect();
-    for forming in forming {
+    for forming in bootstrap_tasks {
         expect_formed(forming).await;
     }
 }
@@ -117,12 +121,12 @@ async fn interrupted_bootstrap_resumes_with_the_same_cluster_id() {
             nodes.push(Node::start(address, disk, false).await);
         }
 
-        let forming: Vec<_> =
+        let bootstrap_tasks: Vec<_> =
             nodes.iter().map(|node| node.spawn_bootstrap(flags(&addresses))).collect();
-        for (index, forming) in forming.into_iter().enumerate() {
-            let formed = expect_formed(forming).await;
-            assert_eq!(formed.identity, Identity { cluster, node: index as NodeId + 1 });
-            assert_eq!(formed.first_members.is_some(), index == 0);
+        for (index, forming) in bootstrap_tasks.into_iter().enumerate() {
+            let bootstrap_outcome = expect_formed(forming).await;
+            assert_eq!(bootstrap_outcome.identity, Identity { cluster, node: index as NodeId + 1 });
+            assert_eq!(bootstrap_outcome.first_members.is_some(), index == 0);
         }
     }
 }
@@ -136,8 +140,8 @@ async fn node_that_formed_the_cluster_restarts_as_an_ordinary_member() {
         Identity { cluster: with_members_digest(ClusterId([9; 16]), &addresses), node: 1 };
     // `true` means that the node already has a log.
     let node = Node::start(&addresses[0], &stamped_disk(identity), true).await;
-    let formed = expect_formed(node.spawn_bootstrap(flags(&addresses))).await;
-    assert_eq!(formed, BootstrapOutcome { identity, first_members: None });
+    let bootstrap_outcome = expect_formed(node.spawn_bootstrap(flags(&addresses))).await;
+    assert_eq!(bootstrap_outcome, BootstrapOutcome { identity, first_members: None });
 }
 
 #[tokio::test]
@@ -158,17 +162,18 @@ async fn node_that_lost_its_disk_during_bootstrap_is_assigned_its_node_id_again(
 /// Nodes that have stored the old id refuse the new one, with an error that contains advice for the
 /// operator.
 #[tokio::test]
-async fn node_that_loses_its_disk_while_forming_a_cluster_has_its_new_cluster_id_refused() {
+async fn bootstrap_is_refused_by_a_node_that_already_has_another_cluster_id() {
     let addresses = free_addresses(2).await;
-    let before = Identity { cluster: with_members_digest(ClusterId([9; 16]), &addresses), node: 2 };
+    let stored_identity =
+        Identity { cluster: with_members_digest(ClusterId([9; 16]), &addresses), node: 2 };
     let first = Node::start(&addresses[0], &MemDisk::new(), false).await;
-    let second = Node::start(&addresses[1], &stamped_disk(before), false).await;
+    let second = Node::start(&addresses[1], &stamped_disk(stored_identity), false).await;
 
     let second_task = second.spawn_bootstrap(flags(&addresses));
     let error = expect_failure(first.spawn_bootstrap(flags(&addresses))).await;
     assert!(matches!(error, BootstrapError::Refused { node: 2, .. }), "{error}");
     assert!(error.to_string().contains("empty the directory"), "{error}");
-    assert_eq!(expect_formed(second_task).await.identity, before);
+    assert_eq!(expect_formed(second_task).await.identity, stored_identity);
 }
 
 /// Nodes `a` and `b` have different `--join` lists, and each node's address sorts first in that
@@ -176,17 +181,17 @@ async fn node_that_loses_its_disk_while_forming_a_cluster_has_its_new_cluster_id
 #[tokio::test]
 async fn overlapping_bootstraps_form_at_most_one_cluster() {
     let addresses = free_addresses(3).await;
-    let all = flags(&addresses);
-    let subset = flags(&addresses[1..]);
+    let three_node_flags = flags(&addresses);
+    let two_node_flags = flags(&addresses[1..]);
     let disks = [MemDisk::new(), MemDisk::new(), MemDisk::new()];
     let mut nodes = Vec::new();
     for (address, disk) in addresses.iter().zip(&disks) {
         nodes.push(Node::start(address, disk, false).await);
     }
 
-    let a = nodes[0].spawn_bootstrap(all.clone());
-    let b = nodes[1].spawn_bootstrap(subset);
-    let c = nodes[2].spawn_bootstrap(all);
+    let a = nodes[0].spawn_bootstrap(three_node_flags.clone());
+    let b = nodes[1].spawn_bootstrap(two_node_flags);
+    let c = nodes[2].spawn_bootstrap(three_node_flags);
     let outcomes = [timeout(TEST_TIMEOUT, a).await, timeout(TEST_TIMEOUT, b).await];
     c.abort();
 
@@ -226,7 +231,7 @@ async fn bootstrap_fails_if_the_join_list_has_changed_since_it_was_interrupted()
 }
 
 #[tokio::test]
-async fn contradictory_bootstrap_flags_are_refused_before_the_node_stores_any_ids() {
+async fn contradictory_bootstrap_flags_are_refused() {
     let addresses = free_addresses(3).await;
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let cases = [
@@ -249,7 +254,7 @@ async fn contradictory_bootstrap_flags_are_refused_before_the_node_stores_any_id
 /// The node that formed the cluster has lost its log while the cluster is running. That node must
 /// not initialise Raft a second time.
 #[tokio::test]
-async fn node_that_formed_a_cluster_and_lost_its_log_does_not_form_the_cluster_again() {
+async fn node_that_lost_its_log_does_not_bootstrap_again() {
     let addresses = free_addresses(2).await;
     let cluster = with_members_digest(ClusterId([9; 16]), &addresses);
     let second =
@@ -267,8 +272,8 @@ async fn node_that_formed_a_cluster_and_lost_its_log_does_not_form_the_cluster_a
 #[tokio::test]
 async fn bootstrap_resumes_after_a_crash_at_any_disk_operation() {
     for crashing in [0, 1] {
-        let mut interrupted = 0;
-        let mut completed = 0;
+        let mut interrupted_runs = 0;
+        let mut completed_runs = 0;
         for calls in 0..12 {
             let addresses = free_addresses(2).await;
             let disks = [MemDisk::new(), MemDisk::new()];
@@ -290,7 +295,7 @@ async fn bootstrap_resumes_after_a_crash_at_any_disk_operation() {
             disks.iter().for_each(|disk| disk.crash(jeton_storage::disk::CrashLoss::Unsynced));
 
             let identity_at_crash = read_stamp(&disks[0]);
-            *(if outcome.is_ok() { &mut completed } else { &mut interrupted }) += 1;
+            *(if outcome.is_ok() { &mut completed_runs } else { &mut interrupted_runs }) += 1;
             if outcome.is_ok() {
                 let stamps =
                     [identity_at_crash, read_stamp(&disks[1])].map(|stamp| stamp.unwrap().cluster);
@@ -313,7 +318,10 @@ async fn bootstrap_resumes_after_a_crash_at_any_disk_operation() {
                 assert_eq!(first_outcome.identity, before, "the stored identity changed");
             }
         }
-        assert!(interrupted > 1 && completed > 1, "{interrupted} interrupted, {completed} not");
+        assert!(
+            interrupted_runs > 1 && completed_runs > 1,
+            "{interrupted_runs} interrupted, {completed_runs} not"
+        );
     }
 }
 

@@ -53,14 +53,14 @@ async fn any_node_can_form_the_cluster_on_an_init_request() {
         let call = spawn_init(&progresses[initiator], &addresses, TEST_TIMEOUT);
         let mut clusters = std::collections::BTreeSet::new();
         for (index, forming) in tasks.into_iter().enumerate() {
-            let formed = expect_formed(forming).await;
-            assert_eq!(formed.identity.node, index as NodeId + 1);
-            clusters.insert(formed.identity.cluster);
-            let members = formed.first_members.map(|members| {
+            let bootstrap_outcome = expect_formed(forming).await;
+            assert_eq!(bootstrap_outcome.identity.node, index as NodeId + 1);
+            clusters.insert(bootstrap_outcome.identity.cluster);
+            let members = bootstrap_outcome.first_members.map(|members| {
                 members.into_iter().map(|(id, m)| (id, m.peer_addr)).collect::<Vec<_>>()
             });
-            let listed = (1..).zip(addresses.clone()).collect::<Vec<_>>();
-            assert_eq!(members, (index == initiator).then_some(listed));
+            let expected_members = (1..).zip(addresses.clone()).collect::<Vec<_>>();
+            assert_eq!(members, (index == initiator).then_some(expected_members));
         }
         assert_eq!(clusters.len(), 1);
 
@@ -87,9 +87,9 @@ async fn init_with_a_missing_member_times_out_and_writes_nothing() {
     assert_eq!(progress.requested_members(), None);
 
     // The expired request doesn't block a new request with other members.
-    let alone = spawn_init(&progress, &addresses[..1], TEST_TIMEOUT);
+    let single_node_init = spawn_init(&progress, &addresses[..1], TEST_TIMEOUT);
     assert_eq!(expect_formed(forming).await.first_members.unwrap().len(), 1);
-    alone.abort();
+    single_node_init.abort();
     node.crash(None).await;
     assert!(read_stamp(&disk).is_some());
 }
@@ -99,10 +99,10 @@ async fn invalid_member_lists_are_refused_with_a_reason() {
     let addresses = free_addresses(2).await;
     let (_node, progress, _forming) = start_waiting_node(&addresses[0], &MemDisk::new()).await;
 
-    let many: Vec<String> = (0..101).map(|port| format!("127.0.0.1:{port}")).collect();
+    let too_many_members: Vec<String> = (0..101).map(|port| format!("127.0.0.1:{port}")).collect();
     for (list, message) in [
         (&addresses[1..], "is not among the members"),
-        (&many[..], "at most 100"),
+        (&too_many_members[..], "at most 100"),
         (&["nowhere".to_owned()][..], "not host:port"),
         (&["::1:7402".to_owned()][..], "write [::1]:7402"),
     ] {
@@ -126,7 +126,7 @@ async fn node_started_with_the_bootstrap_expect_flag_refuses_cluster_init() {
 /// Once it has stored its identity, it refuses a request with different members.
 #[tokio::test]
 async fn init_resumes_or_can_be_retried_after_a_crash_at_any_disk_operation() {
-    let mut resumed = 0;
+    let mut resumed_runs = 0;
     let mut requested_again = 0;
     for calls in 0..16 {
         let addresses = free_addresses(2).await;
@@ -153,7 +153,7 @@ async fn init_resumes_or_can_be_retried_after_a_crash_at_any_disk_operation() {
         let (second, _, second_task) = start_waiting_node(&addresses[1], &disks[1]).await;
         let call = match identity_at_crash {
             Some(_) => {
-                resumed += 1;
+                resumed_runs += 1;
                 wait_until("the init resumes", || progress.state().forming.is_some()).await;
                 let message =
                     expect_refusal(spawn_init(&progress, &addresses[..1], TEST_TIMEOUT)).await;
@@ -179,8 +179,8 @@ async fn init_resumes_or_can_be_retried_after_a_crash_at_any_disk_operation() {
         drop((first, second));
     }
     assert!(
-        resumed > 1 && requested_again > 1,
-        "{resumed} runs resumed, {requested_again} needed a new request"
+        resumed_runs > 1 && requested_again > 1,
+        "{resumed_runs} runs resumed, {requested_again} needed a new request"
     );
 }
 
@@ -200,11 +200,11 @@ async fn concurrent_init_requests_form_at_most_one_cluster() {
             spawn_init(&first, &addresses, TEST_TIMEOUT),
             spawn_init(&second, &addresses, TEST_TIMEOUT),
         ];
-        let refusal = |progress: &Arc<StartProgress>| progress.state().refusal;
+        let read_refusal = |progress: &Arc<StartProgress>| progress.state().refusal;
         // Wait until one bootstrap finishes, or both nodes have reported a refusal.
         let deadline = Instant::now() + TEST_TIMEOUT;
         while !(forming_first.is_finished() || forming_second.is_finished())
-            && (refusal(&first).is_none() || refusal(&second).is_none())
+            && (read_refusal(&first).is_none() || read_refusal(&second).is_none())
         {
             assert!(Instant::now() < deadline, "the requests neither finished nor were refused");
             tokio::task::yield_now().await;
@@ -213,8 +213,8 @@ async fn concurrent_init_requests_form_at_most_one_cluster() {
         let mut initiators = 0;
         for forming in [&mut forming_first, &mut forming_second] {
             if forming.is_finished() {
-                let formed = forming.await.unwrap().unwrap();
-                initiators += usize::from(formed.first_members.is_some());
+                let bootstrap_outcome = forming.await.unwrap().unwrap();
+                initiators += usize::from(bootstrap_outcome.first_members.is_some());
             } else {
                 forming.abort();
             }
@@ -230,8 +230,8 @@ async fn concurrent_init_requests_form_at_most_one_cluster() {
 #[tokio::test]
 async fn init_with_a_member_of_another_cluster_is_refused_and_writes_nothing() {
     let addresses = free_addresses(2).await;
-    let other = Identity { cluster: ClusterId([5; 16]), node: 7 };
-    let second = Node::start(&addresses[1], &stamped_disk(other), false).await;
+    let foreign_identity = Identity { cluster: ClusterId([5; 16]), node: 7 };
+    let second = Node::start(&addresses[1], &stamped_disk(foreign_identity), false).await;
     let disk = MemDisk::new();
     let (node, progress, forming) = start_waiting_node(&addresses[0], &disk).await;
 
@@ -246,8 +246,8 @@ async fn init_with_a_member_of_another_cluster_is_refused_and_writes_nothing() {
 #[tokio::test]
 async fn cluster_init_succeeds_with_a_corrected_member_list_after_a_refusal() {
     let addresses = free_addresses(3).await;
-    let other = Identity { cluster: ClusterId([5; 16]), node: 7 };
-    let foreign = Node::start(&addresses[2], &stamped_disk(other), true).await;
+    let foreign_identity = Identity { cluster: ClusterId([5; 16]), node: 7 };
+    let foreign_node = Node::start(&addresses[2], &stamped_disk(foreign_identity), true).await;
     let first_disk = MemDisk::new();
     let second_disk = MemDisk::new();
     let (_first, progress, forming) = start_waiting_node(&addresses[0], &first_disk).await;
@@ -266,7 +266,7 @@ async fn cluster_init_succeeds_with_a_corrected_member_list_after_a_refusal() {
     assert_eq!(expect_formed(joining).await.identity.node, 2);
     assert_eq!(progress.state().refusal, None);
     corrected_init.abort();
-    drop(foreign);
+    drop(foreign_node);
 }
 
 #[tokio::test]

@@ -37,7 +37,7 @@ async fn offer(
 }
 
 #[tokio::test]
-async fn empty_node_at_the_address_of_a_member_fails_to_start_with_advice_for_the_operator() {
+async fn empty_node_at_a_members_address_fails_to_start() {
     let addresses = free_addresses(3).await;
     let members: Vec<_> = addresses.iter().cloned().enumerate().collect();
     let members: Vec<_> = members.into_iter().map(|(i, a)| (i as NodeId + 1, a)).collect();
@@ -68,16 +68,16 @@ async fn new_node_waits_to_be_added_to_an_existing_cluster() {
     let _third = formed_member(&addresses[2], &members).await;
 
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
-    let forming = node.spawn_bootstrap(flags(&addresses));
+    let bootstrap_task = node.spawn_bootstrap(flags(&addresses));
     wait_until("the cluster was seen", || node.join_handler.foreign_cluster() == Some(CLUSTER))
         .await;
     assert_eq!(node.join_handler.identity(), None);
 
     let (id, added) = offer(&new_invitation(&members), &addresses[0], 57).await.unwrap();
     assert_eq!((id, added), (FIRST_MEMBERS_MAX + 57, member(&addresses[0])));
-    let formed = expect_formed(forming).await;
+    let bootstrap_outcome = expect_formed(bootstrap_task).await;
     let identity = Identity { cluster: CLUSTER, node: id };
-    assert_eq!(formed, BootstrapOutcome { identity, first_members: None });
+    assert_eq!(bootstrap_outcome, BootstrapOutcome { identity, first_members: None });
 }
 
 /// The leader crashes after the new node has stored its id, but before it becomes a member. The
@@ -120,12 +120,14 @@ async fn wiped_or_removed_node_cannot_rejoin_with_its_old_id() {
 async fn a_node_of_another_cluster_is_not_added() {
     let addresses = free_addresses(2).await;
     let members = [(2, addresses[0].clone())];
-    let other = ClusterId([6; 16]);
-    let disk = stamped_disk(Identity { cluster: other, node: 1 });
+    let other_cluster_id = ClusterId([6; 16]);
+    let disk = stamped_disk(Identity { cluster: other_cluster_id, node: 1 });
     let _node = Node::start(&addresses[1], &disk, false).await;
 
     let error = offer(&new_invitation(&members), &addresses[1], 60).await.unwrap_err();
-    assert!(matches!(error, JoinError::OtherCluster { cluster, .. } if cluster == other));
+    assert!(
+        matches!(error, JoinError::OtherCluster { cluster, .. } if cluster == other_cluster_id)
+    );
 }
 
 #[tokio::test]
@@ -162,10 +164,10 @@ async fn membership_offer_made_before_the_node_restarted_is_refused() {
     let _forming = node.spawn_bootstrap(flags(&addresses));
     wait_until("the node knows its flags", || node.join_handler.expected_members().is_some()).await;
 
-    let delayed =
+    let stale_offer =
         bootstrap_offer(&addresses, 2, node.join_handler.probe_response().boot_id + 1_000_000);
-    let refused = node.join_handler.clone().handle_offer(delayed).await.unwrap_err();
-    assert!(matches!(refused, OfferRefused::Restarted), "{refused}");
+    let refusal = node.join_handler.clone().handle_offer(stale_offer).await.unwrap_err();
+    assert!(matches!(refusal, OfferRefused::Restarted), "{refusal}");
     assert_eq!(node.join_handler.identity(), None);
 }
 
@@ -176,20 +178,20 @@ async fn bootstrap_offer_from_the_wrong_node_or_with_the_wrong_node_id_is_refuse
     let _forming = node.spawn_bootstrap(flags(&addresses));
     wait_until("the node knows its flags", || node.join_handler.expected_members().is_some()).await;
     let boot_id = node.join_handler.probe_response().boot_id;
-    let good = bootstrap_offer(&addresses, 2, boot_id);
+    let valid_offer = bootstrap_offer(&addresses, 2, boot_id);
 
-    let from_non_initiator = Offer { caller: addresses[1].clone(), ..good.clone() };
-    let refused = node.join_handler.clone().handle_offer(from_non_initiator).await.unwrap_err();
-    assert!(matches!(refused, OfferRefused::NotInitiator(_)), "{refused}");
+    let from_non_initiator = Offer { caller: addresses[1].clone(), ..valid_offer.clone() };
+    let refusal = node.join_handler.clone().handle_offer(from_non_initiator).await.unwrap_err();
+    assert!(matches!(refusal, OfferRefused::NotInitiator(_)), "{refusal}");
 
     let wrong_id = bootstrap_offer(&addresses, 3, boot_id);
-    let refused = node.join_handler.clone().handle_offer(wrong_id).await.unwrap_err();
-    assert!(matches!(refused, OfferRefused::WrongNodeId(3)), "{refused}");
+    let refusal = node.join_handler.clone().handle_offer(wrong_id).await.unwrap_err();
+    assert!(matches!(refusal, OfferRefused::WrongNodeId(3)), "{refusal}");
 
     // Even a valid offer is refused once the node knows of an existing cluster.
     node.join_handler.record_foreign_cluster(ClusterId([6; 16]), "elsewhere");
-    let refused = node.join_handler.clone().handle_offer(good).await.unwrap_err();
-    assert!(matches!(refused, OfferRefused::ClusterExists { .. }), "{refused}");
+    let refusal = node.join_handler.clone().handle_offer(valid_offer).await.unwrap_err();
+    assert!(matches!(refusal, OfferRefused::ClusterExists { .. }), "{refusal}");
     assert_eq!(node.join_handler.identity(), None);
 }
 
@@ -222,21 +224,24 @@ async fn empty_node_waits_while_the_cluster_has_no_leader() {
     let members = vec![(1, addresses[0].clone()), (2, addresses[1].clone())];
     let disk = stamped_disk(Identity { cluster: CLUSTER, node: 2 });
     let second = Node::start(&addresses[1], &disk, true).await;
-    let leaderless = ClusterView {
+    let leaderless_view = ClusterView {
         members: members.iter().map(|(id, address)| (*id, member(address))).collect(),
         leader: None,
         ..ClusterView::default()
     };
-    second.join_handler.set_view_source(Arc::new(move || leaderless.clone()));
+    second.join_handler.set_view_source(Arc::new(move || leaderless_view.clone()));
 
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
-    let forming = node.spawn_bootstrap(flags(&addresses));
+    let bootstrap_task = node.spawn_bootstrap(flags(&addresses));
     wait_until("the cluster was seen", || node.join_handler.foreign_cluster() == Some(CLUSTER))
         .await;
-    assert!(!forming.is_finished());
+    assert!(!bootstrap_task.is_finished());
     assert_eq!(node.join_handler.identity(), None);
 
     // Once the member knows a leader, its member list is trusted, and the lost disk is reported.
     second.act_as_member(&members);
-    assert!(matches!(expect_failure(forming).await, BootstrapError::LostDisk { node: 1, .. }));
+    assert!(matches!(
+        expect_failure(bootstrap_task).await,
+        BootstrapError::LostDisk { node: 1, .. }
+    ));
 }

@@ -20,21 +20,25 @@ async fn discovered_nodes_form_one_cluster_once_all_respond() {
         let addresses = free_addresses(3).await;
         let resolver = Arc::new(FakeResolver::default());
         let mut nodes = Vec::new();
-        let mut forming = Vec::new();
+        let mut bootstrap_tasks = Vec::new();
         for address in addresses.iter().rev() {
-            assert!(forming.iter().all(|forming: &JoinHandle<_>| !forming.is_finished()));
+            assert!(bootstrap_tasks.iter().all(|forming: &JoinHandle<_>| !forming.is_finished()));
             let node = start_with_resolver(address, &resolver).await;
             resolver.0.lock().push(address.clone());
-            forming.push(node.spawn_bootstrap(discovery_flags(join)));
+            bootstrap_tasks.push(node.spawn_bootstrap(discovery_flags(join)));
             nodes.push(node);
         }
 
         let mut clusters = std::collections::BTreeSet::new();
-        for (node_id, forming) in (1..=3).rev().zip(forming) {
-            let formed = expect_formed(forming).await;
-            assert_eq!(formed.identity.node, node_id);
-            assert_eq!(formed.first_members.is_some(), node_id == 1, "only node 1 initiates");
-            clusters.insert(formed.identity.cluster);
+        for (node_id, forming) in (1..=3).rev().zip(bootstrap_tasks) {
+            let bootstrap_outcome = expect_formed(forming).await;
+            assert_eq!(bootstrap_outcome.identity.node, node_id);
+            assert_eq!(
+                bootstrap_outcome.first_members.is_some(),
+                node_id == 1,
+                "only node 1 initiates"
+            );
+            clusters.insert(bootstrap_outcome.identity.cluster);
         }
         assert_eq!(clusters.len(), 1);
     }
@@ -62,7 +66,7 @@ async fn dns_name_that_resolves_to_more_nodes_than_expected_is_reported() {
 /// A cluster has grown from one node to three. Two are down, and the third has lost its disk, but
 /// still has `--bootstrap-expect 1`. It must not form a second cluster.
 #[tokio::test]
-async fn no_cluster_forms_while_dns_lists_more_nodes_than_expected_even_if_they_are_down() {
+async fn no_cluster_forms_while_dns_lists_too_many_nodes() {
     let addresses = free_addresses(3).await;
     let resolver = Arc::new(FakeResolver(parking_lot::Mutex::new(vec![addresses[1].clone()])));
     let node = start_with_resolver(&addresses[0], &resolver).await;

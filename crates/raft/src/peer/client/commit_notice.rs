@@ -96,8 +96,8 @@ mod tests {
         // index is announced at once.
         notice.delay(pb::AppendRequest::default());
         let start = Instant::now();
-        let other = Arc::clone(&waiters);
-        tokio::spawn(async move { other.record_waiter() });
+        let shared_waiters = Arc::clone(&waiters);
+        tokio::spawn(async move { shared_waiters.record_waiter() });
         wait_until_sent(&mut notice, &waiters).await;
         assert_eq!(start.elapsed(), Duration::ZERO);
 

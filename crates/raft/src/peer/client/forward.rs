@@ -215,9 +215,9 @@ fn result_from_pb(reply: pb::ForwardedReply) -> Result<Result<Reply, ProposeErro
         }
         Case::DeadlineExceededSent(sent) => ProposeError::DeadlineExceeded { sent },
         Case::Rejected(_) if reply.command_bytes_max != 0 => {
-            let max = usize::try_from(reply.command_bytes_max).unwrap_or(usize::MAX);
+            let size_limit = usize::try_from(reply.command_bytes_max).unwrap_or(usize::MAX);
             // The reply omits the command's size, which the forwarding node already knows.
-            ProposeError::TooLarge { bytes: 0, max }
+            ProposeError::TooLarge { bytes: 0, max: size_limit }
         }
         Case::Rejected(reason) => ProposeError::Rejected { why: reason.into() },
     }))

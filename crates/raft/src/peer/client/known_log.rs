@@ -58,7 +58,7 @@ impl ConfirmedLogPrefix {
     }
 
     /// Returns whether the follower is known to have all entries up to the end of `request`.
-    pub(super) fn covers(&self, request: &AppendRequest) -> bool {
+    pub(super) fn has_entries_through(&self, request: &AppendRequest) -> bool {
         self.has_match() && request.vote == self.vote && last_log_id(request) <= self.last_match
     }
 }

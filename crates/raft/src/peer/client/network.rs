@@ -137,7 +137,7 @@ impl PeerNetwork {
                 Some(ConfirmedLogPrefix::probe(&self.peers, log, peer, first.vote, timeout).await);
         }
 
-        self.known_log.is_some_and(|known| known.covers(first))
+        self.known_log.is_some_and(|known| known.has_entries_through(first))
     }
 
     /// Opens an append stream to the peer, and sends `first` on it. Later requests come from
@@ -158,9 +158,9 @@ impl PeerNetwork {
         let (mut requests, body) = mpsc::channel(PIPELINE_QUEUE_CAPACITY);
         // Send the first request together with the call that opens the stream, which saves a round
         // trip. Queueing the request can't fail, because the new channel is empty.
-        let first = append_to_pb(first);
-        check_size(address, &first)?;
-        let _ = requests.try_send(first);
+        let first_message = append_to_pb(first);
+        check_size(address, &first_message)?;
+        let _ = requests.try_send(first_message);
         let call = client.append(self.peers.request_to(body, self.target));
 
         // An existing connection may have broken unnoticed, so use a short timeout for it. After a

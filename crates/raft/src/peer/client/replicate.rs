@@ -47,7 +47,7 @@ pub(crate) struct AppendPipeline<S> {
     is_finished: bool,
     /// The number of requests that await a response.
     in_flight: usize,
-    notice: DelayedNotice,
+    delayed_commit_notice: DelayedNotice,
     throttle: AppendThrottle,
     waiters: Arc<FollowerWaiters>,
 }
@@ -66,7 +66,7 @@ impl<S> AppendPipeline<S> {
         let input = Some(input);
         let requests = Some(requests);
         let is_finished = false;
-        let notice = DelayedNotice::default();
+        let delayed_commit_notice = DelayedNotice::default();
         Self {
             address,
             input,
@@ -74,7 +74,7 @@ impl<S> AppendPipeline<S> {
             responses,
             is_finished,
             in_flight: 1,
-            notice,
+            delayed_commit_notice,
             throttle,
             waiters,
         }
@@ -103,13 +103,13 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> AppendPipeline<
                 // An append without entries only announces the commit index, so it can be delayed.
                 Poll::Ready(Some(request)) if request.entries.is_empty() => {
                     self.throttle.record_append(append_indexes(&request), 0);
-                    self.notice.delay(append_to_pb(&request));
+                    self.delayed_commit_notice.delay(append_to_pb(&request));
                     continue;
                 }
                 Poll::Ready(Some(request)) => {
                     // This append carries the commit index, so drop any delayed empty append that
                     // would only announce that index.
-                    self.notice.take();
+                    self.delayed_commit_notice.take();
                     let message = append_to_pb(&request);
                     self.throttle.record_append(append_indexes(&request), message.encoded_len());
                     message
@@ -118,11 +118,12 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> AppendPipeline<
                 // delayed, send it now.
                 Poll::Ready(None) => {
                     self.input = None;
-                    let Some(notice) = self.notice.take() else { break };
+                    let Some(notice) = self.delayed_commit_notice.take() else { break };
                     notice
                 }
                 Poll::Pending => {
-                    let Some(notice) = self.notice.take_if_due(&self.waiters, cx) else {
+                    let Some(notice) = self.delayed_commit_notice.take_if_due(&self.waiters, cx)
+                    else {
                         return Ok(());
                     };
                     notice
@@ -154,9 +155,13 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> AppendPipeline<
 }
 
 fn append_indexes(request: &AppendEntriesRequest<TypeConfig>) -> AppendIndexes {
-    let [previous, committed] =
+    let [previous_index, commit_index] =
         [request.prev_log_id, request.leader_commit].map(|id| id.map_or(0, |id| id.index()));
-    AppendIndexes { previous, last: previous + request.entries.len() as u64, committed }
+    AppendIndexes {
+        previous_index,
+        last_index: previous_index + request.entries.len() as u64,
+        commit_index,
+    }
 }
 
 /// Rejects an oversized request locally, because sending it would break the connection.

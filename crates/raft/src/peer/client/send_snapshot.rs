@@ -80,14 +80,14 @@ pub(crate) async fn send(
     let bytes_total = snapshot.snapshot.bytes;
     let disk = peers.disk.clone();
     let path = snapshot.snapshot.path.clone();
-    let opened = worker::run("base-open", move || disk.open(&path)).await;
-    let file = opened.and_then(|file| file).map_err(TransferError::Read)?;
+    let open_result = worker::run("base-open", move || disk.open(&path)).await;
+    let file = open_result.and_then(|file| file).map_err(TransferError::Read)?;
 
     let (requests, body) = mpsc::channel(SEND_QUEUE_CAPACITY);
     let file_id = snapshot_name(snapshot, peers.identity.node);
-    let begin = snapshot_begin_to_pb(vote, &snapshot.meta, file_id, bytes_total);
+    let begin_message = snapshot_begin_to_pb(vote, &snapshot.meta, file_id, bytes_total);
     // The queue is empty and open, so this can't fail.
-    let _ = requests.try_send(step_request(Step::Begin(begin)));
+    let _ = requests.try_send(step_request(Step::Begin(begin_message)));
 
     let mut client = peers.raft_client(target, address, Lane::Bulk)?;
     let call = client.snapshot(peers.request_to(ReceiverStream::new(body), target));
@@ -157,7 +157,7 @@ impl SnapshotSender {
             match response.progress {
                 Some(Progress::Done(vote)) => {
                     return vote_from_pb(Some(vote))
-                        .map_err(|error| self.malformed(&error.to_string()));
+                        .map_err(|error| self.malformed_message_error(&error.to_string()));
                 }
                 Some(Progress::Refused(reason)) => {
                     return Err(TransferError::Refused { address: self.address, reason });
@@ -172,7 +172,7 @@ impl SnapshotSender {
                     // the transfer at that offset.
                     offset.get_or_insert(acked_bytes.min(self.bytes_total));
                 }
-                None => return Err(self.malformed("it does not report its progress")),
+                None => return Err(self.malformed_message_error("it does not report its progress")),
             }
         }
     }
@@ -206,7 +206,7 @@ impl SnapshotSender {
         read.await.and_then(|bytes| bytes).map_err(TransferError::Read)
     }
 
-    fn malformed(&self, reason: &str) -> TransferError {
+    fn malformed_message_error(&self, reason: &str) -> TransferError {
         PeerCallError::malformed(&self.address, reason).into()
     }
 }

@@ -37,9 +37,9 @@ pub(crate) type ThrottledIndex = Arc<AtomicU64>;
 /// The log indexes in an append request.
 #[derive(Clone, Copy)]
 pub(super) struct AppendIndexes {
-    pub(super) previous: u64,
-    pub(super) last: u64,
-    pub(super) committed: u64,
+    pub(super) previous_index: u64,
+    pub(super) last_index: u64,
+    pub(super) commit_index: u64,
 }
 
 /// Decides when one replication stream delays its next append.
@@ -66,40 +66,40 @@ impl AppendThrottle {
     /// to delay the next append.
     pub(super) fn record_append(
         &mut self,
-        AppendIndexes { previous, last, committed }: AppendIndexes,
+        AppendIndexes { previous_index, last_index, commit_index }: AppendIndexes,
         bytes: usize,
     ) {
         // Determine whether entries commit without this follower. They do if a committed entry has
         // neither been acknowledged by this follower nor been sent to any follower whose appends
         // are delayed. The remaining followers must then have formed the majority.
         let commits_without_follower =
-            committed > self.acked_index.max(self.throttled_index.load(Ordering::Relaxed));
+            commit_index > self.acked_index.max(self.throttled_index.load(Ordering::Relaxed));
 
-        if last > previous {
-            self.latency_probe.get_or_insert((last, Instant::now()));
+        if last_index > previous_index {
+            self.latency_probe.get_or_insert((last_index, Instant::now()));
         }
 
         self.delays_left = match self.delays_left {
             _ if !self.is_near
                 || bytes > THROTTLED_BYTES_MAX
-                || last - previous > THROTTLED_ENTRIES_MAX =>
+                || last_index - previous_index > THROTTLED_ENTRIES_MAX =>
             {
                 0
             }
             0 if commits_without_follower => CONSECUTIVE_DELAYS_MAX,
             // Keep throttling as long as entries commit before they are sent to this follower.
-            delays_left @ 1.. if committed > previous => delays_left - 1,
+            delays_left @ 1.. if commit_index > previous_index => delays_left - 1,
             _ => 0,
         };
 
         if self.delays_left > 0 {
-            self.throttled_index.fetch_max(last, Ordering::Relaxed);
+            self.throttled_index.fetch_max(last_index, Ordering::Relaxed);
             self.delay = Some(Box::pin(sleep(APPEND_DELAY)));
-        } else if committed > previous {
+        } else if commit_index > previous_index {
             // These entries were committed before they were sent to this follower, so their commit
             // doesn't show that the follower is slow. Count them as acknowledged, or the next
             // append would start the throttling again.
-            self.acked_index = self.acked_index.max(last);
+            self.acked_index = self.acked_index.max(last_index);
         }
     }
 
@@ -131,19 +131,19 @@ mod tests {
 
     /// Returns a throttle whose follower has acknowledged entry 1 after `latency`.
     async fn throttle_with_latency(shared: &ThrottledIndex, latency: Duration) -> AppendThrottle {
-        let mut stream = AppendThrottle::new(Arc::clone(shared));
-        assert!(!is_delayed_after(&mut stream, [0, 1, 0]).await);
+        let mut throttle = AppendThrottle::new(Arc::clone(shared));
+        assert!(!is_delayed_after(&mut throttle, [0, 1, 0]).await);
         sleep(latency).await;
-        stream.record_ack(1);
-        stream
+        throttle.record_ack(1);
+        throttle
     }
 
     /// Records an append with these indexes, and returns whether the next append is delayed.
     async fn is_delayed_after(
         stream: &mut AppendThrottle,
-        [previous, last, committed]: [u64; 3],
+        [previous_index, last_index, commit_index]: [u64; 3],
     ) -> bool {
-        stream.record_append(AppendIndexes { previous, last, committed }, 100);
+        stream.record_append(AppendIndexes { previous_index, last_index, commit_index }, 100);
 
         let waiters = FollowerWaiters::default();
         let mut cx = Context::from_waker(Waker::noop());
@@ -156,47 +156,50 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn appends_to_a_follower_are_delayed_while_entries_commit_without_that_follower() {
-        let shared = ThrottledIndex::default();
-        let mut slow = throttle_with_latency(&shared, APPEND_DELAY).await;
-        let mut fast = throttle_with_latency(&shared, APPEND_DELAY).await;
+    async fn appends_are_delayed_for_a_follower_not_needed_for_quorum() {
+        let throttled_index = ThrottledIndex::default();
+        let mut slow_follower = throttle_with_latency(&throttled_index, APPEND_DELAY).await;
+        let mut fast_follower = throttle_with_latency(&throttled_index, APPEND_DELAY).await;
 
-        assert!(!is_delayed_after(&mut slow, [1, 2, 1]).await);
-        assert!(is_delayed_after(&mut slow, [2, 2, 2]).await);
-        assert!(is_delayed_after(&mut slow, [2, 7, 6]).await);
+        assert!(!is_delayed_after(&mut slow_follower, [1, 2, 1]).await);
+        assert!(is_delayed_after(&mut slow_follower, [2, 2, 2]).await);
+        assert!(is_delayed_after(&mut slow_follower, [2, 7, 6]).await);
         assert!(
-            !is_delayed_after(&mut fast, [7, 7, 7]).await,
+            !is_delayed_after(&mut fast_follower, [7, 7, 7]).await,
             "the commit of entry 7 may have needed the throttled follower"
         );
-        assert!(!is_delayed_after(&mut slow, [7, 8, 7]).await, "the fast follower has stalled");
-        assert!(is_delayed_after(&mut fast, [8, 8, 8]).await);
+        assert!(
+            !is_delayed_after(&mut slow_follower, [7, 8, 7]).await,
+            "the fast follower has stalled"
+        );
+        assert!(is_delayed_after(&mut fast_follower, [8, 8, 8]).await);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn appends_are_not_delayed_if_the_follower_is_distant_or_lags_or_a_request_waits_for_it()
-    {
-        let shared = ThrottledIndex::default();
+    async fn appends_are_not_delayed_for_distant_lagging_or_awaited_followers() {
+        let throttled_index = ThrottledIndex::default();
         assert!(
             !is_delayed_after(
-                &mut throttle_with_latency(&shared, NEARBY_ROUND_TRIP_MAX).await,
+                &mut throttle_with_latency(&throttled_index, NEARBY_ROUND_TRIP_MAX).await,
                 [2, 2, 2]
             )
             .await
         );
         assert!(
             !is_delayed_after(
-                &mut throttle_with_latency(&shared, APPEND_DELAY).await,
+                &mut throttle_with_latency(&throttled_index, APPEND_DELAY).await,
                 [1, 200, 9_000]
             )
             .await
         );
 
-        let mut stream = throttle_with_latency(&shared, APPEND_DELAY).await;
+        let mut throttle = throttle_with_latency(&throttled_index, APPEND_DELAY).await;
         let waiters = FollowerWaiters::default();
-        stream.record_append(AppendIndexes { previous: 2, last: 2, committed: 2 }, 0);
+        throttle
+            .record_append(AppendIndexes { previous_index: 2, last_index: 2, commit_index: 2 }, 0);
         let mut cx = Context::from_waker(Waker::noop());
-        assert!(stream.is_delayed(&waiters, &mut cx));
+        assert!(throttle.is_delayed(&waiters, &mut cx));
         waiters.record_waiter();
-        assert!(!stream.is_delayed(&waiters, &mut cx));
+        assert!(!throttle.is_delayed(&waiters, &mut cx));
     }
 }

@@ -121,13 +121,13 @@ impl VoteStreams {
         let address = address();
         tokio::spawn(async move {
             let result = run_stream(&peers, node, &address, queue, &pending).await;
-            let unsupported =
+            let is_unimplemented =
                 result.as_ref().is_err_and(|status| status.code() == Code::Unimplemented);
             if let Err(status) = result {
                 tracing::debug!(node, %status, "the stream of vote queries broke");
             }
 
-            peers.votes.remove_stream(node, &pending, unsupported);
+            peers.vote_streams.remove_stream(node, &pending, is_unimplemented);
             // Dropping the senders fails the pending queries. Do so only after `remove_stream`, so
             // that their callers see the stream's updated state.
             pending.lock().clear();
@@ -182,9 +182,10 @@ async fn run_stream(
     let client = peers.raft_client(node, address, Lane::Liveness);
     let mut client = client.map_err(|error| Status::unavailable(error.to_string()))?;
     let call = client.held_vote(peers.request_to(outgoing, node));
-    let opened = timeout(STREAM_OPEN_TIMEOUT, call).await;
-    let opened = opened.map_err(|_| Status::deadline_exceeded("it did not accept the stream"))?;
-    let mut responses = opened?.into_inner();
+    let open_result = timeout(STREAM_OPEN_TIMEOUT, call).await;
+    let open_result =
+        open_result.map_err(|_| Status::deadline_exceeded("it did not accept the stream"))?;
+    let mut responses = open_result?.into_inner();
 
     while let Some(response) = responses.message().await? {
         let vote = response.vote.map(|vote| vote_from_pb(Some(vote))).transpose()?;

@@ -31,8 +31,8 @@ pub(super) fn name_servers() -> io::Result<Vec<SocketAddr>> {
 
 fn parse_resolv_conf(resolv_conf: &str) -> Vec<SocketAddr> {
     let servers = resolv_conf.lines().filter_map(|line| {
-        let mut words = line.split_whitespace();
-        let address = words.next().filter(|word| *word == "nameserver").and(words.next())?;
+        let mut fields = line.split_whitespace();
+        let address = fields.next().filter(|word| *word == "nameserver").and(fields.next())?;
         Some(SocketAddr::new(address.parse().ok()?, DNS_PORT))
     });
     servers.collect()
@@ -174,10 +174,12 @@ mod tests {
             });
 
             // The first server is unreachable.
-            let unreachable = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-            let found = look_up(&[unreachable, server], "_peer._tcp.jeton.").await.unwrap();
+            let unreachable_server =
+                UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+            let srv_targets =
+                look_up(&[unreachable_server, server], "_peer._tcp.jeton.").await.unwrap();
             let hosts = [("a.jeton", 1), ("b.jeton", 2), ("c.jeton", 3)];
-            assert_eq!(found, hosts.map(|(host, port)| (host.to_owned(), port)));
+            assert_eq!(srv_targets, hosts.map(|(host, port)| (host.to_owned(), port)));
             server_task.await.unwrap();
         }
     }

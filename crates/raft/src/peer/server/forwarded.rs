@@ -83,13 +83,13 @@ impl ReplySink for ReplyBuffer {
 
     fn on_appended(&self, tag: u64, CommandLocation { entry, offset }: CommandLocation) {
         let entry = Some(log_id_to_pb(&entry));
-        let place = offset as u32;
+        let offset_in_entry = offset as u32;
         let mut state = self.state.lock();
         // If the buffer is full, don't report to the follower where its command is in the log. That
         // is safe: the follower then waits for the leader's reply, instead of computing the reply
         // itself when it applies the entry.
         if state.unsent_locations.len() < REPLIES_PER_MESSAGE_MAX {
-            state.unsent_locations.push(pb::ForwardedPlace { tag, entry, place });
+            state.unsent_locations.push(pb::ForwardedPlace { tag, entry, place: offset_in_entry });
             state.wake();
         }
     }
@@ -206,8 +206,11 @@ impl Stream for ForwardedStream {
         let mut state = this.replies.state.lock();
         if !state.unsent_replies.is_empty() || !state.unsent_locations.is_empty() {
             let replies = state.take_batch();
-            let places = std::mem::take(&mut state.unsent_locations);
-            return Poll::Ready(Some(Ok(pb::ForwardResponse { replies, places })));
+            let command_locations = std::mem::take(&mut state.unsent_locations);
+            return Poll::Ready(Some(Ok(pb::ForwardResponse {
+                replies,
+                places: command_locations,
+            })));
         }
 
         // End the stream after an error, or once the follower's last command has its reply.

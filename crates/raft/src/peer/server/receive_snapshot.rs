@@ -66,8 +66,8 @@ impl TransferStream {
 
     /// Reports this node's progress to the sender.
     async fn report(&self, progress: Progress) -> Result<(), ReceiveError> {
-        let sent = self.responses.send(Ok(progress_response(progress))).await;
-        sent.map_err(|_| {
+        let send_result = self.responses.send(Ok(progress_response(progress))).await;
+        send_result.map_err(|_| {
             ReceiveError::Interrupted(Status::cancelled("the sender has disconnected"))
         })
     }
@@ -151,21 +151,21 @@ async fn receive_and_install<H: PeerHandler>(
     let (vote, meta, file_id, bytes_total) =
         snapshot_begin_from_pb(begin).map_err(|error| ReceiveError::Interrupted(error.into()))?;
 
-    let mut part = PartialFile::open(handler, &file_id, bytes_total).await?;
+    let mut partial_file = PartialFile::open(handler, &file_id, bytes_total).await?;
     let disk = handler.disk();
-    let path = part.path.clone();
+    let path = partial_file.path.clone();
 
     let reception = async {
-        let receive_result = part.receive_chunks(stream).await;
+        let receive_result = partial_file.receive_chunks(stream).await;
         // Also write the data that arrived before a disconnect, so that each attempt makes
         // progress.
-        part.flush_buffer().await?;
+        partial_file.flush_buffer().await?;
         receive_result?;
 
         // The fsync of a large file is slow. Send keepalives during the fsync as well as during the
         // installation, so that the sending node doesn't time out.
         let install = async {
-            let snapshot = Snapshot { meta, snapshot: part.complete().await? };
+            let snapshot = Snapshot { meta, snapshot: partial_file.complete().await? };
             handler.verify_snapshot(&snapshot).await.map_err(ReceiveError::Refused)?;
 
             let index = snapshot.meta.last_log_id.map_or(0, |last| last.index());
@@ -199,7 +199,7 @@ fn protocol_error(reason: &str) -> ReceiveError {
 struct PartialFile {
     file: Arc<dyn DiskFile>,
     path: PathBuf,
-    written: u64,
+    bytes_written: u64,
     buffer: BytesMut,
     bytes_total: u64,
 }
@@ -223,9 +223,9 @@ impl PartialFile {
         let path = dir.join(&name);
         let opened_path = path.clone();
         let open_job = worker::run("base-open", move || -> io::Result<_> {
-            let parts =
+            let partial_files =
                 disk.list(&dir)?.into_iter().filter(|other| other.ends_with(PARTIAL_FILE_SUFFIX));
-            for other in parts.filter(|other| *other != name) {
+            for other in partial_files.filter(|other| *other != name) {
                 remove_if_exists(disk.as_ref(), &dir.join(other))?;
             }
 
@@ -236,26 +236,26 @@ impl PartialFile {
                 file.set_len(0)?;
             }
 
-            let written = file.len()?;
-            if let Err(full) = check_free_space(disk.as_ref(), &dir, bytes_total - written) {
+            let bytes_written = file.len()?;
+            if let Err(full) = check_free_space(disk.as_ref(), &dir, bytes_total - bytes_written) {
                 remove_if_exists(disk.as_ref(), &opened_path)?;
                 return Err(full);
             }
-            Ok((file, written))
+            Ok((file, bytes_written))
         });
 
-        let (file, written) = open_job.await??;
-        Ok(Self { file, path, written, buffer: BytesMut::new(), bytes_total })
+        let (file, bytes_written) = open_job.await??;
+        Ok(Self { file, path, bytes_written, buffer: BytesMut::new(), bytes_total })
     }
 
     fn received_bytes(&self) -> u64 {
-        self.written + self.buffer.len() as u64
+        self.bytes_written + self.buffer.len() as u64
     }
 
     /// Receives chunks until the `End` message. Reports progress regularly even if the chunks
     /// arrive slowly, so that the sender doesn't time out.
     async fn receive_chunks(&mut self, stream: &mut TransferStream) -> Result<(), ReceiveError> {
-        stream.report(Progress::ReceivedBytes(self.written)).await?;
+        stream.report(Progress::ReceivedBytes(self.bytes_written)).await?;
         let mut reported_at = Instant::now();
 
         loop {
@@ -291,7 +291,7 @@ impl PartialFile {
     async fn flush_buffer(&mut self) -> Result<(), ReceiveError> {
         let bytes: Bytes = self.buffer.split().freeze();
         let file = self.file.clone();
-        let offset = self.written;
+        let offset = self.bytes_written;
         let len = bytes.len() as u64;
 
         let write = move || {
@@ -301,13 +301,13 @@ impl PartialFile {
             if bytes.len() >= WRITE_BUFFER_BYTES { file.sync() } else { Ok(()) }
         };
         worker::run("base-write", write).await??;
-        self.written += len;
+        self.bytes_written += len;
         Ok(())
     }
 
     /// Checks that all bytes have arrived, and fsyncs the file.
     async fn complete(self) -> Result<SnapshotFile, ReceiveError> {
-        if self.written != self.bytes_total {
+        if self.bytes_written != self.bytes_total {
             return Err(protocol_error("the transfer ended before all bytes had arrived"));
         }
         let file = self.file.clone();

@@ -33,16 +33,16 @@ fn expect_unreachable(error: &RPCError<TypeConfig>) -> String {
 /// The server responds only after eight requests, so all eight must be in flight.
 #[tokio::test]
 async fn pipelined_requests_get_responses_in_order() {
-    let fixture = TestServer::running(8).await;
+    let fixture = TestServer::with_running_node(8).await;
     let mut network = network(&fixture).await;
 
-    let input = futures::stream::iter((0..8).map(|index| append(index, 100)));
+    let input = futures::stream::iter((0..8).map(|index| append_request(index, 100)));
     let responses = network.stream_append(input, rpc_option()).await.unwrap();
     let responses: Vec<_> = timeout(TEST_TIMEOUT, responses.collect()).await.unwrap();
 
-    let matched: Vec<_> =
+    let matched_entries: Vec<_> =
         responses.into_iter().map(|result| result.unwrap().unwrap().unwrap().index).collect();
-    assert_eq!(matched, (0..8).collect::<Vec<_>>());
+    assert_eq!(matched_entries, (0..8).collect::<Vec<_>>());
     assert_eq!(*fixture.raft.appended.borrow(), (0..8).collect::<Vec<_>>());
 }
 
@@ -58,15 +58,21 @@ async fn new_leader_finds_last_matching_entry_in_one_round_trip() {
     let mut log = LogStore::new(log).unwrap();
     log.blocking_append((0..=100).map(|index| entry(index, 1))).await.unwrap();
 
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let mut network =
         peers().with_log(log, Arc::default()).new_client(SERVER, &fixture.member()).await;
 
-    let notice = |next| AppendEntriesRequest { entries: Vec::new(), ..append(next, 0) };
+    let empty_append =
+        |next| AppendEntriesRequest { entries: Vec::new(), ..append_request(next, 0) };
     let mut matched = Vec::new();
-    for request in
-        [notice(0), append(50, 1), notice(51), append(99, 1), notice(100), append(100, 1)]
-    {
+    for request in [
+        empty_append(0),
+        append_request(50, 1),
+        empty_append(51),
+        append_request(99, 1),
+        empty_append(100),
+        append_request(100, 1),
+    ] {
         let responses = network.stream_append(futures::stream::iter([request]), rpc_option()).await;
         let responses: Vec<_> = timeout(TEST_TIMEOUT, responses.unwrap().collect()).await.unwrap();
         matched.extend(
@@ -78,16 +84,16 @@ async fn new_leader_finds_last_matching_entry_in_one_round_trip() {
 
     // The follower has received only entry 100, and the empty appends that check for the entries at
     // distances of 1, 2, 4, … 64 before entry 100.
-    let mut arrived = fixture.raft.appended.borrow().clone();
-    arrived.sort_unstable();
-    assert_eq!(arrived, [36, 68, 84, 92, 96, 98, 99, 100], "the probes and the new entry");
+    let mut received_appends = fixture.raft.appended.borrow().clone();
+    received_appends.sort_unstable();
+    assert_eq!(received_appends, [36, 68, 84, 92, 96, 98, 99, 100], "the probes and the new entry");
 }
 
 #[tokio::test]
 async fn entry_above_default_grpc_limit_is_replicated() {
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let mut network = network(&fixture).await;
-    let input = futures::stream::iter([append(0, 5 * 1024 * 1024)]);
+    let input = futures::stream::iter([append_request(0, 5 * 1024 * 1024)]);
     let mut responses = network.stream_append(input, rpc_option()).await.unwrap();
     let response = timeout(TEST_TIMEOUT, responses.next()).await.unwrap().unwrap();
     assert_eq!(response.unwrap().unwrap().unwrap().index, 0);
@@ -96,9 +102,13 @@ async fn entry_above_default_grpc_limit_is_replicated() {
 
 #[tokio::test]
 async fn oversized_request_fails_before_it_is_sent() {
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let mut network = network(&fixture).await;
-    let input = futures::stream::iter([append(0, 10), append(1, MESSAGE_BYTES_MAX), append(2, 10)]);
+    let input = futures::stream::iter([
+        append_request(0, 10),
+        append_request(1, MESSAGE_BYTES_MAX),
+        append_request(2, 10),
+    ]);
     let responses = network.stream_append(input, rpc_option()).await.unwrap();
     let responses: Vec<_> = timeout(TEST_TIMEOUT, responses.collect()).await.unwrap();
     let error = responses.last().unwrap().as_ref().unwrap_err();
@@ -110,11 +120,15 @@ async fn oversized_request_fails_before_it_is_sent() {
 /// would wait for disk space, and delay all later requests, including vote requests.
 #[tokio::test]
 async fn full_log_rejects_entries_but_accepts_heartbeats() {
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     fixture.handler.log_space.store(100, Ordering::Relaxed);
     let mut network = network(&fixture).await;
 
-    let input = futures::stream::iter([append(0, 10), append(1, 1_000), append(2, 10)]);
+    let input = futures::stream::iter([
+        append_request(0, 10),
+        append_request(1, 1_000),
+        append_request(2, 10),
+    ]);
     let responses = network.stream_append(input, rpc_option()).await.unwrap();
     let responses: Vec<_> = timeout(TEST_TIMEOUT, responses.collect()).await.unwrap();
     let [Ok(taken), Err(error)] = &responses[..] else { panic!("{responses:?}") };
@@ -122,7 +136,7 @@ async fn full_log_rejects_entries_but_accepts_heartbeats() {
     assert!(expect_unreachable(error).contains("the disk is full"), "{error}");
 
     fixture.handler.log_space.store(0, Ordering::Relaxed);
-    let heartbeat = AppendEntriesRequest { entries: Vec::new(), ..append(1, 0) };
+    let heartbeat = AppendEntriesRequest { entries: Vec::new(), ..append_request(1, 0) };
     let mut responses =
         network.stream_append(futures::stream::iter([heartbeat]), rpc_option()).await.unwrap();
     assert!(timeout(TEST_TIMEOUT, responses.next()).await.unwrap().unwrap().is_ok());
@@ -132,7 +146,7 @@ async fn full_log_rejects_entries_but_accepts_heartbeats() {
 /// session.
 #[tokio::test]
 async fn dropped_replication_stream_takes_no_more_requests_from_openraft() {
-    let fixture = TestServer::running(usize::MAX).await;
+    let fixture = TestServer::with_running_node(usize::MAX).await;
     let mut network = network(&fixture).await;
     let consumed_count = Arc::new(AtomicUsize::new(0));
     let (sender, receiver) = futures::channel::mpsc::unbounded();
@@ -141,7 +155,7 @@ async fn dropped_replication_stream_takes_no_more_requests_from_openraft() {
         counter.fetch_add(1, Ordering::SeqCst);
     });
 
-    sender.unbounded_send(append(0, 10)).unwrap();
+    sender.unbounded_send(append_request(0, 10)).unwrap();
     let mut responses = network.stream_append(input, rpc_option()).await.unwrap();
     // Poll until the request has arrived. The server withholds the response.
     let mut appended = fixture.raft.appended.subscribe();
@@ -160,22 +174,26 @@ async fn dropped_replication_stream_takes_no_more_requests_from_openraft() {
 
 #[tokio::test]
 async fn malformed_request_ends_stream_and_later_requests_are_dropped() {
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let peers = peers();
     let mut client = peers.raft_client(SERVER, &fixture.address, Lane::Log).unwrap();
 
     // The second request has an index that would leave a gap in the log.
-    let mut gap = append_to_pb(&append(1, 10));
-    gap.entries[0].log_id.as_mut().unwrap().index = 5;
+    let mut request_with_gap = append_to_pb(&append_request(1, 10));
+    request_with_gap.entries[0].log_id.as_mut().unwrap().index = 5;
     let (sender, body) = mpsc::channel::<pb::AppendRequest>(3);
-    for message in [append_to_pb(&append(0, 10)), gap, append_to_pb(&append(1, 10))] {
+    for message in [
+        append_to_pb(&append_request(0, 10)),
+        request_with_gap,
+        append_to_pb(&append_request(1, 10)),
+    ] {
         sender.send(message).await.unwrap();
     }
 
     let request = peers.request_to(ReceiverStream::new(body), SERVER);
     let mut responses = client.append(request).await.unwrap().into_inner();
-    let first = timeout(TEST_TIMEOUT, responses.message()).await.unwrap().unwrap();
-    assert!(first.is_some(), "the request before the malformed one gets a response");
+    let first_response = timeout(TEST_TIMEOUT, responses.message()).await.unwrap().unwrap();
+    assert!(first_response.is_some(), "the request before the malformed one gets a response");
     let error = timeout(TEST_TIMEOUT, responses.message()).await.unwrap().unwrap_err();
     assert_eq!(error.code(), tonic::Code::InvalidArgument);
     assert!(error.message().contains("entry 5 is where 1 should be"), "{error}");
@@ -184,10 +202,10 @@ async fn malformed_request_ends_stream_and_later_requests_are_dropped() {
 
 #[tokio::test]
 async fn server_shutdown_ends_an_open_append_stream_with_an_unreachable_error() {
-    let mut fixture = TestServer::running(usize::MAX).await;
+    let mut fixture = TestServer::with_running_node(usize::MAX).await;
     let mut network = network(&fixture).await;
     let (sender, receiver) = futures::channel::mpsc::unbounded();
-    sender.unbounded_send(append(0, 10)).unwrap();
+    sender.unbounded_send(append_request(0, 10)).unwrap();
     let mut responses = network.stream_append(receiver, rpc_option()).await.unwrap();
 
     let mut appended = fixture.raft.appended.subscribe();
@@ -202,7 +220,8 @@ async fn server_shutdown_ends_an_open_append_stream_with_an_unreachable_error() 
     expect_unreachable(&response.unwrap().unwrap().unwrap_err());
     drop(responses);
 
-    let retry = network.stream_append(futures::stream::iter([append(0, 10)]), rpc_option()).await;
+    let retry =
+        network.stream_append(futures::stream::iter([append_request(0, 10)]), rpc_option()).await;
     expect_unreachable(&retry.err().expect("the server has stopped"));
 }
 
@@ -222,7 +241,7 @@ async fn replication_stream_does_not_connect_before_it_has_a_request_to_send() {
     assert!(futures::poll!(&mut session).is_pending());
     assert!(futures::poll!(Box::pin(listener.accept())).is_pending());
 
-    sender.unbounded_send(append(0, 10)).unwrap();
+    sender.unbounded_send(append_request(0, 10)).unwrap();
     tokio::select! {
         biased;
         _ = &mut session => panic!("the listener never responds, so the session can't open"),
@@ -233,7 +252,7 @@ async fn replication_stream_does_not_connect_before_it_has_a_request_to_send() {
 /// After a network partition, a TCP connection may stay open but deliver nothing for a long time.
 #[tokio::test]
 async fn unresponsive_connection_is_replaced() {
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer_addr = listener.local_addr().unwrap().to_string();
     let target = fixture.address.clone();
@@ -249,7 +268,7 @@ async fn unresponsive_connection_is_replaced() {
 
     let member = Member { peer_addr, client_addr: String::new() };
     let mut network = peers().new_client(SERVER, &member).await;
-    let requests = || futures::stream::iter([append(0, 10)]);
+    let requests = || futures::stream::iter([append_request(0, 10)]);
     let error = network.stream_append(requests(), rpc_option()).await.err().unwrap();
     assert!(expect_unreachable(&error).contains("no answer within"), "{error}");
 
@@ -261,17 +280,17 @@ async fn unresponsive_connection_is_replaced() {
 
 #[tokio::test]
 async fn replication_stream_without_requests_ends_without_error() {
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let mut network = network(&fixture).await;
     let responses = network.stream_append(futures::stream::empty(), rpc_option()).await.unwrap();
     assert_eq!(responses.count().await, 0);
 }
 
 #[tokio::test]
-async fn heartbeat_vote_and_leadership_transfer_requests_get_the_peers_responses() {
-    let fixture = TestServer::running(0).await;
+async fn peer_responds_to_heartbeat_vote_and_leadership_transfer() {
+    let fixture = TestServer::with_running_node(0).await;
     let mut network = peers().new_heartbeat_client(SERVER, &fixture.member()).await;
-    let heartbeat = AppendEntriesRequest { entries: vec![], ..append(4, 0) };
+    let heartbeat = AppendEntriesRequest { entries: vec![], ..append_request(4, 0) };
     let mut responses =
         network.stream_append(futures::stream::iter([heartbeat]), rpc_option()).await.unwrap();
     let matched = responses.next().await.unwrap().unwrap().unwrap();
@@ -280,21 +299,21 @@ async fn heartbeat_vote_and_leadership_transfer_requests_get_the_peers_responses
     drop(responses);
 
     let vote = VoteRequest::new(Vote::new(9, CLIENT), previous_log_id(4));
-    let granted = network.vote(vote.clone(), rpc_option()).await.unwrap();
+    let vote_response = network.vote(vote.clone(), rpc_option()).await.unwrap();
     assert!(
-        granted.vote_granted
-            && granted.vote == vote.vote
-            && granted.last_log_id == previous_log_id(4)
+        vote_response.vote_granted
+            && vote_response.vote == vote.vote
+            && vote_response.last_log_id == previous_log_id(4)
     );
     let transfer = VoteRequest { leadership_transfer: true, ..vote.clone() };
     assert!(!network.vote(transfer, rpc_option()).await.unwrap().vote_granted);
-    let pre = network.pre_vote(vote, rpc_option()).await.unwrap();
-    assert!(!pre.vote_granted && pre.last_log_id.is_none());
+    let pre_vote_response = network.pre_vote(vote, rpc_option()).await.unwrap();
+    assert!(!pre_vote_response.vote_granted && pre_vote_response.last_log_id.is_none());
 
     let request = TransferLeaderRequest::new(leader_vote(), SERVER, previous_log_id(4));
-    let refused = network.transfer_leader(request, rpc_option()).await.unwrap().unwrap_err();
+    let transfer_error = network.transfer_leader(request, rpc_option()).await.unwrap().unwrap_err();
     assert!(matches!(
-        refused,
+        transfer_error,
         openraft::raft::TransferLeaderError::LogNotFlushed { expected, actual: None }
             if expected == previous_log_id(4)
     ));

@@ -45,21 +45,21 @@ fn command(tag: u64, bytes: usize) -> Forwarded {
 }
 
 #[tokio::test]
-async fn forwarded_commands_arrive_in_order_and_every_kind_of_reply_reaches_the_follower() {
-    let mut fixture = TestServer::running(0).await;
+async fn forwarded_commands_arrive_in_order_and_get_their_replies() {
+    let mut fixture = TestServer::with_running_node(0).await;
     let (link, mut events) = open_link(&peers(), &fixture.member());
     link.send(vec![command(1, 10), command(2, 10)]).await.unwrap();
     link.send((3..=7).map(|tag| command(tag, 10)).collect()).await.unwrap();
 
-    let mut arrived = Vec::new();
+    let mut received_commands = Vec::new();
     let mut replies = None;
-    while arrived.len() < 7 {
+    while received_commands.len() < 7 {
         let (from, commands, sink) = fixture.next_batch().await;
         assert_eq!(from, CLIENT);
-        arrived.extend(commands);
+        received_commands.extend(commands);
         replies = Some(sink);
     }
-    let seen: Vec<_> = arrived
+    let seen: Vec<_> = received_commands
         .iter()
         .map(|c| (c.tag, (c.timeout_ms + c.held_ms) / 60_000, c.command.len()))
         .collect();
@@ -67,9 +67,9 @@ async fn forwarded_commands_arrive_in_order_and_every_kind_of_reply_reaches_the_
 
     let replies = replies.unwrap();
     let outcome = Ok(Done::Digest(StateDigest(42)));
-    let digest = Reply { position: Position(9), at: UnixMs(7), outcome };
+    let digest_reply = Reply { position: Position(9), at: UnixMs(7), outcome };
     let outcomes = [
-        (6, Ok(digest)),
+        (6, Ok(digest_reply)),
         (2, NOT_PROPOSED),
         (3, Err(ProposeError::Unknown { why: "the leader changed" })),
         (4, Err(ProposeError::Overloaded { retry_after: Duration::from_millis(9) })),
@@ -96,7 +96,7 @@ async fn forwarded_commands_arrive_in_order_and_every_kind_of_reply_reaches_the_
 
 #[tokio::test]
 async fn replies_to_forwarded_commands_still_arrive_after_the_sender_is_dropped() {
-    let mut fixture = TestServer::running(0).await;
+    let mut fixture = TestServer::with_running_node(0).await;
     let (link, mut events) = open_link(&peers(), &fixture.member());
     link.send(vec![command(1, 10)]).await.unwrap();
     let (_, _, replies) = fixture.next_batch().await;
@@ -114,7 +114,7 @@ async fn replies_to_forwarded_commands_still_arrive_after_the_sender_is_dropped(
 /// reply.
 #[tokio::test]
 async fn broken_stream_is_reported_once_and_rejects_new_commands() {
-    let mut fixture = TestServer::running(0).await;
+    let mut fixture = TestServer::with_running_node(0).await;
     let (link, mut events) = open_link(&peers(), &fixture.member());
 
     link.send(vec![command(1, 10), command(2, 10)]).await.unwrap();
@@ -135,7 +135,7 @@ async fn broken_stream_is_reported_once_and_rejects_new_commands() {
 /// The leader's port is closed. No byte was sent, so no command can take effect.
 #[tokio::test]
 async fn connection_failure_reports_that_nothing_was_sent() {
-    let mut fixture = TestServer::running(0).await;
+    let mut fixture = TestServer::with_running_node(0).await;
     fixture.stop().await;
     let (link, mut events) = open_link(&peers(), &fixture.member());
     // The link may or may not queue the command before it notices the failure. Either way, nothing
@@ -150,7 +150,7 @@ async fn connection_failure_reports_that_nothing_was_sent() {
 #[tokio::test]
 async fn forwarded_commands_awaiting_replies_do_not_block_later_commands() {
     const COMMANDS: u64 = 24;
-    let mut fixture = TestServer::running(0).await;
+    let mut fixture = TestServer::with_running_node(0).await;
     let (link, _events) = open_link(&peers(), &fixture.member());
     for tag in 0..COMMANDS {
         timeout(TEST_TIMEOUT, link.send(vec![command(tag, 1024 * 1024)])).await.unwrap().unwrap();
@@ -161,7 +161,7 @@ async fn forwarded_commands_awaiting_replies_do_not_block_later_commands() {
 
 #[tokio::test]
 async fn forwarding_two_commands_with_the_same_tag_closes_the_stream() {
-    let mut fixture = TestServer::running(0).await;
+    let mut fixture = TestServer::with_running_node(0).await;
     let (link, mut events) = open_link(&peers(), &fixture.member());
     link.send(vec![command(1, 10)]).await.unwrap();
     link.send(vec![command(1, 10)]).await.unwrap();

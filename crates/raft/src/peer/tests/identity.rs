@@ -25,9 +25,10 @@ async fn collect_rpc_errors(
     record("vote", network.vote(vote.clone(), rpc_option()).await.unwrap_err().to_string());
     record("pre-vote", network.pre_vote(vote, rpc_option()).await.unwrap_err().to_string());
 
-    let heartbeat = network.append_entries(append(0, 1), rpc_option()).await;
+    let heartbeat = network.append_entries(append_request(0, 1), rpc_option()).await;
     record("heartbeat", heartbeat.unwrap_err().to_string());
-    let pipeline = network.stream_append(futures::stream::iter([append(0, 1)]), rpc_option()).await;
+    let pipeline =
+        network.stream_append(futures::stream::iter([append_request(0, 1)]), rpc_option()).await;
     record("append", pipeline.err().unwrap().to_string());
 
     let transfer = TransferLeaderRequest::new(leader_vote(), target, None);
@@ -80,7 +81,7 @@ impl ForwardSink for NoReplySink {
 
 #[tokio::test]
 async fn every_rpc_from_another_cluster_is_refused() {
-    let mut fixture = TestServer::running(0).await;
+    let mut fixture = TestServer::with_running_node(0).await;
     let foreign_peers = peers_in_cluster(ClusterId([8; 16]), &MemDisk::new());
     for (call, error) in collect_rpc_errors(&foreign_peers, SERVER, &fixture.member()).await {
         assert!(error.contains("this node belongs to cluster 0707"), "{call}: {error}");
@@ -97,7 +98,7 @@ async fn every_rpc_from_another_cluster_is_refused() {
 
 #[tokio::test]
 async fn a_call_that_was_meant_for_another_node_is_refused() {
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     for (call, error) in collect_rpc_errors(&peers(), 3, &fixture.member()).await {
         assert!(error.contains("this is node 2, but the call was for node 3"), "{call}: {error}");
     }
@@ -105,7 +106,7 @@ async fn a_call_that_was_meant_for_another_node_is_refused() {
 
 #[tokio::test]
 async fn starting_node_rejects_rpcs_until_it_runs() {
-    let fixture = TestServer::starting(0).await;
+    let fixture = TestServer::with_starting_node(0).await;
     for (call, error) in collect_rpc_errors(&peers(), SERVER, &fixture.member()).await {
         assert!(error.contains("the node is starting"), "{call}: {error}");
     }
@@ -116,13 +117,16 @@ async fn starting_node_rejects_rpcs_until_it_runs() {
 }
 
 #[tokio::test]
-async fn read_index_relayed_read_and_health_report_rpcs_return_the_peers_responses() {
-    let fixture = TestServer::running(0).await;
+async fn peer_responds_to_read_and_health_report_rpcs() {
+    let fixture = TestServer::with_running_node(0).await;
     let peers = peers();
     let member = fixture.member();
     let deadline = Instant::now() + TEST_TIMEOUT;
-    let confirmed = peers.read_index(SERVER, &member, None, deadline).await.unwrap();
-    assert_eq!((confirmed.index, confirmed.term, confirmed.stamp), (77, 5, UnixMs(1234)));
+    let confirmed_index = peers.read_index(SERVER, &member, None, deadline).await.unwrap();
+    assert_eq!(
+        (confirmed_index.index, confirmed_index.term, confirmed_index.stamp),
+        (77, 5, UnixMs(1234))
+    );
 
     for (read, expected) in [("a read", "a read"), ("unservable read", "")] {
         let actual = peers.relay_read(SERVER, &member, read.into(), deadline).await.unwrap();
@@ -133,9 +137,9 @@ async fn read_index_relayed_read_and_health_report_rpcs_return_the_peers_respons
     assert_eq!((response.median, response.clock), (Some(UnixMs(5)), Some(UnixMs(9))));
     assert_eq!(response.known_address.as_deref(), Some("first:1"));
     // The node's id comes from the connection, not from the report.
-    let agreed =
+    let expected_digests =
         vec![(Position(8), StateDigest(9)), (Position(6), StateDigest(u128::from(CLIENT)))];
-    assert_eq!(response.agreed, agreed);
+    assert_eq!(response.agreed, expected_digests);
     assert_eq!(response.cluster, Some(full_cluster_health(CLIENT)));
 
     let error = peers.send_report(SERVER, &member, health_report(0)).await.unwrap_err();

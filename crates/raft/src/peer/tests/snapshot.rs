@@ -40,8 +40,8 @@ async fn send(
     let file = SnapshotFile::new(snapshot.snapshot.path.clone(), snapshot.snapshot.bytes);
     let snapshot = Snapshot { meta: snapshot.meta.clone(), snapshot: file };
     let cancel = std::future::pending::<ReplicationClosed>();
-    let sent = network.full_snapshot(leader_vote(), snapshot, cancel, rpc_option());
-    timeout(TEST_TIMEOUT, sent).await.expect("a transfer must end")
+    let send_future = network.full_snapshot(leader_vote(), snapshot, cancel, rpc_option());
+    timeout(TEST_TIMEOUT, send_future).await.expect("a transfer must end")
 }
 
 fn partial_path(snapshot: &Snapshot) -> PathBuf {
@@ -50,7 +50,7 @@ fn partial_path(snapshot: &Snapshot) -> PathBuf {
 
 #[tokio::test]
 async fn snapshot_is_received_verified_installed_and_cleaned_up() {
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let disk = MemDisk::new();
     let (snapshot, content) = write_base_file(&disk);
     let stale_file = incoming_snapshot_dir().join("of-another-transfer.part");
@@ -59,8 +59,8 @@ async fn snapshot_is_received_verified_installed_and_cleaned_up() {
     let response = send(&fixture, &disk, &snapshot).await.unwrap();
     assert_eq!(response.vote, leader_vote());
 
-    let installed = fixture.raft.installed.lock();
-    let (meta, received) = installed.first().unwrap();
+    let installed_snapshots = fixture.raft.installed.lock();
+    let (meta, received) = installed_snapshots.first().unwrap();
     assert_eq!(*meta, snapshot.meta);
     assert!(*received == content, "the file must arrive as it was sent");
     assert!(fixture.handler.disk.list(&incoming_snapshot_dir()).unwrap().is_empty());
@@ -70,22 +70,22 @@ async fn snapshot_is_received_verified_installed_and_cleaned_up() {
 /// fsynced yet.
 #[tokio::test]
 async fn snapshot_is_acknowledged_only_after_log_fsync() {
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let disk = MemDisk::new();
     let (snapshot, _) = write_base_file(&disk);
 
     // The snapshot ends at index 41, so the transfer must not finish while only 40 is fsynced.
     fixture.handler.synced.send_replace(40);
-    let mut sent = std::pin::pin!(send(&fixture, &disk, &snapshot));
+    let mut send_future = std::pin::pin!(send(&fixture, &disk, &snapshot));
     while fixture.raft.installed.lock().is_empty() {
-        let early = timeout(Duration::from_millis(10), &mut sent).await;
-        assert!(early.is_err(), "{early:?}");
+        let early_result = timeout(Duration::from_millis(10), &mut send_future).await;
+        assert!(early_result.is_err(), "{early_result:?}");
     }
-    let early = timeout(Duration::from_millis(200), &mut sent).await;
-    assert!(early.is_err(), "{early:?}");
+    let early_result = timeout(Duration::from_millis(200), &mut send_future).await;
+    assert!(early_result.is_err(), "{early_result:?}");
 
     fixture.handler.synced.send_replace(41);
-    sent.await.unwrap();
+    send_future.await.unwrap();
 }
 
 /// Bytes that the receiver already has are not sent again. The test fills the receiver's partial
@@ -94,22 +94,22 @@ async fn snapshot_is_acknowledged_only_after_log_fsync() {
 #[tokio::test]
 async fn snapshot_transfer_resumes_after_the_bytes_that_the_receiver_already_has() {
     const RECEIVED_BYTES: usize = 5 * 1024 * 1024 + 3;
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let disk = MemDisk::new();
     let (snapshot, content) = write_base_file(&disk);
     let file = fixture.handler.disk.create_new(&partial_path(&snapshot)).unwrap();
     file.write_at(&vec![0xEE; RECEIVED_BYTES], 0).unwrap();
 
     send(&fixture, &disk, &snapshot).await.unwrap();
-    let installed = fixture.raft.installed.lock();
-    let received = &installed.first().unwrap().1;
-    assert_eq!(received.len(), FILE_BYTES);
+    let installed_snapshots = fixture.raft.installed.lock();
+    let received_bytes = &installed_snapshots.first().unwrap().1;
+    assert_eq!(received_bytes.len(), FILE_BYTES);
     assert!(
-        received[..RECEIVED_BYTES].iter().all(|byte| *byte == 0xEE),
+        received_bytes[..RECEIVED_BYTES].iter().all(|byte| *byte == 0xEE),
         "the bytes that had already arrived must not be sent again"
     );
     assert!(
-        received[RECEIVED_BYTES..] == content[RECEIVED_BYTES..],
+        received_bytes[RECEIVED_BYTES..] == content[RECEIVED_BYTES..],
         "the remaining bytes must come from the sender's file"
     );
 }
@@ -117,7 +117,7 @@ async fn snapshot_transfer_resumes_after_the_bytes_that_the_receiver_already_has
 /// A sender disconnects midway. The next transfer resumes at the received offset.
 #[tokio::test]
 async fn receiver_keeps_partial_snapshot_when_the_sender_disconnects() {
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let peers = peers();
     let disk = MemDisk::new();
     let (snapshot, content) = write_base_file(&disk);
@@ -127,13 +127,17 @@ async fn receiver_keeps_partial_snapshot_when_the_sender_disconnects() {
     let (sender, body) = mpsc::channel(16);
     let name = send_snapshot::snapshot_name(&snapshot, CLIENT);
     let begin = snapshot_begin_to_pb(&leader_vote(), &snapshot.meta, name, FILE_BYTES as u64);
-    let step = |step| pb::SnapshotRequest { step: Some(step) };
-    sender.send(step(Step::Begin(begin))).await.unwrap();
+    let request_with_step =
+        |request_with_step| pb::SnapshotRequest { step: Some(request_with_step) };
+    sender.send(request_with_step(Step::Begin(begin))).await.unwrap();
     let chunk_bytes = 1024 * 1024;
     for (index, chunk) in content.chunks(chunk_bytes).take(4).enumerate() {
         let offset = (index * chunk_bytes) as u64;
         let data = Bytes::copy_from_slice(chunk);
-        sender.send(step(Step::Chunk(pb::SnapshotChunk { offset, data }))).await.unwrap();
+        sender
+            .send(request_with_step(Step::Chunk(pb::SnapshotChunk { offset, data })))
+            .await
+            .unwrap();
     }
 
     // Wait until the receiver has acknowledged all four chunks, and then disconnect.
@@ -162,10 +166,10 @@ async fn receiver_keeps_partial_snapshot_when_the_sender_disconnects() {
 
 #[tokio::test]
 async fn snapshot_exceeding_free_space_is_refused_and_partial_file_removed() {
-    let fixture = TestServer::running(0).await;
-    let sender = MemDisk::new();
+    let fixture = TestServer::with_running_node(0).await;
+    let sender_disk = MemDisk::new();
     let disk = &fixture.handler.disk;
-    let (snapshot, content) = write_base_file(&sender);
+    let (snapshot, content) = write_base_file(&sender_disk);
 
     // Half of the file has arrived, and the disk has one byte too few for the rest.
     disk.create_new(&partial_path(&snapshot))
@@ -173,12 +177,12 @@ async fn snapshot_exceeding_free_space_is_refused_and_partial_file_removed() {
         .write_at(&content[..FILE_BYTES / 2], 0)
         .unwrap();
     disk.limit(Some(FILE_BYTES as u64 - 1));
-    let error = send(&fixture, &sender, &snapshot).await.unwrap_err();
+    let error = send(&fixture, &sender_disk, &snapshot).await.unwrap_err();
     assert!(error.to_string().contains("are free"), "{error}");
     assert_eq!(disk.used(), 0, "the partial file must be removed");
 
     disk.limit(Some(FILE_BYTES as u64));
-    send(&fixture, &sender, &snapshot).await.unwrap();
+    send(&fixture, &sender_disk, &snapshot).await.unwrap();
     assert!(fixture.raft.installed.lock().first().unwrap().1 == content);
 }
 
@@ -186,12 +190,12 @@ async fn snapshot_exceeding_free_space_is_refused_and_partial_file_removed() {
 /// even though data may be lost.
 #[tokio::test]
 async fn receiver_deletes_incoming_snapshot_if_its_fsync_fails() {
-    let fixture = TestServer::running(0).await;
-    let sender = MemDisk::new();
+    let fixture = TestServer::with_running_node(0).await;
+    let sender_disk = MemDisk::new();
     let disk = &fixture.handler.disk;
-    let (snapshot, _) = write_base_file(&sender);
+    let (snapshot, _) = write_base_file(&sender_disk);
     disk.fail_syncs(true);
-    send(&fixture, &sender, &snapshot).await.unwrap_err();
+    send(&fixture, &sender_disk, &snapshot).await.unwrap_err();
     assert!(disk.list(&incoming_snapshot_dir()).unwrap().is_empty());
     assert!(fixture.raft.installed.lock().is_empty());
 }
@@ -206,7 +210,7 @@ async fn snapshot_receiver_sends_keepalives_while_it_fsyncs_the_file() {
         _ => work(),
     });
 
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let peers = peers();
     let (snapshot, _) = write_base_file(&MemDisk::new());
     let begin = snapshot_begin_to_pb(&leader_vote(), &snapshot.meta, "a".to_owned(), 1);
@@ -217,20 +221,20 @@ async fn snapshot_receiver_sends_keepalives_while_it_fsyncs_the_file() {
     let mut client = peers.raft_client(SERVER, &fixture.address, Lane::Bulk).unwrap();
     let request = peers.request_to(futures::stream::iter(body), SERVER);
     let mut responses = client.snapshot(request).await.unwrap().into_inner();
-    let mut next = async || {
+    let mut next_response = async || {
         let response =
             timeout(TEST_TIMEOUT, responses.message()).await.expect("progress").unwrap().unwrap();
         response.progress.unwrap()
     };
 
-    while next().await != Progress::Installing(true) {}
+    while next_response().await != Progress::Installing(true) {}
     syncs.try_recv().expect("the fsync must still be pending")();
-    while !matches!(next().await, Progress::Done(_)) {}
+    while !matches!(next_response().await, Progress::Done(_)) {}
 }
 
 #[tokio::test]
 async fn snapshot_that_fails_verification_is_deleted_and_not_installed() {
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let disk = MemDisk::new();
     let (snapshot, content) = write_base_file(&disk);
 
@@ -249,26 +253,26 @@ async fn snapshot_that_fails_verification_is_deleted_and_not_installed() {
 
 #[tokio::test]
 async fn snapshot_transfer_is_aborted_by_an_invalid_sequence_of_messages() {
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let peers = peers();
     let (snapshot, _) = write_base_file(&MemDisk::new());
     let mut client = peers.raft_client(SERVER, &fixture.address, Lane::Bulk).unwrap();
 
-    let begin = |name: &str| {
+    let begin_request = |name: &str| {
         let begin = snapshot_begin_to_pb(&leader_vote(), &snapshot.meta, name.to_owned(), 100);
         pb::SnapshotRequest { step: Some(Step::Begin(begin)) }
     };
-    let chunk = |offset, bytes: usize| pb::SnapshotRequest {
+    let chunk_request = |offset, bytes: usize| pb::SnapshotRequest {
         step: Some(Step::Chunk(pb::SnapshotChunk { offset, data: Bytes::from(vec![1; bytes]) })),
     };
-    let end = || pb::SnapshotRequest { step: Some(Step::End(pb::SnapshotEnd {})) };
+    let end_request = || pb::SnapshotRequest { step: Some(Step::End(pb::SnapshotEnd {})) };
 
     let cases = [
-        (vec![begin("a"), chunk(0, 10), chunk(20, 10)], "does not follow"),
-        (vec![begin("b"), chunk(0, 101)], "more bytes than were announced"),
-        (vec![begin("c"), chunk(0, 10), end()], "before all bytes"),
-        (vec![begin("../d"), chunk(0, 10)], "invalid name"),
-        (vec![chunk(0, 10)], "no Begin message"),
+        (vec![begin_request("a"), chunk_request(0, 10), chunk_request(20, 10)], "does not follow"),
+        (vec![begin_request("b"), chunk_request(0, 101)], "more bytes than were announced"),
+        (vec![begin_request("c"), chunk_request(0, 10), end_request()], "before all bytes"),
+        (vec![begin_request("../d"), chunk_request(0, 10)], "invalid name"),
+        (vec![chunk_request(0, 10)], "no Begin message"),
     ];
 
     for (messages, expected) in cases {
@@ -305,12 +309,12 @@ async fn last_error(mut responses: tonic::Streaming<pb::SnapshotResponse>) -> to
 
 #[tokio::test]
 async fn sending_a_snapshot_fails_at_once_when_it_is_cancelled() {
-    let fixture = TestServer::running(0).await;
+    let fixture = TestServer::with_running_node(0).await;
     let disk = MemDisk::new();
     let (snapshot, _) = write_base_file(&disk);
     let mut network =
         peers_in_cluster(CLUSTER, &disk).new_snapshot_client(SERVER, &fixture.member()).await;
     let cancel = std::future::ready(ReplicationClosed::new("the leader was deposed"));
-    let sent = network.full_snapshot(leader_vote(), snapshot, cancel, rpc_option()).await;
-    assert!(matches!(sent, Err(StreamingError::Closed(_))));
+    let send_result = network.full_snapshot(leader_vote(), snapshot, cancel, rpc_option()).await;
+    assert!(matches!(send_result, Err(StreamingError::Closed(_))));
 }

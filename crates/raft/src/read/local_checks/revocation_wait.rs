@@ -53,7 +53,7 @@ impl LocalChecks {
     /// not have reached all nodes yet.
     pub async fn wait_for_revocation(&self, position: Position) {
         if let Some(position) = self.position_to_await(|_| Some(position)) {
-            self.wait(position).await;
+            self.wait_until_visible(position).await;
         }
     }
 
@@ -90,12 +90,14 @@ impl LocalChecks {
 
     /// Waits until no node can serve a local check from a state older than `position`. This node
     /// must already have applied `position`.
-    pub(crate) async fn wait(&self, position: Position) {
+    pub(crate) async fn wait_until_visible(&self, position: Position) {
         advance_position(&self.awaited_position, position);
-        let mut visible = self.visible_position.subscribe();
+        let mut visible_position = self.visible_position.subscribe();
         // It is safe to continue after the timeout, too. By then, a node that has not applied the
         // revocation has stopped checking tokens locally, because its read index is too old.
-        let _ = timeout(propagation_timeout(), visible.wait_for(|known| *known >= position)).await;
+        let _ =
+            timeout(propagation_timeout(), visible_position.wait_for(|known| *known >= position))
+                .await;
     }
 
     /// Runs the task that asks the members whether they have applied the revocations whose replies
@@ -105,7 +107,7 @@ impl LocalChecks {
     pub(crate) async fn run_member_queries(&self) {
         let mut awaited_position = self.awaited_position.subscribe();
         let mut in_flight = FuturesUnordered::new();
-        let mut queried = Position(0);
+        let mut queried_position = Position(0);
         let mut last_sent = Instant::now();
 
         loop {
@@ -114,7 +116,10 @@ impl LocalChecks {
                 if last_sent.elapsed() < delay {
                     sleep_until(last_sent + delay).await;
                 }
-                awaited_position.wait_for(|wanted| *wanted > queried).await.map(|wanted| *wanted)
+                awaited_position
+                    .wait_for(|wanted| *wanted > queried_position)
+                    .await
+                    .map(|wanted| *wanted)
             };
 
             tokio::select! {
@@ -122,7 +127,7 @@ impl LocalChecks {
                 Some(()) = in_flight.next() => {}
                 Ok(position) = next => {
                     in_flight.push(self.query_members(position));
-                    (queried, last_sent) = (position, Instant::now());
+                    (queried_position, last_sent) = (position, Instant::now());
                 }
             }
         }
@@ -150,7 +155,7 @@ impl LocalChecks {
 
         // In the statistics, count the whole waiting time against the member that took longest.
         if let Some((elapsed, slowest)) = join_all(member_waits).await.into_iter().max() {
-            let mut waits = self.waits.lock();
+            let mut waits = self.member_waits.lock();
             let (count, time) = waits.by_member.entry(slowest).or_default();
             (*count, *time) = (*count + 1, *time + elapsed);
             waits.latest = Some((slowest, elapsed));

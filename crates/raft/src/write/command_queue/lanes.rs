@@ -45,7 +45,7 @@ struct LaneKey {
     /// Whether this lane (one caller's FIFO queue) holds revocations. This keeps costly revocations
     /// from queuing behind the caller's other costly commands.
     is_urgent: bool,
-    origin: Option<NodeId>,
+    forwarded_by: Option<NodeId>,
     caller: u64,
     tenant: Option<TenantId>,
 }
@@ -93,14 +93,14 @@ impl BatchBuilder {
 impl Lanes {
     fn lane_key(&self, pending: &PendingCommand) -> LaneKey {
         let is_urgent = is_urgent(&pending.command);
-        let class = match self.pacer.estimate(pending) {
+        let class = match self.pacer.estimate_work(pending) {
             Some(_) => CommandClass::Costly,
             None if is_urgent => CommandClass::Urgent,
             None => CommandClass::Ordinary,
         };
-        let origin = pending.origin;
+        let forwarded_by = pending.forwarded_by;
         let caller = pending.caller;
-        LaneKey { class, is_urgent, origin, caller, tenant: pending.command.tenant.clone() }
+        LaneKey { class, is_urgent, forwarded_by, caller, tenant: pending.command.tenant.clone() }
     }
 
     /// Adds a command to the size counters, and returns the lane into which the caller must push
@@ -137,10 +137,10 @@ impl Lanes {
     ) -> bool {
         // Divide the capacity equally among the existing per-caller queues, plus one share for a
         // caller that has queued nothing yet.
-        let shares = self.lanes.len() + 1;
+        let share_count = self.lanes.len() + 1;
         let lane = self.lanes.get(&self.lane_key(pending));
         lane.is_none_or(|lane| {
-            lane.commands.len() < commands / shares && lane.bytes < bytes / shares
+            lane.commands.len() < commands / share_count && lane.bytes < bytes / share_count
         })
     }
 
@@ -200,23 +200,23 @@ impl Lanes {
 
         // Decide how many revocations, ordinary commands and costly commands the batch may hold.
         let has_costly = !self.round_robin[CommandClass::Costly as usize].is_empty();
-        let mut slots = BATCH_COMMANDS_MAX - if has_costly { COSTLY_SLOTS } else { 0 };
-        let mut urgent_slots = slots;
-        if self.pacer.is_shared(now) {
-            slots = slots.min(speed.shared_batch_commands());
+        let mut free_slots = BATCH_COMMANDS_MAX - if has_costly { COSTLY_SLOTS } else { 0 };
+        let mut urgent_slots = free_slots;
+        if self.pacer.has_multiple_active_tenants(now) {
+            free_slots = free_slots.min(speed.shared_batch_commands());
             // Reserve an eighth of the slots for ordinary commands, so that one tenant's flood of
             // revocations can't block other tenants' logins.
             let has_ordinary = !self.round_robin[CommandClass::Ordinary as usize].is_empty();
-            urgent_slots = slots - if has_ordinary { slots / 8 } else { 0 };
+            urgent_slots = free_slots - if has_ordinary { free_slots / 8 } else { 0 };
         }
 
         for (class, slots) in
-            [(CommandClass::Urgent, urgent_slots), (CommandClass::Ordinary, slots)]
+            [(CommandClass::Urgent, urgent_slots), (CommandClass::Ordinary, free_slots)]
         {
             while let Some(pending) =
                 self.pop_if(class, |next| batch.has_capacity(next, slots, BATCH_BYTES_MAX))
             {
-                match self.pacer.estimate(&pending) {
+                match self.pacer.estimate_work(&pending) {
                     // This command was queued as cheap, but similar commands have since turned out
                     // to be costly. Queue it again as a costly command.
                     Some(_) => self.push_back(pending),
@@ -225,12 +225,12 @@ impl Lanes {
             }
         }
 
-        let shed = if self.round_robin[CommandClass::Costly as usize].is_empty() {
+        let rejected_commands = if self.round_robin[CommandClass::Costly as usize].is_empty() {
             Vec::new()
         } else {
             self.add_costly(&mut batch, now, is_state_backlogged())
         };
-        (batch.commands, shed)
+        (batch.commands, rejected_commands)
     }
 
     /// Adds costly commands to a batch, until their work reaches [`Work::STEP`] or all waiting
@@ -242,7 +242,7 @@ impl Lanes {
         now: Instant,
         is_state_backlogged: bool,
     ) -> Vec<PendingCommand> {
-        let mut shed = Vec::new();
+        let mut rejected_commands = Vec::new();
         let mut work = Work::NONE;
         let mut skipped_lanes = 0;
         let class_index = CommandClass::Costly as usize;
@@ -254,7 +254,7 @@ impl Lanes {
             if must_wait {
                 if let Some(late) = self.pop_if(CommandClass::Costly, |next| should_shed(next, now))
                 {
-                    shed.push(late);
+                    rejected_commands.push(late);
                     skipped_lanes = 0;
                     continue;
                 }
@@ -271,15 +271,15 @@ impl Lanes {
 
             // Add the batch's first costly command even if the batch then exceeds its byte limit.
             let bytes_max = if work == Work::NONE { usize::MAX } else { BATCH_BYTES_MAX };
-            let fits =
+            let fits_in_batch =
                 |next: &PendingCommand| batch.has_capacity(next, BATCH_COMMANDS_MAX, bytes_max);
-            let Some(mut pending) = self.pop_if(CommandClass::Costly, fits) else { break };
+            let Some(mut pending) = self.pop_if(CommandClass::Costly, fits_in_batch) else { break };
 
-            self.pacer.prepay(&mut pending, now);
+            self.pacer.charge_estimated_work(&mut pending, now);
             work += pending.prepaid_work.max(Work::rows(1));
             skipped_lanes = 0;
             batch.push(pending);
         }
-        shed
+        rejected_commands
     }
 }

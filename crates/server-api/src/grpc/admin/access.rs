@@ -18,44 +18,49 @@ pub fn methods(table: MethodTable) -> MethodTable {
 }
 
 async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::SetIdentityResponse> {
-    let requested = wire::from_pb(call.request.identity.as_ref())?;
-    let existing = call.read_rows(|rows, _| identity::get(rows, &requested.name)).await?;
-    let version = existing.as_ref().map_or(0, |stored| stored.version);
-    if version != requested.version {
+    let requested_identity = wire::from_pb(call.request.identity.as_ref())?;
+    let existing_identity =
+        call.read_rows(|rows, _| identity::get(rows, &requested_identity.name)).await?;
+    let version = existing_identity.as_ref().map_or(0, |stored| stored.version);
+    if version != requested_identity.version {
         return Err(refusal::failure(Refusal::VersionMismatch { version }));
     }
 
-    let changes_roles =
-        existing.as_ref().is_none_or(|stored| stored.identity.grants != requested.grants);
-    let existing_keys = existing.map(|stored| stored.identity.keys).unwrap_or_default();
+    let changes_roles = existing_identity
+        .as_ref()
+        .is_none_or(|stored| stored.identity.grants != requested_identity.grants);
+    let existing_keys = existing_identity.map(|stored| stored.identity.keys).unwrap_or_default();
     let identity = Identity {
         keys: merge_api_keys(
             &call.services.node,
             "identity.keys",
             &existing_keys,
-            &requested.keys,
+            &requested_identity.keys,
         )?,
-        certificates: requested.certificates,
-        grants: requested.grants,
+        certificates: requested_identity.certificates,
+        grants: requested_identity.grants,
     };
 
-    let set =
-        SetIdentity { name: requested.name.clone(), identity: Some(identity.clone()), version };
-    let operation = Operation::SetIdentity(Box::new(set));
+    let set_identity = SetIdentity {
+        name: requested_identity.name.clone(),
+        identity: Some(identity.clone()),
+        version,
+    };
+    let operation = Operation::SetIdentity(Box::new(set_identity));
 
     let mut streams = Vec::new();
     if changes_roles {
         // Remove the identity as the owner of the Shared Signals streams that it can't access, both
         // before and after its roles change. Without the first pass, the new roles could reactivate
         // streams to which the identity had already lost access.
-        streams = release_identity_streams(&call, &requested.name).await?;
+        streams = release_identity_streams(&call, &requested_identity.name).await?;
     }
     let version = call.change(operation).await?;
     if changes_roles {
-        streams.extend(release_identity_streams(&call, &requested.name).await?);
+        streams.extend(release_identity_streams(&call, &requested_identity.name).await?);
     }
 
-    let identity = wire::to_pb(&requested.name, &KeptIdentity { identity, version });
+    let identity = wire::to_pb(&requested_identity.name, &KeptIdentity { identity, version });
     Ok(pb::SetIdentityResponse { identity: Some(identity), streams })
 }
 
@@ -63,8 +68,9 @@ async fn remove_identity(
     call: Call<pb::RemoveIdentityRequest>,
 ) -> MethodResult<pb::RemoveIdentityResponse> {
     let name = wire::name("name", &call.request.name)?;
-    let set = SetIdentity { name: name.clone(), identity: None, version: call.request.version };
-    call.change(Operation::SetIdentity(Box::new(set))).await?;
+    let remove_identity =
+        SetIdentity { name: name.clone(), identity: None, version: call.request.version };
+    call.change(Operation::SetIdentity(Box::new(remove_identity))).await?;
     Ok(pb::RemoveIdentityResponse { streams: release_identity_streams(&call, &name).await? })
 }
 
@@ -87,20 +93,20 @@ async fn who_am_i(call: Call<pb::WhoAmIRequest>) -> MethodResult<pb::WhoAmIRespo
 pub fn merge_api_keys(
     node: &Node,
     field: &str,
-    existing: &[ApiKey],
-    requested: &[RequestedKey],
+    existing_keys: &[ApiKey],
+    requested_keys: &[RequestedKey],
 ) -> Result<Vec<ApiKey>, Failure> {
     let made_at = read_state(node, |_, meta| Ok(meta.clock))?;
-    let mut last_number = existing.iter().map(|key| key.number).max().unwrap_or(0);
-    let keys = requested.iter().map(|key| match *key {
+    let mut last_number = existing_keys.iter().map(|key| key.number).max().unwrap_or(0);
+    let keys = requested_keys.iter().map(|key| match *key {
         RequestedKey::New { hash, ends_at } => {
             last_number += 1;
             Ok(ApiKey { number: last_number, hash, made_at, ends_at })
         }
         RequestedKey::Existing { number, ends_at } => {
-            let stored = existing.iter().find(|key| key.number == number);
-            let problem = || Violation::new(field, format!("has no number {number}"));
-            Ok(ApiKey { ends_at, ..stored.ok_or_else(problem)?.clone() })
+            let stored_key = existing_keys.iter().find(|key| key.number == number);
+            let unknown_key_error = || Violation::new(field, format!("has no number {number}"));
+            Ok(ApiKey { ends_at, ..stored_key.ok_or_else(unknown_key_error)?.clone() })
         }
     });
     keys.collect()

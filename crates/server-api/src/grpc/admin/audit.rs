@@ -55,16 +55,16 @@ async fn check_audit_lines(
         Some(audit::line_mac(key, &sha256) == mac)
     };
 
-    let chain = |(id, chain): &(ChainId, audit::Chain)| pb::AuditChain {
+    let chain_to_proto = |(id, chain_to_proto): &(ChainId, audit::Chain)| pb::AuditChain {
         chain: Bytes::copy_from_slice(&id.0),
-        node_id: chain.node,
-        sequence: chain.sequence,
-        told_at_unix_ms: chain.at.0,
-        code: Bytes::copy_from_slice(&chain.code.0),
+        node_id: chain_to_proto.node,
+        sequence: chain_to_proto.sequence,
+        told_at_unix_ms: chain_to_proto.at.0,
+        code: Bytes::copy_from_slice(&chain_to_proto.code.0),
     };
     Ok(pb::CheckAuditLinesResponse {
         genuine: lines.iter().map(|line| verify_line(line).unwrap_or(false)).collect(),
-        chains: chains.iter().map(chain).collect(),
+        chains: chains.iter().map(chain_to_proto).collect(),
     })
 }
 
@@ -73,10 +73,10 @@ async fn check_audit_lines(
 fn open_log_files(log: &Path) -> io::Result<Vec<Arc<dyn DiskFile>>> {
     loop {
         let names = files(&RealDisk, log)?;
-        let opened: io::Result<Vec<_>> = names.iter().map(|file| RealDisk.open(file)).collect();
+        let open_files: io::Result<Vec<_>> = names.iter().map(|file| RealDisk.open(file)).collect();
         // Start over if the log was rotated while its files were being opened.
         if files(&RealDisk, log)? == names {
-            return opened;
+            return open_files;
         }
     }
 }

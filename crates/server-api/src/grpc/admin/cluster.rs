@@ -50,8 +50,8 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> MethodResult<pb::GetSta
         digest: digest.to_string(),
     });
     let (base_index, base_bytes) = status.base.unwrap_or_default();
-    let unprotected = call.services.metrics.missing_protections();
-    let checks = &status.local_checks.setting;
+    let missing_protections = call.services.metrics.missing_protections();
+    let local_checks_setting = &status.local_checks.setting;
 
     Ok(pb::GetStatusResponse {
         cluster_id: Bytes::copy_from_slice(&status.cluster.0),
@@ -85,8 +85,10 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> MethodResult<pb::GetSta
         cluster_clock_ahead_ms: status.cluster_clock_ahead_ms,
         clock_jump_ms: status.clock_jump.0,
         problems: status.problems.iter().map(problem_to_pb).collect(),
-        unprotected: unprotected.iter().map(|(_, message)| (*message).to_owned()).collect(),
-        local_checks: checks.is_on.then(|| local_checks::to_pb(&checks.kinds)),
+        unprotected: missing_protections.iter().map(|(_, message)| (*message).to_owned()).collect(),
+        local_checks: local_checks_setting
+            .is_on
+            .then(|| local_checks::to_pb(&local_checks_setting.kinds)),
     })
 }
 
@@ -267,11 +269,11 @@ fn problem_to_pb(problem: &Problem) -> pb::Problem {
 
 /// Builds this node's member report, which any node can display in `cluster status`.
 pub fn report(services: &Services, status: &Status) -> pb::MemberReport {
-    let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+    let cpu_time = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
     let last_backup_ms = services.metrics.backup_ms.load(Ordering::Relaxed);
     pb::MemberReport {
         up_ms: Some(status.uptime.as_millis() as u64),
-        cpu_ms: Some(cpu.as_millis() as u64),
+        cpu_ms: Some(cpu_time.as_millis() as u64),
         encrypted: Some(status.encrypted),
         files_to_replace: Some(status.files_to_replace as u64),
         disk_free_bytes: status.disk_free,

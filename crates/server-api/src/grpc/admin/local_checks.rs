@@ -30,8 +30,9 @@ pub(super) async fn set_local_checks(
 ) -> MethodResult<pb::SetLocalChecksResponse> {
     let kinds = requested_kinds(&call.request)?;
     let local_checks = kinds.as_deref().map(to_pb);
-    let set = Operation::SetLocalChecks(kinds.map_or(SetLocalChecks::Off, SetLocalChecks::On));
-    call.permit.execute_operation(&call.services.node, set, call.deadline).await?;
+    let set_local_checks =
+        Operation::SetLocalChecks(kinds.map_or(SetLocalChecks::Off, SetLocalChecks::On));
+    call.permit.execute_operation(&call.services.node, set_local_checks, call.deadline).await?;
     Ok(pb::SetLocalChecksResponse { local_checks })
 }
 

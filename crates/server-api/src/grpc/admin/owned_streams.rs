@@ -60,7 +60,7 @@ async fn release_matching<Q: UnaryRequest>(
     let node = &call.services.node;
     catch_up(node, call.deadline).await?;
 
-    let mut released = Vec::new();
+    let mut released_streams = Vec::new();
     let mut cursor = None;
     loop {
         let (to_release, next_cursor) = read_state(node, |rows, _| {
@@ -77,12 +77,12 @@ async fn release_matching<Q: UnaryRequest>(
             Ok((to_release, next_cursor))
         })?;
 
-        released.extend(
+        released_streams.extend(
             try_join_all(to_release.into_iter().map(|entry| release_stream(call, entry))).await?,
         );
 
         if next_cursor.is_none() {
-            return Ok(released);
+            return Ok(released_streams);
         }
         cursor = next_cursor;
         tokio::task::yield_now().await;
@@ -96,10 +96,11 @@ async fn release_stream<Q: UnaryRequest>(
     ((tenant, id), StoredStream { stream, version }): NamedStream,
 ) -> Result<ReleasedStream, Failure> {
     let disabled = stream.depends_on_owner(&id);
-    let released = ReleasedStream { tenant: tenant.to_string(), id: id.to_string(), disabled };
+    let released_stream =
+        ReleasedStream { tenant: tenant.to_string(), id: id.to_string(), disabled };
 
     let status = if disabled { Status::Disabled } else { stream.status };
     let stream = Some(Stream { owner: "".into(), status, redirected: false, ..stream });
     call.change(Operation::SetStream(Box::new(SetStream { tenant, id, stream, version }))).await?;
-    Ok(released)
+    Ok(released_stream)
 }

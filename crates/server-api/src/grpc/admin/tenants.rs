@@ -120,28 +120,28 @@ async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> MethodResult<pb::Li
 async fn delete_tenant(
     call: Call<pb::DeleteTenantRequest>,
 ) -> MethodResult<pb::DeleteTenantResponse> {
-    let step =
+    let deletion_step =
         DeleteTenant { tenant: check::tenant(&call.request.tenant)?, rows_max: SWEEP_ROWS_MAX };
     if !call.request.forever {
         return Err(Violation::new("forever", "must be true: a deletion can't be undone").into());
     }
-    check_redis_clients_keep_tenant(&call, &step.tenant).await?;
+    check_redis_clients_keep_tenant(&call, &deletion_step.tenant).await?;
 
     // Remove the tenant's rows with a series of commands. If this call's time runs out first, the
     // response sets `more`, and the caller must repeat the call.
     let started_at = Instant::now();
-    let mut removed = 0;
+    let mut removed_rows = 0;
     loop {
-        let operation = Operation::DeleteTenant(step.clone());
-        let done =
+        let operation = Operation::DeleteTenant(deletion_step.clone());
+        let step_outcome =
             call.permit.execute_operation(&call.services.node, operation, call.deadline).await?;
-        let Done::Swept { reclaimed, more, .. } = done else {
+        let Done::Swept { reclaimed, more, .. } = step_outcome else {
             return Err(reply::internal_error("the reply does not fit the request"));
         };
 
-        removed += u64::from(reclaimed);
+        removed_rows += u64::from(reclaimed);
         if !more || started_at.elapsed() >= DELETION_TIME_SLICE {
-            return Ok(pb::DeleteTenantResponse { removed, more });
+            return Ok(pb::DeleteTenantResponse { removed: removed_rows, more });
         }
     }
 }
@@ -151,16 +151,16 @@ async fn delete_tenant(
 /// only tenant.
 async fn check_redis_clients_keep_tenant(
     call: &Call<impl UnaryRequest>,
-    deleted: &TenantId,
+    deleted_tenant: &TenantId,
 ) -> Result<(), Failure> {
-    if deleted.as_str() != "default" {
+    if deleted_tenant.as_str() != "default" {
         return Ok(());
     }
 
     for (name, stored) in call.read_rows(|rows, _| identity::identities(rows)).await? {
         let grants = stored.identity.grants.iter().filter(|grant| grant.role == Role::AuthServer);
         let tenants: Vec<_> = grants.filter_map(|grant| grant.tenant.as_ref()).collect();
-        if tenants.len() > 1 && tenants.contains(&deleted) {
+        if tenants.len() > 1 && tenants.contains(&deleted_tenant) {
             let problem = format!(
                 "is one of several in which {name} is auth-server, so its Redis clients could move \
                  into another: stop those, and withdraw that role first"

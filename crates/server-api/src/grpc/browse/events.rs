@@ -112,7 +112,7 @@ async fn with_owner(
 
 /// Summarizes a theft, without the details of its login.
 pub(super) fn summarize_theft(event: &LoginEvent, reuse: &Reused) -> EventSummary {
-    let source = match (reuse.same_device, reuse.same_ip) {
+    let source_description = match (reuse.same_device, reuse.same_ip) {
         (Some(true), Some(false)) => " from the login's own device, at another address",
         (Some(true), _) => " from the login's own device",
         (_, Some(true)) => " from the login's own address",
@@ -127,7 +127,7 @@ pub(super) fn summarize_theft(event: &LoginEvent, reuse: &Reused) -> EventSummar
         kind: EventKind::Theft.into(),
         at_unix_ms: event.at_unix_ms,
         position: event.position,
-        what: format!("A spent refresh token was presented again{source}. {result}"),
+        what: format!("A spent refresh token was presented again{source_description}. {result}"),
         client: event.client.clone(),
         details: release.map(|name| ("release".to_owned(), name)).into_iter().collect(),
         ..EventSummary::default()

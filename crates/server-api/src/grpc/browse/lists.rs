@@ -33,13 +33,13 @@ pub(super) async fn find_subjects(
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
 
     // The indexes are case-sensitive, so search for the common spellings of the prefix.
-    let lower = prefix.trim().to_lowercase();
+    let lowercase_prefix = prefix.trim().to_lowercase();
     let spellings = [
         prefix.clone(),
         prefix.trim().to_owned(),
-        lower.to_uppercase(),
-        capitalized(&lower),
-        lower,
+        lowercase_prefix.to_uppercase(),
+        capitalized(&lowercase_prefix),
+        lowercase_prefix,
     ];
 
     let mut matches = Vec::new();
@@ -64,9 +64,9 @@ pub(super) async fn find_subjects(
     // Remove duplicates, and put the shortest names first.
     let sorted_matches: BTreeSet<_> =
         matches.iter().map(|subject| (subject.as_str().len(), subject.to_string())).collect();
-    let more = sorted_matches.len() > SUBJECTS_MAX;
+    let has_more = sorted_matches.len() > SUBJECTS_MAX;
     let subjects = sorted_matches.into_iter().take(SUBJECTS_MAX).map(|(_, name)| name).collect();
-    Ok(pb::FindSubjectsResponse { subjects, more })
+    Ok(pb::FindSubjectsResponse { subjects, more: has_more })
 }
 
 pub(super) async fn list_logins(
@@ -143,14 +143,14 @@ async fn list_sessions(
     subject: &SubjectId,
     page_token: &str,
 ) -> MethodResult<pb::ListLoginsResponse> {
-    let after = (!page_token.is_empty()).then(|| SessionId::new(page_token)).transpose();
-    let after = after.map_err(|_| invalid_page_token())?;
+    let page_cursor = (!page_token.is_empty()).then(|| SessionId::new(page_token)).transpose();
+    let page_cursor = page_cursor.map_err(|_| invalid_page_token())?;
 
     let query = reader.read_step(|rows, _| {
         let now = reader.now;
         let tenant = &reader.tenant;
         let limit = PAGE_ITEMS as u32;
-        let page = read::sessions(rows, now, tenant, subject, after.as_ref(), limit, true)?;
+        let page = read::sessions(rows, now, tenant, subject, page_cursor.as_ref(), limit, true)?;
         let items = page
             .rows
             .iter()
@@ -171,10 +171,10 @@ async fn list_web_sessions(
     store: WebSessionStore,
     page_token: &str,
 ) -> MethodResult<pb::ListLoginsResponse> {
-    let mut skipped = parse_page(page_token)?.unwrap_or(0);
+    let mut session_offset = parse_page(page_token)?.unwrap_or(0);
     let mut list = pb::ListLoginsResponse::default();
     while list.items.len() < PAGE_ITEMS {
-        if skipped >= WEB_SESSIONS_MAX {
+        if session_offset >= WEB_SESSIONS_MAX {
             list.gap =
                 "This user has too many to list them all. A logout ends the others, too.".into();
             return Ok(list);
@@ -182,7 +182,7 @@ async fn list_web_sessions(
 
         let query = reader.read_step(|rows, _| {
             let owner = (&reader.tenant, subject);
-            let range = (skipped, PAGE_ITEMS);
+            let range = (session_offset, PAGE_ITEMS);
             let (sessions, more) = browse::web_sessions(rows, reader.now, owner, store, range)?;
             for session in sessions {
                 list.items.push(reader.summarize_web_session(rows, subject.as_str(), session)?);
@@ -192,24 +192,24 @@ async fn list_web_sessions(
         if !query.await? {
             return Ok(list);
         }
-        skipped += PAGE_ITEMS;
+        session_offset += PAGE_ITEMS;
     }
-    Ok(pb::ListLoginsResponse { next_page_token: skipped.to_string(), ..list })
+    Ok(pb::ListLoginsResponse { next_page_token: session_offset.to_string(), ..list })
 }
 
 pub(super) async fn list_locks(
     call: Call<pb::ListLocksRequest>,
 ) -> MethodResult<pb::ListLocksResponse> {
     let page_token = &call.request.page_token;
-    let after = (!page_token.is_empty()).then(|| LockName::new(page_token)).transpose();
-    let after = after.map_err(|_| invalid_page_token())?;
+    let page_cursor = (!page_token.is_empty()).then(|| LockName::new(page_token)).transpose();
+    let page_cursor = page_cursor.map_err(|_| invalid_page_token())?;
 
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
     let tenant = &reader.tenant;
     // Read one extra lock to find out whether there is a next page.
     let limit = LOCKS_MAX + 1;
     let lock_rows = reader
-        .read_step(|rows, meta| browse::locks(rows, meta, tenant, after.as_ref(), limit))
+        .read_step(|rows, meta| browse::locks(rows, meta, tenant, page_cursor.as_ref(), limit))
         .await?;
 
     let next_page_token =

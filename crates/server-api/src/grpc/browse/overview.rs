@@ -35,14 +35,15 @@ pub(super) async fn get_viewer(
     // Collect the tenants in which the caller has a role. `granted_tenants` is `None` if the caller
     // has no identity, or has a role for the whole cluster. Only in those two cases is the list of
     // all tenants read from the state.
-    let granted = identity
+    let granted_tenants = identity
         .as_ref()
         .and_then(|viewer| viewer.grants.iter().map(|grant| grant.tenant.clone()).collect());
-    let mut names: Vec<TenantId> = match granted {
+    let mut names: Vec<TenantId> = match granted_tenants {
         Some(granted) => granted,
         None => {
-            let all = read_state(node, |rows, _| read::tenants(rows, None, limits::TENANTS_MAX))?;
-            all.into_iter().map(|view| view.tenant).collect()
+            let all_tenants =
+                read_state(node, |rows, _| read::tenants(rows, None, limits::TENANTS_MAX))?;
+            all_tenants.into_iter().map(|view| view.tenant).collect()
         }
     };
     names.sort();
@@ -68,17 +69,18 @@ pub(super) async fn get_overview(
     let deadline = call.deadline.min(Instant::now() + MEMBER_QUERY_TIMEOUT);
     let now = services.metrics.traffic.now();
 
-    let mut merged = local_overview(services);
+    let mut merged_overview = local_overview(services);
     let member_responses = relay::call_other_members(&services.node, &call.request, deadline).await;
     for overview in member_responses.into_iter().filter_map(|(_, overview)| overview) {
-        merged.members.extend(overview.members);
-        merged.samples.extend(overview.samples);
-        merged.backup_at_unix_ms = merged.backup_at_unix_ms.max(overview.backup_at_unix_ms);
+        merged_overview.members.extend(overview.members);
+        merged_overview.samples.extend(overview.samples);
+        merged_overview.backup_at_unix_ms =
+            merged_overview.backup_at_unix_ms.max(overview.backup_at_unix_ms);
     }
 
     let status = services.status();
     let members =
-        status.members.iter().map(|member| member_state(&status, member, &merged.members));
+        status.members.iter().map(|member| member_state(&status, member, &merged_overview.members));
     let members: Vec<_> = members.collect();
     let (severity, summary) = summarize_health(&status, &members);
     let counts = services.metrics.logins.newest();
@@ -86,14 +88,14 @@ pub(super) async fn get_overview(
         severity: severity.into(),
         summary: summary.to_owned(),
         members,
-        samples: traffic::sum(merged.samples, now),
+        samples: traffic::sum(merged_overview.samples, now),
         active_logins: counts
             .as_ref()
             .map(|tenants| tenants.values().map(|tenant| tenant.families).sum()),
         active_sessions: counts
             .as_ref()
             .map(|tenants| tenants.values().map(|tenant| tenant.sessions).sum()),
-        backup_at_unix_ms: merged.backup_at_unix_ms,
+        backup_at_unix_ms: merged_overview.backup_at_unix_ms,
         at_unix_ms: now.0,
     })
 }

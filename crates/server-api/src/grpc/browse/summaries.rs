@@ -113,18 +113,26 @@ impl TenantReader {
                 expiry,
             ),
             Some(Refusal::Revoked(by)) if !is_suspension(by) && !has_expired(by.at) => {
-                let stored =
+                let stored_predicate =
                     ignore_not_found(read::revocation(rows, self.now, &self.tenant, by.position))?;
                 let cause = causes::describe_revocation(
                     by,
-                    stored.as_ref().map(|predicate| (&predicate.matching, &predicate.kept)),
+                    stored_predicate
+                        .as_ref()
+                        .map(|predicate| (&predicate.matching, &predicate.kept)),
                 );
                 (LoginState::Revoked, cause, by.reason.as_ref(), by.at)
             }
             // A login that expired before it was revoked, or while suspended, counts as expired.
             Some(other) => {
-                let idle = matches!(other, Refusal::Expired { absolute, idle } if idle < absolute);
-                (LoginState::Expired, causes::describe_expiry(idle).to_owned(), None, expiry)
+                let is_idle_expiry =
+                    matches!(other, Refusal::Expired { absolute, idle } if idle < absolute);
+                (
+                    LoginState::Expired,
+                    causes::describe_expiry(is_idle_expiry).to_owned(),
+                    None,
+                    expiry,
+                )
             }
         };
 
@@ -141,18 +149,19 @@ fn is_suspension(by: &RevokedBy) -> bool {
 
 /// Summarizes a revocation or suspension. The caller fills in the affected subject and client.
 pub(super) fn summarize_revocation(
-    by: &RevokedBy,
+    revoked_by: &RevokedBy,
     scope: Option<RevocationScope<'_>>,
 ) -> EventSummary {
     EventSummary {
-        kind: if is_suspension(by) { EventKind::Suspension } else { EventKind::Revocation }.into(),
-        at_unix_ms: by.at.0,
-        position: by.position.0,
+        kind: if is_suspension(revoked_by) { EventKind::Suspension } else { EventKind::Revocation }
+            .into(),
+        at_unix_ms: revoked_by.at.0,
+        position: revoked_by.position.0,
         what: match scope {
-            None if is_suspension(by) => "Suspended".to_owned(),
-            _ => capitalized(&causes::describe_revocation(by, scope)),
+            None if is_suspension(revoked_by) => "Suspended".to_owned(),
+            _ => capitalized(&causes::describe_revocation(revoked_by, scope)),
         },
-        reason: string_or_empty(by.reason.as_ref()),
+        reason: string_or_empty(revoked_by.reason.as_ref()),
         ..EventSummary::default()
     }
 }

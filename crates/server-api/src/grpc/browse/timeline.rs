@@ -99,9 +99,9 @@ pub(super) async fn get_timeline(
 }
 
 fn parse_family(text: &str) -> Result<Option<FamilyId>, Violation> {
-    let invalid = || Violation::new("family", "must have 32 hexadecimal digits");
+    let invalid_family_error = || Violation::new("family", "must have 32 hexadecimal digits");
     (!text.is_empty())
-        .then(|| hex::decode_array(text).map(FamilyId).ok_or_else(invalid))
+        .then(|| hex::decode_array(text).map(FamilyId).ok_or_else(invalid_family_error))
         .transpose()
 }
 
@@ -139,11 +139,11 @@ fn events_from_state(login: &FamilyView, summary: &LoginSummary) -> Vec<EventSum
     let mut events = vec![EventSummary { position: login.created.0, device, ..sign_in }];
 
     if login.generation.0 > 0 {
-        let what = match login.generation.0 {
+        let refresh_description = match login.generation.0 {
             1 => "Refreshed".to_owned(),
             times => format!("Refreshed, the latest of {times} times"),
         };
-        let last_refresh = new_event(EventKind::Refresh, login.rotated_at.0, &what);
+        let last_refresh = new_event(EventKind::Refresh, login.rotated_at.0, &refresh_description);
         events.push(EventSummary { ip: summary.ip.clone(), ..last_refresh });
     }
 
@@ -162,20 +162,21 @@ fn events_from_state(login: &FamilyView, summary: &LoginSummary) -> Vec<EventSum
 /// the history's version is kept, because it has the address and device. A theft replaces the
 /// revocation that it caused.
 fn sort_and_dedup(events: &mut Vec<EventSummary>) {
-    let rank = |summary: &EventSummary| match summary.kind() {
+    let sort_rank = |summary: &EventSummary| match summary.kind() {
         EventKind::SignIn => 0,
         EventKind::Refresh => 1,
         EventKind::Theft => 2,
         _ => 3,
     };
-    events.sort_by_key(|summary| (summary.at_unix_ms, rank(summary)));
+    events.sort_by_key(|summary| (summary.at_unix_ms, sort_rank(summary)));
 
-    let mut seen = BTreeSet::new();
+    let mut seen_events = BTreeSet::new();
     events.retain(|summary| {
         // Build the key that detects duplicate events. Sign-ins and refreshes (ranks 0 and 1) are
         // identified by their time, and other events by their position. All higher ranks count as
         // 2, so that a theft and the revocation that it caused get the same key.
-        let when = if rank(summary) < 2 { summary.at_unix_ms } else { summary.position };
-        seen.insert((summary.family.clone(), rank(summary).min(2), when))
+        let time_or_position =
+            if sort_rank(summary) < 2 { summary.at_unix_ms } else { summary.position };
+        seen_events.insert((summary.family.clone(), sort_rank(summary).min(2), time_or_position))
     });
 }

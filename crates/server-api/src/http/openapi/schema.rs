@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost_reflect::{EnumDescriptor, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor};
 use serde_json::{Map, Value, json};
 
-use super::reference;
+use super::schema_reference;
 
 /// The comments of one .proto file, keyed by descriptor path. Used to generate documentation.
 pub struct Comments(BTreeMap<Vec<i32>, String>);
@@ -54,7 +54,8 @@ impl Schemas {
             let comments = Comments::from_file(&message.parent_file());
             let mut properties = Map::new();
             for field in message.fields() {
-                properties.insert(field.json_name().to_owned(), self.field(&field, &comments));
+                properties
+                    .insert(field.json_name().to_owned(), self.field_schema(&field, &comments));
             }
 
             let schema = json!({
@@ -64,10 +65,10 @@ impl Schemas {
             });
             self.insert(name, schema);
         }
-        reference(name)
+        schema_reference(name)
     }
 
-    fn enumeration(&mut self, kind: &EnumDescriptor) -> Value {
+    fn enum_schema(&mut self, kind: &EnumDescriptor) -> Value {
         let name = kind.full_name();
         if !self.0.contains_key(name) {
             let comments = Comments::from_file(&kind.parent_file());
@@ -85,23 +86,25 @@ impl Schemas {
             let schema = json!({ "type": "string", "enum": names, "description": description });
             self.insert(name, schema);
         }
-        reference(name)
+        schema_reference(name)
     }
 
-    fn field(&mut self, field: &FieldDescriptor, comments: &Comments) -> Value {
-        let mut schema = if field.is_map() {
-            let Kind::Message(entry) = field.kind() else { return Value::Null };
-            let value = self.kind(&entry.map_entry_value_field().kind());
+    fn field_schema(&mut self, field_schema: &FieldDescriptor, comments: &Comments) -> Value {
+        let mut schema = if field_schema.is_map() {
+            let Kind::Message(entry) = field_schema.kind() else { return Value::Null };
+            let value = self.type_schema(&entry.map_entry_value_field().kind());
             json!({ "type": "object", "additionalProperties": value })
-        } else if field.is_list() {
-            json!({ "type": "array", "items": self.kind(&field.kind()) })
+        } else if field_schema.is_list() {
+            json!({ "type": "array", "items": self.type_schema(&field_schema.kind()) })
         } else {
-            self.kind(&field.kind())
+            self.type_schema(&field_schema.kind())
         };
 
-        let mut description = comments.at(field.path()).to_owned();
+        let mut description = comments.at(field_schema.path()).to_owned();
         // proto3 represents an `optional` field as a oneof with one field, which needs no remark.
-        if let Some(oneof) = field.containing_oneof().filter(|oneof| oneof.fields().len() > 1) {
+        if let Some(oneof) =
+            field_schema.containing_oneof().filter(|oneof| oneof.fields().len() > 1)
+        {
             description.push_str(&format!(" At most one of `{}`.", oneof.name()));
         }
         schema["description"] = json!(description);
@@ -109,11 +112,11 @@ impl Schemas {
     }
 
     /// Returns the schema of a field type in protobuf's JSON form.
-    fn kind(&mut self, kind: &Kind) -> Value {
+    fn type_schema(&mut self, type_schema: &Kind) -> Value {
         let string_integer = |format: &str| json!({ "type": "string", "format": format });
-        match kind {
+        match type_schema {
             Kind::Message(message) => self.message(message),
-            Kind::Enum(kind) => self.enumeration(kind),
+            Kind::Enum(kind) => self.enum_schema(kind),
             Kind::String => json!({ "type": "string" }),
             Kind::Bytes => json!({ "type": "string", "contentEncoding": "base64" }),
             Kind::Bool => json!({ "type": "boolean" }),

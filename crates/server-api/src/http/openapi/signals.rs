@@ -66,7 +66,7 @@ const PATHS: [(&str, &str, &str, &str, StatusAndContentType); 14] = [
 ];
 
 /// Adds every entry of [`PATHS`] to the document's paths.
-pub(super) fn add(paths: &mut Map<String, Value>) {
+pub(super) fn add_paths(paths: &mut Map<String, Value>) {
     for (path, method, id, description, (status, content_type)) in PATHS {
         let has_body = !matches!(method, "get" | "delete");
         // Splitting at braces makes every second piece a parameter name.

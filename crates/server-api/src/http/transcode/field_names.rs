@@ -13,20 +13,20 @@ pub(in super::super) fn as_json_names(text: &str) -> Cow<'_, str> {
         return Cow::Borrowed(text);
     }
 
-    let mut renamed = String::with_capacity(text.len());
+    let mut renamed_text = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(start) = rest.find(is_word) {
         let (before, word) = rest.split_at(start);
         let (word, after) = word.split_at(word.find(|c| !is_word(c)).unwrap_or(word.len()));
-        renamed.push_str(before);
+        renamed_text.push_str(before);
 
         let name = TABLES.json_names.get(word).filter(|_| !before.ends_with(['\'', '"']));
-        renamed.push_str(name.map_or(word, String::as_str));
+        renamed_text.push_str(name.map_or(word, String::as_str));
         rest = after;
     }
 
-    renamed.push_str(rest);
-    Cow::Owned(renamed)
+    renamed_text.push_str(rest);
+    Cow::Owned(renamed_text)
 }
 
 #[cfg(test)]

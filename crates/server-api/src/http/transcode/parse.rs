@@ -129,12 +129,12 @@ fn write_length_prefixed<T, E>(
     // Reserve one byte for the length, which is enough for outputs below 128 bytes.
     out.push(0);
     let start = out.len();
-    let written = write(out)?;
+    let write_output = write(out)?;
     let len = (out.len() - start) as u64;
 
     if len < 0x80 {
         out[start - 1] = len as u8;
-        return Ok(written);
+        return Ok(write_output);
     }
 
     // The length needs more than one byte, so shift the output to the right.
@@ -143,7 +143,7 @@ fn write_length_prefixed<T, E>(
     out.copy_within(start..start + len as usize, start + extra_bytes);
     let mut length_prefix = &mut out[start - 1..start + extra_bytes];
     encode_varint(len, &mut length_prefix);
-    Ok(written)
+    Ok(write_output)
 }
 
 /// Visitor that encodes a JSON object as a message, and returns the set of present fields.
@@ -259,7 +259,7 @@ impl ValueVisitor<'_> {
     }
 
     fn write_integer<E: Error>(self, value: i128) -> Result<bool, E> {
-        let fits = match self.field.kind {
+        let is_in_range = match self.field.kind {
             _ if self.is_list() => false,
             FieldType::Uint32 => u32::try_from(value).is_ok(),
             FieldType::Uint64 => u64::try_from(value).is_ok(),
@@ -273,7 +273,7 @@ impl ValueVisitor<'_> {
         };
 
         // Protobuf encodes a negative number as its 64-bit two's complement, which takes ten bytes.
-        if fits { self.write_varint(value as u64) } else { Err(Self::type_error()) }
+        if is_in_range { self.write_varint(value as u64) } else { Err(Self::type_error()) }
     }
 }
 
@@ -394,10 +394,10 @@ fn parse_string_map<'de, A: MapAccess<'de>>(
     out: &mut Vec<u8>,
     state: &ParseState,
 ) -> Result<bool, A::Error> {
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen_keys = std::collections::BTreeSet::new();
     while let Some(name) = members.next_key::<String>()? {
         state.count_element()?;
-        if seen.contains(&name) {
+        if seen_keys.contains(&name) {
             return Err(A::Error::custom(DUPLICATE_MEMBER));
         }
 
@@ -410,7 +410,7 @@ fn parse_string_map<'de, A: MapAccess<'de>>(
             prost::encoding::string::encode(2, &value, out);
             Ok::<_, A::Error>(())
         })?;
-        seen.insert(name);
+        seen_keys.insert(name);
     }
 
     Ok(true)

@@ -20,12 +20,12 @@ impl TestRng {
         self.0.wrapping_mul(0x2545_f491_4f6c_dd1d)
     }
 
-    fn below(&mut self, end: usize) -> usize {
+    fn random_below(&mut self, end: usize) -> usize {
         (self.next() >> 33) as usize % end
     }
 
     fn choose<T: Clone>(&mut self, choices: &[T]) -> T {
-        choices[self.below(choices.len())].clone()
+        choices[self.random_below(choices.len())].clone()
     }
 
     fn text(&mut self) -> String {
@@ -42,7 +42,7 @@ impl TestRng {
 
     fn value(&mut self, kind: &ProtoKind, depth: usize) -> Any {
         match kind {
-            ProtoKind::Bool => Any::Bool(self.below(2) == 1),
+            ProtoKind::Bool => Any::Bool(self.random_below(2) == 1),
             ProtoKind::Int32 => Any::I32(self.choose(&[0, 1, -1, i32::MIN, i32::MAX])),
             ProtoKind::Uint32 => Any::U32(self.choose(&[0, 1, 200, u32::MAX])),
             ProtoKind::Uint64 => Any::U64(self.choose(&[0, 1, 1 << 53, u64::MAX])),
@@ -53,8 +53,8 @@ impl TestRng {
                 Any::Bytes((0..len).map(|_| self.next() as u8).collect())
             }
             ProtoKind::Enum(values) => {
-                let known: Vec<i32> = values.values().map(|value| value.number()).collect();
-                Any::EnumNumber(self.choose(&known))
+                let enum_numbers: Vec<i32> = values.values().map(|value| value.number()).collect();
+                Any::EnumNumber(self.choose(&enum_numbers))
             }
             ProtoKind::Message(message) => Any::Message(self.message(message, depth + 1)),
             other => panic!("{other:?} is not in the API"),
@@ -67,17 +67,19 @@ impl TestRng {
             let is_oneof_set = field
                 .containing_oneof()
                 .is_some_and(|oneof| oneof.fields().any(|other| message.has_field(&other)));
-            if is_oneof_set || depth > 4 || self.below(3) == 0 {
+            if is_oneof_set || depth > 4 || self.random_below(3) == 0 {
                 continue;
             }
 
             let value = if field.is_map() {
-                let entries = (0..self.below(4)).map(|index| {
+                let entries = (0..self.random_below(4)).map(|index| {
                     (MapKey::String(format!("{index}{}", self.text())), Any::String(self.text()))
                 });
                 Any::Map(entries.collect())
             } else if field.is_list() {
-                Any::List((0..self.below(4)).map(|_| self.value(&field.kind(), depth)).collect())
+                Any::List(
+                    (0..self.random_below(4)).map(|_| self.value(&field.kind(), depth)).collect(),
+                )
             } else {
                 self.value(&field.kind(), depth)
             };
@@ -113,10 +115,10 @@ fn json_conversion_in_both_directions_agrees_with_the_prost_reflect_crate() {
             let bytes = message.encode_to_vec();
             let expected = print_with_reflection(&message);
 
-            let mut printed = Vec::new();
-            print(schema, &bytes, &mut printed).expect("the message is valid");
+            let mut printed_json = Vec::new();
+            print(schema, &bytes, &mut printed_json).expect("the message is valid");
             let to_value = |json: &[u8]| serde_json::from_slice::<Value>(json).expect("JSON");
-            assert_eq!(to_value(&printed), to_value(&expected), "{}", schema.name());
+            assert_eq!(to_value(&printed_json), to_value(&expected), "{}", schema.name());
 
             let parsed = parse(schema, &expected).expect("prost-reflect's JSON is valid");
             let parsed = DynamicMessage::decode(descriptor.clone(), parsed.bytes.as_slice());
@@ -142,10 +144,10 @@ fn nested_message_is_encoded_correctly_when_its_length_needs_several_bytes() {
 /// Parses `json` as the named message, and prints the result as JSON again.
 fn round_trip(message: &str, json: &Value) -> Result<Value, String> {
     let schema = schema(message);
-    let mut printed = Vec::new();
-    print(schema, &parse(schema, json.to_string().as_bytes())?.bytes, &mut printed)
+    let mut printed_json = Vec::new();
+    print(schema, &parse(schema, json.to_string().as_bytes())?.bytes, &mut printed_json)
         .expect("the input is valid");
-    Ok(serde_json::from_slice(&printed).expect("JSON"))
+    Ok(serde_json::from_slice(&printed_json).expect("JSON"))
 }
 
 #[test]
@@ -188,16 +190,20 @@ fn invalid_field_values_are_refused() {
     assert!(attributes(json!({ "a": "b" })).is_ok());
     assert!(attributes(json!({ "a": 1 })).is_err() && attributes(json!([])).is_err());
 
-    let ids = |value: Value| {
+    let round_trip_family_ids = |value: Value| {
         round_trip("jeton.v1.RevokeWhereRequest", &json!({ "exceptFamilyIds": value }))
     };
-    assert!(ids(json!(["AA=="])).is_ok());
-    assert!(ids(json!([null])).is_err() && ids(json!("AA==")).is_err() && ids(json!({})).is_err());
+    assert!(round_trip_family_ids(json!(["AA=="])).is_ok());
+    assert!(
+        round_trip_family_ids(json!([null])).is_err()
+            && round_trip_family_ids(json!("AA==")).is_err()
+            && round_trip_family_ids(json!({})).is_err()
+    );
 
     // Two fields of the same oneof conflict, unless one of them is `null`.
-    let both = json!({ "touch": {}, "rotate": {} });
+    let json_with_two_requests = json!({ "touch": {}, "rotate": {} });
     assert!(
-        round_trip("jeton.v1.Operation", &both)
+        round_trip("jeton.v1.Operation", &json_with_two_requests)
             .expect_err("the fields conflict")
             .contains("only one")
     );

@@ -17,8 +17,9 @@ pub(super) type SubjectHash = [u8; HASH_BYTES];
 
 /// Returns the key prefixes of all blocks that may contain events of these subjects.
 pub(super) fn prefixes<'a>(hashes: impl Iterator<Item = &'a SubjectHash>) -> Vec<Vec<u8>> {
-    let unique: BTreeSet<BlockKeyPrefix> = hashes.map(bucket).chain([UNSORTED_PREFIX]).collect();
-    unique.into_iter().map(Vec::from).collect()
+    let unique_prefixes: BTreeSet<BlockKeyPrefix> =
+        hashes.map(bucket).chain([UNSORTED_PREFIX]).collect();
+    unique_prefixes.into_iter().map(Vec::from).collect()
 }
 
 pub(super) fn bucket(hash: &SubjectHash) -> BlockKeyPrefix {

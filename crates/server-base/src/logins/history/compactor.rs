@@ -33,7 +33,7 @@ pub(super) struct Compactor {
     is_due: bool,
     not_before: Instant,
     /// When the running compaction pass started, and the callers that wait for its result.
-    running: Option<(Instant, Vec<CompactionWaiter>)>,
+    running_compaction: Option<(Instant, Vec<CompactionWaiter>)>,
     /// The callers that wait for the next compaction pass. If there are any, that pass starts
     /// without the usual delay.
     waiters: Vec<CompactionWaiter>,
@@ -43,7 +43,12 @@ impl Compactor {
     /// Creates a compactor that runs its first compaction pass at once, in case the node's restart
     /// has interrupted an earlier pass.
     pub(super) fn new() -> Self {
-        Self { is_due: true, not_before: Instant::now(), running: None, waiters: Vec::new() }
+        Self {
+            is_due: true,
+            not_before: Instant::now(),
+            running_compaction: None,
+            waiters: Vec::new(),
+        }
     }
 
     /// Requests a new compaction pass. A pass that is already running doesn't satisfy the request.
@@ -57,7 +62,7 @@ impl Compactor {
     /// Returns whether a compaction pass is running, or a caller is waiting for the next pass. If
     /// so, `run_slice` should be called again soon.
     pub(super) fn is_busy(&self) -> bool {
-        self.running.is_some() || !self.waiters.is_empty()
+        self.running_compaction.is_some() || !self.waiters.is_empty()
     }
 
     /// Compacts the history's files for about [`TIME_SLICE`], if a compaction pass is running or
@@ -68,13 +73,13 @@ impl Compactor {
         // `Ok(true)` means that there are files to compact. It is the initial value, because a
         // compaction pass that is already running needs no new plan.
         let mut plan_result = Ok(true);
-        if self.running.is_none() {
+        if self.running_compaction.is_none() {
             if !self.is_due || (now < self.not_before && self.waiters.is_empty()) {
                 return;
             }
             self.is_due = false;
             plan_result = store.plan_compaction(secrets.is_rekeying());
-            self.running = Some((now, std::mem::take(&mut self.waiters)));
+            self.running_compaction = Some((now, std::mem::take(&mut self.waiters)));
         }
 
         let has_work = !matches!(plan_result, Ok(false));
@@ -86,7 +91,7 @@ impl Compactor {
         };
 
         // The pass has ended. Schedule the next one, and notify the waiters.
-        let Some((started_at, waiters)) = self.running.take() else { return };
+        let Some((started_at, waiters)) = self.running_compaction.take() else { return };
         let mut delay =
             (started_at.elapsed() * PASS_DELAY_FACTOR).clamp(PASS_DELAY_MIN, PASS_DELAY_MAX);
         if let Err(error) = &result {

@@ -51,7 +51,7 @@ pub(super) struct HistoryKeys {
     secret: Key,
     name_key: hmac::Key,
     cipher: LessSafeKey,
-    retired: Vec<RetiredKeys>,
+    retired_keys: Vec<RetiredKeys>,
 }
 
 /// The keys derived from a secret that has been replaced.
@@ -112,20 +112,20 @@ impl HistoryKeys {
         Ok(secrets)
     }
 
-    fn new(disk: &Arc<dyn Disk>, dir: &Path, secret: Key, retired: Vec<RetiredKeys>) -> Self {
+    fn new(disk: &Arc<dyn Disk>, dir: &Path, secret: Key, retired_keys: Vec<RetiredKeys>) -> Self {
         let (name_key, value_key) = derive(&secret);
         let name_key = mac_key(&name_key);
         let cipher = cipher(&value_key);
-        Self { disk: Arc::clone(disk), dir: dir.to_owned(), secret, name_key, cipher, retired }
+        Self { disk: Arc::clone(disk), dir: dir.to_owned(), secret, name_key, cipher, retired_keys }
     }
 
     fn write(&self) -> io::Result<()> {
         let mut content = Zeroizing::new(Vec::new());
-        if self.disk.encryption().is_some() || !self.retired.is_empty() {
+        if self.disk.encryption().is_some() || !self.retired_keys.is_empty() {
             content.push(VERSION);
         }
         content.extend_from_slice(&*self.secret);
-        for keys in &self.retired {
+        for keys in &self.retired_keys {
             content.extend_from_slice(&*keys.name_key);
             content.extend_from_slice(keys.value_key.as_deref().unwrap_or(&[0; KEY_BYTES]));
             content.extend_from_slice(&keys.last_day.to_be_bytes());
@@ -136,21 +136,21 @@ impl HistoryKeys {
 
     /// Returns whether some blocks may still be encrypted with a retired key.
     pub(super) fn is_rekeying(&self) -> bool {
-        self.retired.iter().any(|keys| keys.value_key.is_some())
+        self.retired_keys.iter().any(|keys| keys.value_key.is_some())
     }
 
     /// Discards the retired encryption keys. Call this after all blocks of events have been
     /// [re-encrypted](Self::reencrypt).
     pub(super) fn finish_rekeying(&mut self) -> io::Result<()> {
         let value_keys: Vec<_> =
-            self.retired.iter_mut().map(|keys| keys.value_key.take()).collect();
+            self.retired_keys.iter_mut().map(|keys| keys.value_key.take()).collect();
         let marker = self.dir.join(LOGINS_REKEYING);
         let result =
             self.write().and_then(|()| disk::remove_if_exists(self.disk.as_ref(), &marker));
         if result.is_err() {
             // Saving the key file has failed. Restore the retired encryption keys in memory, so
             // that the next compaction pass tries again to discard them.
-            self.retired
+            self.retired_keys
                 .iter_mut()
                 .zip(value_keys)
                 .for_each(|(keys, value_key)| keys.value_key = value_key);
@@ -171,7 +171,7 @@ impl HistoryKeys {
         subject: Option<&SubjectId>,
     ) -> Vec<SubjectHash> {
         let retired =
-            self.retired.iter().map(|keys| hash(&mac_key(&keys.name_key), tenant, subject));
+            self.retired_keys.iter().map(|keys| hash(&mac_key(&keys.name_key), tenant, subject));
         retired.chain([self.hash(tenant, subject)]).collect()
     }
 
@@ -188,9 +188,11 @@ impl HistoryKeys {
 
     /// Decrypts a block with the current or a retired key. Returns `None` if it is corrupt.
     pub(super) fn open(&self, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
-        let mut retired = self.retired.iter().filter_map(|keys| keys.value_key.as_ref());
-        open(&self.cipher, key, sealed)
-            .or_else(|| retired.find_map(|value_key| open(&cipher(value_key), key, sealed)))
+        let mut retired_value_keys =
+            self.retired_keys.iter().filter_map(|keys| keys.value_key.as_ref());
+        open(&self.cipher, key, sealed).or_else(|| {
+            retired_value_keys.find_map(|value_key| open(&cipher(value_key), key, sealed))
+        })
     }
 
     /// Returns the block encrypted with the current key, for compaction. Returns `None` if it is
@@ -215,14 +217,14 @@ fn decode(content: &[u8]) -> Option<(Key, Vec<RetiredKeys>)> {
     }
 
     let (secret, rest) = content.strip_prefix(&[VERSION])?.split_first_chunk()?;
-    let retired = rest.chunks(RETIRED_KEYS_BYTES).map(|keys| {
+    let retired_keys = rest.chunks(RETIRED_KEYS_BYTES).map(|keys| {
         let (name_key, keys) = keys.split_first_chunk()?;
         let (value_key, day) = keys.split_first_chunk()?;
         let value_key = (*value_key != [0; KEY_BYTES]).then(|| Key::new(*value_key));
         let last_day = u64::from_be_bytes(day.try_into().ok()?);
         Some(RetiredKeys { name_key: Key::new(*name_key), value_key, last_day })
     });
-    Some((Key::new(*secret), retired.collect::<Option<_>>()?))
+    Some((Key::new(*secret), retired_keys.collect::<Option<_>>()?))
 }
 
 /// Derives the keys for hashing names and encrypting values.

@@ -14,7 +14,7 @@ use super::secrets::HistoryKeys;
 use super::{EVENTS_MAX, HistoryQuery};
 
 /// Returns the newest matching events, and the time since which the history is complete.
-pub(super) fn find(
+pub(super) fn find_events(
     store: &mut history::History,
     secrets: &HistoryKeys,
     (tenant, subject): &HistoryQuery,
@@ -23,7 +23,7 @@ pub(super) fn find(
 
     // The map sorts events by position, and removes the duplicates that a crash may have left.
     let mut matching_events = BTreeMap::new();
-    let since = store.find(&prefixes(hashes.iter()), |entries| {
+    let complete_since = store.find(&prefixes(hashes.iter()), |entries| {
         for (key, value) in entries {
             let Some(block) = secrets.open(&key, &value) else { continue };
             for (_, event) in events(&block)
@@ -38,7 +38,7 @@ pub(super) fn find(
         matching_events.len() < EVENTS_MAX
     });
 
-    (matching_events.into_values().rev().take(EVENTS_MAX).collect(), since)
+    (matching_events.into_values().rev().take(EVENTS_MAX).collect(), complete_since)
 }
 
 /// Removes each erased subject's events, up to the position of its erasure, by rewriting the blocks
@@ -51,8 +51,8 @@ pub(super) fn erase(
     let mut erase_up_to = BTreeMap::<SubjectHash, Position>::new();
     for ((tenant, subject), up_to) in erasures {
         for hash in secrets.hashes(tenant, Some(subject)) {
-            let end = erase_up_to.entry(hash).or_default();
-            *end = (*end).max(*up_to);
+            let last_erased_position = erase_up_to.entry(hash).or_default();
+            *last_erased_position = (*last_erased_position).max(*up_to);
         }
     }
 
@@ -75,13 +75,13 @@ pub(super) fn erase(
             return None;
         }
 
-        let mut remaining = Vec::new();
+        let mut retained_events = Vec::new();
         events(&block)
             .filter(is_retained)
-            .for_each(|(subject_hash, event)| append(&mut remaining, subject_hash, event));
+            .for_each(|(subject_hash, event)| append(&mut retained_events, subject_hash, event));
         // Encryption fails if no random nonce is available. Discard the whole block in that case,
         // so that the erased events are still removed.
-        Some(secrets.seal(key, remaining).unwrap_or_default())
+        Some(secrets.seal(key, retained_events).unwrap_or_default())
     })
 }
 
@@ -123,10 +123,13 @@ mod tests {
         let erasures = [(subject_key("ann"), Position(2)), (subject_key("ben"), Position(1))];
         erase(&mut store, &secrets, &erasures).expect("the erasure succeeds");
 
-        let mut remaining = |name| {
+        let mut remaining_events = |name| {
             let (tenant, subject) = subject_key(name);
-            find(&mut store, &secrets, &(tenant, Some(subject))).0.len()
+            find_events(&mut store, &secrets, &(tenant, Some(subject))).0.len()
         };
-        assert_eq!([remaining("ann"), remaining("ben"), remaining("eve")], [0, 1, 2]);
+        assert_eq!(
+            [remaining_events("ann"), remaining_events("ben"), remaining_events("eve")],
+            [0, 1, 2]
+        );
     }
 }

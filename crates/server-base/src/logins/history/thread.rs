@@ -15,7 +15,7 @@ use tracing::warn;
 
 use super::compactor::Compactor;
 use super::secrets::HistoryKeys;
-use super::subject::{erase, find};
+use super::subject::{erase, find_events};
 use super::writer::BlockWriter;
 use super::{HistoryResult, Job, PendingChanges, WriterQueue};
 
@@ -30,7 +30,7 @@ const ERASE_BACKOFF: DurationMs = DurationMs::from_secs(60);
 /// The configuration and shared state of the history thread.
 pub(super) struct HistoryThread {
     /// The time from which this process has been recording events.
-    pub(super) since: UnixMs,
+    pub(super) recording_since: UnixMs,
     pub(super) dir: PathBuf,
     pub(super) retention_days: u64,
     pub(super) clock: Arc<dyn Clock>,
@@ -53,9 +53,9 @@ impl HistoryThread {
         let mut compactor = Compactor::new();
         // Ignore an error here. The loop below opens today's files again, and logs the error if it
         // persists.
-        let _ = store.open_today(self.since);
+        let _ = store.open_today(self.recording_since);
 
-        let mut writer = BlockWriter::new(self.since);
+        let mut writer = BlockWriter::new(self.recording_since);
         let mut seen_lost_count = 0;
         let mut is_failing = false;
         let mut erase_not_before = UnixMs(0);
@@ -84,8 +84,10 @@ impl HistoryThread {
                 .into_iter()
                 .for_each(|(tenant, subject, event)| writer.add(&secrets, tenant, subject, event));
             // If events were lost since the last iteration, record that the history is incomplete.
-            if std::mem::replace(&mut seen_lost_count, self.shared.lost.load(Ordering::Relaxed))
-                != seen_lost_count
+            if std::mem::replace(
+                &mut seen_lost_count,
+                self.shared.lost_event_count.load(Ordering::Relaxed),
+            ) != seen_lost_count
             {
                 store.record_gap();
             }
@@ -110,7 +112,9 @@ impl HistoryThread {
                 Ok(()) => is_failing = false,
                 Err(_) => {}
             }
-            self.shared.lost.fetch_add(std::mem::take(&mut writer.lost), Ordering::Relaxed);
+            self.shared
+                .lost_event_count
+                .fetch_add(std::mem::take(&mut writer.lost_event_count), Ordering::Relaxed);
 
             if must_erase {
                 compactor.request(None);
@@ -128,11 +132,11 @@ impl HistoryThread {
 
             match job {
                 Ok(Job::Find(query, sender)) => {
-                    let (events, since) = find(&mut store, &secrets, &query);
+                    let (events, since) = find_events(&mut store, &secrets, &query);
                     let result = HistoryResult {
                         events,
                         since_unix_ms: since.map_or(0, |since| since.0),
-                        lost: self.shared.lost.load(Ordering::Relaxed),
+                        lost: self.shared.lost_event_count.load(Ordering::Relaxed),
                     };
                     // Ignore the error if the caller has stopped waiting.
                     let _ = sender.send(result);
@@ -158,7 +162,7 @@ impl HistoryThread {
     /// Reads the history's keys. If that fails, removes the stored history and creates new keys,
     /// because without its keys a history can't be queried, and subjects can't be erased from it.
     fn load_keys(&self, disk: &Arc<dyn Disk>, store: &history::History) -> io::Result<HistoryKeys> {
-        let span = store.recover().and_then(|()| store.span(self.since));
+        let span = store.recover().and_then(|()| store.span(self.recording_since));
         span.and_then(|span| HistoryKeys::read(disk, &self.dir, span)).or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 warn!(%error, "the history of logins can't be opened: starting an empty one");

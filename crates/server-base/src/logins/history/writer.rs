@@ -24,7 +24,7 @@ const BLOCK_BYTES: usize = 4_096;
 
 /// Buffers events, and writes them as encrypted blocks.
 pub(super) struct BlockWriter {
-    unsorted: Vec<u8>,
+    unsorted_events: Vec<u8>,
     buckets: BTreeMap<BlockKeyPrefix, Vec<u8>>,
     /// The number of events in `buckets`.
     buffered_events: usize,
@@ -34,19 +34,19 @@ pub(super) struct BlockWriter {
     next_sort: UnixMs,
     last_key: u64,
     /// The number of events that could not be written.
-    pub(super) lost: u64,
+    pub(super) lost_event_count: u64,
 }
 
 impl BlockWriter {
     pub(super) fn new(now: UnixMs) -> Self {
         Self {
-            unsorted: Vec::new(),
+            unsorted_events: Vec::new(),
             buckets: BTreeMap::new(),
             buffered_events: 0,
             unsorted_keys: Vec::new(),
             next_sort: now.plus(SORT_INTERVAL),
             last_key: 0,
-            lost: 0,
+            lost_event_count: 0,
         }
     }
 
@@ -82,10 +82,10 @@ impl BlockWriter {
     }
 
     fn append(&mut self, subject_hash: &SubjectHash, event: &v1::LoginEvent) {
-        let start = self.unsorted.len();
-        append(&mut self.unsorted, subject_hash, &event.encode_to_vec());
-        let added = &self.unsorted[start..];
-        self.buckets.entry(bucket(subject_hash)).or_default().extend_from_slice(added);
+        let start = self.unsorted_events.len();
+        append(&mut self.unsorted_events, subject_hash, &event.encode_to_vec());
+        let appended_bytes = &self.unsorted_events[start..];
+        self.buckets.entry(bucket(subject_hash)).or_default().extend_from_slice(appended_bytes);
         self.buffered_events += 1;
     }
 
@@ -97,7 +97,7 @@ impl BlockWriter {
         now: UnixMs,
         must_sort: bool,
     ) -> io::Result<()> {
-        let unsorted = std::mem::take(&mut self.unsorted);
+        let unsorted_events = std::mem::take(&mut self.unsorted_events);
         if must_sort || now >= self.next_sort || self.buffered_events >= UNSORTED_EVENTS_MAX {
             self.next_sort = now.plus(SORT_INTERVAL);
             let buckets = std::mem::take(&mut self.buckets);
@@ -117,15 +117,15 @@ impl BlockWriter {
             }
             return store
                 .put(now, entries, unsorted_keys)
-                .inspect_err(|_| self.lost += count as u64);
+                .inspect_err(|_| self.lost_event_count += count as u64);
         }
 
-        if unsorted.is_empty() {
+        if unsorted_events.is_empty() {
             return Ok(());
         }
 
         let mut entries = Vec::new();
-        self.seal_blocks(secrets, UNSORTED_PREFIX, &unsorted, now, &mut entries)?;
+        self.seal_blocks(secrets, UNSORTED_PREFIX, &unsorted_events, now, &mut entries)?;
         self.unsorted_keys.extend(entries.iter().map(|(key, _)| key.clone()));
         // If this write fails, the events stay buffered, and may still be stored when they are next
         // sorted into buckets.

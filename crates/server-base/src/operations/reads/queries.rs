@@ -166,11 +166,14 @@ pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> 
 /// Maximum number of index rows that a count scans. Beyond that, the result is a lower bound.
 const COUNT_SCAN_ROWS_MAX: u32 = 100_000;
 
-pub(super) async fn families(rows: RowReader<'_>, request: &FamilyPageQuery) -> ReadResult {
+pub(super) async fn list_family_page(rows: RowReader<'_>, request: &FamilyPageQuery) -> ReadResult {
     let FamilyPageQuery { query, after, families_max } = request;
-    let page =
-        rows.page(*after, *families_max, list_families::estimated_size, |tables, after, limit| {
-            let slice = read::families(
+    let page = rows.read_page(
+        *after,
+        *families_max,
+        list_families::estimated_size,
+        |tables, after, limit| {
+            let family_batch = read::families(
                 tables,
                 rows.now,
                 rows.tenant,
@@ -178,8 +181,9 @@ pub(super) async fn families(rows: RowReader<'_>, request: &FamilyPageQuery) -> 
                 after.copied(),
                 limit as usize,
             )?;
-            Ok(Rows { rows: slice.families, next: slice.next })
-        });
+            Ok(Rows { rows: family_batch.families, next: family_batch.next })
+        },
+    );
 
     let Rows { rows: families, next } = page.await?;
     let next = next.map(|after| list_families::encode_page_token(rows.tenant, query, after));
@@ -188,25 +192,25 @@ pub(super) async fn families(rows: RowReader<'_>, request: &FamilyPageQuery) -> 
 }
 
 pub(super) async fn count_families(rows: RowReader<'_>, query: &FamilyQuery) -> ReadResult {
-    let mut after = None;
-    let mut families = 0;
-    let mut scanned = 0;
+    let mut cursor = None;
+    let mut family_count = 0;
+    let mut scanned_rows = 0;
 
     let count = loop {
         let step = rows.next_step(|tables| {
-            read::families(tables, rows.now, rows.tenant, query, after, ROWS_PER_STEP as usize)
+            read::families(tables, rows.now, rows.tenant, query, cursor, ROWS_PER_STEP as usize)
         });
-        let slice = step.await?;
-        families += slice.families.len() as u64;
-        scanned += ROWS_PER_STEP;
-        after = slice.next;
+        let family_batch = step.await?;
+        family_count += family_batch.families.len() as u64;
+        scanned_rows += ROWS_PER_STEP;
+        cursor = family_batch.next;
 
         let exact_max = limits::COUNT_EXACT_MAX;
-        if families > exact_max {
+        if family_count > exact_max {
             break Count { families: exact_max, at_least: true };
         }
-        if after.is_none() || scanned >= COUNT_SCAN_ROWS_MAX {
-            break Count { families, at_least: after.is_some() };
+        if cursor.is_none() || scanned_rows >= COUNT_SCAN_ROWS_MAX {
+            break Count { families: family_count, at_least: cursor.is_some() };
         }
     };
 
@@ -219,9 +223,12 @@ pub(super) fn session(rows: &RowReader<'_>, session: &SessionId) -> ReadResult {
     Ok(Response::GetSession(get_session::encode_response(rows.read_mark, session)?))
 }
 
-pub(super) async fn sessions(rows: RowReader<'_>, request: &SessionPageQuery) -> ReadResult {
+pub(super) async fn list_session_page(
+    rows: RowReader<'_>,
+    request: &SessionPageQuery,
+) -> ReadResult {
     let SessionPageQuery { subject, ended, after, rows_max } = request;
-    let page = rows.page(after.clone(), *rows_max, session_bytes, |tables, after, limit| {
+    let page = rows.read_page(after.clone(), *rows_max, session_bytes, |tables, after, limit| {
         read::sessions(tables, rows.now, rows.tenant, subject, after, limit, *ended)
     });
     Ok(Response::ListSessions(list_sessions::encode_response(rows.read_mark, page.await?)?))
@@ -230,7 +237,7 @@ pub(super) async fn sessions(rows: RowReader<'_>, request: &SessionPageQuery) ->
 pub(super) async fn session_clients(rows: RowReader<'_>, request: &ClientPageQuery) -> ReadResult {
     let ClientPageQuery { session, after, rows_max } = request;
     let size = |client: &ClientId| client.as_str().len();
-    let page = rows.page(after.clone(), *rows_max, size, |tables, after, limit| {
+    let page = rows.read_page(after.clone(), *rows_max, size, |tables, after, limit| {
         read::session_clients(tables, rows.now, rows.tenant, session, after, limit)
     });
     Ok(Response::ListSessionClients(list_session_clients::encode_response(
@@ -291,10 +298,10 @@ fn renew(node: &Node, tenant: &TenantId, record: &RecordView) {
     Permit::internal().submit_and_forget(node, command, Instant::now() + RENEW_TIMEOUT);
 }
 
-pub(super) async fn records(rows: RowReader<'_>, request: &RecordPageQuery) -> ReadResult {
+pub(super) async fn list_record_page(rows: RowReader<'_>, request: &RecordPageQuery) -> ReadResult {
     let RecordPageQuery { kind, index, after, records_max, include_suspended } = request;
     let size = |record: &RecordView| record.value.len();
-    let page = rows.page(*after, *records_max, size, |tables, after, limit| {
+    let page = rows.read_page(*after, *records_max, size, |tables, after, limit| {
         let read_page = if *include_suspended { read::records_to_delete } else { read::records };
         let page = read_page(tables, rows.now, rows.tenant, kind, index, after, limit)?;
         Ok(Rows { rows: page.records, next: page.next })
@@ -307,14 +314,17 @@ pub(super) async fn records(rows: RowReader<'_>, request: &RecordPageQuery) -> R
     )))
 }
 
-pub(super) fn lock(rows: &RowReader<'_>, lock: &LockName) -> ReadResult {
-    let lock = rows.read_rows(|tables, meta| read::lock(tables, meta, rows.tenant, lock))?;
+pub(super) fn read_lock(rows: &RowReader<'_>, read_lock: &LockName) -> ReadResult {
+    let lock = rows.read_rows(|tables, meta| read::lock(tables, meta, rows.tenant, read_lock))?;
     Ok(Response::GetLock(get_lock::encode_response(rows.read_mark, &lock)))
 }
 
 /// Reads the result that a lock's holder has published (single flight). Returns `None` if the
 /// holder is still working and the caller wants to wait.
-pub(super) fn flight(rows: &RowReader<'_>, request: &FlightQuery) -> Option<ReadResult> {
+pub(super) fn read_single_flight_result(
+    rows: &RowReader<'_>,
+    request: &FlightQuery,
+) -> Option<ReadResult> {
     let FlightQuery { lock, after, wait } = request;
     let flight =
         rows.read_rows(|tables, meta| read::flight(tables, meta, rows.tenant, lock, *after));
@@ -340,24 +350,24 @@ pub(super) fn flight_waiter(
     }
 }
 
-pub(super) fn revocation(rows: &RowReader<'_>, position: Position) -> ReadResult {
+pub(super) fn read_revocation(rows: &RowReader<'_>, position: Position) -> ReadResult {
     let revocation =
         rows.read_rows(|tables, _| read::revocation(tables, rows.now, rows.tenant, position))?;
     Ok(Response::GetRevocation(get_revocation::encode_response(rows.read_mark, &revocation)))
 }
 
 pub(super) async fn dry_run(rows: RowReader<'_>, request: &RevokeWhere) -> ReadResult {
-    let matched = finish_count(&rows, MatchCounter::dry_run(request.clone())).await?;
-    Ok(Response::RevokeWhere(revoke_where::encode_dry_run_response(rows.read_mark, matched)))
+    let match_count = finish_count(&rows, MatchCounter::dry_run(request.clone())).await?;
+    Ok(Response::RevokeWhere(revoke_where::encode_dry_run_response(rows.read_mark, match_count)))
 }
 
 /// Counts everything that matches the criteria.
 pub(crate) async fn count_matching(
     rows: &RowReader<'_>,
-    matching: Criteria,
+    criteria: Criteria,
     scope: MatchScope,
 ) -> Result<MatchCount, ReadError> {
-    finish_count(rows, MatchCounter::new(matching, scope)).await
+    finish_count(rows, MatchCounter::new(criteria, scope)).await
 }
 
 async fn finish_count(

@@ -18,8 +18,8 @@ use crate::resources::unread_responses;
 
 /// Encodes an operation for the leader, with its remaining time.
 pub(crate) fn encode_request(request: v1::operation::Request, deadline: Instant) -> Bytes {
-    let remaining = deadline.saturating_duration_since(Instant::now()).as_millis();
-    let deadline_ms = u64::try_from(remaining).unwrap_or(u64::MAX).max(1);
+    let remaining_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
+    let deadline_ms = u64::try_from(remaining_ms).unwrap_or(u64::MAX).max(1);
     let request = Some(request);
     pipeline::encode_operation(&v1::Operation { deadline_ms, request, ..v1::Operation::default() })
 }
@@ -43,9 +43,10 @@ impl ReadExecutor {
             }
         }
 
-        let read = pending.relayed.take().unwrap_or_default();
-        let encoded = self.mac_keys.node.query_leader(read, pending.deadline).await;
-        let result = encoded.and_then(|result| pipeline::decode_result(result).ok());
+        let encoded_request = pending.request_to_relay.take().unwrap_or_default();
+        let leader_response =
+            self.mac_keys.node.query_leader(encoded_request, pending.deadline).await;
+        let result = leader_response.and_then(|result| pipeline::decode_result(result).ok());
         match result.and_then(|result| result.response) {
             Some(Response::Failure(failure)) => {
                 queue.complete(pending.slot, Err(failure.into()));
@@ -74,10 +75,10 @@ mod tests {
         let read = v1::GetFamilyRequest { tenant: tenant(), family_id, ..Default::default() };
         let read = encode_request(v1::operation::Request::GetFamily(read), deadline);
 
-        let name = v1::RequestName { id: Bytes::from_static(&[7; 16]), age_ms: 0 };
+        let request_id = v1::RequestName { id: Bytes::from_static(&[7; 16]), age_ms: 0 };
         let write = v1::RequireReauthenticationRequest {
             tenant: tenant(),
-            request: Some(name),
+            request: Some(request_id),
             subject: "alice".to_owned(),
             ..Default::default()
         };

@@ -107,7 +107,7 @@ impl<'a> RowReader<'a> {
 
     /// Reads a page of at most `rows_max` rows after the cursor `after`. Calls `fetch` repeatedly
     /// to read the next few rows after a given key.
-    pub(crate) async fn page<Row, Key>(
+    pub(crate) async fn read_page<Row, Key>(
         &self,
         mut after: Option<Key>,
         rows_max: u32,
@@ -116,7 +116,7 @@ impl<'a> RowReader<'a> {
     ) -> Result<Page<Row, Key>, ReadError> {
         let mut rows = Vec::new();
         let mut bytes = 0;
-        let mut scanned = 0;
+        let mut scanned_rows = 0;
 
         loop {
             // Fetch only as many rows as still fit into the page, so that no row has to be read
@@ -130,13 +130,13 @@ impl<'a> RowReader<'a> {
                 return Ok(Page { rows, next: after });
             }
 
-            scanned += limit;
+            scanned_rows += limit;
             rows.extend(batch.rows);
             after = batch.next;
 
             let is_full = rows.len() as u32 >= rows_max
                 || bytes >= limits::PAGE_BYTES_MAX
-                || scanned >= PAGE_SCAN_ROWS_MAX;
+                || scanned_rows >= PAGE_SCAN_ROWS_MAX;
             if after.is_none() || is_full {
                 return Ok(Page { rows, next: after });
             }

@@ -35,7 +35,7 @@ const KEY_SET_MAX_AGE_S: u64 = 300;
 
 /// Returns an issuer's discovery document: `GET /.well-known/ssf-configuration`, followed by the
 /// path of the issuer's URL.
-pub(super) async fn discover(
+pub(super) async fn serve_discovery_document(
     State(transmitter): State<Arc<Transmitter>>,
     request: Request,
 ) -> HttpResult {
@@ -104,7 +104,7 @@ fn cacheable_response(
 }
 
 /// Returns the issuer's public keys: `GET /t/{tenant}/jwks.json`.
-pub(super) async fn keys(
+pub(super) async fn serve_key_set(
     State(transmitter): State<Arc<Transmitter>>,
     Path(tenant): Path<String>,
 ) -> HttpResult {
@@ -112,9 +112,9 @@ pub(super) async fn keys(
     let (stored, now) = read_state(&transmitter.services.node, |rows, meta| {
         Ok((issuer::load(rows, &tenant)?, meta.clock))
     })?;
-    let stored = stored.ok_or_else(|| not_found("this tenant has no issuer"))?;
-    let set = sign::key_set(&stored.issuer, now).map_err(|error| not_created(&error))?;
-    Ok(cacheable_response("application/jwk-set+json", KEY_SET_MAX_AGE_S, set.to_string()))
+    let stored_issuer = stored.ok_or_else(|| not_found("this tenant has no issuer"))?;
+    let key_set = sign::key_set(&stored_issuer.issuer, now).map_err(|error| not_created(&error))?;
+    Ok(cacheable_response("application/jwk-set+json", KEY_SET_MAX_AGE_S, key_set.to_string()))
 }
 
 /// Returns a signed Token Status List: `GET /t/{tenant}/status-lists/{number}`.
@@ -130,15 +130,15 @@ pub(super) async fn status_list(
         return Err(Failure::new(Code::Unimplemented, reason::INVALID_REQUEST, message).into());
     }
 
-    let number =
+    let list_number =
         number.parse().map_err(|_| not_found("the last part of the path must be a number"))?;
     let tenant = check::tenant(&tenant).map_err(Failure::from)?;
     let list =
-        transmitter.status_lists.get(&transmitter.services, &tenant, number, deadline).await?;
+        transmitter.status_lists.get(&transmitter.services, &tenant, list_number, deadline).await?;
     let list = list.ok_or_else(|| not_found("there is no such list of access tokens"))?;
 
     let is_gzipped = accepts_gzip(headers);
-    let content = if is_gzipped { list.gzipped } else { list.token };
+    let content = if is_gzipped { list.gzipped_token } else { list.token };
     let etag = format!("\"{}\"", hex::encode(&Sha256::digest(&content)[..16]));
     let cached_tags = headers.get(IF_NONE_MATCH).and_then(|tags| tags.to_str().ok());
     let is_cached = cached_tags.is_some_and(|cached_tags| cached_tags.contains(&etag));
@@ -158,9 +158,9 @@ pub(super) async fn status_list(
 
 /// Whether the caller accepts gzip (RFC 9110 §12.5.3).
 fn accepts_gzip(headers: &HeaderMap) -> bool {
-    let accepted =
+    let accept_encoding_headers =
         headers.get_all(ACCEPT_ENCODING).iter().filter_map(|header| header.to_str().ok());
-    accepted.flat_map(|list| list.split(',')).any(|entry| {
+    accept_encoding_headers.flat_map(|list| list.split(',')).any(|entry| {
         let (coding, weight) = entry.split_once(';').unwrap_or((entry, "q=1"));
         let weight = weight.trim().trim_start_matches("q=").parse();
         coding.trim().eq_ignore_ascii_case("gzip") && weight.is_ok_and(|weight: f32| weight > 0.0)

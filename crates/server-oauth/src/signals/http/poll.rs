@@ -49,12 +49,13 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
         return Err(Violation::new("stream", "pushes its events, and can't be polled").into());
     }
 
-    let ack = request.ack.unwrap_or_default();
+    let acknowledged_jtis = request.ack.unwrap_or_default();
     let errors = request.set_errs.unwrap_or_default();
     let transmitter = Arc::clone(&receiver.transmitter);
     let services = &transmitter.services;
     let stream_key = (receiver.tenant.clone(), id.clone(), stored.version);
-    let refused_count = transmitter.retries.with_receiver(&stream_key, |refused| refused.count());
+    let refused_count =
+        transmitter.retry_schedules.with_receiver(&stream_key, |refused| refused.count());
 
     // Keep `feed` alive while the poll waits, because a dropped feed sends no notifications.
     let feed = services.feed(&receiver.tenant)?;
@@ -64,7 +65,7 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
     // Read twice as many events as a response can hold. The first half may be the previous poll's
     // events, which this request acknowledges, and the second half is for this response. One extra
     // event shows whether more are available.
-    let limit = ReadLimit { refused: refused_count, ..ReadLimit::items(2 * EVENTS_MAX + 1) };
+    let limit = ReadLimit { refused_events: refused_count, ..ReadLimit::items(2 * EVENTS_MAX + 1) };
     let read_outbox = async |cursor| {
         let result = Outbox::read(&services.node, &receiver.tenant, &id, limit, cursor).await;
         let no_such_stream = || not_found("you have no such stream here");
@@ -74,33 +75,36 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
 
     // Collect the events that need not be sent again: those that the receiver acknowledges, and
     // older events that an acknowledged event makes obsolete.
-    let accepted: HashSet<EventPosition> =
-        ack.iter().filter_map(|jti| outbox.parse_jti(jti)).collect();
-    let accepted_events = accepted.iter().filter_map(|event| outbox.find(*event));
-    let superseded: Vec<EventPosition> =
+    let accepted_positions: HashSet<EventPosition> =
+        acknowledged_jtis.iter().filter_map(|jti| outbox.parse_jti(jti)).collect();
+    let accepted_events = accepted_positions.iter().filter_map(|event| outbox.find(*event));
+    let superseded_events: Vec<EventPosition> =
         accepted_events.flat_map(|item| outbox.superseded_by(item)).collect();
-    let mut settled: HashSet<EventPosition> = accepted.into_iter().chain(superseded).collect();
+    let mut settled_events: HashSet<EventPosition> =
+        accepted_positions.into_iter().chain(superseded_events).collect();
 
     // Schedule a retry for each event that the receiver has refused. If the event has had its last
     // attempt, treat it like an acknowledged event instead, so that it isn't sent again.
     for (jti, error) in &errors {
         let item = outbox.parse_jti(jti).and_then(|event| outbox.find(event));
-        let Some(item) = item.filter(|item| !settled.contains(&item.position)) else { continue };
+        let Some(item) = item.filter(|item| !settled_events.contains(&item.position)) else {
+            continue;
+        };
         let cause = RefusalCause::from_report(error);
         if !record_refusal(&transmitter, &outbox, item, receiver.now, &cause) {
-            settled.insert(item.position);
+            settled_events.insert(item.position);
         }
     }
 
-    transmitter
-        .retries
-        .with_receiver(&stream_key, |refused| refused.retain(|event| !settled.contains(&event)));
-    if !settled.is_empty() || outbox.needs_renewal() {
+    transmitter.retry_schedules.with_receiver(&stream_key, |refused| {
+        refused.retain(|event| !settled_events.contains(&event))
+    });
+    if !settled_events.is_empty() || outbox.needs_renewal() {
         outbox
             .store_progress(
                 &receiver.permit,
                 &services.node,
-                outbox.progress_after(&settled),
+                outbox.progress_after(&settled_events),
                 receiver.deadline,
             )
             .await?;
@@ -108,11 +112,12 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
 
     let is_deliverable = |outbox: &Outbox, item: &PendingEvent| {
         let is_backing_off = transmitter
-            .retries
+            .retry_schedules
             .with_receiver(&stream_key, |refused| refused.is_backing_off(item.position));
-        !settled.contains(&item.position) && (!is_backing_off || outbox.is_full())
+        !settled_events.contains(&item.position) && (!is_backing_off || outbox.is_full())
     };
-    let has_deliverable = |outbox: &Outbox| outbox.due().any(|item| is_deliverable(outbox, item));
+    let has_deliverable =
+        |outbox: &Outbox| outbox.due_events().any(|item| is_deliverable(outbox, item));
 
     // If there is nothing to send, wait for an event until the poll's deadline.
     let is_long_poll =
@@ -137,24 +142,25 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
     }
 
     // Sign the events on a worker thread, because signing is CPU-intensive.
-    let deliverable: HashSet<EventPosition> = outbox
-        .due()
+    let deliverable_events: HashSet<EventPosition> = outbox
+        .due_events()
         .filter(|item| is_deliverable(&outbox, item))
         .map(|item| item.position)
         .collect();
-    let signing = services.threads.run(&receiver.tenant, {
+    let signing_task = services.threads.run(&receiver.tenant, {
         let now = receiver.now;
         move || {
-            let mut pending = outbox.due().filter(|item| deliverable.contains(&item.position));
-            let mut sets = Map::new();
-            for item in pending.by_ref().take(max_events) {
+            let mut events_to_sign =
+                outbox.due_events().filter(|item| deliverable_events.contains(&item.position));
+            let mut signed_events = Map::new();
+            for item in events_to_sign.by_ref().take(max_events) {
                 let token = outbox.sign_token(item, now).map_err(|error| not_created(&error))?;
-                sets.insert(outbox.jti(item.position), token.into());
+                signed_events.insert(outbox.jti(item.position), token.into());
             }
-            Ok::<_, Failure>((sets, pending.next().is_some()))
+            Ok::<_, Failure>((signed_events, events_to_sign.next().is_some()))
         }
     });
-    let (sets, has_more) = signing.await??;
+    let (sets, has_more) = signing_task.await??;
 
     let mut response = json!({ "sets": sets });
     if has_more && request.named.is_none() {

@@ -64,9 +64,9 @@ impl ReceiverRequest {
         request: Request,
     ) -> Result<Self, Problem> {
         let (parts, body) = request.into_parts();
-        let received = Instant::now();
+        let received_at = Instant::now();
         let timeout = json::request_timeout(&parts.headers)?;
-        let deadline = received + timeout;
+        let deadline = received_at + timeout;
         let poll_timeout = parts.headers.contains_key(json::DEADLINE_HEADER).then_some(timeout);
         let tenant = check::tenant(path.get("tenant").map_or("", String::as_str))?;
 
@@ -112,11 +112,11 @@ impl ReceiverRequest {
         let query = query.map_err(|_| Violation::new("query", "is malformed"))?;
 
         let now = catch_up(&services.node, deadline).await?;
-        let stored = read_state(&services.node, |rows, _| issuer::load(rows, &tenant))?;
-        let issuer = stored.ok_or_else(|| not_found("this tenant has no issuer"))?.issuer;
+        let stored_issuer = read_state(&services.node, |rows, _| issuer::load(rows, &tenant))?;
+        let issuer = stored_issuer.ok_or_else(|| not_found("this tenant has no issuer"))?.issuer;
 
         let body = body.to_vec();
-        let poll_deadline = received + poll_timeout.unwrap_or(LONG_POLL_TIMEOUT);
+        let poll_deadline = received_at + poll_timeout.unwrap_or(LONG_POLL_TIMEOUT);
         Ok(Self {
             transmitter,
             credentials,
@@ -142,16 +142,17 @@ impl ReceiverRequest {
         let no_such_stream = || not_found("you have no such stream here");
         let id = StreamId::new(id).map_err(|_| no_such_stream())?;
         let node = &self.transmitter.services.node;
-        let found = read_state(node, |rows, _| stream::load(rows, &self.tenant, &id))?;
-        let owned = found.map(|(stored, _)| stored).filter(|stored| self.owns(&stored.stream));
-        Ok((id, owned.ok_or_else(no_such_stream)?))
+        let stored_stream = read_state(node, |rows, _| stream::load(rows, &self.tenant, &id))?;
+        let owned_stream =
+            stored_stream.map(|(stored, _)| stored).filter(|stored| self.owns(&stored.stream));
+        Ok((id, owned_stream.ok_or_else(no_such_stream)?))
     }
 
     /// Returns whether the receiver may use this stream. Back-channel logout streams are never
     /// accessible through these endpoints.
     pub(super) fn owns(&self, stream: &Stream) -> bool {
-        let is_own = self.name.is_empty() || stream.owner == self.name;
-        is_own && !matches!(stream.delivery, Delivery::Logout { .. })
+        let is_owner = self.name.is_empty() || stream.owner == self.name;
+        is_owner && !matches!(stream.delivery, Delivery::Logout { .. })
     }
 }
 

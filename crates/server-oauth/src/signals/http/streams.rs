@@ -67,7 +67,9 @@ impl ReceiverRequest {
     /// receivers' audiences. Otherwise the caller could forward the signed events that it gets to
     /// another receiver, which would accept them.
     fn validate_audience(&self, desired: &Value) -> Result<Arc<str>, Problem> {
-        let Some(desired) = single_audience(desired).filter(|desired| !desired.is_empty()) else {
+        let Some(requested_audience) =
+            single_audience(desired).filter(|requested_audience| !requested_audience.is_empty())
+        else {
             return Err(Violation::new("aud", "must be a string").into());
         };
 
@@ -78,16 +80,16 @@ impl ReceiverRequest {
 
         let is_other_owner = |name: &str| !self.name.is_empty() && *name != *self.name;
         let mut existing_streams = streams.iter().map(|(_, stored)| &stored.stream);
-        let is_taken = existing_streams
-            .any(|stream| *stream.audience == *desired && is_other_owner(&stream.owner));
-        if is_taken
-            || identities
-                .iter()
-                .any(|(name, _)| name.as_str() == desired && is_other_owner(desired))
+        let is_audience_in_use = existing_streams
+            .any(|stream| *stream.audience == *requested_audience && is_other_owner(&stream.owner));
+        if is_audience_in_use
+            || identities.iter().any(|(name, _)| {
+                name.as_str() == requested_audience && is_other_owner(requested_audience)
+            })
         {
             return Err(Violation::new("aud", "belongs to another receiver").into());
         }
-        Ok(desired.into())
+        Ok(requested_audience.into())
     }
 
     /// Validates the requested delivery method. `before` is the current method.
@@ -103,11 +105,11 @@ impl ReceiverRequest {
             Some(POLL_METHOD | LEGACY_POLL_METHOD) => Ok(Delivery::Poll),
             Some(PUSH_METHOD | LEGACY_PUSH_METHOD) => {
                 let url = endpoint_url.unwrap_or_default();
-                let is_unchanged = before.and_then(Delivery::url) == Some(&*url);
+                let is_url_unchanged = before.and_then(Delivery::url) == Some(&*url);
                 let reason = self.transmitter.http_client.refusal_reason(&url);
                 // A receiver may only set a push URL that uses TLS (RFC 8935 §5.3). If an operator
                 // has set an insecure URL, the receiver may leave that URL unchanged.
-                let is_plaintext = is_insecure_url(&url) && !is_unchanged;
+                let is_plaintext = is_insecure_url(&url) && !is_url_unchanged;
                 let reason = reason
                     .or(is_plaintext.then(|| "would get events without TLS: use https".into()));
                 if let Some(reason) = reason {
@@ -116,20 +118,20 @@ impl ReceiverRequest {
 
                 // Keep the stored authorization header if the URL is unchanged. Responses never
                 // contain the header, so a receiver that sends its configuration back will omit it.
-                let previous = match before {
+                let previous_authorization = match before {
                     Some(Delivery::Push { url: previous, authorization }) if **previous == *url => {
                         authorization.clone()
                     }
                     _ => None,
                 };
-                let submitted =
+                let submitted_authorization =
                     authorization_header.map(|text| Hidden(text.trim().as_bytes().to_vec()));
-                if submitted.is_some() && is_insecure_url(&url) {
+                if submitted_authorization.is_some() && is_insecure_url(&url) {
                     let problem = "would be sent without TLS: use https";
                     return Err(Violation::new("delivery.authorization_header", problem).into());
                 }
 
-                let authorization = submitted.or(previous);
+                let authorization = submitted_authorization.or(previous_authorization);
                 Ok(Delivery::Push { url: url.into(), authorization })
             }
             other => {
@@ -151,20 +153,23 @@ impl ReceiverRequest {
         let status = stream.as_ref().map_or("deleted", |stream| stream.status.name());
         self.permit.describe(json!({ "stream": id.as_str(), "status": status }));
 
-        let set = SetStream { tenant: self.tenant.clone(), id: id.clone(), stream, version };
-        let set = Operation::SetStream(Box::new(set));
-        self.permit.execute_versioned(&self.transmitter.services.node, set, self.deadline).await?;
+        let set_command =
+            SetStream { tenant: self.tenant.clone(), id: id.clone(), stream, version };
+        let operation = Operation::SetStream(Box::new(set_command));
+        self.permit
+            .execute_versioned(&self.transmitter.services.node, operation, self.deadline)
+            .await?;
         Ok(())
     }
 
     /// Returns the stream's SSF configuration (§8.1.1).
     fn configuration(&self, id: &StreamId, stream: &Stream) -> Value {
-        let supported = events::supported_types();
-        let subscribed = &stream.events;
+        let supported_types = events::supported_types();
+        let subscribed_types = &stream.events;
         let is_requested = |event: &&String| {
-            subscribed.is_empty() || subscribed.iter().any(|name| **name == ***event)
+            subscribed_types.is_empty() || subscribed_types.iter().any(|name| **name == ***event)
         };
-        let delivered: Vec<_> = supported.iter().filter(is_requested).collect();
+        let delivered_types: Vec<_> = supported_types.iter().filter(is_requested).collect();
 
         let delivery = match &stream.delivery {
             Delivery::Push { url, .. } => json!({ "method": PUSH_METHOD, "endpoint_url": &**url }),
@@ -174,8 +179,8 @@ impl ReceiverRequest {
                 json!({ "method": POLL_METHOD, "endpoint_url": url })
             }
         };
-        let requested = match &subscribed[..] {
-            [] => supported.iter().map(|event| &**event).collect::<Vec<_>>(),
+        let requested_types = match &subscribed_types[..] {
+            [] => supported_types.iter().map(|event| &**event).collect::<Vec<_>>(),
             types => types.iter().map(|event| &**event).collect(),
         };
 
@@ -184,9 +189,9 @@ impl ReceiverRequest {
             "iss": &*self.issuer.url,
             "aud": &*stream.audience,
             "delivery": delivery,
-            "events_supported": supported,
-            "events_requested": requested,
-            "events_delivered": delivered,
+            "events_supported": supported_types,
+            "events_requested": requested_types,
+            "events_delivered": delivered_types,
             "inactivity_timeout": STREAM_ABANDONED_AFTER.0 / 1_000,
         });
         if !stream.description.is_empty() {
@@ -217,9 +222,9 @@ fn parse_event_types(events: Vec<String>) -> Result<Vec<Arc<str>>, Violation> {
 
     // Store "all types" as an empty list, so that the receiver also gets the types that later
     // releases add.
-    let is_all =
+    let includes_all_types =
         events::supported_types().iter().all(|known| events.iter().any(|name| **name == **known));
-    Ok(if is_all { Vec::new() } else { events })
+    Ok(if includes_all_types { Vec::new() } else { events })
 }
 
 /// Creates a stream: `POST …/ssf/stream`.
@@ -266,30 +271,31 @@ pub(super) async fn read(receiver: ReceiverRequest) -> HttpResult {
     }
 
     let node = &receiver.transmitter.services.node;
-    let all = read_state(node, |rows, _| stream::list_for_tenant(rows, &receiver.tenant))?;
-    let owned = all.iter().filter(|(_, stored)| receiver.owns(&stored.stream));
+    let tenant_streams =
+        read_state(node, |rows, _| stream::list_for_tenant(rows, &receiver.tenant))?;
+    let owned_streams = tenant_streams.iter().filter(|(_, stored)| receiver.owns(&stored.stream));
     Ok(json_response(
-        &owned.map(|(id, stored)| receiver.configuration(id, &stored.stream)).collect(),
+        &owned_streams.map(|(id, stored)| receiver.configuration(id, &stored.stream)).collect(),
     ))
 }
 
 /// Updates a stream. `PATCH …/ssf/stream` changes only the fields in the request. `PUT` sets
 /// `replace_all`, which also resets omitted fields to their defaults.
-pub(super) async fn change(receiver: ReceiverRequest, replace_all: bool) -> HttpResult {
+pub(super) async fn update_stream(receiver: ReceiverRequest, replace_all: bool) -> HttpResult {
     let request: StreamRequest = parse_body(&receiver.body)?;
     let (id, stored) = receiver.find_stream(request.stream_id.as_deref())?;
     let StoredStream { mut stream, version } = stored;
 
     // A request may contain read-only fields, but only with their current values.
     let configuration = receiver.configuration(&id, &stream);
-    let submitted = parse_body::<Map<_, _>>(&receiver.body)?;
+    let submitted_fields = parse_body::<Map<_, _>>(&receiver.body)?;
     for name in ["iss", "aud", "events_supported", "events_delivered"] {
         let is_same_audience = |submitted: &Value| {
             name == "aud" && single_audience(submitted) == configuration[name].as_str()
         };
-        let is_same =
+        let is_unchanged =
             |submitted: &Value| *submitted == configuration[name] || is_same_audience(submitted);
-        if submitted.get(name).is_some_and(|submitted| !is_same(submitted)) {
+        if submitted_fields.get(name).is_some_and(|submitted| !is_unchanged(submitted)) {
             return Err(Violation::new(name, "can't be changed by receivers: leave it out").into());
         }
     }

@@ -46,13 +46,15 @@ pub fn coverage_mismatches(covered: &str) -> Vec<String> {
     let mut errors = Vec::new();
     for operation in operations() {
         let method = operation.method.name().to_owned();
-        let covered = by_operation.remove(method.as_str()).unwrap_or_default();
-        compare_page_with_transcripts(&operation, &covered, &mut errors);
+        let covered_replies = by_operation.remove(method.as_str()).unwrap_or_default();
+        compare_page_with_transcripts(&operation, &covered_replies, &mut errors);
     }
 
-    let undocumented = by_operation.into_keys().filter(|name| !INTERNAL_COMMANDS.contains(name));
+    let undocumented_operations =
+        by_operation.into_keys().filter(|name| !INTERNAL_COMMANDS.contains(name));
     errors.extend(
-        undocumented.map(|name| format!("{name} is shown in transcripts, and has no page")),
+        undocumented_operations
+            .map(|name| format!("{name} is shown in transcripts, and has no page")),
     );
     errors
 }
@@ -60,7 +62,7 @@ pub fn coverage_mismatches(covered: &str) -> Vec<String> {
 /// Compares an operation's page with its transcripts, and appends each mismatch to `errors`.
 fn compare_page_with_transcripts(
     operation: &Operation,
-    covered: &ReplyCoverage<'_>,
+    covered_replies: &ReplyCoverage<'_>,
     errors: &mut Vec<String>,
 ) {
     let name = &operation.name;
@@ -72,16 +74,16 @@ fn compare_page_with_transcripts(
             errors.push(format!("{name}: {} has no transcript label. See {FOLDER}", row.reply));
         }
         for label in row.labels.iter().filter(|label| **label != NODE_LABEL) {
-            let optional = label.strip_prefix('?');
-            if optional.is_none() && !covered.contains_key(label) {
+            let optional_label = label.strip_prefix('?');
+            if optional_label.is_none() && !covered_replies.contains_key(label) {
                 errors.push(format!("{name}: no transcript shows {label}, {}", row.reply));
             }
-            listed.insert(optional.unwrap_or(label));
+            listed.insert(optional_label.unwrap_or(label));
         }
     }
 
     // Every reply in a transcript must be documented.
-    for (reply, titles) in covered {
+    for (reply, titles) in covered_replies {
         if !listed.contains(reply) {
             errors.push(format!("{name} answers {reply} in {titles}: its page doesn't list it"));
         }
@@ -89,7 +91,10 @@ fn compare_page_with_transcripts(
 
     // Every transcript that the page links to must call the operation.
     for title in operation.entry.iter().flat_map(|entry| &entry.transcripts) {
-        if !covered.values().any(|titles| titles.split(", ").any(|candidate| candidate == title)) {
+        if !covered_replies
+            .values()
+            .any(|titles| titles.split(", ").any(|candidate| candidate == title))
+        {
             errors.push(format!("{title:?} is linked from {name}, but doesn't call it"));
         }
     }
@@ -120,13 +125,13 @@ pub fn order_mismatches(order: &str) -> Vec<String> {
             let has_label = |row: &DocumentedReply<'_>| row.labels.contains(&label);
             // Skip a reply that the page marks as optional (`?NAME`). Its place in the order isn't
             // fixed, because the node may already return it while validating the request's fields.
-            let Some(last) = rows.iter().rposition(has_label) else { continue };
+            let Some(last_row_index) = rows.iter().rposition(has_label) else { continue };
             match rows[index..].iter().position(has_label) {
                 Some(offset) => index += offset,
                 None => errors.push(format!(
                     "{method}: {label} must follow {:?}, but precedes it, in row {} of the page",
                     rows[index].reply,
-                    last + 1
+                    last_row_index + 1
                 )),
             }
         }
@@ -160,12 +165,12 @@ struct DocumentedReply<'a> {
 /// Returns an operation's documented replies: first those shared by its group, then its own.
 fn rows(operation: &Operation) -> Vec<DocumentedReply<'_>> {
     let Some(entry) = &operation.entry else { return Vec::new() };
-    let first = first::rows(&entry.first).unwrap_or_default().iter();
-    let first = first.map(|row| (row.0, row.3));
-    let specific = entry.replies.iter().map(|row| (row.0.as_str(), row.3.as_str()));
+    let shared_rows = first::rows(&entry.first).unwrap_or_default().iter();
+    let shared_rows = shared_rows.map(|row| (row.0, row.3));
+    let operation_rows = entry.replies.iter().map(|row| (row.0.as_str(), row.3.as_str()));
 
     // Without explicit labels, use the uppercase words between backticks in the reply's text.
-    let rows = first.chain(specific).map(|(reply, names)| match names {
+    let rows = shared_rows.chain(operation_rows).map(|(reply, names)| match names {
         "" => DocumentedReply {
             reply,
             labels: reply.split('`').skip(1).step_by(2).filter(is_refusal_code).collect(),

@@ -12,8 +12,8 @@ const REFUSAL: &str = "jeton.v1.Refusal";
 /// Messages and enumerations that a page must explain below its tables.
 #[derive(Default)]
 pub(super) struct ReferencedTypes {
-    seen: BTreeSet<String>,
-    pending: Vec<Kind>,
+    seen_type_names: BTreeSet<String>,
+    types_to_render: Vec<Kind>,
 }
 
 impl ReferencedTypes {
@@ -39,8 +39,8 @@ impl ReferencedTypes {
 
         // Any other type is documented at the end of the page being generated. Add it there only
         // once.
-        if self.seen.insert(full_name) {
-            self.pending.push(kind.clone());
+        if self.seen_type_names.insert(full_name) {
+            self.types_to_render.push(kind.clone());
         }
         format!("[`{short_name}`](#{})", short_name.to_ascii_lowercase())
     }
@@ -76,8 +76,8 @@ fn write_rows(
 ) {
     let comments = Comments::from_file(&message.parent_file());
     for field in message.fields() {
-        let inner = inline_message(&field, operations).filter(|_| expand_nested);
-        let type_name = match &inner {
+        let nested_message = inline_message(&field, operations).filter(|_| expand_nested);
+        let type_name = match &nested_message {
             // The nested fields follow directly, so the type needs no link.
             Some(inner) => format!("`{}`", inner.name()),
             None => render_field_type(&field, types, operations),
@@ -92,7 +92,7 @@ fn write_rows(
         let type_name = type_name.trim();
         let _ = writeln!(out, "| `{name}` | {type_name} | {} |", escape_cell(description.trim()));
 
-        if let Some(inner) = inner {
+        if let Some(inner) = nested_message {
             let list_suffix = if field.is_list() { "[]" } else { "" };
             write_rows(&inner, &format!("{name}{list_suffix}."), types, operations, false, out);
         }
@@ -128,18 +128,18 @@ fn render_field_type(
         return format!("list of {type_link}");
     }
 
-    let optional = field.supports_presence() && !matches!(field.kind(), Kind::Message(_));
+    let is_optional = field.supports_presence() && !matches!(field.kind(), Kind::Message(_));
     // Protobuf represents an `optional` field as a `oneof` with a single member.
     let is_standalone = field.containing_oneof().is_none_or(|choice| choice.fields().len() == 1);
-    if optional && is_standalone { format!("{type_link}, optional") } else { type_link }
+    if is_optional && is_standalone { format!("{type_link}, optional") } else { type_link }
 }
 
 /// Renders all types that the page references, directly or transitively.
 pub(super) fn render_types(types: &mut ReferencedTypes, operations: &[(String, String)]) -> String {
     let mut out = String::new();
-    while !types.pending.is_empty() {
-        let next = types.pending.remove(0);
-        match &next {
+    while !types.types_to_render.is_empty() {
+        let next_type = types.types_to_render.remove(0);
+        match &next_type {
             Kind::Message(message) => {
                 let comments = Comments::from_file(&message.parent_file());
                 let description = comments.at(message.path());

@@ -55,8 +55,8 @@ pub(super) fn render(operation: &Operation, response: Option<&str>, all: &[Opera
 fn write_overview(operation: &Operation, out: &mut String) {
     let service = operation.method.parent_service();
     let _ = writeln!(out, "| | |\n|---|---|");
-    let grpc = format!("{}/{}", service.full_name(), operation.method.name());
-    let _ = writeln!(out, "| gRPC | `{grpc}` |");
+    let grpc_path = format!("{}/{}", service.full_name(), operation.method.name());
+    let _ = writeln!(out, "| gRPC | `{grpc_path}` |");
 
     match &operation.path {
         Some(path) => {
@@ -92,11 +92,11 @@ fn write_replies(entry: &Entry, out: &mut String) {
          |---|---|---|---|\n"
     );
 
-    let shared = first::rows(&entry.first).unwrap_or_default().iter().copied();
-    let specific =
+    let shared_rows = first::rows(&entry.first).unwrap_or_default().iter().copied();
+    let operation_rows =
         entry.replies.iter().map(|reply| (reply.0.as_str(), reply.1.as_str(), reply.2.as_str()));
-    let shared = shared.map(|(reply, when, change, _)| (reply, when, change));
-    for (number, (reply, when, change)) in (1..).zip(shared.chain(specific)) {
+    let shared_rows = shared_rows.map(|(reply, when, change, _)| (reply, when, change));
+    for (number, (reply, when, change)) in (1..).zip(shared_rows.chain(operation_rows)) {
         let _ = writeln!(out, "| {number} | {reply} | {when} | {change} |");
     }
 

@@ -200,10 +200,10 @@ impl Environment {
         prefix: &str,
         set: fn(B, K, String) -> B,
     ) -> B {
-        let matching = self.0.iter().filter(|(name, _)| name.starts_with(prefix));
-        let known = matching
+        let prefixed_variables = self.0.iter().filter(|(name, _)| name.starts_with(prefix));
+        let known_options = prefixed_variables
             .filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value)));
-        known.fold(B::default(), |builder, (key, value)| set(builder, key, value.clone()))
+        known_options.fold(B::default(), |builder, (key, value)| set(builder, key, value.clone()))
     }
 
     fn setting_or_variable<'a>(&'a self, setting: &'a str, variables: &[&str]) -> Option<&'a str> {

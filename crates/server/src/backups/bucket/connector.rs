@@ -63,9 +63,10 @@ fn interrupted_error(error: Box<dyn std::error::Error + Send + Sync>) -> HttpErr
 
 /// Extracts the code and message from a cloud's XML error. Returns other text unchanged.
 fn parse_error_body(text: &str) -> String {
-    let element = |tag| text.split_once(tag)?.1.split('<').next();
-    let parts: Vec<_> = ["<Code>", "<Message>"].into_iter().filter_map(element).collect();
-    if parts.is_empty() { text.to_owned() } else { parts.join(": ") }
+    let xml_element_text = |tag| text.split_once(tag)?.1.split('<').next();
+    let error_details: Vec<_> =
+        ["<Code>", "<Message>"].into_iter().filter_map(xml_element_text).collect();
+    if error_details.is_empty() { text.to_owned() } else { error_details.join(": ") }
 }
 
 impl HttpConnector for Connector {

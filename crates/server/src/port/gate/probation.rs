@@ -64,7 +64,8 @@ pub(super) async fn handle(
             request.map(|body| BodyWithEndCallback::wrap(body, move || remote.mark_identified()));
     }
 
-    let stream = (request.version() >= Version::HTTP_2).then(|| StreamMemoryGuard::new(probation));
+    let stream_memory_guard =
+        (request.version() >= Version::HTTP_2).then(|| StreamMemoryGuard::new(probation));
     // Beyond the connection limit, most calls must wait for a free slot.
     let is_admitted = slot.allows(request.uri().path())
         || slot
@@ -88,11 +89,11 @@ pub(super) async fn handle(
         return Ok(response);
     }
 
-    if stream.is_some() {
+    if stream_memory_guard.is_some() {
         // Move the guard into the response body, so that the HTTP/2 stream counts towards the
         // connection's memory limit until the body is dropped.
         let hold_stream = move || {
-            let _guard = &stream;
+            let _guard = &stream_memory_guard;
         };
         return Ok(response.map(|body| BodyWithEndCallback::wrap(body, hold_stream)));
     }

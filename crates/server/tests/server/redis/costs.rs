@@ -28,7 +28,7 @@ async fn refusal_count(rig: &Rig, tenant: &str, limit: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_copy_commands_exceed_the_budget_in_a_transaction_but_not_in_a_pipeline() {
+async fn work_budget_limits_a_whole_transaction_but_not_a_whole_pipeline() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
     assert_eq!(redis.execute(&["SET", "template", &"x".repeat(250_000)]).await, "OK");
@@ -76,7 +76,7 @@ async fn every_command_that_takes_a_pattern_refuses_patterns_that_are_too_expens
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_that_exceed_a_log_entrys_budget_are_applied_later_and_exactly_once() {
+async fn commands_deferred_to_a_later_log_entry_are_applied_exactly_once() {
     let rig = Rig::start().await;
     let mut connections = Vec::new();
     for _ in 0..40 {
@@ -108,7 +108,7 @@ async fn commands_that_exceed_a_log_entrys_budget_are_applied_later_and_exactly_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn metrics_count_oversized_requests_of_every_protocol_by_tenant_and_exceeded_limit() {
+async fn metrics_count_requests_that_exceed_a_limit() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
 

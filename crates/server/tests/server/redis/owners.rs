@@ -29,9 +29,9 @@ async fn revoke(rig: &Rig, dry_run: bool) -> u64 {
         v1::RevokeWhereRequest { tenant, request: name(7), subject, dry_run, ..Default::default() };
     let response =
         rig.revocations().revoke_where(with_deadline(revoke_request)).await.expect("a response");
-    let matched = response.into_inner().matched.expect("a count");
-    assert!(matched.others_exact);
-    matched.redis_keys
+    let match_counts = response.into_inner().matched.expect("a count");
+    assert!(match_counts.others_exact);
+    match_counts.redis_keys
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,16 +81,16 @@ async fn sessions_of_a_revoked_user_end_and_cannot_be_written_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn saving_a_session_after_its_logout_does_not_restore_it_even_in_the_same_pipeline() {
+async fn saving_a_session_after_logout_does_not_restore_it() {
     let (rig, mut redis) = start(&["prefix=s: names=unique id"]).await;
 
     // An application logs out by deleting the session, or by removing the user from it.
     for (logout, remaining_value) in
         [(&["DEL", "s:1"][..], "nil"), (&["SET", "s:2", "{}"][..], "{}")]
     {
-        let save = ["SET", logout[1], ALICE];
-        assert_eq!(redis.execute(&save).await, "OK");
-        redis.send(&[encode_command(logout), encode_command(&save)].concat()).await;
+        let save_command = ["SET", logout[1], ALICE];
+        assert_eq!(redis.execute(&save_command).await, "OK");
+        redis.send(&[encode_command(logout), encode_command(&save_command)].concat()).await;
         redis.read_reply().await;
         assert_eq!(redis.read_reply().await, "OK");
         assert_eq!(redis.execute(&["GET", logout[1]]).await, remaining_value);
@@ -116,19 +116,20 @@ async fn saving_a_session_after_its_logout_does_not_restore_it_even_in_the_same_
 async fn writes_of_a_suspended_users_sessions_are_refused_while_other_writes_succeed() {
     const REFUSED: &str = "-ERR a value names a user who is suspended";
     let (rig, mut redis) = start(&["id"]).await;
-    let what = Some(v1::Suspendable { root: Some(v1::suspendable::Root::Subject("alice".into())) });
+    let suspension_target =
+        Some(v1::Suspendable { root: Some(v1::suspendable::Root::Subject("alice".into())) });
     let tenant = TENANT.to_owned();
     let request = name(7);
-    let suspend = v1::SuspendRequest { tenant, request, what, ..Default::default() };
+    let suspend = v1::SuspendRequest { tenant, request, suspension_target, ..Default::default() };
     rig.revocations().suspend(with_deadline(suspend)).await.expect("suspended");
 
     // In a pipeline, only alice's writes fail.
     let sessions = [BOB, BOB, ALICE, BOB, ALICE, BOB];
-    let sets = sessions
+    let set_commands = sessions
         .iter()
         .enumerate()
         .map(|(n, session)| encode_command(&["SET", &n.to_string(), session]));
-    redis.send(&sets.collect::<Vec<_>>().concat()).await;
+    redis.send(&set_commands.collect::<Vec<_>>().concat()).await;
     for session in sessions {
         let reply = redis.read_reply().await;
         assert!(reply.starts_with(if session == BOB { "OK" } else { REFUSED }), "{reply}");
@@ -160,12 +161,12 @@ async fn writes_of_a_suspended_users_sessions_are_refused_while_other_writes_suc
     }
 
     // A transaction that contains a write for alice fails as a whole.
-    let set = format!("SET t {ALICE}");
+    let set_command = format!("SET t {ALICE}");
     redis
         .assert_replies(&[
             ("MULTI", "OK"),
             ("INCR n", "QUEUED"),
-            (&set, "QUEUED"),
+            (&set_command, "QUEUED"),
             ("EXEC", REFUSED),
         ])
         .await;

@@ -94,15 +94,15 @@ async fn queued_slow_scripts_time_out_and_do_not_delay_other_tenants() {
     // The other tenant floods the node with endless scripts.
     let mut pending_replies = FuturesUnordered::new();
     for number in 0..60 {
-        let mut other = log_in_to_other_tenant(&rig).await;
+        let mut other_tenant_client = log_in_to_other_tenant(&rig).await;
         queue_in_transaction(
-            &mut other,
+            &mut other_tenant_client,
             &["EVAL", ENDLESS_SCRIPT, "1", &(number % 20).to_string()],
             50,
         )
         .await;
-        other.send(&encode_command(&["EXEC"])).await;
-        pending_replies.push(async move { other.read_reply().await });
+        other_tenant_client.send(&encode_command(&["EXEC"])).await;
+        pending_replies.push(async move { other_tenant_client.read_reply().await });
     }
 
     // The other tenant's transactions all fail, while the tenant `acme` can still run its scripts.
@@ -119,16 +119,16 @@ async fn queued_slow_scripts_time_out_and_do_not_delay_other_tenants() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_client_disconnects_its_quick_scripts_finish_and_its_slow_script_is_aborted() {
+async fn client_disconnect_aborts_only_its_slow_script() {
     let rig = Rig::start().await;
     let mut observer = Redis::log_in(&rig).await;
     observer.assert_replies(&[("MSET a 1 b 1 c 1 d 1", "OK")]).await;
     let eval = |text, key| encode_command(&["EVAL", text, "1", key]);
 
     // Quick scripts still run if the client disconnects right after sending them.
-    let mut closing = Redis::log_in(&rig).await;
-    closing.send(&[eval(UNLOCK_SCRIPT, "a"), eval(UNLOCK_SCRIPT, "b")].concat()).await;
-    drop(closing);
+    let mut disconnecting_client = Redis::log_in(&rig).await;
+    disconnecting_client.send(&[eval(UNLOCK_SCRIPT, "a"), eval(UNLOCK_SCRIPT, "b")].concat()).await;
+    drop(disconnecting_client);
     let wait_for_unlock = async { while observer.execute(&["EXISTS", "a", "b"]).await != "0" {} };
     timeout(TEST_TIMEOUT, wait_for_unlock).await.expect("both locks are released");
 
@@ -155,17 +155,23 @@ async fn after_a_client_disconnects_its_quick_scripts_finish_and_its_slow_script
 async fn tenants_do_not_share_scripts() {
     let rig = start_with_two_tenants().await;
     let mut acme = Redis::log_in(&rig).await;
-    let mut other = log_in_to_other_tenant(&rig).await;
+    let mut other_tenant_client = log_in_to_other_tenant(&rig).await;
     let digest = acme.execute(&["SCRIPT", "LOAD", "return 7"]).await;
-    let exists = format!("SCRIPT EXISTS {digest}");
-    let call = format!("EVALSHA {digest} 0");
+    let exists_command = format!("SCRIPT EXISTS {digest}");
+    let evalsha_command = format!("EVALSHA {digest} 0");
 
-    other.assert_replies(&[(&exists, "[0]"), (&call, "-NOSCRIPT"), ("SCRIPT FLUSH", "OK")]).await;
+    other_tenant_client
+        .assert_replies(&[
+            (&exists_command, "[0]"),
+            (&evalsha_command, "-NOSCRIPT"),
+            ("SCRIPT FLUSH", "OK"),
+        ])
+        .await;
     acme.assert_replies(&[
-        (&exists, "[1]"),
-        (&call, "7"),
+        (&exists_command, "[1]"),
+        (&evalsha_command, "7"),
         ("SCRIPT FLUSH", "OK"),
-        (&call, "-NOSCRIPT"),
+        (&evalsha_command, "-NOSCRIPT"),
     ])
     .await;
     rig.stop().await;
@@ -201,11 +207,11 @@ async fn memory_that_open_redis_connections_hold_is_limited_per_tenant() {
 
     // Small requests and other tenants are not affected.
     acme.assert_replies(&[("SET small 1", "OK")]).await;
-    let mut other = log_in_to_other_tenant(&rig).await;
-    assert_eq!(other.execute(&["EVAL", &text, "0"]).await, "1");
+    let mut other_tenant_client = log_in_to_other_tenant(&rig).await;
+    assert_eq!(other_tenant_client.execute(&["EVAL", &text, "0"]).await, "1");
     // A large request counts towards the tenant's memory limit until shortly after its reply is
     // sent. One more round trip ensures that the node has released that memory.
-    other.assert_replies(&[("PING", "PONG")]).await;
+    other_tenant_client.assert_replies(&[("PING", "PONG")]).await;
 
     // Discarding one transaction frees enough memory for the script.
     open_transactions[0].assert_replies(&[("DISCARD", "OK")]).await;

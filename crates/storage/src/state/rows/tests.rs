@@ -41,8 +41,9 @@ impl Model {
         let mut changes = self.state.begin().unwrap();
 
         for (key, len) in writes {
-            let old = self.rows.remove(&key).map_or(0, |old| row_digest(&key, &old));
-            self.digest = self.digest.wrapping_sub(old);
+            let old_digest =
+                self.rows.remove(&key).map_or(0, |old_digest| row_digest(&key, &old_digest));
+            self.digest = self.digest.wrapping_sub(old_digest);
             changes.delete(&key);
             if let Some(value) = len.map(|len| vec![index as u8; len]) {
                 self.digest = self.digest.wrapping_add(row_digest(&key, &value));
@@ -90,9 +91,12 @@ impl Model {
             "{lookup_key:?}"
         );
 
-        let scanned = self.state.view().scan(&from, &[0xff], 30).unwrap();
+        let scanned_rows = self.state.view().scan(&from, &[0xff], 30).unwrap();
         assert!(
-            scanned.iter().map(|(key, value)| (key, value)).eq(self.rows.range(from..).take(30))
+            scanned_rows
+                .iter()
+                .map(|(key, value)| (key, value))
+                .eq(self.rows.range(from..).take(30))
         );
     }
 }
@@ -111,7 +115,7 @@ fn memory_stays_bounded_while_reading_more_rows_than_fit_in_the_cache() {
 }
 
 #[test]
-fn reading_all_rows_of_a_rarely_read_kind_caches_only_a_limited_amount() {
+fn rarely_read_rows_use_a_limited_part_of_the_cache() {
     let mut model = Model::new(1 << 30);
     model.fill(COLD_KIND, Some(250));
 
@@ -122,7 +126,7 @@ fn reading_all_rows_of_a_rarely_read_kind_caches_only_a_limited_amount() {
 }
 
 #[test]
-fn reading_large_rows_keeps_memory_bounded_even_if_all_cached_rows_were_recently_used() {
+fn reading_large_rows_keeps_memory_bounded() {
     const LARGE_KIND: u8 = 0x43;
     let mut model = Model::new(1 << 20);
     model.write((0..8).map(|number| (key(LARGE_KIND, number), Some(400 << 10))));
@@ -137,7 +141,7 @@ fn reading_large_rows_keeps_memory_bounded_even_if_all_cached_rows_were_recently
 }
 
 #[test]
-fn disk_space_for_the_next_base_file_counts_a_row_removed_after_the_checkpoint_began() {
+fn disk_space_estimate_includes_rows_removed_during_a_checkpoint() {
     let mut model = Model::new(1 << 30);
     model.write([(key(WARM_KIND, 0), Some(100_000))].into_iter());
 
@@ -149,7 +153,7 @@ fn disk_space_for_the_next_base_file_counts_a_row_removed_after_the_checkpoint_b
     assert!(model.state.reserved_disk_bytes().load(Ordering::Relaxed) > 100_000);
 
     model.state.build_base().unwrap();
-    assert_eq!(model.state.layers().changes().bytes, 0);
+    assert_eq!(model.state.layers().checkpointed_change_size().bytes, 0);
 }
 
 #[test]

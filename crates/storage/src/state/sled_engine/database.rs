@@ -59,10 +59,10 @@ impl Database {
 
         let db = with_timeout(OPEN_TIMEOUT, move || {
             let db = open_sled(&dir, cache_bytes as u64, None)?;
-            let actual = db.iter().try_fold(0_u128, |sum, row| {
+            let actual_digest = db.iter().try_fold(0_u128, |sum, row| {
                 row.map(|(key, value)| sum.wrapping_add(row_digest(&key, &value)))
             })?;
-            if actual != digest {
+            if actual_digest != digest {
                 return Err(io::Error::other("some rows were altered or lost"));
             }
 
@@ -93,13 +93,13 @@ impl Database {
         let mut digest = self.digest();
         let result = with_timeout(WRITE_TIMEOUT, move || {
             for (key, value) in batch.rows {
-                let replaced = match &value {
+                let old_value = match &value {
                     Some(value) => db.insert(&key, &value[..])?,
                     None => db.remove(&key)?,
                 };
                 digest = digest
                     .wrapping_add(value.map_or(0, |value| row_digest(&key, &value)))
-                    .wrapping_sub(replaced.map_or(0, |value| row_digest(&key, &value)));
+                    .wrapping_sub(old_value.map_or(0, |value| row_digest(&key, &value)));
             }
 
             db.flush()?;

@@ -25,7 +25,8 @@ impl Database {
         key: &[u8],
         mode: ReadMode,
     ) -> Result<Option<Bytes>, RowsError> {
-        if let Some(row) = rows.read_table().get(key).filter(|row| row.number > checkpointed) {
+        if let Some(row) = rows.read_table().get(key).filter(|row| row.write_number > checkpointed)
+        {
             return Ok(row.value.map(Bytes::copy_from_slice));
         }
 
@@ -65,7 +66,7 @@ impl Database {
             // skip it.
             let changes = table
                 .range((&from, Some(&end)))
-                .filter(|row| row.number > checkpointed || row.value.is_none());
+                .filter(|row| row.write_number > checkpointed || row.value.is_none());
             if merge(&page, changes, &mut visitor).is_break() {
                 break;
             }

@@ -69,8 +69,8 @@ impl Node {
     /// Reopens the state with `engine`. Unless the test has called `close` first, this simulates a
     /// crash.
     fn restart(&mut self, engine: StateEngine) -> OpenReport {
-        let opened = State::open(Arc::new(RealDisk), self.dir.path(), options(engine));
-        let (state, report) = opened.unwrap();
+        let open_result = State::open(Arc::new(RealDisk), self.dir.path(), options(engine));
+        let (state, report) = open_result.unwrap();
         self.state = state;
         report
     }
@@ -100,7 +100,7 @@ impl Node {
 const MANY_ROWS: u16 = 2_600;
 
 #[test]
-fn rows_written_while_switching_to_sled_are_kept_and_a_clean_restart_reuses_sled() {
+fn switching_to_sled_keeps_concurrent_writes_across_a_restart() {
     let mut node = Node::new(Native, MANY_ROWS);
     node.restart(Sled);
 
@@ -188,7 +188,7 @@ fn corrupt_row_in_sled_makes_the_next_start_rebuild_the_database() {
 }
 
 #[test]
-fn updating_a_row_that_is_corrupt_in_sled_makes_the_next_base_build_fail() {
+fn base_build_detects_that_an_overwritten_sled_row_was_corrupt() {
     let mut nodes = [Sled, Native].map(|engine| Node::new(engine, 50));
     assert_eq!(nodes[0].state.marker(), nodes[1].state.marker());
 
@@ -237,7 +237,7 @@ fn reads_and_writes_continue_after_sled_panics_or_reports_a_full_disk() {
 }
 
 #[test]
-fn erased_data_leaves_the_sled_files_when_a_purge_is_requested_or_after_a_day() {
+fn erased_data_is_purged_from_the_sled_files() {
     const NAME: &[u8] = b"alice@example.com";
     let mut node = Node::new(Sled, 50);
     let path = node.state.sled_dir().join("db");
@@ -272,8 +272,8 @@ fn sled_engine_refuses_an_encrypted_disk() {
     let keyring = Arc::new(Keyring::fixed(&[[7; 32]], true, [1; 32]));
     let disk = Arc::new(EncryptedDisk::new(Arc::new(MemDisk::new()), keyring));
     let dir = tempfile::tempdir().unwrap();
-    let opened = State::open(disk, dir.path(), options(Sled));
-    assert!(matches!(opened, Err(StateError::SledWithEncryption)));
+    let open_result = State::open(disk, dir.path(), options(Sled));
+    assert!(matches!(open_result, Err(StateError::SledWithEncryption)));
 }
 
 #[test]

@@ -69,10 +69,10 @@ pub enum EndWhen {
 }
 
 commands! {
-    "exists" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.all() }.into());
-    "touch" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.all() }.into());
-    "del" -2 writes [1 -1 1] |args| Ok(AnyCommand::Delete { names: args.all() }.into());
-    "unlink" -2 writes [1 -1 1] |args| Ok(AnyCommand::Delete { names: args.all() }.into());
+    "exists" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.take_remaining() }.into());
+    "touch" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.take_remaining() }.into());
+    "del" -2 writes [1 -1 1] |args| Ok(AnyCommand::Delete { names: args.take_remaining() }.into());
+    "unlink" -2 writes [1 -1 1] |args| Ok(AnyCommand::Delete { names: args.take_remaining() }.into());
     "type" 2 reads [1 1 1] |args| Ok(AnyCommand::Type { name: args.text()? }.into());
     "ttl" 2 reads [1 1 1] |args| parse_ttl(args, true);
     "pttl" 2 reads [1 1 1] |args| parse_ttl(args, false);
@@ -83,23 +83,23 @@ commands! {
     "expireat" -3 writes [1 1 1] |args| parse_expire(args, "EXAT");
     "pexpireat" -3 writes [1 1 1] |args| parse_expire(args, "PXAT");
     "persist" 2 writes [1 1 1] |args| Ok(AnyCommand::Persist { name: args.text()? }.into());
-    "rename" 3 writes [1 2 1] |args| rename(args, false);
-    "renamenx" 3 writes [1 2 1] |args| rename(args, true);
-    "copy" -3 writes [1 2 1] copy;
-    "flushdb" -1 writes [0 0 0] |args| flush(args, false);
-    "flushall" -1 writes [0 0 0] |args| flush(args, true);
-    "publish" 3 writes [0 0 0] |args| publish(args, false);
-    "spublish" 3 writes [1 1 1] |args| publish(args, true);
-    "jeton.adopt" 3 writes [1 1 1] adopt;
+    "rename" 3 writes [1 2 1] |args| parse_rename(args, false);
+    "renamenx" 3 writes [1 2 1] |args| parse_rename(args, true);
+    "copy" -3 writes [1 2 1] parse_copy;
+    "flushdb" -1 writes [0 0 0] |args| parse_flush(args, false);
+    "flushall" -1 writes [0 0 0] |args| parse_flush(args, true);
+    "publish" 3 writes [0 0 0] |args| parse_publish(args, false);
+    "spublish" 3 writes [1 1 1] |args| parse_publish(args, true);
+    "jeton.adopt" 3 writes [1 1 1] parse_adopt;
 }
 
-fn adopt(args: &mut Args<'_>) -> Parsed {
+fn parse_adopt(args: &mut Args<'_>) -> Parsed {
     let name = args.text()?;
-    let since = integer(&args.text()?).and_then(|millis| u64::try_from(millis).ok());
-    Ok(AnyCommand::Adopt { name, since: UnixMs(since.ok_or(RedisError::NotInteger)?) }.into())
+    let since_ms = integer(&args.text()?).and_then(|millis| u64::try_from(millis).ok());
+    Ok(AnyCommand::Adopt { name, since: UnixMs(since_ms.ok_or(RedisError::NotInteger)?) }.into())
 }
 
-fn publish(args: &mut Args<'_>, is_sharded: bool) -> Parsed {
+fn parse_publish(args: &mut Args<'_>, is_sharded: bool) -> Parsed {
     let message = ChannelMessage { channel: args.text()?, text: args.text()?, is_sharded };
     Ok(AnyCommand::Publish { message, receivers: 0 }.into())
 }
@@ -118,7 +118,7 @@ fn parse_expire(args: &mut Args<'_>, unit: &str) -> Parsed {
     let end = args.expiry(unit, i64::MIN)?;
 
     let [mut absent, mut present, mut later, mut earlier] = [false; 4];
-    while let Some(option) = args.option() {
+    while let Some(option) = args.next_option() {
         match &*option {
             "NX" => absent = true,
             "XX" => present = true,
@@ -148,29 +148,29 @@ fn parse_expire(args: &mut Args<'_>, unit: &str) -> Parsed {
     Ok(AnyCommand::SetEnd { name, end, when }.into())
 }
 
-fn rename(args: &mut Args<'_>, only_new: bool) -> Parsed {
+fn parse_rename(args: &mut Args<'_>, only_new: bool) -> Parsed {
     Ok(AnyCommand::Rename { from: args.text()?, to: args.text()?, only_new }.into())
 }
 
-fn copy(args: &mut Args<'_>) -> Parsed {
+fn parse_copy(args: &mut Args<'_>) -> Parsed {
     let from = args.text()?;
     let to = args.text()?;
 
     if from == to {
         return Err(RedisError::new("ERR source and destination objects are the same"));
     }
-    if args.skip("DB") {
+    if args.skip_keyword("DB") {
         return Err(RedisError::new(
             "ERR Jeton copies keys within one database only: leave DB out",
         ));
     }
 
-    Ok(AnyCommand::Copy { from, to, replace: args.skip("REPLACE") }.into())
+    Ok(AnyCommand::Copy { from, to, replace: args.skip_keyword("REPLACE") }.into())
 }
 
-fn flush(args: &mut Args<'_>, all: bool) -> Parsed {
+fn parse_flush(args: &mut Args<'_>, all: bool) -> Parsed {
     // `ASYNC` and `SYNC` are accepted but ignored. The flushed keys always disappear at once, and
     // their memory is freed later.
-    let _ = args.skip("ASYNC") || args.skip("SYNC");
+    let _ = args.skip_keyword("ASYNC") || args.skip_keyword("SYNC");
     Ok(AnyCommand::Flush { all }.into())
 }

@@ -38,7 +38,7 @@ impl<'a> Args<'a> {
     }
 
     /// Takes all remaining arguments.
-    pub(super) fn all(&mut self) -> Vec<Bytes> {
+    pub(super) fn take_remaining(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.rest).to_vec()
     }
 
@@ -69,7 +69,7 @@ impl<'a> Args<'a> {
 
     /// Parses the next argument as a non-negative integer. `option` is the name to use in the error
     /// message.
-    pub(super) fn natural(&mut self, option: &str) -> Result<u64, RedisError> {
+    pub(super) fn parse_non_negative(&mut self, option: &str) -> Result<u64, RedisError> {
         let number = integer(self.next()?).and_then(|number| u64::try_from(number).ok());
         number.ok_or_else(|| RedisError::new(&format!("ERR {option} can't be negative")))
     }
@@ -81,7 +81,7 @@ impl<'a> Args<'a> {
 
     /// Parses the number of random elements to return, if an argument remains. A negative number
     /// allows duplicates.
-    pub(super) fn choices(&mut self) -> Result<Option<i64>, RedisError> {
+    pub(super) fn parse_random_count(&mut self) -> Result<Option<i64>, RedisError> {
         if self.is_empty() {
             return Ok(None);
         }
@@ -101,13 +101,13 @@ impl<'a> Args<'a> {
 
     /// Takes the next argument and returns it in upper case, or returns `None` if no argument
     /// remains.
-    pub(super) fn option(&mut self) -> Option<String> {
+    pub(super) fn next_option(&mut self) -> Option<String> {
         let next = self.next().ok()?;
         Some(String::from_utf8_lossy(next).to_ascii_uppercase())
     }
 
     /// Consumes the next argument if it equals `word`, ignoring case. Returns whether it did.
-    pub(super) fn skip(&mut self, word: &str) -> bool {
+    pub(super) fn skip_keyword(&mut self, word: &str) -> bool {
         let is_match =
             self.rest.first().is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()));
         self.rest = &self.rest[usize::from(is_match)..];
@@ -117,7 +117,7 @@ impl<'a> Args<'a> {
     /// Consumes the next argument if it is one of the `keywords`, and returns the value that is
     /// paired with that keyword.
     pub(super) fn one_of<T, const N: usize>(&mut self, keywords: [(&str, T); N]) -> Option<T> {
-        keywords.into_iter().find(|(word, _)| self.skip(word)).map(|(_, meaning)| meaning)
+        keywords.into_iter().find(|(word, _)| self.skip_keyword(word)).map(|(_, meaning)| meaning)
     }
 
     /// Parses `numkeys`, and takes that many key names.
@@ -137,7 +137,7 @@ impl<'a> Args<'a> {
 
         let mut pattern = None;
         let mut with_values = true;
-        while let Some(option) = self.option() {
+        while let Some(option) = self.next_option() {
             match &*option {
                 "MATCH" => pattern = Some(self.text()?),
                 "NOVALUES" if self.command == "hscan" => with_values = false,

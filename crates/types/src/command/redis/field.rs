@@ -56,13 +56,13 @@ commands! {
 
 /// Parses `FIELDS`, the field count, and `args_per_field` arguments for each field.
 fn parse_fields(args: &mut Args<'_>, args_per_field: usize) -> Result<Vec<Bytes>, RedisError> {
-    if !args.skip("FIELDS") {
+    if !args.skip_keyword("FIELDS") {
         let message = "ERR Mandatory argument FIELDS is missing or not at the right position";
         return Err(RedisError::new(message));
     }
 
     let count = args.count()?;
-    let values = args.all();
+    let values = args.take_remaining();
     if count == 0 || count.saturating_mul(args_per_field as u64) != values.len() as u64 {
         let message = "ERR The `numfields` parameter must match the number of arguments";
         return Err(RedisError::new(message));
@@ -77,7 +77,7 @@ fn parse_expiry(
     args: &mut Args<'_>,
     alternative: (&str, EndChange),
 ) -> Result<Option<EndChange>, RedisError> {
-    match ["EX", "PX", "EXAT", "PXAT"].into_iter().find(|unit| args.skip(unit)) {
+    match ["EX", "PX", "EXAT", "PXAT"].into_iter().find(|unit| args.skip_keyword(unit)) {
         Some(unit) => Ok(Some(EndChange::Set(args.expiry(unit, 0)?))),
         None => Ok(args.one_of([alternative])),
     }

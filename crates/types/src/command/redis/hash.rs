@@ -52,7 +52,7 @@ commands! {
         Ok(HashCommand::Get { name: args.text()?, field: args.text()? }.into())
     };
     "hmget" -3 reads [1 1 1] |args| {
-        Ok(HashCommand::GetMany { name: args.text()?, fields: args.all() }.into())
+        Ok(HashCommand::GetMany { name: args.text()?, fields: args.take_remaining() }.into())
     };
     "hgetall" 2 reads [1 1 1] |args| Ok(HashCommand::GetAll { name: args.text()? }.into());
     "hkeys" 2 reads [1 1 1] |args| Ok(HashCommand::Fields { name: args.text()? }.into());
@@ -83,7 +83,7 @@ commands! {
         Ok(HashCommand::SetNew { name, field, value: args.text()? }.into())
     };
     "hdel" -3 writes [1 1 1] |args| {
-        Ok(HashCommand::Delete { name: args.text()?, fields: args.all() }.into())
+        Ok(HashCommand::Delete { name: args.text()?, fields: args.take_remaining() }.into())
     };
     "hincrby" 4 writes [1 1 1] |args| {
         Ok(HashCommand::Add { name: args.text()?, field: args.text()?, by: args.int()? }.into())
@@ -96,7 +96,7 @@ commands! {
 
 fn parse_random(args: &mut Args<'_>) -> Parsed {
     let name = args.text()?;
-    let count = args.choices()?;
-    let with_values = count.is_some() && args.skip("WITHVALUES");
+    let count = args.parse_random_count()?;
+    let with_values = count.is_some() && args.skip_keyword("WITHVALUES");
     Ok(HashCommand::Random { name, count, with_values, seed: args.seed }.into())
 }

@@ -68,8 +68,8 @@ commands! {
     };
     "linsert" 5 writes [1 1 1] |args| {
         let name = args.text()?;
-        let before = args.skip("BEFORE");
-        if !before && !args.skip("AFTER") {
+        let before = args.skip_keyword("BEFORE");
+        if !before && !args.skip_keyword("AFTER") {
             return Err(RedisError::Syntax);
         }
         Ok(ListCommand::Insert { name, before, pivot: args.text()?, value: args.text()? }.into())
@@ -84,7 +84,13 @@ commands! {
 }
 
 fn parse_push(args: &mut Args<'_>, front: bool, only_existing: bool) -> Parsed {
-    Ok(ListCommand::Push { name: args.text()?, values: args.all(), front, only_existing }.into())
+    Ok(ListCommand::Push {
+        name: args.text()?,
+        values: args.take_remaining(),
+        front,
+        only_existing,
+    }
+    .into())
 }
 
 fn parse_pop(args: &mut Args<'_>, front: bool) -> Parsed {
@@ -97,9 +103,9 @@ fn parse_pop(args: &mut Args<'_>, front: bool) -> Parsed {
 }
 
 fn parse_is_left(args: &mut Args<'_>) -> Result<bool, RedisError> {
-    if args.skip("LEFT") {
+    if args.skip_keyword("LEFT") {
         Ok(true)
-    } else if args.skip("RIGHT") {
+    } else if args.skip_keyword("RIGHT") {
         Ok(false)
     } else {
         Err(RedisError::Syntax)
@@ -113,11 +119,11 @@ fn parse_find(args: &mut Args<'_>) -> Parsed {
     let mut rank = 1;
     let mut count = None;
     let mut looks_max = 0;
-    while let Some(option) = args.option() {
+    while let Some(option) = args.next_option() {
         match &*option {
             "RANK" => rank = args.int()?,
-            "COUNT" => count = Some(args.natural("COUNT")?),
-            "MAXLEN" => looks_max = args.natural("MAXLEN")?,
+            "COUNT" => count = Some(args.parse_non_negative("COUNT")?),
+            "MAXLEN" => looks_max = args.parse_non_negative("MAXLEN")?,
             _ => return Err(RedisError::Syntax),
         }
     }

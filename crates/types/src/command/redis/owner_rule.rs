@@ -80,7 +80,7 @@ impl OwnerRule {
     pub fn parse(entry: &str) -> Result<(Option<TenantId>, Self), OwnerRuleError> {
         let mut tenant = None;
         let mut prefix = "";
-        let mut names = None;
+        let mut names_option = None;
         let mut path = entry.trim();
 
         // Consume the leading `name=value` options. The remaining text is the field path.
@@ -92,8 +92,8 @@ impl OwnerRule {
                     tenant = Some(TenantId::new(name).map_err(|_| invalid_option())?);
                 }
                 Some(("prefix", text)) if prefix.is_empty() && !text.is_empty() => prefix = text,
-                Some(("names", value @ ("unique" | "reused"))) if names.is_none() => {
-                    names = Some(value);
+                Some(("names", value @ ("unique" | "reused"))) if names_option.is_none() => {
+                    names_option = Some(value);
                 }
                 Some(("tenant" | "prefix" | "names", _)) => return Err(invalid_option()),
                 Some(_) if !rest.is_empty() => return Err(invalid_option()),
@@ -110,8 +110,8 @@ impl OwnerRule {
         let rule = Self {
             prefix: prefix.into(),
             place: path.into(),
-            reuses_names: names == Some("reused"),
-            closes_names: names == Some("unique"),
+            reuses_names: names_option == Some("reused"),
+            closes_names: names_option == Some("unique"),
         };
         match path {
             // Options without a field path are an error. But a completely empty `redis_subjects`

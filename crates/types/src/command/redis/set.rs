@@ -56,7 +56,7 @@ commands! {
         Ok(SetCommand::Has { name: args.text()?, member: args.text()? }.into())
     };
     "smismember" -3 reads [1 1 1] |args| {
-        Ok(SetCommand::HasMany { name: args.text()?, members: args.all() }.into())
+        Ok(SetCommand::HasMany { name: args.text()?, members: args.take_remaining() }.into())
     };
     "scard" 2 reads [1 1 1] |args| Ok(SetCommand::Count { name: args.text()? }.into());
     "sscan" -3 reads [1 1 1] |args| match args.scan()? {
@@ -67,7 +67,7 @@ commands! {
     };
     "srandmember" -2 reads [1 1 1] |args| {
         let name = args.text()?;
-        Ok(SetCommand::Random { name, count: args.choices()?, seed: args.seed }.into())
+        Ok(SetCommand::Random { name, count: args.parse_random_count()?, seed: args.seed }.into())
     };
     "sinter" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Intersection, false);
     "sunion" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Union, false);
@@ -77,10 +77,10 @@ commands! {
     "sdiffstore" -3 writes [1 -1 1] |args| parse_combine(args, Combination::Difference, true);
     "sintercard" -3 reads [0 0 0] parse_count_common;
     "sadd" -3 writes [1 1 1] |args| {
-        Ok(SetCommand::Add { name: args.text()?, members: args.all() }.into())
+        Ok(SetCommand::Add { name: args.text()?, members: args.take_remaining() }.into())
     };
     "srem" -3 writes [1 1 1] |args| {
-        Ok(SetCommand::Remove { name: args.text()?, members: args.all() }.into())
+        Ok(SetCommand::Remove { name: args.text()?, members: args.take_remaining() }.into())
     };
     "spop" -2 writes [1 1 1] |args| {
         let name = args.text()?;
@@ -93,7 +93,7 @@ commands! {
 
 fn parse_combine(args: &mut Args<'_>, how: Combination, has_destination: bool) -> Parsed {
     let into = if has_destination { Some(args.text()?) } else { None };
-    Ok(SetCommand::Combine { names: args.all(), how, into }.into())
+    Ok(SetCommand::Combine { names: args.take_remaining(), how, into }.into())
 }
 
 fn parse_count_common(args: &mut Args<'_>) -> Parsed {
@@ -105,6 +105,6 @@ fn parse_count_common(args: &mut Args<'_>) -> Parsed {
     let names = names
         .map_err(|_| RedisError::new("ERR Number of keys can't be greater than number of args"))?;
 
-    let max = if args.skip("LIMIT") { args.natural("LIMIT")? } else { 0 };
+    let max = if args.skip_keyword("LIMIT") { args.parse_non_negative("LIMIT")? } else { 0 };
     Ok(SetCommand::CountCommon { names, max }.into())
 }

@@ -107,7 +107,7 @@ commands! {
         Ok(SortedCommand::Score { name: args.text()?, member: args.text()? }.into())
     };
     "zmscore" -3 reads [1 1 1] |args| {
-        Ok(SortedCommand::Scores { name: args.text()?, members: args.all() }.into())
+        Ok(SortedCommand::Scores { name: args.text()?, members: args.take_remaining() }.into())
     };
     "zrank" -3 reads [1 1 1] |args| parse_rank(args, false);
     "zrevrank" -3 reads [1 1 1] |args| parse_rank(args, true);
@@ -154,7 +154,7 @@ commands! {
         Ok(SortedCommand::AddTo { name, member, by, when: ScoreWhen::default() }.into())
     };
     "zrem" -3 writes [1 1 1] |args| {
-        Ok(SortedCommand::Remove { name: args.text()?, members: args.all() }.into())
+        Ok(SortedCommand::Remove { name: args.text()?, members: args.take_remaining() }.into())
     };
     "zremrangebyrank" 4 writes [1 1 1] |args| {
         Ok(SortedCommand::RemoveRange { name: args.text()?, span: rank_span(args)? }.into())
@@ -172,7 +172,7 @@ commands! {
 fn parse_rank(args: &mut Args<'_>, reverse: bool) -> Parsed {
     let name = args.text()?;
     let member = args.text()?;
-    Ok(if args.skip("WITHSCORE") {
+    Ok(if args.skip_keyword("WITHSCORE") {
         SortedCommand::RankAndScore { name, member, reverse }.into()
     } else {
         SortedCommand::Rank { name, member, reverse }.into()
@@ -185,7 +185,7 @@ fn parse_combine(args: &mut Args<'_>, how: Combination, has_destination: bool) -
 
     let mut aggregate = Aggregate::Sum;
     let mut with_scores = false;
-    while let Some(option) = args.option() {
+    while let Some(option) = args.next_option() {
         match &*option {
             "WITHSCORES" if !has_destination => with_scores = true,
             "WEIGHTS" if how != Combination::Difference => {
@@ -220,16 +220,20 @@ fn score_span(args: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisEr
     let mut parse_bound = || {
         let text = args.text()?;
         // A leading `(` makes the bound exclusive.
-        let excluded = text.strip_prefix(b"(");
-        let number = float(excluded.unwrap_or(&text));
+        let exclusive_score = text.strip_prefix(b"(");
+        let number = float(exclusive_score.unwrap_or(&text));
         let number = number.ok_or_else(|| RedisError::new("ERR min or max is not a float"))?;
-        let bound = if excluded.is_some() { Bound::Excluded } else { Bound::Included };
+        let bound = if exclusive_score.is_some() { Bound::Excluded } else { Bound::Included };
         Ok::<_, RedisError>(bound(number))
     };
 
-    let first = parse_bound()?;
-    let second = parse_bound()?;
-    Ok(if reversed { SortedSpan::Scores(second, first) } else { SortedSpan::Scores(first, second) })
+    let first_bound = parse_bound()?;
+    let second_bound = parse_bound()?;
+    Ok(if reversed {
+        SortedSpan::Scores(second_bound, first_bound)
+    } else {
+        SortedSpan::Scores(first_bound, second_bound)
+    })
 }
 
 /// Parses a lexicographical range. If `reversed`, the upper bound comes first.
@@ -257,7 +261,7 @@ fn lex_span(args: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisErro
 fn parse_range(args: &mut Args<'_>) -> Parsed {
     let name = args.text()?;
     let bounds = args.take(2)?;
-    let rest = args.all();
+    let rest = args.take_remaining();
 
     // `BYSCORE`, `BYLEX` and `REV` determine how the range's bounds are parsed, but they come after
     // the bounds. So search for these options first.
@@ -305,7 +309,7 @@ fn parse_range_options(
     let mut range = SortedRange { name, span, reverse, skip: 0, max: None, with_scores: false };
     let allows_limit = !matches!(range.span, SortedSpan::Ranks(..));
 
-    while let Some(option) = args.option() {
+    while let Some(option) = args.next_option() {
         match &*option {
             "WITHSCORES" => range.with_scores = true,
             "LIMIT" if allows_limit => {
@@ -340,7 +344,7 @@ fn parse_add(args: &mut Args<'_>) -> Parsed {
             ("INCR", &mut increments),
         ]
         .into_iter()
-        .find_map(|(word, flag)| args.skip(word).then_some(flag));
+        .find_map(|(word, flag)| args.skip_keyword(word).then_some(flag));
         match flag {
             Some(flag) => *flag = true,
             None => break,

@@ -78,7 +78,7 @@ pub enum SetAnswer {
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 commands! {
     "get" 2 reads [1 1 1] |args| Ok(TextCommand::Get { name: args.text()? }.into());
-    "mget" -2 reads [1 -1 1] |args| Ok(TextCommand::GetMany { names: args.all() }.into());
+    "mget" -2 reads [1 -1 1] |args| Ok(TextCommand::GetMany { names: args.take_remaining() }.into());
     "strlen" 2 reads [1 1 1] |args| Ok(TextCommand::Length { name: args.text()? }.into());
     "getrange" 4 reads [1 1 1] parse_range;
     "substr" 4 reads [1 1 1] parse_range;
@@ -110,8 +110,8 @@ commands! {
     };
     "decrby" 3 writes [1 1 1] |args| {
         let name = args.text()?;
-        let by = args.int()?;
-        let by = by.checked_neg().ok_or(RedisError::new("ERR decrement would overflow"))?;
+        let decrement = args.int()?;
+        let by = decrement.checked_neg().ok_or(RedisError::new("ERR decrement would overflow"))?;
         Ok(TextCommand::Add { name, by }.into())
     };
     "incrbyfloat" 3 writes [1 1 1] |args| {
@@ -134,7 +134,7 @@ fn parse_set(args: &mut Args<'_>) -> Parsed {
     let mut end = None;
     let mut when = SetWhen::Always;
     let mut answer = SetAnswer::Done;
-    while let Some(option) = args.option() {
+    while let Some(option) = args.next_option() {
         match &*option {
             "NX" if when != SetWhen::Present => when = SetWhen::Absent,
             "XX" if when != SetWhen::Absent => when = SetWhen::Present,
@@ -157,7 +157,7 @@ fn parse_setex(args: &mut Args<'_>, unit: &str) -> Parsed {
 
 fn parse_getex(args: &mut Args<'_>) -> Parsed {
     let name = args.text()?;
-    let end = match args.option().as_deref() {
+    let end = match args.next_option().as_deref() {
         None => EndChange::Keep,
         Some("PERSIST") => EndChange::Remove,
         Some(unit) => EndChange::Set(args.expiry(unit, 1)?),

@@ -229,7 +229,7 @@ pub fn decode_response(response: v1::TransactResponse) -> Result<Answer, Violati
         part::decode_response(check::required("answer", answer.and_then(|pb| pb.answer))?)
     };
 
-    let ran = match check::required("outcome", response.outcome)? {
+    let branch_result = match check::required("outcome", response.outcome)? {
         Outcome::Done(done) => {
             let answers = done.answers.into_iter().map(|pb| decode_part_response(Some(pb)));
             Ok(BranchResult::Committed(answers.collect::<Result<_, _>>()?))
@@ -241,5 +241,8 @@ pub fn decode_response(response: v1::TransactResponse) -> Result<Answer, Violati
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
     };
 
-    WriteOutcome::new(response.position, ran.map(|ran| Transacted { unmet: response.unmet, ran }))
+    WriteOutcome::new(
+        response.position,
+        branch_result.map(|ran| Transacted { unmet: response.unmet, ran }),
+    )
 }

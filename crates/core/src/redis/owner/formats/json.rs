@@ -11,7 +11,7 @@ fn trimmed(value: &[u8]) -> &[u8] {
     value.strip_prefix(BYTE_ORDER_MARK).unwrap_or(value).trim_ascii()
 }
 
-pub(super) fn detect(value: &[u8]) -> bool {
+pub(super) fn matches_format(value: &[u8]) -> bool {
     trimmed(value).starts_with(b"{")
 }
 
@@ -19,9 +19,9 @@ pub(super) fn detect(value: &[u8]) -> bool {
 pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PathContent> {
     let mut value = trimmed(value);
     for name in path {
-        let found = if value.starts_with(b"{") { find_field(value, name)? } else { None };
-        let Some(found) = found else { return Some(PathContent::Nothing) };
-        value = found;
+        let field_value = if value.starts_with(b"{") { find_field(value, name)? } else { None };
+        let Some(field_value) = field_value else { return Some(PathContent::Nothing) };
+        value = field_value;
     }
 
     Some(match value {
@@ -38,7 +38,7 @@ pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PathContent> {
 /// Returns `None` unless `object` is exactly one JSON object.
 fn find_field<'a>(object: &'a [u8], name: &str) -> Option<Option<&'a [u8]>> {
     let mut input = RemainingInput(object.strip_prefix(b"{")?.strip_suffix(b"}")?.trim_ascii());
-    let mut found = None;
+    let mut matching_value = None;
     while !input.0.is_empty() {
         let key = skip_value(&mut input).filter(|key| key.starts_with(b"\""))?;
         input.expect(b":")?;
@@ -49,14 +49,14 @@ fn find_field<'a>(object: &'a [u8], name: &str) -> Option<Option<&'a [u8]>> {
         if key.len() <= 6 * name.len() + 2
             && unquote(key).is_some_and(|key| *key == *name.as_bytes())
         {
-            found = Some(value);
+            matching_value = Some(value);
         }
 
         if !input.0.is_empty() {
             input.expect(b",")?;
         }
     }
-    Some(found)
+    Some(matching_value)
 }
 
 /// Consumes one value and the surrounding whitespace, and returns the value.
@@ -65,7 +65,7 @@ fn skip_value<'a>(input: &mut RemainingInput<'a>) -> Option<&'a [u8]> {
     let start = *input;
     let mut depth = 0_usize;
     loop {
-        match input.byte()? {
+        match input.read_byte()? {
             b'"' => skip_string(input)?,
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth = depth.checked_sub(1)?,
@@ -88,9 +88,9 @@ fn skip_value<'a>(input: &mut RemainingInput<'a>) -> Option<&'a [u8]> {
 /// Consumes a string through its closing quote. The opening quote must already be consumed.
 fn skip_string(input: &mut RemainingInput<'_>) -> Option<()> {
     loop {
-        match input.byte()? {
+        match input.read_byte()? {
             b'"' => return Some(()),
-            b'\\' => input.byte()?,
+            b'\\' => input.read_byte()?,
             other => other,
         };
     }

@@ -15,7 +15,7 @@ enum ValueHeader<'a> {
 }
 
 /// Returns whether the value starts with the tag of a map: fixmap, map 16 or map 32.
-pub(super) fn detect(value: &[u8]) -> bool {
+pub(super) fn matches_format(value: &[u8]) -> bool {
     matches!(value.first(), Some(0x80..=0x8f | 0xde | 0xdf))
 }
 
@@ -27,13 +27,13 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
             return Some(PathContent::Nothing);
         };
 
-        let mut found = None;
+        let mut matching_value = None;
         for _ in 0..fields {
             let key = skip_value(&mut input)?;
             let field = skip_value(&mut input)?;
             let key_header = read_header(&mut RemainingInput(key))?;
             if matches!(key_header, ValueHeader::Text(key) if key == name.as_bytes()) {
-                found = Some(field);
+                matching_value = Some(field);
             }
         }
 
@@ -41,8 +41,8 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
         if !input.0.is_empty() {
             return None;
         }
-        let Some(found) = found else { return Some(PathContent::Nothing) };
-        value = found;
+        let Some(matching_value) = matching_value else { return Some(PathContent::Nothing) };
+        value = matching_value;
     }
 
     Some(match read_header(&mut RemainingInput(value))? {
@@ -56,20 +56,20 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
 /// Consumes one value, and returns its bytes.
 fn skip_value<'a>(input: &mut RemainingInput<'a>) -> Option<&'a [u8]> {
     let start = *input;
-    let mut remaining = 1_usize;
-    while remaining > 0 {
+    let mut values_to_skip = 1_usize;
+    while values_to_skip > 0 {
         let elements = match read_header(input)? {
             ValueHeader::Map(fields) => fields.checked_mul(2)?,
             ValueHeader::Array(elements) => elements,
             _ => 0,
         };
-        remaining = (remaining - 1).checked_add(elements)?;
+        values_to_skip = (values_to_skip - 1).checked_add(elements)?;
     }
     Some(input.consumed_since(start))
 }
 
 fn read_header<'a>(input: &mut RemainingInput<'a>) -> Option<ValueHeader<'a>> {
-    let tag = input.byte()?;
+    let tag = input.read_byte()?;
     // The size variants of a msgpack type, such as uint 8 to uint 64, have consecutive tags.
     // `smallest` is the tag of the narrowest variant, whose integer is `bytes` bytes wide. Each
     // following tag doubles the width.

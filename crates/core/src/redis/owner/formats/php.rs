@@ -21,7 +21,7 @@ enum PhpToken<'a> {
     Other,
 }
 
-pub(super) fn detect(value: &[u8]) -> bool {
+pub(super) fn matches_format(value: &[u8]) -> bool {
     matches!(read_token(&mut RemainingInput(value)), Some(PhpToken::Array | PhpToken::Object))
 }
 
@@ -45,16 +45,16 @@ pub(super) fn unwrap_string(value: &[u8]) -> Option<&[u8]> {
 pub(super) fn read_session(value: &[u8], path: &[&str]) -> Option<PathContent> {
     let (name, path) = path.split_first()?;
     let mut input = RemainingInput(value);
-    let mut found = None;
+    let mut matching_value = None;
     while !input.0.is_empty() {
         let key = input.take_until(b'|')?;
         let field = skip_value(&mut input)?;
         if key == name.as_bytes() {
-            found = Some(field);
+            matching_value = Some(field);
         }
     }
 
-    found.map_or(Some(PathContent::Nothing), |field| read(field, path))
+    matching_value.map_or(Some(PathContent::Nothing), |field| read(field, path))
 }
 
 /// Returns the content of a serialized PHP value at `path`, or `None` if the value is malformed.
@@ -63,20 +63,20 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
         // Descend into a string or custom object that contains a serialized array or object.
         if let PhpToken::Text(inner) | PhpToken::Custom(inner) =
             read_token(&mut RemainingInput(value))?
-            && detect(inner)
+            && matches_format(inner)
         {
             value = inner;
         }
 
         let mut input = RemainingInput(value);
-        let found = match read_token(&mut input)? {
+        let field_value = match read_token(&mut input)? {
             PhpToken::Array => find_field(input, name, |key| key)?,
             PhpToken::Object => find_field(input, name, without_class)?,
             PhpToken::Custom(_) | PhpToken::Other => return Some(PathContent::NoId),
             _ => None,
         };
-        let Some(found) = found else { return Some(PathContent::Nothing) };
-        value = found;
+        let Some(field_value) = field_value else { return Some(PathContent::Nothing) };
+        value = field_value;
     }
 
     Some(match read_token(&mut RemainingInput(value))? {
@@ -99,17 +99,17 @@ fn find_field<'a>(
     name: &str,
     field_name: fn(&[u8]) -> &[u8],
 ) -> Option<Option<&'a [u8]>> {
-    let mut found = None;
+    let mut matching_value = None;
     while input.0 != b"}" {
         let (PhpToken::Text(key) | PhpToken::Number(key)) = read_token(&mut input)? else {
             return None;
         };
         let value = skip_value(&mut input)?;
         if field_name(key) == name.as_bytes() {
-            found = Some(value);
+            matching_value = Some(value);
         }
     }
-    Some(found)
+    Some(matching_value)
 }
 
 /// Consumes one value, and returns its bytes.
@@ -129,7 +129,7 @@ fn skip_value<'a>(input: &mut RemainingInput<'a>) -> Option<&'a [u8]> {
 }
 
 fn read_token<'a>(input: &mut RemainingInput<'a>) -> Option<PhpToken<'a>> {
-    let tag = input.byte()?;
+    let tag = input.read_byte()?;
     match tag {
         b'}' => return Some(PhpToken::End),
         b'N' => return input.expect(b";").map(|()| PhpToken::Nothing),
@@ -168,11 +168,11 @@ fn open_collection(input: &mut RemainingInput<'_>) -> Option<()> {
 /// Reads a length-prefixed byte string between two delimiters.
 fn read_length_prefixed<'a>(
     input: &mut RemainingInput<'a>,
-    before: &[u8],
-    after: &[u8],
+    opening_delimiter: &[u8],
+    closing_delimiter: &[u8],
 ) -> Option<&'a [u8]> {
     let bytes = read_length(input)?;
-    input.expect(before)?;
+    input.expect(opening_delimiter)?;
     let content = input.take(bytes)?;
-    input.expect(after).map(|()| content)
+    input.expect(closing_delimiter).map(|()| content)
 }

@@ -25,7 +25,7 @@ struct PickleMachine<'a> {
     path: &'a [&'a str],
     stack: Vec<PickleItem<'a>>,
     /// The height of the stack at each `MARK` opcode that has not been popped yet.
-    marks: Vec<usize>,
+    mark_stack_offsets: Vec<usize>,
     memo: Vec<PickleItem<'a>>,
     /// The dictionary entries as (dictionary id, key, value), in the order in which they were set.
     entries: Vec<(usize, &'a [u8], PickleItem<'a>)>,
@@ -34,7 +34,7 @@ struct PickleMachine<'a> {
 const STOP: u8 = b'.';
 
 /// Returns whether the value starts with the `PROTO` opcode and a supported protocol version.
-pub(super) fn detect(value: &[u8]) -> bool {
+pub(super) fn matches_format(value: &[u8]) -> bool {
     matches!(value, [0x80, 2..=5, ..])
 }
 
@@ -42,9 +42,9 @@ pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PathContent> {
     let mut input = RemainingInput(value);
     let mut machine = PickleMachine { path, ..PickleMachine::default() };
     loop {
-        match input.byte()? {
+        match input.read_byte()? {
             STOP => return machine.content(),
-            opcode => machine.step(opcode, &mut input)?,
+            opcode => machine.execute_opcode(opcode, &mut input)?,
         }
     }
 }
@@ -81,7 +81,7 @@ impl<'a> PickleMachine<'a> {
     }
 
     /// Interprets one opcode. The comments use the names from Python's `pickletools`.
-    fn step(&mut self, opcode: u8, input: &mut RemainingInput<'a>) -> Option<()> {
+    fn execute_opcode(&mut self, opcode: u8, input: &mut RemainingInput<'a>) -> Option<()> {
         // The remaining input length is unique to each instruction, so it serves as an id.
         let id = input.0.len();
         let item = match opcode {
@@ -89,25 +89,25 @@ impl<'a> PickleMachine<'a> {
             0x95 => return input.take(8).map(drop), // FRAME
             0x98 => return Some(()),                // READONLY_BUFFER
             b'(' => {
-                self.marks.push(self.stack.len()); // MARK
+                self.mark_stack_offsets.push(self.stack.len()); // MARK
                 return Some(());
             }
             b'0' | b'a' | b'b' => return self.pop(1), // POP, APPEND, BUILD
             b'1' | b'e' | 0x90 => return self.pop_mark(), // POP_MARK, APPENDS, ADDITEMS
             b's' => return self.set_items(self.stack.len().checked_sub(2)?), // SETITEM
-            b'u' => return self.marks.pop().and_then(|mark| self.set_items(mark)), // SETITEMS
+            b'u' => return self.mark_stack_offsets.pop().and_then(|mark| self.set_items(mark)), // SETITEMS
             b'q' => return self.memoize(read_length(input, 1)?), // BINPUT
             b'r' => return self.memoize(read_length(input, 4)?), // LONG_BINPUT
-            0x94 => return self.memoize(self.memo.len()), // MEMOIZE
-            b'h' => *self.memo.get(read_length(input, 1)?)?, // BINGET
-            b'j' => *self.memo.get(read_length(input, 4)?)?, // LONG_BINGET
-            b'2' => *self.stack.last()?,              // DUP
-            b'}' => PickleItem::Dict(id),             // EMPTY_DICT
+            0x94 => return self.memoize(self.memo.len()),        // MEMOIZE
+            b'h' => *self.memo.get(read_length(input, 1)?)?,     // BINGET
+            b'j' => *self.memo.get(read_length(input, 4)?)?,     // LONG_BINGET
+            b'2' => *self.stack.last()?,                         // DUP
+            b'}' => PickleItem::Dict(id),                        // EMPTY_DICT
             b'R' | 0x81 => self.pop(2).map(|()| PickleItem::Object(id))?, // REDUCE, NEWOBJ
             0x92 => self.pop(3).map(|()| PickleItem::Object(id))?, // NEWOBJ_EX
             0x85 | b'Q' => self.pop(1).map(|()| PickleItem::Other)?, // TUPLE1, BINPERSID
             0x86 | 0x93 => self.pop(2).map(|()| PickleItem::Other)?, // TUPLE2, STACK_GLOBAL
-            0x87 => self.pop(3).map(|()| PickleItem::Other)?, // TUPLE3
+            0x87 => self.pop(3).map(|()| PickleItem::Other)?,    // TUPLE3
             b't' | b'l' | b'o' | 0x91 => self.pop_mark().map(|()| PickleItem::Other)?, // TUPLE and others
             _ => read_constant(opcode, input)?,
         };
@@ -122,7 +122,7 @@ impl<'a> PickleMachine<'a> {
     }
 
     fn pop_mark(&mut self) -> Option<()> {
-        self.stack.truncate(self.marks.pop()?);
+        self.stack.truncate(self.mark_stack_offsets.pop()?);
         Some(())
     }
 
