@@ -1,9 +1,9 @@
 //! `jeton redis import`: copies the keys of a running Redis, and follows its changes while apps
 //! move from there to the cluster.
 //!
-//! ```text
-//!  source: all shards ─▶ scan, keys ─▶ copy: what has changed there ─▶ write ─▶ target: any node
-//! ```
+//! The import works in passes. In each pass, the modules `scan` and `keys` read the keys from all
+//! shards of Redis (the `source`). `copy` finds the keys that have changed, `write` builds the
+//! commands for them, and `target` sends those commands to any node of the Jeton cluster.
 //!
 //! A journal in the cluster records which keys were copied. With it, a later run doesn't copy a
 //! session again that was logged out in the cluster, and can delete the copy of a session that was
@@ -225,6 +225,7 @@ async fn copy(
     format.print_next(&totals.printout())?;
     notes.iter().for_each(|note| print_stderr(note));
     print_stderr("Following Redis. Change REDIS_URL of your apps now, then press Ctrl-C.");
+    // Wait for a shutdown signal between passes. A timeout means that none has arrived.
     while timeout(PASS_DELAY, signals.next()).await.is_err() {
         // A shutdown signal never interrupts a pass in this loop, so give the pass a stop flag that
         // stays false.

@@ -1,9 +1,10 @@
 //! `jeton token import`: imports refresh tokens from another store, so that their holders can go on
 //! using them.
 //!
-//! ```text
-//!  source ─▶ rows ─▶ columns ─▶ entry: active or not ─▶ duplicates ─▶ transfer ─▶ report
-//! ```
+//! The module `source` opens the file, `rows` splits it into rows, and `columns` infers what each
+//! column means. `entry` decides whether a row holds an active token, and `duplicates` finds tokens
+//! that appear in several rows. `transfer` sends the tokens to the cluster, and `report` counts the
+//! outcomes.
 //!
 //! The file is read several times, and never held in memory. Nothing is written until the whole
 //! file has been validated.
@@ -206,6 +207,8 @@ async fn import(
             .await?;
         if dry_run_report.invalid > 0 {
             report = dry_run_report;
+            // A stopped import reports `active` as the number of tokens that would be imported.
+            // Count only those that passed the dry run.
             report.active = report.imported;
         }
     }
@@ -396,6 +399,8 @@ impl ExportFile<'_> {
         }
 
         let progress = Progress::new(u32::try_from(count).unwrap_or(u32::MAX), None);
+        // Drop invalid rows, which validation has already counted. Keep errors in reading the file,
+        // so that they abort the import.
         let rows = self
             .parsed_rows(parser)?
             .filter_map(|row| row.map(|(line, content)| Some((line, content.ok()?))).transpose());

@@ -165,6 +165,7 @@ async fn node_removal_warning(connection: &Connection, node: u64) -> Result<Stri
 
     let remaining_voters =
         status.members.iter().filter(|member| member.voter && member.node_id != node).count();
+    // A cluster of n voters keeps its majority after (n - 1) / 2 failures.
     let fault_tolerance = match remaining_voters.saturating_sub(1) / 2 {
         0 => "the cluster stops if one fails".to_owned(),
         tolerated_failures => format!("the cluster survives the loss of {tolerated_failures}"),

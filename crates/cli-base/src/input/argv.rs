@@ -85,6 +85,8 @@ impl Arguments {
                 DashedWord::MisspelledFlag => match subject_argument(command, text) {
                     Some(subject) => {
                         arguments.has_dashed_positional |= subject.starts_with('-');
+                        // After a bare `--subject`, the value is the next word, so there is nothing
+                        // to add here.
                         arguments.words.extend((!subject.is_empty()).then(|| subject.into()));
                     }
                     None => arguments.words.push(word),
@@ -205,6 +207,7 @@ fn with_command_first(root: &Command, words: impl IntoIterator<Item = OsString>)
         // The next word is the flag's value, unless the flag is written as `--flag=value`. `--tls`
         // needs no value, so it takes the next word only if that is `true` or `false`.
         let is_flag_value = |next: &OsString| name != "tls" || next == "true" || next == "false";
+        // `name == flag` means that the word contains no `=`.
         let value = remaining_args.next_if(|next| name == flag && is_flag_value(next));
         profile_words.extend([word].into_iter().chain(value));
     }

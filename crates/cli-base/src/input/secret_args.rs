@@ -109,6 +109,7 @@ impl KeyArg {
             Self::Digest(digest) => return Ok(*digest),
             Self::Stdin => Self::parse(&read_argument("-")?),
         };
+        // Standard input can be read only once, so it must not contain another `-`.
         match parsed {
             Ok(Self::Digest(digest)) => Ok(digest),
             Ok(Self::Stdin) => Err(UsageError::error("the key on standard input is `-`")),

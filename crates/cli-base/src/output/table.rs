@@ -23,10 +23,13 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
     for (index, line) in lines.iter().enumerate() {
         let mut row_text = String::new();
         let mut indent = 0;
+        // Each visible column is a pair of its index and its width. A row may lack some cells.
         for (cell, column, width) in visible_columns
             .iter()
             .filter_map(|column| Some((line.get(column.0)?, column.0, column.1)))
         {
+            // In a table without headings, column 0 holds the labels, and a row's label selects the
+            // style of its other cells.
             let style = match headings.get(column) {
                 Some(_) if index == 0 => STRONG,
                 Some(heading) => cell_style(heading, cell),

@@ -34,6 +34,7 @@ impl Screen {
             return Self::default();
         }
 
+        // The size is `(Width, Height)`, so `size.0.0` is the width as a number.
         let columns =
             terminal_size::terminal_size_of(stream).map_or(DEFAULT_COLUMNS, |size| size.0.0.into());
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
@@ -47,6 +48,7 @@ impl Screen {
 
     /// Applies `style` to `text` if the stream supports colour.
     pub fn paint(self, style: Style, text: &str) -> String {
+        // `{style}` writes the escape sequence that starts the style, and `{style:#}` resets it.
         if self.has_colour { format!("{style}{text}{style:#}") } else { text.to_owned() }
     }
 

@@ -200,6 +200,8 @@ impl<'a> Copier<'a> {
             "Redis has {key_count} keys, but lists only {listed_key_count} of them"
         );
 
+        // Evictions and flushes are counted from the start of the previous pass. The first pass
+        // counts them from its own start.
         let (baseline, _) =
             std::mem::replace(&mut self.previous_pass, (counters_before.clone(), now));
         let baseline_counters = if is_first_pass { counters_before } else { baseline };
@@ -293,7 +295,8 @@ impl<'a> Copier<'a> {
                 && let Some(known) = self.known_keys.get_mut(name)
                 && known.subject_hash == Some(user_hash(name, user))
             {
-                // Treat the key as new, so that it is copied again.
+                // Treat the key as created since the previous pass began, so that it is copied
+                // again.
                 (known.state, known.earliest_creation) = (CopyState::Missing, self.previous_pass.1);
                 deletions.push(command("DEL", name));
             }
@@ -378,6 +381,8 @@ impl<'a> Copier<'a> {
             .or_default() += 1;
     }
 
+    /// Records that `change` has been handled, so that the next pass doesn't repeat it. `exists` is
+    /// whether the write has shown that the cluster has, or once had, the key.
     fn record_outcome(&mut self, change: &ChangedKey<'_>, state: CopyState, exists: bool) {
         let subject_hash =
             change.subject.as_ref().map(|user| user_hash(&change.key.name, user.as_str()));
@@ -414,6 +419,9 @@ impl<'a> Copier<'a> {
         let mut update_indexes = vec![];
         let mut owner_queries = vec![];
 
+        // Prepare two batches of queries, and remember each query's index in `changes`. A session
+        // that is new or names another user is checked for a logout. An update is checked for the
+        // copy's current owner.
         for (index, ChangedKey { key, subject, previous, .. }) in changes.iter().enumerate() {
             let is_new = previous.state == CopyState::Missing;
             if let Some(subject) = subject.as_ref().filter(|user| {
@@ -608,6 +616,9 @@ impl<'a> Copier<'a> {
                 || self.known_keys.values().filter(|key| key.shard == shard && !key.is_retained);
             let vanished_count =
                 shard_keys().filter(|key| key.last_seen_pass < pass_number).count();
+            // After a reported flush, the shard counts as emptied if it has lost more than half of
+            // its keys, or all keys that earlier passes saw. Without one, all keys must have
+            // vanished, and there must have been at least `FLUSHED_KEYS_MIN`.
             let was_shard_emptied = if current.has_flushed(earlier) {
                 current.keys < earlier.keys.div_ceil(2)
                     || vanished_count > 0
@@ -687,7 +698,8 @@ fn user_hash(name: &[u8], user: impl AsRef<[u8]>) -> u64 {
     hash(name, &[user])
 }
 
-/// Returns the names and values in a `JETON.OWNER` reply.
+/// Returns the alternating names and values in a `JETON.OWNER` reply. The key's state is at index
+/// 1, and its subject is at index 3.
 fn owner_fields(reply: &RedisAnswer) -> Result<&[RedisAnswer]> {
     match reply {
         RedisAnswer::List(fields) => Ok(fields),

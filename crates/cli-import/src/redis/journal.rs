@@ -167,6 +167,8 @@ impl Journal {
             let page = page.await.context("the journal of earlier imports can't be read")?.value;
 
             for record in page.records {
+                // Split the value into 8-byte numbers, and those into entries of eight numbers. A
+                // valid record leaves no remainder.
                 let (numbers, extra_bytes) = record.value.as_chunks();
                 let (stored, extra_numbers) = numbers.as_chunks();
                 let decoded_entries: Option<Vec<_>> = stored.iter().map(Entry::decode).collect();
@@ -324,6 +326,7 @@ impl Journal {
 
     async fn delete_oldest(&mut self, count: usize) -> Result<()> {
         let delete = |key| self.tenant.delete_record(RECORD_KIND, key, None, self.timeout);
+        // `SPARE_RECORDS` serves here only as the limit on concurrent requests.
         for keys in self.record_keys[..count].chunks(SPARE_RECORDS) {
             futures::future::try_join_all(keys.iter().copied().map(delete)).await?;
         }

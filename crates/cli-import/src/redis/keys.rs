@@ -72,7 +72,8 @@ async fn read_once(
     names: Vec<Bytes>,
     keys: &mut Vec<Key>,
 ) -> Result<Vec<Bytes>> {
-    // Determine each key's type. Redis reports "none" for a key that no longer exists.
+    // Determine each key's type. Redis reports "none" for a key that no longer exists. Pair each
+    // name with its `plan`: the type to read, or the reason why the key can't be imported.
     let types = query_keys(server, names.iter().map(|name| command("TYPE", name))).await?;
     let mut typed_keys = Vec::new();
     for (name, reply) in names.into_iter().zip(types) {
@@ -191,6 +192,8 @@ pub fn read_commands(kind: KeyType) -> (&'static str, &'static str) {
     }
 }
 
+/// Builds one command for each supported key, and skips the other keys. `words` returns the command
+/// for a key type.
 fn commands_for(
     typed_keys: &[(Bytes, Result<KeyType, UnsupportedKey>)],
     words: fn(KeyType) -> &'static str,

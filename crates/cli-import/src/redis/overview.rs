@@ -64,6 +64,7 @@ fn key_prefix(name: &[u8], words: usize) -> String {
 pub struct PrefixStats {
     key_count: u64,
     too_large: u64,
+    /// The number of keys whose values fit, but exceed three quarters of the size limit.
     nearly_too_large: u64,
     unsupported_count: u64,
     with_user: u64,

@@ -178,7 +178,8 @@ impl CopyPassCounts {
             ("NONE_ACTIVE", format!("Nothing was imported: {summary}."))
         } else if in_jeton + self.logged_out < in_redis / 10 || self.ended > 1 && self.existing == 0
         {
-            // The cluster has so few of the keys in Redis that it may have lost the copies.
+            // The cluster may have lost the copies. Either it has less than a tenth of the keys in
+            // Redis, or several copies of an earlier run are gone and no existing key was counted.
             ("UNCERTAIN", format!("{summary}. Has the cluster lost its data, or was it flushed?"))
         } else if in_jeton < in_redis {
             ("IMPORTED", format!("{summary}. The others have ended in Jeton."))

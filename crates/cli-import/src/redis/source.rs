@@ -246,6 +246,8 @@ async fn connect_to_primary(
     Ok(primary)
 }
 
+/// Builds a fingerprint from the id of the server's process, a replica's replication id, and the
+/// number of `MIGRATE` calls. They change with a restart, a failover and a key migration.
 fn server_identity(info: &InfoReply) -> String {
     let primary = if info.text("role") == "slave" { info.text("master_replid") } else { "" };
     format!("{} {primary} {:?}", info.text("run_id"), info.number("cmdstat_migrate"))

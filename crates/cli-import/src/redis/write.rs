@@ -45,6 +45,7 @@ const ADOPT_SCRIPT: &str =
 /// fails if the user is suspended, or if the cluster has blocked the key's name because an earlier
 /// copy has ended. The script works in both cases, but is slower, so only retries use it.
 pub fn with_adoption(set: &[Bytes], login_time: UnixMs) -> Vec<Bytes> {
+    // The script takes one key, whose name is the first argument of the `SET`.
     let script: [Bytes; 5] = [
         "EVAL".into(),
         ADOPT_SCRIPT.into(),
@@ -92,6 +93,8 @@ pub fn write_commands(
 ) -> Vec<Vec<Bytes>> {
     let (add_command, arguments) = encode_value(value);
     let ttl = expiry.map(millis_until);
+    // A string needs only a `SET`, so return early. Each element of a hash or sorted set takes two
+    // arguments.
     let element_count = match value {
         KeyValue::Text(_) => {
             let ttl = ttl.into_iter().flat_map(|ttl| ["PX".into(), ttl]);

@@ -129,6 +129,7 @@ impl ColumnSurvey {
             let is_explicit_expiry = |other_rank: &ColumnMatchRank| {
                 *other_rank == ColumnMatchRank::Explicit && *field == Field::ExpiresAt
             };
+            // A lower rank is a better match.
             let has_better = mapped_columns.iter().any(|(_, other, other_rank)| {
                 other == field && other_rank < rank && !is_explicit_expiry(other_rank)
             });

@@ -138,6 +138,7 @@ fn parse_date(text: &str, order: Option<DateOrder>) -> Result<NaiveDate, &'stati
     };
 
     let year = if third < 100 { 2_000 + third } else { third };
+    // The first number is the year if it has at least four digits.
     let has_year_first = text.find(['-', '/', '.']) >= Some(4);
     let (year, month, day) = match order {
         _ if has_year_first => (first, second, third),

@@ -80,7 +80,8 @@ impl DuplicateFinder {
             partition.rewind()?;
             partition.read_to_end(&mut bytes)?;
 
-            // Sorting groups the rows by digest, with each token's earliest expiry first.
+            // View the bytes as sort keys. Sorting groups the rows by digest (the first two numbers
+            // of a key), with each token's earliest expiry first.
             let keys: &mut [SortKey] = bytes.as_chunks_mut().0.as_chunks_mut().0;
             keys.sort_unstable();
             keys.chunk_by(|previous, next| previous[..2] == next[..2])
@@ -120,6 +121,7 @@ impl Duplicates {
     pub fn apply(&self, index: usize, content: RowContent) -> Result<RowContent, String> {
         match (self.0.get(index).copied().flatten(), content) {
             (None, content) => Ok(content),
+            // Drop the digest, so that only the first of the token's ended rows revokes it.
             (_, RowContent::Skipped(reason, _)) => Ok(RowContent::Skipped(reason, None)),
             (Some(DuplicateKind::Ended), _) => Ok(RowContent::Skipped(SkipReason::Revoked, None)),
             (Some(DuplicateKind::Repeated), _) => {

@@ -257,6 +257,7 @@ impl RowParser {
                 );
                 let status =
                     values::parse_status(value).ok_or_else(|| unknown_value_error(&hint))?;
+                // `status` is `None` for an active token, and otherwise the reason to skip the row.
                 return Ok(status.map_or(Ok(NEVER), Err));
             }
             // Keycloak's offline tokens are refresh tokens, too.

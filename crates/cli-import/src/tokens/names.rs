@@ -101,8 +101,8 @@ const STATE_WORDS: &str = "active valid validity state used spent enabled blocke
 const STATE_NAMES: [&str; 8] =
     ["column", "exists", "case", "bool", "coalesce", "allowed", "available", "tokenversion"];
 
-/// How well a column's name matches a [`Field`]. If several columns of a row match the same field,
-/// only the best matches are used.
+/// How well a column's name matches a [`Field`], from the best match to the worst. If several
+/// columns of a row match the same field, only the best matches are used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ColumnMatchRank {
     /// Mapped explicitly by `--column`.

@@ -35,7 +35,9 @@ enum FileFormat {
     /// A sequence of multi-line JSON objects.
     JsonObjects,
     JsonArray {
+        /// The number of elements read so far. Errors use it in place of a line number.
         index: usize,
+        /// Whether the reader is outside an array: before a `[`, or after a `]`.
         is_closed: bool,
     },
     Csv {

@@ -231,6 +231,8 @@ fn with_resume_hint(error: Error) -> anyhow::Error {
 
 /// Returns whether a family is revoked or expired. A suspension doesn't count.
 fn has_ended(family: &FamilyView) -> bool {
+    // `dead` holds the reason why the family can't be used, if any. It reports a suspension as
+    // `Revoked`, too.
     match &family.dead {
         Some(Refusal::Revoked(by)) => by.cause != RevocationCause::Suspension,
         dead => dead.is_some(),

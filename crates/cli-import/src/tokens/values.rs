@@ -140,6 +140,7 @@ pub fn digest_token(token: &str) -> Result<OpaqueDigest, String> {
 /// Returns a JWT's `exp` claim. The signature is not verified, because the claim can only shorten
 /// the token's lifetime.
 pub fn jwt_expiry(token: &str) -> Option<UnixMs> {
+    // A JWT begins with `eyJ`, the base64 encoding of the start of its JSON header.
     let payload = bare_token(token).strip_prefix("eyJ")?.split('.').nth(1)?;
     let claims: Value = serde_json::from_slice(&decode_base64(payload)?).ok()?;
     // Keycloak sets `exp` to 0 in tokens that never expire.

@@ -52,6 +52,7 @@ pub struct ClusterArgs {
 }
 
 /// One client for each member of an existing cluster.
+// The benchmark reads each node's status through its client, to measure resource usage.
 struct RemoteNodes(Vec<Client>);
 
 impl RemoteNodes {

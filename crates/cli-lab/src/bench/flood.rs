@@ -1,8 +1,6 @@
 //! `jeton bench flood`: measures latency while another caller floods the cluster with requests.
 //!
-//! ```text
-//!   alone │ beside the flood │ alone │ beside the flood │ …
-//! ```
+//! The benchmark alternates between a measurement without the flood and a measurement with it.
 //!
 //! The callers rotate families at a steady rate, from 127.0.0.1. The flood comes from 127.0.0.2, so
 //! that nodes treat it as another caller, and has a thread of its own. It keeps the configured

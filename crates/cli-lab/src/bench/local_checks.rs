@@ -131,6 +131,8 @@ async fn measure_follower_partitions(
         print_stderr(&format!("node {} is cut off", follower + 1));
         cluster.cut_off(Some(follower))?;
 
+        // `WARMUP` serves here as the time for which the follower is polled. The argument 0 selects
+        // the check of the access token.
         let checks = async {
             let started_at = Instant::now();
             let mut last_success = Duration::ZERO;

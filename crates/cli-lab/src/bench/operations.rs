@@ -130,6 +130,7 @@ impl<I: OperationTarget> Caller<I> {
             })
             .collect();
 
+        // Wrap each item in an `Option`, so that it can be moved out without shifting the others.
         let mut items: Vec<Option<I>> = items.into_iter().map(Some).collect();
         for (sequence, index) in spread(items.len()).enumerate() {
             assigned_callers[sequence % callers].items.extend(items[index].take());

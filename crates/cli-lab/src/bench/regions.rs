@@ -150,6 +150,7 @@ async fn simulate_users(
     duration: Duration,
 ) -> Result<Vec<Vec<Duration>>> {
     let started_at = Instant::now();
+    // `rate` counts calls, and each user makes all `CALLS`, so divide to get the number of users.
     let count = (duration * rate).as_secs().div_ceil(CALLS.len() as u64);
     let visits = (0..count).map(async |_| {
         let number = random_seed()?;
@@ -172,7 +173,8 @@ pub(super) fn percentile(times: &[Duration], percent: usize) -> Duration {
     times.get(times.len() * percent / 100).copied().unwrap_or_default()
 }
 
-/// Formats a row for each kind of call, and a column for each region.
+/// Formats a row for each kind of call, and a column for each region. `regions[region][call]` holds
+/// the sorted latencies of one kind of call.
 fn latency_table(regions: &[Vec<Vec<Duration>>]) -> Printout {
     let headings = (1..=regions.len()).map(|region| format!("REGION {region}"));
     let mut printout = Printout::default().cells(["CALL".to_owned()].into_iter().chain(headings));

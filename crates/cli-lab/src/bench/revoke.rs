@@ -1,9 +1,8 @@
 //! `jeton bench revoke`: revokes an address range under load, and verifies that the revocation
 //! takes effect exactly at its position.
 //!
-//! ```text
-//!   warm-up │ before │ RevokeWhere(10.0.0.0/8) … its sweep ends │ after │ all are checked
-//! ```
+//! After a warm-up, the benchmark measures three periods: before it revokes 10.0.0.0/8, from then
+//! until the revocation's sweep ends, and afterwards. Finally it checks every family.
 //!
 //! Half of the families were last used from inside 10.0.0.0/8, and half from outside. Only a
 //! family's address at the time of the revocation may matter:

@@ -1,10 +1,9 @@
 //! `jeton bench sizes`: the same load on clusters with more and more families.
 //!
-//! ```text
-//!   for each size: three nodes, filled
-//!   in turn, repeatedly: rotations on the smallest, the next, … the largest
-//!   for each size: SIGKILL to one node; a new one replaces it under load; all families are checked
-//! ```
+//! 1. For each size, the benchmark starts a cluster and fills it with families.
+//! 2. It measures rotations on one cluster after another, for several rounds.
+//! 3. In each cluster, it times the restart of a killed node, and a new node's join under load.
+//! 4. It verifies the families of each cluster.
 //!
 //! All clusters run at the same time, so background load affects all sizes alike and their ratios
 //! stay valid. A measurement starts only when all clusters are idle. Otherwise a checkpoint that a
@@ -95,7 +94,9 @@ struct SizedCluster {
     creation_summary: LoadSummary,
     last_tenth_per_s: f64,
     footprint: Footprint,
+    /// The results of the rounds in which callers rotate as fast as they can.
     rounds: Vec<LoadSummary>,
+    /// The results of the rounds at the fixed `--rate`. Empty without that flag.
     steady_rounds: Vec<LoadSummary>,
 }
 

@@ -107,6 +107,8 @@ pub async fn run(args: ClusterScoped<AuditCommand>, format: Format) -> anyhow::R
                 filters.iter().all(field_matches) && is_after_start && !is_past_end
             };
 
+            // Becomes false once the program that reads standard output, such as `head`, has closed
+            // it.
             let mut has_reader = true;
             let mut exit = Exit::Ok;
             for source in sources {
@@ -170,7 +172,9 @@ async fn verify(
 
     let mut source_names = Vec::new();
     let mut lines = Vec::new();
+    // The well-formed lines, each with its index in `lines`.
     let mut parsed_lines = Vec::new();
+    // One error message for each member whose log can't be read.
     let mut unchecked_lines = Vec::new();
     let mut members = Vec::new();
 
@@ -283,6 +287,8 @@ async fn wait_for_chains(
         && Instant::now() < deadline
     {
         sleep(POLL_INTERVAL).await;
+        // The call returns one result per line, and the known chains. Without lines, it only
+        // fetches the chains.
         for chain in admin.check_audit_lines(&[], connection.timeout).await?.1 {
             if chains.iter().all(|known| known.chain != chain.chain) {
                 // The cluster learned of this log's MAC chain only after the verification began, so

@@ -58,6 +58,7 @@ where
 {
     if let Some(path) = file {
         let advice = "choose another file, or remove it";
+        // `false` forbids replacing an existing file.
         jeton_pki::write(path, &format!("{text}\n"), false, advice)?;
     }
 

@@ -202,6 +202,7 @@ async fn run_secret_command(
         SecretCommand::Add { named, options, sha256 } => {
             let mut client = get_client(admin, &named, timeout).await?;
             let ends_at = options.apply_expiry(&mut client.secrets);
+            // With `--sha256`, the client already has its secret, and this random one is discarded.
             let secret = OauthSecret::random(&OsEntropy)?;
             let hash = sha256.unwrap_or_else(|| secret.hash());
 

@@ -94,6 +94,7 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
             let advice = "an authority exists there; to create another, name another directory";
             let certificate = dir.join(CA_CERTIFICATE_FILE);
             let key = dir.join(CA_KEY_FILE);
+            // `false` forbids replacing an existing file.
             jeton_pki::write(&key, &issued.key, false, advice)?;
             jeton_pki::write(&certificate, &issued.certificate, false, advice)?;
             printout(vec![name.clone()], &certificate, &key, None, issued.ends_at_unix_ms)

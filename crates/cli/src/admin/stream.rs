@@ -156,6 +156,8 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
                 }
             };
 
+            // An omitted flag is empty or `None` here. The cluster then keeps the stream's current
+            // value, or uses the default for a new stream.
             stream.audience = audience;
             stream.events = events;
             stream.owner = owner;

@@ -202,6 +202,7 @@ pub async fn run(args: TenantScoped<FamilyCommand>, format: Format) -> anyhow::R
 pub fn printout(view: FamilyView) -> Printout {
     let grace = duration::format(view.grace.0);
     let until_used = if view.grace_until_used { ", and until the successor is used" } else { "" };
+    // `dead` is the reason why the family can't be used, or `None` if it is active.
     let idle_expiry = view.dead.is_none().then(|| time::format(view.idle_expires_at.0));
     let end_reason = view.dead.as_ref().map(describe_end);
 

@@ -242,6 +242,7 @@ async fn run_with_lease(
 /// Waits until the lease is lost, or has less than `margin` left before it expires. As long as
 /// renewals succeed, the lease never gets that close to its expiry.
 async fn wait_for_lease_loss(lease: &Lease, margin: Duration) {
+    // Each renewal moves the expiry, `until()`, so compute the remaining time after every wait.
     while let Some(remaining) = lease.until().checked_duration_since(Instant::now() + margin) {
         if remaining.is_zero() || timeout(remaining, lease.lost()).await.is_ok() {
             return;

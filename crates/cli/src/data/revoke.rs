@@ -267,7 +267,8 @@ fn scope_printout(args: &RevokeArgs) -> Printout {
         .notes(args.what.tenant_wide.then_some(TENANT_WIDE_WARNING))
 }
 
-/// Builds the revocation request from the arguments.
+/// Builds the revocation request from the arguments. A `Cut` holds the criteria, the exceptions and
+/// the reason of a revocation.
 pub fn build_revocation(args: &RevokeArgs) -> Cut {
     let criteria = &args.what;
     let base_scope = if criteria.all_users { Cut::of_all_users() } else { Cut::of_whole_tenant() };
@@ -332,7 +333,8 @@ pub fn result_printout(outcome: Revocation, success_label: &'static str) -> Prin
     }
 }
 
-/// Returns whether all counts are exact and zero.
+/// Returns whether all counts are exact and zero. `exact` applies to families and sessions, and
+/// `others_exact` to records and Redis keys.
 pub fn matches_nothing(count: &FullMatchCount) -> bool {
     count.exact
         && count.others_exact

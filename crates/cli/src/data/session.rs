@@ -270,6 +270,7 @@ async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Forma
 fn printout(view: SessionView) -> Printout {
     let proof = view.proof.unwrap_or_default();
     let methods: Vec<String> = proof.methods.iter().map(|method| method.to_string()).collect();
+    // `dead` is the reason why the session can't be used, or `None` if it is active.
     let end_reason = view.dead.as_ref().map(describe_end);
     let authenticated_at = view.authenticated_at.to_string();
 

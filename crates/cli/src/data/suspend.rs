@@ -217,6 +217,8 @@ pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow:
     Ok(Exit::Ok)
 }
 
+/// Formats the outcome of `suspend`, `resume` or `reauthenticate`. `response.already` means that
+/// the requested state was already in force.
 fn printout(result: &'static str, response: &Held) -> Printout {
     let label = match result {
         _ if response.already => "UNCHANGED",

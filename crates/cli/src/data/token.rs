@@ -182,5 +182,6 @@ fn rotation_printout(rotation: Rotation) -> (Printout, Exit) {
 }
 
 fn native_printout(result: &'static str, issuance: &Issued) -> Printout {
+    // The first `expose` returns the token's text in a secret wrapper, and the second unwraps it.
     issued(result, issuance.token.expose().expose(), issuance)
 }

@@ -185,6 +185,9 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
 
 /// Returns the selected logins and the query for their history. The cluster lists a login until 24
 /// hours after it ends.
+///
+/// If the look-up of a single login fails, the error is in the inner `Result`, so that the caller
+/// can still query the history.
 async fn find_logins(
     tenant: &Tenant,
     selector: LoginSelector,
@@ -330,6 +333,8 @@ fn describe_login(
         _ => format!("It was last refreshed at {}", time::format(login.rotated_at.0)),
     };
 
+    // `dead` is the reason why the login can't be used, and `by` describes the revocation or
+    // suspension.
     match &login.dead {
         None => format!(
             "{intro} is active. {last_refresh}, and ends at {} if it isn't refreshed before.",

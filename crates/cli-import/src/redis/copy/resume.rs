@@ -107,6 +107,8 @@ impl Copier<'_> {
     /// Assigns an owner to each key that was copied before the tenant had a matching
     /// `redis_subjects` rule. Uses `JETON.ADOPT`, which leaves the key's value unchanged.
     async fn adopt_copies(&mut self, journaled: &mut [(&Key, CopyRecord)]) -> Result<()> {
+        // The argument is the login time in Unix milliseconds: the start of the previous pass. In
+        // the first pass it is `--issued-at`, or 0.
         let adopt_command = format!("JETON.ADOPT {}", self.previous_pass.1.0);
         let mut commands = Vec::new();
         let mut updates = Vec::new();
@@ -196,6 +198,8 @@ impl Copier<'_> {
         if has_copy {
             counts.uncertain += 1;
             let may_be_logout = old.subject.is_some() && subject_hash.is_none();
+            // An entry with the current hash makes the key look unchanged, so the copy stays.
+            // `restored_entry` has the old hash, so it causes an overwrite.
             let unchanged_entry = TrackedRedisKey {
                 value,
                 subject_hash,

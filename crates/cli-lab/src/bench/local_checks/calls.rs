@@ -91,6 +91,8 @@ pub async fn time_checks(
         // samples, one for each kind of check.
         let mut per_node = vec![Vec::new(); nodes.len()];
         for ((index, node), samples) in (1..).zip(nodes).zip(&mut per_node) {
+            // Each node gets an equal share of `duration`. `index` counts from 1, so the bound is
+            // the end of this node's share.
             while samples.len() < 2 || started_at.elapsed() < duration * index / node_count {
                 samples.push(check(node, samples.len() as u32, STEP_TIMEOUT).await?);
             }
@@ -133,6 +135,7 @@ async fn log_in_and_rotate(tenant: &Tenant) -> Result<(Vec<String>, Vec<Sample>)
     let mut users = Vec::new();
     let mut samples = Vec::new();
     let mut call_started_at = started_at;
+    // Each sample is the time since the previous sample, or since the start.
     let mut record_latency = |call| {
         samples.push((call, std::mem::replace(&mut call_started_at, Instant::now()).elapsed()))
     };

@@ -32,6 +32,7 @@ pub struct OutageResults {
 
 /// Returns the nodes in the leader's region.
 pub fn leader_region_nodes(trips: &RoundTrips, nodes: usize, leader: usize) -> Vec<usize> {
+    // Nodes are assigned to regions round-robin, and the leader is its region's first node.
     (leader..nodes).step_by(trips.regions()).collect()
 }
 

@@ -58,6 +58,7 @@ impl RegionClients {
         let mut redis = self.redis().await?;
         let mut latencies = Vec::new();
         let mut call_started_at = Instant::now();
+        // Each latency is the time since the previous one was recorded, or since the start.
         let mut record_latency =
             || latencies.push(std::mem::replace(&mut call_started_at, Instant::now()).elapsed());
 

@@ -178,6 +178,8 @@ impl ParsedLine {
         // calling a method named `RemoveAuditLines`, but nodes always refuse such a call.
         let is_removal = fields.action.as_deref() == Some("RemoveAuditLines")
             && fields.outcome.as_deref() == Some("success");
+        // In a removal line, `count` is the sequence number of the last deleted line, which must
+        // precede this line.
         let removed_through =
             fields.count.filter(|last| is_removal && Some(*last) < fields.sequence);
         Some(Self { line, sequence: fields.sequence, previous_mac, removed_through })

@@ -297,6 +297,7 @@ impl ChainCheck<'_> {
     /// `at_end` means that no genuine line follows. Missing lines are then reported as a
     /// truncation.
     fn report_gaps(&mut self, end: u64, at_end: bool) {
+        // The first and last number of the consecutive missing lines that are not yet reported.
         let mut gap: Option<(u64, u64)> = None;
         let node = self.chain.node;
         let report_gap = |faults: &mut Vec<Fault>, gap: Option<(u64, u64)>| {

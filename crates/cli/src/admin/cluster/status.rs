@@ -203,6 +203,7 @@ fn pending_level_note(status: &ClusterStatus) -> Option<String> {
         return None;
     }
 
+    // `None` sorts before `Some`, so a member whose level is unknown counts as outdated.
     let outdated_members =
         status.members.iter().filter(|member| member.level < Some(highest_level));
     let outdated_node_ids: Vec<_> =
@@ -219,6 +220,7 @@ fn pending_level_note(status: &ClusterStatus) -> Option<String> {
 
 /// Returns a member's state as the responding node sees it.
 pub fn member_state(status: &ClusterStatus, member: &Member) -> String {
+    // `silent` is the time for which the member has not responded.
     if let Some(silent) = member.silent {
         return format!("unreachable for {}", rounded_duration(silent));
     }

@@ -185,6 +185,8 @@ fn exec_command(args: &[OsString]) -> ExitCode {
     print_error(&error.context(format!("can't run {}", program.to_string_lossy())), format)
 }
 
+/// Runs this process as the guard. `args` holds the lock holder's pid, the two `KillDelays` in
+/// milliseconds, the output format, and then the command line.
 fn run_guard(args: &[OsString]) -> ExitCode {
     let delays =
         parse_arg(args, 1).zip(parse_arg(args, 2)).map(|(kill_after, remaining)| KillDelays {

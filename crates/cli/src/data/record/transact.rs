@@ -135,9 +135,11 @@ struct Put {
     key: Key,
     #[serde(default)]
     value: String,
+    /// Whether the write requires that the record doesn't exist yet.
     #[serde(default)]
     absent: bool,
     version: Option<u64>,
+    /// The position at which the record to replace must have been created.
     created: Option<QuotedNumber>,
     lifetime: Option<DurationString>,
     #[serde(default)]
@@ -501,6 +503,7 @@ fn issued_token_json<T>(result: &str, token: &str, issued_token_json: &Issued<T>
 }
 
 fn native_to_json(result: &str, issuance: &Issued) -> Value {
+    // The first `expose` returns the token's text in a secret wrapper, and the second unwraps it.
     issued_token_json(result, issuance.token.expose().expose(), issuance)
 }
 

@@ -28,6 +28,7 @@ pub async fn notes(
 
     let subject = subject.or(logins.first().map(|login| login.subject.as_str()));
     let root_notes = suspensions.iter().filter_map(|suspension| {
+        // An empty string means that the suspension doesn't name a subject, or a client.
         let (description, flag) = match (&*suspension.subject, &*suspension.client) {
             ("", "") => ("the whole tenant".to_owned(), "--tenant-wide".to_owned()),
             ("", app) if logins.iter().any(|login| login.client.as_str() == app) => {
