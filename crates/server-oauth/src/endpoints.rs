@@ -93,6 +93,7 @@ struct UnauthenticatedRequest<'a> {
     /// The tenant in the request path.
     tenant: Option<&'a str>,
     request: &'a Parts,
+    /// Whether this is a revocation request, as opposed to an introspection request.
     is_revocation: bool,
     deadline: Instant,
 }
@@ -242,6 +243,7 @@ async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> Auth
 
     let node = &endpoints.dispatcher.services().node;
     let path_tenant = tenant.and_then(|tenant| TenantId::new(tenant).ok());
+    // Finds the stored clients with an id: in the path's tenant, or else in all tenants.
     let find_stored = |id: &ClientId| {
         let Some(tenant) = &path_tenant else {
             return Ok(admin::stored_clients(node, Some(id))?);

@@ -1,11 +1,10 @@
 //! Notifies other systems of revocations through Shared Signals, Back-Channel Logout and Token
 //! Status Lists.
 //!
-//! ```text
-//!  feed (replicated) ─▶ events ─▶ outbox ─┬─▶ a receiver polls any node    http/poll.rs
-//!    what happened      as JSON  progress │
-//!                                         └─▶ the leader calls it          push.rs
-//! ```
+//! The revocation *feed* is a tenant's replicated list of changes. `events.rs` converts its entries
+//! into JSON events, and `outbox.rs` selects the events that a receiver has not acknowledged yet.
+//! Either the receiver polls any node for them (`http/poll.rs`), or the leader sends them to the
+//! receiver (`push.rs`).
 //!
 //! There is no queue. Pending events are made from the feed each time they are sent, and only the
 //! progress of each receiver is stored. So a slow or unreachable receiver costs one row, and a new

@@ -1,8 +1,9 @@
 //! Delivers published messages and keyspace events to the subscribers of this node.
 //!
-//! ```text
-//!  applied entry ─▶ the tenant's queue ─▶ its task matches ─▶ mailboxes ─▶ connections
-//! ```
+//! When the node applies a log entry, it puts the entry's messages into their tenant's queue. The
+//! tenant's delivery task matches each message against the subscriptions, and adds it to each
+//! matching subscriber's own queue, called its *mailbox*. The subscriber's connection sends the
+//! message from there.
 //!
 //! Every node applies every log entry, so all nodes deliver the same messages in the same order
 //! without further communication. Delivery never waits for a subscriber. A subscriber that would
@@ -56,9 +57,12 @@ pub(crate) struct Channels {
 
 /// A tenant's subscriptions and message queue. They are dropped with the tenant's last subscriber.
 pub(crate) struct TenantChannels {
+    /// The two guards count a waiting message in the tenant's and the node's `queued_bytes`.
     queue: UnboundedSender<(QueuedMessage, [BacklogGuard; 2])>,
     queued_bytes: Backlog,
+    /// The sequence number of the last message that entered the queue.
     last_queued: AtomicU64,
+    /// The sequence number of the last message that was distributed to the mailboxes.
     last_delivered: watch::Sender<u64>,
     pub(crate) subscriptions: Mutex<Subscriptions>,
 }
@@ -134,6 +138,8 @@ impl Channels {
             work += tenant_channels.subscriptions.lock().deliver(&Arc::new(message), &self.backlog);
             tenant_channels.last_delivered.send_replace(sequence_number);
 
+            // Disconnect the slowest subscribers until the mailboxes are within their limit. The
+            // backlog also includes `queued_bytes`, which don't count towards that limit.
             while self.backlog.bytes() > self.queued_bytes.bytes() + NODE_BYTES_MAX
                 && self.close_slowest().is_some()
             {}

@@ -281,6 +281,7 @@ impl RedisConnectionState {
             // Any other command must wait for the key commands before it.
             self.run_group(&mut group, out).await?;
             if command_name == "exec" || command_name.starts_with("eval") {
+                // Collect the following scripts that may share a log entry with this command.
                 let mut commands = vec![words];
                 while self.can_extend_batch(&commands)
                     && let Some(Request::Command(next)) = requests.next_if(is_script)
@@ -288,6 +289,7 @@ impl RedisConnectionState {
                     commands.push(next);
                 }
 
+                // Each call returns how many commands it ran. Continue with the remaining ones.
                 let mut commands = &commands[..];
                 while !commands.is_empty() && !self.should_close {
                     commands = &commands[self.run_script_commands(commands, buffer, out).await?..];
@@ -333,6 +335,7 @@ impl RedisConnectionState {
                     break;
                 }
             }
+            // Never finish, so that only `run` can end the `select!` below.
             std::future::pending().await
         };
 
@@ -529,6 +532,7 @@ fn default_tenant() -> TenantId {
 /// Chooses a tenant from an identity's grants when the client names none.
 fn implicit_tenant(grants: &[Grant]) -> Result<TenantId, RedisError> {
     let grants = grants.iter().filter(|grant| grant.role == Role::AuthServer);
+    // A grant without a tenant applies to all tenants, and makes the whole result `None`.
     let tenants: Option<Vec<&TenantId>> = grants.map(|grant| grant.tenant.as_ref()).collect();
     match tenants.as_deref() {
         Some([only]) => Ok((*only).clone()),

@@ -134,6 +134,8 @@ fn is_redis(start: &[u8]) -> Option<bool> {
     let name = to_lowercase(&start[..name_bytes]);
     let bytes_after_name = &start[name_bytes..];
 
+    // An inline command is a known command name followed by whitespace, but not by an HTTP path.
+    // Anything else is Redis only if it begins with `*`.
     let is_command = RedisCommandSpec::find(&name).is_some() || is_redis_command(&name);
     if !bytes_after_name.first()?.is_ascii_whitespace()
         || !is_command

@@ -1,10 +1,8 @@
 //! Schedules Lua scripts, and transactions that contain scripts.
 //!
-//! ```text
-//!  scripts with the same first key ─▶ one draft over this node's rows ─▶ one entry ─▶ replies
-//!                                          ▲                               │
-//!                                          └── a key that was read changed ┘
-//! ```
+//! Scripts that declare the same first key wait in one queue, and run as a batch. The batch's
+//! writes become one log entry, after which the clients get their replies. If a key that the
+//! scripts read has changed meanwhile, the batch runs again.
 //!
 //! Scripts run on a node, never in the state machine. They work on a draft: an uncommitted copy of
 //! the keys that they touch. Their writes become the steps of a `RunKeys` command. Their reads

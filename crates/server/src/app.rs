@@ -1,13 +1,15 @@
 //! The server lifecycle: configuration → build → run → drain.
 //!
-//! ```text
-//!  build   check the configuration ─ bind the ports ─ lock the directory ─ listen for clients
-//!  start   the node opens its directory, finds its cluster, recovers; meanwhile clients can ask
-//!          what it waits for, and can have it form a cluster
-//!  run     serve until stopped, or until the node fails
-//!  drain   health NOT_SERVING ─ accept nothing new ─ wait for outstanding operations ─ end
-//!          pipelines ─ close connections ─ the node hands leadership over and closes
-//! ```
+//! The server is *built* first: it checks the configuration, binds the ports, locks the data
+//! directory, and listens for clients.
+//!
+//! Then the node *starts*: it opens its directory, finds its cluster, and recovers its state.
+//! Meanwhile, clients can ask what the node waits for, and can make it form a cluster. The server
+//! then *runs* until it is asked to stop, or until the node fails.
+//!
+//! When asked to stop, the server *drains*. It reports `NOT_SERVING` to health checks, refuses new
+//! requests, and waits for the outstanding operations. Then it ends the pipelines and closes the
+//! connections. Finally, the node hands its leadership over and shuts down.
 //!
 //! This module stores nothing. What a crash leaves behind is described in the node's own modules.
 
@@ -57,7 +59,9 @@ struct Components {
     backups: Option<Backups>,
     limits: Arc<Limits>,
     certificates: Certificates,
+    /// The public keys that verify signed access tokens.
     token_keys: TokenVerifier,
+    /// The public keys that verify the assertions with which OAuth clients authenticate.
     client_keys: TokenVerifier,
     access: Arc<Access>,
     metrics: Arc<Metrics>,

@@ -1,8 +1,7 @@
 //! The server's settings: one struct, each field with its meaning, unit, default and bounds.
 //!
-//! ```text
-//!  defaults ◀ file (TOML) ◀ environment (JETON_…) ◀ flags          the later one wins
-//! ```
+//! The TOML file overrides the defaults, environment variables (`JETON_…`) override the file, and
+//! flags override everything else.
 //!
 //! A key is written the same everywhere: `data_dir` in the file, `JETON_DATA_DIR` in the
 //! environment, `--data-dir` as a flag. Unknown keys are errors. Everything is checked before

@@ -125,6 +125,8 @@ pub(crate) async fn monitor(
     reporter: HealthReporter,
     not_ready_reason: watch::Sender<Option<String>>,
 ) {
+    // The last published state: `None` before the first poll, and `Some(None)` while the node
+    // serves.
     let mut last_kind = None;
     let mut outage = Outage::default();
     let mut logged_problems: BTreeSet<&str> = BTreeSet::new();

@@ -1,10 +1,9 @@
 //! The client port, which all protocols share.
 //!
-//! ```text
-//!  connection ─▶ first byte ─┬─ `*` ─▶ the Redis protocol
-//!                            └─ else ─▶ http_server ─▶ gate ─▶ Port ─┬─ application/grpc… ─▶ gRPC
-//!                                                                    └─ else ─▶ JSON, OAuth, …
-//! ```
+//! A connection's first bytes show whether it uses the Redis protocol, whose requests usually begin
+//! with `*`. All other connections go to `http_server`. Each of their requests passes the checks in
+//! `gate`, and then reaches `Port`. `Port` routes the content type `application/grpc…` to gRPC, and
+//! everything else to the HTTP handlers, such as the JSON API and the OAuth endpoints.
 
 pub(crate) mod gate;
 pub(crate) mod http_server;

@@ -1,11 +1,11 @@
 //! Serves the tenants' revocation feeds to the watchers on this node. New entries are read and
 //! decoded once for all watchers of a tenant, which sleep until there are new entries.
 //!
-//! ```text
-//!  apply ─ event ─▶ touched ─ visible ─▶ wake ─▶ any watcher: refresh ─▶ tail (shared) ─▶ all
-//! ```
+//! While the node applies commands, it records which tenants get new entries. Once readers can see
+//! those entries, it wakes the tenants' watchers. The first watcher that runs reads the entries
+//! into a cache, where the other watchers find them.
 //!
-//! The *tail* is a shared cache of a feed's newest entries. A watcher that needs older entries
+//! This cache of a feed's newest entries is called the *tail*. A watcher that needs older entries
 //! reads them directly from the state.
 
 use std::collections::{HashMap, VecDeque};
@@ -58,6 +58,7 @@ struct RecentEntriesCache {
     last_wake: u64,
 }
 
+/// The entries that one read returned, and the node's applied position and clock at that read.
 type FeedRead = (Vec<FeedEntry>, Position, FeedClock);
 
 /// The result of reading a feed from a watcher's cursor.
@@ -211,6 +212,7 @@ impl Feed {
         Ok(FeedReadOutcome::Entries(entries.into_iter().map(Arc::new).collect()))
     }
 
+    /// Appends all new entries to the cache, and evicts the oldest ones beyond `TAIL_ENTRIES_MAX`.
     fn refresh(&self, node: &Node, tail: &mut RecentEntriesCache) -> Result<(), TablesError> {
         loop {
             let last_read_position = tail.read_to;

@@ -25,6 +25,7 @@ type Variable = (String, String);
 pub struct Collector {
     pub(super) uri: Uri,
     pub(super) headers: HeaderMap,
+    /// The file with the CA certificates that verify the collector.
     pub(super) authorities: PathBuf,
     pub(super) timeout: Duration,
     /// How often spans are sent.

@@ -57,7 +57,7 @@ pub struct SpanExporter {
 }
 
 impl SpanExporter {
-    /// Creates an exporter that counts dropped spans in `lost`.
+    /// Creates an exporter that counts dropped spans in `lost_count`.
     pub fn new(
         collector: Collector,
         clock: Arc<dyn Clock>,

@@ -120,6 +120,8 @@ fn is_assertion_type(kind: Option<&str>, source: AssertionSource) -> bool {
 fn validity_if_current(claims: &Claims, now: f64) -> Option<Range<f64>> {
     let expires_at = claims.claim_seconds("exp").ok()??;
     let claimed_start = claims.claim_seconds("nbf").ok()?.or(claims.claim_seconds("iat").ok()?);
+    // An assertion counts as valid for at most the maximum lifetime before its expiry. So an
+    // assertion that expires too far in the future is not valid yet.
     let valid_from = claimed_start.unwrap_or(0.0).max(expires_at - ASSERTION_LIFETIME_S_MAX);
     (valid_from <= now + CLOCK_SKEW_S && now - CLOCK_SKEW_S <= expires_at)
         .then_some(valid_from..expires_at)

@@ -51,6 +51,8 @@ impl ClientCredentials {
 
     /// Returns whether the credentials match `client`. `names` come from the caller's certificate.
     fn matches_configured(&self, client: &GatewayClient, names: Option<&Names>) -> bool {
+        // A presented secret must match. Without one, the caller needs the configured certificate,
+        // unless the client is public.
         let is_valid = match (&self.secret, &client.secret_sha256, &client.certificate) {
             (Some(presented), Some(expected), _) => presented == expected,
             (None, _, Some(name)) => names.is_some_and(|names| names.has(name)),
@@ -225,6 +227,7 @@ fn parse_basic_auth(header: &[u8]) -> Option<Vec<ClientCredentials>> {
     }
 
     let text = text.trim_ascii();
+    // Base64 encodes three bytes as four characters.
     if text.len() > BASIC_BYTES_MAX / 3 * 4 {
         return None;
     }

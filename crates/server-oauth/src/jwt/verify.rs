@@ -236,6 +236,8 @@ impl TokenVerifier {
             }
         }
 
+        // The token is forged only if some key fits its header and no such key verifies its
+        // signature.
         if has_matching_key && !is_other_issuer {
             Verification::Forged
         } else {

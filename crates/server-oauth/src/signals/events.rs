@@ -251,6 +251,8 @@ impl EventConverter<'_> {
             Change::FamilyRevoked { family, cause } => {
                 revocation_event(self.family_subject(*family)?, describe_cause(*cause))
             }
+            // `but_for_some` means that the cutoff had exceptions, and `more` that the list of
+            // revoked logins is truncated. With a complete list, each login gets its own event.
             Change::Ended(ended) if ended.but_for_some && !ended.more => {
                 let message = "All but the excepted ones were revoked.";
                 let mut events = Vec::new();
@@ -353,6 +355,7 @@ impl EventConverter<'_> {
         let members = members.into_iter().filter_map(|(name, id)| Some((name.to_owned(), id?)));
         let mut members: Map<String, Value> = members.collect();
 
+        // The length is taken before `user` is removed. The last arm puts `user` back.
         match (members.len(), members.remove("user")) {
             (1, Some(user)) => return user,
             (0, _) => {

@@ -2,8 +2,8 @@
 //! feed for each delivery.
 //!
 //! A receiver acknowledges events one by one (RFC 8936 §2.4), and not always in order. So its
-//! progress has two parts: the position through which all events are acknowledged, and a short list
-//! of later events that were acknowledged out of order.
+//! progress has two parts: the position `through` which all events are acknowledged, and the short
+//! list `ahead` of later events that were acknowledged out of order.
 
 use std::collections::HashSet;
 
@@ -126,6 +126,7 @@ pub(crate) struct Outbox {
     /// The OAuth client, if this stream delivers back-channel logouts.
     client: Option<ClientId>,
     issuer: Issuer,
+    /// The receiver's progress, as stored in the cluster.
     acknowledged: Acknowledged,
     /// The pending events in feed order, at most `pending_max` of them.
     pending_events: Vec<PendingEvent>,
@@ -235,6 +236,8 @@ impl Outbox {
         for chunk in pending.chunks(SCAN_ENTRIES_MAX) {
             let command_events = node.view(|rows, meta| {
                 let mut entries = Vec::new();
+                // The feed returns the entries after a position, so start just before each wanted
+                // entry.
                 for position in chunk {
                     let previous_position = Position(position.0.saturating_sub(1));
                     let next_entries = feed::entries(rows, &self.tenant, previous_position, 1)?;
@@ -315,6 +318,8 @@ impl Outbox {
         if !self.add_pending_events(command_events) {
             return Ok(false);
         }
+        // `end` is set if the scan reached the end of the feed. The scan then covers everything up
+        // to this node's applied position.
         self.scanned_to = end.map_or(self.scanned_to, |end| end.max(self.scanned_to));
         Ok(end.is_none())
     }

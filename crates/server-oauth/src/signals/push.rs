@@ -222,6 +222,8 @@ impl Drop for Worker {
 }
 
 impl ReceiverDeliveryState {
+    /// Returns whether a delivery has failed since the last success. This only selects the permit
+    /// pool, whereas `is_down` needs several failures and reduces delivery to single trial events.
     fn is_failing(&self) -> bool {
         self.last_failed_event.is_some() || self.consecutive_failures > 0
     }
@@ -460,6 +462,7 @@ impl PushDelivery {
             queue = health.pick_trial_event(&queue);
         }
 
+        // How many of this round's settled events the stored progress already covers.
         let mut stored_count = 0;
         for item in queue {
             if round.failure.is_some()
@@ -628,6 +631,8 @@ impl PushDelivery {
                 retries.with_receiver(&stream_key, |refused| {
                     refused.is_blocked = false;
                     refused.forget(item.position);
+                    // Treat older events that this event makes obsolete as accepted, so that they
+                    // are never sent after it.
                     for event in outbox.superseded_by(item) {
                         refused.forget(event);
                         health.accepted_events.insert(event);

@@ -113,6 +113,8 @@ impl RefusedEvents {
 
     /// Makes all events due immediately, after the receiver has recovered.
     pub(crate) fn retry_all_now(&mut self) {
+        // Events that failed only because the receiver was unavailable leave the schedule, and are
+        // then sent like new events.
         self.events.retain(|_, event| event.is_refused);
         self.events.values_mut().for_each(|event| event.retry_at = Instant::now());
     }

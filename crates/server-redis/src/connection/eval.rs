@@ -84,6 +84,7 @@ impl RedisConnectionState {
                 break;
             }
 
+            // Apply the rate limits, unless this script has a permit from the previous batch.
             if index == permits.len() {
                 permits.extend(self.admit(&tenant, LimitPolicy::Always, false).ok());
             }
@@ -120,6 +121,8 @@ impl RedisConnectionState {
             Some(digest) => self.find_source(tenant, &digest).await,
             None => Ok(None),
         };
+        // The outer error is a wrong argument count or a failed lookup. The inner error comes from
+        // parsing the arguments, and includes `NOSCRIPT`.
         let script = source.map(|source| self.parse_script(tenant, name, args, source));
 
         if let Some(transaction) = &mut self.transaction {

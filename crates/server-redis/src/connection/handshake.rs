@@ -111,6 +111,7 @@ impl RedisConnectionState {
     }
 
     fn refuse_in_transaction(&mut self, name: &str, args: &[Bytes]) -> RedisError {
+        // Commands that Jeton doesn't support have the metric label `other`.
         let error = match command_table::metric_label(name) {
             "other" => self.refuse_unsupported(name, args),
             known => RedisError::new(&format!("ERR {known} isn't possible within MULTI here")),

@@ -155,6 +155,9 @@ impl RedisConnectionState {
                     expiring_key_count += page.expiring;
                     cursor = page.next;
 
+                    // Stop at the end of the database (cursor 0), or once the sample is large
+                    // enough. Then extrapolate: `progress` is the fraction of the database that was
+                    // scanned.
                     let spent_work = rows.budget().map_or(Work::NONE, Budget::spent);
                     if cursor == 0 || spent_work > SAMPLE_WORK {
                         work += spent_work;

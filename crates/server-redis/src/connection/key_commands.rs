@@ -38,6 +38,7 @@ pub(crate) struct CommandGroup {
     /// command, such as a syntax error. Each `None` is a placeholder for the reply of the next
     /// command in `steps`.
     replies: Vec<Option<RedisAnswer>>,
+    /// The parsed commands to run.
     steps: Vec<RedisCommand>,
     specs: Vec<&'static RedisCommandSpec>,
     has_writes: bool,
@@ -216,6 +217,8 @@ impl RedisConnectionState {
             (&tenant, permits.first(), steps.is_empty())
         {
             let mut results = self.run_steps(permit, tenant, &steps, has_writes).await;
+            // `steps` shrinks as commands run, but `specs` doesn't. Find the first remaining
+            // command.
             let first_spec = specs[specs.len() - steps.len()];
             if has_writes && !first_spec.writes && results.as_ref().is_ok_and(Vec::is_empty) {
                 // The first command only reads, and its reply exceeds the size limit for commands
@@ -236,6 +239,7 @@ impl RedisConnectionState {
                 while let Some(known_reply) = replies.next_if(Option::is_some).flatten() {
                     self.send_reply(out, known_reply).await?;
                 }
+                // Skip this command's `None` placeholder.
                 replies.next();
                 self.send_reply(out, reply).await?;
             }
@@ -327,6 +331,7 @@ impl RedisConnectionState {
         // read below.
         if services.node.lags() && check_not_stalled(&services.node, self.received_at).is_ok() {
             let results = as_entry(run.clone()).await?;
+            // `whole` means that either all commands run or none, as in a transaction.
             let replies_min = if run.whole { run.steps.len() } else { 1 };
             if results.as_ref().is_none_or(|replies| replies.len() >= replies_min) {
                 return Ok(results);

@@ -120,6 +120,8 @@ impl WatchedKeys {
     /// such a key could be created, read by this client, and deleted again, and `EXEC` would not
     /// notice.
     pub(crate) fn absent_key_guards(&self, db: u8) -> Vec<RedisKeyGuard> {
+        // A guard's `changed` is `None` if its key didn't exist. Once `EXEC` is bound to fail
+        // (`is_changed`), no guards are needed.
         let keys =
             self.keys.iter().filter(|(key_db, guard)| *key_db == db && guard.changed.is_none());
         keys.filter(|_| !self.is_changed).map(|(_, guard)| guard.clone()).collect()

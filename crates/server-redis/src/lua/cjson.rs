@@ -137,6 +137,7 @@ impl<'a> JsonDecoder<'a> {
 
 /// Decodes an escape sequence. Returns the character and the sequence's length.
 fn unescape(text: &[u8]) -> Option<(char, usize)> {
+    // The two byte strings are parallel: each escape letter, and the character that it stands for.
     if let Some(nth) = memchr::memchr(*text.get(1)?, b"\"\\/bfnrt") {
         return Some((b"\"\\/\x08\x0c\n\r\t"[nth].into(), 2));
     }

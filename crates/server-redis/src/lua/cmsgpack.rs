@@ -106,9 +106,12 @@ impl MessagePackEncoder<'_> {
             self.budget.spend(VALUE_STEPS)?;
             let index = pair?.0.as_usize().filter(|index| *index > 0);
             count += 1;
+            // A key that is not a positive integer counts as `usize::MAX`, which rules out an
+            // array.
             highest_index = highest_index.max(index.unwrap_or(usize::MAX));
         }
 
+        // The markers 0x90 and 0xdc begin arrays, and 0x80 and 0xde begin maps.
         if count == highest_index {
             self.write_length(count, (0x90, 16), 0xdc)?;
             return (1..=count)
@@ -169,6 +172,9 @@ impl<'a> MessagePackDecoder<'a> {
         let marker = self.read_uint(1)?;
 
         // Read the number that belongs to the marker: a length, or the bits of a numeric value.
+        // Short maps, arrays and strings (the first two arms) have their length in the marker's low
+        // bits. For numbers, longer strings, and longer arrays and maps (the next three arms), the
+        // marker determines how many bytes to read.
         let number = match marker {
             0x80..=0x9f => marker & 15,
             0xa0..=0xbf => marker & 31,
@@ -194,6 +200,8 @@ impl<'a> MessagePackDecoder<'a> {
             // A map or an array with `number` elements.
             0x80..=0x9f | 0xdc..=0xdf if depth < READ_DEPTH_MAX => {
                 let table = self.call.lua.create_table()?;
+                // Both groups of array markers (0x90 to 0x9f, 0xdc and 0xdd) lie in this range, and
+                // the map markers lie outside it.
                 let is_map = !(0x90..0xde).contains(&marker);
                 for index in 1..=number {
                     let key = if is_map {

@@ -93,6 +93,7 @@ pub(super) fn caller_error(lua: &Lua, message: &str) -> mlua::Error {
         let source = caller.source().short_src.filter(|source| source != LIBRARY)?;
         Some(caller.current_line().map(|line| format!("{source}:{line}: ")).unwrap_or_default())
     };
+    // Use the direct caller (level 1), or its caller if the former is a wrapper in `globals.lua`.
     let location = (1..=2).find_map(|level| lua.inspect_stack(level, locate)?);
     mlua::Error::runtime(location.unwrap_or_default() + message)
 }

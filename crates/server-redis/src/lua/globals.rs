@@ -79,9 +79,9 @@ pub(super) fn create_environment(
     let read_only_globals = read_only(lua, globals)?;
     globals.set("_G", &read_only_globals)?;
 
-    // Leave the interpreter's own table of globals empty, since scripts use `view` instead. Lua
-    // searches all tables among those globals for every traceback, and a script could make that
-    // search slow by adding entries to the `string` table.
+    // Leave the interpreter's own table of globals empty, since scripts use `read_only_globals`
+    // instead. Lua searches all tables among the interpreter's globals for every traceback, and a
+    // script could make that search slow by adding entries to the `string` table.
     lua.set_globals(lua.create_table()?)?;
     Ok(read_only_globals)
 }

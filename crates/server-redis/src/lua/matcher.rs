@@ -30,7 +30,9 @@ pub(super) enum MatchError {
 /// The state of a capture group.
 #[derive(Clone, Copy)]
 pub(super) enum Capture {
+    /// The start offset of a group whose `)` has not been reached yet.
     Open(usize),
+    /// The start and end offsets of a closed group.
     Text(usize, usize),
     /// A zero-based position capture.
     Position(usize),
@@ -220,6 +222,8 @@ impl<'a> Matcher<'a> {
                 return Ok(Some(end));
             }
         }
+        // If the repetition reached the known failures, merge both ranges. Otherwise `known_end` is
+        // 0.
         self.record_failure(next, from..known_end.max(end + 1))
     }
 

@@ -67,6 +67,7 @@ impl Patterns {
         let from = if lua_start_index < 0 { lua_start_index + len } else { lua_start_index - 1 }
             .clamp(0, len) as usize;
 
+        // The fourth argument, `plain`, forces a literal search.
         let is_literal_search = || {
             args.values.get(3).is_some_and(is_truthy)
                 || !pattern

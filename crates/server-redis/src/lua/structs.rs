@@ -74,6 +74,7 @@ impl<'a> FormatParser<'a> {
 
             let bytes = bytes.ok_or_else(invalid_option)?;
             let item_alignment = if letter == b'c' { 1 } else { bytes.clamp(1, self.alignment) };
+            // For an alignment that is a power of two, this is the distance to its next multiple.
             let padding = (item_alignment - (offset & (item_alignment - 1))) & (item_alignment - 1);
             return Ok(Some(FormatItem { letter, bytes, padding }));
         }
@@ -135,6 +136,7 @@ fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     while let Some(FormatItem { letter, bytes, padding }) = layout.next(offset, call)? {
         let remaining_data = data.get(offset.saturating_add(padding)..).ok_or_else(too_short)?;
         let bytes = match (letter, bytes) {
+            // Without a terminating zero, `usize::MAX` causes the "too short" error below.
             (b's', _) => memchr::memchr(0, remaining_data).map_or(usize::MAX, |end| end + 1),
             // `c0` takes its length from the previously unpacked value.
             (b'c', 0) => match call.lua.coerce_number(results.pop_back().unwrap_or_default())? {

@@ -88,6 +88,8 @@ impl KeyWorker {
 
             let mut queues = self.scripts.queues.lock();
             let Some(queue) = queues.get_mut(&self.queue_key) else { return };
+            // Hand the results to the waiting connections in queue order. If there are no results,
+            // every connection gets an empty list, which asks it to queue its jobs again.
             let reschedules_all = results.len() == 0;
             while (reschedules_all || results.len() > 0)
                 && let Some(next) = queue.pop_front()
@@ -196,9 +198,12 @@ impl KeyWorker {
                     let message = "TRYAGAIN other clients keep changing the keys of this script";
                     return Ok(vec![Err(RedisError::new(message))]);
                 }
+                // The batch mixes first keys. Reschedule it, so that each job waits for its own
+                // key.
                 Ok(false) if jobs.iter().any(|job| job.first_key() != self.queue_key.2) => {
                     return Ok(Vec::new());
                 }
+                // Mark the key as contended, so that the rescheduled jobs go to the leader.
                 Ok(false) if may_relay => {
                     self.scripts.contended_keys.record(&self.queue_key);
                     return Ok(Vec::new());

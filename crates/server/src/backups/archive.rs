@@ -71,6 +71,8 @@ impl BackupStorage {
 
     pub(super) async fn list(&self, cluster: ClusterId) -> Result<BackupVersions, BackupError> {
         let files = match &self.destination {
+            // Here and below, the number passed to `step_runner` is the size of the transfer in
+            // bytes, which extends the step's timeout. Short operations pass 0.
             Destination::Bucket(bucket) => {
                 self.step_runner.run_bucket_io(0, bucket.list(&BackupName::prefix(cluster))).await?
             }
@@ -301,6 +303,8 @@ impl BackupStorage {
         };
         let target = file.clone();
         let save = run_detached(BACKUP_THREAD_NAME, move || save_download(chunks, &target, bytes));
+        // Run both together. The result of `save` also reports download errors, which reach it
+        // through the channel.
         self.step_runner.run_bucket_io(bytes, async { tokio::join!(receive, save).1? }).await?;
         Ok((file, bytes))
     }

@@ -129,6 +129,7 @@ impl Inventory {
                 BackupCheckResult::Unread(last_attempt) => Some((*last_attempt, *name)),
                 _ => None,
             });
+        // The set sorts by the last attempt, with `None` first, and then by name.
         BTreeSet::from_iter(unchecked_backups).into_iter().map(|(_, name)| name).collect()
     }
 

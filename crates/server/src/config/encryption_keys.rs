@@ -172,6 +172,8 @@ pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
         let bytes = source.read(&source_name).await.map_err(read_error)?;
         let key = Arc::new(parse_key(&bytes).map_err(key_error)?);
 
+        // If the first entry is "off", no key has index 0. There is then no current key, and the
+        // other keys only decrypt existing files.
         match index {
             0 => keys.current = Some(key),
             _ => keys.earlier.push(key),

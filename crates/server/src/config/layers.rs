@@ -126,6 +126,7 @@ pub(super) fn most_similar_name<'k>(
     known: impl IntoIterator<Item = &'k str>,
 ) -> Option<&'k str> {
     let target = COMMON_ALIASES.iter().find(|(name, _)| *name == key).map(|(_, target)| *target);
+    // Rank the names by edit distance. The target of a common alias counts as an exact match.
     let ranked_names = known.into_iter().map(|known| match target {
         Some(target) if target == known => (0, known),
         _ => (strsim::levenshtein(key, known), known),

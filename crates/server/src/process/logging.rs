@@ -174,6 +174,7 @@ impl<'a> MakeWriter<'a> for LogWriter {
     }
 
     fn make_writer_for(&'a self, meta: &Metadata<'_>) -> LogLine {
+        // In `tracing`, more severe levels compare as smaller, so this selects warnings and errors.
         LogLine {
             should_record: *meta.level() <= Level::WARN && meta.target() != security_events::TARGET,
         }
