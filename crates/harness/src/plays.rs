@@ -207,6 +207,8 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
                     let remember_token = |issued: jeton_client::Issued| {
                         let mut tokens = tokens.lock();
                         let digest = token_digest(&issued.token);
+                        // `tokens` holds one token per generation. Add the successor only if no
+                        // other caller has added it yet.
                         if issued.generation.0 - first_generation == tokens.len() as u64 {
                             tokens.push(issued.token);
                         }
@@ -330,7 +332,9 @@ fn to_model_refusal(refusal: Refusal) -> Option<RecordRefusal> {
     })
 }
 
-/// Converts a response to the record model's form. Returns `None` for an unexpected refusal.
+/// Converts a response to the `answer` field of a record operation. Returns `None` for an
+/// unexpected refusal. The inner `Option` is always `Some`, because `None` in that field means an
+/// unknown outcome.
 fn to_model_response<T, U>(
     response: Result<T, Refusal>,
     convert: impl FnOnce(T) -> U,
@@ -455,6 +459,7 @@ async fn exercise_session(setup: Setup<'_>, object: u64) -> Result<usize> {
                 let to_operation =
                     |result: Result<jeton_client::Read<jeton_client::SessionView>, Refusal>| {
                         let found = match result {
+                            // `dead` holds the reason why a session is no longer active.
                             Ok(read) if read.value.dead.is_none() => SessionState::Active,
                             Ok(_) => SessionState::Ended,
                             Err(Refusal::NotFound) => SessionState::Unknown,
@@ -541,6 +546,7 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
     }
 
     let receivers = watchers.into_iter().enumerate().map(async |(caller, mut watcher)| {
+        // The number of revocations that this watcher has received so far.
         let mut place = 0;
         let mut invoked_at = recording.invoke();
         loop {

@@ -176,6 +176,7 @@ impl<'s> App<'s> {
         tokio::task::yield_now().await;
         self.shared.lock_holder_count.fetch_sub(1, SeqCst);
 
+        // Release the lock, and retry for as long as the outcome is unknown.
         while self.redis.send(&["EVAL", RELEASE_SCRIPT, "1", &name, token]).await?.is_none() {}
         Ok(())
     }
@@ -197,6 +198,8 @@ impl<'s> App<'s> {
                 None => result.unknown_increments += 1,
             }
 
+            // Try to consume this round's code. A text reply means that this app got the code, any
+            // other reply that the code was gone, and `None` that the outcome is unknown.
             match self.redis.send(&["GETDEL", &shared.code_key(round)]).await? {
                 Some(RedisAnswer::Text(_)) => drop(result.consumed_codes.insert(round)),
                 Some(_) => {}

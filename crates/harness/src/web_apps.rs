@@ -1,10 +1,9 @@
 //! A web application with two users. Its requests read their sessions and save them later, while
 //! one user logs out, is logged out everywhere, or is erased.
 //!
-//! ```text
-//!  each login:  read ─ work ─ save, again and again ── the late save ── a read at each node
-//!  meanwhile:                  the end ───────────────┘
-//! ```
+//! Each login is read and saved by a series of requests. The last request delays its save until the
+//! logout has finished, and that save must not restore an ended login. Finally, the login is read
+//! again to check its state.
 //!
 //! Web sessions are saved as the adapters in `packages/` do it, Redis sessions by a plain `SET`.
 
@@ -305,6 +304,7 @@ impl<'a> Login<'a> {
 /// Infers the state of a login from a response.
 fn classify_response(response: Result<(), Error>) -> Result<ObservedLogin> {
     Ok(match response {
+        // A version mismatch shows that the record still exists, so the login is active.
         Ok(()) | Err(Error::Refused(Refusal::VersionMismatch { .. })) => ObservedLogin::Active,
         Err(Error::Refused(Refusal::NotFound | Refusal::Revoked(_))) => ObservedLogin::Ended,
         Err(Error::Refused(refusal)) => bail!("unexpected refusal: {refusal:?}"),

@@ -1,15 +1,15 @@
 //! A workload: callers that use a cluster as authorization servers do, including failures and
 //! thefts, and record what they saw.
 //!
-//! ```text
-//!  plan ─▶ setup: tenants, users, families
-//!            │
-//!            ├─ callers (many): rotate, stampede, lose replies, are robbed         ┐
-//!            ├─ revoker: logs users out; a resource server checks its local view   │
-//!            ├─ codes: redeemed by many at once, stolen, tried by other clients    ├─▶ recorder
-//!            ├─ locks: contended, held beyond their leases                         │
-//!            └─ drill: SIGKILL to the leader, restart                              ┘
-//! ```
+//! The setup creates the tenants, users and families of a plan. Then these parts run concurrently,
+//! and one recorder collects their calls:
+//!
+//! - Many callers rotate tokens, and simulate lost responses and thefts.
+//! - The revoker logs users out, and a resource server checks its local view.
+//! - Several clients, and sometimes a thief, try to redeem the same authorization code.
+//! - Contenders compete for locks, and sometimes hold them for longer than one lease.
+//!
+//! Meanwhile, the drill kills the leader with SIGKILL and restarts it.
 //!
 //! Each family is owned by one caller, which knows the correct responses. That caller also
 //! simulates thefts of the family's tokens, and stampedes: many concurrent refreshes with the same

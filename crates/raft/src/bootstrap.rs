@@ -4,19 +4,17 @@
 //! their peer addresses (`join`, including the node's own). The node whose address sorts first is
 //! the **initiator**. No other node ever forms a cluster.
 //!
-//! ```text
-//!  initiator                                            every other node (empty directory)
-//!  1 probe all, until all answer and none is in a       answers probes, probes the others
-//!    cluster
-//!  2 stamp own directory: new cluster id, node 1
-//!  3 offer (cluster id, node i) ───────────────────────► same flags? no cluster seen? own stamp
-//!    i = index in the sorted list                        empty, or this very one?
-//!                               ◄──────── accepted ───── stamp own directory, durably
-//!  4 all accepted: raft.initialize(all)                  start consensus, wait for the leader
-//! ```
-//!
 //! A *probe* asks a node for its identity and its cluster. To *stamp* a data directory is to write
-//! the identity durably to its `STAMP` file.
+//! the identity durably to its `STAMP` file. The initiator takes four steps:
+//!
+//! 1. It probes the other nodes until all respond, and none of them is in a cluster.
+//! 2. It stamps its own directory with a new cluster id C and the node id 1.
+//! 3. It offers each other node the identity (C, i), where i is its number in the sorted list.
+//! 4. When all nodes have accepted, it initialises Raft with them as the members.
+//!
+//! Meanwhile, the other nodes probe each other, too. A node accepts an offer if it has the same
+//! flags, has seen no existing cluster, and has no stamp or exactly the offered one. It stamps its
+//! directory before it responds. Then it starts Raft, and waits for the leader.
 //!
 //! Each directory is stamped only once, and a cluster starts only after all its initial members are
 //! stamped. So two clusters never share a member, whatever the flags, the network and the start
@@ -445,6 +443,8 @@ impl Bootstrap {
                     // since the nodes' addresses may have changed.
                     self.progress.drop_unwanted_request();
                 }
+                // The flags list the members, so the initiator will send an offer. Probe the others
+                // only to detect an existing cluster, and to report unreachable nodes.
                 None if self.expected_member_count > 0 => {
                     drop(self.probe_others(&self.first_members).await?)
                 }

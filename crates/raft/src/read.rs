@@ -174,6 +174,7 @@ impl Reads {
         counter: VoteCounter,
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
+        // A deliberate bug that tests can enable: serve the read without confirming the leader.
         if Fault::UnconfirmedRead.is_planted() {
             let index = self.replica.applied_index();
             let machine_time = self.replica.machine_clock();
@@ -232,7 +233,9 @@ impl Reads {
         position: Position,
         deadline: Instant,
     ) -> Result<ReadPoint, ReadError> {
-        // Convert the position to its log index.
+        // Convert the position to its log index. The low bits are the command's offset in its
+        // entry. The high bits are the log index plus `position_base`, a fixed offset of this
+        // cluster.
         let position_base = self.replica.progress().position_base.load(Ordering::Acquire);
         let index = (position.0 >> Position::PLACE_BITS).saturating_sub(position_base);
         // Term 0 means "unknown", so the wait ends only when the index is applied. That will happen

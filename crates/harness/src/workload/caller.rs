@@ -104,6 +104,8 @@ impl Caller {
     async fn run_scenario(&mut self, mut family: OwnedFamily) {
         let random_per_mille = self.rng.random_range(0..1_000);
         let has_thieves = TENANTS[family.tenant].has_thieves;
+        // Each scenario has a range of the random number. The ranges of stampedes and thefts
+        // overlap, because a tenant has only one of these two scenarios.
         let status = if random_per_mille < LOST_REPLIES_PER_MILLE {
             self.lose_reply(&mut family).await
         } else if random_per_mille < LOST_REPLIES_PER_MILLE + STAMPEDES_PER_MILLE && !has_thieves {

@@ -20,6 +20,7 @@ const STOLEN_ONE_IN: u32 = 4;
 
 /// Creates and redeems authorization codes until the workload stops.
 pub(crate) async fn run(workload: Arc<Workload>) {
+    // The constant is "code" in ASCII. It gives this task its own random sequence.
     let mut rng = StdRng::seed_from_u64(workload.plan.seed ^ 0x636f_6465);
     let mut number = 0_u64;
     while !workload.is_stopped() {

@@ -45,6 +45,7 @@ pub(crate) async fn run(workload: Arc<Workload>) {
 }
 
 async fn contend_for_lock(workload: &Workload, number: usize) {
+    // Give each contender its own random sequence. The constant is "lock" in ASCII.
     let mut rng = StdRng::seed_from_u64(workload.plan.seed ^ 0x6c6f_636b ^ (number as u64) << 32);
     let client = &workload.clients[number % workload.clients.len()];
     let Ok(tenant) = client.tenant(&workload.tenants[0]) else { return };

@@ -18,6 +18,7 @@ use crate::history::Target;
 /// revocations reach the resource server's view.
 pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<ResourceServer>) {
     let mut view_checks = JoinSet::new();
+    // The constant is "revoke" in ASCII. It gives this task its own random sequence.
     let mut rng = StdRng::seed_from_u64(workload.plan.seed ^ 0x7265_766f_6b65);
     while !workload.is_stopped() {
         sleep(workload.plan.revoke_interval).await;

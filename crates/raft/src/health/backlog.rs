@@ -72,6 +72,7 @@ impl BacklogMonitor {
         let exceeds_limit = backlog
             .is_some_and(|backlog| backlog.expiry.max(backlog.revocations) > BACKLOG_AGE_MAX);
         let mut state = self.0.lock();
+        // Keep the time at which the limit was first exceeded, for as long as it stays exceeded.
         *state = (backlog, exceeds_limit.then(|| state.1.unwrap_or_else(Instant::now)));
     }
 

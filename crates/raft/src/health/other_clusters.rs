@@ -209,7 +209,7 @@ impl HealthMonitor {
 
         let must_defer = self.must_defer_to(cluster, &response.view);
         // Only a cluster that was neither restored nor recovered can be an accidental duplicate. In
-        // such a cluster `base`, the offset of all positions, is 0.
+        // such a cluster `position_base`, the offset of all positions, is 0.
         let is_duplicate = must_defer
             && self.replica.progress().position_base.load(Ordering::Acquire) == 0
             && (response.view.has_logins || self.has_no_logins());

@@ -338,6 +338,8 @@ fn readiness_problem(status: &Status, timeout: Duration) -> Option<Problem> {
     Some(match status.leader {
         None => Problem::NoLeader,
         Some(_) if just_started => Problem::CatchingUp,
+        // A majority confirms the leader, so this node is the one that lags. It is catching up if
+        // it has never served a read, and has fallen behind otherwise.
         Some(_) if is_recent(status.leader_confirmation_age) && status.read_proof_age.is_none() => {
             Problem::CatchingUp
         }

@@ -197,6 +197,8 @@ impl HealthMonitor {
             report.chosen_term,
         );
 
+        // Members take turns at building base files. A report requests the turn, and the response
+        // states whether another member has it.
         let base_turn_taken = self.compaction.permit.record_report(node, report.wants_base_turn);
         self.replica.liveness().record_report(report, now);
         let disk_full_by_node =
@@ -222,8 +224,9 @@ impl HealthMonitor {
             base_turn_taken,
         };
 
-        // The leader compares its own state and clock with the majority's, just as a follower does
-        // when it receives this response.
+        // If no majority agrees on a state digest, fence this node, so that it stops serving. Then
+        // compare its state and clock with the majority's, just as a follower does when it receives
+        // this response.
         if let Some(position) = dispute {
             self.replica.fence(format!("no majority agrees on the state at position {position}"));
         }

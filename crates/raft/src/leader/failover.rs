@@ -135,6 +135,7 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
                 campaign_again(replica, &current_leadership, vote).await;
                 own_election = None;
             }
+            // Nothing is left to do until the leadership changes, which cancels this future.
             std::future::pending::<()>().await;
         };
 

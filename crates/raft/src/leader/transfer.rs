@@ -125,6 +125,7 @@ impl LeaderTransfer {
         let candidates = self.replica.candidates().without(own_id);
         let sort_key = |node: &NodeId| {
             let lag = self.replica.lag(*node).unwrap_or(u64::MAX);
+            // The smallest key wins, and `false` sorts before `true`.
             (!has_space(*node), lag > SUCCESSOR_LAG_MAX, candidates.rank(*node), lag)
         };
         other_voters

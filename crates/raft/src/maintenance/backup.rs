@@ -120,6 +120,8 @@ pub(crate) async fn create(replica: &Replica, encrypt: bool) -> io::Result<Backu
         + replica.config().segment_bytes;
 
     let write_backup = move || {
+        // A backup's header is built from the base file's metadata (its marker) and the number of
+        // rows.
         let build_header = |marker: &Marker, rows| {
             build_header(marker, Path::new("base"), identity, created_at, rows)
         };

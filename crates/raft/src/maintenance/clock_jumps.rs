@@ -142,6 +142,8 @@ pub(crate) async fn set_clock_back(
 
     match corrected_host_time(replica, &jump) {
         Some(host_time) => revert_jump(replica, writes, host_time).await,
+        // The hosts' clocks have not been corrected. The jump can still be reverted during its
+        // first ten minutes, in which expired data is kept.
         None if jump.is_doubted(now) => {
             revert_jump(replica, writes, jump.time_without_jump(now)).await
         }

@@ -184,6 +184,8 @@ impl Compaction {
 
         let (base_index, base_bytes) =
             state.base().map_or((0, 0), |base_index| (base_index.marker.index, base_index.bytes));
+        // The log may grow by the size of the base file, up to `REPLAYED_LOG_BYTES`. For a very
+        // large base file, the limit is a fixed fraction of its size instead.
         let log_bytes_max =
             base_bytes.min(REPLAYED_LOG_BYTES).max(base_bytes / REPLAYED_LOG_DIVISOR);
         let threshold = if log.is_disk_full() {
@@ -278,6 +280,7 @@ impl Compaction {
             }
             other => other,
         };
+        // Continue only if a base file was built, which `Ok(true)` means.
         let Some(base) = self.replica.state().base().filter(|_| matches!(build_result, Ok(true)))
         else {
             return build_result.map(drop);

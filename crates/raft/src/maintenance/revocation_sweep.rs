@@ -82,6 +82,8 @@ async fn sweep_step(
 
     let rows_max = replica.config().revocation_step_rows;
     let sweep = SweepRevocation { tenant, revocation, rows_max };
+    // `Continue(n)` delays the next step by n times this step's work time. `crowded` means that
+    // many predicates are pending, so the sweep doesn't slow down for clients.
     match writes.propose_internal(Operation::SweepRevocation(sweep)).await {
         Ok(reply) if has_spent_budget(&reply, rows_max) => StepOutcome::Continue(BUSY_DELAY_FACTOR),
         Ok(_) if writes.is_busy() && !crowded => StepOutcome::Continue(BUSY_DELAY_FACTOR),

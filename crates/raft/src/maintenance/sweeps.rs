@@ -80,7 +80,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
         } else {
             deferrals = 0;
             let read_expiry_growth = || replica.state().view().expiry_growth();
-            // `counts()[1]` is the number of commands that this node has proposed.
+            // `proposal_counts()[1]` is the number of commands that this node has proposed.
             let mut size = SweepStepSize::new(writes.proposal_counts()[1], read_expiry_growth());
             let next_step = || {
                 if replica.round_trip_times().call_latency() < REMOTE_ROUND_TRIP_MIN {
@@ -189,6 +189,8 @@ async fn sweep_step(
 
     let result = writes.propose_internal(Operation::Sweep(Sweep { rows_max })).await;
     let is_costly = result.as_ref().is_ok_and(|reply| has_spent_budget(reply, rows_max));
+    // `more` means that the sweep is not finished. `Continue(n)` delays the next step by n times
+    // this step's work time.
     match result.map(|reply| reply.outcome) {
         Ok(Ok(Done::Swept { more: true, .. }))
             if is_costly || clients_write || writes.is_busy() =>

@@ -197,6 +197,7 @@ impl Membership {
         }
         self.replica.check_quorum(&leadership, &new_voters).await?;
 
+        // Select the kind of change. openraft removes learners with `RemoveNodes`.
         let remove =
             if is_voter { ChangeMembers::RemoveVoters } else { ChangeMembers::RemoveNodes };
         self.commit_change(remove(BTreeSet::from([node])), deadline).await?;

@@ -201,6 +201,8 @@ impl PeerHandler for NodeComponents {
             members: leadership.members.as_ref().clone(),
             leader: leadership.role.leader(self.replica.id()),
             begins_at: Some(self.replica.progress().position_base.load(Ordering::Acquire)),
+            // The cluster counts as serving if this node has become ready, is still ready, and a
+            // tenant has ever existed.
             serves: self.reads.readiness_times().0.is_some()
                 && !self.reads.has_lost_readiness()
                 && is_used,

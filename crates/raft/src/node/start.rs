@@ -64,7 +64,8 @@ pub(super) async fn open_node(
     let (dir, disk) = open_dir(&config, &seams).await?;
     seams.disk = disk;
 
-    // A node that is already a member ignores the bootstrap flags.
+    // A node that is already a member ignores the bootstrap flags. Its `STAMP` file contains an
+    // incarnation: the id that a data directory gets when it first takes part in consensus.
     if dir.current_stamp().is_none_or(|stamp| stamp.incarnation.is_none()) {
         bootstrap::check_flags(&flags, &config.peer_addr).map_err(boxed(StartError::Bootstrap))?;
     }

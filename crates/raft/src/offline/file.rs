@@ -94,6 +94,8 @@ impl BackupWriter {
                 Some(begin_encryption(passphrase, random()?, ScryptCost::default()))
             }
             Some(BackupSecret::NodeKey(key)) => {
+                // The key's id is stored inside the salt, so that a reader can find out which key
+                // it needs.
                 let salt = random()?;
                 let scrypt_cost = OperatorKeys::default().cost;
                 Some(

@@ -604,6 +604,7 @@ impl Inspection {
             }
 
             if let Err(error) = inspect::check(key, value) {
+                // Count every damaged row, but keep only the first row's error message.
                 let first_error = || (0, format!("a row ({kind}) can't be read: {error}"));
                 stats.damaged.get_or_insert_with(first_error).0 += 1;
             }

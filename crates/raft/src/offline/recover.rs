@@ -87,6 +87,8 @@ pub fn recover(
         });
     }
 
+    // The `STAMP` file contains an incarnation (the directory's id) only if the node has taken part
+    // in consensus.
     let stamp = survivor.stamp().filter(|stamp| stamp.incarnation.is_some());
     let never_formed = || OfflineError::NeverFormed(from.to_owned());
     let stamp = stamp.ok_or_else(never_formed)?;

@@ -281,6 +281,7 @@ impl Peers {
             .await
             .map_err(attach_node_id(to))?;
 
+        // `scan` ends the stream at the first `None`: an error, or a message without an entry.
         let entry = |promise: Result<pb::PromisesResponse, _>| promise.ok()?.entry;
         Ok(promises
             .scan((), move |(), promise| std::future::ready(entry(promise).map(log_id_from_pb))))

@@ -147,6 +147,7 @@ pub struct JoinHandler {
     /// A number of 0 means that this node waits for `cluster add` or `cluster init`. It then also
     /// accepts an offer to form a cluster from any node that has received a `cluster init` request.
     expected_members: Mutex<Option<(usize, Vec<String>)>>,
+    /// An existing cluster that this node has discovered, and the peer address that reported it.
     foreign_cluster: Mutex<Option<(ClusterId, String)>>,
     view_source: Mutex<Option<ClusterViewCallback>>,
     stored_identity: watch::Sender<Option<Identity>>,

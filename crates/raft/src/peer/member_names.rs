@@ -34,6 +34,7 @@ type StoredNames = BTreeMap<NodeId, Arc<str>>;
 /// these names.
 #[derive(Default)]
 pub(crate) struct MemberNames {
+    /// The TLS settings and the certificate of the peer port, or `None` if TLS is off.
     port: Option<Arc<Port>>,
     /// The certificate name of each member, as stored in the replicated state.
     stored_names: RwLock<StoredNames>,

@@ -126,6 +126,7 @@ impl Reads {
             };
 
             match response {
+                // This voter confirms the leader.
                 Some((node, Some(true))) => {
                     if leader_state
                         .is_quorum(|id| *id == node || is_known(id) || confirmed_by.contains(id))
@@ -140,6 +141,7 @@ impl Reads {
                 Some((_, None)) => return Some(false),
                 // This voter has a newer vote.
                 Some((_, Some(false))) => {}
+                // `None` means that all queries sent so far have finished.
                 None if reserves.is_empty() => return None,
                 None => {}
             }

@@ -1,14 +1,10 @@
 //! Local checks: a node reports a token or session as active from its own rows, without a quorum.
 //!
-//! It may do so for [`LOCAL_CHECK_WINDOW`] after it has *sent* a read-index round whose index it
-//! has applied. In return, the reply to a revocation (here: any write that invalidates a token,
-//! session or record) [waits](revocation_wait) until each member has applied it, or until that
-//! window has passed:
-//!
-//! ```text
-//!  a member    round sent ├───────── answers locally, 1 s ─────────┤
-//!  the leader       commits write ├──────────── waits, at most 1.1 s ────────────┤ replies
-//! ```
+//! It may do so for [`LOCAL_CHECK_WINDOW`] (1 s) after it has *sent* a request for a read index (a
+//! *round*), once it has applied that index. In return, the reply to a revocation
+//! [waits](revocation_wait) until each member has applied the revocation, but at most 1.1 s, by
+//! which time that window has passed. A revocation is here any write that invalidates a token,
+//! session or record.
 //!
 //! A round that is sent after the commit includes the revocation, and the windows of all earlier
 //! rounds have expired before the reply. So no node has to grant or store a lease, and a new leader

@@ -225,7 +225,8 @@ impl Reads {
             }
             Role::Follower { leader, member } => {
                 // This node's own vote counts towards the quorum, and may have changed since the
-                // previous attempt. So read the vote again.
+                // previous attempt. So read the vote again. This node queries the voters itself
+                // only if `counter` selects it, and no such query has failed recently.
                 let followed_leader = self.replica.followed_leader_state(*leader);
                 let can_count = self
                     .vote_count_failed_at

@@ -38,6 +38,7 @@ impl LeaderCandidates {
         let latency = self
             .mean_latency(node)
             .map(|latency| latency.as_micros() / LATENCY_GAIN_MIN.as_micros());
+        // The highest priority sorts first, then the lowest latency. An unknown latency sorts last.
         (Reverse(self.priority(node)), latency.unwrap_or(u128::MAX))
     }
 

@@ -1,8 +1,7 @@
 //! Lets a distant follower commit an entry one round trip before its leader can.
 //!
-//! ```text
-//!  follower ── command ──► leader ── entry, then promise ──► follower: syncs, applies, replies
-//! ```
+//! A follower forwards a command to the leader, which sends back the log entry and then a promise.
+//! The follower fsyncs the entry, applies it, and replies to its caller.
 //!
 //! A *promise* is a message from the leader to a voter that means: "this entry is committed as soon
 //! as you have fsynced it". The leader sends it when the voters that have already fsynced the entry

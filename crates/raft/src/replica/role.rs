@@ -92,6 +92,7 @@ impl Replica {
                 let membership = latest_metrics.membership_config.membership();
 
                 addresses.update_from_log(membership.nodes());
+                // This node's own address may have changed since it was written to the log.
                 addresses.record_move(id, join_handler.member());
                 let members =
                     membership.nodes().map(|(id, in_log)| (*id, current_address(*id, in_log)));

@@ -118,8 +118,9 @@ impl AppliedFile {
     pub(crate) fn advance(&self, index: u64, is_replaying: bool) {
         self.index.fetch_max(index, Ordering::AcqRel);
 
-        // The entry that was suspected of stopping the node has now been applied. Clear the
-        // suspicion, so that an operator can no longer skip the entry's commands.
+        // If the entry that was suspected of stopping the node has now been applied, clear the
+        // suspicion, so that an operator can no longer skip the entry's commands. The range starts
+        // at 1, because 0 means that no entry is suspected.
         if (1..=index).contains(&self.stopped_at.load(Ordering::Acquire)) {
             self.stopped_at.store(0, Ordering::Release);
             self.write();

@@ -1,4 +1,8 @@
 //! Applies entries in order, and publishes their results: first the rows, then the replies.
+//!
+//! Entries normally run on a dedicated apply thread. The Raft task applies a short entry itself
+//! (*inline*), which saves waking that thread. If such an entry would block or raises events, the
+//! Raft task discards its changes, and the apply thread starts it over.
 
 use std::collections::VecDeque;
 use std::io;
@@ -308,6 +312,8 @@ impl Applier {
                     Arc::make_mut(&mut batch).lease_advance = DurationMs(0);
                 }
 
+                // A deliberate bug that tests can enable: it makes this node's state differ from
+                // the others'.
                 if Fault::DivergentReplica.is_planted() && output.wants_replies {
                     Arc::make_mut(&mut batch).stamp.0 += 1;
                 }

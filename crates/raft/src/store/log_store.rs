@@ -243,6 +243,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        // A deliberate bug that tests can enable: the vote is not written to disk.
         if Fault::ForgottenVote.is_planted() {
             self.shared.lock().vote = Some(*vote);
             return Ok(());
@@ -297,6 +298,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             callback.io_completed(Ok(()));
             return Ok(());
         };
+        // A deliberate bug that tests can enable: the append is confirmed before its fsync.
         if Fault::EarlyConfirmation.is_planted() {
             callback.io_completed(Ok(()));
             self.log.append(first_index, records, Box::new(|_| {}));

@@ -40,6 +40,7 @@ impl OlderClusterState {
             let bytes = dir.disk().open_to_read(&file)?.read_all()?;
             match hex::decode_array(String::from_utf8_lossy(&bytes).trim()).map(ClusterId) {
                 Some(older) if !accepted.contains(&older) => older_cluster = older.into(),
+                // The operator has accepted the older cluster. Passing `None` removes the file.
                 Some(_) => dir.yield_to(None).map_err(io::Error::other)?,
                 None => {
                     let message = format!(

@@ -6,10 +6,8 @@
 //! under a lock. Once the gate is closed, it accepts no more messages from the node and passes none
 //! to the transport. Only then is the node notified of the failure.
 //!
-//! ```text
-//!   node ── send ──► [gate] queue of 2 messages ── [gate] ──► transport ══► leader
-//!                      ▲ waits when the leader doesn't read
-//! ```
+//! Between the node and the transport is a queue of two messages. If the leader stops reading, the
+//! queue fills up and the node waits.
 //!
 //! The time that a command waits in the queue is added to its age and subtracted from its timeout.
 
@@ -196,7 +194,8 @@ async fn run_stream(
     }
 }
 
-/// Decodes the leader's reply to a command, as written by [`crate::peer::server::forwarded`].
+/// Decodes the leader's reply to a command, as written by [`crate::peer::server::forwarded`]. The
+/// outer `Err` means that the message is malformed, and the inner `Err` that the command failed.
 fn result_from_pb(reply: pb::ForwardedReply) -> Result<Result<Reply, ProposeError>, String> {
     use pb::forwarded_reply::Outcome as Case;
     Ok(Err(match reply.outcome.ok_or("a forwarded reply without an outcome")? {
@@ -207,6 +206,8 @@ fn result_from_pb(reply: pb::ForwardedReply) -> Result<Result<Reply, ProposeErro
         }
         Case::NotProposed(_) => ProposeError::NotProposed { retry_after: Duration::ZERO },
         Case::Unknown(_) => ProposeError::Unknown { why: "the leader changed" },
+        // A full disk and an oversized command have no cases of their own. They arrive as
+        // "overloaded" and "rejected", with an extra field set.
         Case::OverloadedRetryAfterMs(_) if reply.disk_full_node != 0 => {
             ProposeError::DiskFull { node: reply.disk_full_node }
         }

@@ -66,6 +66,7 @@ pub(crate) fn snapshot_name(snapshot: &Snapshot, node: NodeId) -> String {
 
 /// Parses the log index from a file name that begins with a [`snapshot_name`].
 pub(crate) fn parse_snapshot_index(name: &str) -> Option<u64> {
+    // The name has the form `base-TERM-LEADER-INDEX-…`.
     name.split('-').nth(3)?.parse().ok()
 }
 

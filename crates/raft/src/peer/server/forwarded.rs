@@ -97,6 +97,8 @@ impl ReplySink for ReplyBuffer {
 
 fn result_to_pb(tag: u64, result: Result<Reply, ProposeError>) -> pb::ForwardedReply {
     use pb::forwarded_reply::Outcome as Case;
+    // A full disk and an oversized command have no cases of their own. They are sent as
+    // "overloaded" and "rejected", with one of these two fields set.
     let mut disk_full_node = 0;
     let mut command_bytes_max = 0;
     let outcome = match result {

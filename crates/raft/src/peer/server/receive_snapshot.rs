@@ -1,11 +1,12 @@
 //! Receives a base file from a peer.
 //!
-//! ```text
-//!  begin ──► <incoming>/<file id>.part, its length is the resume offset
-//!  chunk ──► appended                          crash: the part file stays, the transfer resumes
-//!  end   ──► synced, verified by the state     crash: the same; verified again
-//!        ──► handed to openraft, installed     crash: storage finishes or undoes it at open
-//! ```
+//! The sender's `Begin` message opens the file `<incoming>/<file id>.part`. Its length is the
+//! offset at which the transfer resumes. Each chunk is appended to the file. After the `End`
+//! message, the file is fsynced and verified, and then passed to openraft to be installed.
+//!
+//! After a crash before the installation, the file remains: the transfer resumes, and the file is
+//! verified again. After a crash during the installation, the storage layer finishes or undoes the
+//! installation when it is next opened.
 //!
 //! A `.part` file that fails verification is removed, and the next transfer starts over. So if a
 //! power failure corrupts the file, that only costs time. The file is also removed if the disk has
