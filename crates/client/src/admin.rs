@@ -256,6 +256,7 @@ impl Admin {
     ) -> Result<Checkpoint, Error> {
         let request = pb::CheckpointRequest { base };
         let write_response = self.call(RetryPolicy::Never, deadline, request).await?;
+        // In the response, 0 means that no base file was written.
         let base_index = (write_response.base_index != 0).then_some(write_response.base_index);
         Ok(Checkpoint { index: write_response.checkpoint_index, base_index })
     }

@@ -179,6 +179,8 @@ impl Client {
         let mut retry_state = RetryState::new(self.config(), policy, attempt_timeout, deadline.0);
         let started_at = Instant::now();
         let mut now = started_at;
+        // The leader's address, if the next attempt should go there. With `None`, the router
+        // chooses the node.
         let mut redirect = self.router.initial_endpoint(target);
 
         loop {

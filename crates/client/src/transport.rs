@@ -1,9 +1,7 @@
 //! Sends operations to the nodes, with retries and failover.
 //!
-//! ```text
-//! call ─▶ retry ─▶ router ─▶ node ─▶ pipe ═══ one stream ═══▶ node's server
-//!       deadline  failover  unary  tags, queue
-//! ```
+//! A call runs in a retry loop until its deadline. For each attempt, the router chooses a node, and
+//! the connection to that node sends the request.
 //!
 //! * [`pipe`] multiplexes operations on one gRPC stream, called the pipe.
 //! * [`node`] connects to one endpoint, with a pipe or with unary calls.

@@ -116,6 +116,7 @@ struct SharedViewState {
 }
 
 impl SharedViewState {
+    /// Installs a rebuilt index. `None` means that the current index stays in use.
     fn replace_index(&self, marks: Option<RevocationIndex>) {
         if let Some(marks) = marks {
             self.revocation_index.store(Arc::new(marks));

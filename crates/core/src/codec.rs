@@ -279,6 +279,8 @@ pub(crate) fn encode_plain<T: Plain, L: Plain + Serialize + Default + PartialEq>
 ) -> Vec<u8> {
     let encoded_additions =
         if *added_fields == L::default() { Vec::new() } else { encode(added_fields) };
+    // The first byte of the encoded additions is the form that they need. A row with additions
+    // needs at least form 2.
     let form = match encoded_additions.first() {
         _ if is_compact => COMPACT_FORM,
         None => Form::First as u8,

@@ -66,8 +66,10 @@ impl Context<'_> {
     /// Writes a row. `old` is its current value, which the caller has already read.
     pub(crate) fn put(&mut self, key: Vec<u8>, old: Option<&Bytes>, value: Vec<u8>) {
         self.debug_assert_old_value(&key, old);
+        // Charge the write to the command's work budget.
         self.tables.spend(Work::rows(1) + Work::written(key.len() + value.len()));
 
+        // The digest is the sum of the hashes of all rows, so replace this row's share of the sum.
         if let Some(old) = old {
             *self.rows_digest = self.rows_digest.wrapping_sub(row_digest(&key, old));
         }

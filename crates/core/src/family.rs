@@ -47,6 +47,8 @@ pub(crate) struct LoadedFamily {
 }
 
 impl LoadedFamily {
+    /// Returns the family's state. Its expiry is checked at `at`, the time of the request's first
+    /// attempt. The end of its retention is checked at `now`.
     pub(crate) fn liveness(&self, now: UnixMs, at: UnixMs) -> Liveness {
         liveness(self.row.expires_at, self.row.idle_expires_at, self.revoked.as_ref(), now, at)
     }
@@ -69,6 +71,7 @@ pub(crate) fn read(tenant: &Tenant, family: FamilyId, bytes: &Bytes) -> RowsResu
     let mut row = Box::new(FamilyRow::decode(bytes)?);
     row.assert_invariants();
 
+    // `dead` is the revocation that is stored in the row itself, if there is one.
     if row.dead.is_none()
         && !tenant.active_predicates.is_empty()
         && let Some(revocation) =

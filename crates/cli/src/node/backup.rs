@@ -174,6 +174,8 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
         }
         BackupCommand::Verify { file, under, keys } => {
             let source = BackupSource::open(&file, &under)?;
+            // `under` holds the passphrase options. `open` supplies the passphrase or key with
+            // which the closure tries to decrypt the backup.
             let verified_backup = under
                 .read()?
                 .open(&keys.read()?, |candidate| offline::verify(source.path(), candidate))?;
@@ -225,6 +227,7 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
                 )
                 .and(still_valid_printout(&restore_result.backup, &restore_options.keep))
                 .notes(
+                    // Omit this note if `--keep` names every tenant of the backup.
                     (restore_result.backup.survey.tenants != restore_options.keep).then(|| {
                         restore_report::refused_proofs_note(restore_options.proof_lifetime)
                     }),
@@ -274,11 +277,14 @@ impl BackupDestination {
         match self {
             Self::File(download) => download.write(bytes).map(|()| download.bytes()),
             Self::Pipe(pipe) => pipe.write(bytes).map(|()| pipe.bytes()),
+            // Not reached: the code above has replaced `PendingPipe` with `Pipe`.
             Self::PendingPipe(_) => Ok(0),
         }
     }
 }
 
+/// Downloads a new backup from a node to `destination`, and returns the report to print. The backup
+/// is also verified, unless the node has encrypted it with a key that is not available here.
 async fn create(
     connection: &Connection,
     destination: &Path,
@@ -292,6 +298,7 @@ async fn create(
     let mut target = if destination == Path::new(STDIO_PATH) {
         BackupDestination::PendingPipe(passphrase)
     } else {
+        // If opening the file blocks, `_wait` reports which file the process is waiting for.
         let _wait = Wait::for_file(destination);
         BackupDestination::File(BackupDownload::create(destination, passphrase)?)
     };

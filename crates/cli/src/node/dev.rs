@@ -198,6 +198,7 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
 /// Runs a single node inside this process.
 async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<Exit> {
     let DevSetup { args, format, listen_address, secret, flags } = setup;
+    // `_temporary` deletes the temporary directory when this function returns.
     let (data_dir, _temporary) = match &args.data_dir {
         Some(dir) => (dir.clone(), None),
         None => Scratch::new().map(|scratch| (scratch.path().join("data"), Some(scratch)))?,
@@ -347,6 +348,8 @@ fn gateway_clients(secret: &str) -> String {
 
 fn print_getting_started(endpoints: &[String], secret: &str, authorities: Option<&Path>) {
     let endpoint = &endpoints[0];
+    // With several nodes or TLS, the connection flags are long. The examples then save them in a
+    // profile first.
     let needs_profile = endpoints.len() > 1 || authorities.is_some();
     let mut endpoint_flag = if *endpoint == default_endpoint() && !needs_profile {
         String::new()

@@ -234,6 +234,7 @@ fn entry_to_json(entry: &EntryInfo) -> String {
 /// Summarizes a data directory. Also returns `Exit::Ok` if the directory is intact, or
 /// `Exit::Refused` if it is damaged.
 fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Printout, Exit)> {
+    // The directory's stamp records which cluster and node the directory belongs to.
     let identity = inspection.stamp();
     let state = inspection.state()?;
     let RowStats { kinds, all, tenants, digest, damaged } = inspection.count_rows()?;
@@ -242,6 +243,8 @@ fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(
     if let Some((rows, first_error)) = damaged {
         problems.push(format!("{rows} rows are damaged; the first: {first_error}"));
     }
+    // `meta.rows` is the state machine's checksum of all rows. It must equal the checksum that was
+    // just computed from the stored rows.
     if state.as_ref().is_some_and(|state| state.meta.rows != digest) {
         problems.push("the rows don't add up to what the state machine counted".to_owned());
     }

@@ -171,6 +171,7 @@ pub async fn serve(
             tokio::select! {
                 biased;
                 _ = stop_signals.next() => {}
+                // Report readiness until a signal arrives. This future never completes.
                 never = manager.report_readiness(not_ready_reason) => match never {},
             }
             manager.notify_stopping();

@@ -49,6 +49,7 @@ impl Renewer {
     pub(crate) fn register(self: &Arc<Self>, lease: &Arc<LeaseState>) {
         let mut queue = self.queue.lock();
         queue.leases.push(Arc::downgrade(lease));
+        // Start the renewal task, unless it is already running.
         if !std::mem::replace(&mut queue.is_task_running, true) {
             tokio::spawn(Arc::clone(self).run());
         }

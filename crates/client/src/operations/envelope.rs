@@ -1,8 +1,12 @@
 //! The format in which a record's value is sealed, so that the store can't read it.
 //!
-//! A random data key seals the value. That key is wrapped once for each key that must open the
-//! value: the record's own key, or the plain text of an index key. Anyone with one of these keys
-//! can open the value. The cluster has only their digests.
+//! A random data key encrypts the value. The sealed value also contains encrypted copies of the
+//! data key, called wraps: one for each key that must open the value, which is the record's own key
+//! or the plain text of an index key. Anyone with one of these keys can open the value. The cluster
+//! has only their digests.
+//!
+//! Below, `‖` is concatenation, numbers in parentheses are lengths in bytes, and `lock` is the key
+//! that encrypts one wrap.
 //!
 //! ```text
 //! context = u16 len(tenant) ‖ tenant ‖ u16 len(kind) ‖ kind ‖ key digest (16)

@@ -90,6 +90,8 @@ impl Tenant {
         context: RotateContext,
     ) -> Result<NativeRotation, Error> {
         let client = context.validate()?.clone();
+        // `losers` selects what a call gets if a concurrent call has rotated the token first. With
+        // native tokens, it always gets a replay of the other call's successor.
         if context.losers == Losers::Adopt {
             let problem = "adopt is only for opaque tokens, not for native tokens";
             return Err(Error::violation("losers", problem.to_owned()));

@@ -1,10 +1,9 @@
 //! Leases on locks, which the client renews automatically. A holder learns that its lease is lost
 //! before another caller can acquire the lock.
 //!
-//! ```text
-//!  sent ──────────────── ttl × (1 − 2ε) ─────────────▶ own deadline: lost() fires
-//!    └─▶ cluster: granted or renewed ─────────── ttl ───────────────▶ the lock is free
-//! ```
+//! A lease has two deadlines. The holder must stop acting at its local deadline, which is when
+//! `lost()` returns. The cluster frees the lock at a later deadline, one full TTL after it granted
+//! or renewed the lease.
 //!
 //! The holder measures the TTL on its own monotonic clock, from the moment at which it *sent* the
 //! successful request. It subtracts ε = 2 % for the drift of its own clock, and another ε for the

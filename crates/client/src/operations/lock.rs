@@ -148,6 +148,7 @@ impl Tenant {
             None => validate_id("holder", self.client.new_request_id()?.to_string())?,
         };
 
+        // `wait_deadline` ends the wait in the lock's queue. `deadline` limits the whole call.
         let wait_deadline = Instant::now() + new.wait;
         let deadline = Deadline::from(deadline.into().at() + new.wait);
         loop {
@@ -214,7 +215,7 @@ impl Tenant {
             .await;
 
         // If the outcome is unknown, the request may be in the lock's queue, or may have been
-        // granted. Only in that case must `withdrawal` still withdraw the request when it is
+        // granted. Only in that case must `withdraw_guard` still withdraw the request when it is
         // dropped.
         if !response.as_ref().is_err_and(Error::outcome_unknown) {
             withdraw_guard.pending_acquisition = None;
@@ -306,6 +307,8 @@ impl Tenant {
             .await?;
 
         let read = decoded!(response, Await, r#await::decode_response)?;
+        // A flight is one computation of a shared result. It has landed once the result is
+        // published, is flying while a caller holds the lock, and is grounded otherwise.
         Ok(match read.outcome.map_err(Error::Refused)? {
             Flight::Landed { fence, sealed } => Awaited::Landed { fence, sealed },
             Flight::Flying(held) => Awaited::Flying { holder: held.holder },

@@ -109,6 +109,7 @@ impl OpaqueToken {
         metadata: &answer::IssuedTokenParts,
         position: Position,
     ) -> Result<Issued<Self>, Error> {
+        // `key` carries the MAC of a native token, so it must be absent for an opaque token.
         if metadata.key.is_some() {
             return Err(Error::protocol("an opaque token has a mac"));
         }
@@ -157,9 +158,11 @@ pub(crate) struct OpaqueRotationParts {
     token: OpaqueToken,
     successor: OpaqueToken,
     client: ClientId,
+    /// What this call asked to get if a concurrent call rotates the token first.
     losers: Losers,
 }
 
+// This module only prevents other crates from implementing `Token`. It is unrelated to encryption.
 pub(crate) mod sealed {
     use super::{Mac, Presented};
 
@@ -265,6 +268,8 @@ impl Tenant {
         new: NewFamily,
         first: OpaqueDigest,
     ) -> Result<CreateFamily, Error> {
+        // A repeatable write must use the same family id each time. The id is the last 16 bytes of
+        // the write's stored random values.
         let preset_id = self
             .repeatable_write
             .as_ref()

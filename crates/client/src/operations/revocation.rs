@@ -1,4 +1,5 @@
-//! Revocations by criteria, with their match counts and sweep progress.
+//! Revocations by criteria, with their match counts and sweep progress. A `Cut` holds the criteria
+//! that select what to revoke.
 
 use std::sync::Once;
 
@@ -119,6 +120,8 @@ impl Cut {
             return Err(Error::violation("all_users", problem.to_owned()));
         }
 
+        // Detect two probable mistakes: a criterion that was set to two different values, and a
+        // time that was given in seconds.
         let problem = match self.revoke.matching.created_before {
             _ if self.overwrite_detector.0 => {
                 "has two values for one criterion: revoke once for each"

@@ -205,6 +205,8 @@ impl Tenant {
         // times out or is cancelled.
         let publish_task = tokio::spawn(self.clone().publish(lease, sealed, flight.result_ttl));
         let publish_deadline = deadline.at().max(Instant::now() + PUBLISH_WAIT_MIN);
+        // Fail only if the task finishes in time and returns an error. After a timeout or a panic
+        // of the task, this caller still gets its result.
         if let Ok(Ok(Err(error))) = timeout_at(publish_deadline, publish_task).await {
             return Err(error.into());
         }
@@ -236,6 +238,7 @@ impl Tenant {
         fence: Fence,
         sealed: &[u8],
     ) -> Result<Landed, Error> {
+        // The range `..` accepts a result of any length.
         let result = flight.sealer(self.id(), fence).open_versioned(VERSION, .., sealed)?;
         Ok(Landed { result, fence, shared: true })
     }

@@ -1,10 +1,9 @@
 //! Streams a tenant's revocations. Events are never lost, duplicated or reordered, even when the
 //! watcher fails over to another node.
 //!
-//! ```text
-//!  snapshot ─▶ watch from its cursor ─▶ events …, echoes … ─▶ (broken, silent) ─▶ another node,
-//!                   ▲──────────────────────── from the last cursor received ─────────────────┘
-//! ```
+//! A watcher usually downloads a snapshot first, and then streams the events that follow it. Each
+//! event advances the watcher's cursor, which the API calls its *place*. If the stream breaks or
+//! times out, the watcher connects to another node, and resumes from that cursor.
 //!
 //! While the stream is open, the watcher sends heartbeats. The protocol calls a heartbeat request a
 //! *probe*, and its response an *echo*. An echo proves that the node has applied everything that
@@ -193,6 +192,8 @@ impl Watcher {
     pub async fn try_next(&mut self) -> Result<Notice, Error> {
         loop {
             let notice = self.receive().await?;
+            // Suppress `Fresh` while events are missing, because it would claim that the watcher is
+            // up to date.
             if !(self.is_incomplete && matches!(notice, Notice::Fresh { .. })) {
                 return Ok(notice);
             }

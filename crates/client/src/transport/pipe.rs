@@ -1,9 +1,9 @@
 //! Sends many operations on one stream and receives their responses in any order.
 //!
-//! ```text
-//! call ── submit ─▶ queue ── outbox: batches the queued requests ──▶ stream
-//!      ◀─ oneshot ─ slots ◀─ inbox: matches responses by their tag ── stream
-//! ```
+//! A call gives its request a unique number, the *tag*, and puts the request into a queue. It also
+//! registers a *slot* under that tag, which holds the channel for the response. The *outbox* sends
+//! the queued requests in batches. The *inbox* receives the responses, and uses their tags to find
+//! the slots of the waiting calls.
 //!
 //! Batching needs no timer. The stream polls the outbox whenever it can send a message, and the
 //! outbox puts all queued operations into that message. When an operation wakes an idle outbox, the
@@ -276,6 +276,7 @@ impl State {
         let mut bytes = 0;
         while operations.len() < limits::BATCH_COMMANDS_MAX && bytes < limits::BATCH_BYTES_MAX {
             let Some(mut outgoing) = self.queue.pop_front() else { break };
+            // A request without a slot belongs to a cancelled call.
             let Some(slot) = self.slots.get_mut(&outgoing.tag) else { continue };
             let Some(deadline_ms) = outgoing.attempt.prepare_request(&mut outgoing.request, now)
             else {

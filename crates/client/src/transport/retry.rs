@@ -155,6 +155,8 @@ impl<'a> RetryState<'a> {
         self.timeouts += u32::from(timed_out || now >= self.attempt_deadline);
 
         let message = error.to_string();
+        // `Full` means that this client has too many operations in flight, so it is no reason to
+        // switch nodes.
         let fail_over = !matches!(error, CallError::Full { .. });
         let next_action = match error {
             CallError::NotSent(_) => self.schedule_retry(None, message, now),
@@ -197,6 +199,8 @@ impl<'a> RetryState<'a> {
         let is_rate_limited = failure.reason == reason::RATE_LIMITED;
         if is_transient || is_overloaded || (is_rate_limited && self.outcome_unknown) {
             let leader = failure.metadata.remove(LEADER).filter(|_| is_transient);
+            // This flag applies only if the redirect is followed. A node that merely isn't the
+            // leader can still serve other operations.
             let fail_over = failure.reason != reason::NOT_LEADER;
 
             let message = failure.message.into_owned();
@@ -235,6 +239,7 @@ impl<'a> RetryState<'a> {
             return None;
         }
 
+        // Follow the first redirect at once, and later redirects after the normal backoff.
         let delay = match next {
             _ if self.redirects == 0 => Duration::ZERO,
             RetryAction::RetryAfter(delay) => *delay,

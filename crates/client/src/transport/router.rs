@@ -387,6 +387,8 @@ async fn run_discovery(router: Weak<Router>) {
     let mut refresh_at = Instant::now();
     while let Some(router) = router.upgrade() {
         let Config { prefer_leader, reach, .. } = router.config;
+        // With `prefer_leader`, refresh in every round to follow the leader. Otherwise, refresh at
+        // growing intervals, and only if the client may connect to discovered members.
         if prefer_leader || reach == Reach::Members && refresh_at <= Instant::now() {
             router.refresh_members().await;
             refresh_at = Instant::now() + refresh_interval;

@@ -115,6 +115,8 @@ impl RevocationIndex {
         let horizon_unix_ms = self.horizon_unix_ms.load(Ordering::Acquire);
         match (claims.issued_at, claims.position) {
             _ if horizon_unix_ms == NO_HORIZON => false,
+            // A position claim is meaningful only if the token was issued after this cluster was
+            // formed.
             (Some(issued_at), Some(_)) => {
                 issued_at.0 >= horizon_unix_ms.max(self.formed_unix_ms.load(Ordering::Acquire))
             }
@@ -394,6 +396,8 @@ impl RevocationFacts for RevocationIndex {
             .flatten())
     }
 
+    /// Returns `Unknown`, because the view stores only revocations, and can't look up the login
+    /// that a token belongs to.
     fn lineage(&self, _: &Claims<'_>) -> Result<Lineage, Infallible> {
         Ok(Lineage::Unknown)
     }

@@ -1,9 +1,9 @@
 //! A hash table that one task writes while any number of others read. Readers never wait.
 //!
-//! ```text
-//!   tags   one byte of the hash per slot, eight per `u64`; small enough for the CPU cache
-//!   rows   one key and value per slot; each takes half a cache line, and is written only once
-//! ```
+//! The table consists of two arrays with one element per slot:
+//!
+//! - `tags` holds one byte of each key's hash. It is small enough for the CPU cache.
+//! - `rows` holds the keys and values. A row takes half a cache line, and is written only once.
 //!
 //! Looking up an absent key causes no CPU cache miss, and looking up a present key causes one. An
 //! update writes a new row later in the probe sequence, and then marks the old row as replaced. So
@@ -34,6 +34,7 @@ pub(super) struct Row {
     /// The key's hash, of which only the top 72 bits are stored.
     pub key: u128,
     pub position: Position,
+    /// The time of the revocation.
     pub at: UnixMs,
     /// When the entry expires. The stored value is rounded up to a second.
     pub expires_at: UnixMs,
@@ -161,6 +162,7 @@ impl Table {
                 .enumerate()
                 .map(move |(offset, tag)| (group * GROUP_SIZE + offset, tag))
         });
+        // Skip the slots whose tag is `FREE` (0) or `REPLACED` (1).
         let rows = slots.filter(|(_, tag)| *tag > REPLACED);
         rows.filter_map(|(slot, _)| self.rows[slot].0.get()).map(PackedRow::unpack)
     }

@@ -2,10 +2,9 @@
 //! stores both, it can detect the loss of a log's newest lines, or of a whole log together with its
 //! node.
 //!
-//! ```text
-//!  line ─ SHA-256 ─▶ digest ─ HMAC-SHA256 with the chain's key, 16 bytes ─▶ MAC at its end
-//!  [AUDIT] 0 0 chain        the chain: its node, its key, and its last line that the cluster knows
-//! ```
+//! Each audit line ends with a MAC: the first 16 bytes of an HMAC-SHA256 over the line's SHA-256
+//! hash. The cluster has one row per log, under the key `[AUDIT] 0 0 chain`. The row holds the
+//! node's id, the HMAC key, and the number and MAC of the last line that the node has reported.
 //!
 //! Each line contains the MAC of the previous line. Without the key, it is impossible to change or
 //! insert a line.

@@ -67,6 +67,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
     let version = stored_identity.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(command.version), version)?;
 
+    // A command without an identity deletes the stored identity.
     match (&command.identity, stored_identity) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => ctx.remove(&key)?,
@@ -85,6 +86,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
 /// Removes from every identity the roles that it has in the tenant `id`.
 pub(crate) fn withdraw_grants_in(ctx: &mut Context<'_>, id: &TenantId) -> Result<(), TablesError> {
     for (name, KeptIdentity { mut identity, version }) in identities(ctx.tables)? {
+        // Remove the tenant's grants, and rewrite the identity only if it had any.
         if identity.grants.extract_if(.., |grant| grant.tenant.as_ref() == Some(id)).count() > 0 {
             ctx.write(keys::identity(&name), &KeptIdentity { identity, version: version + 1 })?;
             increment_change_count(ctx)?;

@@ -73,6 +73,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
     let stored_version = stored_client.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(*version), stored_version)?;
 
+    // A command without a client deletes the stored client.
     match (client, &stored_client) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => {

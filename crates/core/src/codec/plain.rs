@@ -49,6 +49,7 @@ struct DeltaBase {
 /// A buffer for encoding a value in the plain layout.
 pub(crate) struct Writer {
     pub(crate) bytes: Vec<u8>,
+    /// The base for the next deltas in the compact encoding, or `None` in the fixed-width encoding.
     compact: Option<DeltaBase>,
 }
 
@@ -69,6 +70,7 @@ impl Writer {
 /// A cursor for decoding a value in the plain layout.
 pub(crate) struct Reader<'a> {
     pub(crate) rest: &'a [u8],
+    /// The base for the next deltas in the compact encoding, or `None` in the fixed-width encoding.
     compact: Option<DeltaBase>,
 }
 

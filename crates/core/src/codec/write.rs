@@ -289,6 +289,8 @@ impl<O: Output> Fields<'_, O> {
         // releases have added. All other fields stay in place.
         let added_field = self.added_fields.iter().find(|(field, _)| *field == name);
         if added_field.is_none() && !writer.has_field_counts {
+            // If this field is an optional structure that has an added field, and is `None` (a
+            // single zero byte), the trailer still gets a zero byte as a placeholder.
             let has_later_field =
                 !self.added_fields.is_empty() && old::contains_later_field(self.struct_name, name);
             if has_later_field && writer.bytes.zeros_since(start) == Some(1) {

@@ -130,6 +130,7 @@ pub(crate) fn without_recent_jump(
         return without_doubted_jump(tables, now);
     }
 
+    // Moving `now` back extends the doubt period by `LATE_CORRECTION_WINDOW`.
     let jump =
         Jump::last(tables)?.filter(|jump| jump.is_doubted(now.minus(LATE_CORRECTION_WINDOW)));
     Ok(jump.map(|jump| jump.time_without_jump(now)))

@@ -34,6 +34,7 @@ use crate::tenant::TenantRows;
 /// The families that may count towards a cap, oldest first. Some of them may have ended.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Roster {
+    /// The creation position and the id of each family.
     members: Vec<(Position, FamilyId)>,
     /// Whether `members` grew too long and was cleared. The next time that a family is created with
     /// a cap, the list is rebuilt from the family index.
@@ -100,6 +101,8 @@ pub(crate) fn plan_evictions(
         let stored_roster: Option<Roster> =
             old_row_bytes.as_ref().map(|row| decode_row(row)).transpose()?;
 
+        // Use the stored roster if there is a valid one. Otherwise build a roster, but only if the
+        // new family has a cap of this scope.
         let roster = match (stored_roster.filter(|roster| !roster.given_up), cap) {
             (Some(roster), _) => roster,
             (None, None) => continue,
@@ -154,6 +157,8 @@ fn member_state(
     family: FamilyId,
 ) -> RowsResult<CappedFamilyState> {
     let state = member_state_at(rows, creation_position, family)?;
+    // A family that seems to have ended may only have expired because of a recent clock jump. Check
+    // it again at the time that the clock would show without the jump.
     if let CappedFamilyState::Ended = state
         && let Some(time_without_jump) = clock::without_doubted_jump(rows.tables, rows.now)?
         && let CappedFamilyState::Active(_) = member_state_at(
@@ -213,6 +218,7 @@ fn enforce_cap(
     let mut write_cost = Work::written(already_planned.map(|(_, loaded)| loaded.bytes.len()).sum());
 
     for entry in std::mem::take(&mut loaded_roster.roster.members).into_iter().rev() {
+        // Each entry is a family's creation position and its id.
         match member_state(rows, entry.0, entry.1)? {
             // Keep at most `max - 1` existing families, because the new family counts towards the
             // cap, too.

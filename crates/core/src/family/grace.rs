@@ -5,12 +5,13 @@
 //! spent token is accepted for at most twice the grace in uninterrupted time. A grace that has
 //! already expired is never restarted.
 //!
-//! ```text
-//!   rotation ──10 s──┤ outage ├──25 s──┤ suspension ├──25 s──┤ theft       (a grace of 30 s)
-//! ```
+//! For example, take a grace of 30 s. An outage begins 10 s after the rotation, and a suspension
+//! begins 25 s after that outage ends. When the suspension is lifted, 35 s of the possible 60 s
+//! have been used, so the spent token is accepted for another 25 s.
 //!
-//! This applies only to the head's direct predecessor, and only while the head is unused. Family
-//! rows don't store interruptions, and the rotation of a head never reads them.
+//! This applies only to the direct predecessor of the family's newest token (the head), and only
+//! while the head is unused. Family rows don't store interruptions, and the rotation of a head
+//! never reads them.
 
 use super::FamilyRow;
 use crate::command::Suspendable;
@@ -69,6 +70,7 @@ pub(super) fn erase_old_seal(
     family: FamilyId,
     row: &mut FamilyRow,
 ) -> RowsResult<bool> {
+    // Check the normal expiry first, because computing the effective start reads further rows.
     let has_expired = row.head.seal.is_some()
         && rows.now >= row.seal_ends_at(row.head.made_at)
         && rows.now >= row.seal_ends_at(effective_start(rows, family, row)?);
@@ -122,6 +124,8 @@ fn start_after(
 ) -> UnixMs {
     interruptions.sort_by_key(|period| period.from);
     let mut start = rotated_at;
+    // `serving_since` is the start of the current uninterrupted period, and `served_ms` is the
+    // total length of the earlier ones.
     let mut serving_since = rotated_at;
     let mut served_ms: u64 = 0;
 

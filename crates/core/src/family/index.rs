@@ -58,6 +58,8 @@ pub(crate) fn most_selective(
 /// Adds a new family to its indexes.
 pub(crate) fn insert(ctx: &mut Context<'_>, id: &TenantId, family: FamilyId, row: &FamilyRow) {
     for index in index_prefixes(id, row) {
+        // The key holds all of an entry's information. `[FORMAT]` is the encoding of an empty
+        // value.
         ctx.put(keys::index_entry(index, row.created, family), None, vec![FORMAT]);
     }
 }
@@ -74,6 +76,8 @@ pub(crate) fn remove(
     }
 
     exchange::remove(ctx, id, family, row)?;
+    // If the family was retired, also remove its entry in the index by subject. The last two
+    // arguments are the old and the new digests under which the row is listed.
     subject_index::update(ctx, &keys::family(id, family), subject_digest(row).as_slice(), &[])
 }
 

@@ -144,6 +144,8 @@ pub(crate) fn start_chain(
     row: &FamilyRow,
 ) -> RowsResult<()> {
     insert_digest(ctx, id, family, row.created, row.head.generation, row.head.digest)?;
+    // This empty row exists only so that the sweep visits it, and then removes the family's
+    // digests.
     let chain = keys::chain(id, family, row.created);
     expiry::schedule_new(ctx, &chain, None, row.ends_at().plus(limits::RETENTION))?;
     ctx.put(chain, None, vec![FORMAT]);
@@ -162,6 +164,8 @@ pub(crate) fn record_rotation(
     let creation_position = row.created;
     let head = row.head.clone();
     let chain = row.opaque.as_mut().expect("the family must use opaque tokens");
+    // The rotation ages all aliases by one generation: the old head's aliases are now spent, and
+    // the previously spent aliases are obsolete.
     let obsolete_aliases = std::mem::replace(&mut chain.spent_aliases, chain.aliases);
     chain.aliases = 0;
     let generation_to_remove = head.generation.0.checked_sub(u64::from(chain.ancestors_max) + 1);

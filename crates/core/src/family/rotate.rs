@@ -160,6 +160,7 @@ pub(crate) fn apply_table(
         return RotationDecision::Refused(Refusal::NameReused);
     }
 
+    // The ring is the family's list of recently spent tokens, newest first.
     let ring_entry = match location {
         ChainLocation::Ring(index) => Some((index, &row.ring[index])),
         // Row 6 of the rotation table: the token is the family's newest. Rotate it, unless the
@@ -204,6 +205,8 @@ pub(crate) fn apply_table(
             && !is_successor_settled
             && (row.grace.is_until_used()
                 || !inputs.grace_start.passed(row.grace.time(), presented_at));
+        // `Fault`s are deliberate bugs that tests plant to verify their checks. Without one, the
+        // grace begins at the presented token's own rotation.
         let grace_began =
             if Fault::SlidingGrace.is_planted() { row.head.made_at } else { spent.rotated_at };
         let within_grace =
@@ -262,6 +265,9 @@ fn decide_for_sibling(
     let origin_match = inputs.origin_match(rotation_request);
 
     if let (Losers::Adopt, Some(chain)) = (rotation_request.command.losers, &row.opaque) {
+        // If the request's successor is already in the newest generation, this request is a retry.
+        // A new successor is adopted, unless the generation has too many aliases. In that case,
+        // fall back to a replay.
         match &inputs.existing_successor {
             Some(alias) if alias.is_head_of(inputs.token.family, row) => {
                 return Some(RotationDecision::Adopted {
@@ -346,6 +352,8 @@ fn check_rate_limit(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<Uni
         return Ok(arrival);
     };
 
+    // Each rotation moves `arrival` one interval ahead. A rotation is allowed as long as `arrival`
+    // is at most `burst_tolerance` in the future.
     let burst_tolerance =
         DurationMs(interval * u64::from(settings.rotation_burst.saturating_sub(1)));
     let delay = arrival.since(now.plus(burst_tolerance));
@@ -410,6 +418,7 @@ fn decide_at(
         rotation_request.request.id,
     )?;
 
+    // Outages and suspensions can restart the grace only for the newest token's direct predecessor.
     let newest_token = &loaded.row.head;
     let grace_start = if newest_token.generation.0.checked_sub(1) == Some(token.generation.0) {
         grace::effective_start(rows, token.family, &loaded.row)?
@@ -581,6 +590,7 @@ fn advance_head(
         confirmed_at: None,
         seal: Some(rotation_request.command.seal.clone()),
     };
+    // Switch the row to the compact encoding once all members can read it.
     row.is_brief = ctx.level >= Level::OF_BRIEF_FAMILIES;
     row.idle_expires_at = now.plus(row.idle).min(row.expires_at);
     if rotation_request.command.origin.ip.is_some() {

@@ -76,6 +76,7 @@ pub(crate) struct FamilyRow {
     /// it.
     pub(crate) authenticated_at: Option<Position>,
     pub(crate) expires_at: UnixMs,
+    /// The idle lifetime, which each rotation restarts.
     pub(crate) idle: DurationMs,
     pub(crate) grace: Grace,
     pub(crate) attributes: Vec<(Arc<str>, Arc<str>)>,
@@ -298,6 +299,7 @@ impl FamilyRow {
             return ChainLocation::Foreign;
         };
 
+        // A token that is 0 generations behind is the head. One generation behind is `ring[0]`.
         let Some(ring_offset) = generations_behind.checked_sub(1) else {
             let is_authentic = is_verified || token.digest == self.head.digest;
             return if is_authentic { ChainLocation::Head } else { ChainLocation::Foreign };

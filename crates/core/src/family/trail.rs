@@ -57,6 +57,8 @@ impl TrailPage {
     /// the newest rotation in the page.
     fn rotation(&self, offset: usize) -> Option<([u8; 4], UnixMs)> {
         let entries_newest_first = self.marks.as_chunks::<TRAIL_ENTRY_BYTES>().0.iter().rev();
+        // An entry is four bytes of hash, followed by the interval to the next rotation.
+        // Subtracting the intervals one by one gives the time of each rotation.
         let mut rotations =
             entries_newest_first.scan(self.followed_at, |at, &[a, b, c, d, interval @ ..]| {
                 *at = at.minus(DurationMs(u32::from_le_bytes(interval).into()));

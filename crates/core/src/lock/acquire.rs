@@ -90,6 +90,8 @@ fn reply_to_retry(
     lock: &mut LoadedLock<'_>,
     reply: Reply,
 ) -> RowsResult<Option<Reply>> {
+    // `asked` is the position of the request's latest attempt. Update it, so that a `Withdraw` of
+    // an earlier attempt has no effect.
     match &reply.outcome {
         Ok(Done::Granted(granted)) => match &mut lock.row.held {
             Some(held) if held.fence == granted.fence => {
@@ -127,6 +129,7 @@ fn grant_or_queue(
     let waiter =
         Waiter { holder, ttl, request: request_name.id, asked: request_position, deadline };
 
+    // Grant a free lock at once. `false` means that the caller has not waited in the queue.
     let Some(current_lease) = &lock.row.held else { return lock.grant(ctx, waiter, false) };
     if remaining_wait.0 == 0 {
         let refusal = current_lease.refusal(ctx.lease_now);

@@ -33,6 +33,7 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     let mut visited_count = 0;
     let mut reclaimed_count = 0;
     for (entry, value) in &due_entries {
+        // Stop once the command has used up its work budget.
         if ctx.tables.is_spent() {
             has_more = true;
             break;
@@ -81,6 +82,8 @@ fn visit_lock(
     let now = ctx.lease_now;
     let has_expired = match &mut lock.row.held {
         Some(held) if held.expires > now => {
+            // The lease was renewed, and renewals don't update the lease index. `visit` is the due
+            // time of the lock's index entry: move it to the new expiry.
             assert_eq!(held.visit, due_at, "the lock disagrees with the lease index");
             held.visit = held.expires;
             let lease_expiry = held.expires;

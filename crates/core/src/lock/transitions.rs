@@ -89,6 +89,7 @@ impl<'a> LoadedLock<'a> {
         let Waiter { holder, ttl, request, asked, .. } = waiter;
         let mut fence = Fence::from(ctx.position);
         let expires = ctx.lease_now.plus(ttl);
+        // A deliberate bug for tests: clearing the low bits gives nearby grants the same fence.
         if Fault::RepeatedFence.is_planted() {
             fence.0 &= !0 << (Position::PLACE_BITS + 4);
         }
@@ -150,6 +151,7 @@ impl<'a> LoadedLock<'a> {
 
     /// Sends a reply to the waiter whose row has this key.
     pub(super) fn send_reply(&self, ctx: &mut Context<'_>, key: &[u8], reply: Reply) {
+        // `place` is the position at which the waiter joined the queue, which identifies it.
         if let Some((_, _, Some(place))) = keys::parse_lock(key) {
             ctx.replies.lease(LeaseNotice::Settled { place, reply });
         }

@@ -51,6 +51,8 @@ pub fn flight(
         return Ok(Flight::Landed { fence, sealed });
     }
 
+    // There is no result yet. `Flying` means that a caller holds the lock, and `Grounded` means
+    // that the lock is free.
     Ok(current_lease.map_or(Flight::Grounded, Flight::Flying))
 }
 
@@ -80,6 +82,8 @@ pub fn acquire_result(
     let current_lease = row.and_then(|row| row.held);
     let cached_reply = request::stored_reply(tables, tenant, acquire_request_id)?;
 
+    // The request has left the queue. It has succeeded only if it was granted the lock and still
+    // holds it.
     let outcome = match (cached_reply, current_lease) {
         (Some(reply @ Reply { outcome: Ok(Done::Granted(granted)), .. }), held) => {
             if held.is_some_and(|held| held.fence == granted.fence) {

@@ -344,6 +344,8 @@ fn mark_restored(
     plan: &Plan,
 ) -> Result<(), TablesError> {
     let keeps_logins = plan.keep.contains(id);
+    // The tenant's single-use record kinds. `None` means all kinds, so a tenant without an entry
+    // gets the empty set.
     let one_time = backup_summary.one_time_kinds.get(id).cloned().unwrap_or(Some(BTreeSet::new()));
     let new_restore = Restored {
         position: ctx.position,

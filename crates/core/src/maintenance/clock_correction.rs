@@ -96,6 +96,8 @@ impl ClockCorrection {
                     return self.correct_record(ctx, key, bytes);
                 }
 
+                // The row's handler clears this flag if the row's entry in the expiry index must
+                // keep its time.
                 let mut moves_expiry_entry = true;
                 if let Some(row) =
                     dispatch::correct(self, ctx.tables, key, bytes, &mut moves_expiry_entry)?
@@ -410,6 +412,8 @@ impl ClockCorrection {
         let mut renewal = row.last_renewal();
         self.shift_optional(renewal.as_mut());
 
+        // With an idle lifetime, the caller's limit is stored in `last`, and `expires_at` is
+        // recomputed below. Without one, `expires_at` itself is the limit.
         let end = if row.idle.is_some() { &mut row.last } else { &mut row.expires_at };
         if let Some(end) = end
             && self.is_new(row.end_set.unwrap_or(row.rooted))

@@ -1,8 +1,7 @@
 //! Personal data: finds, returns and erases everything about a subject.
 //!
-//! ```text
-//!  cursor ─▶ each source in order ─▶ rows that are about the subject ─▶ returned, or erased
-//! ```
+//! Exports and erasures both search a list of key ranges and indexes for the subject's rows. A
+//! cursor records where the search continues in the next request.
 //!
 //! An erasure begins with a cutoff, which revokes all logins of the subject. The rows that are
 //! older than the cutoff are then erased in steps. Records are removed. The rows of families and
@@ -164,6 +163,7 @@ fn restate_suspension(
     tenant: &Tenant,
     subject: &SubjectId,
 ) -> Result<(), TablesError> {
+    // `suspensions` is a bit mask of the kinds of suspension that the tenant uses.
     if tenant.suspensions & suspension::SUBJECT == 0 {
         return Ok(());
     }

@@ -69,6 +69,7 @@ pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateT
     };
 
     command.settings.check()?;
+    // `next` is the deletion's cursor, so the old tenant may still have rows.
     if tombstone.next.is_some() {
         let problem = "is still being deleted: repeat the deletion, which waits for its end";
         return Err(Refusal::invalid("tenant", problem).into());
@@ -113,6 +114,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
 
 fn begin_deletion(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
     let id = &tenant.id;
+    // Empty criteria match everything in the tenant.
     revocation::revoke_exact(ctx, tenant, Criteria::default())?;
     feed::record(ctx)?;
     identity::withdraw_grants_in(ctx, id)?;
@@ -155,6 +157,8 @@ fn remove_next_batch(
     let retained_keys = [tombstone_key.clone(), keys::feed(id, tombstone.position)];
 
     let mut step = StepResult::default();
+    // Always read one page, so that the deletion makes progress. Then continue until the row limit
+    // is reached or the command's work budget is used up.
     while let Some(from) = &tombstone.next
         && (step.visited_count == 0 || step.visited_count < rows_max && !ctx.tables.is_spent())
     {
@@ -181,6 +185,7 @@ fn remove(ctx: &mut Context<'_>, key: &[u8], value: &Bytes) -> RowsResult<()> {
     } else if key[0] == kind::LOCK_WAITER
         && let Some((.., Some(place))) = keys::parse_lock(key)
     {
+        // Refuse the request that is still waiting for this lock.
         let reply = ctx.reply(Err(Refusal::TenantUnknown));
         ctx.replies.lease(LeaseNotice::Settled { place, reply });
     }

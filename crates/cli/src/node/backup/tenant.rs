@@ -152,6 +152,8 @@ impl RecordSelection {
         }
     }
 
+    /// Writes one record to the tenant. With `--dry-run`, only reads the current record to predict
+    /// the outcome.
     async fn restore(
         &self,
         tenant: &Tenant,

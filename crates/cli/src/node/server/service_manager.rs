@@ -75,6 +75,7 @@ impl ServiceManager {
             }
         }
 
+        // The node is ready. The empty `STATUS=` clears the status text.
         self.ready_sent.store(true, Ordering::Relaxed);
         self.notify("READY=1\nSTATUS=");
         pending().await

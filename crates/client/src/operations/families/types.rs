@@ -147,6 +147,8 @@ pub struct RotateContext {
     pub(crate) binding: Binding,
     pub(crate) origin: Origin,
     pub(crate) request: Option<RequestId>,
+    /// What this call gets if a concurrent call rotates the token first: that call's successor
+    /// (`Replay`), or its own successor as a second valid token (`Adopt`).
     pub(crate) losers: Losers,
 }
 

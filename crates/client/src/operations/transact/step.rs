@@ -31,6 +31,7 @@ enum StepKind {
     CreateFamily(Box<NewFamily>),
     CreateOpaqueFamily(Box<NewFamily>, OpaqueToken),
     Rotate(RefreshToken, Box<RotateContext>),
+    /// Contains the presented token, its successor, and the details of the request.
     RotateOpaque(OpaqueToken, OpaqueToken, Box<RotateContext>),
 }
 
@@ -49,6 +50,7 @@ impl std::fmt::Debug for Step {
 
 /// A step together with the secrets that were minted for it.
 pub(super) struct PreparedStep {
+    /// The step's command. The state machine calls the steps of a transaction its parts.
     pub(super) part: Part,
     /// The MAC of the native token that the step presents.
     pub(super) mac: Option<Mac>,

@@ -43,6 +43,8 @@ fn position_from_reply(
     is_local: IsKindCheckedLocally<'_>,
 ) -> Option<Position> {
     let outcome = reply.outcome.as_ref();
+    // Consuming a record invalidates that record. With `revoke_on_replay`, a second attempt also
+    // revokes the family that was created from the record.
     let consume_invalidates = |code: &Consume| {
         let is_replay = matches!(
             outcome,
@@ -62,6 +64,8 @@ fn position_from_reply(
         Operation::CreateFamily(create) => {
             let evicts =
                 matches!(outcome, Ok(Done::FamilyCreated(created)) if !created.evicted.is_empty());
+            // Evicting families to stay within a cap revokes them. Tests can plant a fault that
+            // ignores evictions here.
             evicts && !Fault::UnlistedEnd.is_planted()
                 || create.code.as_deref().is_some_and(consume_invalidates)
         }
@@ -86,6 +90,8 @@ fn position_from_transaction(
         invalidation_position(&part.clone().into(), reply, is_local)
     };
 
+    // `unmet` is the first condition that failed, so `None` selects the `then` branch.
+    // `is_complete` means that all steps of that branch ran.
     let branch = transact.branch(done.unmet.is_none());
     let (executed_position, is_complete) = match &done.ran {
         TransactionRun::Through(replies) => {

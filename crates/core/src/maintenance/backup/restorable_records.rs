@@ -41,7 +41,9 @@ impl BackupSummary {
         // single-use.
         match tenant.restored.filter(|restored| !restored.kept).map(|restored| restored.one_time) {
             Some(Some(kinds)) => kinds.into_iter().for_each(|kind| self.add_one_time(&id, kind)),
+            // The earlier restore treated all kinds as single-use, which is stored as `None`.
             Some(None) => drop(self.one_time_kinds.insert(id.clone(), None)),
+            // No earlier restore has revoked this tenant's logins.
             None => {}
         }
 

@@ -156,6 +156,8 @@ impl Reader<'_> {
         self.read_unless_empty(|reader| reader.digest("guesser"))
     }
 
+    /// Reads the key of a record index entry. Its first byte selects the index: 0 by index key, or
+    /// 1 by expiry.
     pub(crate) fn record_index(&mut self) -> Option<()> {
         match self.byte()? {
             0 => self.digest("index_key")?,
@@ -199,6 +201,8 @@ impl Reader<'_> {
         }
     }
 
+    /// Reads the key of a session index entry. Its first byte selects the index: 1 for a subject's
+    /// sessions, or 2 for a session's clients.
     pub(crate) fn session_index(&mut self) -> Option<()> {
         match self.byte()? {
             1 => self.text("subject").and_then(|()| self.text("session")),
@@ -234,6 +238,8 @@ impl Reader<'_> {
         self.number("created").and_then(|()| self.family())
     }
 
+    /// Reads the key of a row about opaque tokens. Its first byte is 0 for a row that maps a digest
+    /// to its family, 1 for the reverse row, and 2 for the row that schedules their removal.
     pub(crate) fn ancestor(&mut self) -> Option<()> {
         match self.byte()? {
             0 => self.push_text("index", "by_digest")?,

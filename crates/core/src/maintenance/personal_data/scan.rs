@@ -1,8 +1,8 @@
 //! A resumable scan over the rows of a subject.
 //!
-//! ```text
-//!  source ─▶ row ─▶ is it the subject's? ─▶ for a family or session: its records ─▶ the row itself
-//! ```
+//! The scan reads a list of *sources* in order. A source is a key range or an index. The scan
+//! returns only the rows that belong to the subject. If it finds a family or session through an
+//! index, it first returns the records of that family or session, and then the row itself.
 //!
 //! The caller may erase each row before it asks for the next one.
 
@@ -29,6 +29,7 @@ pub(super) struct SubjectScan<'a> {
     subject: &'a SubjectId,
     is_erasure: bool,
     sources: Vec<RowSource>,
+    /// The point at which a later request can resume the scan.
     progress: SubjectCursor,
     /// The unread rows of the key range or index that is being scanned.
     cursor: Option<RowCursor>,
@@ -111,6 +112,7 @@ impl<'a> SubjectScan<'a> {
     }
 
     fn source(&self) -> Option<&RowSource> {
+        // The remainder strips the offset that marks an indexed scan, and leaves the list index.
         self.sources.get(usize::from(self.progress.source % FIRST_INDEXED_SOURCE))
     }
 

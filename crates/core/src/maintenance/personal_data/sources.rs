@@ -46,6 +46,8 @@ const fn is_searched(kind: u8) -> bool {
     index < SEARCH_ORDER.len()
 }
 
+// These two macros check at compile time that `SEARCH_ORDER` has every row kind, except those that
+// the table of row kinds declares as `[nobody]`: without personal data.
 macro_rules! is_covered {
     ([nobody] $name:ident) => {
         true
@@ -139,6 +141,8 @@ fn ranges(id: &TenantId, subject: &SubjectId, kind: u8) -> Vec<KeyRange> {
             rosters.map(|roster| range(keys::family_index(id, roster, &[name]))).into()
         }
         kind::CUTOFF => {
+            // A cutoff's key has a bit mask of the roots that it names. Search under every mask
+            // that includes the subject.
             let masks = (0..revocation::MASK_COUNT).filter(|mask| mask & revocation::SUBJECT != 0);
             let names = [Some(name), None, None, None];
             masks.map(|mask| range(keys::cutoff(id, mask, names))).collect()

@@ -27,6 +27,7 @@ pub(super) fn erase(
     let sources = sources::without_subject_index(id, subject, true, ctx.level);
     let Some((begin, to)) = sources.get(usize::from(source)) else { return Ok((0, None)) };
 
+    // Resume just after the cursor's key, but never before the start of the range.
     let from = after.map(|after| keys::successor(&after)).unwrap_or_default().max(begin.clone());
     let rows_max = (*rows_max).clamp(1, limits::SWEEP_ROWS_MAX) as usize;
     let rows = if from < *to { ctx.tables.scan(&from, to, rows_max)? } else { Vec::new() };
