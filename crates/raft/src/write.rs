@@ -1,6 +1,8 @@
 //! The write path. A command is refused at once, decided by a confirmed read ([`rotations`]), or
 //! queued ([`command_queue`]). From the queue a leader proposes it ([`batcher`]), and a follower
 //! sends it to the leader ([`forwarding`]).
+//!
+//! A *confirmed read* is a linearizable read of this node's state. It needs no log entry.
 
 pub(crate) mod apply_speed;
 pub(crate) mod batcher;
@@ -123,6 +125,7 @@ impl Writes {
 
         let mut pending = PendingCommand::new(Arc::new(command), deadline, tag, sink, None);
         pending.received_at = received;
+        // Count the command's wait on this node from the request's arrival, if that is known.
         pending.age_updated_at = received
             .map_or(pending.age_updated_at, |received| received.min(pending.age_updated_at));
 
@@ -212,6 +215,7 @@ impl Writes {
         self.runtime.spawn(async move {
             let wait_result =
                 timeout_at(pending.deadline, local_checks.wait_until_visible(position)).await;
+            // Deliver `result`, unless the wait has timed out.
             pending.reply(
                 wait_result.or(Err(ProposeError::DeadlineExceeded { sent: true })).and(result),
             );

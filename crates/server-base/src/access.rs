@@ -1,9 +1,8 @@
 //! Checks whether callers may make their requests.
 //!
-//! ```text
-//!  connection, header ─▶ Caller ─▶ its identity (directory.rs, from the replicated state)
-//!                              └─▶ its permission (permissions.rs): for the method and tenant
-//! ```
+//! A `Caller` holds the certificate of the connection and the API key of the request.
+//! `directory.rs` finds the identity for these credentials in the replicated state.
+//! `permissions.rs` decides whether that identity may call the method in the tenant.
 //!
 //! Each call is checked when it arrives, before its message is decoded. If the permission depends
 //! on the tenant, it is checked again once the tenant is known: for each operation of a pipeline
@@ -339,6 +338,8 @@ impl Access {
             check_grants(&identity, permission, path, Some(tenant)).map(|()| identity.name)
         };
 
+        // Don't return a failure of the read barrier yet. An invalid key must first be logged and
+        // throttled.
         let catch_up_result = match self.directory.node() {
             Some(node) => catch_up(node, Instant::now() + CATCH_UP_TIMEOUT).await.map(drop),
             None => Ok(()),

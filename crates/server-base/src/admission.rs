@@ -1,11 +1,12 @@
 //! Admission control: decides whether a caller may perform an action now, for every protocol.
 //!
-//! ```text
-//!  gRPC, JSON ─────┐                  1. permission
-//!  OAuth ──────────┼─▶ Requester ─┐   2. limits of the caller and its tenant
-//!  Shared Signals ─┤              ├─▶ 3. neither draining nor a second cluster ─▶ Permit
-//!  Redis ──────────┘   Action ────┘   4. the audit log can take the action
-//! ```
+//! Each protocol (gRPC, JSON, OAuth, Shared Signals, Redis) describes its caller as a `Requester`,
+//! and the request as an `Action`. It gets a `Permit` if four checks pass:
+//!
+//! 1. The caller has the permission.
+//! 2. The caller and its tenant are within their limits.
+//! 3. The node is neither shutting down (draining) nor part of an accidental second cluster.
+//! 4. The audit log can be written, if the action must be audited.
 //!
 //! The permission is checked first, so an unauthorized caller learns nothing about the node and
 //! doesn't count towards any rate limit. Commands can only be proposed through a [`Permit`], which

@@ -1,11 +1,10 @@
 //! The audit log, which records who did what. It consists of JSON lines in dedicated files. A chain
 //! of MACs makes it possible to detect lines that were changed or removed.
 //!
-//! ```text
-//!  operator_calls ─┐
-//!  refusals ───────┼─▶ line ─▶ writer, a thread ─▶ files: sequence number, MAC, file
-//!  permits ────────┘             └─ once a second: its last line ─▶ cluster
-//! ```
+//! Events come from operators' calls, from refusals by access control, and from admitted actions.
+//! The module `line` formats each event, and the thread in `writer` passes the lines to `files`,
+//! which adds a sequence number and a MAC. Once a second, the node stores the last line's sequence
+//! number and MAC in the cluster, so that a truncated log can be detected.
 //!
 //! The log always records operators' calls, whatever their outcome; calls that fail authentication
 //! or lack a permission; and operations that revoke or suspend logins. Rotations and token checks
@@ -224,6 +223,7 @@ impl Audit {
         }
 
         let mut reported_sequence = 0;
+        // This loop runs forever if the audit log is enabled, and otherwise not at all.
         while let Some(writer) = &self.writer {
             sleep(REPORT_INTERVAL).await;
 

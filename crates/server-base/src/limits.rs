@@ -1,10 +1,8 @@
 //! Limits for each identity and each tenant on this node: operations per second, operations in
 //! flight, and connections.
 //!
-//! ```text
-//!  caller    ─▶ its identity ─▶ its share ─┐
-//!  operation ─▶ its tenant   ─▶ its share ─┴─▶ counted until it is answered, or refused
-//! ```
+//! An operation counts against the limits of both its caller's identity and its tenant, and is in
+//! flight until it has a response. It is refused if it would exceed a limit of either.
 //!
 //! A *share* holds the limits and current usage of one identity or tenant. Each node counts usage
 //! independently, and only for identities and tenants that have limits. Usage above 80 % of a limit
@@ -61,6 +59,7 @@ pub(crate) struct InFlightGuard {
 
 /// The limits and current usage of either all identities or all tenants, by name.
 struct UsageLimiterTable {
+    /// "identity" or "tenant".
     scope: &'static str,
     overrides: HashMap<String, Limit>,
     default_limit: Option<Limit>,
@@ -99,6 +98,7 @@ impl UsageLimiterTable {
         }
 
         let now = Instant::now();
+        // Keep the shares that a caller still references, or that have recent usage.
         evict_if_full(&mut by_name, |share| Arc::strong_count(share) > 1 || share.is_in_use(now));
         let share = Arc::new(Share::new(self.scope, name, limit.clone()));
         by_name.insert(name.to_owned(), Arc::clone(&share));
@@ -115,6 +115,7 @@ impl ActiveLimits {
                 LimitTarget::Identity(name) => (&mut identities, name),
                 LimitTarget::Tenant(name) => (&mut tenants, name),
             };
+            // An entry without a name sets the default. `drop` only discards `insert`'s result.
             match name {
                 Some(name) => drop(shares.overrides.insert(name.clone(), limit.clone())),
                 None => shares.default_limit = Some(limit.clone()),

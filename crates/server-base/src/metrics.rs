@@ -1,10 +1,7 @@
 //! The metrics of a node, and the page that Prometheus scrapes.
 //!
-//! ```text
-//!  results ──▶ operations ─┐
-//!  events  ──▶ tally      ─┼─▶ page ──▶ GET /metrics
-//!  node    ──▶ status     ─┘
-//! ```
+//! The module `operations` counts the results of operations, `tally` counts events by name, and
+//! `status` converts the node's status. `page` formats all of them for `GET /metrics`.
 //!
 //! An operation only increments atomic counters. Values that the node already tracks, such as its
 //! Raft status, are read when the page is requested.

@@ -5,13 +5,15 @@
 //! reports it to openraft. So a build that aborts because too much changed is not an error, and
 //! openraft never receives an `Err`, which it would treat as fatal.
 //!
-//! ```text
-//!  build:   state.build_base() durable ──► trigger().snapshot() ──► purge_log(upto)
-//!  crash:   before: nothing            between: base newer than the log's start, harmless
-//!  install: received file verified, read by the state ──► install_full_snapshot ──► log purged
-//!  crash:   before install: file is garbage, removed at start; during: storage finishes or undoes
-//!           it at open; before the purge: openraft cleans the hole at start
-//! ```
+//! A build makes the base file durable, then reports it to openraft, and then purges the log. A
+//! crash between these steps is harmless: the base file is just newer than the log's start.
+//!
+//! An install verifies and reads the received file, then passes it to `install_full_snapshot`, and
+//! then purges the log. After a crash, the next start recovers as follows:
+//!
+//! - If the install had not begun, the received file is removed.
+//! - If the install was in progress, the storage layer finishes or undoes it.
+//! - If only the purge was missing, openraft purges the log up to the snapshot.
 //!
 //! openraft does nothing else while it installs a snapshot. If that took minutes, the node could
 //! not vote meanwhile. So the state reads the whole file before openraft learns of it.

@@ -88,7 +88,9 @@ const LEVEL_MARKER_TAG: u8 = 2;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct MarkerForm {
     pub(crate) meta: Meta,
+    /// The log id of the last applied entry, as (term, leader's node id, index).
     pub(crate) applied: Option<(u64, u64, u64)>,
+    /// The log id of the entry that set `membership`, in the same form as `applied`.
     pub(crate) membership_at: Option<(u64, u64, u64)>,
     pub(crate) membership: Bytes,
     /// The term of the last applied entry that contained commands. It is stored because the clock

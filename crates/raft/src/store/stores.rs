@@ -139,6 +139,7 @@ impl Stores {
             let older_cluster_state = OlderClusterState::open(&dir, &accepted_clusters)
                 .map_err(boxed(StartError::DataDir))?;
 
+            // If the log is ahead of the state, the entries up to this index remain to be applied.
             let replay_upto = self.log.state().last.filter(|last| Some(*last) > applied_index);
             let watchdog = needs_watchdog.then(|| ApplyWatchdog::start(&dir, cluster, replay_upto));
             let watchdog = watchdog.transpose().map_err(StartError::Thread)?;
@@ -168,6 +169,7 @@ pub(crate) fn check_continuity(
     base_index: Option<u64>,
 ) -> Result<(), StartError> {
     let purged_index = log.purged.as_ref().map(|(index, _)| *index);
+    // `None` is less than any index, so this also detects a purged log with an empty state.
     if purged_index > applied_index {
         return Err(StartError::StateLost {
             applied: applied_index,

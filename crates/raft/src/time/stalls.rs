@@ -3,16 +3,13 @@
 //! that wait. A stall's length is only an upper bound for the wait, so it must never extend a
 //! token's grace.
 //!
-//! The stall's length is subtracted from the deadline of each write that may have waited:
+//! After a stall, the node needs some time to read the waiting requests from its sockets. This
+//! period is the *drain window*. A write that is read within the window may have waited, so the
+//! stall's length is subtracted from its deadline. A write that is read later keeps its deadline.
 //!
-//! ```text
-//!  ──────┤   stall    ├─ sockets are read ─┤──────────────────
-//!          a write read by then is charged   later ones are new
-//! ```
-//!
-//! The period in which the waiting requests are read is the drain window. A further stall extends
-//! the window, because no socket is read meanwhile. Of several stalls, only the long ones are added
-//! up. Otherwise the many short stalls of a busy machine would make it decline new writes.
+//! A further stall extends the window, because no socket is read meanwhile. Of several stalls, only
+//! the long ones are added up. Otherwise the many short stalls of a busy machine would make it
+//! decline new writes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -83,6 +83,7 @@ pub fn decode_vote(mut bytes: &[u8]) -> Result<Vote, FormatError> {
 /// The stored form of a membership, which uses plain lists instead of openraft's types.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct MembershipForm {
+    /// The sets of voters: normally one, but two while the voters change (joint consensus).
     configs: Vec<Vec<NodeId>>,
     nodes: Vec<(NodeId, Member)>,
 }

@@ -170,11 +170,13 @@ impl BatchCompletion {
     /// costly or was expected to be costly. Only the first `applied_count` commands of the batch
     /// were applied.
     fn settle_work(&self, applied_count: usize, costly: &[(usize, Work)]) {
+        // `costly` holds the offset and work of each costly command, in the order of the batch.
         let mut costly_command_work = costly.iter().peekable();
         for (offset, ticket) in self.batch.work_charges.iter().enumerate() {
             let work =
                 costly_command_work.next_if(|(index, _)| *index == offset).map(|(_, work)| *work);
             if work.is_some() || ticket.is_prepaid() {
+                // From here on, `None` means that the command was not applied.
                 let work = (offset < applied_count).then(|| work.unwrap_or_default());
                 self.writes.queue.charge_actual_work(ticket, work);
             }
@@ -371,6 +373,7 @@ impl Writes {
             // soon as they know this leader, and their reports wake the batcher.
             let Some(timestamp) = self.replica.leader_timestamp(now) else { return };
 
+            // `shed` holds the costly commands that have been throttled for too long.
             let (batch, shed) = self.queue.take_paced(now, || self.replica.state().is_backlogged());
             self.fail_all(shed, ProposeError::Overloaded { retry_after: SHED_RETRY_DELAY });
             if batch.is_empty() {

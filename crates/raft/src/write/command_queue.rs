@@ -68,6 +68,7 @@ pub(crate) struct PendingCommand {
     /// The latest time at which the command may be proposed: its deadline, minus the time that the
     /// request may have waited unread while this process was stalled.
     pub(crate) propose_by: Instant,
+    /// Passed to `sink` with the result, so that the sink can match the result to its request.
     pub(crate) tag: u64,
     pub(crate) sink: Arc<dyn ReplySink>,
     /// The node that forwarded the command; `None` if it came from a client of this node.

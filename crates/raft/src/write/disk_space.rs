@@ -145,6 +145,7 @@ impl DiskSpace {
             return;
         }
 
+        // The flag has changed. Log a recovery only if the full disk was logged, too.
         if !is_full {
             if std::mem::take(&mut period.is_logged) {
                 tracing::info!("the disk has free space again");

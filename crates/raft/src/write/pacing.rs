@@ -61,6 +61,7 @@ impl WorkDebt {
 
     /// Charges the tenant for as much work as its rate limit allows in `time`.
     pub fn add_time(&mut self, time: Duration, now: Instant) {
+        // An idle tenant's debt starts slightly in the past, which lets it do a burst of work.
         let earliest = now.checked_sub(BURST_ALLOWANCE).unwrap_or(now);
         self.paid_at = Some(self.paid_at.map_or(earliest, |at| at.max(earliest)) + time);
     }
@@ -92,6 +93,7 @@ impl RecentTenants {
     pub fn record(&mut self, tenant: &TenantId, now: Instant) {
         match &mut self.last {
             Some((last, at)) if last == tenant => *at = now.max(*at),
+            // Make this tenant the latest, and keep the time of the tenant that it replaces.
             last => self.previous_tenant_at = last.replace((tenant.clone(), now)).map(|(_, at)| at),
         }
     }
@@ -154,6 +156,7 @@ struct HeavyDebtor {
 pub(crate) struct Pacer {
     debts: BTreeMap<WorkDebtKey, WorkDebt>,
     heavy_debtors: BTreeMap<WorkDebtKey, HeavyDebtor>,
+    /// Each cost estimate, with the time of its last update.
     costs: BTreeMap<CostKey, (Work, Instant)>,
     pruned_at: Option<Instant>,
     pub(crate) tenants: RecentTenants,
@@ -218,6 +221,7 @@ impl Pacer {
         let Some(debt_key) = work_debt_key(&pending.command) else { return false };
         let in_flight_since =
             self.heavy_debtors.get(&debt_key).and_then(|heavy| heavy.in_flight_since);
+        // If `dequeued_at` equals `now`, that batch is still being filled, and may take more.
         in_flight_since
             .is_some_and(|dequeued_at| dequeued_at < now && now < dequeued_at + SETTLEMENT_TIMEOUT)
             || self.debts.get(&debt_key).is_some_and(|debt| debt.paid_at(now).is_some())

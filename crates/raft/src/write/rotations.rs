@@ -1,5 +1,5 @@
-//! Serves rotations that don't change the state with a confirmed read instead of a log entry. These
-//! are replays, and duplicates of a rotation that was just applied.
+//! Serves rotations that don't change the state with a linearizable read (a *confirmed read*)
+//! instead of a log entry. These are replays, and duplicates of a rotation that was just applied.
 //!
 //! After a stall, every rotation takes this path first. The request may have waited in a socket
 //! while its caller retried at another node. If that node served the retry with a read, the state

@@ -50,6 +50,7 @@ pub(super) async fn get_login_history(
     };
 
     let subject = match &selector {
+        // This selector requests the thefts of the whole tenant, so it has no subject.
         Whose::Reuses(_) => {
             let mut merged_history = query_all_members(
                 &call.services,
@@ -81,6 +82,7 @@ pub(super) async fn get_login_history(
         Whose::FamilyId(family) => event.family_id == *family,
         Whose::Session(session) => event.session == *session,
     });
+    // Keep only the newest events.
     merged_history.events.drain(..merged_history.events.len().saturating_sub(EVENTS_MAX));
 
     // Add the current state of each family in the events, without its payload and attributes.

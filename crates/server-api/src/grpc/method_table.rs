@@ -156,6 +156,7 @@ impl MethodTable {
                 let mut shutdown_signal = services.closing.clone();
                 let permit = admit(&services, &caller, None, path).await?;
 
+                // A stream has no deadline, so this value is only a placeholder.
                 let call = Call { request, services, caller, permit, deadline: Instant::now() };
                 let responses = handler(call).await?;
                 Ok(Response::new(responses.take_until(async move {
@@ -178,6 +179,7 @@ impl MethodTable {
 
     /// Converts the table into gRPC services, paired with their names.
     pub fn services(self) -> Vec<(&'static str, LocalService)> {
+        // A path has the form `/service/method`.
         let names: Vec<_> = self.by_path.keys().filter_map(|path| path.split('/').nth(1)).collect();
         let router =
             LocalService::from_fn(move |request| match self.by_path.get(request.uri().path()) {

@@ -69,6 +69,7 @@ impl GrpcRoutes {
     /// Handles a gRPC call whose caller has passed the access check. A call that the JSON API makes
     /// in-process reserves no request memory, because its HTTP request already holds a reservation.
     pub fn handle(&self, request: http::Request<Body>) -> ResponseFuture {
+        // Only a request from the network has a connection slot.
         let is_internal = request.extensions().get::<Arc<ConnectionSlot>>().is_none();
         if is_internal || is_client_streaming(request.uri().path()) {
             self.dispatch(request)
@@ -83,6 +84,7 @@ impl GrpcRoutes {
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, Infallible> {
         let (head, body) = request.into_parts();
+        // Operations are limited to `bytes_max`. Other methods get at least the default limit.
         let limit_floor =
             if Kind::from_path(head.uri.path()).is_some() { 0 } else { DEFAULT_REQUEST_BYTES_MAX };
         let services = self.dispatcher.services();

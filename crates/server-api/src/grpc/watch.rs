@@ -333,6 +333,7 @@ impl Watcher {
         self.catch_up(point.position.max(position)).await?;
 
         let node = &self.services.node;
+        // The API calls the start of the retained revocation history the "horizon".
         let (horizon, formed_at) = read_state(node, |tables, meta| {
             let history_start =
                 self.history_start_cursor.advance(tables, meta, &self.tenant, self.cursor.1)?;

@@ -1,9 +1,8 @@
 //! The API as JSON: `POST` a request in proto3's JSON form, and get the response in the same form.
 //!
-//! ```text
-//!  JSON ─▶ bytes ─┬▶ an operation, or several ─▶ dispatcher ─┬▶ bytes ─▶ JSON
-//!                 └▶ all else ─▶ its gRPC service, in-process ┘
-//! ```
+//! A request is first converted to protobuf. An operation, such as `Rotate`, or a batch of
+//! operations then goes to the dispatcher. Any other request goes to its gRPC service, in-process.
+//! The protobuf response is converted back to JSON.
 //!
 //! Checks, refusals and metrics are the same as for gRPC calls, and new services work without any
 //! change here. A refusal by the state machine is a normal response with status 200. Failures are

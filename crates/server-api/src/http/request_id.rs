@@ -34,6 +34,7 @@ pub(super) fn fill_operation(
     index: u64,
 ) -> Result<(), Failure> {
     let method = Kind::from_request(request).path().rsplit('/').next().unwrap_or_default();
+    // A request's "name" holds its id. The pattern matches if that field exists, but is unset.
     if let Some(name @ None) = operation::name(request) {
         *name = Some(generate_id(&format!("jeton.v1.{method}Request"), headers, index)?);
     }

@@ -37,6 +37,7 @@ pub struct CallerIdentity {
 
 /// The cluster's identities, by their certificates and keys.
 pub(super) struct IdentityDirectory {
+    /// The certificate names to which this node's settings grant the operator role.
     operators: ArcSwap<Vec<String>>,
     clock: Arc<dyn Clock>,
     /// Set when the node has started.
@@ -48,6 +49,7 @@ pub(super) struct IdentityDirectory {
 struct IdentityIndex {
     change_count: u64,
     by_certificate: HashMap<Arc<str>, CallerIdentity>,
+    /// The identity of each API key, and the key's expiry time if it has one.
     by_key: HashMap<KeyHash, (CallerIdentity, Option<UnixMs>)>,
 }
 

@@ -48,6 +48,7 @@ pub(super) async fn request_identity(
             let grants = identity::grants(&caller.grants).ok()?;
             Some(Some(CallerIdentity { name: name.into(), grants: grants.into() }))
         }
+        // Only `Unauthenticated` proves that the credentials are unknown: return `Some(None)`.
         Err(failure) => (failure.code == Code::Unauthenticated).then_some(None),
     }
 }

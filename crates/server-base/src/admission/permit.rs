@@ -104,6 +104,7 @@ impl Permit {
             // Write no line if nothing was revoked. Otherwise anyone who knows a public client's id
             // could flood the audit log.
             Ok(Ok(Done::NothingToRevoke)) => None,
+            // A batch of Redis commands was not executed, because a precondition failed.
             Ok(Ok(Done::KeysRan(ran))) if ran.answers.is_none() => None,
             Ok(Ok(_)) => Some(ProposalResult::Done),
             Ok(Err(refused)) => Some(ProposalResult::Failed(refusal::failure(refused.clone()))),

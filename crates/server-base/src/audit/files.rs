@@ -1,9 +1,11 @@
 //! The audit log's files, whose lines form a MAC chain. `docs/reference/audit.md` has the format.
 //!
-//! ```text
-//!  {"@timestamp":…,"event.sequence":8,"jeton.chain":…,"jeton.after":code of 7,"jeton.code":…}
-//!  └──────────────── bytes covered by the MAC ──────────────────────────────┘
-//! ```
+//! Each line is a JSON object that ends with four fields:
+//!
+//! - `event.sequence` is the line's sequence number.
+//! - `jeton.chain` is the id of the MAC chain.
+//! - `jeton.after` is the MAC of the previous line.
+//! - `jeton.code` is this line's MAC, which covers everything before this field.
 //!
 //! A full file is rotated: it is renamed with the next free number, as in `audit.jsonl.000001`, and
 //! a new file is started. The MAC key is stored in the data directory. The cluster stores a copy of

@@ -1,5 +1,8 @@
 //! The gRPC failures that callers get instead of a response.
 //!
+//! The table's first column names what has happened on the node. The last column shows whether the
+//! failure guarantees that the request had no effect.
+//!
 //! | node | code | reason | not executed |
 //! |---|---|---|---|
 //! | not proposed | `UNAVAILABLE`, `RetryInfo` | `NOT_PROPOSED` | yes |

@@ -1,13 +1,13 @@
 //! Relays calls from a lagging node to the leader, and broadcasts queries to all members.
 //! `RelayedCalls` in `jeton-server` is the receiving side.
 //!
-//! ```text
-//!   0, length of the path, path, message   ──►   0, message; or 1, `Failure`
-//! ```
+//! A request consists of a header and the protobuf message. The header has a zero byte, one byte
+//! for the length of the method's path, and the path. A response is either the byte 0 and the
+//! response message, or the byte 1 and a `Failure`.
 //!
-//! Relayed operations are sent without this header. The two forms can't be confused, because no
-//! protobuf message begins with a zero byte. If the leader runs an older release that doesn't
-//! support relaying, this node serves the call itself.
+//! Relayed operations are sent without the header. The two forms of request can't be confused,
+//! because no protobuf message begins with a zero byte. If the leader runs an older release that
+//! doesn't support relaying, this node serves the call itself.
 
 use bytes::Bytes;
 use jeton_raft::Node;

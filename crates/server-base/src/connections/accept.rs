@@ -90,6 +90,7 @@ struct NewConnection {
     stream: TcpStream,
     from: SocketAddr,
     caller: Option<SocketAddr>,
+    /// Restricts the connection until its caller has authenticated.
     probation: Arc<Probation>,
 }
 
@@ -103,6 +104,8 @@ impl ClientPort {
                 accepted = self.accept() => accepted,
             };
 
+            // A trusted proxy's connection arrives here twice: first without a `caller`, and again
+            // with one after its PROXY protocol header has been read.
             match accepted {
                 Some(accepted)
                     if accepted.caller.is_none() && self.proxies.contains(accepted.from.ip()) =>
@@ -169,6 +172,7 @@ async fn read_proxy_header(mut accepted: NewConnection) -> Option<NewConnection>
     };
 
     match header {
+        // Always set `caller`, so that `next` doesn't wait for a second header.
         Ok(caller) => Some(NewConnection { caller: caller.or(Some(accepted.from)), ..accepted }),
         Err(error) => {
             debug!(%error, from = %accepted.from, "a proxy's connection ended before its header");
@@ -296,6 +300,7 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        // Return the bytes from `put_back` first, if any remain and `buf` has room.
         if let len @ 1.. = buf.remaining().min(self.replay_buffer.len()) {
             buf.put_slice(&self.replay_buffer.split_to(len));
             return Poll::Ready(Ok(()));

@@ -63,6 +63,7 @@ impl TrustedProxies {
             hops.pop()
         };
 
+        // Each result is `None` if the header is missing, and `Some(None)` if its entry is invalid.
         match (
             last_untrusted("forwarded", parse_forwarded),
             last_untrusted("x-forwarded-for", parse_x_forwarded_for),
@@ -135,6 +136,7 @@ pub fn has_header(buffer: &[u8]) -> bool {
 }
 
 fn parse_header(buffer: &[u8]) -> ProxyHeaderParseResult {
+    // `zip` stops at the shorter input, so a buffer with only the start of a prefix matches, too.
     let matches_prefix =
         |prefix: &[u8]| prefix.iter().zip(buffer).all(|(left, right)| left == right);
     if !matches_prefix(b"PROXY ") && !matches_prefix(v2::PROTOCOL_PREFIX) {

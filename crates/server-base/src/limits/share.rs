@@ -145,6 +145,7 @@ impl Share {
                 .try_acquire_one(Resource::Operations, effective_max)
                 .ok_or(LimitKind::InFlight)?;
             let other_operations = self.account.usage(Resource::Operations).saturating_sub(1);
+            // Check whether the other operations already use 80 % of the limit.
             near_limit = (other_operations * 5 >= max as usize * 4).then_some(LimitKind::InFlight);
             in_flight_guard = Some(guard);
         }
@@ -171,6 +172,7 @@ impl Share {
     /// Returns whether the identity or tenant has recent traffic, open connections or operations in
     /// flight. If so, its usage counts must not be evicted.
     pub(super) fn is_in_use(&self, now: Instant) -> bool {
+        // The guard of each connection and operation holds a reference to the account.
         Arc::strong_count(&self.account) > 1 || self.rate_limiter.lock().hard_empty_at > now
     }
 

@@ -136,6 +136,8 @@ fn count_step(
     let budget = Budget::new(Work::STEP);
     while !budget.is_spent() {
         budget.spend(Work::ORDINARY);
+        // `exact_position` is the state's position if the counter has caught up with it.
+        // `deferred_keys` is a list of written keys that is too large to process under the lock.
         let (exact_position, deferred_keys) = node.view(|rows, meta| {
             let keys = rows.touched(LoginCounter::write_hint);
             // If the list of changed rows is incomplete, discard the counter, and count all rows

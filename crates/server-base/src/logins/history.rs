@@ -1,11 +1,8 @@
 //! The history of logins that this node keeps beside the replicated state: see
 //! `docs/reference/why.md`.
 //!
-//! ```text
-//!  apply ─▶ events and erasures, of limited number ─▶ a thread ─▶ jeton_storage::history
-//!                                                      ▲
-//!                                           queries ───┘
-//! ```
+//! Applying a command only adds its events and erasures to a bounded queue. A dedicated thread
+//! stores them through `jeton_storage::history`, and also serves the queries.
 //!
 //! Events are stored in encrypted blocks, because writing a whole block costs sled about as much as
 //! writing a single event. New events are written once a second, in order of arrival. Once a
@@ -102,6 +99,7 @@ pub struct HistoryResult {
     pub events: Vec<v1::LoginEvent>,
     /// The time since which the history is complete, or 0 if there is no history.
     pub since_unix_ms: u64,
+    /// The number of events that this node has dropped or could not write.
     pub lost: u64,
 }
 

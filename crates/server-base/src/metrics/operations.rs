@@ -83,6 +83,7 @@ impl OperationCounters {
 
     fn count_rotation(&self, rotated: &v1::RotateResponse) {
         use v1::rotate_response::Outcome;
+        // The numbers are indexes into `ROTATION_OUTCOMES`.
         let index = match &rotated.outcome {
             Some(Outcome::Rotated(_)) => 0,
             Some(Outcome::Replayed(_)) => 1,

@@ -130,6 +130,7 @@ fn percentile(cumulative_counts: &[u64], quantile: f64) -> u32 {
 
     // `lower_bucket` and `upper_bucket` are pairs of a bucket's bound and its cumulative count.
     let mut lower_bucket = (0.0, 0.0);
+    // The empty histogram only supplies the buckets' bounds.
     for ((bound, _), calls) in
         DurationHistogram::default().cumulative_counts().zip(cumulative_counts)
     {

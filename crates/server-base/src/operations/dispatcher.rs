@@ -1,12 +1,13 @@
 //! Takes operations from connections to the node. Unary calls and pipelines both pass through here:
 //! a unary call is a pipeline of one operation.
 //!
-//! ```text
-//!  message ─▶ admit, decode, verify macs ─▶ Permit::submit ─────▶ queue ─▶ responses ─▶ message
-//!                 │                                                 ▲
-//!                 ├─ reads of one message share one barrier ────────┤
-//!                 └─ unknown tenant or key: barrier, second check──┘
-//! ```
+//! The dispatcher admits and decodes each operation. For a write, it then verifies the tokens'
+//! MACs, and submits a command. If a token's tenant or key is unknown, it verifies the token again
+//! after a read barrier. The reads of one message share their read barrier.
+//!
+//! The state machine returns a *reply* to each command, which arrives in the caller's response
+//! queue. The dispatcher converts the reply into the API's *response*. A *result* is a response or
+//! failure together with the tag by which the caller identifies the operation.
 //!
 //! Most operations run without a task of their own. If the reads of a message have to wait, they
 //! share one task. A task is also spawned for the rare operation that this node can check only
@@ -158,6 +159,7 @@ impl Dispatcher {
             let access = &dispatcher.services.access;
             let refresh_result = access.refresh_identity(queue.requesting_caller(), deadline).await;
             let on_forbidden = |operation: v1::Operation, failure| {
+                // If the identity could not be updated, report that failure instead.
                 let failure = refresh_result.clone().err().unwrap_or(failure);
                 let failure =
                     dispatcher.log_refusal(&operation, queue.requesting_caller(), failure);

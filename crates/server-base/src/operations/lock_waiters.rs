@@ -1,11 +1,9 @@
 //! Tracks the callers that wait at this node, either to acquire a lock or for the result that a
 //! lock's holder publishes (single flight).
 //!
-//! ```text
-//!  caller ◀─ slot stays open ──┐
-//!  reply QUEUED ──▶ by entry ──┤◀── notice of apply: settled ── answered at once
-//!  Await        ──▶ by lock  ──┘◀── notice of apply: changed ── checked by the task
-//! ```
+//! If an `Acquire` is queued, its response is held back until the state machine reports that the
+//! lock was granted or refused (`LeaseNotice::Settled`). An `Await` waits until its lock changes
+//! (`LeaseNotice::Changed`). A background task then looks up the holder's result.
 //!
 //! A caller that waits for a lock has an entry in the lock's replicated queue. This module only
 //! stores which callers to notify. The lock is granted by whichever command finds it free, and each
@@ -138,6 +136,7 @@ pub(crate) struct FlightWaiter {
 
 #[derive(Default)]
 struct WaiterTables {
+    /// The callers that wait for a lock, by the position at which their request was queued.
     acquire_waiters: HashMap<Position, Vec<LockWaiter>>,
     single_flight_waiters: HashMap<(TenantId, LockName), Vec<FlightWaiter>>,
     /// The lock-queue positions of newly registered waiters. Each must be looked up in the state
@@ -146,6 +145,7 @@ struct WaiterTables {
     /// The locks for which the published result (single flight) must be looked up again, because
     /// callers wait for it and the lock may have changed.
     changed_locks: HashSet<(TenantId, LockName)>,
+    /// Whether a snapshot was installed, so that all waiters must be checked again.
     state_replaced: bool,
     pending_withdrawals: Vec<(Instant, TenantId, Withdraw)>,
     closed: bool,
@@ -360,6 +360,7 @@ impl LockWaiters {
 
                 let read_mark = read_mark(position, None);
                 match result {
+                    // `Flying` means that the holder is still working on the result.
                     Ok(Ok(Flight::Flying(_))) if flight_waiter.caller.deadline > now => {
                         still_waiting.push(flight_waiter)
                     }

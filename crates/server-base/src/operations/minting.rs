@@ -1,12 +1,10 @@
 //! Mints tokens for callers that don't do their own cryptography. The node generates the secrets
 //! that a client library would otherwise supply, and returns complete tokens.
 //!
-//! ```text
-//!  mint: true      ─▶ family, secret ─────────┐
-//!  token.text, no  ─▶ successor, sealed for ──┼─▶ as any other operation ─▶ response with token
-//!  successor          the token's holder      │
-//!                                             └─ the secret stays in memory until then
-//! ```
+//! A `CreateFamily` request with `mint: true` gets a first token. A `Rotate` request that has the
+//! token's text, but no successor, gets a successor that is sealed for the token's holder. The
+//! request then runs like any other. The new secret stays in this node's memory until the token is
+//! added to the response.
 //!
 //! The replicated state still contains only digests and seals. All callers that present the same
 //! token get the same successor: the first rotation returns the successor that was minted for it,

@@ -1,10 +1,10 @@
 //! The pending operations of one caller, and the responses that are ready to be sent. Each pipeline
 //! and each unary call has one queue.
 //!
-//! ```text
-//!  open ──▶ slot ──(node: reply)──▶ replies ─┐
-//!     └──(read done: complete)──────▶ done ───┴─▶ next() ─▶ one message
-//! ```
+//! Each pending operation occupies a *slot* in a table. A write completes with the state machine's
+//! *reply*, which the dispatcher later converts into the API's *response*. A read completes
+//! directly with its response. A *result* is a response or failure together with the operation's
+//! tag. `next` returns all replies and results that are ready.
 //!
 //! Once the slot table has grown, neither a slot nor a response costs an allocation. Responses that
 //! become ready together are sent together. A slot completes exactly once: later responses for it
@@ -132,9 +132,11 @@ struct QueueState {
     /// Results to be sent later, the earliest first.
     delayed_results: VecDeque<(Instant, v1::OperationResult)>,
     memory: ResponseMemory,
+    /// Whether no more operations will arrive. The remaining responses are still sent.
     closed: bool,
     /// The status that ends the stream after all responses.
     final_status: Option<Status>,
+    /// Whether the caller no longer reads responses, so that they are dropped.
     abandoned: bool,
     /// When to scan for overdue operations next, however busy the queue is.
     next_scan_at: Option<Instant>,
@@ -461,6 +463,7 @@ impl ReplySink for ResponseQueue {
             return;
         }
 
+        // Count the stored values in the reply, if any, towards the limit on unread responses.
         if let Ok(reply) = &result
             && let bytes @ 1.. = reply.stored_bytes()
         {

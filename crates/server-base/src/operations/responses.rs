@@ -100,6 +100,7 @@ impl ResponseWriter {
             return Ok(ReplyConversion::KeyUnknown(Reply { position, at, outcome }));
         };
 
+        // `unmet` is `None` if all comparisons held, which selects the branch `then`.
         let branch = parts.branch(transaction_outcome.unmet.is_none());
         let kinds: Vec<Kind> = branch.iter().map(|part| part.kind).collect();
         let response =
@@ -114,6 +115,7 @@ impl ResponseWriter {
         parts: &TransactionParts,
         done: &Transacted,
     ) -> Result<Option<Vec<Option<Mac>>>, Failure> {
+        // Only a transaction that ran to its end (`Through`) issues tokens.
         let TransactionRun::Through(replies) = &done.ran else { return Ok(Some(Vec::new())) };
 
         let mut macs = Vec::with_capacity(replies.len());
@@ -137,6 +139,7 @@ impl ResponseWriter {
             _ => return Ok(Some(None)),
         };
 
+        // An opaque token has no key id, and needs no MAC.
         let Some(kid) = token.kid else { return Ok(Some(None)) };
         let mac = self.mac_keys.mac(&secret.tenant, digest, kid, token);
         Ok(mac.map_err(|failure| failures::result_unavailable(&failure))?.map(Some))

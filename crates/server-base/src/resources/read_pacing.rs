@@ -60,10 +60,12 @@ struct ThrottledTenant {
     /// The pairs of caller id and operation kind that have run expensive reads in this tenant. Only
     /// reads that match a pair are throttled.
     readers: BTreeSet<(u64, &'static str)>,
+    /// Makes the tenant's throttled reads run one at a time.
     queue: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl ThrottledTenant {
+    /// Returns whether the tenant is still in debt, or has a throttled read that waits or runs.
     fn is_busy(&self, now: Instant) -> bool {
         self.debt.paid_at(now).is_some() || Arc::strong_count(&self.queue) > 1
     }

@@ -269,6 +269,7 @@ async fn acquire_permit(pages: &Arc<Semaphore>, deadline: Instant) -> Option<Own
 struct CountedBody {
     body: Body,
     /// The body's first frame, if it was read ahead to learn its size and hasn't been sent yet.
+    /// `Some(None)` means that the body has ended without any frame.
     first_frame: Option<Option<FrameResult>>,
     /// The bytes of the current body frame that have not been passed to the transport yet.
     remaining_bytes: Bytes,

@@ -1,8 +1,8 @@
 //! The order in which waiting commands are taken.
 //!
-//! ```text
-//!  revocations ─▶ ordinary commands ─▶ costly commands, while their tenant is not in debt
-//! ```
+//! There are three priority classes. Revocations (`Urgent`) are taken first, then ordinary
+//! commands, and then costly commands. A leader proposes a costly command only while its tenant is
+//! within the rate limit for work.
 //!
 //! Within each class, every combination of forwarding node, caller and tenant has a FIFO queue,
 //! called a lane. Lanes are served round-robin. Costly commands come last in a batch, because any
@@ -276,6 +276,7 @@ impl Lanes {
             let Some(mut pending) = self.pop_if(CommandClass::Costly, fits_in_batch) else { break };
 
             self.pacer.charge_estimated_work(&mut pending, now);
+            // Count at least one row, so that `work` is `NONE` only before the first command.
             work += pending.prepaid_work.max(Work::rows(1));
             skipped_lanes = 0;
             batch.push(pending);

@@ -45,6 +45,8 @@ async fn check_audit_lines(
         return Err(Violation::new("lines", problem).into());
     }
 
+    // A chain is a sequence of one node's audit lines, with the key for their MACs. The fields
+    // named `code` hold MACs.
     let chains = call.read_rows(|rows, _| audit::chains(rows)).await?;
     let chain_keys: BTreeMap<_, _> = chains.iter().map(|(id, chain)| (*id, &chain.key)).collect();
     let verify_line = |line: &pb::AuditLine| {

@@ -305,6 +305,8 @@ fn member_to_pb(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
         disk_full: health.disk_full,
         name: status.name.as_ref().map_or_else(String::new, ToString::to_string),
         version: health.release,
+        // The same bytes are decoded twice: here for the statistics on local checks, and below for
+        // the rest of the member's report.
         checks: decode_message(health.report.clone())
             .ok()
             .filter(|checks: &pb::MemberChecks| checks.checks_local.is_some()),

@@ -59,6 +59,8 @@ async fn list_thefts(
         releases: count_thefts_by_release(&history.events),
         ..Default::default()
     };
+    // `gap` is a notice that explains why the list is incomplete. A `since_unix_ms` of 0 means that
+    // the member has provided no history.
     if history.members.iter().all(|member| member.since_unix_ms == 0) {
         list.gap = "No node keeps a history of logins, so thefts show only as revocations.".into();
     } else if history.events.len() >= EVENTS_MAX {

@@ -73,6 +73,7 @@ pub(super) async fn list_logins(
     call: Call<pb::ListLoginsRequest>,
 ) -> MethodResult<pb::ListLoginsResponse> {
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
+    // An invalid subject fails only where it is used: families can be listed without a subject.
     let subject = parse_subject(&call.request.subject);
     let page_token = &call.request.page_token;
 
@@ -189,6 +190,7 @@ async fn list_web_sessions(
             }
             Ok(more)
         });
+        // The query returns whether more web sessions follow.
         if !query.await? {
             return Ok(list);
         }
@@ -212,6 +214,7 @@ pub(super) async fn list_locks(
         .read_step(|rows, meta| browse::locks(rows, meta, tenant, page_cursor.as_ref(), limit))
         .await?;
 
+    // If the extra lock exists, the page token is the name of this page's last lock.
     let next_page_token =
         string_or_empty(lock_rows.get(LOCKS_MAX).map(|_| &lock_rows[LOCKS_MAX - 1].0));
     let locks = lock_rows.into_iter().take(LOCKS_MAX).map(|(name, view)| pb::LockSummary {

@@ -152,6 +152,8 @@ fn member_state(
 fn summarize_health(status: &Status, members: &[pb::MemberState]) -> (pb::Severity, &'static str) {
     use pb::Severity::{Critical, Unspecified, Warning};
     let has_problem = |predicate: fn(&Problem) -> bool| status.problems.iter().any(predicate);
+    // `counted` means that the member has reported its own state, so it is reachable. The severity
+    // `Unspecified` means healthy.
     let none_serves = !members.iter().any(|state| state.counted && state.severity() != Critical);
     let voters = || status.members.iter().zip(members).filter(|(member, _)| member.voter);
 

@@ -47,6 +47,7 @@ impl TenantReader {
             attributes: string_pairs(&login.attributes).collect(),
             ..self.summarize_state(
                 rows,
+                // `dead` is the reason why the login can't be used, or `None` if it is active.
                 login.dead.as_ref(),
                 login.idle_expires_at.min(login.expires_at),
             )?
@@ -103,6 +104,7 @@ impl TenantReader {
         refusal: Option<&Refusal>,
         expiry: UnixMs,
     ) -> Result<LoginSummary, Error> {
+        // An `expiry` of 0 means that the login has no end time.
         let has_expired = |at: UnixMs| expiry.0 > 0 && expiry <= at;
         let (state, cause, reason, end) = match refusal {
             None => (LoginState::Active, String::new(), None, expiry),

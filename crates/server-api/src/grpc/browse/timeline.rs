@@ -69,7 +69,9 @@ pub(super) async fn get_timeline(
     }
     sort_and_dedup(&mut events);
 
-    // Add a notice if the timeline may be incomplete.
+    // Add a notice (`gap`) if the timeline may be incomplete: it is truncated, or no member's
+    // history reaches back to the earliest login. The range below starts at 1, because a
+    // `since_unix_ms` of 0 means that the member has provided no history.
     let earliest_login = logins.iter().map(|login| login.created_at.0).min().unwrap_or(u64::MAX);
     if events.len() > EVENTS_MAX || !next_page.is_empty() {
         response.gap = "These are the newest events. Each login's page has its own.".into();
@@ -88,7 +90,8 @@ pub(super) async fn get_timeline(
         reader.read_step(|rows, _| browse::subject_suspension(rows, now, tenant, &subject)).await?;
     response.suspension = suspension.map(|by| summarize_revocation(&by, None));
 
-    // Report the subject's last logout only if it came after the last theft.
+    // Report the subject's last logout only if there was a theft, and the logout came after the
+    // last one. A logout is a pair of its position and its time, so `logout.0.0` is its position.
     let logout =
         reader.read_step(|rows, _| Ok(browse::last_logout(rows, tenant, &subject)?)).await?;
     let logout_after_theft = logout
@@ -147,6 +150,7 @@ fn events_from_state(login: &FamilyView, summary: &LoginSummary) -> Vec<EventSum
         events.push(EventSummary { ip: summary.ip.clone(), ..last_refresh });
     }
 
+    // If the login can't be used, `dead` holds the reason. Add an event for that reason.
     events.extend(match (summary.state(), &login.dead) {
         (LoginState::Revoked, Some(Refusal::Revoked(by))) => {
             Some(EventSummary { what: summary.cause.clone(), ..summarize_revocation(by, None) })
@@ -162,6 +166,8 @@ fn events_from_state(login: &FamilyView, summary: &LoginSummary) -> Vec<EventSum
 /// the history's version is kept, because it has the address and device. A theft replaces the
 /// revocation that it caused.
 fn sort_and_dedup(events: &mut Vec<EventSummary>) {
+    // The rank orders events with the same time. Of two duplicates the first is kept, so a theft
+    // must sort before its revocation. The sort is stable, so the history's events stay first.
     let sort_rank = |summary: &EventSummary| match summary.kind() {
         EventKind::SignIn => 0,
         EventKind::Refresh => 1,

@@ -126,6 +126,7 @@ fn print_value(
     raw: Option<RawValue<'_>>,
     json: &mut Vec<u8>,
 ) -> Result<(), MalformedMessage> {
+    // Each type below uses either `number` or `bytes`. An absent field is 0 or empty.
     let (number, bytes): (u64, &[u8]) = match raw {
         Some(RawValue::Number(number)) => (number, &[]),
         Some(RawValue::Bytes(bytes)) => (0, bytes),

@@ -2,10 +2,11 @@
 //! the disk's encryption keys change, so that an old copy of the directory can't decrypt later
 //! events. The file has one of two formats:
 //!
-//! ```text
-//!   secret 32                                            in clear, and never replaced
-//!   2 ‖ secret 32 ‖ (names 32 ‖ values 32 ‖ day u64)…    with the earlier keys, big endian
-//! ```
+//! - The first format is just a secret of 32 bytes, which has never been replaced.
+//! - The second format has the byte 2, the current secret, and one entry per retired secret.
+//!
+//! An entry holds the name key and the value key (32 bytes each, see below), and the last day that
+//! uses the name key (a big-endian `u64`).
 //!
 //! Two keys are derived from a secret. The *name key* hashes tenants and subjects, and the *value
 //! key* encrypts blocks. Blocks contain only the hashes of names, which can't be recomputed with a

@@ -59,6 +59,9 @@ impl HistoryThread {
         let mut seen_lost_count = 0;
         let mut is_failing = false;
         let mut erase_not_before = UnixMs(0);
+        // `must_clear` stays set until the whole history has been removed. `must_erase`, below,
+        // concerns only the events of erased subjects. Both wait for `erase_not_before` after a
+        // failure.
         let mut must_clear = false;
 
         loop {
@@ -117,6 +120,7 @@ impl HistoryThread {
                 .fetch_add(std::mem::take(&mut writer.lost_event_count), Ordering::Relaxed);
 
             if must_erase {
+                // Only a compaction removes erased events physically. No caller waits for it.
                 compactor.request(None);
                 match erase(&mut store, &secrets, &erasures) {
                     Ok(()) => erasures.clear(),

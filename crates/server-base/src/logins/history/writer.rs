@@ -24,7 +24,9 @@ const BLOCK_BYTES: usize = 4_096;
 
 /// Buffers events, and writes them as encrypted blocks.
 pub(super) struct BlockWriter {
+    /// The encoded events since the last write, in order of arrival.
     unsorted_events: Vec<u8>,
+    /// The encoded events since the last sort, by bucket. Includes those in `unsorted_events`.
     buckets: BTreeMap<BlockKeyPrefix, Vec<u8>>,
     /// The number of events in `buckets`.
     buffered_events: usize,

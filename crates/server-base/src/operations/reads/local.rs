@@ -33,6 +33,7 @@ pub(crate) fn may_be_check(request: &Request) -> bool {
 impl ReadExecutor {
     /// Serves a read locally if that is allowed. Returns whether it was served.
     pub(super) async fn check_locally(&self, pending: &PendingRead, queue: &ResponseQueue) -> bool {
+        // `kind` is the record's kind, or `None` for a check of tokens or of a session.
         let kind = match &pending.read.query {
             // Don't serve a check with empty claims locally. Client libraries send such a check to
             // learn the cluster's current position, which requires a read barrier.
@@ -70,6 +71,8 @@ impl ReadExecutor {
             .filter(|_| !queue.unread.is_full())?;
         let rows = RowReader::new(self.paced_reads(pending, queue), &point, pending.deadline);
         let tenant = rows.tenant;
+        // Evaluate each item at this slightly later time, to detect an imminent expiry. A family or
+        // session is active if its field `dead` is `None`.
         let after_margin = point.now.plus(LocalChecks::EXPIRY_MARGIN);
 
         match &pending.read.query {

@@ -147,6 +147,7 @@ pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> 
     while verdicts.len() < tokens.len() {
         let step = rows.paced_step(|tables| {
             let mut step_verdicts = Vec::new();
+            // Check one token at a time, and end the step once its work budget is spent.
             for token in tokens[verdicts.len()..].chunks(1).take(CHECKS_PER_STEP) {
                 step_verdicts.extend(check_tokens(&rows, tables, token, horizon)?);
                 if tables.is_spent() {
@@ -157,6 +158,7 @@ pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> 
         });
         let step_verdicts = step.await?;
         verdicts.extend(step_verdicts);
+        // Let other tasks run. This budget is tokio's, and is unrelated to the work budget.
         tokio::task::coop::consume_budget().await;
     }
 
