@@ -47,6 +47,7 @@ pub const HEADER_BYTES: usize = KDF_HEADER_BYTES + 32 + 4;
 /// The number of plaintext bytes in a full frame, the unit in which a file is encrypted.
 const FRAME_BYTES: usize = 64 * 1024;
 const TAG_BYTES: usize = 16;
+/// Size of a full frame in the file. In this module, *sealed* means encrypted and authenticated.
 const SEALED_FRAME_BYTES: u64 = (FRAME_BYTES + TAG_BYTES) as u64;
 /// The highest scrypt cost that a reader accepts. It needs 256 MiB of memory, and about a second.
 const COST_MAX: u8 = 18;
@@ -408,6 +409,7 @@ impl DiskFile for DecryptingReader {
         let mut cached_frame = self.cached_frame.lock();
         let plaintext = match &mut *cached_frame {
             Some((number, plaintext)) if *number == frame => plaintext,
+            // The cache is empty or holds another frame. Decrypt this frame, and cache it.
             stale => {
                 let plaintext = self.read_frame(frame).map_err(|error| match error {
                     EncryptedFileError::Io(error) => error,

@@ -1,9 +1,8 @@
 //! Encryption at rest for all user data on a node, with a key that the operator provides.
 //!
-//! ```text
-//!   operator's key ──► <data>/KEYS: the data keys, the newest first  (as in `encrypted_backup`)
-//!                           └─► a key for each file: log segments, bases, redo files, …
-//! ```
+//! The operator's key encrypts only the file `<data>/KEYS`, in the format of `encrypted_backup`.
+//! That file holds the *data keys*, newest first. Each log segment, base file and redo file is
+//! encrypted with its own key, which is derived from a data key.
 //!
 //! [`open`] returns an [`EncryptedDisk`] for the log and the state. Plaintext files and files under
 //! an earlier data key remain readable until they are replaced: at startup the log switches to a
@@ -143,6 +142,7 @@ pub fn open(
     let is_empty = stored_keys_file.is_none()
         && plaintext_file.is_none()
         && files::data_subdirs(dir)?.is_empty();
+    // The operator's key has changed if one of the earlier keys decrypted `KEYS`.
     let needs_new_key =
         stored_keys_file.as_ref().is_none_or(|(_, key)| !Arc::ptr_eq(key, wrapping_key));
     let keys = stored_keys_file.map_or_else(Vec::new, |(file, _)| file.keys);

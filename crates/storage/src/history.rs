@@ -1,10 +1,8 @@
 //! Best-effort storage for the history of logins, in one sled 0.34.7 database per day. Expiry
 //! removes a whole day, so space is never reclaimed row by row.
-//!
-//! ```text
-//!  DIR/20811-0/    day 20811 since 1970
-//!  DIR/20811-1/    the same day, recreated after a failure
-//! ```
+//! Each database is a directory that is named after its day and an attempt number. For example,
+//! `20811-0` holds day 20811 since 1970, and `20811-1` replaces it after a failure. Switching to
+//! the next day's database is called a *rollover*.
 //!
 //! A database that is corrupt or times out is removed, and recreated a minute later under a new
 //! name. After a transient error, such as a full disk or too many open files, the database is kept
@@ -326,6 +324,8 @@ impl History {
             let batch_prefixes = batch.to_vec();
             let entries =
                 self.with_database(day_id, move |db| scan_prefixes(db, &batch_prefixes))?;
+            // Pair each new value with its key. The value comes first at this step, because
+            // `change` must borrow the entry before the key is moved out of it.
             let changed_entries =
                 entries.into_iter().filter_map(|entry| Some((change(&entry)?, entry.0)));
             let changed_entries: Vec<_> =

@@ -1,11 +1,10 @@
 //! The Raft write-ahead log. Entries, votes, the committed index, truncations and purges are stored
 //! as records in one ordered sequence of preallocated segment files.
 //!
-//! ```text
-//! callers ──► queue ──► flusher ──► one write, one sync ──► callbacks
-//!    │                     │
-//!    └──► cache ◄─ reads ─►└──► log-…0007 | log-…0008 (live) | log-…0009 (blank, preallocated)
-//! ```
+//! Callers put their writes into a queue, and their entries also into a cache. The *flusher* thread
+//! takes a batch from the queue, writes and fsyncs it, and then runs the callers' callbacks. Reads
+//! use the cache for recent entries, and the segment files for older entries. The next segment is
+//! preallocated in the background, and is called *blank* until it gets its first record.
 //!
 //! The log uses group commit: while one fsync runs, new writes queue up and form the next batch,
 //! without any timer. Callers can read their own writes at once; a callback reports when they are

@@ -2,13 +2,10 @@
 //! writes the overlay to a *redo file*. From time to time, the redo files are merged into a new
 //! *base file*, which holds all rows in compressed blocks called *frames*.
 //!
-//! ```text
-//!                  in memory                          on disk
-//!   Changes ──┬──► overlay ───────── checkpoint ────► redo files
-//!             │                                           │ build_base
-//!             ▼                                           ▼
-//!   View ◄── table ◄──────── frames, on demand ────── base file ──► followers, backups
-//! ```
+//! The writer collects the writes of one log entry in `Changes`. Committing them updates both the
+//! overlay and an in-memory table of rows. Readers use that table through a `View`, and the table
+//! loads missing frames from the base file on demand. The base file is also the source of backups,
+//! and of the snapshots that followers receive.
 //!
 //! The files contain the state at some index *i*: a base, and the redo files that continue it.
 //! Everything after *i* is only in the Raft log, which is replayed at start. So writes never wait
@@ -408,8 +405,11 @@ impl State {
         self.inner.is_applying_entry.store(false, Ordering::Release);
     }
 
+    /// Makes the writes of one log entry visible to readers. `marker` identifies the resulting
+    /// state.
     fn merge(&self, mut layers: RwLockWriteGuard<'_, Layers>, writes: Writes, marker: Marker) {
         let previous_index = layers.marker().map(|marker| marker.index);
+        // `None`, the value before the first entry, is less than every `Some`.
         assert!(previous_index < Some(marker.index), "entry {} is applied twice", marker.index);
         layers.merge(writes, marker);
 

@@ -2,11 +2,9 @@
 //! handshake runs during the connection's first read, and not in the accept loop, so a slow caller
 //! doesn't delay other callers. The connection's [`Probation`] sets the deadline for the handshake.
 //!
-//! ```text
-//!  undecided ─┬─ first byte of TLS ─▶ handshake ─▶ with TLS
-//!             └─ any other ─┬─ allowed ─▶ without TLS
-//!                           └─ not allowed ─▶ gets an error message, and is closed
-//! ```
+//! If the first byte starts a TLS handshake, the connection uses TLS. Otherwise it continues in
+//! plaintext, unless the port requires TLS. In that case the caller gets an error message, and the
+//! connection is closed.
 
 use std::io;
 use std::pin::Pin;
@@ -39,7 +37,8 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The error message for callers that connect without TLS to a port that requires it.
 const TLS_REQUIRED_MESSAGE: &str = "this port speaks TLS only";
 
-/// The result of a caller's TLS handshake. It is set before the first request is read.
+/// The result of a caller's TLS handshake. It is set before the first request is read. The cell
+/// stays empty without TLS, and holds `None` if the caller used TLS without a certificate.
 #[derive(Debug, Default)]
 pub struct Handshake(OnceLock<Option<Certificate>>);
 
@@ -65,6 +64,7 @@ pub struct IncomingConnection {
     /// itself, and to `false` if it may stay open. `None` if no identification is pending.
     probation_outcome: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
     handshake: Arc<Handshake>,
+    /// Whether this connection's port serves clients or other members of the cluster.
     callers: Callers,
     /// The port's current list of revoked certificates, which a reload replaces.
     revoked_certificates: Arc<ArcSwap<RevokedCertificates>>,
@@ -295,7 +295,10 @@ fn encode_refusal(prefix: &[u8]) -> Vec<u8> {
     }
 
     if prefix.starts_with(HTTP2_PREFIX) {
-        // A SETTINGS frame, then GOAWAY with the error INADEQUATE_SECURITY (RFC 9113 §6.5, §6.8).
+        // A SETTINGS frame, then GOAWAY with the error INADEQUATE_SECURITY (RFC 9113 §6.5, §6.8). A
+        // frame header consists of the length (3 bytes), the type (4 for SETTINGS, 7 for GOAWAY),
+        // the flags (1 byte) and the stream id (4 bytes). GOAWAY continues with the last stream id
+        // (0) and the error code (12), of 4 bytes each.
         let length = u8::try_from(8 + message.len()).expect("the message is short");
         let mut frames = vec![0, 0, 0, 4, 0, 0, 0, 0, 0];
         frames.extend([0, 0, length, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 12]);

@@ -7,11 +7,9 @@
 //! - when a newer connection needs its slot;
 //! - when the connections on probation take too much memory together.
 //!
-//! ```text
-//!  on probation ─┬─▶ passed ───────────────────────┬─▶ released
-//!                └─▶ asked to leave ─┬─▶ passed ───┤
-//!                                    └─▶ closed ───┘
-//! ```
+//! A connection *passes* its probation when its caller identifies itself. A connection that times
+//! out or is evicted may first be *asked to leave*, and can still pass until it is closed. In the
+//! end, every connection is *released*, which removes it from the port's accounting.
 //!
 //! The oldest connection is evicted first. So even during a flood, a new caller can identify itself
 //! until all older connections on probation have been evicted.
@@ -140,6 +138,7 @@ impl ConnectionCounts {
     fn remove(&mut self, number: u64) -> Option<PendingConnection> {
         let connection = self.unidentified_connections.remove(&number)?;
         self.bytes -= connection.counted_bytes();
+        // Decrement the address's count, or remove the count if this was its last connection.
         match self.counts_by_address.get_mut(&connection.address) {
             Some(count @ 2..) => *count -= 1,
             _ => drop(self.counts_by_address.remove(&connection.address)),
@@ -361,6 +360,8 @@ impl Probation {
     /// released.
     fn advance(&self, to: Stage) -> bool {
         self.stage.send_if_modified(|stage| {
+            // Stages compare in the order of their declaration. Only `Waiting` and `Leaving` come
+            // before `Passed`.
             let advances = *stage < to.min(Stage::Passed);
             if advances {
                 *stage = to;

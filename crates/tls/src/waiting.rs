@@ -88,6 +88,7 @@ impl WaitRegistry {
         let mut lines = Vec::new();
         for (description, advice, seconds) in self.active_waits.values_mut() {
             *seconds += 1;
+            // The remainder matches after `FIRST_LOG_DELAY_S`, and then once per `LOG_INTERVAL_S`.
             if seen.insert(description.clone()) && *seconds % LOG_INTERVAL_S == FIRST_LOG_DELAY_S {
                 lines.push(format!("still waiting for {description} after {seconds} s: {advice}"));
             }

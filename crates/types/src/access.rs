@@ -5,10 +5,12 @@
 //! the current revocations: revoked `jti`s, revoked families, and cutoffs. The checks always run in
 //! this order:
 //!
-//! ```text
-//!  jti ─▶ suspensions ─▶ revoked session or family ─▶ cutoffs by position ─▶ roots ─▶ by `iat`
-//!                                                                      (only on nodes)
-//! ```
+//! 1. Is the token's `jti` revoked?
+//! 2. Is its subject, client or tenant suspended?
+//! 3. Is its session revoked, or its family revoked or suspended?
+//! 4. Does a cutoff revoke it, according to its position claim?
+//! 5. Is a root of its family or session revoked? Only nodes can check this.
+//! 6. Does a cutoff revoke it, according to `iat`? This is checked only if 4 and 5 can't decide.
 //!
 //! A cutoff revokes only the tokens that are older than it. There are three ways to decide that:
 //!

@@ -27,7 +27,8 @@ pub const PREFIX: &str = "jrt_";
 pub const VERSION: u8 = 1;
 /// Number of bytes of a token before base64url.
 pub const TOKEN_BYTES: usize = 79;
-/// Number of characters of a token's text.
+/// Number of characters of a token's text. Base64 encodes three bytes as four characters, and the
+/// two padding characters at the end are omitted.
 pub const TEXT_CHARS: usize = PREFIX.len() + TOKEN_BYTES.div_ceil(3) * 4 - 2;
 
 /// Shortest text of an opaque token, in bytes: 128 bits in base64url.

@@ -103,6 +103,7 @@ pub enum Consistency {
     Bounded(Duration),
 }
 
+/// Decodes the *name* of a write request, which consists of its request id and its age.
 pub(crate) fn name(name: Option<v1::RequestName>) -> Result<RequestName, Violation> {
     let name = check::required("request", name)?;
     Ok(RequestName { id: decode_field("request.id", name.id)?, age: DurationMs(name.age_ms) })

@@ -3,6 +3,13 @@
 //!
 //! To add an operation, add a row to the table. Then create the module that the row names, with the
 //! four conversion functions that [`crate::token`] describes.
+//!
+//! The `table!` macro generates this module's API from the rows. It passes each row's section
+//! (`parts`, `writes` or `reads`) as `$sort` to the smaller macros. In those macros, a rule that
+//! starts with `$writes` handles both `parts` and `writes`. `$folder::$label` is the row's module.
+//!
+//! A *reply* comes from the state machine. The server encodes it as a protobuf *response*, which
+//! the client decodes into the operation's `Answer`.
 
 pub mod transaction;
 

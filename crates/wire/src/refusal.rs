@@ -122,6 +122,7 @@ fn encode_already(at: UnixMs, family: Option<FamilyId>) -> v1::Already {
     v1::Already { at_unix_ms: at.0, family_id: family.to_wire() }
 }
 
+/// Adds the details of a refused authorization code to `pb`, and returns the protobuf refusal code.
 fn encode_code_refusal(pb: &mut v1::Refusal, code: CodeRefusal) -> Pb {
     match code {
         CodeRefusal::NotFound => Pb::CodeNotFound,

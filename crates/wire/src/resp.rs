@@ -178,6 +178,8 @@ impl RequestParser {
         if self.args.is_empty() {
             return 0;
         }
+        // `total_bytes` includes the declared length of the argument that is still arriving.
+        // Subtract that length, which is `missing` without the two bytes of CRLF.
         let received_bytes =
             self.total_bytes - self.arg_bytes_remaining.map_or(0, |missing| missing - 2);
         received_bytes + self.args.len() * (LINE_BYTES_MAX + size_of::<Bytes>())
@@ -251,6 +253,7 @@ fn read_inline_arg(rest: &mut &[u8]) -> Option<Vec<u8>> {
 fn unescape(rest: &mut &[u8]) -> Option<u8> {
     let digit = |at: usize| char::from(*rest.get(at)?).to_digit(16);
     let (byte, len) = match (*rest.first()?, digit(1).zip(digit(2))) {
+        // `\xHH` is a byte in two hexadecimal digits.
         (b'x', Some((high, low))) => ((high << 4 | low) as u8, 3),
         (other, _) => {
             // `\n`, `\r`, `\t`, `\b` and `\a` are control characters. Any other byte is literal.

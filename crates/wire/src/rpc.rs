@@ -1,9 +1,8 @@
 //! gRPC calls that transfer their messages as bytes.
 //!
-//! ```text
-//!  message ─encode─▶ bytes ─▶ RpcClient ═══▶ Limits ─▶ bytes ─decode─▶ method of a service
-//!          ◀─decode─ bytes ◀─           ◀═══        ◀─ bytes ◀─encode─
-//! ```
+//! The client encodes its request, and `RpcClient` sends the bytes. On the server, `Limits`
+//! enforces the size limit, decodes the request, and calls the service's method. The response takes
+//! the same path back.
 //!
 //! For unary calls, only encoding and decoding are generic over the message type. The transport
 //! code handles plain bytes, so it is compiled once instead of for each of a hundred methods.

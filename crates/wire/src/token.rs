@@ -1,10 +1,10 @@
 //! Operations on families of refresh tokens. As in the other services, each operation has a module
 //! with four conversions:
 //!
-//! ```text
-//! client  command ──encode_request───▶ request  ═══▶ decode_request ──▶ command  server
-//!         outcome ◀──decode_response── response ◀═══ encode_response ◀─ reply
-//! ```
+//! 1. `encode_request`: the client converts a command or query to a protobuf request.
+//! 2. `decode_request`: the server validates the request, and converts it back.
+//! 3. `encode_response`: the server converts the state machine's reply to a protobuf response.
+//! 4. `decode_response`: the client converts the response to the outcome that its caller gets.
 
 pub mod count_families;
 pub mod create_family;

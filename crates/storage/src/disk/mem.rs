@@ -51,10 +51,12 @@ struct State {
     /// Number of fsyncs left before they start to fail; `None` if they never fail.
     syncs_left: Option<u64>,
     bytes_max: Option<u64>,
+    /// Whether overwriting existing bytes needs free space, as on btrfs and ZFS.
     copies_on_write: bool,
     /// The number of mutating calls that still succeed before all such calls fail; `None` if no
     /// failure is scheduled.
     calls_left: Option<u64>,
+    /// Whether `calls_left` has run out, so that all mutating calls fail until the next crash.
     stopped: bool,
 }
 
@@ -143,6 +145,7 @@ impl MemDisk {
 
     /// Makes every fsync fail from now on, and drop the writes that it should have made durable.
     pub fn fail_syncs(&self, fail: bool) {
+        // `Some(0)` means that no further fsync may succeed.
         self.state.lock().syncs_left = fail.then_some(0);
     }
 

@@ -37,6 +37,7 @@ impl KeyId {
     /// Extracts the key id from an encrypted file's header, if it has one.
     #[must_use]
     pub fn from_header(header: &[u8]) -> Option<Self> {
+        // The salt is the last 32 bytes of the key derivation's input.
         let salt = header.get(KDF_HEADER_BYTES - 32..).filter(|_| has_encryption_magic(header))?;
         salt.strip_prefix(SALT_PREFIX)?.first_chunk().copied().map(Self)
     }

@@ -178,6 +178,7 @@ impl Keyring {
     /// Returns whether a file is encrypted differently from new files, for example with an older
     /// data key. Pass `None` as the `file_id` of a plaintext file.
     pub(crate) fn is_outdated(&self, file_id: Option<&FileId>) -> bool {
+        // Compare the ids of the data keys. On both sides, `None` stands for plaintext.
         let current_key_id = self.ids.first().filter(|_| self.encrypts);
         current_key_id.map(|id| &id[..]) != file_id.map(|file_id| &file_id[..8])
     }

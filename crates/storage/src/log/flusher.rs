@@ -1,7 +1,11 @@
 //! Group commit: the queue of pending writes, and the thread that writes and fsyncs them in
 //! batches.
 //!
-//! Lock order: writer, then core, then index. Callbacks run without any of these locks.
+//! Each queued write gets a sequence number, also called its *ticket*. Writes become durable in
+//! that order, so one number shows which writes have been fsynced.
+//!
+//! Lock order: `writer`, then `queue_state`, then `index`. Callbacks run without any of these
+//! locks.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -50,6 +54,7 @@ pub struct Shared {
     batch_synced: Condvar,
     writer: Mutex<Writer>,
     pub index: Arc<Mutex<Index>>,
+    /// Preallocates the next (spare) segment, removes old segments, and detects a full disk.
     pub spare: Arc<SegmentAllocator>,
 }
 
@@ -301,6 +306,7 @@ impl Shared {
         let mut next_index = from;
         loop {
             let queue_state = self.queue_state.lock();
+            // Remember the truncation count in the first iteration, and compare it in later ones.
             if *truncations_at_start.get_or_insert(queue_state.truncation_count)
                 != queue_state.truncation_count
             {
@@ -382,6 +388,7 @@ impl Shared {
             }
 
             queue_state.is_flusher_idle = false;
+            // The wait above ends with an empty queue only if the log is closing.
             let is_drained = queue_state.queue.is_empty();
             drop(queue_state);
             if is_drained {
@@ -467,6 +474,7 @@ impl Shared {
     fn finish(&self) {
         while self.flush() {}
         self.write_sync_marker();
+        // The queue is empty now, so this flush only fsyncs the marker.
         self.flush();
     }
 

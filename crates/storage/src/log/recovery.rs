@@ -201,6 +201,7 @@ impl SegmentReplay {
             // If a record's header has a valid checksum but doesn't belong at this offset, the log
             // is corrupt. A torn write can't produce such a header.
             let corruption_error = |reason: String| Err(LogError::damaged(&path, offset, reason));
+            // A segment's first record must be a `Begin` record, and no other record may be one.
             if (header.kind == Kind::Begin) != (offset == FIRST_RECORD_OFFSET) {
                 return corruption_error(format!(
                     "a record of kind {:?} can't be here",
@@ -308,6 +309,8 @@ impl SegmentReplay {
         let path = segment::path(&self.dir, sequence);
         let later_record_offset = (records_end..used_bytes).step_by(8).find(|&offset| {
             record::decode_header(&content[offset..]).is_some_and(|header| {
+                // The synced part must extend past `records_end`. It can't extend past this
+                // record's own offset, so a header that claims more is ignored.
                 (records_end + 1..=offset).contains(&(header.synced_to as usize))
             })
         });
@@ -333,6 +336,7 @@ impl SegmentReplay {
                 self.missing_segment_error(next_sequence, "the one before it ends with a seal")
             );
         };
+        // The segments on disk must reach back to the first entry that has not been purged.
         let (oldest, first) = self.index.oldest().unwrap_or((1, None));
         if !self.metadata.is_empty() && first.is_none_or(|first| first > self.metadata.first) {
             return Err(self

@@ -25,8 +25,11 @@ pub enum WriteOperation {
     Vote(Bytes),
     Committed(Bytes),
     Owner(Bytes),
+    /// Drops the entries from this index on.
     Truncate(u64),
+    /// Drops the entries up to and including this index. The bytes are that entry's log id.
     Purge(u64, Bytes),
+    /// Ends the current segment early, if the next segment has been preallocated.
     Seal,
 }
 
@@ -147,6 +150,7 @@ impl Writer {
         self.flush_buffer()?;
         if self.has_unsynced_records {
             let path = || segment::path(&self.dir, self.tail.sequence);
+            // Tests can plant a fault that skips the fsync, to check that they detect lost writes.
             if !Fault::LostSync.is_planted() {
                 self.tail.file.sync().map_err(|error| LogError::sync(&path())(error))?;
             }

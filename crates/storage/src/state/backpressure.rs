@@ -94,6 +94,7 @@ impl Gate {
     /// full disk.
     pub(super) fn wait_below(&self, bytes_max: usize) -> Result<(), StateError> {
         let mut state = self.state.lock();
+        // The shift doubles the limit if `disk_full` is set.
         while state.bytes >= bytes_max << u32::from(state.disk_full) && state.stop_reason.is_none()
         {
             self.state_changed.wait(&mut state);

@@ -91,6 +91,7 @@ pub fn write_backup(
 
     // Second pass: write the header and the rows.
     let header_bytes = build_header(&marker, rows)?;
+    // A marker's `rows` field holds the digest of the rows, not their number.
     let file_header = FileHeader {
         marker: Marker { index: marker.index, rows: digest, opaque: header_bytes },
         previous_index: None,

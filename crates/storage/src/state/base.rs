@@ -131,6 +131,7 @@ pub(super) fn write_pages(
 ) -> Result<(), StateError> {
     let path = base_path(dir, marker.index);
     let mut builder = BaseBuilder::new(disk, &path, marker)?;
+    // The pattern matches any page that is not empty.
     while let page @ [_, ..] = &next_page()?[..] {
         builder.merge(page.iter().map(|(key, value)| (&key[..], &value[..])), &mut changes)?;
     }
@@ -237,6 +238,7 @@ impl<'d> BaseBuilder<'d> {
         end: Option<&[u8]>,
     ) -> Result<bool, StateError> {
         while let Some((key, value)) = changes.peek() {
+            // Stop at the first change at or after `end`. Without an `end`, write all changes.
             if let Some(order) = end.map(|end| key.cmp(end)).filter(|order| order.is_ge()) {
                 return Ok(order.is_eq());
             }

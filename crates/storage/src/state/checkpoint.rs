@@ -98,6 +98,7 @@ impl State {
 
         let layers = self.layers();
         let base_index = layers.base().info().map(|info| info.marker.index);
+        // No log entry has been applied since the current base. `None` is less than any index.
         if layers.marker().map(|marker| marker.index) <= base_index {
             return false;
         }

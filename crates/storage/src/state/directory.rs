@@ -2,7 +2,8 @@
 //! finds the part that contains a given key.
 //!
 //! Parts are stored in groups, so an insertion shifts only its neighbours. A search compares
-//! integer key prefixes, and reads a full key only to break a tie.
+//! *hints*, which are a few bytes of each key stored as integers. It reads a full key only to break
+//! a tie.
 
 use std::ops::{Index, IndexMut};
 
@@ -192,6 +193,7 @@ impl<T> Directory<T> {
         };
 
         let group = &mut self.groups[group_index];
+        // Recompute the hints only if the shared prefix or the number of parts has changed.
         if (group.prefix_len, group.abbreviated_keys.len())
             != (prefix_len, group.lower_bounds.len())
         {

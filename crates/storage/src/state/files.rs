@@ -29,6 +29,7 @@ pub(super) const SLED_DIR: &str = "rows-999999";
 pub(super) struct StateFiles {
     pub(super) redo_indexes: Vec<u64>,
     pub(super) base_indexes: Vec<u64>,
+    /// The log indexes in the names of the `index-…` files, each of which lists a base's frames.
     pub(super) indexes: Vec<u64>,
     pub(super) incoming_base_indexes: Vec<u64>,
     /// The numbers of the `rows-` directories that early releases wrote.

@@ -1,4 +1,4 @@
-//! The rows of a base file, read frame by frame on demand.
+//! Reads the rows of a base file on demand, one *frame* (a compressed block of rows) at a time.
 //!
 //! A base is immutable. Every read verifies its frame's checksum. The whole file is also verified
 //! when it is opened, or [soon after](super::base_index).
@@ -64,6 +64,8 @@ impl Frames {
         let mut frames = Directory::default();
         let mut summary_builder = FrameSummaryBuilder::default();
 
+        // Each iteration reads one frame. `add` records a row in the frame's summary, and returns
+        // the row's digest.
         while reader
             .visit_rows(|_, key, value| {
                 visitor(key, summary_builder.add(key, value.unwrap_or(&[])))
@@ -176,6 +178,8 @@ impl Frames {
 
     /// Returns the key range of a frame. The frames' ranges cover the whole key space.
     pub(super) fn span(&self, slot: Slot) -> Span<'_> {
+        // The default slot is the first frame. Its range starts at the empty key, so that it also
+        // covers the keys before its first row.
         (
             if slot == Slot::default() { &[] } else { self.frames.lower_bound(slot) },
             self.frames.end(slot),

@@ -65,6 +65,7 @@ pub(super) fn run(
 
     if let Some(generation) = ready_generation {
         let legacy_dir = rows_dir(dir, generation);
+        // The early release created the file `suspect` if it detected corruption in these rows.
         if exists(legacy_dir.join("suspect"))? {
             let reason = "an earlier process found them damaged".to_owned();
             findings.push(Finding::RowsDamaged { reason });

@@ -58,6 +58,7 @@ pub(super) struct Layers {
     /// The state's log index and digest after the last applied log entry, or `None` if no entry has
     /// been applied.
     marker: Option<Marker>,
+    /// Key ranges that are known to contain no rows, so that scans can skip their tombstones.
     empty_ranges: Mutex<EmptyKeyRanges>,
     key_collector: Mutex<TouchedKeyCollector>,
 }
@@ -297,6 +298,8 @@ impl Layers {
     ) -> Result<(), RowsError> {
         // Pinned rows sort first, and come from their own map.
         let mut pinned_rows = self.pinned_rows.range::<[u8], _>(key_range(from, to));
+        // `[PINNED_END]` is the smallest key that is not pinned. The rest of the scan starts no
+        // earlier than that key.
         let from = from.max(&[PINNED_END]);
         if pinned_rows.try_for_each(|(key, value)| visitor(key.clone(), value.clone())).is_break()
             || from >= to

@@ -65,7 +65,8 @@ impl Overlay {
     /// any.
     pub(super) fn push(&mut self, row: StoredRow<'_>, replaced: Option<WriteNumber>) {
         // If the previous write of this key is in this buffer, discard that write. Reuse its space
-        // if the new row fits there.
+        // if the new row fits there. The subtraction converts a sequence number to an index into
+        // `slots`, and gives `None` for a write from before this buffer.
         let earlier_index = replaced.and_then(|number| number.checked_sub(self.previous_write + 1));
         let bytes = row_bytes(row);
         let slot = match earlier_index.map(|index| std::mem::take(&mut self.slots[index as usize]))
@@ -129,6 +130,7 @@ impl Overlay {
         // tie.
         let slots = self.slots.iter().filter(|slot| slot.bytes > 0);
         let mut slots: Vec<_> = slots.map(|slot| (key_start(row(slot).0), slot)).collect();
+        // `a` and `b` are pairs of leading bytes and slot, so `row(a.1).0` is the whole key of `a`.
         slots.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| row(a.1).0.cmp(row(b.1).0)));
         slots.into_iter().map(move |(_, slot)| row(slot))
     }

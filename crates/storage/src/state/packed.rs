@@ -187,6 +187,7 @@ impl PackedRows {
     ) -> Result<Option<ReplacedRow>, DoesNotFit> {
         let search_result =
             self.find_suffix(key.strip_prefix(&self.bytes[..self.prefix_len]).ok_or(DoesNotFit)?);
+        // A row with an existing key is overwritten at its offset. A new row is appended.
         let (offset, old_bytes, replaced) = match search_result.map(|index| self.slots[index]) {
             Ok(slot) => {
                 let old_row = self.row(slot);
@@ -256,6 +257,7 @@ impl PackedRows {
         let number_and_suffix_len = encoded_row.get_u64_ne();
         let value_len = encoded_row.get_u32_ne();
 
+        // The low 16 bits are the suffix length, and the high 48 bits are the write number.
         let (tail, value) = encoded_row.split_at(usize::from(number_and_suffix_len as u16));
         let value = (value_len != TOMBSTONE_VALUE_LEN).then(|| &value[..value_len as usize]);
         Row {
@@ -274,6 +276,7 @@ impl PackedRows {
     /// Returns `Ok` with the index of `key`, or `Err` with the index at which it would be inserted.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let (start, suffix) = key.split_at(self.prefix_len.min(key.len()));
+        // A key that lacks the shared prefix sorts either after all rows or before all rows.
         match self.bytes[..self.prefix_len].cmp(start) {
             Ordering::Less => Err(self.len()),
             Ordering::Greater => Err(0),

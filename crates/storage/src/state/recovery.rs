@@ -1,5 +1,8 @@
 //! Opens the state from the newest intact base and the redo files that follow it. The parent module
 //! lists the files that a crash can leave.
+//!
+//! Each file is identified by the log index in its name. Log indexes are often compared as
+//! `Option<u64>`, where `None` stands for the empty state and is less than any index.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -370,6 +373,7 @@ impl LoadedBase {
         let mut count_and_digest = RowCountAndDigest::default();
         let mut changed_rows = changes.table.range((&[], None)).peekable();
         let visit_row = |key: &[u8], digest| {
+            // Both sequences are sorted. Skip the changes before `key`, and check the next one.
             while changed_rows.next_if(|change| change.cmp_key(key).is_lt()).is_some() {}
             if changed_rows.next_if(|change| change.cmp_key(key).is_eq()).is_none() {
                 count_and_digest.add(digest);

@@ -204,7 +204,7 @@ struct RedoFile {
     reader: Reader,
     /// The unread part of the current frame.
     unread_bytes: Bytes,
-    /// The leading bytes of the first key in `unread`, which speed up comparisons.
+    /// The leading bytes of the first key in `unread_bytes`, which speed up comparisons.
     start: KeyStart,
 }
 
@@ -231,6 +231,7 @@ impl RedoFile {
 
 impl Ord for RedoFile {
     fn cmp(&self, other: &Self) -> Ordering {
+        // Keys are compared in reverse, because `BinaryHeap` puts its greatest element on top.
         let key_order = other.start.cmp(&self.start).then_with(|| other.row().0.cmp(self.row().0));
         key_order.then(self.index.cmp(&other.index))
     }

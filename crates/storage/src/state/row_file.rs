@@ -11,9 +11,10 @@
 //!   row   = key length u32 ‖ key ‖ 0, or 1 ‖ value length u32 ‖ value    0: a removal
 //! ```
 //!
-//! Numbers are big endian. A payload with `raw > 0` is a zstd frame that decompresses to `raw`
-//! bytes. Every byte is covered by a checksum, which is compared before the byte is used. Nothing
-//! may follow the end frame. So a truncated, extended or altered file is always detected.
+//! Numbers are big endian. `stored` is the payload's length in the file. A payload with `raw > 0`
+//! is a zstd frame that decompresses to `raw` bytes; other payloads are not compressed. Every byte
+//! is covered by a checksum, which is compared before the byte is used. Nothing may follow the end
+//! frame. So a truncated, extended or altered file is always detected.
 //!
 //! The writer uses the file's name with `.tmp` appended, fsyncs the file, renames it, and fsyncs
 //! the directory. A crash leaves the complete file or none, and perhaps a `.tmp` file, which the

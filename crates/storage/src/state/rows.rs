@@ -187,6 +187,9 @@ impl Rows {
         let rows = base_rows(&payload)?;
         let row_index = rows.binary_search_by_key(&key, |(key, _)| key).ok();
 
+        // Cache the frame. A frame of rarely read (cold) rows is cached only if it contains the
+        // key, and `COLD_BYTES_MAX` has not been reached. `drop` releases the lock that `load`
+        // returns.
         if row_index.is_some() && can_cache_cold || should_cache(&base, frame_index) {
             drop(self.load(&base, frame_index, &rows));
         }
@@ -241,6 +244,7 @@ impl Rows {
         // table back below its memory limit, while each read does a bounded amount of work.
         self.evict(2 * base.frames()[frame_index].summary.location.uncompressed_len);
 
+        // Rows from the base file get write number 0, so they never replace newer writes.
         let rows: Vec<_> = rows.iter().map(|(key, value)| Row::new(key, Some(value), 0)).collect();
         let mut inner = self.lock_if_current(base)?;
         if !base.frames()[frame_index].is_loaded() {

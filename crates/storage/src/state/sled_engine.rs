@@ -149,6 +149,7 @@ impl State {
     }
 
     fn reopen_database(&self) -> io::Result<Option<Database>> {
+        // `marker.rows` is the digest of the state's rows. The seal must hold the same digest.
         let digest = self.marker().map_or(0, |marker| marker.rows);
         if seal::take(&self.sled_dir())? != Some(digest) || !self.uses_sled() {
             return Ok(None);

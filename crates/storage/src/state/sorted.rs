@@ -132,6 +132,7 @@ impl SortedTable {
     pub(super) fn take_used_flag(&self, span: Span<'_>) -> bool {
         let is_used =
             |index: &Slot| self.parts[*index].was_recently_read.swap(false, Ordering::Relaxed);
+        // Use `count` instead of `any`, which would stop early and leave the other flags set.
         self.overlapping_parts(span).take(TRIM_STEP_LIMITS.0).filter(is_used).count() > 0
     }
 
@@ -195,6 +196,8 @@ impl SortedTable {
             let part = &self.parts[part_index];
             let is_affected =
                 part.oldest_write <= filter.up_to && (filter.rows || part.may_have_removals);
+            // Stop at the limit of scanned pages, at the limit of pages to rewrite, or at the end
+            // of the sequence of affected pages.
             if ordinal == TRIM_STEP_LIMITS.0
                 || run.len() == TRIM_STEP_LIMITS.1
                 || !is_affected && !run.is_empty()
@@ -208,6 +211,7 @@ impl SortedTable {
         // Rewrite the selected pages without the dropped rows. The first and last page may also
         // contain rows outside `span`, which must be kept.
         let mut rows = self.collect_rows(&run);
+        // Convert the bounds of `span` to indexes into `rows`.
         let [from, end] =
             [Some(span.0), span.1].map(|key| rows.partition_point(|row| row.is_before(key)));
         let should_drop = |row: &mut Row<'_>| {
@@ -274,6 +278,7 @@ fn merge_rows<'r>(mut existing: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> 
                 *other
             },
         );
+        // Continue after the copied rows. Also skip the existing row with this key, if any.
         existing = &existing[index + usize::from(search_result.is_ok())..];
     }
 

@@ -469,6 +469,7 @@ fn check_index_keys(keys: &[KeyDigest]) -> CheckResult {
         return Err(Violation::new("index_keys", format!("has {len} keys: the limit is {max}")));
     }
 
+    // Decoding has sorted the keys, so this strict comparison detects duplicates.
     if !keys.is_sorted_by(|a, b| a < b) {
         return Err(Violation::new("index_keys", "names a key twice: name each once"));
     }
@@ -491,6 +492,7 @@ fn check_preconditions(field: &str, entries: &[Precondition]) -> CheckResult {
         }
     }
 
+    // Decoding has sorted the entries by name, so this strict comparison detects duplicates.
     if !entries.is_sorted_by(|a, b| a.name < b.name) {
         return Err(Violation::new(field, "names one twice: name each once"));
     }

@@ -60,6 +60,7 @@ fn left_aligned_bits(address: IpAddr) -> (u8, u128) {
 
 /// Returns the network address of `address` for this prefix length.
 fn network_address(address: IpAddr, prefix: u8) -> IpAddr {
+    // Keep the top `prefix` bits. For a prefix of 0, the shift overflows, and the mask is 0.
     let bits =
         left_aligned_bits(address).1 & u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0);
     match address {

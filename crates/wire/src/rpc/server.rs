@@ -1,4 +1,7 @@
-//! The server's side of a call.
+//! The server's side of a gRPC call.
+//!
+//! In the generic functions, `Q` is the request message, `R` the response message, `S` a stream of
+//! responses, and `A` the future that the method's handler returns.
 
 pub use std::convert::Infallible;
 pub use std::sync::Arc;

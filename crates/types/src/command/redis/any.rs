@@ -1,4 +1,4 @@
-//! Commands on keys of any type.
+//! Redis commands on keys of any type. Here, `name` is the name of a key, and `end` is its expiry.
 
 #![allow(missing_docs, reason = "fields are the arguments that Redis documents")]
 
@@ -68,6 +68,7 @@ pub enum EndWhen {
     PresentAndEarlier,
 }
 
+// Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 commands! {
     "exists" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.take_remaining() }.into());
     "touch" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.take_remaining() }.into());
@@ -128,6 +129,7 @@ fn parse_expire(args: &mut Args<'_>, unit: &str) -> Parsed {
         }
     }
 
+    // The flags are, in this order: `NX`, `XX`, `GT` and `LT`.
     let when = match (absent, present, later, earlier) {
         (true, false, false, false) => EndWhen::Absent,
         (true, ..) => {

@@ -27,6 +27,7 @@ pub enum FieldCommand {
 }
 
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
+// The flags of `parse_ttl` are `is_left` (return a TTL, not a timestamp) and `in_seconds`.
 commands! {
     "httl" -5 reads [1 1 1] |args| parse_ttl(args, true, true);
     "hpttl" -5 reads [1 1 1] |args| parse_ttl(args, true, false);
@@ -111,6 +112,7 @@ fn parse_set(args: &mut Args<'_>) -> Parsed {
     // again here.
     let when = when.or_else(|| args.one_of(conditions)).unwrap_or(SetWhen::Always);
 
+    // The arguments alternate between fields and values. Group them into pairs.
     let pairs = parse_fields(args, 2)?.as_chunks::<2>().0.iter().cloned().map(Into::into).collect();
     Ok(FieldCommand::Set { name, pairs, when, end }.into())
 }

@@ -36,6 +36,7 @@ pub enum ListCommand {
 }
 
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
+// The flags of `parse_push` are `front` and `only_existing` (don't create a missing list).
 commands! {
     "llen" 2 reads [1 1 1] |args| Ok(ListCommand::Count { name: args.text()? }.into());
     "lindex" 3 reads [1 1 1] |args| {

@@ -54,6 +54,7 @@ pub struct SortedCombination {
     pub weighted: Vec<(Bytes, f64)>,
     pub how: Combination,
     pub aggregate: Aggregate,
+    /// The destination key of a `STORE` variant. `None` if the result is returned instead.
     pub into: Option<Bytes>,
     pub with_scores: bool,
 }
@@ -101,6 +102,7 @@ pub struct ScoreWhen {
 }
 
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
+// A `true` argument selects the `REV`, `STORE` or `MAX` variant of a command.
 commands! {
     "zcard" 2 reads [1 1 1] |args| Ok(SortedCommand::Count { name: args.text()? }.into());
     "zscore" 3 reads [1 1 1] |args| {

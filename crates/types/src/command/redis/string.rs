@@ -1,4 +1,4 @@
-//! Commands on strings.
+//! Redis commands on strings. Here, `name` is the name of a key, and `end` is its expiry.
 
 #![allow(missing_docs, reason = "fields are the arguments that Redis documents")]
 
@@ -140,6 +140,7 @@ fn parse_set(args: &mut Args<'_>) -> Parsed {
             "XX" if when != SetWhen::Absent => when = SetWhen::Present,
             "GET" => answer = SetAnswer::Old,
             "KEEPTTL" if end.is_none() => end = Some(EndChange::Keep),
+            // Any other option must be an expiry unit, such as `EX`. The minimum expiry is 1 ms.
             unit if end.is_none() => end = Some(EndChange::Set(args.expiry(unit, 1)?)),
             _ => return Err(RedisError::Syntax),
         }

@@ -1,4 +1,7 @@
 //! Encodes and decodes the messages of `Transact`.
+//!
+//! A transaction runs its `then` branch if all its comparisons hold, and its `otherwise` branch if
+//! not. Each operation in a branch is called a *part*, and its result is called an *answer*.
 
 use std::sync::LazyLock;
 
@@ -182,6 +185,7 @@ pub fn encode_response_with_parts(
         part::encode_response(*kind, answer, mac)
     };
 
+    // `Through` means that the branch was committed, and `Stopped` that an operation aborted it.
     let outcome = match done.ran {
         reply::TransactionRun::Through(answers) => {
             let answers = answers.into_iter().enumerate();
