@@ -138,8 +138,8 @@ pub fn past_family(
         loaded.revoked.clone().filter(|by| by.is_permanent() && by.at <= idle_expiry);
     let view = family::view(family, loaded, now);
 
-    // For a family whose retention period has passed, the result would report `NotFound`. Report
-    // the revocation or expiry that ended the family instead.
+    // `view.dead` is the reason why the family is inactive. After the family's retention period,
+    // that reason is `NotFound`. Report the revocation or expiry that ended the family instead.
     let actual_cause = || {
         revocation_before_expiry.map_or(
             Refusal::Expired { absolute: absolute_expiry, idle: idle_expiry },
@@ -243,6 +243,8 @@ pub fn validate(
         return Err(Refusal::BindingMismatch.into());
     }
 
+    // Only the family's newest token, its head, is active. `Ring` and `Older` are earlier tokens of
+    // the family, and `Foreign` is a token that doesn't fit into its chain.
     let newest_generation = row.head.generation;
     match row.locate(&token) {
         ChainLocation::Head => Ok(family::view(token.family, loaded, now)),

@@ -1,11 +1,9 @@
 //! One-time and keyed records: codes, pushed requests, device codes, clients, consents, and any
 //! other data that a server stores under a key.
 //!
-//! ```text
-//!   absent ──put──► active ──consume──► tombstone ──► forgotten
-//!                    │ ▲ replace, update  ▲
-//!                    └─┴── delete, cut, expiry, revocation of a root
-//! ```
+//! A put creates an active record, which can then be replaced or updated. Consuming the record
+//! leaves a *tombstone*: a row that remembers the consumption until its retention ends. An active
+//! record also ends if it is deleted, if it expires, or if one of its roots is revoked.
 //!
 //! A *cut* is a bulk deletion of all records that have a given index key (`DeleteRecords`). A
 //! record is *gone* if it was deleted, singly or by a cut, if one of its roots is revoked, or if a
@@ -127,6 +125,8 @@ pub(crate) fn load(
     let root_revocation = roots::revoked_by(rows, &logins::stored_roots(rows, kind, &row)?)?;
     let is_revoked = root_revocation.as_ref().is_some_and(RevokedBy::is_permanent);
 
+    // A restore from a backup invalidates unconsumed one-time records and logins, because they may
+    // have been used or revoked after the backup was taken.
     let last_restore = tenant.restored.as_ref();
     let is_restored_one_time = last_restore
         .is_some_and(|restored| restored.revokes(row.created) && restored.is_one_time(kind));
@@ -180,6 +180,7 @@ pub(crate) fn write(
     let old_entries = old.map_or_else(Vec::new, |(_, row)| row.entries(id, kind, key));
     let new_entries = new.map_or_else(Vec::new, |row| row.entries(id, kind, key));
     let empty_value = Bytes::from_static(&[FORMAT]);
+    // Tests can plant this bug on purpose, to check that it is detected.
     let leaks_entries = Fault::LeftIndexEntry.is_planted();
     for entry in old_entries.iter().filter(|entry| !new_entries.contains(entry) && !leaks_entries) {
         ctx.delete(entry, &empty_value);

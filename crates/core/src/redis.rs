@@ -1,10 +1,7 @@
 //! Keys of the Redis protocol: strings, hashes, lists, sets and sorted sets, with optional expiry.
 //!
-//! ```text
-//!                       ┌── apply: RunKeys ──► rows
-//!  KeyCommand ──► Draft ┼── reads, after a barrier
-//!                       └── scripts, on a node ──► RunKeys with guards
-//! ```
+//! Writes reach the state machine in a `RunKeys` command. Reads run on a node after a read barrier.
+//! Lua scripts also run on a node, which then proposes their commands as a conditional `RunKeys`.
 //!
 //! Every Redis command runs on a [`Draft`], which loads keys on demand and buffers the changes in
 //! memory. Each key is therefore written at most once per log entry, and a Lua script can run

@@ -255,11 +255,13 @@ fn reported_alive(
     let (Operation::Transact(command), Done::Transacted(transaction)) = (operation, done) else {
         return Ok(Alive::reported_by(operation, reply).into_iter().collect());
     };
+    // `Through` means that all operations of the transaction's chosen branch ran.
     let (TransactionRun::Through(replies), Some(tenant)) = (&transaction.ran, ctx.tenant(id)?)
     else {
         return Ok(Vec::new());
     };
 
+    // Which branch ran depends on whether all the transaction's conditions were met.
     let operations_with_replies = command.branch(transaction.unmet.is_none()).iter().zip(replies);
     let mut still_active_items = Vec::new();
     for alive in

@@ -80,6 +80,7 @@ pub(crate) struct Cutoff {
     pub(crate) position: Position,
     pub(crate) at: UnixMs,
     reason: Option<Arc<str>>,
+    /// The families and sessions that the cutoff exempts.
     spared: Spared,
     /// Identifies the archive of the older cutoffs that had the same row key. The id is the
     /// position of the first of those cutoffs. `None` if no older cutoff was archived.
@@ -221,7 +222,8 @@ pub(crate) fn find_cutoff(
         Ok::<_, TablesError>(())
     };
 
-    // Check each combination of names for which the tenant has ever had a cutoff.
+    // Check each combination of names for which the tenant has ever had a cutoff. `cutoff_masks` is
+    // a set of masks: bit number `mask` is set if that mask was used.
     let root_names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
     for mask in (0..MASK_COUNT).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0) {
         let Some(masked_names) = masked(root_names, mask) else { continue };
@@ -400,5 +402,6 @@ pub(crate) fn require_reauthentication(
 
     ctx.event(id, None, EventKind::Reauthentication { subject: command.subject.clone() });
     ended::finish_listing(ctx, id, listing)?;
+    // `Cut` is the reply for a cutoff that has been written.
     Ok(Done::Cut)
 }

@@ -1,9 +1,7 @@
 //! Sessions: single sign-on at the authorization server (`sid`). Families can be bound to them.
 //!
-//! ```text
-//!   subject, device, tenant ──► session ──► families bound to it
-//!                                  └ clients: whom to notify when it ends (`index`)
-//! ```
+//! Revoking a session's subject, device or tenant ends the session, and with it all bound families.
+//! The `index` module records the OAuth clients to notify when the session ends.
 //!
 //! A session is a root. Ending it writes only the session's own row, because checking a bound
 //! family or record also reads that row. No bound family outlives the session's absolute lifetime,
@@ -65,6 +63,7 @@ impl LoadedSession {
 pub(crate) fn read(tenant: &Tenant, session: &SessionId, bytes: &Bytes) -> RowsResult<SessionRow> {
     let mut row: SessionRow = decode_row(bytes)?;
     row.check();
+    // `dead` is the revocation of the session itself, as opposed to a cutoff of its roots.
     if row.dead.is_none() && !tenant.active_predicates.is_empty() {
         row.dead =
             predicate::find_active_match(tenant, &row.matched_fields(session), &row.roots(session));

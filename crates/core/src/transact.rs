@@ -1,12 +1,8 @@
 //! `Transact`: several operations in one command. Either all of them take effect or none.
 //!
-//! ```text
-//!  comparisons ──► then, or otherwise ──► draft: its operations in order, over an overlay
-//!                                           │
-//!                  all took effect ─────────┼──► the draft becomes the rows
-//!                  one was refused ─────────┘──► the draft is dropped; that one alone, over the
-//!                                                rows: its effect stays, if it is refused alike
-//! ```
+//! The transaction's comparisons select one of two branches, `then` or `otherwise`. The branch's
+//! operations run in order on a *draft*, which buffers their writes. If all succeed (`Through`),
+//! the draft is committed. If one is refused (`Stopped`), the draft is discarded.
 //!
 //! A refusal may have side effects: a reused token revokes its family, and a failed lookup is
 //! counted. These are the only changes that a stopped transaction writes. To isolate them, the

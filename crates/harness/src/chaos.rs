@@ -284,6 +284,7 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
             skipped: resources.skipped_faults.clone(),
             ..Report::default()
         }),
+        // Start at a multiple of the seed, so that runs with different seeds use different objects.
         next_object: AtomicU64::new(plan.seed.wrapping_mul(1_000_000)),
         is_upgraded: AtomicBool::new(plan.from.is_none()),
         is_finished: AtomicBool::new(false),
@@ -412,6 +413,7 @@ impl ChaosRun<'_> {
         };
 
         match select(pin!(fault_injection), pin!(join_all(workloads))).await {
+            // All faults have been injected. Let the workloads finish their current objects.
             Either::Left((Ok(()), workloads)) => drop(workloads.await),
             // Don't await the workloads, which may be waiting for nodes that never recover.
             Either::Left((Err(error), _)) => return Err(error),

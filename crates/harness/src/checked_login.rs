@@ -133,6 +133,8 @@ impl CheckedLogin {
                 CREDENTIALS.iter().zip(method.surviving_credentials()).zip(responses)
             {
                 let unexpected_state = if must_stay_active { "has ended" } else { "is active" };
+                // Only the opposite of the expected state is a violation. A missing response is
+                // not.
                 ensure!(
                     *response != Some(!must_stay_active),
                     "after {method:?}, the {credential} of {name} {unexpected_state} at node {node}"

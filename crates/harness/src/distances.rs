@@ -1,8 +1,7 @@
 //! Simulates network latency between the nodes of a cluster that runs on one machine.
 //!
-//! ```text
-//!   node ──► relay of the other node: waits for half a round trip, each way ──► other node
-//! ```
+//! A *relay* is a TCP proxy in front of a node's peer port. It delays the traffic in each direction
+//! by half of the round-trip time.
 //!
 //! Each node advertises a relay as its peer address. The relay runs in that node's network
 //! namespace, so partitions still apply. Callers reach every node without delay, as if they were in
@@ -81,7 +80,8 @@ impl RoundTrips {
         let lower_region = region_a.min(region_b);
         let higher_region = region_a.max(region_b);
 
-        // `pairs` is the lower triangle of the matrix of round trips, stored row by row.
+        // `round_trip_per_pair` is the lower triangle of the matrix of round trips, stored row by
+        // row.
         if lower_region == higher_region {
             Duration::ZERO
         } else {
@@ -255,6 +255,7 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) ->
 
     let read_task = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
+        // Queue each chunk with its delivery time, until the connection closes or the writer stops.
         while let Ok(count @ 1..) = from.read(&mut buffer).await
             && chunk_tx.send((Instant::now() + delay, buffer[..count].to_vec())).await.is_ok()
         {

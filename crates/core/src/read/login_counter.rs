@@ -1,10 +1,8 @@
 //! Counts the active families and sessions of each tenant and client, outside the apply path.
 //!
-//! ```text
-//!   keys of written rows ──► due ──► each checked as in a read ──► active, and when each ends
-//!                             ▲                                             │
-//!   cutoff, suspension, … ────┘ the rows that it may concern                └──► counts
-//! ```
+//! The counter queues the key of each row that is written. It later checks each queued family or
+//! session as a read would, and remembers the active logins with their expiry times. For a queued
+//! cutoff, suspension or predicate, it checks all logins that the row may affect.
 //!
 //! Applying a revocation therefore still writes only one row. This module later finds the affected
 //! logins, through the same indexes as the sweep of a predicate. Expiries need no reads, because
@@ -70,6 +68,7 @@ pub struct LoginCounter {
 struct PendingScan {
     tenant: TenantId,
     source: CandidateSource,
+    /// The row kind to scan: `kind::FAMILY` or `kind::SESSION`.
     kind: u8,
     last_scanned_key: Option<Vec<u8>>,
 }
@@ -130,6 +129,8 @@ impl LoginCounter {
     }
 
     fn child_families(&self, key_hash: u64) -> impl Iterator<Item = &(u64, Vec<u8>)> {
+        // The pairs are sorted by the parent's hash, and the empty key sorts first. This range
+        // therefore contains the pairs whose parent is `key_hash`.
         self.child_families.range((key_hash, Vec::new())..(key_hash.saturating_add(1), Vec::new()))
     }
 
@@ -263,6 +264,8 @@ impl LoginCounter {
                     tenant.restored.as_ref().map(|restore_position| restore_position.position);
                 if self.restore_positions.get(&id) != Some(&restore_position) {
                     if self.restore_positions.insert(id.clone(), restore_position).is_none() {
+                        // The tenant is new. Register it, so that it is reported even without
+                        // logins. The full scan below also covers its existing predicates.
                         self.owner_index(&id, None);
                         let predicates = tenant.active_predicates.iter();
                         let predicates =
@@ -347,6 +350,7 @@ impl LoginCounter {
                 _ => source.family(key).map(|(family, _)| keys::family(id, family)),
             };
             match key {
+                // The work budget is exhausted, so queue the row for a later call.
                 Some(key) if tables.is_spent() => self.record_write(&key, NO_EXPIRY_HINT),
                 Some(key) => self.recount_row(tables, now, key)?,
                 None => {}
@@ -382,7 +386,7 @@ impl LoginCounter {
         let is_bound = |row: &FamilyRow| row.session.is_some() || row.links.parent.is_some();
         let is_independent = loaded.as_ref().is_some_and(|loaded| !is_bound(&loaded.row));
         // A child family ends with its parent, so evaluate the children again if the parent has
-        // changed.
+        // changed or was removed. `set` returns the parent's previous entry.
         if self.active_rows.set(key_hash, active, is_independent) != active || loaded.is_none() {
             for child in self.child_families(key_hash).cloned().collect::<Vec<_>>() {
                 if loaded.is_none() {
@@ -461,6 +465,7 @@ fn ends_at(rows: TenantRows<'_>, row: &FamilyRow) -> RowsResult<UnixMs> {
         created <= row.created && is_unblocked(revoked.as_ref())
     };
 
+    // If a root is missing or invalid, its expiry counts as zero, so the family has already ended.
     let mut ends_at = row.idle_expires_at;
     if let Some(session) = &row.session {
         let session = session::load(rows, session)?;

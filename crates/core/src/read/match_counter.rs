@@ -98,6 +98,7 @@ impl MatchCounter {
             let is_complete = self.count_page(loaded_tenant.rows(tables, now), kind, &mut count)?;
             let RowKindScanProgress { rows, bytes, .. } = self.progress;
             if is_complete || rows > limits::COUNT_EXACT_MAX || bytes > KIND_BYTES_MAX {
+                // `others_exact` reports whether all records and Redis keys were counted.
                 count.others_exact &= is_complete;
                 self.kinds.pop();
                 self.progress = RowKindScanProgress::default();
@@ -186,6 +187,8 @@ impl MatchCounter {
         roots: &Roots<'_>,
         expires_at: Option<UnixMs>,
     ) -> RowsResult<bool> {
+        // Both arrays list subject, client, device and session. The row must have each name that
+        // the criteria specify.
         let names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
         let mut pairs = self.criteria.keys().into_iter().zip(names);
         if pairs.any(|(wanted, name)| wanted.is_some() && wanted != name) {

@@ -52,6 +52,8 @@ pub(crate) fn check_limits<'a>(
         return Err(Refusal::invalid("guesser", problem).into());
     };
 
+    // Check the guesser's counter and the tenant's counter (scope `None`). If both are at their
+    // limit, report the longer delay.
     let mut delay = None;
     let scopes = [(Some(guesser), limits.misses_per_guesser), (None, limits.misses_per_tenant)];
     for (scope, max) in scopes {

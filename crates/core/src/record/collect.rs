@@ -25,6 +25,7 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
     } else {
         ctx.now
     };
+    // The bound is exclusive, so add 1 ms to include records that expire exactly now.
     let expired_before = command.before.min(now.plus(DurationMs(1)));
 
     let kind = &command.kind;
@@ -37,6 +38,7 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
 
     let mut count = 0;
     for (entry, _) in &expired_entries {
+        // Stop when the command's work budget is exhausted.
         if ctx.tables.is_spent() {
             has_more = true;
             break;

@@ -114,6 +114,8 @@ fn revoke_issued_tokens(
         return if can_deny { denial::deny_family(ctx, tenant, family) } else { Ok(()) };
     };
 
+    // `loaded.revoked` includes revocations of the family's roots. `loaded.row.dead` is only set
+    // once the family's own row has been marked as revoked.
     let is_revoked = loaded.revoked.as_ref().is_some_and(RevokedBy::is_permanent);
     let needs_revocation =
         !is_revoked || family::revoke::needs_revocation(rows, ctx.level, family, &loaded)?;
@@ -142,6 +144,7 @@ pub(crate) fn spend(
         row.value = Bytes::new();
     }
     row.value_kept = command.keep_value;
+    // The filter only has an effect in tests that plant this bug on purpose.
     row.consumed_at = Some(ctx.now).filter(|_| !Fault::ReusableCode.is_planted());
     row.version = row.version.saturating_add(1);
     row.family = family.or(row.family);

@@ -124,6 +124,7 @@ pub(crate) fn record_cutoff(
     command: &RevokeWhere,
 ) -> RowsResult<Option<Tenant>> {
     let cutoffs = match tenant.cutoffs {
+        // A revocation that names a root, such as a subject, is not tenant-wide.
         _ if command.matching.names_any() => return Ok(None),
         Some(cutoffs) if command.all_users => TenantCutoffs { all_users: ctx.position, ..cutoffs },
         Some(cutoffs) => {
@@ -216,6 +217,8 @@ fn roots_since<'a>(
     {
         let by_default = is_login_by_default(kind, row);
         if declaration(rows, kind)?.last_logout(rows.tenant, by_default) <= since {
+            // The record survived the logout, so only revocations of the whole tenant apply. Use
+            // the earlier of the last two if it already covered the record.
             let whole_tenant = if row.origin < previous { previous } else { whole_tenant };
             roots.owner = RootsOwner::KeptRecord { whole_tenant };
         }

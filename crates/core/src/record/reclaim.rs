@@ -78,7 +78,8 @@ fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<S
     let entries = ctx.tables.scan(&from, &to, limits::CUT_ROWS_MAX as usize)?;
     let mut has_more = entries.len() == limits::CUT_ROWS_MAX as usize;
     for (entry, _) in &entries {
-        // Process at least one record, so that the sweep always makes progress.
+        // Stop when the work budget is exhausted, but process at least one record, so that the
+        // sweep always makes progress.
         if sweep_counts.scanned_rows > 0 && ctx.tables.is_spent() {
             has_more = true;
             break;

@@ -1,11 +1,9 @@
 //! The row of a record, and its index entries.
 //!
-//! ```text
-//!   record ──► one entry for each index key
-//!          ──► one in the expiry index, for when it is no longer needed
-//!          ──► one by its expiry, if it is then kept for collection
-//!          ──► one in the index by subject for each of its subject, session and family
-//! ```
+//! A record has an index entry for each of its index keys, and an entry in the expiry index for the
+//! time when the sweep may remove it. If the record is kept after its expiry, another entry lets
+//! `CollectExpired` find it. The subject index lists the record under its subject, session and
+//! family.
 //!
 //! The entries depend only on the row. Code that changes the row must change them in the same
 //! command. No other code changes them.
@@ -136,6 +134,8 @@ impl RecordRow {
                 Some(lifetime_end.max(consumed_at).plus(limits::RETENTION))
             }
             None if !self.keep => expires_at.map(|at| at.plus(limits::RETENTION)),
+            // The record is kept after its expiry until a caller collects it. If it has roots, it
+            // is only kept for a limited time.
             None if self.roots.is_empty() => None,
             None => expires_at.map(|at| at.plus(limits::RECORD_KEPT_MAX)),
         }
@@ -160,6 +160,8 @@ impl RecordRow {
 
     /// Returns when the idle lifetime was last restarted, if known.
     pub(crate) fn last_renewal(&self) -> Option<UnixMs> {
+        // Unless the absolute expiry (`last`) has capped it, `expires_at` is one idle span after
+        // the last renewal.
         let idle_end = self.expires_at.filter(|_| self.expires_at != self.last);
         self.renewed_at.or(idle_end.zip(self.idle_span()).map(|(end, span)| end.minus(span)))
     }

@@ -59,6 +59,7 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
     }
     if new_expiry.is_some() {
         row.expires_at = new_expiry;
+        // `last` is the absolute expiry, beyond which renewals can't extend the idle lifetime.
         row.last = new_expiry.filter(|_| row.idle.is_some());
     }
 

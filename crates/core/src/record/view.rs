@@ -122,6 +122,7 @@ pub(crate) fn page(
 
             page.next = Some(key);
             let is_full = page.records.len() >= rows_max || scanned_count >= limits::FIND_ROWS_MAX;
+            // An exhausted work budget also ends the page.
             if is_full || rows.tables.is_spent() {
                 return Ok(page);
             }

@@ -62,6 +62,8 @@ pub(crate) fn run(
                 .for_each(|notice| ctx.replies.key_notice(&tenant.id, command.db, notice));
             KeysRan { answers: Some(replies), unreadable, late, refused: None }
         }
+        // An atomic batch (`whole`) is refused entirely. In a pipeline, the error is only the reply
+        // to the first command.
         Err(CommandAbort::Refused(error)) if command.whole => {
             KeysRan { answers: Some(Vec::new()), refused: Some(error), ..KeysRan::default() }
         }
@@ -102,7 +104,8 @@ fn plan_changes(
     work: &mut Work,
 ) -> Result<PlannedBatch, CommandAbort> {
     // Stop a long pipeline at the soft limit, so that it doesn't starve other requests. Its
-    // remaining commands run in a later log entry.
+    // remaining commands run in a later log entry. An atomic batch (`whole`) can't be split, so it
+    // may use the full budget.
     let (hard_limit, soft_limit) = match (ctx.level >= Level::OF_BUDGETS, command.whole) {
         (false, _) => (Work::UNLIMITED, Work::UNLIMITED),
         (true, true) => (Work::COMMAND, Work::COMMAND),

@@ -1,7 +1,9 @@
 //! The in-memory form of hashes, lists, sets and sorted sets.
 //!
 //! A small collection is stored in the row of its key. A larger one moves into [pages](tree), and
-//! stays there. Commands see no difference: to them, each collection consists of two trees.
+//! stays there. Commands see no difference: to them, each collection consists of two trees,
+//! `members` and `ordered`. Their entries have a name, a value, and two integers called `order` and
+//! `number`. The table shows what each type stores in them.
 //!
 //! | type | `members`, by name | `ordered`, by `order` and then by name |
 //! |---|---|---|
@@ -46,9 +48,11 @@ pub(super) struct Collection {
     ordered: Tree,
     /// The collection's size in bytes, calculated as in [`KeyValue::bytes`].
     pub(super) bytes: usize,
+    /// The range of the expiry times of a hash's fields, or `None` if no field expires.
     field_ends: Option<FieldEnds>,
     /// The location of the stored pages, or `None` if the collection is entirely in memory.
     pub(super) origin: Option<PagesOrigin>,
+    /// The highest page number that has been allocated.
     last_page: u64,
 }
 
@@ -92,6 +96,7 @@ impl Member {
     /// Decodes a hash field's entry in the `ordered` tree. Returns the field's expiry, and the
     /// position of the command that set the expiry.
     pub(super) fn field_expiry(&self) -> (KeyEnd, Position) {
+        // In a `KeyEnd`, position zero means that the expiry was given as a timestamp.
         let expiry_set_at =
             Position(if self.value == ABSOLUTE_EXPIRY_MARKER { 0 } else { self.number });
         (KeyEnd { at: UnixMs(self.order), set: expiry_set_at }, Position(self.number))

@@ -449,6 +449,7 @@ impl<'a> Draft<'a> {
         let key = Some(key).filter(|key| key.end.is_none_or(|end| end.at > self.now));
         let cached = self.load_key(name)?;
         cached.bytes = key.as_ref().map_or(0, Key::written_bytes);
+        // The write is a deletion if the key existed before, and no longer does.
         let is_deleted = std::mem::replace(&mut cached.key, key).is_some() && cached.key.is_none();
         let write_cost = cached.mark_changed(name);
 
@@ -578,6 +579,8 @@ impl<'a> Draft<'a> {
         match change {
             EndChange::Keep => old,
             EndChange::Remove => None,
+            // `set` is the position of the command that set a relative expiry. Zero marks an
+            // absolute timestamp.
             EndChange::Set(NewEnd::At(at)) => Some(KeyEnd { at, set: Position::default() }),
             EndChange::Set(NewEnd::After(span)) => {
                 Some(KeyEnd { at: self.now.plus(span), set: self.position })

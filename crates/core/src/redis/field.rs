@@ -86,6 +86,8 @@ impl RunnableCommand for FieldCommand {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         match self {
             Self::Time { name, fields, is_left, in_seconds } => {
+                // `is_left` selects the remaining time (`HTTL`) instead of the Unix time
+                // (`HEXPIRETIME`).
                 let reference_time = if *is_left { keys.now } else { UnixMs(0) };
                 let millis_per_unit = if *in_seconds { 1_000 } else { 1 };
                 let expiry_reply = |end: UnixMs| {

@@ -62,6 +62,7 @@ impl RunnableCommand for HashCommand {
                     let fields = pairs.iter().cloned().map(Member::from_hash_field);
                     fields.map(|field| hash.put(field).map(usize::from)).sum()
                 })?;
+                // `HSET` replies with the number of new fields, and `HMSET` with OK.
                 if *counts { RedisAnswer::count(new_field_count) } else { RedisAnswer::Ok }
             }
             Self::SetNew { name, field, value } => {

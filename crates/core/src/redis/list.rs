@@ -143,6 +143,7 @@ impl RunnableCommand for ListCommand {
                 RedisAnswer::Text(moved_element)
             }
             Self::Set { name, index: at, value } => keys.edit(name, List, [value], |list| {
+                // A length of zero means that the key doesn't exist.
                 let len @ 1.. = list.len()? else { return Err(RedisError::NoSuchKey.into()) };
                 let element_index = resolve_index(*at, len).ok_or(RedisError::NoSuchIndex)?;
                 list.drain(element_index..element_index + 1)?;

@@ -1,10 +1,8 @@
 //! Key ownership. Revoking a subject removes the keys that it owns.
 //!
-//! ```text
-//!  final value ─▶ formats ─▶ finding ─▶ assign ─▶ the owner in the key's row
-//!                              ▲          ▲
-//!              the command's rules      ended: sessions that must not return
-//! ```
+//! After a write, `finding` applies the command's owner rules to the key's final value, and
+//! `formats` parses the value to extract the user id. `assign` then sets that user as the key's
+//! owner. It consults `ended`, which remembers the ended sessions that a write must not recreate.
 
 mod assign;
 mod ended;

@@ -85,6 +85,7 @@ fn match_class(rest: &[u8], byte: u8) -> (bool, usize) {
         }
     }
 
+    // The length includes the closing `]`, unless the pattern ends without it.
     (is_in_class != is_negated, (offset + 1).min(rest.len()))
 }
 

@@ -72,6 +72,8 @@ fn select(
             mirror_range_if_reversed(resolve_range(*from, *to, len), len, reverse)
         }
         SortedSpan::Scores(from, to) => ranks_between((from, to), len, |score, inclusive| {
+            // The empty name sorts first, so this counts the members with a lower score. Adding 1
+            // to the encoded score also counts those with an equal score.
             sorted_set.rank(encode_score(*score).saturating_add(inclusive.into()), b"")
         })?,
         SortedSpan::Names(from, to) => {
@@ -144,6 +146,8 @@ impl SelectedMembers {
 
 /// Returns whether a new score replaces the old one.
 fn replaces_score(when: ScoreWhen, old: Option<f64>, new: f64) -> bool {
+    // The flags are the options of `ZADD`: `present` is XX, `absent` is NX, `greater` is GT, and
+    // `less` is LT.
     match old {
         None => !when.present,
         Some(old) => !when.absent && (!when.greater || new > old) && (!when.less || new < old),
@@ -243,6 +247,7 @@ impl RunnableCommand for SortedCommand {
                         if old_score != Some(*score) && replaces_score(*when, old_score, *score) {
                             let is_new =
                                 sorted.put(Member::with_score((member.clone(), *score)))?;
+                            // With the option CH (`changes`), updated members count, too.
                             count += usize::from(is_new || *changes);
                         }
                     }
@@ -275,6 +280,7 @@ impl RunnableCommand for SortedCommand {
             })?,
             Self::Pop { name, count, max } => keys.edit(name, Sorted, [], |sorted| {
                 let all_members = SelectedMembers::Ranks(0..sorted.len()?);
+                // `max` selects `ZPOPMAX`, which starts at the highest score.
                 let popped_members = all_members.read(sorted, (0, count.unwrap_or(1)), *max)?;
                 sorted.remove_all(popped_members.iter().map(|(member, _)| member))?;
                 Ok(match count {

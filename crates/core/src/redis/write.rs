@@ -63,7 +63,8 @@ pub(super) fn write_changes(
         let mut old_head =
             old_row.as_ref().map(|old| KeyHead::decode(ctx.tables, old)).transpose()?;
 
-        // Clean up after the stored key, and decide which tombstone its session leaves.
+        // Clean up after the stored key, and decide which tombstone its session leaves. If
+        // `closes_name` is set for a logout, the tombstone blocks later writes to the key name.
         let mut switches_user = false;
         if let Some(old_head) = &mut old_head {
             if old_head.ends_at().is_some_and(|end| end <= ctx.now) {
@@ -105,6 +106,7 @@ pub(super) fn write_changes(
         if let Some(old_head) = old_head.as_ref().filter(|old_head| old_head.owner != owner) {
             write_tombstone_if_ended(ctx, &row_key, old_head, switches_user)?;
         }
+        // `due` is the time of the key's existing entry in the expiry index.
         let (due, old_owner) =
             old_head.map(|old_head| (old_head.due, old_head.owner)).unwrap_or_default();
         change_owner(ctx, &row_key, old_owner.as_ref(), owner.as_ref())?;
@@ -112,6 +114,7 @@ pub(super) fn write_changes(
         let pages = collection
             .map(|collection| pages::write(ctx, tenant, *collection, index))
             .transpose()?;
+        // The row key only contains the digest of a long name, so store the name in the row.
         let long_name = (name.len() > limits::KEY_SHORT_NAME_BYTES).then_some(name);
         let mut row = StoredKey { value, end, changed: ctx.position, owner, due, pages, long_name };
         schedule_sweep_visit(ctx, &row_key, &mut row)?;

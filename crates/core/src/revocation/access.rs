@@ -1,5 +1,6 @@
 //! Checks access tokens on a node. The rules are in [`check_claims`], and this module looks up the
-//! revocations that they need in the stored rows.
+//! revocations that they need in the stored rows. Most lookups return a `Mark`: the cause, position
+//! and time of a revocation or suspension.
 
 pub mod forming;
 
@@ -49,6 +50,7 @@ impl RevocationFacts for TenantRows<'_> {
             return Ok(family_denial.or(family_suspension.as_ref().map(Mark::from)));
         }
 
+        // `dead` is the revocation of the family itself, as opposed to one of its roots.
         Ok(row.dead.or(family_suspension).as_ref().map(Mark::from))
     }
 
@@ -106,8 +108,9 @@ impl RevocationFacts for TenantRows<'_> {
     }
 
     fn cutoff_masks(&self) -> u16 {
-        // The restore of a backup counts as a tenant-wide cutoff. Such a cutoff has mask 0, so it
-        // is represented by bit 0 of the result.
+        // The restore of a backup counts as a tenant-wide cutoff, unless the operator chose to keep
+        // the logins (`kept`). Such a cutoff has mask 0, so it is represented by bit 0 of the
+        // result.
         let has_revoking_restore = self
             .tenant
             .restored

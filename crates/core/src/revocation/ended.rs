@@ -60,6 +60,7 @@ pub(super) fn prepare_listing(
 
     let rows = ctx.tenant_rows(tenant);
     let max = limits::ENDED_MAX;
+    // `more` means that the cutoff may end further logins that the list omits.
     let (sessions, more) = match matching {
         // A cutoff that names an OAuth client ends no session, because sessions don't belong to a
         // client.
@@ -81,6 +82,8 @@ pub(super) fn prepare_listing(
     let mut ended_logins =
         Ended { sessions, more, subject, but_for_some: has_exceptions, ..Ended::default() };
 
+    // A cutoff with exceptions (`but_for_some`) doesn't end every matching family, so list the
+    // families individually, too.
     if has_exceptions {
         let Criteria { subject, client, device, session, .. } = matching.clone();
         let query = FamilyQuery { subject, client, device, session, ..FamilyQuery::default() };

@@ -68,6 +68,7 @@ pub(crate) fn record(ctx: &mut Context<'_>) -> Result<(), TablesError> {
 /// indirectly.
 pub(super) fn write_changes(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     let mut pending_changes = std::mem::take(&mut ctx.changes);
+    // Tests can plant a bug that loses some changes, to check that the loss is detected.
     if Fault::MissedNotice.is_planted() && ctx.now.0.is_multiple_of(8) {
         pending_changes.clear();
     }
@@ -127,6 +128,7 @@ pub struct FeedClock {
     /// How far the clock has recently jumped forward, as long as that jump may still be undone.
     /// Otherwise zero.
     unconfirmed_jump: DurationMs,
+    /// The position at which the clock was last set back, if any.
     set_back_at: Option<Position>,
 }
 
@@ -158,6 +160,7 @@ impl FeedClock {
     /// snapshot.
     #[must_use]
     pub fn was_set_back_after(&self, position: Position, at: UnixMs) -> bool {
+        // `None` sorts first, so the comparison is false if the clock was never set back.
         Some(position) < self.set_back_at || is_undone(at, self.now)
     }
 

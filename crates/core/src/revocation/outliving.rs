@@ -79,6 +79,8 @@ pub(crate) fn revocable_rows<'a>(
         tenant.settings.access_ttl_max
     };
 
+    // Logins that ended before `oldest_relevant_end` have no valid access tokens left. Choose the
+    // reader's time so that all logins that ended later are still within their retention.
     let oldest_relevant_end =
         earliest_time.minus(ttl).minus(limits::ACCESS_SKEW).minus(limits::REQUEST_TTL);
     Ok(tenant.rows(ctx.tables, oldest_relevant_end.plus(limits::RETENTION).min(ctx.now)))

@@ -1,11 +1,9 @@
 //! Predicates: revocations by criteria that a cutoff can't express, such as an address range. A
 //! predicate takes effect immediately at its position P:
 //!
-//! ```text
-//!   row last written before P, and matches ──► revoked at P  for every read, and for every command
-//!                                                            before it writes the row
-//!   row written at P or later              ──► not compared: it was checked when it was written
-//! ```
+//! - A matching row that was last written before P counts as revoked at P. Every read checks this,
+//!   and so does every command before it writes the row.
+//! - A row that was written at P or later is not compared, because that write already checked it.
 //!
 //! *Written* refers only to the fields that are compared: the address and the attributes. So a
 //! later update can neither rescue a family that a predicate matched, nor make a family match. A
@@ -202,6 +200,7 @@ pub(crate) fn check_code(
     family: FamilyId,
     row: &FamilyRow,
 ) -> Result<(), Error> {
+    // No predicate is newer than the code. This includes `None`, which sorts first.
     if rows.tenant.last_predicate <= Some(code.created) {
         return Ok(());
     }

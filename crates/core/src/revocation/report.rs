@@ -370,8 +370,9 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
     // them already.
     feed::write_changes(ctx)?;
 
-    // If the budget ran out, make `visited_count` smaller than `rows_max`. The leader then waits
-    // longer before it proposes the next sweep step, which limits the load that large rows cause.
+    // If the budget ran out, subtract at least 1, so that `visited_count` is smaller than
+    // `rows_max`. The leader then waits longer before it proposes the next sweep step, which limits
+    // the load that large rows cause.
     let visited_count = rows_max - (rows_left as u32).max(u32::from(is_step_budget_spent(ctx)));
     Ok(Done::Swept {
         visited: visited_count,

@@ -1,11 +1,8 @@
 //! Finds the first revocation that applies to a family, session or record through its roots.
 //!
-//! ```text
-//!   tenant ── subject, client, device ──► cutoffs, compared with the thing's origin
-//!                 └──────────────────────► re-authentication, compared with authenticated_at
-//!   grant ───────────────────────────────► its cutoff, compared with the thing's origin
-//!   session, family ─────────────────────► their own rows, and so their own roots
-//! ```
+//! Cutoffs of the tenant, subject, client, device and grant are compared with the origin of the
+//! login or record. A required reauthentication is compared with its `authenticated_at`. If a root
+//! is a session or a family, that root's row is loaded, and its own roots are checked in turn.
 //!
 //! Families, sessions and records name their roots. [`revoked_by`] is the only rule that evaluates
 //! them. A revocation writes one row, and no code enumerates what depends on a root. A revocation

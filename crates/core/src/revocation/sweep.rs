@@ -154,7 +154,8 @@ impl SweepPass {
         };
 
         // Newer predicates join the oldest predicate's pass only if the pass scans all families,
-        // and only at the start of the pass.
+        // and only at the start of the pass. A predicate's `walk` identifies the pass that it has
+        // joined, by the position of the pass's oldest predicate.
         let is_starting = first.walk.is_none();
         let is_full_scan = matches!(
             CandidateSource::for_families(rows.id(), &first.matching),
@@ -313,7 +314,8 @@ fn mark_family(
     let Some(bytes) = source.row(ctx.tables, &key, scanned_value)? else { return Ok(false) };
     let mut row = FamilyRow::decode(&bytes)?;
 
-    // A newer family may have reused the id. That family has its own index entry.
+    // A newer family may have reused the id. That family has its own index entry. Also skip a row
+    // that is already marked as revoked (`dead`).
     let is_id_reused = created.is_some_and(|created| created != row.created);
     if is_id_reused || row.dead.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
         return Ok(false);

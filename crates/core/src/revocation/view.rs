@@ -167,8 +167,10 @@ pub enum MatchScope {
 pub(crate) struct LoginMatchCounter {
     matching: Criteria,
     scope: MatchScope,
+    /// The exceptions of a proposed revocation, which the first step resolves.
     spared: Option<Spared>,
     in_session_stage: bool,
+    /// The cursor: the last row key that the current stage has visited.
     after: Option<Vec<u8>>,
     /// The number of visited families, or of visited sessions in the second stage.
     scanned_count: u64,
@@ -281,7 +283,8 @@ impl LoginMatchCounter {
     }
 
     /// Returns whether the revocation applies to a matching login that expires at `ends_at`.
-    /// `is_live` is also true for a suspended login.
+    /// `is_live` is also true for a suspended login. `by` is the login's earliest revocation, if
+    /// any.
     pub(crate) fn applies_to(
         &self,
         roots: &Roots<'_>,

@@ -196,6 +196,8 @@ pub(crate) fn clock_jump() -> [u8; 3] {
     [kind::CLOCK_JUMP, 0, 0]
 }
 
+/// Returns the key of the row that tracks changes to identities. It is also the prefix of each
+/// identity's key.
 pub(crate) fn identity_changes() -> [u8; 3] {
     [kind::IDENTITY, 0, 0]
 }

@@ -48,7 +48,8 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
     let is_first_revocation = !already || has_only_expired;
 
     // If a device's cutoff ended the session, views may have missed that, because they don't know a
-    // session's device. They must then be notified even though the session has already ended.
+    // session's device. They must then be notified even though the session has already ended,
+    // unless its own row is already marked as revoked (`dead`).
     let is_new_to_views = ctx.level >= Level::OF_INDIRECT_ENDS
         && loaded.row.device.is_some()
         && loaded.row.dead.is_none();

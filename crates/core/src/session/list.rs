@@ -136,6 +136,7 @@ fn load_retained(
 }
 
 fn view(session: SessionId, loaded: LoadedSession, now: UnixMs) -> SessionView {
+    // The reason why the session is inactive, or `None` if it is active.
     let dead = loaded.liveness(now).refusal();
     let row = loaded.row;
     SessionView {

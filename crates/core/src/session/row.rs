@@ -1,10 +1,10 @@
 //! The row of a session. It is retained at least as long as every family that is bound to the
 //! session, because a bound family expires no later than its session.
 //!
-//! ```text
-//!  created ─────── touched ──► idle end … absolute end ──── + retention: forgotten
-//!     └ dead: by EndSession          (cutoffs and suspensions of its roots are looked up)
-//! ```
+//! A session expires at the end of its idle lifetime, which each touch restarts, and at the latest
+//! at its absolute expiry. One retention period after the absolute expiry it is *forgotten*, and
+//! its row can be removed. `EndSession` stores its revocation in the field `dead`. Cutoffs and
+//! suspensions of the session's roots are looked up separately.
 
 use std::sync::Arc;
 

@@ -4,10 +4,9 @@
 //! row contains the times at which each key starts to sign and is removed, so all nodes use the
 //! same key:
 //!
-//! ```text
-//!  published ──────────────▶ signs ──────────────▶ another key signs ────────▶ removed
-//!            (key sets are cached)                  (signatures are still verified)
-//! ```
+//! 1. A new key is published before it signs, because receivers cache the key set.
+//! 2. The key signs until another key takes over.
+//! 3. It stays published for a while, so that its signatures can be verified, and is then removed.
 
 use crate::codec::{read_row, read_rows};
 use crate::context::Context;

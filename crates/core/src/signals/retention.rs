@@ -65,6 +65,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
 fn delivered_position(ctx: &Context<'_>, id: &TenantId) -> RowsResult<Position> {
     let mut delivered_through = ctx.position;
     for (name, stored) in stream::list_for_tenant(ctx.tables, id)? {
+        // The row under `keys::heard` holds the stream's acknowledgements.
         if stored.stream.status != Status::Disabled
             && let Some(progress) = read_row::<Acknowledged>(ctx.tables, &keys::heard(id, &name))?
         {

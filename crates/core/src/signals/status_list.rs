@@ -1,10 +1,9 @@
 //! A status list: one bit for each of its access tokens, set if `CheckAccess` would deny the token.
 //! See [`crate::signals::tracked`].
 //!
-//! ```text
-//!  feed since the last update ─▶ names ┐
-//!  tokens of the list ─────────────────┴▶ check ─▶ bits
-//! ```
+//! Each token has a *slot*, which is allocated in the order of issue and determines its bit. An
+//! update has three phases: it reads the feed since the last update, checks the affected tokens
+//! again, and adds the new tokens.
 //!
 //! An update only checks new tokens, and those older tokens that a change in the feed may affect.
 //! To find the affected tokens without reading all rows, the list keeps hashes of each token's
@@ -342,6 +341,7 @@ impl IdentifierHashes {
 struct ChangedIdentifiers {
     /// Whether every token must be checked again, regardless of its claims.
     affects_all: bool,
+    /// One set for each type of identifier, in the same order as in `IdentifierHashes`.
     hashes: [HashSet<u32>; 6],
 }
 
@@ -370,6 +370,7 @@ impl ChangedIdentifiers {
                     Suspendable::Family(id) => TokenIdentifier::Family(id),
                     Suspendable::Tenant => return self.affects_all = true,
                 },
+                // A cutoff without names revokes the whole tenant.
                 Change::Cutoff { .. } => return self.affects_all = true,
                 Change::Signal(_) | Change::Ended(_) | Change::WasOver { .. } => continue,
                 _ => return self.affects_all = true,

@@ -1,10 +1,8 @@
 //! Streams: the receivers of a tenant's revocation events, with delivery method and progress.
 //!
-//! ```text
-//!  FEED:  e1  e2  e3  e4  e5  e6
-//!                  ▲       ▲
-//!            through     ahead      acknowledged: everything up to e3, and e5
-//! ```
+//! A stream's progress is stored under `keys::heard`, and has two parts. The receiver has
+//! acknowledged all events up to `through`. The list `ahead` contains the later events that it has
+//! acknowledged out of order.
 //!
 //! The events come from the feed (see [`crate::revocation::feed`]), so the store only keeps each
 //! receiver's progress. This is part of the replicated state, so any node can continue the

@@ -1,10 +1,9 @@
 //! `TrackAccessToken`: allocates a slot in a status list to an access token. The list has one bit
 //! for each token, which indicates whether it is valid (OAuth's Token Status List).
 //!
-//! ```text
-//!  slot  │ 0 1 2 … 1048575 │ 1048576 …    one after the other, in the order of issue
-//!  list  │        0        │     1        shows its tokens in a secret order: [`Shuffle`]
-//! ```
+//! Slots are numbered in the order of issue. List 0 holds the slots 0 to 1,048,575, list 1 the next
+//! 1,048,576 slots, and so on. Within a list, a secret permutation ([`Shuffle`]) maps each slot to
+//! its public index.
 //!
 //! A slot is never reused. Its row contains the token's claims until the token expires. So its bit
 //! can always be computed again, by the same rule as for `CheckAccess`.

@@ -271,6 +271,8 @@ impl Injector<'_> {
         let target = if self.rng.random_bool(0.5) { leader } else { self.choose_node(cluster) };
 
         let ring_distance = move |from: usize, to: usize| (from + count - to) % count;
+        // Choose the partition's shape. `is_cut(from, to)` returns whether packets in that
+        // direction are dropped.
         let (shape, is_cut): (_, Box<dyn Fn(usize, usize) -> bool>) =
             match self.rng.random_range(0..5) {
                 0 => ("alone", Box::new(move |from, to| from == target || to == target)),

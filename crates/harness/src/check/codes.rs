@@ -33,6 +33,8 @@ fn check_responses(history: &History, code: &CodeHistory, report: &mut CheckRepo
     for redemption in &code.redemptions {
         let redeemer = redemption.by;
         let outcome = &redemption.seen;
+        // `First` is a successful redemption, and `Already` means that the code had been redeemed
+        // before. The arms that `continue` are the allowed responses.
         let (rule, problem) = match (redeemer, outcome) {
             (_, RedemptionOutcome::Unknown)
             | (Redeemer::OtherClient, RedemptionOutcome::Mismatch)

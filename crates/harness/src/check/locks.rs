@@ -20,6 +20,8 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
     }
 
     for (lock, holds) in &locks {
+        // Compare each holder with the holder of the next fence. Here, `invoked` and `returned` are
+        // the start and end of the time for which the lock was held.
         let held_intervals = || holds.values().filter_map(|hold| Some((hold, hold.held?)));
         for ((earlier, earlier_interval), (later, later_interval)) in
             held_intervals().zip(held_intervals().skip(1))

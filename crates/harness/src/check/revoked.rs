@@ -24,6 +24,7 @@ fn check_nodes(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
         trace.effective_revocations().filter_map(|revocation| revocation.acknowledged).min();
     for (node, state) in &trace.node_states {
         let Some(ObservedFamily::Present { dead, .. }) = state else { continue };
+        // `dead` is the node's reason why the family has ended, or `None` if it is active.
         let violation = match (dead, earliest_revocation) {
             (None, Some(revoked_at)) => Some((
                 Rule::Lost,
@@ -114,6 +115,7 @@ fn has_cause_in_history(
         return redemptions.into_iter().any(|r| r.by == Redeemer::Thief && began_in_time(r.call));
     }
 
+    // A revocation with an unknown outcome may have taken effect at any position.
     trace.revocations.iter().any(|revocation| {
         revocation.target.cause() == cause
             && began_in_time(revocation.call)

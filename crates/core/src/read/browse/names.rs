@@ -9,7 +9,9 @@ use crate::tables::{ReadTables, RowsResult};
 /// A prefix search for names in one index. Shorter names come first.
 #[derive(Debug)]
 pub struct NameSearch {
+    /// The key prefix that all entries of the index share.
     index: Vec<u8>,
+    /// The text with which the names must start.
     prefix: Vec<u8>,
     /// The key of the next seek; `None` at the end.
     from: Option<Vec<u8>>,
@@ -52,6 +54,7 @@ impl NameSearch {
         let name = rows.first().and_then(|(key, _)| keys::take_text(&key[self.index.len()..]));
         let Some((name, _)) = name else { return Ok(None) };
 
+        // Builds the key at which the names of length `len` that start with `text` begin.
         let key = |len: usize, text| [&self.index[..], &(len as u16).to_be_bytes(), text].concat();
         let text = name.as_bytes();
         let prefix = self.prefix.as_slice();

@@ -70,6 +70,8 @@ impl RevocationListing {
     ) -> Result<(Vec<RevocationOrSuspension>, Option<Position>), Error> {
         let mut revocations = Vec::new();
         for (position, key, value) in self.0.step(tables)? {
+            // A key's first byte is its row kind. The rows that are not from the feed describe
+            // predicates.
             if key[0] != kind::FEED {
                 revocations.extend(load_ending(
                     tables,
@@ -90,6 +92,7 @@ impl RevocationListing {
     }
 }
 
+/// Loads the cutoff or predicate that was written at `position`. Returns `None` if it is not found.
 fn load_ending(
     tables: &dyn ReadTables,
     now: UnixMs,
@@ -106,6 +109,8 @@ fn load_ending(
     }))
 }
 
+/// Converts a change in the feed to an item of the listing. Returns `None` if the listing omits the
+/// change.
 fn ending_from_change(
     tables: &dyn ReadTables,
     now: UnixMs,

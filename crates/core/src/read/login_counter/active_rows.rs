@@ -22,6 +22,7 @@ const INDEPENDENT_FLAG: u64 = 1 << 48;
 pub(super) struct ActiveRow {
     /// The expiry in Unix seconds, rounded up.
     pub(super) ends_s: u32,
+    /// The number of the group in which the login is counted.
     pub(super) owner: u32,
 }
 
@@ -29,6 +30,7 @@ pub(super) struct ActiveRow {
 /// client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct OwnerCounts {
+    /// The number of this group's logins, including the expired logins.
     pub(super) total: u64,
     /// The number of this group's logins that have not expired.
     pub(super) active: u64,
@@ -69,6 +71,7 @@ impl ActiveRows {
             (Entry::Occupied(row), Some(new)) => {
                 Some(std::mem::replace(row.into_mut(), (flagged_hash, new)).1)
             }
+            // `remove` returns `((hash, row), vacant_entry)`.
             (Entry::Occupied(row), None) => Some(row.remove().0.1),
             (Entry::Vacant(slot), Some(new)) => {
                 slot.insert((flagged_hash, new));
@@ -142,6 +145,7 @@ impl ActiveRows {
 }
 
 impl CachedCounts {
+    /// Adds a login to the counts if `delta` is 1, and subtracts it if `delta` is -1.
     fn add(&mut self, ActiveRow { ends_s, owner }: ActiveRow, delta: i64) {
         let add = |count: &mut u64| *count = count.wrapping_add_signed(delta);
         if self.owners.len() <= owner as usize {

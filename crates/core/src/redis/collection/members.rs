@@ -54,6 +54,7 @@ impl Members<'_> {
     /// Returns the number of expired fields that have not been removed yet.
     pub fn expired_count(&self) -> Result<usize, CommandAbort> {
         match self.collection.field_ends {
+            // The `ordered` tree sorts fields by expiry, so count the entries before `now + 1`.
             Some(ends) if ends.first <= self.now => self.rank(self.now.0 + 1, b""),
             _ => Ok(0),
         }
@@ -216,6 +217,8 @@ impl Members<'_> {
         set: Position,
     ) -> Result<bool, CommandAbort> {
         let field = Member { number: end.at.0, ..Member::from_hash_field(field) };
+        // `end.set` equals `set` for an expiry that was given as a duration, and is zero for a
+        // timestamp.
         let value = if end.set == set { Bytes::new() } else { ABSOLUTE_EXPIRY_MARKER };
         self.put_with_ordered_entry(
             field.ordered_entry().map(|ordered_entry| Member {

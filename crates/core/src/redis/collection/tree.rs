@@ -1,4 +1,5 @@
-//! A counted B+ tree, which finds a member by rank as quickly as by name.
+//! A counted B+ tree, which finds a member as quickly by its *rank* (its index in the sort order)
+//! as by its name. Each link to a page stores the number of members below it.
 //!
 //! ```text
 //!  root: 1,000 ─┬─ 480 ─┬─ 12 members      Each page is a row. It is read when a command
@@ -166,6 +167,8 @@ impl MemberPage {
 
 /// Returns the index of the subtree in which `key` belongs.
 fn child_index(subtrees: &[Subtree], key: SortKey<'_>) -> usize {
+    // The first subtree has no separator. The number of separators up to `key` is therefore the
+    // wanted index.
     subtrees[1..].partition_point(|subtree| (subtree.edge.0, &subtree.edge.1[..]) <= key)
 }
 
@@ -195,6 +198,7 @@ fn leaf_indexes(leaf: &[Member], first: usize, ranks: &Range<usize>) -> Range<us
 
 impl Subtree {
     fn new(page: MemberPage) -> Self {
+        // Page number 0 means that the page has never been stored. `write` allocates its number.
         let link = PageLink { number: 0, members: page.member_count() };
         Self { link, page: page.into(), is_changed: true, ..Self::default() }
     }
@@ -397,6 +401,7 @@ impl Tree {
         self.root.len()
     }
 
+    /// Splits the root page and adds a new root above the parts, until the root fits in a page.
     fn split_root(&mut self) {
         while let mut subtrees = self.root.split()
             && !subtrees.is_empty()

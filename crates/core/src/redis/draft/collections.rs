@@ -89,6 +89,7 @@ impl Draft<'_> {
         rollback: Option<Key>,
     ) -> Result<(), CommandAbort> {
         let edited_key = self.cached_keys.get_mut(name).expect("the edit loaded the key");
+        // If the key was missing, the edit ran on `empty_collection`, which now becomes its value.
         let key = edited_key.key.get_or_insert_with(|| Key {
             collection: self.empty_collection.take().map(Box::new),
             ..Key::new(KeyValue::empty(kind), None)

@@ -159,6 +159,7 @@ impl Draft<'_> {
             return self.mark_changed(name);
         };
 
+        // A field's `number` is its expiry time, or 0 if it has none.
         stored.retain(|field| {
             shortens_expiry(when, (field.number > 0).then_some(UnixMs(field.number)), new_expiry.at)
         });

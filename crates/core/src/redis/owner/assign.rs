@@ -161,6 +161,9 @@ impl OwnerAssignment<'_> {
 
         // If the hash field with the user id has expired, the session has ended. Under
         // `names=unique`, drop a write that would recreate the session.
+        //
+        // `closes_name` is set by `names=unique`: even a logout or an expiry then blocks the key
+        // name. `has_unique_name` below is weaker: it only lengthens the block after a revocation.
         let closes_name = rules.closes_name();
         if closes_name && content != PathContent::Nothing && self.has_lost_user(name, &rules)? {
             return Ok(false);

@@ -52,7 +52,10 @@ pub(crate) struct EndedSession {
     /// A digest of the Redis key's name and the session's user id. The key name acts as a secret
     /// salt: without it, an attacker who reads the data files can't confirm a guessed user id.
     owner: [u8; 16],
+    /// When the session ended.
     pub(crate) at: UnixMs,
+    /// Whether no later login is expected to reuse the key name, so that writes can be blocked for
+    /// longer.
     has_unique_name: bool,
     /// The position at which the session began, if the app logged it out or it expired. `None` if a
     /// revocation ended the session.
@@ -158,6 +161,8 @@ impl EndedKey {
             return Ok(false);
         };
 
+        // Despite its name, `earliest_logout` is the position at which the oldest of these sessions
+        // began. Check whether a session with that origin would be revoked now.
         let owner = KeyOwner::new(subject.clone(), earliest_logout);
         Ok(revoked_by(rows, &owner)?.is_some())
     }

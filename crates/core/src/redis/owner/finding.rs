@@ -63,6 +63,8 @@ pub struct KeyRules<'a> {
     name: &'a [u8],
     /// The owner rules that match the key's name. Rules that specify a name prefix come first.
     rules: Vec<&'a OwnerRule>,
+    /// Whether the rules without a prefix were skipped, because the name suggests a deny-list or a
+    /// lock.
     is_excluded: bool,
 }
 
@@ -159,7 +161,8 @@ impl<'a> KeyRules<'a> {
         let confirmed_now = clock::certain_time(database.rows.tables, database.rows.now)?;
         let hash = hash.open(&database, budget, confirmed_now);
 
-        // Load only the fields that the rules name, and those that session libraries use.
+        // Load only the fields that the rules name, and those that session libraries use. A rule's
+        // `place` is the dot-separated path to the user id.
         let to_name_and_value = |field: &Member| (field.name.clone(), field.value.clone());
         let paths = self.rules.iter().map(|rule| &*rule.place);
         let first_segments = paths.clone().filter_map(|path| Some(path.split_once('.')?.0));
@@ -268,6 +271,7 @@ fn find_in_known_field(hash: &Hash, path: &str, budget: &Budget) -> Option<PathC
         return Some(PathContent::from_text(unquoted_value.unwrap_or(value)));
     }
 
+    // Each candidate is a pair of a hash field and the path to follow inside its value.
     let first_segment = path.split_once('.').into_iter();
     let mut fields = first_segment.chain(SESSION_FIELDS.map(|field| (field, path)));
     fields.find_map(|(field, path)| Some(find_in_text(hash.get(field.as_bytes())?, path, budget)))

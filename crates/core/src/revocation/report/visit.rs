@@ -90,7 +90,7 @@ fn report_session_to_views(
     let Some(bytes) = ctx.tables.get(&key)? else { return Ok(()) };
     let mut row = session::read(tenant, &session, &bytes)?;
 
-    // A revocation in the session's own row already has its own feed entry.
+    // A revocation in the session's own row (`dead`) already has its own feed entry.
     if row.dead.is_some() || row.device.is_none() {
         return Ok(());
     }
@@ -135,6 +135,8 @@ fn report_family_to_views(
     let Some(bytes) = ctx.tables.get(&key)? else { return Ok(()) };
     let mut row = family::read(tenant, family, &bytes)?;
 
+    // There is nothing to report if the family itself is revoked (`dead`), or if it has neither a
+    // device nor a parent.
     if row.dead.is_some() || (row.device.is_none() && row.links.parent.is_none()) {
         return exchange::remove(ctx, id, family, &row);
     }
@@ -172,6 +174,7 @@ fn report_family_to_views(
         return Ok(());
     }
 
+    // If a cutoff matches the family directly, stream receivers are notified through that cutoff.
     let already_notified = revocation::find_cutoff(rows, &row.roots(family))?.is_some();
     let change = Change::FamilyRevoked { family, cause: revoked_by.cause };
 

@@ -105,6 +105,7 @@ pub(crate) fn dropped(tenant: &TenantId, (created, index): (Position, u64)) -> V
 /// Parses the tenant and the collection id from a key that [`dropped`] built.
 pub(crate) fn parse_dropped(key: &[u8]) -> Option<(TenantId, (Position, u64))> {
     let (tenant, rest) = split_tenant(key)?;
+    // The rest must consist of exactly two 8-byte numbers.
     let ([created, index], []) = rest.as_chunks() else { return None };
     Some((tenant, (Position(u64::from_be_bytes(*created)), u64::from_be_bytes(*index))))
 }

@@ -92,6 +92,8 @@ fn with_subject(key: &[u8], subject: &str) -> Vec<u8> {
 /// Returns the subject in an entry of the expiry index, and the bytes before and after it.
 fn split_at_subject(key: &[u8]) -> Option<(&[u8], &str, &[u8])> {
     let target = expiry_target(key).filter(|_| key[0] == kind::EXPIRY)?;
+    // Skip the target key's kind and tenant. Except in a reauthentication's key, a tag or mask byte
+    // precedes the names.
     let (_, rest) = take_text(&target[1..])?;
     let (tag, names) = rest.split_first()?;
 

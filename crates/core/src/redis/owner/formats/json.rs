@@ -90,6 +90,7 @@ fn skip_string(input: &mut RemainingInput<'_>) -> Option<()> {
     loop {
         match input.read_byte()? {
             b'"' => return Some(()),
+            // Skip the escaped byte, which may be a quote.
             b'\\' => input.read_byte()?,
             other => other,
         };

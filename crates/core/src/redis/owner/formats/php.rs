@@ -7,6 +7,7 @@ use super::{PathContent, RemainingInput};
 
 /// The beginning of a value, or the end of a collection.
 enum PhpToken<'a> {
+    /// `null` or `false`.
     Nothing,
     Text(&'a [u8]),
     /// An integer, in digits.
@@ -128,6 +129,7 @@ fn skip_value<'a>(input: &mut RemainingInput<'a>) -> Option<&'a [u8]> {
     }
 }
 
+/// Reads one token, such as `i:42;`, `s:5:"alice";` or `a:2:{`. The first letter is its type.
 fn read_token<'a>(input: &mut RemainingInput<'a>) -> Option<PhpToken<'a>> {
     let tag = input.read_byte()?;
     match tag {
@@ -140,6 +142,7 @@ fn read_token<'a>(input: &mut RemainingInput<'a>) -> Option<PhpToken<'a>> {
         b'i' => PhpToken::Number(input.take_until(b';')?),
         // `b:0;` is `false`, which means that no user is logged in.
         b'b' if input.expect(b"0;").is_some() => PhpToken::Nothing,
+        // `true`, a float, or a reference to an earlier value.
         b'b' | b'd' | b'r' | b'R' => input.take_until(b';').map(|_| PhpToken::Other)?,
         b's' => PhpToken::Text(read_length_prefixed(input, b"\"", b"\";")?),
         b'E' => read_length_prefixed(input, b"\"", b"\";").map(|_| PhpToken::Other)?,

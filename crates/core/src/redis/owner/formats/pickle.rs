@@ -26,6 +26,7 @@ struct PickleMachine<'a> {
     stack: Vec<PickleItem<'a>>,
     /// The height of the stack at each `MARK` opcode that has not been popped yet.
     mark_stack_offsets: Vec<usize>,
+    /// The items that the pickle has saved, so that later opcodes can refer to them by index.
     memo: Vec<PickleItem<'a>>,
     /// The dictionary entries as (dictionary id, key, value), in the order in which they were set.
     entries: Vec<(usize, &'a [u8], PickleItem<'a>)>,
