@@ -110,11 +110,11 @@ fn generate_table(layouts: &[MessageLayout]) -> String {
                 1
             };
             let nested = nested.as_ref().and_then(message_index);
-            format!("Field {{ number: {number}, weight: {weight}, nested: {nested:?} }}")
+            format!("CountedField {{ number: {number}, weight: {weight}, nested: {nested:?} }}")
         });
         format!("(\"{name}\", &[{}]),\n", fields.collect::<Vec<_>>().join(", "))
     });
-    format!("static MESSAGES: &[(&str, &[Field])] = &[\n{}];\n", rows.collect::<String>())
+    format!("static MESSAGES: &[(&str, &[CountedField])] = &[\n{}];\n", rows.collect::<String>())
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -44,8 +44,7 @@ async fn expect_counts(node: &Client, families: usize, sessions: usize) -> Resul
 }
 
 #[tokio::test]
-async fn counters_of_active_logins_stay_correct_after_node_kills_a_restore_and_expiry() -> Result<()>
-{
+async fn active_login_counters_stay_correct_after_node_kills_a_restore_and_expiry() -> Result<()> {
     let mut world = TestWorld::new(&[]).await?;
     let tenant = world.tenant()?;
 

@@ -151,8 +151,7 @@ async fn active_families_never_exceed_the_cap_during_a_thousand_concurrent_login
 }
 
 #[tokio::test]
-async fn cap_with_the_deny_policy_accepts_logins_up_to_its_limit_and_refuses_the_rest() -> Result<()>
-{
+async fn cap_with_deny_policy_accepts_logins_up_to_its_limit_and_refuses_the_rest() -> Result<()> {
     let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
 

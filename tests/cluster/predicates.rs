@@ -57,7 +57,7 @@ fn expect_revoked_at(refusal: &Refusal, position: Position) -> Result<()> {
 }
 
 #[tokio::test]
-async fn revocation_by_ip_range_is_unaffected_by_later_address_changes_and_a_failover() -> Result<()>
+async fn revocation_by_ip_range_is_unaffected_by_later_address_changes_and_failover() -> Result<()>
 {
     // Use small sweep steps, so that the sweep is still running when the leader is killed.
     let mut world = TestWorld::new(&["--revocation-step-rows", STEP_ROWS]).await?;
@@ -152,7 +152,7 @@ async fn revocation_by_ip_range_is_unaffected_by_later_address_changes_and_a_fai
 }
 
 #[tokio::test]
-async fn waiting_for_all_nodes_to_apply_a_revocation_reports_a_frozen_node_as_lagging() -> Result<()>
+async fn waiting_for_all_nodes_to_apply_a_revocation_reports_frozen_node_as_lagging() -> Result<()>
 {
     let mut world = TestWorld::new(&[]).await?;
     let leader = world.cluster.leader(CALL_TIMEOUT).await?;

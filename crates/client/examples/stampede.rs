@@ -104,7 +104,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let refreshes = upstream.refresh_count.load(Ordering::SeqCst);
     println!(
-        "single flight: {refreshes} refresh upstream, {own_result_count} did it, {shared_result_count} got its result"
+        "single flight: {refreshes} refresh upstream, {own_result_count} did it, \
+         {shared_result_count} got its result"
     );
     assert_eq!((refreshes, own_result_count, shared_result_count), (1, 1, REQUESTS - 1));
     Ok(())

@@ -164,7 +164,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..crate::properties::config() })]
 
     #[test]
-    fn collections_split_into_pages_give_the_same_replies_as_single_row_collections(steps in prop::collection::vec(any::<(usize, u64)>(), 60)) {
+    fn collections_split_into_pages_give_the_same_replies_as_single_row_collections(
+        steps in prop::collection::vec(any::<(usize, u64)>(), 60),
+    ) {
         // At the level `OF_KEYS`, every collection is still stored in a single row.
         let states = [Level::KNOWN, Level::OF_KEYS].map(state_at_level);
         assert_same_replies(states, COMMAND_TEMPLATES, &steps);

@@ -634,7 +634,9 @@ proptest! {
     /// The sweep records in each matching row that it is revoked. Callers must get the same replies
     /// whether or not the sweep has run.
     #[test]
-    fn revocation_sweep_does_not_change_replies(steps in prop::collection::vec(arbitrary_step(), 1..90)) {
+    fn revocation_sweep_does_not_change_replies(
+        steps in prop::collection::vec(arbitrary_step(), 1..90),
+    ) {
         let mut swept_world = World::new(true);
         let mut unswept_world = World::new(false);
         for step in &steps {

@@ -92,7 +92,9 @@ proptest! {
     /// An incrementally updated status list denies exactly the tokens that `CheckAccess` denies.
     /// The level is raised at a random step.
     #[test]
-    fn status_list_denies_exactly_the_tokens_that_check_access_denies(steps in steps(60), raised in 0_usize..60) {
+    fn status_list_denies_exactly_the_tokens_that_check_access_denies(
+        steps in steps(60), raised in 0_usize..60,
+    ) {
         let mut world = World::default();
         let mut status_list_checker = StatusListChecker::new(&mut world);
         for (number, step) in steps.iter().enumerate() {
@@ -113,7 +115,9 @@ proptest! {
     /// idempotent, reads agree with writes, and the digest matches the rows. See
     /// `World::check_entry`.
     #[test]
-    fn random_command_sequences_preserve_the_rotation_and_revocation_invariants(steps in steps(80)) {
+    fn random_command_sequences_preserve_the_rotation_and_revocation_invariants(
+        steps in steps(80),
+    ) {
         let mut world = World::default();
         for step in &steps {
             world.step(step);
@@ -146,7 +150,9 @@ proptest! {
     /// A value is consumed only once, each change increments the version, and deleted records stay
     /// deleted. See `World::check_record`.
     #[test]
-    fn random_record_commands_never_consume_a_value_twice_or_revive_a_deleted_record(steps in record_steps(120)) {
+    fn random_record_commands_never_consume_a_value_twice_or_revive_a_deleted_record(
+        steps in record_steps(120),
+    ) {
         let mut world = World::default();
         for step in &steps {
             world.step(step);
@@ -212,7 +218,10 @@ proptest! {
             prop_assert_eq!(swept_world.family_views(), unswept_world.family_views());
             prop_assert_eq!(swept_world.listings(), unswept_world.listings());
             prop_assert_eq!(swept_world.session_views(), unswept_world.session_views());
-            prop_assert_eq!(swept_world.check_all_access_tokens(), unswept_world.check_all_access_tokens());
+            prop_assert_eq!(
+                swept_world.check_all_access_tokens(),
+                unswept_world.check_all_access_tokens()
+            );
         }
     }
 
@@ -273,7 +282,9 @@ proptest! {
 
     /// Commands in one entry are evaluated as if each had its own entry.
     #[test]
-    fn commands_have_the_same_outcomes_in_one_log_entry_as_in_separate_entries(steps in steps(40), size in 2_usize..9) {
+    fn commands_have_the_same_outcomes_in_one_log_entry_as_in_separate_entries(
+        steps in steps(40), size in 2_usize..9,
+    ) {
         let mut world = World::default();
         steps.iter().for_each(|step| drop(world.step(step)));
         let commands: Vec<_> = world.log.iter()

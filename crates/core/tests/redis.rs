@@ -285,7 +285,9 @@ proptest! {
     /// The sweep changes no reply, local reads agree with reads through the log, and a final flush
     /// leaves no rows, not even in the expiry index.
     #[test]
-    fn random_redis_commands_get_the_same_replies_with_and_without_sweeps(steps in steps(), rows_max in 1_u32..9) {
+    fn random_redis_commands_get_the_same_replies_with_and_without_sweeps(
+        steps in steps(), rows_max in 1_u32..9,
+    ) {
         let mut swept_state = State::new();
         let mut unswept_state = State::new();
         for state in [&mut swept_state, &mut unswept_state] {
@@ -313,7 +315,8 @@ proptest! {
             unswept_state.execute(Operation::DigestAt).unwrap();
             if !writes {
                 let steps = std::slice::from_ref(&command);
-                let read = redis::run_reads(&swept_state.tables, swept_state.now, &acme(), 0, steps, false);
+                let now = swept_state.now;
+                let read = redis::run_reads(&swept_state.tables, now, &acme(), 0, steps, false);
                 let read = read.unwrap();
                 let unswept_replies =
                     unwrap_replies(unswept_state.execute(run_keys(vec![command.clone()])));

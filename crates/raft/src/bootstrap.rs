@@ -446,7 +446,7 @@ impl Bootstrap {
                     self.progress.drop_unwanted_request();
                 }
                 None if self.expected_member_count > 0 => {
-                    drop(self.probe_others(&self.first_members).await?)
+                    self.probe_others(&self.first_members).await?;
                 }
                 None => self.probe_named_nodes().await?,
             }
@@ -731,9 +731,9 @@ fn first_members(flags: &BootstrapFlags, own_address: &str) -> Result<Vec<String
     }
     if expected_count > 0 && listed_count != expected_count {
         return Err(BootstrapError::Config(format!(
-            "--bootstrap-expect is {expected_count}, but --join names {listed_count} different addresses: \
-             name the peer addresses of all {expected_count} first nodes, this one's too, the same \
-             everywhere"
+            "--bootstrap-expect is {expected_count}, but --join names {listed_count} different \
+             addresses: name the peer addresses of all {expected_count} first nodes, this one's \
+             too, the same everywhere"
         )));
     }
     if expected_count > 0 && !addresses.iter().any(|address| address == own_address) {

@@ -92,7 +92,9 @@ async fn detect_and_serve(
     match first_byte {
         Ok(true) => tokio::select! {
             biased;
-            () = Box::pin(RedisConnectionState::new(server, &connection).run(connection, closing)) => {}
+            () = Box::pin(
+                RedisConnectionState::new(server, &connection).run(connection, closing)
+            ) => {}
             // The node may decide to close a connection whose client has not logged in. Wait for
             // that here, because `run` doesn't notice it while sleeping, such as after a wrong
             // password.

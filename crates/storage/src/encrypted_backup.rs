@@ -299,8 +299,8 @@ pub fn has_encryption_magic(bytes: &[u8]) -> bool {
 /// Checks a passphrase against the first bytes of an encrypted file.
 ///
 /// # Errors
-/// [`EncryptedFileError::Passphrase`] if the passphrase is wrong; other errors if `prefix` doesn't start
-/// with a valid header.
+/// [`EncryptedFileError::Passphrase`] if the passphrase is wrong; other errors if `prefix` doesn't
+/// start with a valid header.
 pub fn check_passphrase(prefix: &[u8], passphrase: &Passphrase) -> Result<(), EncryptedFileError> {
     let header =
         prefix.first_chunk().ok_or(EncryptedFileError::Short { bytes: prefix.len() as u64 })?;

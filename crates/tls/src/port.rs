@@ -120,8 +120,8 @@ impl Port {
         };
 
         let problem = format!(
-            "is for {}, but this node is registered as {expected_name}: issue one with that name, too, or \
-             set peer_tls = \"prefer\" on all nodes while names change",
+            "is for {}, but this node is registered as {expected_name}: issue one with that name, \
+             too, or set peer_tls = \"prefer\" on all nodes while names change",
             certificate.names.to_list_text()
         );
         Err(TlsError::Content { path: self.files.certificate.clone(), problem })

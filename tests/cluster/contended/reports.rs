@@ -276,7 +276,8 @@ impl LockHistory {
         let unacknowledged_writes = version - self.writes();
         ensure!(
             unacknowledged_writes <= writes_with_unknown_outcome,
-            "{unacknowledged_writes} versions were not acknowledged, but only {writes_with_unknown_outcome} responses were lost"
+            "{unacknowledged_writes} versions were not acknowledged, but only \
+             {writes_with_unknown_outcome} responses were lost"
         );
 
         // The stored value begins with the fence of its writer.

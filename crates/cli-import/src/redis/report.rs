@@ -165,7 +165,8 @@ impl CopyPassCounts {
             (
                 "INCOMPLETE",
                 format!(
-                    "The import is incomplete: {refused_keys} keys are missing or outdated. {summary}."
+                    "The import is incomplete: {refused_keys} keys are missing or outdated. \
+                     {summary}."
                 ),
             )
         } else if let missed @ 1.. = self.retained + self.vanished + self.after_restart {

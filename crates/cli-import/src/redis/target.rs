@@ -107,7 +107,10 @@ impl ClusterTarget {
             missing_indexes.iter().map(|&index| command("JETON.OWNER", names[index])).collect();
         let suspended_reply = RedisAnswer::Text("SUSPENDED".into());
         for (index, reply) in missing_indexes.into_iter().zip(self.pipeline(&queries).await?) {
-            key_exists[index] = matches!(reply, RedisAnswer::List(fields) if fields.get(1) == Some(&suspended_reply));
+            key_exists[index] = matches!(
+                reply,
+                RedisAnswer::List(fields) if fields.get(1) == Some(&suspended_reply)
+            );
         }
         Ok(key_exists)
     }

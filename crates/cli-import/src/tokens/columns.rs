@@ -200,8 +200,8 @@ impl ColumnSurvey {
         let Some(first_unresolved_name) = unresolved_names.first() else { return Ok(columns) };
         Err(format!(
             "these columns may say which tokens have ended, and are not understood: \"{}\". Give \
-             each a meaning with --column FIELD={first_unresolved_name}, such as revoked, active, type or \
-             expires_at, or leave it out with --ignore {first_unresolved_name}",
+             each a meaning with --column FIELD={first_unresolved_name}, such as revoked, active, \
+             type or expires_at, or leave it out with --ignore {first_unresolved_name}",
             unresolved_names.join("\", \"")
         ))
     }

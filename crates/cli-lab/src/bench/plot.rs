@@ -193,7 +193,8 @@ impl Panel {
         let axis_label = escape_xml(self.x);
         let _ = writeln!(
             svg,
-            "<text x=\"{center_x:.1}\" y=\"{axis_label_y:.1}\" text-anchor=\"middle\">{axis_label}</text>"
+            "<text x=\"{center_x:.1}\" y=\"{axis_label_y:.1}\" \
+             text-anchor=\"middle\">{axis_label}</text>"
         );
 
         // Each series, as a line with a dot at every point.

@@ -116,8 +116,8 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
         let failure_count = format_number(sample.failures);
         let p99 = f64::from(sample.p99_micros) / 1_000.0;
         format!(
-            "Recent traffic: {calls} in {SAMPLE_SECONDS} s, 99 % within {p99:.1} ms, {failure_count} \
-             failed."
+            "Recent traffic: {calls} in {SAMPLE_SECONDS} s, 99 % within {p99:.1} ms, \
+             {failure_count} failed."
         )
     });
 

@@ -213,7 +213,9 @@ async fn run_with_lease(
         tokio::select! {
             biased;
             exit_status = command.wait() => break exit_status?,
-            () = wait_for_lease_loss(&lease, shutdown_timeout(kill_after, ttl)), if !is_lease_lost => {
+            () = wait_for_lease_loss(&lease, shutdown_timeout(kill_after, ttl)),
+                if !is_lease_lost =>
+            {
                 print_stderr(
                     "error: the lease was lost, or can't be renewed: the command is stopped",
                 );

@@ -231,7 +231,8 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
         }
         let retention = if args.data_dir.is_none() { "gone when it stops" } else { "kept" };
         print_stderr(&format!(
-            "One node serves at {listen_address}; its data is in {data_dir}, {retention}. Ctrl-C stops it."
+            "One node serves at {listen_address}; its data is in {data_dir}, {retention}. Ctrl-C \
+             stops it."
         ));
         print_getting_started(std::slice::from_ref(&listen_address), &secret, authorities);
         if format == Format::Json {

@@ -193,10 +193,8 @@ async fn rotation_extends_a_token_imported_with_an_idle_lifetime() {
     let import = "token import - --client web --idle 90d --lifetime 1d -o json";
     let csv_with_expiry =
         |end: &str| format!("token,sub,exp\n{},a,{end}\n{},b,{end}\n", token(0), token(1));
-    assert_eq!(
-        parse_json_output(&jeton_with_stdin(import, &endpoints, &csv_with_expiry("")).await)["imported"],
-        2
-    );
+    let output = jeton_with_stdin(import, &endpoints, &csv_with_expiry("")).await;
+    assert_eq!(parse_json_output(&output)["imported"], 2);
 
     let rotation = parse_json_output(
         &jeton_with_stdin("token rotate --client web - -o json", &endpoints, &token(0)).await,

@@ -157,19 +157,23 @@ impl Cut {
 setters!(self: Cut {
     /// Restricts the revocation to this subject.
     pub fn subject(subject: impl IntoId<SubjectId>) =>
-        self.overwrite_detector.set(&mut self.revoke.matching.subject, self.validator.id("subject", subject));
+        self.overwrite_detector
+            .set(&mut self.revoke.matching.subject, self.validator.id("subject", subject));
 
     /// Restricts the revocation to this OAuth client.
     pub fn client(client: impl IntoId<ClientId>) =>
-        self.overwrite_detector.set(&mut self.revoke.matching.client, self.validator.id("client", client));
+        self.overwrite_detector
+            .set(&mut self.revoke.matching.client, self.validator.id("client", client));
 
     /// Restricts the revocation to this device.
     pub fn device(device: impl IntoId<DeviceId>) =>
-        self.overwrite_detector.set(&mut self.revoke.matching.device, self.validator.id("device", device));
+        self.overwrite_detector
+            .set(&mut self.revoke.matching.device, self.validator.id("device", device));
 
     /// Restricts the revocation to this session, and everything bound to it.
     pub fn session(session: impl IntoId<SessionId>) =>
-        self.overwrite_detector.set(&mut self.revoke.matching.session, self.validator.id("session", session));
+        self.overwrite_detector
+            .set(&mut self.revoke.matching.session, self.validator.id("session", session));
 
     /// Restricts the revocation to logins that were created before the given time. That time must
     /// not be in the future.

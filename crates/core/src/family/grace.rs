@@ -161,7 +161,7 @@ mod tests {
             let grace_start = start_after(
                 UnixMs(0),
                 grace,
-                vec![Interruption { from: UnixMs(0), interruption_end }],
+                vec![Interruption { from: UnixMs(0), to: interruption_end }],
             );
             assert_eq!(grace_start.plus(grace), UnixMs(end_s * 1_000));
         }
@@ -179,7 +179,8 @@ mod tests {
                 .map(|(from, span)| Interruption { from: UnixMs(from), to: UnixMs(from + span) })
                 .collect();
 
-            let grace_end = start_after(rotated_at, DurationMs(grace_ms), periods.clone()).0 + grace_ms;
+            let grace_end =
+                start_after(rotated_at, DurationMs(grace_ms), periods.clone()).0 + grace_ms;
             let is_served =
                 |at: &u64| !periods.iter().any(|period| (period.from.0..period.to.0).contains(at));
             let served_ms = (rotated_at.0..grace_end).filter(is_served).count() as u64;

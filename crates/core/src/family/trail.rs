@@ -39,7 +39,8 @@ const ROTATIONS_PER_PAGE: u64 = 16;
 /// for the milliseconds until the next rotation.
 const TRAIL_ENTRY_BYTES: usize = 8;
 
-/// The request hashes and times of up to [`ROTATIONS_PER_PAGE`] consecutive rotations, oldest first.
+/// The request hashes and times of up to [`ROTATIONS_PER_PAGE`] consecutive rotations, oldest
+/// first.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TrailPage {
     /// The time of the first rotation after those in this page. The page stores only intervals, so

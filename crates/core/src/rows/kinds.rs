@@ -40,7 +40,7 @@ macro_rules! every_kind {
             0x04 SUSPENSION suspension [tenant, suspension]
                 [crate::revocation::suspension::Suspended]
                 clock [moves |by, row| by.shift(&mut row.at)]
-                person [named |row| row.by().position] backup [kept] due [never]
+                person [named |row| row.into_revoked_by().position] backup [kept] due [never]
             /// The newest `RequireReauthentication` of a subject. Always in memory.
             0x05 REAUTHENTICATION reauthentication [tenant, text subject]
                 [crate::revocation::Cutoff]
@@ -104,7 +104,7 @@ macro_rules! every_kind {
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
             /// The latest outages of the cluster. Always in memory.
             0x14 OUTAGES outages [no_tenant] [crate::context::outages::Interruptions]
-                clock [moves |by, row| row.correct(|at| by.shift(at))]
+                clock [moves |by, row| row.correct_timestamps(|at| by.shift(at))]
                 person [nobody] backup [out] due [never]
             /// An unfinished scan that adds the logins ended by a revocation to the revocation
             /// feed. Always in memory.
@@ -262,7 +262,7 @@ macro_rules! every_kind {
             /// The periods during which one root was recently suspended. That time doesn't count
             /// towards the grace of a spent refresh token.
             0x62 RESUMED resumed [tenant, digest root] [crate::context::outages::Interruptions]
-                clock [moves |by, row| row.correct(|at| by.shift(at))]
+                clock [moves |by, row| row.correct_timestamps(|at| by.shift(at))]
                 person [nobody] backup [out]
                 due [ends |row| crate::revocation::resumed::forgotten_at(&row)]
             /// Marks a family that a token exchange created. The row is removed when the family's

@@ -187,7 +187,11 @@ mod tests {
         /// Reading through an overlay gives the same results as applying its writes to the rows.
         #[test]
         fn reading_through_an_overlay_gives_the_same_rows_as_applying_its_writes(
-            first in arbitrary_changes(), then in arbitrary_changes(), from in key(), to in key(), max in 0_usize..30,
+            first in arbitrary_changes(),
+            then in arbitrary_changes(),
+            from in key(),
+            to in key(),
+            max in 0_usize..30,
         ) {
             let mut base = MemTables::new();
             apply_changes(&mut base, &first);

@@ -67,8 +67,9 @@ impl Operation for Family {
     fn apply(&self, family: &FamilyState) -> Vec<FamilyState> {
         let unchanged_if =
             |possible: bool| if possible { vec![family.clone()] } else { Vec::new() };
-        let with_head =
-            |newest, digest| vec![FamilyState { newest_generation, digest, revoked: false }];
+        let with_head = |newest, digest| {
+            vec![FamilyState { newest_generation: newest, digest, revoked: false }]
+        };
 
         match *self {
             Self::Revoke => vec![FamilyState { revoked: true, ..family.clone() }],

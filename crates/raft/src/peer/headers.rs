@@ -44,16 +44,16 @@ pub(super) fn check_headers(
     let target_cluster = text_header(headers, CLUSTER_HEADER)?;
     if target_cluster != cluster.to_string() {
         return Err(Status::failed_precondition(format!(
-            "this node belongs to cluster {cluster}, but the call was for cluster {target_cluster}: two \
-             clusters are mixed up, so check the peer addresses"
+            "this node belongs to cluster {cluster}, but the call was for cluster \
+             {target_cluster}: two clusters are mixed up, so check the peer addresses"
         )));
     }
 
     let receiver_id = node_id_header(headers, RECEIVER_HEADER)?;
     if receiver_id != node {
         return Err(Status::failed_precondition(format!(
-            "this is node {node}, but the call was for node {receiver_id}: another node listens at its \
-             address now"
+            "this is node {node}, but the call was for node {receiver_id}: another node listens at \
+             its address now"
         )));
     }
 

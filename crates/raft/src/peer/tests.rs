@@ -173,9 +173,9 @@ impl PeerHandler for FakeNode {
         let median_wall_time = Some(report.wall);
         let clock = report.clock;
         Ok(ReportResponse {
-            median_wall_time,
+            median: median_wall_time,
             clock,
-            agreed_digests,
+            agreed: agreed_digests,
             known_address,
             cluster,
             base_turn_taken: false,

@@ -146,7 +146,9 @@ impl Reads {
                     let readers = std::mem::take(&mut *self.waiting_reads.lock());
                     let readers_by_counter =
                         [VoteCounter::Reader, VoteCounter::Leader].into_iter().zip(readers);
-                    for (counter, readers) in readers_by_counter.filter(|(_, readers)| !readers.is_empty()) {
+                    for (counter, readers) in
+                        readers_by_counter.filter(|(_, readers)| !readers.is_empty())
+                    {
                         rounds.push(self.run_round(counter, readers));
                         last_sent_at = Instant::now();
                     }

@@ -217,7 +217,9 @@ impl Replica {
                 biased;
                 Some(_) = appends.next() => {}
                 next = promises.next() => promised_log_id = next?,
-                changed = log.changed(), if committed_log_id < Some(promised_log_id) => changed.ok()?,
+                changed = log.changed(), if committed_log_id < Some(promised_log_id) => {
+                    changed.ok()?;
+                }
             }
         }
     }

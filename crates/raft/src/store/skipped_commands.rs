@@ -209,6 +209,7 @@ fn log_skipping(id: CommandId, command: Option<&Command>) {
         ""
     };
     summary.log(format_args!(
-        "{MESSAGE}: none of its changes are made, even if a node has answered its caller{repeat_advice}"
+        "{MESSAGE}: none of its changes are made, even if a node has answered its \
+         caller{repeat_advice}"
     ));
 }

@@ -104,7 +104,7 @@ impl MarkerForm {
     /// Decodes the opaque bytes of a [`Marker`].
     ///
     /// # Errors
-    /// Returns a [`FormError`] if the bytes were written by an incompatible release.
+    /// Returns a [`FormatError`] if the bytes were written by an incompatible release.
     pub fn decode(opaque: &[u8]) -> Result<Self, FormatError> {
         let (level, rest) = match opaque {
             [LEVEL_MARKER_TAG, a, b, c, d, rest @ ..] => {
@@ -185,7 +185,7 @@ impl MarkerForm {
     /// The last membership applied.
     ///
     /// # Errors
-    /// Returns a [`FormError`] if the membership was written by an incompatible release.
+    /// Returns a [`FormatError`] if the membership was written by an incompatible release.
     pub fn membership(&self) -> Result<StoredMembership, FormatError> {
         let membership = if self.membership.is_empty() {
             RaftMembership::default()

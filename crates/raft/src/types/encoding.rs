@@ -47,7 +47,7 @@ pub fn encode_log_id(id: &LogId) -> Bytes {
 /// Decodes a log id.
 ///
 /// # Errors
-/// [`FormError::Short`] if bytes are missing.
+/// [`FormatError::Short`] if bytes are missing.
 pub fn decode_log_id(mut bytes: &[u8]) -> Result<LogId, FormatError> {
     if bytes.len() < LOG_ID_BYTES {
         return Err(FormatError::Short { what: "a log id", len: bytes.len() });
@@ -68,7 +68,7 @@ pub fn encode_vote(vote: &Vote) -> Bytes {
 /// Decodes a vote.
 ///
 /// # Errors
-/// [`FormError::Short`] if bytes are missing.
+/// [`FormatError::Short`] if bytes are missing.
 pub fn decode_vote(mut bytes: &[u8]) -> Result<Vote, FormatError> {
     // Eight bytes each for the term and the node id, and one for the flag.
     if bytes.len() < 17 {
@@ -105,7 +105,7 @@ pub fn encode_membership(membership: &RaftMembership) -> Bytes {
 /// Decodes a membership.
 ///
 /// # Errors
-/// [`FormError`] if the bytes can't be decoded, or if a voter has no node entry.
+/// [`FormatError`] if the bytes can't be decoded, or if a voter has no node entry.
 pub fn decode_membership(bytes: &[u8]) -> Result<RaftMembership, FormatError> {
     let stored_membership: MembershipForm = codec::decode(bytes, MEMBERSHIP_BYTES_MAX)
         .map_err(|source| FormatError::Decode { what: "a membership", source })?;
@@ -136,7 +136,7 @@ pub fn encode_payload(payload: &Payload) -> (u8, Bytes) {
 /// only when the entry is applied.
 ///
 /// # Errors
-/// [`FormError`] if the kind is unknown or a membership does not decode.
+/// [`FormatError`] if the kind is unknown or a membership does not decode.
 pub fn decode_payload(kind: u8, bytes: Bytes) -> Result<Payload, FormatError> {
     match kind {
         KIND_BLANK => Ok(Payload::Blank),
@@ -165,7 +165,7 @@ pub fn encode_record(entry: &Entry) -> Bytes {
 /// Decodes a log record.
 ///
 /// # Errors
-/// [`FormError`] if the record is in a form that this release doesn't know.
+/// [`FormatError`] if the record is in a form that this release doesn't know.
 pub fn decode_record(index: u64, mut bytes: Bytes) -> Result<Entry, FormatError> {
     let (kind, id) = decode_record_header(index, &bytes)?;
     bytes.advance(RECORD_HEADER_BYTES);
@@ -175,7 +175,7 @@ pub fn decode_record(index: u64, mut bytes: Bytes) -> Result<Entry, FormatError>
 /// Decodes the kind and log id of a log record, without its payload.
 ///
 /// # Errors
-/// [`FormError`] if the record is too short, or has an unknown version.
+/// [`FormatError`] if the record is too short, or has an unknown version.
 pub fn decode_record_header(index: u64, mut bytes: &[u8]) -> Result<(u8, LogId), FormatError> {
     if bytes.len() < RECORD_HEADER_BYTES {
         return Err(FormatError::Short { what: "a log record", len: bytes.len() });

@@ -246,7 +246,7 @@ async fn request_to_lift_a_suspension_is_declined_after_its_timeout() {
     let suspend = Suspend { what: suspension_target.clone(), reason: None };
     propose_ok(&cluster.nodes[leader], command(suspend.into())).await;
 
-    let resume = command(Resume { suspension_target }.into());
+    let resume = command(Resume { what: suspension_target }.into());
     let send = async |index: usize, timeout: Duration| {
         let (sink, reply) = ReplyWaiter::new(0);
         let now = tokio::time::Instant::now();

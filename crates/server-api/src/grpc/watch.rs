@@ -305,7 +305,9 @@ impl Watcher {
                     }
                     Err(_) => return Ok(()),
                 },
-                Some((nonce, point)) = pending_heartbeats.next(), if !pending_heartbeats.is_empty() => {
+                Some((nonce, point)) = pending_heartbeats.next(),
+                    if !pending_heartbeats.is_empty() =>
+                {
                     self.respond_to_probe(nonce, point).await?;
                 }
             }

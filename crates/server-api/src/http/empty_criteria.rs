@@ -110,8 +110,8 @@ mod tests {
         assert_eq!(rejected_field(r#"{"subject":"a\u0062","reason":""}"#), None);
         assert_eq!(rejected_field(r#"{"wholeTenant":true}"#), None);
 
-        let json_with_all_fields = r#"{"subject":"","client":"web","device":"","session":"","region":"","ip":"",
-                          "attributes":{},"exceptSessions":[]}"#;
+        let json_with_all_fields = r#"{"subject":"","client":"web","device":"","session":"",
+            "region":"","ip":"","attributes":{},"exceptSessions":[]}"#;
         assert_eq!(
             rejected_field(json_with_all_fields),
             None,

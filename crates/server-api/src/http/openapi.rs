@@ -67,7 +67,9 @@ pub fn document() -> String {
             },
             "responses": { "Problem": {
                 "description": "It failed: see reason, and docs/reference/requests.md.",
-                "content": { "application/problem+json": { "schema": schema_reference("Problem") } },
+                "content": {
+                    "application/problem+json": { "schema": schema_reference("Problem") }
+                },
             } },
             "securitySchemes": {
                 "client_secret_basic": { "type": "http", "scheme": "basic" },

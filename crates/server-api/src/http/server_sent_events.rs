@@ -346,10 +346,10 @@ impl EventWatch {
                 () = sleep_until(self.next_probe_at) => {
                     self.next_probe_at = Instant::now() + PROBE_INTERVAL;
                     let heartbeat = v1::WatchProbe { nonce: self.elapsed_ms() };
-                    let heartbeat_request = v1::watch_request::Request::Probe(heartbeat);
+                    let request = Some(v1::watch_request::Request::Probe(heartbeat));
                     // If the channel is full, drop this heartbeat request: enough earlier ones are
                     // still waiting.
-                    let _ = self.requests.try_send(v1::WatchRequest { request: Some(heartbeat_request) });
+                    let _ = self.requests.try_send(v1::WatchRequest { request });
                     if !std::mem::take(&mut self.has_sent) {
                         return Ok(": keep-alive\n\n".to_owned());
                     }

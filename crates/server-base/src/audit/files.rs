@@ -505,7 +505,8 @@ mod tests {
 
             assert!(
                 last_sequence > acknowledged_count,
-                "{calls}: {acknowledged_count} lines were acknowledged, but only {last_sequence} exist"
+                "{calls}: {acknowledged_count} lines were acknowledged, but only {last_sequence} \
+                 exist"
             );
             let lines: Vec<u64> =
                 read_lines(&disk, &key).into_iter().map(|(sequence, _)| sequence).collect();

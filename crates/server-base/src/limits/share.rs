@@ -209,8 +209,8 @@ impl Share {
         let limit = self.describe(limit_kind);
         let advice = limit_kind.descriptions().2;
         let message = format!(
-            "the {limit_scope} {name:?} has reached its limit of {limit} at this node; the request was \
-             not executed: {advice}"
+            "the {limit_scope} {name:?} has reached its limit of {limit} at this node; the request \
+             was not executed: {advice}"
         );
         unexecuted(Code::ResourceExhausted, reason::OVERLOADED, message).retry_after(REFUSAL_DELAY)
     }

@@ -138,13 +138,7 @@ impl Dispatcher {
         let deadline = received_at + CATCH_UP_TIMEOUT;
         let kind = Kind::Validate;
         let call_queue = Arc::clone(queue);
-        let call = OperationContext {
-            tag: 0,
-            kind,
-            received_at: received_at,
-            deadline,
-            queue: call_queue,
-        };
+        let call = OperationContext { tag: 0, kind, received_at, deadline, queue: call_queue };
         let slot =
             queue.register_operation(call.to_pending_operation(Arc::default(), Permit::internal()));
 
@@ -263,13 +257,7 @@ impl Dispatcher {
         let kind = Kind::from_request(&request);
         permit.describe_operation(&request, &traceparent);
 
-        let call = OperationContext {
-            tag,
-            kind,
-            received_at: received_at,
-            deadline,
-            queue: Arc::clone(queue),
-        };
+        let call = OperationContext { tag, kind, received_at, deadline, queue: Arc::clone(queue) };
         let pending = PendingOperation {
             minted_token,
             ..call.to_pending_operation(Arc::clone(tenant), permit)
@@ -385,7 +373,7 @@ impl Dispatcher {
     }
 
     fn submit(&self, permit: &Permit, command: Command, slot: Slot, call: OperationContext) {
-        let OperationContext { received_at: received_at, deadline, queue, .. } = call;
+        let OperationContext { received_at, deadline, queue, .. } = call;
         // An `Acquire` may have to wait for its lock. Send its reply to `LockWaiters`, which delays
         // the response until the wait is over.
         let sink: Arc<dyn ReplySink> = match AcquireKey::from_command(&command) {
@@ -531,7 +519,7 @@ struct OperationContext {
 
 impl OperationContext {
     fn to_pending_operation(&self, tenant: Arc<str>, permit: Permit) -> PendingOperation {
-        let Self { tag, kind, received_at: received_at, deadline, .. } = *self;
+        let Self { tag, kind, received_at, deadline, .. } = *self;
         let followup = Followup::Nothing;
         let minted_token = None;
         PendingOperation {

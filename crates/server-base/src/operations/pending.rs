@@ -66,12 +66,7 @@ impl Followup {
                 let tenant = tenant.clone();
                 let criteria = revoke.matching.clone();
                 let command = command.clone();
-                Self::Count(Arc::new(PendingRevokeWhere {
-                    tenant,
-                    criteria,
-                    command,
-                    received_at: received_at,
-                }))
+                Self::Count(Arc::new(PendingRevokeWhere { tenant, criteria, command, received_at }))
             }
             _ => Self::Nothing,
         }

@@ -65,6 +65,73 @@ impl OAuthError {
         Self::new(StatusCode::UNAUTHORIZED, "invalid_client", message)
     }
 
+    pub(super) fn incomplete() -> Self {
+        Self::invalid_request("the body did not arrive in time, or was cut off")
+    }
+
+    pub(super) fn deadline() -> Self {
+        Self::invalid_request("the header Jeton-Deadline-Ms is malformed: send milliseconds")
+    }
+
+    pub(super) fn pasted() -> Self {
+        Self::invalid_request(
+            "the parameter token has more than a token: send it without quotes, blanks, line end \
+             and 'Bearer'; nothing was revoked",
+        )
+    }
+
+    pub(super) fn two_methods() -> Self {
+        Self::invalid_request(
+            "the client authenticates in two ways, or under two names: use the header \
+             Authorization or client_id and client_secret in the form, not both",
+        )
+    }
+
+    pub(super) fn which_tenant() -> Self {
+        Self::invalid_request(
+            "several tenants have a client of this name: call /t/ and the tenant's name, and then \
+             the same path",
+        )
+    }
+
+    /// The client's credentials are wrong or missing.
+    pub(super) fn invalid_client() -> Self {
+        Self::new(
+            StatusCode::UNAUTHORIZED,
+            "invalid_client",
+            "client authentication failed: use client_secret_basic, client_secret_post, \
+             private_key_jwt or tls_client_auth with a client that `jeton oauth-client list`, or \
+             this node's gateway_clients, names",
+        )
+    }
+
+    /// This signed token can't be revoked (RFC 7009 §2.2.1).
+    pub(super) fn signed_token() -> Self {
+        Self::new(
+            StatusCode::BAD_REQUEST,
+            "unsupported_token_type",
+            "signed access tokens (JWT) can't be revoked here: nothing was revoked. Revoke the \
+             refresh token, or the session",
+        )
+    }
+
+    /// The token belongs to another client (RFC 7009 §2.1).
+    pub(super) fn issued_to_another() -> Self {
+        Self::new(
+            StatusCode::BAD_REQUEST,
+            "invalid_grant",
+            "the token was issued to another client; nothing was revoked",
+        )
+    }
+
+    pub(super) fn server() -> Self {
+        Self::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "server_error",
+            "this node could not check the token: try again, or ask another node",
+        )
+    }
+
     /// Converts the error for an endpoint that doesn't use OAuth's error format.
     pub(super) fn into_failure(self) -> Failure {
         let (code, reason) = match self.status {
@@ -81,46 +148,6 @@ impl OAuthError {
     pub(super) fn is_invalid_client(&self) -> bool {
         self.error == "invalid_client"
     }
-}
-
-/// Defines constructors for errors with a fixed description.
-macro_rules! errors {
-    ($( $(#[$doc:meta])* $name:ident = $status:ident, $error:literal, $message:literal; )*) => {
-        impl OAuthError {
-            $( $(#[$doc])* pub(super) fn $name() -> Self {
-                Self::new(StatusCode::$status, $error, $message)
-            } )*
-        }
-    };
-}
-
-errors! {
-    incomplete = BAD_REQUEST, "invalid_request", "the body did not arrive in time, or was cut off";
-    deadline = BAD_REQUEST, "invalid_request",
-        "the header Jeton-Deadline-Ms is malformed: send milliseconds";
-    pasted = BAD_REQUEST, "invalid_request",
-        "the parameter token has more than a token: send it without quotes, blanks, line end \
-         and 'Bearer'; nothing was revoked";
-    two_methods = BAD_REQUEST, "invalid_request",
-        "the client authenticates in two ways, or under two names: use the header Authorization \
-         or client_id and client_secret in the form, not both";
-    which_tenant = BAD_REQUEST, "invalid_request",
-        "several tenants have a client of this name: call /t/ and the tenant's name, and then the \
-         same path";
-    /// The client's credentials are wrong or missing.
-    invalid_client = UNAUTHORIZED, "invalid_client",
-        "client authentication failed: use client_secret_basic, client_secret_post, \
-         private_key_jwt or tls_client_auth with a client that `jeton oauth-client list`, or this \
-         node's gateway_clients, names";
-    /// This signed token can't be revoked (RFC 7009 §2.2.1).
-    signed_token = BAD_REQUEST, "unsupported_token_type",
-        "signed access tokens (JWT) can't be revoked here: nothing was revoked. Revoke the \
-         refresh token, or the session";
-    /// The token belongs to another client (RFC 7009 §2.1).
-    issued_to_another = BAD_REQUEST, "invalid_grant",
-        "the token was issued to another client; nothing was revoked";
-    server = INTERNAL_SERVER_ERROR, "server_error",
-        "this node could not check the token: try again, or ask another node";
 }
 
 impl From<Failure> for OAuthError {

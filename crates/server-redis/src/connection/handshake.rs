@@ -253,7 +253,8 @@ impl RedisConnectionState {
                 let db = self.db;
                 let library = &self.library;
                 text(format!(
-                    "id={connection_id} addr={address} name={name} db={db} resp={} lib-name={library}\n",
+                    "id={connection_id} addr={address} name={name} db={db} resp={} \
+                     lib-name={library}\n",
                     self.version.number()
                 ))
             }

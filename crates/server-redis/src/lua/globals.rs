@@ -69,7 +69,7 @@ pub(super) fn create_environment(
     // Redis' libraries are created lazily, when a script first reads their global.
     let budget = Rc::clone(budget);
     let load_library = move |lua: &Lua, (globals, name): (Table, LuaString)| {
-        let library = read_only(lua, &create_library(lua, &budget, &name.to_string_lossy())?)?;
+        let library = read_only(lua, &load_library(lua, &budget, &name.to_string_lossy())?)?;
         globals.raw_set(name, &library).map(|()| library)
     };
     let metatable = lua.create_table()?;
@@ -88,7 +88,7 @@ pub(super) fn create_environment(
 
 /// Creates the Redis library with this name, when a script first uses it. Fails for any other name,
 /// which is an undefined global.
-fn create_library(lua: &Lua, budget: &Rc<ScriptBudget>, name: &str) -> mlua::Result<Table> {
+fn load_library(lua: &Lua, budget: &Rc<ScriptBudget>, name: &str) -> mlua::Result<Table> {
     match name {
         "bit" => bit::create_library(lua, budget),
         "cjson" => cjson::create_library(lua, budget),

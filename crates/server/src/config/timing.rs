@@ -71,7 +71,8 @@ impl Config {
         if election_min < election_timeout_min {
             let source = describe_source(self.election_min_ms);
             let problem = format!(
-                "is {election_min}{source}: it must be at least three heartbeats, {election_timeout_min}"
+                "is {election_min}{source}: it must be at least three heartbeats, \
+                 {election_timeout_min}"
             );
             faults.add("election_min_ms", problem);
         }

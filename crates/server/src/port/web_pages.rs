@@ -61,8 +61,8 @@ impl OriginPolicy {
         let rejected_origin: String =
             rejected_origin.chars().take(QUOTED_ORIGIN_CHARS_MAX).collect();
         let message = format!(
-            "web pages of {rejected_origin} may not call this node, because it has no access control: add \
-             the origin to the setting web_origins, or set access_control"
+            "web pages of {rejected_origin} may not call this node, because it has no access \
+             control: add the origin to the setting web_origins, or set access_control"
         );
         Err(unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, message))
     }

@@ -90,8 +90,8 @@ pub(crate) fn filter_error(text: &str) -> Option<String> {
     };
     let unknown_level = split_directives(text).find(is_unknown_level)?;
     Some(format!(
-        "names \"{unknown_level}\", which is not a level: levels are {LEVELS}; to log everything of a \
-         module, write \"{unknown_level}=trace\""
+        "names \"{unknown_level}\", which is not a level: levels are {LEVELS}; to log everything \
+         of a module, write \"{unknown_level}=trace\""
     ))
 }
 

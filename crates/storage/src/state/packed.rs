@@ -84,7 +84,7 @@ impl<'r> Row<'r> {
         HEAD_BYTES + self.key_len() + self.value.map_or(0, <[u8]>::len)
     }
 
-    pub(super) fn to_replaced_row(&self) -> ReplacedRow {
+    pub(super) fn as_replaced_row(&self) -> ReplacedRow {
         ReplacedRow { write_number: self.write_number, value_bytes: self.value.map(<[u8]>::len) }
     }
 }
@@ -193,7 +193,7 @@ impl PackedRows {
                 (
                     slot.offset as usize,
                     old_row.encoded_len() - self.prefix_len,
-                    Some(old_row.to_replaced_row()),
+                    Some(old_row.as_replaced_row()),
                 )
             }
             Err(_) => (self.bytes.len(), 0, None),
@@ -335,12 +335,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn packed_rows_match_a_btree_map_after_random_writes(mut model in rows(), probes in rows()) {
+        fn packed_rows_match_a_btree_map_after_random_writes(
+            mut model in rows(), probes in rows(),
+        ) {
             let mut packed_rows = pack(&model);
             // Overwrite every third row, then write more rows. Skip writes that don't fit.
             let resized_rows = model.keys().step_by(3).map(|key| (key.clone(), Some(vec![9; 4])));
             for (key, value) in resized_rows.chain(probes.clone()).collect::<Vec<_>>() {
-                if let Ok(replaced) = packed_rows.put(&key, &Row::new(&key, value.as_deref(), 1 << 47)) {
+                if let Ok(replaced) =
+                    packed_rows.put(&key, &Row::new(&key, value.as_deref(), 1 << 47))
+                {
                     let old = model.insert(key, value).map(|old| old.map(|value| value.len()));
                     prop_assert_eq!(replaced.map(|row| row.value_bytes), old);
                 }

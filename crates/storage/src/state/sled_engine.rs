@@ -316,7 +316,8 @@ impl SledEngine {
         }
         database.write(batch)?;
 
-        if matches!(phase, DatabasePhase::Serving { exact_from } if *exact_from <= frozen.marker.index)
+        if let DatabasePhase::Serving { exact_from } = phase
+            && *exact_from <= frozen.marker.index
         {
             frozen.marker.check(database.digest()).map_err(io::Error::other)?;
             self.failure_count = 0;

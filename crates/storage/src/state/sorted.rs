@@ -156,7 +156,7 @@ impl SortedTable {
 
         // The row doesn't fit into its leaf page, so redistribute the rows of that page and its
         // neighbours.
-        let replaced_row = part.rows.get(key).map(|old| old.to_replaced_row());
+        let replaced_row = part.rows.get(key).map(|old| old.as_replaced_row());
         self.merge(&[row]);
         replaced_row
     }
@@ -367,13 +367,18 @@ mod tests {
             let mut model = BTreeMap::new();
             for ((written, loaded, from, end, up_to, rows), number) in steps.into_iter().zip(1..) {
                 for (key, value) in written.into_iter().rev() {
-                    let replaced_write_number = table.put(&key, value.as_deref(), number).map(|old| old.write_number);
-                    prop_assert_eq!(replaced_write_number, model.insert(key, (value, number)).map(|old| old.1));
+                    let replaced_write_number =
+                        table.put(&key, value.as_deref(), number).map(|old| old.write_number);
+                    prop_assert_eq!(
+                        replaced_write_number,
+                        model.insert(key, (value, number)).map(|old| old.1)
+                    );
                 }
 
                 // Rows that are loaded from a base file have the sequence number 0, and must not
                 // replace rows that were written later.
-                let older_rows = loaded.iter().map(|(key, value)| Row::new(key, value.as_deref(), 0));
+                let older_rows =
+                    loaded.iter().map(|(key, value)| Row::new(key, value.as_deref(), 0));
                 table.merge(&older_rows.collect::<Vec<_>>());
                 for (key, value) in loaded {
                     if model.get(&key).is_none_or(|(_, number)| *number == 0) {
@@ -397,7 +402,10 @@ mod tests {
 
                 for key in (0..600).map(|key| key.to_string().into_bytes()) {
                     let actual_row = table.get(&key).map(|row| (row.value, row.write_number));
-                    prop_assert_eq!(actual_row, model.get(&key).map(|row| (row.0.as_deref(), row.1)));
+                    prop_assert_eq!(
+                        actual_row,
+                        model.get(&key).map(|row| (row.0.as_deref(), row.1))
+                    );
                 }
 
                 let parts = || table.parts.parts();

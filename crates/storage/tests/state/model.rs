@@ -193,7 +193,9 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn sled_engine_matches_the_model_after_random_writes_checkpoints_and_crashes(steps in proptest::collection::vec(step(), 1..40)) {
+    fn sled_engine_matches_the_model_after_random_writes_checkpoints_and_crashes(
+        steps in proptest::collection::vec(step(), 1..40),
+    ) {
         let sled_dir = Some(tempfile::tempdir().unwrap().into());
         check_history(SimulatedMachine { sled_dir, ..SimulatedMachine::default() }, &steps);
     }

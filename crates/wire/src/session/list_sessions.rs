@@ -27,7 +27,7 @@ pub fn encode_request(
     v1::ListSessionsRequest {
         tenant: tenant.to_wire(),
         subject: subject.to_wire(),
-        include_ended: include_ended,
+        include_ended,
         page_size: rows_max,
         page_token: page_token.to_owned(),
         consistency: encode::consistency(consistency),

@@ -55,13 +55,12 @@ pub fn flags(dir: &Path) -> Result<Vec<String>> {
 
     let hash = hex(digest(&SHA256, SECRET.as_bytes()).as_ref());
     let permissions = format!(r#"tenant = "{COSTLY}", revoke = "any", introspect = "any""#);
-    let web_client_config =
+    let web_client =
         format!(r#"id = "web", secret_sha256 = "{hash}", access_token_kind = "access""#);
+    let signer_client = format!(r#"id = "signer", keys = {file:?}"#);
     Ok(vec![
         "--gateway-clients".into(),
-        format!(
-            r#"[{{ {web_client_config}, {permissions} }}, {{ id = "signer", keys = {file:?}, {permissions} }}]"#
-        ),
+        format!(r#"[{{ {web_client}, {permissions} }}, {{ {signer_client}, {permissions} }}]"#),
         "--access-token-keys".into(),
         format!(r#"[{{ tenant = "{COSTLY}", file = {file:?}, issuer = "{ISSUER}" }}]"#),
     ])

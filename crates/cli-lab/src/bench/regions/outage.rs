@@ -101,8 +101,8 @@ impl OutageResults {
             .json("outage_p50_us", micros(median))
             .json("outage_max_us", micros(max_latency))
             .note(format!(
-                "Without the leader's region, {failed_count} of {call_count} calls failed. The others waited \
-                 {} ms in the median, and {} ms at most.",
+                "Without the leader's region, {failed_count} of {call_count} calls failed. The \
+                 others waited {} ms in the median, and {} ms at most.",
                 median.as_millis(),
                 max_latency.as_millis()
             ))

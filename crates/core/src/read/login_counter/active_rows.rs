@@ -177,14 +177,17 @@ mod tests {
             let quarter_intervals_to_seconds = |quarters| quarters * RESCAN_INTERVAL_S / 4;
 
             for (hash, new, now) in steps {
-                let new = new.map(|(ends, owner)| ActiveRow { ends_s: quarter_intervals_to_seconds(ends), owner });
+                let new = new.map(|(ends, owner)| {
+                    ActiveRow { ends_s: quarter_intervals_to_seconds(ends), owner }
+                });
                 let old = std::mem::replace(&mut model[hash as usize], new);
                 prop_assert_eq!(rows.set(hash, new, now % 2 == 0), old);
 
                 let mut expected = [OwnerCounts::default(); 3];
                 for row in model.iter().flatten() {
                     expected[row.owner as usize].total += 1;
-                    expected[row.owner as usize].active += u64::from(row.ends_s > quarter_intervals_to_seconds(now));
+                    expected[row.owner as usize].active +=
+                        u64::from(row.ends_s > quarter_intervals_to_seconds(now));
                 }
                 prop_assert_eq!(rows.count(quarter_intervals_to_seconds(now), 3), expected);
             }

@@ -120,7 +120,8 @@ async fn writes_of_a_suspended_users_sessions_are_refused_while_other_writes_suc
         Some(v1::Suspendable { root: Some(v1::suspendable::Root::Subject("alice".into())) });
     let tenant = TENANT.to_owned();
     let request = name(7);
-    let suspend = v1::SuspendRequest { tenant, request, suspension_target, ..Default::default() };
+    let suspend =
+        v1::SuspendRequest { tenant, request, what: suspension_target, ..Default::default() };
     rig.revocations().suspend(with_deadline(suspend)).await.expect("suspended");
 
     // In a pipeline, only alice's writes fail.

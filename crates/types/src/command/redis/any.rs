@@ -72,7 +72,8 @@ commands! {
     "exists" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.take_remaining() }.into());
     "touch" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.take_remaining() }.into());
     "del" -2 writes [1 -1 1] |args| Ok(AnyCommand::Delete { names: args.take_remaining() }.into());
-    "unlink" -2 writes [1 -1 1] |args| Ok(AnyCommand::Delete { names: args.take_remaining() }.into());
+    "unlink" -2 writes [1 -1 1]
+        |args| Ok(AnyCommand::Delete { names: args.take_remaining() }.into());
     "type" 2 reads [1 1 1] |args| Ok(AnyCommand::Type { name: args.text()? }.into());
     "ttl" 2 reads [1 1 1] |args| parse_ttl(args, true);
     "pttl" 2 reads [1 1 1] |args| parse_ttl(args, false);

@@ -78,7 +78,8 @@ pub enum SetAnswer {
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
 commands! {
     "get" 2 reads [1 1 1] |args| Ok(TextCommand::Get { name: args.text()? }.into());
-    "mget" -2 reads [1 -1 1] |args| Ok(TextCommand::GetMany { names: args.take_remaining() }.into());
+    "mget" -2 reads [1 -1 1]
+        |args| Ok(TextCommand::GetMany { names: args.take_remaining() }.into());
     "strlen" 2 reads [1 1 1] |args| Ok(TextCommand::Length { name: args.text()? }.into());
     "getrange" 4 reads [1 1 1] parse_range;
     "substr" 4 reads [1 1 1] parse_range;

@@ -95,7 +95,8 @@ impl<'a> PickleMachine<'a> {
             b'0' | b'a' | b'b' => return self.pop(1), // POP, APPEND, BUILD
             b'1' | b'e' | 0x90 => return self.pop_mark(), // POP_MARK, APPENDS, ADDITEMS
             b's' => return self.set_items(self.stack.len().checked_sub(2)?), // SETITEM
-            b'u' => return self.mark_stack_offsets.pop().and_then(|mark| self.set_items(mark)), // SETITEMS
+            // SETITEMS
+            b'u' => return self.mark_stack_offsets.pop().and_then(|mark| self.set_items(mark)),
             b'q' => return self.memoize(read_length(input, 1)?), // BINPUT
             b'r' => return self.memoize(read_length(input, 4)?), // LONG_BINPUT
             0x94 => return self.memoize(self.memo.len()),        // MEMOIZE
@@ -108,7 +109,8 @@ impl<'a> PickleMachine<'a> {
             0x85 | b'Q' => self.pop(1).map(|()| PickleItem::Other)?, // TUPLE1, BINPERSID
             0x86 | 0x93 => self.pop(2).map(|()| PickleItem::Other)?, // TUPLE2, STACK_GLOBAL
             0x87 => self.pop(3).map(|()| PickleItem::Other)?,    // TUPLE3
-            b't' | b'l' | b'o' | 0x91 => self.pop_mark().map(|()| PickleItem::Other)?, // TUPLE and others
+            // TUPLE and others
+            b't' | b'l' | b'o' | 0x91 => self.pop_mark().map(|()| PickleItem::Other)?,
             _ => read_constant(opcode, input)?,
         };
 
@@ -160,7 +162,8 @@ fn read_constant<'a>(opcode: u8, input: &mut RemainingInput<'a>) -> Option<Pickl
     Some(match opcode {
         b'N' | 0x89 => PickleItem::Nothing, // NONE, NEWFALSE
         0x88 | b']' | b')' | 0x8f | 0x97 => PickleItem::Other, // NEWTRUE, EMPTY_LIST … NEXT_BUFFER
-        0x8c | b'C' | b'U' => PickleItem::Text(read_prefixed(input, 1)?), // SHORT_BINUNICODE and others
+        // SHORT_BINUNICODE and others
+        0x8c | b'C' | b'U' => PickleItem::Text(read_prefixed(input, 1)?),
         // BINUNICODE, BINBYTES, BINSTRING
         b'X' | b'B' | b'T' => PickleItem::Text(read_prefixed(input, 4)?),
         // BINUNICODE8, BINBYTES8, BYTEARRAY8
@@ -172,7 +175,8 @@ fn read_constant<'a>(opcode: u8, input: &mut RemainingInput<'a>) -> Option<Pickl
         0x8b => PickleItem::Number(read_prefixed(input, 4)?, true), // LONG4
         b'I' => PickleItem::Text(input.take_until(b'\n')?), // INT
         b'G' => input.take(8).map(|_| PickleItem::Other)?, // BINFLOAT
-        0x82..=0x84 => input.take(1 << (opcode - 0x82)).map(|_| PickleItem::Other)?, // EXT1, EXT2, EXT4
+        // EXT1, EXT2, EXT4
+        0x82..=0x84 => input.take(1 << (opcode - 0x82)).map(|_| PickleItem::Other)?,
         // GLOBAL
         b'c' => input.take_until(b'\n').and(input.take_until(b'\n')).map(|_| PickleItem::Other)?,
         _ => return None,
