@@ -21,7 +21,10 @@ const PAGE_BYTES: usize = 4096;
 /// One write requested by a caller.
 #[derive(Debug)]
 pub enum WriteOperation {
-    Entries { first: u64, entries: Vec<Bytes> },
+    Entries {
+        first: u64,
+        entries: Vec<Bytes>,
+    },
     Vote(Bytes),
     Committed(Bytes),
     Owner(Bytes),
