@@ -453,8 +453,7 @@ fn unique_key_name_can_be_reused_after_a_flush_user_switch_or_configuration_chan
 
 #[test]
 fn a_user_who_is_revoked_while_impersonating_others_cannot_switch_back() {
-    let terminations: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
-    for end_session in terminations {
+    for is_erased in [false, true] {
         let mut app = App::new(UNIQUE_NAME_RULES);
         app.run("SET s @alice");
 
@@ -464,8 +463,14 @@ fn a_user_who_is_revoked_while_impersonating_others_cannot_switch_back() {
         }
 
         app.advance_and_sweep(DurationMs::from_secs(2 * 60 * 60));
-        end_session(&mut app);
-        app.advance_and_sweep(DurationMs::from_secs(20 * 24 * 60 * 60));
+        if is_erased {
+            // An erasure soon forgets the user, and with that the revocation.
+            app.erase();
+            app.advance_and_sweep(DurationMs::from_secs(30));
+        } else {
+            app.revoke();
+            app.advance_and_sweep(DurationMs::from_secs(20 * 24 * 60 * 60));
+        }
         assert_eq!(app.run("SET s @alice").late, 1);
         assert_eq!(app.owner("s"), "user11");
 
