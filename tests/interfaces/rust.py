@@ -20,7 +20,7 @@ FORMAT_VERSION = 57
 UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "UnsafeUnpin", "TrivialClone"}
 
 # Released names of types that the client uses but doesn't export, so that no program names them.
-RENAMED = {"KeyAnswer": "RedisAnswer"}
+RENAMED = {"KeyAnswer": "RedisAnswer", "Shown": "Presentable"}
 
 Json = Any
 
@@ -30,6 +30,7 @@ class Interface:
 
     def __init__(self, folder: str) -> None:
         crates = {path.stem: json.loads(path.read_text()) for path in Path(folder).glob("*.json")}
+        self.crates = list(crates.values())
         self.definitions = {}
         for crate in crates.values():
             if crate["format_version"] != FORMAT_VERSION:
@@ -68,6 +69,16 @@ class Interface:
     def facts(self) -> set[str]:
         facts = {fact for path, item in self.exports.items() for fact in item.facts(path)}
         return facts | set(self.unexported_field_facts())
+
+    def conversion_facts(self) -> Iterator[str]:
+        """Conversions from exported types. rustdoc lists them with a type only in its own crate."""
+        paths = {item.name: path for path, item in reversed(self.exports.items())}
+        for crate in self.crates:
+            for block in (Item(crate, id) for id in crate["index"]):
+                trait = block.text(block.inner["trait"]) if block.kind == "impl" else ""
+                source = trait.removeprefix("From<").removesuffix(">")
+                if trait.startswith("From<") and source in paths:
+                    yield f"{paths[source]}: impl {trait} for {block.text(block.inner['for'])}"
 
     def unexported_field_facts(self) -> Iterator[str]:
         """A program reads `family.binding.jkt` although it can't name the type of `binding`."""
@@ -218,7 +229,8 @@ def names(items: list[Item]) -> str:
 
 
 def main(released: str, current: str) -> int:
-    lost = Interface(released).facts() - Interface(current).facts()
+    interface = Interface(current)
+    lost = Interface(released).facts() - interface.facts() - set(interface.conversion_facts())
     for fact in sorted(lost):
         print(f"no longer true: {fact}".rstrip())
     return 1 if lost else 0
