@@ -179,9 +179,12 @@ pub async fn bootstrap_node(
     // A node that is already a member ignores the bootstrap flags, which may contain outdated
     // addresses. Such a node must never report the phase `Waiting`: operators are advised that they
     // may empty the data directory of a waiting node, which would destroy this member's data.
-    if let Some(identity) = join_handler.identity().filter(|_| join_handler.is_formed()) {
+    if let Some(identity) = join_handler.identity()
+        && join_handler.is_formed()
+    {
         progress.update(|state| {
-            (state.phase, state.identity) = (StartupPhase::Recovering, Some(identity));
+            state.phase = StartupPhase::Recovering;
+            state.identity = Some(identity);
         });
         return Ok(BootstrapOutcome { identity, first_members: None });
     }
@@ -201,8 +204,9 @@ pub async fn bootstrap_node(
     let identity = join_handler.identity();
     let planned_members = plan.as_ref().map(|plan| plan.members.clone());
     progress.update(|state| {
-        (state.phase, state.identity, state.forming) =
-            (StartupPhase::Waiting, identity, planned_members);
+        state.phase = StartupPhase::Waiting;
+        state.identity = identity;
+        state.forming = planned_members;
     });
 
     let progress = Arc::clone(progress);
@@ -519,12 +523,8 @@ impl Bootstrap {
     /// If a node reports an existing cluster, records that cluster in the join handler.
     async fn probe_others(&self, member_addresses: &[String]) -> Result<usize, BootstrapError> {
         let mut response_count = 0;
-        for response in self
-            .probe_all(member_addresses)
-            .await
-            .iter()
-            .filter_map(|(_, response)| response.as_ref())
-        {
+        let responses = self.probe_all(member_addresses).await;
+        for response in responses.iter().filter_map(|(_, response)| response.as_ref()) {
             response_count += 1;
             self.record_existing_cluster(response)?;
         }
@@ -564,23 +564,23 @@ impl Bootstrap {
         // Ignore the response if this node has accepted an offer of membership since it sent the
         // request. Its address is then rightly in the member list, and doesn't indicate a lost
         // disk.
-        let peer_identity =
-            response.identity.filter(|_| response.formed && self.join_handler.identity().is_none());
-        let Some(Identity { cluster, .. }) = peer_identity else { return Ok(None) };
+        if !response.formed || self.join_handler.identity().is_some() {
+            return Ok(None);
+        }
+        let Some(Identity { cluster, .. }) = response.identity else { return Ok(None) };
 
         let own_address = &self.join_handler.member().peer_addr;
         // Trust the member list only if the probed node knows a leader. Otherwise that node may
         // have been removed, and its list may be out of date.
         let own_entry =
             response.view.members.iter().find(|(_, member)| member.peer_addr == *own_address);
-        match own_entry.filter(|_| response.view.leader.is_some()) {
-            Some((node, _)) => {
-                let node = *node;
-                let address = own_address.clone();
-                Err(BootstrapError::LostDisk { cluster, node, address })
-            }
-            None => Ok(Some(cluster)),
+        if response.view.leader.is_some()
+            && let Some((node, _)) = own_entry
+        {
+            let address = own_address.clone();
+            return Err(BootstrapError::LostDisk { cluster, node: *node, address });
         }
+        Ok(Some(cluster))
     }
 
     /// If another node's `response` shows that a cluster already exists, records that cluster, so

@@ -359,7 +359,10 @@ impl Node {
         &self,
         query: impl FnOnce(&View<'_>, &Meta) -> Result<R, Error>,
     ) -> Result<Result<R, Refusal>, TablesError> {
-        self.view(|rows, meta| query(rows, meta).map(Ok).or_else(|error| error.refusal().map(Err)))
+        self.view(|rows, meta| match query(rows, meta) {
+            Ok(result) => Ok(Ok(result)),
+            Err(error) => Ok(Err(error.refusal()?)),
+        })
     }
 
     /// The status of this node, and of its cluster as this node sees it.
@@ -518,7 +521,8 @@ impl Node {
         deadline: Instant,
     ) -> BoxFuture<'_, MembersResult<NodeId>> {
         self.on_runtime(timeout_error, async move |parts| {
-            parts.membership.invite(member, false, deadline).await
+            let becomes_voter = false;
+            parts.membership.invite(member, becomes_voter, deadline).await
         })
     }
 
@@ -533,7 +537,8 @@ impl Node {
         deadline: Instant,
     ) -> BoxFuture<'_, MembersResult<NodeId>> {
         self.on_runtime(timeout_error, async move |parts| {
-            parts.membership.invite(member, true, deadline).await
+            let becomes_voter = true;
+            parts.membership.invite(member, becomes_voter, deadline).await
         })
     }
 

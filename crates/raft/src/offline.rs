@@ -224,8 +224,12 @@ pub fn with_keys<T>(
     keys: &OperatorKeys,
     open: impl Fn(Option<&Passphrase>) -> Result<T, OfflineError>,
 ) -> Result<T, OfflineError> {
+    if passphrase.is_some() {
+        return open(passphrase);
+    }
+
     // Encryption is required: try the current key, and then the earlier keys.
-    if passphrase.is_none() && keys.required {
+    if keys.required {
         let mut result = open(keys.current.as_deref());
         for key in &keys.earlier {
             if result.as_ref().is_err_and(OfflineError::is_wrong_passphrase) {
@@ -238,10 +242,9 @@ pub fn with_keys<T>(
         });
     }
 
-    // Open the backup with the passphrase if one was given. Otherwise try it as plaintext, and then
-    // with each of the node's encryption keys.
-    let mut result = open(passphrase);
-    for key in keys.all().filter(|_| passphrase.is_none()) {
+    // Try the backup as plaintext, and then with each of the node's encryption keys.
+    let mut result = open(None);
+    for key in keys.all() {
         result = match result {
             Err(OfflineError::Encrypted { .. }) => open(Some(key)),
             Err(error) if error.is_wrong_passphrase() => open(Some(key)),

@@ -340,9 +340,9 @@ impl Reads {
     /// the background, if that task is idle.
     fn record_bounded_read(&self, now: Instant) {
         let previous_read = self.last_bounded_read.lock().replace(now);
-        if previous_read.is_none_or(|previous_read| {
-            now.saturating_duration_since(previous_read) >= BOUNDED_REFRESH_IDLE_TIMEOUT
-        }) {
+        let was_idle = previous_read
+            .is_none_or(|at| now.saturating_duration_since(at) >= BOUNDED_REFRESH_IDLE_TIMEOUT);
+        if was_idle {
             self.refresh_wakeup.notify_one();
         }
     }

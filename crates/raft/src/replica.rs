@@ -325,7 +325,7 @@ impl Replica {
     /// Returns the latest forward jump of the cluster's clock, if the jump is recent enough to be
     /// reverted automatically.
     pub(crate) fn clock_jump(&self) -> Option<Jump> {
-        let jump = self.with_view(|view, _| Jump::last(view)).and_then(|jump| jump).ok()??;
+        let Ok(Ok(Some(jump))) = self.with_view(|view, _| Jump::last(view)) else { return None };
         let now = self.machine_clock();
         (now < jump.doubted_until).then_some(jump)
     }

@@ -126,8 +126,9 @@ impl Writes {
         let mut pending = PendingCommand::new(Arc::new(command), deadline, tag, sink, None);
         pending.received_at = received;
         // Count the command's wait on this node from the request's arrival, if that is known.
-        pending.age_updated_at = received
-            .map_or(pending.age_updated_at, |received| received.min(pending.age_updated_at));
+        if let Some(received) = received {
+            pending.age_updated_at = received.min(pending.age_updated_at);
+        }
 
         let required_level = pending.level;
         let in_force = self.replica.progress().levels.in_force();
@@ -215,10 +216,10 @@ impl Writes {
         self.runtime.spawn(async move {
             let wait_result =
                 timeout_at(pending.deadline, local_checks.wait_until_visible(position)).await;
-            // Deliver `result`, unless the wait has timed out.
-            pending.reply(
-                wait_result.or(Err(ProposeError::DeadlineExceeded { sent: true })).and(result),
-            );
+            match wait_result {
+                Ok(_) => pending.reply(result),
+                Err(_) => pending.reply(Err(ProposeError::DeadlineExceeded { sent: true })),
+            }
         });
     }
 
@@ -233,20 +234,21 @@ impl Writes {
     /// Resumes the identical rotations that waited for the rotation `pending`. If `pending` got a
     /// reply, they are evaluated in a linearizable read. Otherwise they are queued again.
     fn release_duplicates(&self, pending: &PendingCommand, has_reply: bool) {
-        if let Some(key) = &pending.rotation_key {
-            let duplicate_rotations = self.queue.take_group(key);
-            if !duplicate_rotations.is_empty() {
-                if has_reply {
-                    self.collapsed_rotations
-                        .fetch_add(duplicate_rotations.len() as u64, Ordering::Relaxed);
-                    self.queue_for_read(duplicate_rotations);
-                } else {
-                    // The duplicates were never proposed, so it is safe to queue them. With `true`,
-                    // only the first is queued, and the other duplicates wait for its result.
-                    for pending in duplicate_rotations {
-                        self.queue.push(pending, true);
-                    }
-                }
+        let Some(key) = &pending.rotation_key else { return };
+        let duplicates = self.queue.take_group(key);
+        if duplicates.is_empty() {
+            return;
+        }
+
+        if has_reply {
+            self.collapsed_rotations.fetch_add(duplicates.len() as u64, Ordering::Relaxed);
+            self.queue_for_read(duplicates);
+        } else {
+            // The duplicates were never proposed, so it is safe to queue them. Only the first
+            // enters the queue, and the other duplicates wait for its result.
+            let collapse_duplicates = true;
+            for duplicate in duplicates {
+                self.queue.push(duplicate, collapse_duplicates);
             }
         }
     }
@@ -263,11 +265,10 @@ impl Writes {
 
     /// Queues a command, or fails it if a disk is too full.
     fn enqueue(&self, pending: PendingCommand) {
+        let collapse_duplicates = true;
         match self.disk_space.disk_full_error(&pending) {
             Some(error) => self.reply(pending, Err(error)),
-            // With `true`, a rotation that is identical to a pending rotation waits for that
-            // rotation's result instead of being queued.
-            None => self.queue.push(pending, true),
+            None => self.queue.push(pending, collapse_duplicates),
         }
     }
 
@@ -317,7 +318,7 @@ impl Writes {
 
     /// Whether client commands are queued or in flight.
     fn has_client_writes(&self) -> bool {
-        self.queue.backlog().0 > 0 || !self.open_batches.is_empty()
+        self.queued_count() > 0 || !self.open_batches.is_empty()
     }
 
     /// Whether the nodes are busy with client commands. If the quorum is distant, batches in flight
@@ -337,7 +338,8 @@ impl Writes {
 
     /// Number of commands in the queue.
     pub(crate) fn queued_count(&self) -> usize {
-        self.queue.backlog().0
+        let (queued, _) = self.queue.backlog();
+        queued
     }
 
     /// Returns three counts since startup: proposed batches, proposed commands, and rotations that

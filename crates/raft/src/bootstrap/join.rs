@@ -122,19 +122,23 @@ fn check_target(
 
     // Compare the identity that the node has stored with the member listed at its address.
     let member = invitation.members.iter().find(|(_, member)| member.peer_addr == address);
-    match (response.identity, member) {
-        (None, None) => Ok(None),
-        (None, Some((node, _))) => Err(JoinError::LostDisk { address, node: *node }),
-        (Some(identity), _) if identity.cluster != invitation.cluster => {
-            Err(JoinError::OtherCluster { address, cluster: identity.cluster })
-        }
-        (Some(identity), Some((node, _))) if identity.node == *node => {
-            Err(JoinError::AlreadyMember { address, node: *node })
-        }
-        (Some(identity), _) if response.formed => {
-            Err(JoinError::WasMember { address, node: identity.node })
-        }
-        // An earlier attempt assigned this id, but was interrupted before the node became a member.
-        (Some(identity), _) => Ok(Some(identity.node)),
+    let listed_id = member.map(|(node, _)| *node);
+    let Some(Identity { cluster, node }) = response.identity else {
+        return match listed_id {
+            Some(node) => Err(JoinError::LostDisk { address, node }),
+            None => Ok(None),
+        };
+    };
+    if cluster != invitation.cluster {
+        return Err(JoinError::OtherCluster { address, cluster });
     }
+    if listed_id == Some(node) {
+        return Err(JoinError::AlreadyMember { address, node });
+    }
+    if response.formed {
+        return Err(JoinError::WasMember { address, node });
+    }
+
+    // An earlier attempt assigned this id, but was interrupted before the node became a member.
+    Ok(Some(node))
 }

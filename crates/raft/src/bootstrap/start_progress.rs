@@ -131,51 +131,47 @@ impl StartProgress {
     #[must_use]
     pub fn not_ready_reason(&self) -> String {
         let state = self.state();
-        let own_address = &self.own_address;
-        match (state.phase, &state.identity) {
-            (StartupPhase::Opening, _) => "it opens its data directory".to_owned(),
-            (StartupPhase::Recovering | StartupPhase::Started(_), _) => {
+        match state.phase {
+            StartupPhase::Opening => "it opens its data directory".to_owned(),
+            StartupPhase::Recovering | StartupPhase::Started(_) => {
                 "it applies what was committed before it stopped".to_owned()
             }
-            (StartupPhase::Waiting, identity) => {
-                let summary = match identity {
-                    Some(Identity { cluster, node }) => {
-                        format!("it waits, as node {node}, for cluster {cluster} to be formed")
-                    }
-                    None if self.flags.expect > 0 => {
-                        format!("it waits for the {} first members", self.flags.expect)
-                    }
-                    None if state.foreign.is_some() => {
-                        "it waits to be added to a cluster".to_owned()
-                    }
-                    None => "it waits for a cluster: add it (jeton cluster add --voter), or \
-                             form one (jeton cluster init)"
-                        .to_owned(),
-                };
-
-                let missing_members_text = (!state.missing.is_empty())
-                    .then(|| format!("no answer from {}", state.missing.join(", ")));
-                let foreign_cluster_text = state.foreign.map(|(cluster, address)| {
-                    format!(
-                        "cluster {cluster} at {address} does not know it: jeton cluster add \
-                         {own_address} --voter"
-                    )
-                });
-                let unresolved_names_text = (!state.unresolved.is_empty()).then(|| {
-                    let names = state.unresolved.join(", ");
-                    format!("it can't resolve {names}: check --join and the name servers")
-                });
-
-                let message_parts = [
-                    Some(summary),
-                    unresolved_names_text,
-                    missing_members_text,
-                    foreign_cluster_text,
-                    state.refusal,
-                ];
-                message_parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
-            }
+            StartupPhase::Waiting => self.waiting_reason(state),
         }
+    }
+
+    /// Describes what a node without a formed cluster waits for, and all known obstacles.
+    fn waiting_reason(&self, state: StartState) -> String {
+        let summary = match state.identity {
+            Some(Identity { cluster, node }) => {
+                format!("it waits, as node {node}, for cluster {cluster} to be formed")
+            }
+            None if self.flags.expect > 0 => {
+                format!("it waits for the {} first members", self.flags.expect)
+            }
+            None if state.foreign.is_some() => "it waits to be added to a cluster".to_owned(),
+            None => "it waits for a cluster: add it (jeton cluster add --voter), or form one \
+                     (jeton cluster init)"
+                .to_owned(),
+        };
+
+        let mut parts = vec![summary];
+        if !state.unresolved.is_empty() {
+            let names = state.unresolved.join(", ");
+            parts.push(format!("it can't resolve {names}: check --join and the name servers"));
+        }
+        if !state.missing.is_empty() {
+            parts.push(format!("no answer from {}", state.missing.join(", ")));
+        }
+        if let Some((cluster, address)) = state.foreign {
+            let own_address = &self.own_address;
+            parts.push(format!(
+                "cluster {cluster} at {address} does not know it: jeton cluster add \
+                 {own_address} --voter"
+            ));
+        }
+        parts.extend(state.refusal);
+        parts.join("; ")
     }
 
     /// Forms a cluster of `members`, which must include this node's address. If `members` is empty,
@@ -209,17 +205,16 @@ impl StartProgress {
 
             loop {
                 let current_state = states.borrow_and_update().clone();
-                if let (StartupPhase::Started(cluster), Some(forming)) =
-                    (current_state.phase, &current_state.forming)
-                    && *forming == members
-                {
-                    return Ok(cluster);
+                if let StartupPhase::Started(cluster) = current_state.phase {
+                    let has_requested_members = current_state.forming.as_ref() == Some(&members);
+                    return if has_requested_members {
+                        Ok(cluster)
+                    } else {
+                        Err(InitError::Started)
+                    };
                 }
-                if let StartupPhase::Started(_) = current_state.phase {
-                    return Err(InitError::Started);
-                }
-                if let Some(message) =
-                    current_state.refusal.filter(|_| current_state.refusals > earlier_refusals)
+                if current_state.refusals > earlier_refusals
+                    && let Some(message) = current_state.refusal
                 {
                     return Err(InitError::Refused(message));
                 }
@@ -289,31 +284,14 @@ impl StartProgress {
     /// pending. The caller counts as waiting for the request's result until it drops the returned
     /// guard.
     fn submit_request(&self, members: &[String]) -> Result<InitWaiterGuard<'_>, InitError> {
-        let refusal_error = |message: String| Err(InitError::Refused(message));
         let mut request = self.request.lock();
         let state = self.state();
-        let members_in_progress = state.forming.as_deref().or(request.members.as_deref());
-        match (members_in_progress, state.identity) {
-            // The node already has a cluster. `init` reports the result once the node has started.
-            _ if matches!(state.phase, StartupPhase::Started(_) | StartupPhase::Recovering) => {}
-            (Some(forming), _) if forming != members => {
-                return refusal_error(format!(
-                    "this node already forms a cluster of {}: repeat the call with the same \
-                     members, or empty the data directories of all of them and begin again",
-                    forming.join(", ")
-                ));
-            }
-            (None, _) if self.flags.expect > 0 => {
-                return refusal_error(format!(
-                    "this node was started with --bootstrap-expect {}, and forms its cluster by \
-                     itself: jeton cluster status shows what it waits for",
-                    self.flags.expect
-                ));
-            }
-            (None, Some(Identity { cluster, node })) => {
-                return refusal_error(already_stamped_message(cluster, node));
-            }
-            _ => {}
+        // If the node already has a cluster, `init` reports the result once the node has started.
+        let has_cluster =
+            matches!(state.phase, StartupPhase::Started(_) | StartupPhase::Recovering);
+        if !has_cluster {
+            let in_progress = state.forming.as_deref().or(request.members.as_deref());
+            self.check_request(members, in_progress, state.identity).map_err(InitError::Refused)?;
         }
 
         if request.members.is_none() {
@@ -326,6 +304,37 @@ impl StartProgress {
 
         self.request_submitted.notify_one();
         Ok(InitWaiterGuard(self))
+    }
+
+    /// Checks that this node may form a cluster of `members`, and fails with the reason otherwise.
+    /// `in_progress` holds the members of an earlier request that is not finished.
+    fn check_request(
+        &self,
+        members: &[String],
+        in_progress: Option<&[String]>,
+        identity: Option<Identity>,
+    ) -> Result<(), String> {
+        if let Some(forming) = in_progress {
+            if forming == members {
+                return Ok(());
+            }
+            return Err(format!(
+                "this node already forms a cluster of {}: repeat the call with the same \
+                 members, or empty the data directories of all of them and begin again",
+                forming.join(", ")
+            ));
+        }
+        if self.flags.expect > 0 {
+            return Err(format!(
+                "this node was started with --bootstrap-expect {}, and forms its cluster by \
+                 itself: jeton cluster status shows what it waits for",
+                self.flags.expect
+            ));
+        }
+        if let Some(Identity { cluster, node }) = identity {
+            return Err(already_stamped_message(cluster, node));
+        }
+        Ok(())
     }
 
     /// Returns the members of the pending init request, if any.

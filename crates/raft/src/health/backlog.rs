@@ -45,11 +45,10 @@ impl Backlog {
             // The lookup starts again at the first tenant after it has passed the last one. Stop if
             // it returns the same tenant twice in a row.
             let next = read::next_revocation_sweep(rows, previous_tenant.as_ref())?;
-            let Some(due_sweep) =
-                next.filter(|due_sweep| Some(&due_sweep.tenant) != previous_tenant.as_ref())
-            else {
+            let Some(due_sweep) = next else { break };
+            if previous_tenant.as_ref() == Some(&due_sweep.tenant) {
                 break;
-            };
+            }
             revocations = revocations.max(age_since(read::sweep_due_since(rows, &due_sweep)?));
             previous_tenant = Some(due_sweep.tenant);
         }
@@ -61,25 +60,38 @@ impl Backlog {
 /// Holds the latest measurement of how far the sweeps are behind, and the time since which that lag
 /// has exceeded [`BACKLOG_AGE_MAX`]. Only the leader takes these measurements.
 #[derive(Default)]
-pub(crate) struct BacklogMonitor(Mutex<(Option<Backlog>, Option<Instant>)>);
+pub(crate) struct BacklogMonitor(Mutex<BacklogState>);
+
+#[derive(Default, Clone, Copy)]
+struct BacklogState {
+    latest: Option<Backlog>,
+    behind_since: Option<Instant>,
+}
 
 impl BacklogMonitor {
     pub(crate) fn latest(&self) -> Option<Backlog> {
-        self.0.lock().0
+        self.0.lock().latest
     }
 
     fn record(&self, backlog: Option<Backlog>) {
         let exceeds_limit = backlog
             .is_some_and(|backlog| backlog.expiry.max(backlog.revocations) > BACKLOG_AGE_MAX);
         let mut state = self.0.lock();
-        // Keep the time at which the limit was first exceeded, for as long as it stays exceeded.
-        *state = (backlog, exceeds_limit.then(|| state.1.unwrap_or_else(Instant::now)));
+        state.latest = backlog;
+        if !exceeds_limit {
+            state.behind_since = None;
+        } else if state.behind_since.is_none() {
+            state.behind_since = Some(Instant::now());
+        }
     }
 
     pub(crate) fn trouble(&self) -> Option<Trouble> {
-        let (backlog, since) = *self.0.lock();
-        let backlog =
-            backlog.filter(|_| since.is_some_and(|since| since.elapsed() > BACKLOG_AGE_MAX))?;
+        let state = *self.0.lock();
+        let backlog = state.latest?;
+        let behind_since = state.behind_since?;
+        if behind_since.elapsed() <= BACKLOG_AGE_MAX {
+            return None;
+        }
 
         let message = if backlog.revocations > BACKLOG_AGE_MAX {
             format!(
@@ -103,13 +115,17 @@ impl HealthMonitor {
     /// behind.
     pub(crate) async fn run_backlog(&self) {
         loop {
-            // Ignore errors in reading the state here, because other components report them.
-            let measure_backlog =
-                || self.replica.with_view(|rows, meta| Backlog::measure(rows, meta.clock));
             // Sweeps are deliberately suspended after a clock jump, so a backlog is expected then.
             let is_sweeping = self.replica.leads() && self.replica.clock_jump().is_none();
-            self.backlog
-                .record(is_sweeping.then(measure_backlog).and_then(|result| result.flatten().ok()));
+            let backlog = if is_sweeping {
+                // Ignore errors in reading the state here, because other components report them.
+                let result =
+                    self.replica.with_view(|rows, meta| Backlog::measure(rows, meta.clock));
+                result.flatten().ok()
+            } else {
+                None
+            };
+            self.backlog.record(backlog);
             sleep(BACKLOG_POLL_INTERVAL).await;
         }
     }

@@ -37,6 +37,7 @@ impl HealthMonitor {
     fn member_health(&self, node: NodeId, now: Instant) -> MemberHealth {
         let liveness = self.replica.liveness();
         if node == self.replica.id() {
+            let is_ready = true;
             return MemberHealth {
                 node_id: node,
                 lag_entries: Some(0),
@@ -46,17 +47,18 @@ impl HealthMonitor {
                 disk_full: Some(self.disk_space.is_out_of_space()),
                 release: release::name().to_owned(),
                 report: liveness.last_report(node, |last| last.report.clone()).unwrap_or_default(),
-                candidacy: Some(self.candidacy(true)),
+                candidacy: Some(self.candidacy(is_ready)),
             };
         }
 
         let release_and_report =
             liveness.last_report(node, |last| (last.release.clone(), last.report.clone()));
         let (release, report) = release_and_report.unwrap_or_default();
+        let (_, silent_for) = liveness.reachability(node, now);
         MemberHealth {
             node_id: node,
             lag_entries: self.replica.lag(node),
-            silent_ms: liveness.reachability(node, now).1.map(millis),
+            silent_ms: silent_for.map(millis),
             clock_skew_ms: self.replica.timestamp_source().skew(node),
             level: liveness.last_report(node, |report| report.level.0),
             disk_full: liveness.disk_full(node),
@@ -127,13 +129,11 @@ impl HealthMonitor {
             liveness.leader_report().map_or_else(Vec::new, |(_, cluster)| cluster.troubles)
         };
 
-        let local_troubles =
-            self.own_troubles().into_iter().map(|trouble| (self.replica.id(), trouble));
-        local_troubles
-            .chain(
-                other_members_troubles.into_iter().filter(|(node, _)| *node != self.replica.id()),
-            )
-            .collect()
+        let own_id = self.replica.id();
+        let mut troubles: Vec<_> =
+            self.own_troubles().into_iter().map(|trouble| (own_id, trouble)).collect();
+        troubles.extend(other_members_troubles.into_iter().filter(|(node, _)| *node != own_id));
+        troubles
     }
 
     /// Keeps the list of monitored members up to date. While no leader responds to this node, polls

@@ -151,7 +151,8 @@ impl HealthMonitor {
     /// Returns whether this node has been able to serve a linearizable read since it started. Until
     /// then, its state may be incomplete.
     fn has_served(&self) -> bool {
-        self.reads.readiness_times().0.is_some()
+        let (last_ready_at, _) = self.reads.readiness_times();
+        last_ready_at.is_some()
     }
 
     fn has_no_logins(&self) -> bool {
@@ -200,7 +201,10 @@ impl HealthMonitor {
     /// to an unexpected other cluster. If this node's cluster turns out to have been formed by
     /// accident beside the other cluster, also makes this node refuse all calls.
     fn evaluate_probe(&self, address: &str, response: &ProbeResponse) -> Option<Trouble> {
-        let cluster = response.identity.filter(|_| response.formed)?.cluster;
+        if !response.formed {
+            return None;
+        }
+        let cluster = response.identity?.cluster;
         if cluster == self.replica.cluster()
             || self.replica.config().other_clusters.contains(&cluster)
         {

@@ -250,69 +250,66 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
         return vec![fatal];
     }
 
-    let writes_refused_problem = status.writes_refused.map(Problem::WritesRefused);
+    let mut problems = Vec::new();
+    problems.extend(not_ready_problem);
+    problems.extend(status.writes_refused.map(Problem::WritesRefused));
+    problems.extend(member_problems(status, config));
 
-    // Report only one of three problems for each other member. The order of precedence is:
-    // unreachable, replication lag, clock skew.
-    let voters = || status.members.iter().filter(|member| member.voter);
-    let reachable_voters = voters().filter(|member| member.health.silent_ms.is_none());
-    let has_majority = reachable_voters.count() * 2 > voters().count();
-    let other_members = status.members.iter().filter(|member| member.id != status.node);
-    let member_problems = other_members.filter_map(|member| {
-        let node = member.id;
-        let is_skewed = |ms: &i64| ms.unsigned_abs() > millis(config.clock_skew_max);
-        if let Some(silent_ms) = member.health.silent_ms {
-            let addr = member.member.peer_addr.clone();
-            let silence_duration = Duration::from_millis(silent_ms);
-            return Some(Problem::MemberSilent {
-                node,
-                addr,
-                silent: silence_duration,
-                has_majority,
-            });
-        }
+    for (node, trouble) in &status.troubles {
+        let node = if *node == status.node { None } else { Some(*node) };
+        problems.push(Problem::SelfReported { node, trouble: trouble.clone() });
+    }
 
-        let excessive_lag = member.health.lag_entries.filter(|lag| *lag > LAG_ENTRIES_MAX);
-        let lag_problem = excessive_lag.map(|lag| Problem::MemberBehind { node, lag });
-        let excessive_skew = member.health.clock_skew_ms.filter(is_skewed);
-        lag_problem.or_else(|| excessive_skew.map(|skew_ms| Problem::MemberClock { node, skew_ms }))
-    });
+    if let Some(ahead_ms) = status.cluster_clock_ahead_ms
+        && ahead_ms.unsigned_abs() >= CLOCK_OFFSET_THRESHOLD_MS
+    {
+        problems.push(Problem::ClocksApart { ahead_ms });
+    }
+    if status.clock_jump > PLANNED_STOP_MAX {
+        problems.push(Problem::ClockJumped(status.clock_jump));
+    }
 
-    // A full disk that blocks writes is already reported as `WritesRefused`.
-    let full_disk_members =
-        status.members.iter().filter(|member| member.health.disk_full == Some(true));
-    let full_disk_members =
-        full_disk_members.filter(|member| status.writes_refused != Some(member.id));
-
-    let voter_count = status.members.iter().filter(|member| member.voter).count();
-    let members_count = status.members.len();
-    let few_voters = Problem::FewVoters { voters: voter_count, members: members_count };
-    let few_voters =
-        (members_count >= VOTERS_MIN && voter_count < VOTERS_MIN).then_some(few_voters);
-
-    let self_reported = status.troubles.iter().map(|(node, trouble)| Problem::SelfReported {
-        node: (*node != status.node).then_some(*node),
-        trouble: trouble.clone(),
-    });
-
-    let clock_offset =
-        status.cluster_clock_ahead_ms.filter(|ms| ms.unsigned_abs() >= CLOCK_OFFSET_THRESHOLD_MS);
-    let clocks_apart = clock_offset.map(|ahead_ms| Problem::ClocksApart { ahead_ms });
-    let has_jumped = status.clock_jump > PLANNED_STOP_MAX;
-    let clock_jumped = has_jumped.then_some(Problem::ClockJumped(status.clock_jump));
-
-    let mut problems: Vec<Problem> = not_ready_problem
-        .into_iter()
-        .chain(writes_refused_problem)
-        .chain(member_problems)
-        .chain(full_disk_members.map(|member| Problem::DiskFull(member.id)))
-        .chain(few_voters)
-        .chain(self_reported)
-        .chain(clocks_apart)
-        .chain(clock_jumped)
-        .collect();
     // Problems that make the node unready come first. The sort is stable.
     problems.sort_by_key(|problem| !problem.makes_unready());
+    problems
+}
+
+/// Returns the problems that the list of members shows.
+fn member_problems(status: &Status, config: &NodeConfig) -> Vec<Problem> {
+    let voters = || status.members.iter().filter(|member| member.voter);
+    let voter_count = voters().count();
+    let reachable_voters = voters().filter(|member| member.health.silent_ms.is_none());
+    let has_majority = reachable_voters.count() * 2 > voter_count;
+
+    let mut problems = Vec::new();
+    for member in status.members.iter().filter(|member| member.id != status.node) {
+        let node = member.id;
+        if let Some(silent_ms) = member.health.silent_ms {
+            let addr = member.member.peer_addr.clone();
+            let silent = Duration::from_millis(silent_ms);
+            problems.push(Problem::MemberSilent { node, addr, silent, has_majority });
+        } else if let Some(lag) = member.health.lag_entries
+            && lag > LAG_ENTRIES_MAX
+        {
+            problems.push(Problem::MemberBehind { node, lag });
+        } else if let Some(skew_ms) = member.health.clock_skew_ms
+            && skew_ms.unsigned_abs() > millis(config.clock_skew_max)
+        {
+            problems.push(Problem::MemberClock { node, skew_ms });
+        }
+    }
+
+    for member in &status.members {
+        // A full disk that blocks writes is already reported as `WritesRefused`.
+        if member.health.disk_full == Some(true) && status.writes_refused != Some(member.id) {
+            problems.push(Problem::DiskFull(member.id));
+        }
+    }
+
+    let member_count = status.members.len();
+    if member_count >= VOTERS_MIN && voter_count < VOTERS_MIN {
+        problems.push(Problem::FewVoters { voters: voter_count, members: member_count });
+    }
     problems
 }
 
@@ -334,22 +331,25 @@ fn readiness_problem(status: &Status, timeout: Duration) -> Option<Problem> {
     }
 
     // No linearizable read has succeeded recently. Find out which step of the read fails.
-    let just_started = status.read_proof_age.is_none() && status.uptime < timeout;
-    Some(match status.leader {
-        None => Problem::NoLeader,
-        Some(_) if just_started => Problem::CatchingUp,
-        // A majority confirms the leader, so this node is the one that lags. It is catching up if
-        // it has never served a read, and has fallen behind otherwise.
-        Some(_) if is_recent(status.leader_confirmation_age) && status.read_proof_age.is_none() => {
+    let Some(leader) = status.leader else { return Some(Problem::NoLeader) };
+    let has_served = status.read_proof_age.is_some();
+    let problem = if !has_served && status.uptime < timeout {
+        Problem::CatchingUp
+    } else if is_recent(status.leader_confirmation_age) {
+        // A majority confirms the leader, so this node is the one that lags.
+        if has_served {
+            Problem::Behind { disk_full: !status.log_has_capacity }
+        } else {
             Problem::CatchingUp
         }
-        Some(_) if is_recent(status.leader_confirmation_age) => {
-            Problem::Behind { disk_full: !status.log_has_capacity }
-        }
-        Some(leader) if leader == status.node => Problem::NoMajority,
-        Some(leader) if is_recent(status.leader_response_age) => Problem::LeaderAlone(leader),
-        Some(leader) => Problem::LeaderSilent(leader),
-    })
+    } else if leader == status.node {
+        Problem::NoMajority
+    } else if is_recent(status.leader_response_age) {
+        Problem::LeaderAlone(leader)
+    } else {
+        Problem::LeaderSilent(leader)
+    };
+    Some(problem)
 }
 
 #[cfg(test)]

@@ -1,6 +1,17 @@
-//! The health reports that every member sends to its leader once a second: its clock, digests, disk
-//! state and problems. The leader responds with the values that a majority agrees on, and each
-//! member compares its own values with them.
+//! The health reports that every member sends to its leader once a second.
+//!
+//! `run_reports` is the sender's loop, and `evaluate_report` is the leader's handler. The leader
+//! passes its own report to that handler, too. One exchange serves several purposes:
+//!
+//! - Clocks: a member reports its time, and receives the median of the voters' clocks.
+//! - Divergence: a member reports *digests* (hashes of its whole state), and receives the digests
+//!   on which a majority agrees. If they differ, the member *fences* itself: it stops serving.
+//! - Compaction: members take turns at building *base files* (snapshots of the state). A member
+//!   requests the turn, and learns whether another member has it.
+//! - Leader placement: a member reports its *candidacy* (how suitable it is as leader), and the
+//!   *chosen term* (the term whose leader an operator has chosen, or 0).
+//! - Status: a member reports its disk state, its *troubles* (problems that it has detected), and
+//!   the highest feature *level* that it supports. It receives the health of all members.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -65,27 +76,19 @@ impl HealthMonitor {
                         // at once. The old leader may never respond, and the new leader can't
                         // determine the cluster's time until a majority has reported its clocks.
                         changed = leadership.changed() => {
-                            if changed.is_ok() { continue } else { return }
+                            if changed.is_err() {
+                                return;
+                            }
+                            continue;
                         }
                         response = report => response,
                     };
 
                     match &response {
                         Ok(response) => {
-                            if let Some(median) = response.median {
-                                self.replica
-                                    .timestamp_source()
-                                    .update_from_leader(median, response.clock);
-                            }
+                            self.adopt_leader_time(response);
                             round_trips.record(sent_at, &self.replica.config().timers);
-                            let cluster = response.cluster.clone();
-                            self.replica.liveness().record_leader_response(
-                                leader,
-                                cluster,
-                                Instant::now(),
-                            );
-                            self.compare_with_majority(response);
-                            self.compaction.permit.record_response(response.base_turn_taken);
+                            self.handle_leader_response(leader, response);
                         }
                         Err(error) => {
                             tracing::debug!(%error, "the leader did not accept this node's report")
@@ -112,6 +115,21 @@ impl HealthMonitor {
         }
     }
 
+    /// Updates this follower's estimate of the cluster's time, if the leader knows that time yet.
+    fn adopt_leader_time(&self, response: &ReportResponse) {
+        if let Some(median) = response.median {
+            self.replica.timestamp_source().update_from_leader(median, response.clock);
+        }
+    }
+
+    /// Records the leader's view of the cluster, and checks this follower against the majority.
+    fn handle_leader_response(&self, leader: NodeId, response: &ReportResponse) {
+        let cluster = response.cluster.clone();
+        self.replica.liveness().record_leader_response(leader, cluster, Instant::now());
+        self.compare_with_majority(response);
+        self.compaction.permit.record_response(response.base_turn_taken);
+    }
+
     /// Logs a warning when a member stops sending health reports, and a notice when it resumes.
     fn log_absent_members(&self, absent: &mut AbsentMembers) {
         let now = Instant::now();
@@ -122,17 +140,19 @@ impl HealthMonitor {
         for (node, member) in members.iter().filter(|(node, _)| *node != self.replica.id()) {
             // Members send health reports only to the leader. So count a member's silence from this
             // node's election at the earliest.
-            let last_contact = self
-                .replica
-                .timestamp_source()
-                .reported_at(*node)
-                .map_or(leader_since, |reported_at| reported_at.max(leader_since));
+            let last_contact = match self.replica.timestamp_source().reported_at(*node) {
+                Some(reported_at) => reported_at.max(leader_since),
+                None => leader_since,
+            };
+            let is_absent = now.saturating_duration_since(last_contact) >= MEMBER_ABSENCE_TIMEOUT;
+            let was_absent = absent.nodes.contains(node);
+
             let peer = member.peer_addr.as_str();
-            if now.saturating_duration_since(last_contact) >= MEMBER_ABSENCE_TIMEOUT {
-                if absent.nodes.insert(*node) {
-                    tracing::warn!(node, peer, "a member does not answer: it is down or cut off");
-                }
-            } else if absent.nodes.remove(node) {
+            if is_absent && !was_absent {
+                absent.nodes.insert(*node);
+                tracing::warn!(node, peer, "a member does not answer: it is down or cut off");
+            } else if was_absent && !is_absent {
+                absent.nodes.remove(node);
                 tracing::info!(node, peer, "a member answers again");
             }
         }
@@ -147,7 +167,7 @@ impl HealthMonitor {
         let chosen_term =
             self.replica.chosen_leader().chosen_term(self.replica.id(), &self.replica.leadership());
         let own_status = status.members.into_iter().find(|member| member.id == self.replica.id());
-        let report = own_status.map(|own_status| own_status.health.report).unwrap_or_default();
+        let server_details = own_status.map(|member| member.health.report).unwrap_or_default();
         let wall_time = self.replica.wall_clock();
         let troubles = self.own_troubles();
         let applied_index = self.replica.applied_index();
@@ -167,7 +187,7 @@ impl HealthMonitor {
             certificate: None,
             release: release::name().to_owned(),
             troubles,
-            report,
+            report: server_details,
             candidacy,
             chosen_term: chosen_term.unwrap_or(0),
             wants_base_turn: self.compaction.permit.is_wanted(),
@@ -182,23 +202,15 @@ impl HealthMonitor {
         let voter_sets = Arc::clone(&leadership.voter_sets);
 
         self.replica.timestamp_source().record_clocks(node, report.wall, report.clock, now);
-        // Record the names in the sender's certificate only if the report's `incarnation` (the
-        // random id of a data directory) doesn't conflict with the one on record for this member.
-        if let (Some(incarnation), Some(names)) = (report.incarnation, &report.certificate)
-            && self.introductions.accepts_incarnation(node, incarnation)
-        {
-            self.member_names.record_presented(node, names.clone());
-        }
+        self.record_certificate_names(&report);
 
-        let (agreed, dispute) = self.replica.record_digests(&report, &voter_sets);
+        let (agreed, disputed_position) = self.replica.record_digests(&report, &voter_sets);
         self.replica.chosen_leader().record_report(
             self.replica.id(),
             &leadership,
             report.chosen_term,
         );
 
-        // Members take turns at building base files. A report requests the turn, and the response
-        // states whether another member has it.
         let base_turn_taken = self.compaction.permit.record_report(node, report.wants_base_turn);
         self.replica.liveness().record_report(report, now);
         let disk_full_by_node =
@@ -213,7 +225,8 @@ impl HealthMonitor {
         let median_wall_time = self.replica.timestamp_source().median_wall_time(&voter_sets);
         let known_address =
             self.replica.peers().addresses().get(node).map(|member| member.peer_addr);
-        let cluster = (node != self.replica.id()).then(|| self.cluster_health(&leadership));
+        let is_own_report = node == self.replica.id();
+        let cluster = if is_own_report { None } else { Some(self.cluster_health(&leadership)) };
         let cluster_time = self.replica.timestamp_source().certain_cluster_time();
         let response = ReportResponse {
             median: median_wall_time,
@@ -224,15 +237,25 @@ impl HealthMonitor {
             base_turn_taken,
         };
 
-        // If no majority agrees on a state digest, fence this node, so that it stops serving. Then
-        // compare its state and clock with the majority's, just as a follower does when it receives
-        // this response.
-        if let Some(position) = dispute {
+        // The leader checks its own state and clock, just as a follower does with this response.
+        if let Some(position) = disputed_position {
             self.replica.fence(format!("no majority agrees on the state at position {position}"));
         }
         self.compare_with_majority(&response);
+
+        // Queued writes may be waiting for a timestamp, which needs the clocks of a majority.
         self.writes.wake_batcher();
         response
+    }
+
+    /// Records the names in the sender's TLS certificate, unless the report's `incarnation` (the
+    /// random id of a data directory) conflicts with the one on record for that member.
+    fn record_certificate_names(&self, report: &HealthReport) {
+        let Some(incarnation) = report.incarnation else { return };
+        let Some(names) = &report.certificate else { return };
+        if self.introductions.accepts_incarnation(report.node, incarnation) {
+            self.member_names.record_presented(report.node, names.clone());
+        }
     }
 
     /// Compares this node's clock and state digests with the majority's. Records the clock skew,

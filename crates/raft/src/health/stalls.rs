@@ -24,13 +24,14 @@ pub(crate) struct StallPercentage(AtomicU32);
 impl StallPercentage {
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         let percent = self.0.load(Ordering::Relaxed);
-        (percent > STALL_PERCENT_MAX).then(|| {
-            let message =
-                format!("its host did not let it run for {percent} % of the last minutes");
-            let advice = "check the load of that host; if this node leads, move leadership (jeton \
-                          cluster transfer-leader)";
-            Trouble::new(TroubleKind::HostStalls, message, advice)
-        })
+        if percent <= STALL_PERCENT_MAX {
+            return None;
+        }
+
+        let message = format!("its host did not let it run for {percent} % of the last minutes");
+        let advice = "check the load of that host; if this node leads, move leadership (jeton \
+                      cluster transfer-leader)";
+        Some(Trouble::new(TroubleKind::HostStalls, message, advice))
     }
 }
 

@@ -182,9 +182,8 @@ impl HealthMonitor {
         let health = self.replica.health();
         let clock_jump = self.replica.clock_jump().map_or(DurationMs(0), |jump| jump.span());
         let log_first = self.replica.log().state().first;
-        let base_index_and_size = self.replica.state().base().map(|base_index_and_size| {
-            (base_index_and_size.marker.index, base_index_and_size.bytes)
-        });
+        let base_index_and_size =
+            self.replica.state().base().map(|base| (base.marker.index, base.bytes));
         let (last_read_at, leader_confirmed_at) = self.reads.readiness_times();
         let key_state = self.replica.disk().encryption().and_then(|encrypted| encrypted.change());
         let pending_key_change = key_state.filter(|change| !change.is_complete());

@@ -49,6 +49,8 @@ const FIRST_CAMPAIGN_DELAY: Duration = Duration::from_millis(5);
 /// short, because detecting a stopped leader may take two calls: the first may still use the broken
 /// connection, and only the second finds the leader's port closed.
 const STREAM_REOPEN_DELAY: Duration = Duration::from_millis(20);
+/// The argument of openraft's `elect` that starts the election with a pre-vote.
+const WITH_PRE_VOTE: bool = true;
 
 /// Signals when the idle stream to the leader closes. The stream carries no commands, so it never
 /// has replies.
@@ -75,61 +77,28 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
         let current_leadership = leadership.borrow_and_update().clone();
         let vote = Vote::new_committed(current_leadership.term, replica.id());
         own_election = match current_leadership.role {
-            Role::Leader => {
-                own_election.filter(|election| election.0 == vote).or(Some((vote, Instant::now())))
-            }
+            Role::Leader => match own_election {
+                Some((known_vote, _)) if known_vote == vote => own_election,
+                _ => Some((vote, Instant::now())),
+            },
             Role::Follower { .. } => None,
             Role::Nobody => own_election,
         };
         replica.liveness().set_leader_is_back(false);
 
         let failover = async {
-            // As a voting follower, wait for the leader to fail, and then campaign.
             if let Role::Follower { leader, member } = &current_leadership.role
                 && current_leadership.is_voter(replica.id())
             {
-                loop {
-                    tokio::select! {
-                        biased;
-                        () = wait_for_closed_port(replica, monitor, *leader, member) => {}
-                        () = wait_for_heartbeat_timeout(replica) => {}
-                    }
-
-                    tracing::info!(
-                        leader,
-                        "the leader does not answer: the nodes elect another one"
-                    );
-                    replica.liveness().set_leader_is_back(false);
-                    let started_at = Instant::now();
-                    replace_leader(replica, &current_leadership, *leader).await;
-
-                    // No new leader was elected. Leave further elections to openraft's timers, and
-                    // wait until the old leader makes contact again.
-                    while time_since_leader_contact(replica)
-                        .await
-                        .is_none_or(|elapsed| elapsed >= started_at.elapsed())
-                    {
-                        sleep(replica.config().timers.heartbeat).await;
-                    }
-
-                    // The leader that seemed to have failed is in contact again. With the timers
-                    // for multiple regions, this node must now refuse other candidates' pre-votes
-                    // itself, because openraft doesn't renew the leader lease that this node has
-                    // released.
-                    let has_failover_timeout = replica.config().timers.failover_timeout().is_some();
-                    replica.liveness().set_leader_is_back(has_failover_timeout);
-                }
+                monitor_leader(replica, monitor, &current_leadership, *leader, member).await;
             }
 
             // Check whether this node lost the leadership just after it was elected, probably
             // because another node's election overlapped with its own.
             if current_leadership.role == Role::Nobody
                 && let Some((vote, elected_at)) = own_election
-                && replica
-                    .config()
-                    .timers
-                    .failover_timeout()
-                    .is_some_and(|timeout| elected_at.elapsed() < timeout)
+                && let Some(timeout) = replica.config().timers.failover_timeout()
+                && elected_at.elapsed() < timeout
                 && !Fault::IdleWinner.is_planted()
             {
                 campaign_again(replica, &current_leadership, vote).await;
@@ -150,6 +119,44 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
             changed = leadership_change => if changed.is_err() { return },
             () = failover => {}
         }
+    }
+}
+
+/// On a voting follower, campaigns whenever `leader` seems to have failed. Never returns: the
+/// caller cancels the future when the leadership changes.
+async fn monitor_leader(
+    replica: &Replica,
+    monitor: &HealthMonitor,
+    current: &Leadership,
+    leader: NodeId,
+    member: &Member,
+) {
+    loop {
+        tokio::select! {
+            biased;
+            () = wait_for_closed_port(replica, monitor, leader, member) => {}
+            () = wait_for_heartbeat_timeout(replica) => {}
+        }
+
+        tracing::info!(leader, "the leader does not answer: the nodes elect another one");
+        replica.liveness().set_leader_is_back(false);
+        let started_at = Instant::now();
+        replace_leader(replica, current, leader).await;
+
+        // No new leader was elected. Leave further elections to openraft's timers, and wait until
+        // the old leader makes contact again.
+        while time_since_leader_contact(replica)
+            .await
+            .is_none_or(|elapsed| elapsed >= started_at.elapsed())
+        {
+            sleep(replica.config().timers.heartbeat).await;
+        }
+
+        // The leader is in contact again. With the timers for multiple regions, this node must now
+        // refuse other candidates' pre-votes itself, because openraft doesn't renew the leader
+        // lease that this node has released.
+        let has_failover_timeout = replica.config().timers.failover_timeout().is_some();
+        replica.liveness().set_leader_is_back(has_failover_timeout);
     }
 }
 
@@ -223,8 +230,7 @@ async fn replace_leader(replica: &Replica, current: &Leadership, lost_leader: No
 
     let deadline = Instant::now() + replica.config().timers.election_max;
     sleep(FIRST_CAMPAIGN_DELAY + round_trip * rank).await;
-    // `true` starts the election with a pre-vote.
-    while Instant::now() < deadline && replica.raft().trigger().elect(true).await.is_ok() {
+    while Instant::now() < deadline && replica.raft().trigger().elect(WITH_PRE_VOTE).await.is_ok() {
         sleep(retry_interval).await;
     }
 }
@@ -243,6 +249,6 @@ async fn campaign_again(replica: &Replica, current: &Leadership, deposed_vote: V
     if replica.health() != Health::Stopping {
         tracing::info!("this node was deposed just after its election: it campaigns again");
         // This fails only if consensus has stopped.
-        let _ = replica.raft().trigger().elect(true).await;
+        let _ = replica.raft().trigger().elect(WITH_PRE_VOTE).await;
     }
 }

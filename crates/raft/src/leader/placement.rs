@@ -40,8 +40,8 @@ pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
 
         let best_candidate =
             better_since.iter().min_by_key(|(node, since)| (candidates.rank(**node), **since));
-        if let Some((&heir, _)) =
-            best_candidate.filter(|(_, since)| since.elapsed() >= PLACEMENT_DELAY)
+        if let Some((&heir, since)) = best_candidate
+            && since.elapsed() >= PLACEMENT_DELAY
         {
             tracing::info!(
                 heir,

@@ -45,9 +45,8 @@ impl LeaderTransfer {
             // Record the operator's choice before the transfer, so that this node's first health
             // report to the new leader contains the choice. The choice applies to the next term, or
             // to the current term if the operator has chosen this node.
-            self.replica
-                .chosen_leader()
-                .record(node, current.term + u64::from(node != self.replica.id()));
+            let term = if node == self.replica.id() { current.term } else { current.term + 1 };
+            self.replica.chosen_leader().record(node, term);
         }
         self.transfer_leader(node, deadline).await
     }
@@ -64,12 +63,9 @@ impl LeaderTransfer {
         }
 
         let timeout = self.replica.config().timers.election_max;
-        if !self
-            .replica
-            .responsive_members(timeout, |responders| responders.contains(&node))
-            .await
-            .contains(&node)
-        {
+        let responders =
+            self.replica.responsive_members(timeout, |responders| responders.contains(&node)).await;
+        if !responders.contains(&node) {
             return Err(MembersError::Unreachable(node));
         }
 
@@ -157,20 +153,22 @@ impl LeaderTransfer {
         let mut health = self.replica.watch_health();
         let timeout = self.replica.config().timers.readiness_timeout();
         // The latest term in which this node has led, and when that leadership began.
-        let mut term_and_start_time = (0, Instant::now());
+        let mut leader_term = 0;
+        let mut leader_since = Instant::now();
         loop {
             let (is_leader, term) = {
                 let current = leadership.borrow_and_update();
                 (current.is_leader(), current.term)
             };
-            if is_leader && term_and_start_time.0 != term {
-                term_and_start_time = (term, Instant::now());
+            if is_leader && leader_term != term {
+                leader_term = term;
+                leader_since = Instant::now();
             }
 
             // Wait a while after the election before treating this leader as unhealthy, because its
             // health data is outdated at first. No node was ready during the election, and the last
             // clock skew was measured by the previous leader.
-            let time_as_leader = term_and_start_time.1.elapsed();
+            let time_as_leader = leader_since.elapsed();
             let is_unhealthy = match *health.borrow_and_update() {
                 Health::Fenced(_) => true,
                 Health::ClockSkewed { .. } => time_as_leader >= REPORT_INTERVAL,

@@ -130,7 +130,10 @@ pub(crate) async fn create(replica: &Replica, encrypt: bool) -> io::Result<Backu
 
         let disk = disk.as_ref();
         let encryption_change = disk.encryption().and_then(|encrypted| encrypted.change());
-        let key = encryption_change.and_then(|change| change.operator_key()).filter(|_| encrypt);
+        let key = match encryption_change {
+            Some(change) if encrypt => change.operator_key(),
+            _ => None,
+        };
         // Encryption writes a second copy of the backup.
         let copies = if key.is_some() { 2 } else { 1 };
         check_free_space(disk, &dir, copies * base.bytes + log_reserve).map_err(|error| {

@@ -53,7 +53,7 @@ impl BasePermit {
     /// Handles the leader's response to a health report. `is_taken` means that another member holds
     /// the permit to write a large base file. This member then postpones its own base file.
     pub(crate) fn record_response(&self, is_taken: bool) {
-        if let Some(deadline) = self.waits_until.lock().as_mut().filter(|_| is_taken) {
+        if is_taken && let Some(deadline) = self.waits_until.lock().as_mut() {
             *deadline = Instant::now() + PERMIT_TTL;
         }
     }

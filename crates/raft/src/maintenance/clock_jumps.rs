@@ -55,9 +55,8 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
         let jump = replica.clock_jump();
         log_clocks(replica, &mut logged_warnings, jump);
 
-        let Some((jump, host_time)) =
-            jump.and_then(|jump| Some((jump, corrected_host_time(replica, &jump)?)))
-        else {
+        let host_time = jump.and_then(|jump| corrected_host_time(replica, &jump));
+        let (Some(jump), Some(host_time)) = (jump, host_time) else {
             corrected_since = None;
             continue;
         };
@@ -93,8 +92,10 @@ fn log_clocks(replica: &Replica, logged: &mut LoggedClockWarnings, jump: Option<
     }
     logged.has_offset = has_offset;
 
-    let jump = jump.filter(|jump| jump.span() > DurationMs(0));
-    if let Some(jump) = jump.filter(|jump| logged.jump != Some(*jump)) {
+    if let Some(jump) = jump
+        && jump.span() > DurationMs(0)
+        && logged.jump != Some(jump)
+    {
         tracing::warn!(
             by_s = jump.span().0 / 1_000,
             kept_s = clock::JUMP_DOUBT_PERIOD.0 / 1_000,
@@ -102,8 +103,8 @@ fn log_clocks(replica: &Replica, logged: &mut LoggedClockWarnings, jump: Option<
              majority ran for that time, or they are wrong. Expired data is kept for ten \
              minutes: if they are wrong, correct them, or run jeton cluster set-clock-back"
         );
+        logged.jump = Some(jump);
     }
-    logged.jump = jump.or(logged.jump);
 }
 
 /// Returns the current time according to the voters' host clocks, if those clocks have been
@@ -111,8 +112,11 @@ fn log_clocks(replica: &Replica, logged: &mut LoggedClockWarnings, jump: Option<
 /// node is not the leader.
 fn corrected_host_time(replica: &Replica, jump: &Jump) -> Option<UnixMs> {
     let is_serving_leader = replica.leads_and_serves();
-    let (now, host_time) =
-        replica.timestamp_source().cluster_and_voter_time().filter(|_| is_serving_leader)?;
+    let (now, host_time) = replica.timestamp_source().cluster_and_voter_time()?;
+    if !is_serving_leader {
+        return None;
+    }
+
     // The real time is at least the time that the cluster's clock would show if it had not jumped.
     // So host clocks that show an earlier time are still incorrect.
     let is_plausible = host_time.plus(CLOCK_CORRECTION_MIN) >= jump.time_without_jump(now);
@@ -133,8 +137,8 @@ pub(crate) async fn set_clock_back(
     writes.propose_internal(Operation::DigestAt).await.map_err(MembersError::refused)?;
     let jump = replica.with_view(|view, _| Jump::last(view)).and_then(|jump| jump);
     let jump = jump.map_err(MembersError::refused)?;
-    let Some((jump, (now, _))) = jump.zip(replica.timestamp_source().cluster_and_voter_time())
-    else {
+    let times = replica.timestamp_source().cluster_and_voter_time();
+    let (Some(jump), Some((now, _))) = (jump, times) else {
         return Err(MembersError::refused(
             "the clock has not jumped since it was last set back: there is nothing to undo",
         ));

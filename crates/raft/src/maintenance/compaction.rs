@@ -149,8 +149,8 @@ impl Compaction {
     /// current encryption key. Such an entry can be purged only after a new base file has been
     /// built.
     fn log_is_outdated(&self) -> bool {
-        self.replica.log().outdated_upto()
-            > self.replica.state().base().map(|base| base.marker.index)
+        let Some(last_outdated) = self.replica.log().outdated_upto() else { return false };
+        self.replica.state().base().is_none_or(|base| base.marker.index < last_outdated)
     }
 
     async fn compact_if_due(&self, is_lagging: bool) -> io::Result<()> {
@@ -183,7 +183,7 @@ impl Compaction {
         let state = self.replica.state();
 
         let (base_index, base_bytes) =
-            state.base().map_or((0, 0), |base_index| (base_index.marker.index, base_index.bytes));
+            state.base().map_or((0, 0), |base| (base.marker.index, base.bytes));
         // The log may grow by the size of the base file, up to `REPLAYED_LOG_BYTES`. For a very
         // large base file, the limit is a fixed fraction of its size instead.
         let log_bytes_max =
@@ -206,11 +206,15 @@ impl Compaction {
             self.permit.release();
         }
 
-        // Only one member at a time gets the permit to write a base file. Write without that permit
-        // if the base file is small or overdue, or if the disk is full.
-        base_bytes < PERMIT_BYTES_MIN
-            || !is_lagging && self.permit.try_acquire()
-            || log.is_disk_full()
+        if base_bytes < PERMIT_BYTES_MIN {
+            return true;
+        }
+        if !is_lagging && self.permit.try_acquire() {
+            return true;
+        }
+
+        // Don't wait for the permit if the disk is full, or if the base file is overdue.
+        log.is_disk_full()
             || state.disk_full()
             || state.base_due_percent().max(log_percent as usize) >= OVERDUE_PERCENT
     }
@@ -280,11 +284,11 @@ impl Compaction {
             }
             other => other,
         };
-        // Continue only if a base file was built, which `Ok(true)` means.
-        let Some(base) = self.replica.state().base().filter(|_| matches!(build_result, Ok(true)))
-        else {
-            return build_result.map(drop);
-        };
+        let was_built = build_result?;
+        if !was_built {
+            return Ok(());
+        }
+        let Some(base) = self.replica.state().base() else { return Ok(()) };
 
         if previous_base.as_ref() != Some(&base) {
             let micros = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);

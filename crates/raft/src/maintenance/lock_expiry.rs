@@ -24,6 +24,8 @@ use crate::write::Writes;
 /// Delay before retrying a failed proposal. It is short, because a leader change takes
 /// milliseconds.
 const PROPOSAL_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The value of the cached expiry time, `lease_due`, while no expiry is pending.
+const NO_EXPIRY: u64 = u64::MAX;
 
 /// While this node is the leader, proposes an entry whenever a lock lease or waiter is due to
 /// expire.
@@ -73,8 +75,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
 /// An expiry that is added concurrently is not lost: this function clears the cached time before it
 /// reads the state, and every update keeps the earlier of the old and the new time.
 fn reload_next_expiry(replica: &Replica) {
-    // `u64::MAX` means that no expiry is pending.
-    replica.progress().lease_due.store(u64::MAX, Ordering::Release);
+    replica.progress().lease_due.store(NO_EXPIRY, Ordering::Release);
     match replica.with_view(|view, _| read::next_lease_due(view)) {
         Ok(Ok(Some(due))) => replica.progress().record_lease_due(due),
         Ok(Ok(None)) => {}
@@ -92,7 +93,7 @@ fn reload_next_expiry(replica: &Replica) {
 /// Returns the time until the next expiry, or `None` if no expiry is pending.
 fn time_to_next_expiry(replica: &Replica) -> Option<Duration> {
     let next_lease_expiry = replica.progress().lease_due.load(Ordering::Acquire);
-    if next_lease_expiry == u64::MAX {
+    if next_lease_expiry == NO_EXPIRY {
         return None;
     }
 
@@ -104,8 +105,6 @@ fn time_to_next_expiry(replica: &Replica) -> Option<Duration> {
     // The clock that times lock leases doesn't run until this leader has proposed its first entry.
     // Return zero, so that the caller proposes an entry now.
     let Some(uncounted_lease_time) = uncounted_lease_time else { return Some(Duration::ZERO) };
-    Some(Duration::from_millis(
-        next_lease_expiry
-            .saturating_sub(applied_clock_ms.saturating_add(millis(uncounted_lease_time))),
-    ))
+    let now_ms = applied_clock_ms.saturating_add(millis(uncounted_lease_time));
+    Some(Duration::from_millis(next_lease_expiry.saturating_sub(now_ms)))
 }

@@ -63,7 +63,10 @@ fn next_due(replica: &Replica, tenant_cursor: &mut Option<TenantId>) -> Result<D
         STEP_RETRY_DELAY
     })?;
 
-    let due_sweep = next.filter(|_| replica.leads_and_serves()).ok_or(PREDICATE_POLL_INTERVAL)?;
+    let Some(due_sweep) = next else { return Err(PREDICATE_POLL_INTERVAL) };
+    if !replica.leads_and_serves() {
+        return Err(PREDICATE_POLL_INTERVAL);
+    }
     *tenant_cursor = Some(due_sweep.tenant.clone());
     Ok(due_sweep)
 }

@@ -53,7 +53,7 @@ pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
             let result = writes.propose_internal(Operation::DigestAt).await;
             // The digest command takes a log entry itself. Count that entry as covered, or it would
             // trigger another digest even in an idle cluster.
-            digested_index = applied_index + u64::from(result.is_ok());
+            digested_index = if result.is_ok() { applied_index + 1 } else { applied_index };
         }
     }
 }
@@ -79,41 +79,50 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             deferrals += 1;
         } else {
             deferrals = 0;
-            let read_expiry_growth = || replica.state().view().expiry_growth();
-            // `proposal_counts()[1]` is the number of commands that this node has proposed.
-            let mut size = SweepStepSize::new(writes.proposal_counts()[1], read_expiry_growth());
-            let next_step = || {
-                if replica.round_trip_times().call_latency() < REMOTE_ROUND_TRIP_MIN {
-                    sweep_step(
-                        replica,
-                        writes,
-                        size.next_row_limit(writes.proposal_counts()[1], read_expiry_growth),
-                    )
-                } else {
-                    // If the quorum is in another region, always sweep the maximum number of rows
-                    // per step. Even such a step takes little time compared with a round trip.
-                    sweep_step(replica, writes, (limits::SWEEP_ROWS_MAX, false))
-                }
-            };
-            delay = steps::repeat(replica, next_step).await;
+            delay = sweep_expired_rows(replica, writes).await;
         }
     }
+}
+
+/// Runs one sweep, step by step. Returns the delay before the next sweep.
+async fn sweep_expired_rows(replica: &Replica, writes: &Writes) -> Duration {
+    let read_expiry_growth = || replica.state().view().expiry_growth();
+    let mut size = SweepStepSize::new(proposed_commands(writes), read_expiry_growth());
+    let next_step = || {
+        let is_quorum_near = replica.round_trip_times().call_latency() < REMOTE_ROUND_TRIP_MIN;
+        let (rows_max, clients_write) = if is_quorum_near {
+            size.next_row_limit(proposed_commands(writes), read_expiry_growth)
+        } else {
+            // Even the largest step takes little time compared with a round trip to another region.
+            (limits::SWEEP_ROWS_MAX, false)
+        };
+        sweep_step(replica, writes, rows_max, clients_write)
+    };
+    steps::repeat(replica, next_step).await
+}
+
+/// Returns the number of commands that this node has proposed since it started.
+fn proposed_commands(writes: &Writes) -> u64 {
+    let [_, commands, _] = writes.proposal_counts();
+    commands
 }
 
 /// Returns whether any expired row awaits removal. If so, the next sweep should not be postponed,
 /// because subscribers may be waiting for the row's expiry event.
 fn has_expired_row(replica: &Replica) -> bool {
-    let next_expiry =
-        replica.with_view(|rows, _| read::next_expiry_due(rows)).flatten().ok().flatten();
-    next_expiry.is_some() && next_expiry <= replica.timestamp_source().estimate_cluster_time()
+    let Ok(Ok(Some(next_expiry))) = replica.with_view(|rows, _| read::next_expiry_due(rows)) else {
+        return false;
+    };
+    replica.timestamp_source().estimate_cluster_time().is_some_and(|now| next_expiry <= now)
 }
 
 /// Chooses the number of rows for each sweep step: few while clients write, and more while the
 /// cluster is idle.
 struct SweepStepSize {
-    /// The time at which `rows_min` was last adjusted, and the growth of the expiry index (entries
-    /// added minus entries removed) up to that time.
-    last_review: (Instant, i64),
+    /// The time at which `rows_min` was last adjusted.
+    reviewed_at: Instant,
+    /// The growth of the expiry index (entries added minus entries removed) up to `reviewed_at`.
+    growth_at_review: i64,
     rows_min: u32,
     last_step: Instant,
     /// Time of the last client write, if it was recent.
@@ -128,7 +137,8 @@ impl SweepStepSize {
         let now = Instant::now();
         let rows = STEP_ROWS_MIN;
         Self {
-            last_review: (now, growth),
+            reviewed_at: now,
+            growth_at_review: growth,
             rows_min: rows,
             last_step: now,
             last_client_write: None,
@@ -140,14 +150,15 @@ impl SweepStepSize {
     /// Halves the minimum step size if the expiry index has shrunk, and doubles it otherwise.
     fn adjust_rows_min(&mut self, growth: i64) {
         let rows_min =
-            if growth < self.last_review.1 { self.rows_min / 2 } else { self.rows_min * 2 };
+            if growth < self.growth_at_review { self.rows_min / 2 } else { self.rows_min * 2 };
         self.rows_min = rows_min.clamp(STEP_ROWS_MIN, limits::SWEEP_ROWS_MAX);
-        self.last_review = (Instant::now(), growth);
+        self.reviewed_at = Instant::now();
+        self.growth_at_review = growth;
     }
 
     /// Returns the row limit for the next step, and whether clients are writing.
     fn next_row_limit(&mut self, commands: u64, growth: impl FnOnce() -> i64) -> (u32, bool) {
-        if self.last_review.0.elapsed() >= STEP_REVIEW_INTERVAL {
+        if self.reviewed_at.elapsed() >= STEP_REVIEW_INTERVAL {
             self.adjust_rows_min(growth());
         }
 
@@ -166,11 +177,11 @@ impl SweepStepSize {
             None if elapsed > STEP_TIME_MAX => rows_min.max((self.rows / 2).into()),
             None => u64::from(2 * self.rows),
         };
+        self.rows = rows.min(limits::SWEEP_ROWS_MAX.into()) as u32;
 
         // Add one to `commands` for the sweep step that is about to be proposed. Otherwise the next
         // call would count that step as a client's command.
-        (self.rows, self.proposed_command_count) =
-            (rows.min(limits::SWEEP_ROWS_MAX.into()) as u32, commands + 1);
+        self.proposed_command_count = commands + 1;
         (self.rows, self.last_client_write.is_some())
     }
 }
@@ -180,7 +191,8 @@ impl SweepStepSize {
 async fn sweep_step(
     replica: &Replica,
     writes: &Writes,
-    (rows_max, clients_write): (u32, bool),
+    rows_max: u32,
+    clients_write: bool,
 ) -> StepOutcome<Duration> {
     let period = replica.config().sweep_interval;
     if !replica.leads_and_serves() {

@@ -107,7 +107,8 @@ pub(crate) async fn check_required_tls(
     // A member without a certificate prevents this node's start only if this node is newly
     // requiring TLS. If it already required TLS before this restart, it may start.
     let persist = move || {
-        if let Some(refusal) = refusal.filter(|_| is_tls_required)
+        if is_tls_required
+            && let Some(refusal) = refusal
             && !dir.requires_tls().map_err(boxed(StartError::DataDir))?
         {
             return Err(StartError::Config(refusal));

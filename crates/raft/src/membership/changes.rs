@@ -46,9 +46,10 @@ impl Membership {
             // Prefer the leader named in the error, because this node's cached leadership is
             // updated slightly later.
             ClientWriteError::ForwardToLeader(forward) => {
-                match forward.leader_node.filter(|_| forward.leader_id != Some(self.replica.id())) {
-                    Some(leader) => MembersError::not_leader(Some(leader)),
-                    None => self.replica.not_leader_error(),
+                let names_this_node = forward.leader_id == Some(self.replica.id());
+                match forward.leader_node {
+                    Some(leader) if !names_this_node => MembersError::not_leader(Some(leader)),
+                    _ => self.replica.not_leader_error(),
                 }
             }
             ClientWriteError::LogEntryDiscarded(_) => MembersError::InDoubt,
@@ -136,8 +137,8 @@ impl Membership {
         let member = Member { peer_addr: member.peer_addr, client_addr };
 
         self.replica.require_leader()?;
-        // `false` makes the call return without waiting for the learner to catch up.
-        let add_learner = self.replica.raft().add_learner(node, member, false);
+        let wait_for_catch_up = false;
+        let add_learner = self.replica.raft().add_learner(node, member, wait_for_catch_up);
         timeout_at(deadline, add_learner)
             .await?
             .map_err(|error| self.convert_write_error(error))?;
@@ -217,8 +218,8 @@ impl Membership {
         change: ChangeMembers<NodeId, Member>,
         deadline: Instant,
     ) -> MembersResult<()> {
-        // `false` removes former voters from the cluster, instead of keeping them as learners.
-        let commit = self.replica.raft().change_membership(change, false);
+        let keep_former_voters_as_learners = false;
+        let commit = self.replica.raft().change_membership(change, keep_former_voters_as_learners);
         match timeout_at(deadline, commit).await?.map_err(|error| self.convert_write_error(error)) {
             Ok(_) => Ok(()),
             // A change takes two log entries, and leadership may have been lost after the first. So

@@ -146,20 +146,25 @@ impl Introductions {
 
         let current_boot = PeerBoot { incarnation: peer.incarnation, boot_id };
         let mut boot_history = self.boot_history.lock();
-        match boot_history.peers.get(&node) {
-            Some(known) if *known == current_boot => return Ok(false),
-            Some(known) if known.incarnation != current_boot.incarnation => Err(format!(
-                "node {node} uses another data directory than this one: its STAMP was copied, or \
-                 two nodes were mixed up"
-            )),
-            Some(known) if !peer.boot_ids.contains(&known.boot_id) => Err(format!(
-                "this is an old copy of the data directory of node {node}, which has run since: \
-                 votes and acknowledged entries are missing here. Use the latest directory, or \
-                 replace the node: remove it (jeton cluster remove {node}), and add one with an \
-                 empty directory"
-            )),
-            _ => Ok(()),
-        }?;
+        if let Some(known) = boot_history.peers.get(&node) {
+            if *known == current_boot {
+                return Ok(false);
+            }
+            if known.incarnation != current_boot.incarnation {
+                return Err(format!(
+                    "node {node} uses another data directory than this one: its STAMP was copied, \
+                     or two nodes were mixed up"
+                ));
+            }
+            if !peer.boot_ids.contains(&known.boot_id) {
+                return Err(format!(
+                    "this is an old copy of the data directory of node {node}, which has run \
+                     since: votes and acknowledged entries are missing here. Use the latest \
+                     directory, or replace the node: remove it (jeton cluster remove {node}), and \
+                     add one with an empty directory"
+                ));
+            }
+        }
 
         boot_history.peers.insert(node, current_boot);
         Ok(true)
@@ -380,16 +385,14 @@ impl Introductions {
             // The caller is not in this node's member list, but that list may be stale. So only the
             // leader responds that the caller was removed, and only after it has confirmed its
             // leadership with a quorum and checked the list again.
-            let is_leader = self.replica.leads();
-            if is_leader
-                && self.reads.linearizable_point(Instant::now() + CONFIRM_TIMEOUT).await.is_ok()
-            {
-                if !self.has_member(node) {
-                    return IntroductionResult::Removed;
-                }
-            } else {
+            let is_confirmed_leader = self.replica.leads()
+                && self.reads.linearizable_point(Instant::now() + CONFIRM_TIMEOUT).await.is_ok();
+            if !is_confirmed_leader {
                 let reason = format!("node {} has no member {node}", self.replica.id());
                 return IntroductionResult::RetryLater(reason);
+            }
+            if !self.has_member(node) {
+                return IntroductionResult::Removed;
             }
         }
 

@@ -1,4 +1,5 @@
-//! Handles the requests of other nodes.
+//! Handles the requests of other nodes. The peer server decodes each request and calls a method of
+//! [`PeerHandler`], which this file implements by passing the request to the right component.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -58,7 +59,8 @@ impl PeerHandler for NodeComponents {
     }
 
     fn protected_vote(&self) -> Option<Vote> {
-        self.replica.persisted_vote().filter(|_| self.replica.liveness().leader_is_back())
+        let vote = self.replica.persisted_vote()?;
+        if self.replica.liveness().leader_is_back() { Some(vote) } else { None }
     }
 
     fn handle_forwarded(
@@ -97,11 +99,10 @@ impl PeerHandler for NodeComponents {
     async fn serve_relayed_read(&self, operation: Bytes, deadline: Instant) -> Option<Bytes> {
         // If this node lags too, decline the forwarded read, because this node would have to
         // forward it once more.
-        self.relay
-            .get()
-            .filter(|_| !self.reads.is_lagging())?
-            .handle_read(operation, deadline)
-            .await
+        if self.reads.is_lagging() {
+            return None;
+        }
+        self.relay.get()?.handle_read(operation, deadline).await
     }
 
     async fn wait_applied(&self, position: Position, deadline: Instant) -> bool {
@@ -196,6 +197,7 @@ impl PeerHandler for NodeComponents {
         let ever_had_tenant = self.replica.with_view(|rows, _| read::ever_had_tenant(rows));
         let has_logins = self.replica.with_view(|rows, _| read::has_logins(rows));
         let is_used = matches!(ever_had_tenant, Ok(Ok(true)));
+        let (last_ready_at, _) = self.reads.readiness_times();
 
         ClusterView {
             members: leadership.members.as_ref().clone(),
@@ -203,9 +205,7 @@ impl PeerHandler for NodeComponents {
             begins_at: Some(self.replica.progress().position_base.load(Ordering::Acquire)),
             // The cluster counts as serving if this node has become ready, is still ready, and a
             // tenant has ever existed.
-            serves: self.reads.readiness_times().0.is_some()
-                && !self.reads.has_lost_readiness()
-                && is_used,
+            serves: last_ready_at.is_some() && !self.reads.has_lost_readiness() && is_used,
             has_logins: matches!(has_logins, Ok(Ok(true))),
             yielded_to: self.replica.yield_state().older_cluster(),
         }

@@ -132,7 +132,8 @@ impl OpenedNode {
         let BootstrapOutcome { identity, first_members } =
             bootstrap_result.map_err(boxed(StartError::Bootstrap))?;
         progress.update(|state| {
-            (state.phase, state.identity) = (StartupPhase::Recovering, Some(identity));
+            state.phase = StartupPhase::Recovering;
+            state.identity = Some(identity);
         });
 
         let stores = match opened_stores {

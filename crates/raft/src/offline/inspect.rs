@@ -248,12 +248,13 @@ impl Inspection {
             copy_dir(&dir.join(subdir), &scratch.join(subdir))?;
         }
 
-        let plaintext_file =
-            encryption::find_plaintext_file(&locked_dir)?.filter(|_| keys.current.is_some());
-        let plaintext_warning = plaintext_file.map(|file| {
-            let file = file.display();
-            format!("{file} is not encrypted: anyone who can write there could have made it")
-        });
+        let plaintext_warning = match encryption::find_plaintext_file(&locked_dir)? {
+            Some(file) if keys.current.is_some() => Some(format!(
+                "{} is not encrypted: anyone who can write there could have made it",
+                file.display()
+            )),
+            _ => None,
+        };
 
         let mut inspection = Self {
             stamp: locked_dir.current_stamp(),
@@ -302,7 +303,8 @@ impl Inspection {
                     format!("the log ends with {} bytes of an incomplete batch", torn.bytes)
                 });
                 self.notes.extend(torn_write);
-                (self.log, self.segments) = (Some(log), segments);
+                self.log = Some(log);
+                self.segments = segments;
             }
             Err(
                 error @ (LogError::Damaged { .. }
@@ -327,16 +329,19 @@ impl Inspection {
         let last_log_index = log.and_then(|log| log.last.max(log.purged.map(|(index, _)| index)));
         for finding in &report.findings {
             // Count the damage that was repaired without any loss of data.
-            self.repaired_count += usize::from(match finding {
+            let is_repaired = match finding {
                 Finding::RowsDamaged { .. } => true,
                 // The damaged file held the state up to log entry `index`, and the log was fsynced
                 // that far before the file was written. No data is lost if the log still extends to
                 // that entry.
                 Finding::RedoDamaged { index, .. } | Finding::BaseDamaged { index, .. } => {
-                    last_log_index >= Some(*index)
+                    last_log_index.is_some_and(|last| last >= *index)
                 }
                 _ => false,
-            });
+            };
+            if is_repaired {
+                self.repaired_count += 1;
+            }
 
             match finding {
                 Finding::CheckpointFinished { index } => self.notes.push(format!(
@@ -376,7 +381,7 @@ impl Inspection {
     /// entries are missing between the state and the log. Adds each violation to the problems.
     fn check_consistency(&mut self, node_dirs: &NodeDirs<'_>) -> Result<(), InspectError> {
         let (Some(log), Some(state)) = (&self.log, &self.state) else { return Ok(()) };
-        let base_index = state.base().map(|base_index| base_index.marker.index);
+        let base_index = state.base().map(|base| base.marker.index);
         let applied_index = state.marker().map(|marker| marker.index);
 
         if let Err(error) = node_dirs.check(log, applied_index.is_some() || base_index.is_some()) {
@@ -605,8 +610,12 @@ impl Inspection {
 
             if let Err(error) = inspect::check(key, value) {
                 // Count every damaged row, but keep only the first row's error message.
-                let first_error = || (0, format!("a row ({kind}) can't be read: {error}"));
-                stats.damaged.get_or_insert_with(first_error).0 += 1;
+                match &mut stats.damaged {
+                    Some((count, _)) => *count += 1,
+                    None => {
+                        stats.damaged = Some((1, format!("a row ({kind}) can't be read: {error}")))
+                    }
+                }
             }
             true
         })?;
@@ -623,7 +632,8 @@ impl Inspection {
         kind: &str,
         visit: impl FnMut(&[u8], &Bytes) -> bool,
     ) -> Result<(), InspectError> {
-        inspect::kind_range(kind).map_or(Ok(()), |(from, to)| self.scan(&from, &to, visit))
+        let Some((from, to)) = inspect::kind_range(kind) else { return Ok(()) };
+        self.scan(&from, &to, visit)
     }
 
     fn scan(

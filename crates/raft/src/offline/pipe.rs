@@ -47,7 +47,7 @@ impl BackupPipe {
         passphrase: Option<&Passphrase>,
     ) -> Result<Self, OfflineError> {
         let path = PathBuf::from(name);
-        let out = Arc::new(PipeOutput(Mutex::new((out, 0))));
+        let out = Arc::new(PipeOutput(Mutex::new(OutputState { out, written: 0 })));
         let secret = passphrase.map(BackupSecret::Passphrase);
         let writer = BackupWriter::new(path.clone(), Arc::clone(&out) as _, secret)?;
 
@@ -75,7 +75,10 @@ impl BackupPipe {
     /// # Errors
     /// [`OfflineError::Io`], of the kind `BrokenPipe` if the pipe's reader is gone.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), OfflineError> {
-        self.is_encrypted_by_node |= self.writer.bytes == 0 && has_encryption_magic(bytes);
+        let is_first_chunk = self.writer.bytes == 0;
+        if is_first_chunk && has_encryption_magic(bytes) {
+            self.is_encrypted_by_node = true;
+        }
         self.writer.write(bytes)?;
         // Sending fails if the verifier has detected corruption and stopped. `finish` reports that
         // error.
@@ -113,8 +116,14 @@ impl BackupPipe {
     }
 }
 
-/// An append-only output, with the number of bytes written.
-struct PipeOutput(Mutex<(Box<dyn Write + Send>, u64)>);
+/// Presents the pipe as an append-only file.
+struct PipeOutput(Mutex<OutputState>);
+
+struct OutputState {
+    out: Box<dyn Write + Send>,
+    /// The number of bytes written so far.
+    written: u64,
+}
 
 impl fmt::Debug for PipeOutput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -124,7 +133,7 @@ impl fmt::Debug for PipeOutput {
 
 impl PipeOutput {
     fn flush(&self) -> io::Result<u64> {
-        let (out, written) = &mut *self.0.lock();
+        let OutputState { out, written } = &mut *self.0.lock();
         out.flush()?;
         Ok(*written)
     }
@@ -141,7 +150,7 @@ impl DiskFile for PipeOutput {
 
     /// Appends `bytes`. Fails unless `offset` is the end of the output.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let (out, written) = &mut *self.0.lock();
+        let OutputState { out, written } = &mut *self.0.lock();
         if offset != *written {
             return unsupported();
         }
@@ -156,7 +165,7 @@ impl DiskFile for PipeOutput {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.lock().1)
+        Ok(self.0.lock().written)
     }
 }
 

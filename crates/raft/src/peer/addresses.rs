@@ -50,10 +50,10 @@ impl MemberAddresses {
         match known_addresses.get_mut(&node) {
             Some(known) if known.current_addresses == *to => return false,
             Some(known) => known.current_addresses = to.clone(),
-            None => drop(
-                known_addresses
-                    .insert(node, KnownAddress { in_log: None, current_addresses: to.clone() }),
-            ),
+            None => {
+                let address = KnownAddress { in_log: None, current_addresses: to.clone() };
+                known_addresses.insert(node, address);
+            }
         }
         true
     }

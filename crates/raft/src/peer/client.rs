@@ -361,12 +361,8 @@ impl Peers {
         member: &Member,
         vote: &Vote,
     ) -> CallResult<Option<bool>> {
-        match self
-            .vote_streams
-            .query(self, to, &member.peer_addr)
-            .await
-            .map_err(attach_node_id(to))?
-        {
+        let response = self.vote_streams.query(self, to, &member.peer_addr).await;
+        match response.map_err(attach_node_id(to))? {
             PersistedVote::Vote(persisted) => {
                 Ok(Some(persisted.is_none_or(|persisted| *vote >= persisted)))
             }

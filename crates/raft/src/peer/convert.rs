@@ -338,8 +338,11 @@ pub(crate) fn probe_response_from_pb(probe: pb::ProbeResponse) -> DecodeResult<P
     } else {
         Some(identity_from_pb(&probe.cluster_id, probe.node_id)?)
     };
-    let yielded_to =
-        (!probe.yielded_to.is_empty()).then(|| ClusterId::from_slice(&probe.yielded_to));
+    let yielded_to = if probe.yielded_to.is_empty() {
+        None
+    } else {
+        Some(ClusterId::from_slice(&probe.yielded_to).map_err(MalformedMessage::new)?)
+    };
 
     Ok(ProbeResponse {
         identity,
@@ -353,7 +356,7 @@ pub(crate) fn probe_response_from_pb(probe: pb::ProbeResponse) -> DecodeResult<P
             begins_at: probe.begins_at,
             serves: probe.serves,
             has_logins: probe.has_logins,
-            yielded_to: yielded_to.transpose().map_err(MalformedMessage::new)?,
+            yielded_to,
         },
     })
 }

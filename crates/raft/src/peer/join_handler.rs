@@ -276,11 +276,8 @@ impl JoinHandler {
 
     /// Accepts or refuses an offer of membership. On success, the offered identity is durably
     /// stored.
-    pub(crate) async fn handle_offer(
-        self: Arc<Self>,
-        handle_offer: Offer,
-    ) -> Result<(), OfferRefused> {
-        let result = worker::run("offer", move || self.evaluate_offer(&handle_offer)).await;
+    pub(crate) async fn handle_offer(self: Arc<Self>, offer: Offer) -> Result<(), OfferRefused> {
+        let result = worker::run("offer", move || self.evaluate_offer(&offer)).await;
         result.map_err(OfferRefused::Worker)?
     }
 
@@ -290,15 +287,14 @@ impl JoinHandler {
 
         // A node that already has a cluster id and a node id accepts only a repeated offer of those
         // same ids, and only until its cluster is formed.
-        match self.identity() {
-            Some(existing) if existing == offer.identity && !self.probe_response().formed => {
-                return self.record_voter_intent(offer).map_err(OfferRefused::Stamp);
+        if let Some(existing) = self.identity() {
+            if existing != offer.identity {
+                return Err(OfferRefused::Taken(existing));
             }
-            Some(existing) if existing == offer.identity => {
+            if self.probe_response().formed {
                 return Err(OfferRefused::Member(existing));
             }
-            Some(existing) => return Err(OfferRefused::Taken(existing)),
-            None => {}
+            return self.record_voter_intent(offer).map_err(OfferRefused::Stamp);
         }
 
         if let OfferPurpose::Bootstrap { expected } = &offer.purpose {
@@ -307,9 +303,8 @@ impl JoinHandler {
 
         // Store whether this node should become a voter before storing its cluster id and node id,
         // because the node starts running as soon as those ids are stored.
-        self.record_voter_intent(offer)
-            .and_then(|()| self.store_identity(offer.identity))
-            .map_err(OfferRefused::Stamp)
+        self.record_voter_intent(offer).map_err(OfferRefused::Stamp)?;
+        self.store_identity(offer.identity).map_err(OfferRefused::Stamp)
     }
 
     fn record_voter_intent(&self, offer: &Offer) -> Result<(), DataDirError> {

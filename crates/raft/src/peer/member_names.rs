@@ -87,8 +87,8 @@ impl MemberNames {
         handshake: Option<&Handshake>,
     ) -> Result<(), String> {
         // If certificates are required, a caller without one has already been refused.
-        let certificate = handshake.and_then(Handshake::certificate);
-        certificate.map_or(Ok(()), |certificate| self.check_names(node, &certificate.names))
+        let Some(certificate) = handshake.and_then(Handshake::certificate) else { return Ok(()) };
+        self.check_names(node, &certificate.names)
     }
 
     fn check_names(&self, node: NodeId, names: &Names) -> Result<(), String> {
@@ -118,7 +118,8 @@ impl MemberNames {
     /// If TLS is required, checks that this node's certificate contains the name that the cluster
     /// has stored for this node.
     pub(crate) fn check_own_name(&self) -> Result<(), String> {
-        self.port.as_ref().map_or(Ok(()), |port| port.check_name().map_err(|why| why.to_string()))
+        let Some(port) = &self.port else { return Ok(()) };
+        port.check_name().map_err(|why| why.to_string())
     }
 
     /// Forgets the certificates that members have presented to this node as leader.
@@ -129,7 +130,8 @@ impl MemberNames {
     /// Replaces the cached names with those that the cluster has stored.
     pub(crate) fn set_stored(&self, stored: StoredNames, local_id: NodeId) {
         if let Some(port) = &self.port {
-            let local_name = stored.get(&local_id).filter(|_| self.is_certificate_required());
+            let local_name =
+                if self.is_certificate_required() { stored.get(&local_id) } else { None };
             port.set_required_name(local_name.map(|name| &**name));
         }
         *self.stored_names.write() = stored;
@@ -151,9 +153,8 @@ impl MemberNames {
 
             // Keep a member's stored name if its certificate contains that name. If the certificate
             // doesn't, the name may be replaced only while TLS is optional.
-            let has_stored_name = stored.get(node).map(|name| names.covers(name));
-            if has_stored_name == Some(true)
-                || (has_stored_name == Some(false) && self.is_certificate_required())
+            if let Some(stored_name) = stored.get(node)
+                && (names.covers(stored_name) || self.is_certificate_required())
             {
                 continue;
             }
@@ -197,8 +198,10 @@ fn choose_name(stored: &StoredNames, names: &Names, member: &Member) -> Option<A
     let host = host(member);
     let is_free = |name: &str| stored.values().all(|taken| &**taken != name);
     let is_dns_name = host.parse::<std::net::IpAddr>().is_err();
-    let host_name = Some(host).filter(|host| is_dns_name && names.covers(host));
-    host_name.into_iter().chain(names.all()).find(|name| is_free(name)).map(Arc::from)
+    if is_dns_name && names.covers(host) && is_free(host) {
+        return Some(Arc::from(host));
+    }
+    names.all().find(|name| is_free(name)).map(Arc::from)
 }
 
 /// Checks that a certificate with `names` may act as `node`. The error describes the mismatch.
@@ -231,7 +234,7 @@ fn check_identity(
 
     let is_allowed = match find_member(node) {
         Some(member) => {
-            let is_taken = |name: &str| members.iter().any(|(_, is_taken)| &***is_taken == name);
+            let is_taken = |name: &str| members.iter().any(|&(_, taken)| &**taken == name);
             names.all().any(|name| !is_taken(name))
                 && (!covers_any_name(&removed) || names.covers(host(&member)))
         }
@@ -257,7 +260,8 @@ impl PeerVerifier for MemberNames {
     fn admit(&self, member: Option<NodeId>, names: &Names) -> Result<(), String> {
         // If the connection was not opened to a specific member, there is no name to check yet. The
         // called node identifies itself later.
-        member.map_or(Ok(()), |member| self.check_names(member, names))
+        let Some(member) = member else { return Ok(()) };
+        self.check_names(member, names)
     }
 }
 

@@ -22,7 +22,7 @@ pub trait Resolver: Send + Sync + 'static {
     /// Resolves `host` to all its IP addresses, and combines each with `port`.
     fn resolve_host(
         &self,
-        resolve_host: String,
+        host: String,
         port: u16,
     ) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 
@@ -110,15 +110,17 @@ pub(crate) async fn resolve_all(resolver: &dyn Resolver, join: &[String]) -> Res
 
 /// Resolves one entry to the addresses of each of its hosts.
 async fn resolve_entry(resolver: &dyn Resolver, entry: &str) -> Vec<Result<Vec<String>, String>> {
-    let hosts = match (entry.strip_prefix(SRV_PREFIX), split_host_port(entry)) {
-        (Some(service), _) => {
-            match with_timeout(service, resolver.resolve_srv(service.to_owned())).await {
-                Ok(hosts) => hosts,
-                Err(failure) => return vec![Err(failure)],
-            }
+    let hosts = if let Some(service) = entry.strip_prefix(SRV_PREFIX) {
+        match with_timeout(service, resolver.resolve_srv(service.to_owned())).await {
+            Ok(hosts) => hosts,
+            Err(failure) => return vec![Err(failure)],
         }
-        (None, Some((host, port))) if !is_ip_address(host) => vec![(host.to_owned(), port)],
-        _ => return vec![Ok(vec![entry.to_owned()])],
+    } else if let Some((host, port)) = split_host_port(entry)
+        && !is_ip_address(host)
+    {
+        vec![(host.to_owned(), port)]
+    } else {
+        return vec![Ok(vec![entry.to_owned()])];
     };
 
     let lookups = hosts.into_iter().map(|(host, port)| async move {

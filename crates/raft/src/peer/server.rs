@@ -282,7 +282,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
 
         // Reject the pre-vote if the current leader is known to be reachable.
         let response = match node.handler.protected_vote() {
-            Some(vote) => VoteResponse::new(vote, None, false),
+            Some(vote) => VoteResponse { vote, vote_granted: false, last_log_id: None },
             None => node.raft.pre_vote(request).await.map_err(unavailable_status)?,
         };
 

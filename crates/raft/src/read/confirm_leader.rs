@@ -30,6 +30,17 @@ const VOTE_QUERY_BACKOFF: Duration = Duration::from_millis(10);
 /// longest expected response time plus this margin, and then queries the remaining voters, too.
 const HEDGE_DELAY_MARGIN: Duration = Duration::from_millis(1);
 
+/// The result of asking one voter, or a quorum, to confirm the leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum VoteCheck {
+    /// No vote is newer than the leader's.
+    Confirmed,
+    /// The leader is not confirmed, and may have been deposed.
+    Rejected,
+    /// A voter runs an older release that can't be asked for its vote.
+    Unsupported,
+}
+
 /// A member that can be asked for its vote.
 struct Voter<'a> {
     node: NodeId,
@@ -50,13 +61,12 @@ impl Reads {
     /// this node is not the leader or no quorum confirms it. The caller enforces `deadline`.
     pub(super) async fn confirm_leader(&self, deadline: Instant) -> Option<LeaderState> {
         let leader_state = self.leader_state().await?;
-        if self.confirm_by_votes(&leader_state).await? {
-            return Some(leader_state);
+        match self.confirm_by_votes(&leader_state).await {
+            VoteCheck::Confirmed => Some(leader_state),
+            VoteCheck::Rejected => None,
+            // The fallback's future is boxed, because it is large and rarely needed.
+            VoteCheck::Unsupported => Box::pin(self.confirm_by_heartbeats(deadline)).await,
         }
-
-        // A voter doesn't support vote queries. The fallback's future is boxed, because it is large
-        // and rarely needed.
-        Box::pin(self.confirm_by_heartbeats(deadline)).await
     }
 
     /// Confirms leadership with heartbeats. This is the fallback if a member runs an older release
@@ -82,20 +92,18 @@ impl Reads {
         has_quorum(&responders.await).then_some(leader_state)
     }
 
-    /// Checks that a quorum has no newer vote than the leader's. Returns `Some(true)` if a quorum
-    /// confirms this, `None` if no quorum does, and `Some(false)` if a member's release lacks vote
-    /// queries.
+    /// Checks that a quorum has no newer vote than the leader's.
     ///
     /// This node and the leader count as confirmed, so the caller must check their votes. It must
     /// also apply a timeout.
-    pub(super) async fn confirm_by_votes(&self, leader_state: &LeaderState) -> Option<bool> {
+    pub(super) async fn confirm_by_votes(&self, leader_state: &LeaderState) -> VoteCheck {
         let local_id = self.replica.id();
         let leader = leader_state.vote.leader_id().node_id;
         let is_known = |node: &NodeId| [local_id, leader].contains(node);
         if leader_state.is_quorum(is_known)
             || local_id != leader && Fault::UncountedVotes.is_planted()
         {
-            return Some(true);
+            return VoteCheck::Confirmed;
         }
 
         // Query the fastest voters that complete a quorum, and keep the others in reserve.
@@ -126,23 +134,21 @@ impl Reads {
             };
 
             match response {
-                // This voter confirms the leader.
-                Some((node, Some(true))) => {
+                Some((node, VoteCheck::Confirmed)) => {
                     if leader_state
                         .is_quorum(|id| *id == node || is_known(id) || confirmed_by.contains(id))
                     {
-                        return Some(true);
+                        return VoteCheck::Confirmed;
                     }
                     confirmed_by.push(node);
                     continue;
                 }
-                // This voter's release can't be asked for its vote. Fall back to heartbeats,
-                // because this voter may be needed for a quorum if other voters are down.
-                Some((_, None)) => return Some(false),
-                // This voter has a newer vote.
-                Some((_, Some(false))) => {}
+                // Fall back to heartbeats, because this voter may be needed for a quorum if other
+                // voters are down.
+                Some((_, VoteCheck::Unsupported)) => return VoteCheck::Unsupported,
+                Some((_, VoteCheck::Rejected)) => {}
                 // `None` means that all queries sent so far have finished.
-                None if reserves.is_empty() => return None,
+                None if reserves.is_empty() => return VoteCheck::Rejected,
                 None => {}
             }
 
@@ -176,14 +182,19 @@ impl Reads {
     }
 
     /// Queries a voter until it responds. Returns its id, and whether `vote` is at least as new as
-    /// its persisted vote. The second value is `None` if the voter's release lacks vote queries.
-    async fn query_vote(&self, vote: &Vote, voter: &Voter<'_>) -> (NodeId, Option<bool>) {
+    /// its persisted vote.
+    async fn query_vote(&self, vote: &Vote, voter: &Voter<'_>) -> (NodeId, VoteCheck) {
         loop {
             let sent_at = Instant::now();
             match self.replica.peers().confirms_vote(voter.node, voter.member, vote).await {
                 Ok(confirms) => {
                     self.replica.response_times().record_response(voter.node, sent_at.elapsed());
-                    return (voter.node, confirms);
+                    let check = match confirms {
+                        Some(true) => VoteCheck::Confirmed,
+                        Some(false) => VoteCheck::Rejected,
+                        None => VoteCheck::Unsupported,
+                    };
+                    return (voter.node, check);
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a vote query to confirm the leader failed")

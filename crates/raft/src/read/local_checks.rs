@@ -120,15 +120,17 @@ impl LocalChecks {
 
         let may_serve = age < LOCAL_CHECK_WINDOW
             && self.setting(|setting| setting.covers(kind))
-            && self
-                .replica
-                .progress()
-                .members()
-                .membership()
-                .get_node(&self.replica.id())
-                .is_some()
+            && self.is_member()
             && self.replica.not_serving_reason().is_none();
-        may_serve.then(|| self.reads.current_read_point(stamp, Some(age)))
+        if !may_serve {
+            return None;
+        }
+        Some(self.reads.current_read_point(stamp, Some(age)))
+    }
+
+    fn is_member(&self) -> bool {
+        let members = self.replica.progress().members();
+        members.membership().get_node(&self.replica.id()).is_some()
     }
 
     /// Counts a check that was eligible to be served locally. `is_local` is whether it actually

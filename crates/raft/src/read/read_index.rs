@@ -12,6 +12,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::confirm_leader::VoteCheck;
 use super::{ConfirmedRound, Reads};
 use crate::replica::quorum::LeaderState;
 use crate::types::errors::ReadError;
@@ -67,9 +68,10 @@ impl Reads {
         counted: Option<LeadershipId>,
         deadline: Instant,
     ) -> Result<ConfirmedIndex, ReadError> {
-        if let Some(counted) = counted.filter(|_| self.replica.health() != Health::Stopping)
-            && let Some(leader_state) =
-                self.leader_state().await.filter(|state| state.id() == counted)
+        if let Some(counted) = counted
+            && self.replica.health() != Health::Stopping
+            && let Some(leader_state) = self.leader_state().await
+            && leader_state.id() == counted
             && let Some(index) = self.leader_read_index(&leader_state)
         {
             return Ok(index);
@@ -234,8 +236,11 @@ impl Reads {
                     .vote_count_failed_at
                     .lock()
                     .is_none_or(|at| at.elapsed() > VOTE_COUNT_BACKOFF);
-                let leadership_to_confirm =
-                    followed_leader.filter(|_| counter == VoteCounter::Reader && can_count);
+                let leadership_to_confirm = if counter == VoteCounter::Reader && can_count {
+                    followed_leader
+                } else {
+                    None
+                };
                 // Box this large future. Otherwise it would enlarge the enclosing future, which is
                 // copied even on a leader, where this branch never runs.
                 Box::pin(self.request_read_index(*leader, member, leadership_to_confirm, deadline))
@@ -269,7 +274,7 @@ impl Reads {
                 deadline.min(Instant::now() + self.replica.config().timers.heartbeat * 2);
             let confirmation_result =
                 tokio::time::timeout_at(deadline, self.confirm_by_votes(leader_state)).await;
-            if confirmation_result != Ok(Some(true)) {
+            if confirmation_result != Ok(VoteCheck::Confirmed) {
                 *self.vote_count_failed_at.lock() = Some(Instant::now());
                 return Err(());
             }

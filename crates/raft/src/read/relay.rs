@@ -37,7 +37,8 @@ pub(crate) async fn run_at_leader(
 ) -> Result<Option<Bytes>, ProposeError> {
     let Role::Follower { leader, member } = replica.leadership().role else { return Ok(None) };
     match replica.peers().relay_read(leader, &member, encoded_request, deadline).await {
-        Ok(response) => Ok(Some(response).filter(|response| !response.is_empty())),
+        Ok(response) if response.is_empty() => Ok(None),
+        Ok(response) => Ok(Some(response)),
         Err(CallError::Closed { .. } | CallError::Refused { .. }) => Ok(None),
         Err(_) => Err(ProposeError::Unknown { why: "the leader did not answer" }),
     }
@@ -56,8 +57,10 @@ pub(crate) async fn query_peers(
             deadline,
             replica.peers().relay_read(*node, member, encoded_request.clone(), deadline),
         );
-        let response = response.await.ok().and_then(Result::ok);
-        (*node, response.filter(|result| !result.is_empty()))
+        match response.await {
+            Ok(Ok(bytes)) if !bytes.is_empty() => (*node, Some(bytes)),
+            _ => (*node, None),
+        }
     }))
     .await
 }

@@ -48,14 +48,18 @@ impl LeaderCandidates {
             .reports
             .iter()
             .filter(|(_, report)| report.as_ref().is_some_and(|report| report.ready));
-        ready.map(|(node, _)| *node).filter(move |node| {
-            let latencies = self.mean_latency(*node).zip(self.mean_latency(leader));
-            let is_nearer = latencies
-                .is_some_and(|(candidate, current)| candidate + LATENCY_GAIN_MIN < current);
-            // A candidate with a higher priority than the leader is better. With equal priorities,
-            // the candidate is better only if calls would have a clearly lower latency under it.
-            (self.priority(*node), is_nearer) > (self.priority(leader), false)
-        })
+        ready.map(|(node, _)| *node).filter(move |node| self.is_better(*node, leader))
+    }
+
+    /// Returns whether `candidate` has a higher priority than `leader`, or the same priority and a
+    /// clearly lower latency.
+    fn is_better(&self, candidate: NodeId, leader: NodeId) -> bool {
+        if self.priority(candidate) != self.priority(leader) {
+            return self.priority(candidate) > self.priority(leader);
+        }
+        let Some(candidate_latency) = self.mean_latency(candidate) else { return false };
+        let Some(leader_latency) = self.mean_latency(leader) else { return false };
+        candidate_latency + LATENCY_GAIN_MIN < leader_latency
     }
 
     fn priority(&self, node: NodeId) -> u32 {
@@ -80,11 +84,15 @@ impl LeaderCandidates {
     /// Returns the round-trip time between two voters. If both have measured it, returns the
     /// shorter time.
     fn round_trip_between(&self, a: NodeId, b: NodeId) -> Option<Duration> {
+        if a == b {
+            return Some(Duration::ZERO);
+        }
+
         let measured_round_trip = |from: NodeId, to: NodeId| {
             let trips = &self.reports.get(&from)?.as_ref()?.round_trips;
             trips.iter().find(|trip| trip.node_id == to).map(|trip| trip.micros)
         };
-        let micros = [measured_round_trip(a, b), measured_round_trip(b, a), (a == b).then_some(0)];
+        let micros = [measured_round_trip(a, b), measured_round_trip(b, a)];
         micros.into_iter().flatten().min().map(|micros| Duration::from_micros(micros.into()))
     }
 }
@@ -98,7 +106,7 @@ impl Replica {
             self.liveness.recent_reports(Instant::now(), |report| report.candidacy.clone())
         } else {
             let members =
-                self.liveness.leader_report().into_iter().flat_map(|report| report.1.members);
+                self.liveness.leader_report().into_iter().flat_map(|(_, cluster)| cluster.members);
             let reachable = members.filter(|member| member.silent_ms.is_none());
             reachable.map(|member| (member.node_id, member.candidacy)).collect()
         };

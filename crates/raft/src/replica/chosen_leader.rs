@@ -15,20 +15,27 @@ use crate::types::leadership::Leadership;
 /// choice also expires when that leader's term ends.
 const LEADER_CHOICE_TTL: Duration = Duration::from_secs(3_600);
 
-/// The node that an operator last chose as leader, its term, and the time when this node learned of
-/// the choice.
+/// The leader that an operator last chose, if any.
 #[derive(Default)]
-pub(crate) struct ChosenLeader(Mutex<Option<(NodeId, u64, Instant)>>);
+pub(crate) struct ChosenLeader(Mutex<Option<LeaderChoice>>);
+
+#[derive(Clone, Copy)]
+struct LeaderChoice {
+    leader: NodeId,
+    term: u64,
+    /// When this node learned of the choice.
+    chosen_at: Instant,
+}
 
 impl ChosenLeader {
     /// Records that an operator has chosen the node `leader` to lead in `term`.
     pub(crate) fn record(&self, leader: NodeId, term: u64) {
-        *self.0.lock() = Some((leader, term, Instant::now()));
+        *self.0.lock() = Some(LeaderChoice { leader, term, chosen_at: Instant::now() });
     }
 
     /// Returns the current term if an operator has chosen its leader.
     pub(crate) fn chosen_term(&self, local_id: NodeId, leadership: &Leadership) -> Option<u64> {
-        let (leader, term, chosen_at) = (*self.0.lock())?;
+        let LeaderChoice { leader, term, chosen_at } = (*self.0.lock())?;
         let is_current =
             leadership.role.leader(local_id) == Some(leader) && leadership.term == term;
         (is_current && chosen_at.elapsed() < LEADER_CHOICE_TTL).then_some(term)
@@ -37,7 +44,7 @@ impl ChosenLeader {
     /// Records a member's report that an operator chose this node as the leader of `term`. A
     /// repeated report doesn't postpone the expiry of that choice.
     pub(crate) fn record_report(&self, local_id: NodeId, leadership: &Leadership, term: u64) {
-        let is_known = self.0.lock().is_some_and(|(_, known, _)| known >= term);
+        let is_known = self.0.lock().is_some_and(|choice| choice.term >= term);
         if term == leadership.term && !is_known {
             self.record(local_id, term);
         }

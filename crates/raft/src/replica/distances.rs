@@ -152,7 +152,10 @@ impl RoundTripTimes {
 }
 
 fn shortest_sample(samples: &VecDeque<Duration>) -> Option<Duration> {
-    samples.iter().copied().min().filter(|_| samples.len() >= SAMPLES_MIN)
+    if samples.len() < SAMPLES_MIN {
+        return None;
+    }
+    samples.iter().copied().min()
 }
 
 fn micros(time: Duration) -> u32 {

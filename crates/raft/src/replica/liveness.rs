@@ -142,10 +142,12 @@ impl Liveness {
     /// is outdated.
     pub(crate) fn leader_report(&self) -> Option<(Duration, ClusterHealth)> {
         let inner = self.inner.lock();
-        let report = inner.leader_report.as_ref().map(|(at, cluster)| (at.elapsed(), cluster));
-        report
-            .filter(|(age, _)| *age < LIVENESS_TIMEOUT)
-            .map(|(age, cluster)| (age, cluster.clone()))
+        let (received_at, cluster) = inner.leader_report.as_ref()?;
+        let age = received_at.elapsed();
+        if age >= LIVENESS_TIMEOUT {
+            return None;
+        }
+        Some((age, cluster.clone()))
     }
 
     /// Replaces the list of members.
@@ -180,10 +182,13 @@ impl Liveness {
         let leader_runs_older_release = inner.leader_responded_at.is_some_and(is_recent)
             && !inner.leader_report.as_ref().is_some_and(|(at, _)| is_recent(*at));
 
-        match silence_duration.filter(|silent| *silent >= LIVENESS_TIMEOUT) {
-            Some(_) if leader_runs_older_release => (None, None),
-            Some(silent) => (Some(false), Some(silent)),
-            None => (last_seen.map(|_| true), None),
+        let has_timed_out = silence_duration.is_some_and(|silent| silent >= LIVENESS_TIMEOUT);
+        if has_timed_out && !leader_runs_older_release {
+            (Some(false), silence_duration)
+        } else if !has_timed_out && last_seen.is_some() {
+            (Some(true), None)
+        } else {
+            (None, None)
         }
     }
 }

@@ -56,9 +56,12 @@ impl CommitPromises {
     /// Returns the index of the newest entry that the leader elected by `vote` has allowed a
     /// follower to commit early.
     pub(super) fn newest_index(&self, vote: &Vote) -> Option<u64> {
-        let newest =
-            self.newest_promised_entry.lock().filter(|_| !Fault::IgnoredPromise.is_planted());
-        newest.filter(|id| is_proposed_by(id, vote)).map(|id| id.index())
+        let newest = (*self.newest_promised_entry.lock())?;
+        // `IgnoredPromise` is a deliberate bug that tests can enable.
+        if Fault::IgnoredPromise.is_planted() || !is_proposed_by(&newest, vote) {
+            return None;
+        }
+        Some(newest.index())
     }
 
     /// Returns whether any follower has subscribed to early commit notifications. Such a follower
@@ -102,9 +105,13 @@ fn newest_entry_to_promise(metrics: &RaftMetrics<TypeConfig>, node: NodeId) -> O
         synced_log_ids.values().flatten().filter(|entry| is_proposed_by(entry, &metrics.vote));
     let newest_entry = current_term_entries.copied().filter(makes_quorum).max()?;
 
-    let keeps_up =
-        newest_entry.index() <= synced_log_ids.get(&node)?.as_ref()?.index() + PROMISE_LAG_MAX;
-    (keeps_up && Some(newest_entry) > metrics.local_committed).then_some(newest_entry)
+    let synced_index = synced_log_ids.get(&node)?.as_ref()?.index();
+    let is_lagging = newest_entry.index() > synced_index + PROMISE_LAG_MAX;
+    let is_committed = metrics.local_committed.is_some_and(|committed| committed >= newest_entry);
+    if is_lagging || is_committed {
+        return None;
+    }
+    Some(newest_entry)
 }
 
 impl Replica {
@@ -129,8 +136,8 @@ impl Replica {
                     // Don't let a voter commit early if it is unresponsive or out of disk space.
                     // The read index would include the promised entry, so reads would have to wait
                     // for that voter.
-                    if let Some(next) =
-                        next_promise.filter(|_| replica.liveness.disk_full(node) == Some(false))
+                    if let Some(next) = next_promise
+                        && replica.liveness.disk_full(node) == Some(false)
                     {
                         replica.commit_promises.record(next);
                         return Some((next, (replica, metrics, Some(next), subscription)));
@@ -168,7 +175,8 @@ impl Replica {
 
     async fn subscribe_to_promises(&self, leader: NodeId, member: &Member) {
         loop {
-            if self.round_trip_times.round_trip_to(leader) >= Some(REMOTE_ROUND_TRIP_MIN) {
+            let round_trip = self.round_trip_times.round_trip_to(leader);
+            if round_trip.is_some_and(|round_trip| round_trip >= REMOTE_ROUND_TRIP_MIN) {
                 match self.peers.promises(leader, member).await {
                     Ok(promises) => drop(self.commit_promised(promises).await),
                     Err(error) => tracing::debug!(%error, "can't subscribe to commit promises"),

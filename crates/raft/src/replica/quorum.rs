@@ -125,12 +125,10 @@ impl Replica {
         let last_index = self.log.state().last?;
         let index = self.applied_index();
         let membership = Arc::clone(&self.progress.membership.lock());
-        (index >= last_index).then_some(LeaderState {
-            vote,
-            membership,
-            index,
-            since_election: None,
-        })
+        if index < last_index {
+            return None;
+        }
+        Some(LeaderState { vote, membership, index, since_election: None })
     }
 
     /// Returns this leader's vote, membership and read index, or `None` if this node is not the
@@ -140,9 +138,9 @@ impl Replica {
             self.raft.with_raft_state(LeaderState::from_raft_state).await.ok()??;
         // This leader may have allowed a follower to commit an entry early, and that follower may
         // already have replied to its caller. So the read index must include that entry.
-        leader_state.index = leader_state
-            .index
-            .max(self.commit_promises.newest_index(&leader_state.vote).unwrap_or(0));
+        if let Some(promised_index) = self.commit_promises.newest_index(&leader_state.vote) {
+            leader_state.index = leader_state.index.max(promised_index);
+        }
         Some(leader_state)
     }
 

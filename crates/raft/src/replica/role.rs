@@ -123,25 +123,30 @@ impl Replica {
                 join_handler.set_formed();
             }
 
-            self.leadership.send_if_modified(|old| {
-                let changed = *old != new_leadership;
-                if changed {
-                    if (old.role.leader(id), old.term)
-                        != (new_leadership.role.leader(id), new_leadership.term)
-                    {
-                        new_leadership.log(id);
-                    }
-                    *old = new_leadership;
-                }
-                changed
-            });
+            self.publish_leadership(new_leadership);
 
             if metrics.changed().await.is_err() {
-                let reason = raft.metrics().borrow_watched().running_state.clone();
-                return reason
-                    .err()
-                    .map_or_else(|| "stopped".to_owned(), |fatal| fatal.to_string());
+                let running_state = raft.metrics().borrow_watched().running_state.clone();
+                return match running_state {
+                    Ok(()) => "stopped".to_owned(),
+                    Err(fatal) => fatal.to_string(),
+                };
             }
         }
+    }
+
+    /// Notifies the watchers if the leadership has changed, and logs a new leader or term.
+    fn publish_leadership(&self, new: Leadership) {
+        let id = self.id();
+        self.leadership.send_if_modified(|old| {
+            if *old == new {
+                return false;
+            }
+            if old.role.leader(id) != new.role.leader(id) || old.term != new.term {
+                new.log(id);
+            }
+            *old = new;
+            true
+        });
     }
 }

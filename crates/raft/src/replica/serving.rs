@@ -54,14 +54,12 @@ impl Replica {
     pub(crate) fn record_clock_skew(&self, skew_ms: i64) {
         let is_skewed = skew_ms.unsigned_abs() > millis(self.config.clock_skew_max);
         self.health.send_if_modified(|health| {
-            let new_health = match (&*health, is_skewed) {
-                (Health::Serving | Health::ClockSkewed { .. }, true) => {
-                    Health::ClockSkewed { skew_ms }
-                }
-                (Health::ClockSkewed { .. }, false) => Health::Serving,
-                _ => return false,
-            };
+            if !matches!(health, Health::Serving | Health::ClockSkewed { .. }) {
+                return false;
+            }
 
+            let new_health =
+                if is_skewed { Health::ClockSkewed { skew_ms } } else { Health::Serving };
             let changed = *health != new_health;
             *health = new_health;
             changed

@@ -1,16 +1,20 @@
-//! Records in `<data>/APPLIED` the highest index that this node has ever applied. A crash resets
-//! the state to its last checkpoint, but callers have received the replies of later entries. The
-//! file keeps an operator from [skipping](super::skipped_commands) their commands by mistake.
+//! The file `<data>/APPLIED`, which records the highest log index that this node has ever applied.
 //!
-//! A serving node never waits for this file: another thread writes it slightly later, without
-//! fsync. The stored index may then be too low, so the record is marked *inexact*. It is *exact*
-//! after a clean shutdown, and while the watchdog suspects the current command of stopping the
-//! node.
+//! If a command crashes or hangs every node, an operator can [skip](super::skipped_commands) it.
+//! Skipping a command that was already applied would undo an acknowledged write, so a starting node
+//! checks this file first. The state can't show what was applied, because a crash resets it to its
+//! last checkpoint.
 //!
-//! The log replay at startup doesn't make an inexact record exact, because the previous run may
-//! have acknowledged entries that the replay has not reached yet. If the watchdog suspects a
-//! command during such a replay, the file records the index of its entry, and only the commands of
-//! that entry may be skipped.
+//! The [watchdog](super::apply_watch), which monitors running commands, writes the file. A command
+//! that fails, or takes too much time or memory, is a *suspect*. The stored index is either *exact*
+//! (no later entry was applied) or *inexact* (only a lower bound):
+//!
+//! - While the node serves, the index is inexact. The watchdog writes it periodically and without
+//!   fsync, so that replies don't wait for the file.
+//! - After a clean shutdown, and while a suspect runs, the index is exact.
+//! - While a starting node replays its log, an inexact index stays inexact, because the previous
+//!   run may have got further than the replay. The entry of a suspect is then stored separately, in
+//!   `stopped_at`, and only the commands of that entry may be skipped.
 //!
 //! | a crash | leaves |
 //! |---|---|
@@ -31,6 +35,8 @@ use parking_lot::Mutex;
 
 const APPLIED_FILE_NAME: &str = "APPLIED";
 const FORMAT_VERSION: u8 = 1;
+/// The value of `stopped_at` if no entry is suspected. The entry at index 0 has no commands.
+const NO_SUSPECT: u64 = 0;
 
 /// The content of the `APPLIED` file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -40,12 +46,13 @@ pub(crate) struct AppliedIndex {
     /// Whether it is certain that the node's last run applied no entry after `index`.
     pub(crate) is_exact: bool,
     /// The index of the entry that the watchdog suspects of stopping the node during the log replay
-    /// at startup, or 0. An operator may skip that entry's commands even though `is_exact` is
-    /// false.
+    /// at startup, or [`NO_SUSPECT`]. An operator may skip that entry's commands even though
+    /// `is_exact` is false.
     pub(crate) stopped_at: u64,
 }
 
 impl AppliedIndex {
+    /// Reads the file. A missing or damaged file yields an inexact index of 0.
     pub(crate) fn read(dir: &DataDir) -> Self {
         let file = dir.disk().open_to_read(&dir.path().join(APPLIED_FILE_NAME));
         let bytes = file.and_then(|file| file.read_all()).unwrap_or_default();
@@ -60,30 +67,46 @@ impl AppliedIndex {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let ([_, exact], rest) = bytes.split_first_chunk::<2>()?;
+        let ([_version, exact], rest) = bytes.split_first_chunk::<2>()?;
         let (index, rest) = rest.split_first_chunk::<8>()?;
-        let stopped_at = u64::from_be_bytes(*rest.first_chunk()?);
-        let stored = Self { index: u64::from_be_bytes(*index), is_exact: *exact == 1, stopped_at };
-        // Encode the parsed values, and compare the result with the input. They match only if the
-        // input has the right format version and checksum.
-        bytes.starts_with(&stored.encode()).then_some(stored)
+        let (stopped_at, _checksum) = rest.split_first_chunk::<8>()?;
+        let stored = Self {
+            index: u64::from_be_bytes(*index),
+            is_exact: *exact == 1,
+            stopped_at: u64::from_be_bytes(*stopped_at),
+        };
+
+        // Verify the version and the checksum by encoding the parsed values again.
+        if !bytes.starts_with(&stored.encode()) {
+            return None;
+        }
+        Some(stored)
     }
 }
 
 /// Writes the `APPLIED` file. Ignores write errors, because a node must run on a full disk.
 pub(crate) struct AppliedFile {
+    // The fields of the next `AppliedIndex` to write. They are atomics, so that the apply thread
+    // can update them while the watchdog's thread is writing the file.
     index: AtomicU64,
     is_exact: AtomicBool,
     stopped_at: AtomicU64,
     /// Whether the `APPLIED` file was possibly out of date at startup. If so, the node's previous
     /// run may have applied entries beyond the index in the file.
     was_inexact: bool,
-    /// The open `APPLIED` file and its current content. `None` if the file can't be opened, or if
-    /// the node has stopped.
-    file: Mutex<Option<(Arc<dyn DiskFile>, AppliedIndex)>>,
+    /// `None` if the file can't be opened, or if the node has stopped.
+    file: Mutex<Option<OpenFile>>,
+}
+
+struct OpenFile {
+    file: Arc<dyn DiskFile>,
+    /// The file's current content.
+    stored: AppliedIndex,
 }
 
 impl AppliedFile {
+    /// Opens or creates the file. In all methods, `is_replaying` means that the node is still
+    /// applying the entries that were in its log at startup.
     pub(crate) fn open(dir: &DataDir, is_replaying: bool) -> Self {
         let stored = AppliedIndex::read(dir);
         let path = dir.path().join(APPLIED_FILE_NAME);
@@ -98,7 +121,7 @@ impl AppliedFile {
             let _ = dir.disk().sync_dir(dir.path());
         }
 
-        let file = Mutex::new(file.map(|file| (file, stored)));
+        let file = Mutex::new(file.map(|file| OpenFile { file, stored }));
         let applied_file = Self {
             index: stored.index.into(),
             is_exact: is_exact.into(),
@@ -118,18 +141,18 @@ impl AppliedFile {
     pub(crate) fn advance(&self, index: u64, is_replaying: bool) {
         self.index.fetch_max(index, Ordering::AcqRel);
 
-        // If the entry that was suspected of stopping the node has now been applied, clear the
-        // suspicion, so that an operator can no longer skip the entry's commands. The range starts
-        // at 1, because 0 means that no entry is suspected.
-        if (1..=index).contains(&self.stopped_at.load(Ordering::Acquire)) {
-            self.stopped_at.store(0, Ordering::Release);
+        // Once the suspected entry has been applied, its commands may no longer be skipped.
+        let suspect_index = self.stopped_at.load(Ordering::Acquire);
+        if suspect_index != NO_SUSPECT && suspect_index <= index {
+            self.stopped_at.store(NO_SUSPECT, Ordering::Release);
             self.write();
         }
 
-        // After the log replay, the file is only updated in the background, so its index may be too
-        // low. Record that in the file by clearing `is_exact`.
+        // An exact index must never fall behind. During the replay, write each new index at once.
+        // Afterwards, mark the index as inexact, so that later entries need not wait for the file.
         if self.is_exact.load(Ordering::Acquire) {
-            self.is_exact.store(is_replaying && !self.was_inexact, Ordering::Release);
+            let stays_exact = is_replaying && !self.was_inexact;
+            self.is_exact.store(stays_exact, Ordering::Release);
             self.write();
         }
     }
@@ -166,22 +189,26 @@ impl AppliedFile {
     /// date.
     pub(crate) fn write(&self) {
         let mut guard = self.file.lock();
-        let Some((file, stored)) = &mut *guard else { return };
+        let Some(OpenFile { file, stored }) = &mut *guard else { return };
 
         let is_exact = self.is_exact.load(Ordering::Acquire);
         let stopped_at = self.stopped_at.load(Ordering::Acquire);
-        let current_record =
-            AppliedIndex { index: self.index.load(Ordering::Acquire), is_exact, stopped_at };
+        let index = self.index.load(Ordering::Acquire);
+        let current_record = AppliedIndex { index, is_exact, stopped_at };
         if current_record == *stored || file.write_at(&current_record.encode(), 0).is_err() {
             return;
         }
 
         // Fsync if the old content allowed an operator to skip a command and the new content
         // doesn't. Otherwise a power cut could bring the old content back.
-        let needs_fsync = stored.is_exact && !is_exact || stored.stopped_at > stopped_at;
-        if !needs_fsync || file.sync().is_ok() {
-            *stored = current_record;
+        let became_inexact = stored.is_exact && !is_exact;
+        let withdrew_suspect = stopped_at < stored.stopped_at;
+        let needs_fsync = became_inexact || withdrew_suspect;
+        if needs_fsync && file.sync().is_err() {
+            // Leave `stored` unchanged, so that the next call tries again.
+            return;
         }
+        *stored = current_record;
     }
 }
 

@@ -85,7 +85,11 @@ pub(crate) fn replay(
     entries: impl IntoIterator<Item = io::Result<Entry>>,
 ) -> io::Result<()> {
     let mut applier = Applier::new(state.clone(), Arc::default(), None, None)?;
-    entries.into_iter().try_for_each(|entry| applier.apply(entry?, false).map(drop))
+    let wants_replies = false;
+    for entry in entries {
+        applier.apply(entry?, wants_replies)?;
+    }
+    Ok(())
 }
 
 impl Applier {
@@ -120,8 +124,11 @@ impl Applier {
         let next_index = |id: Option<LogId>| id.map_or(0, |id| id.index() + 1);
         let entries_to_replay =
             next_index(self.reported_up_to).saturating_sub(next_index(self.last_applied));
-        let inline_backoff =
-            watchdog.as_ref().map_or(0, |_| u32::try_from(entries_to_replay).unwrap_or(u32::MAX));
+        let inline_backoff = if watchdog.is_some() {
+            u32::try_from(entries_to_replay).unwrap_or(u32::MAX)
+        } else {
+            0
+        };
         Self { inline_backoff, watchdog, ..self }
     }
 
@@ -182,9 +189,10 @@ impl Applier {
         let setting = LocalCheckSetting::load(&self.state.view()).map_err(io::Error::other)?;
         if setting != self.progress.checks.borrow().setting {
             let now = Some(Instant::now());
-            self.progress
-                .checks
-                .send_modify(|checks| (checks.setting, checks.changed_at) = (setting, now));
+            self.progress.checks.send_modify(|checks| {
+                checks.setting = setting;
+                checks.changed_at = now;
+            });
         }
         Ok(())
     }
@@ -224,7 +232,7 @@ impl Applier {
 
     fn apply(&mut self, mut entry: Entry, wants_replies: bool) -> io::Result<Applied> {
         let mut changes = self.state.begin().map_err(io::Error::other)?;
-        let mut output = EntryOutput::new(self.events.clone(), wants_replies, false);
+        let mut output = EntryOutput::new(self.events.clone(), wants_replies);
         if let (Some(watchdog), Payload::Normal(proposal)) = (&self.watchdog, &mut entry.payload) {
             watchdog.begin_entry(entry.log_id, decode_cached(proposal)?);
             output.watchdog = Some(Arc::clone(watchdog));
@@ -268,7 +276,8 @@ impl Applier {
         }
 
         let Some(mut changes) = self.state.try_begin() else { return Ok(None) };
-        let mut output = EntryOutput::new(self.events.clone(), wants_replies, true);
+        let mut output = EntryOutput::new(self.events.clone(), wants_replies);
+        output.is_inline = true;
         let marker = self.evaluate(&mut changes, entry, &mut output);
         if !changes.would_block() && !output.has_events && changes.try_commit(marker?) {
             return Ok(Some(self.publish_entry(entry.log_id, output)));
@@ -298,56 +307,71 @@ impl Applier {
             Payload::Membership(membership) => {
                 self.membership_bytes = encode_membership(membership);
                 let removes_member =
-                    self.membership.nodes().any(|node| membership.get_node(node.0).is_none());
+                    self.membership.nodes().any(|(node, _)| membership.get_node(node).is_none());
                 self.membership = StoredMembership::new(Some(id), membership.clone());
                 self.publish_members(removes_member);
             }
             Payload::Normal(proposal) => {
-                let mut batch = decode_cached(proposal)?;
-                // The first entry with commands in a term must not advance the clock for lock
-                // leases, even if the leader has proposed an advance. Part of the time since the
-                // previous entry passed under another leader.
-                let term = id.committed_leader_id().term;
-                if self.lease_term.replace(term) != Some(term) && batch.lease_advance.0 > 0 {
-                    Arc::make_mut(&mut batch).lease_advance = DurationMs(0);
-                }
-
-                // A deliberate bug that tests can enable: it makes this node's state differ from
-                // the others'.
-                if Fault::DivergentReplica.is_planted() && output.wants_replies {
-                    Arc::make_mut(&mut batch).stamp.0 += 1;
-                }
-
-                // A follower computes replies, too, if its own callers are waiting for them.
-                if self.progress.awaited_replies.contains(id) {
-                    (output.wants_replies, output.awaited_entry) = (true, Some(Arc::clone(&batch)));
-                }
-
-                let apply = || self.machine.apply(changes, LogIndex(id.index()), &batch, output);
-                match catch_unwind(AssertUnwindSafe(apply)) {
-                    Ok(Ok(())) => {}
-                    // The Raft task tried to apply the entry itself, and had to abort to avoid
-                    // blocking. No command is at fault, so don't log a failed command.
-                    Ok(Err(error)) if changes.would_block() => return Err(io::Error::other(error)),
-                    Ok(Err(ApplyError::UnsupportedLevel(unsupported))) => {
-                        self.progress.levels.record_unsupported(unsupported);
-                        return Err(io::Error::other(unsupported));
-                    }
-                    Ok(Err(error)) => {
-                        return Err(self.report_failure(id, &batch, &error_chain(&error)));
-                    }
-                    Err(_) => return Err(self.report_failure(id, &batch, "a rule panicked")),
-                }
-
-                output.command_count = batch.commands.len();
-                let mut operations = batch.commands.iter().map(|command| &command.operation);
-                output.sets_local_checks =
-                    operations.any(|operation| matches!(operation, Operation::SetLocalChecks(_)));
+                let batch = decode_cached(proposal)?;
+                self.evaluate_commands(changes, id, batch, output)?;
             }
         }
 
         self.last_applied = Some(id);
         Ok(self.build_marker(&id))
+    }
+
+    /// Runs the state machine on the commands of the entry `id`. A panic is returned as an error.
+    fn evaluate_commands(
+        &mut self,
+        changes: &mut Changes,
+        id: LogId,
+        mut batch: Arc<CoreEntry>,
+        output: &mut EntryOutput,
+    ) -> io::Result<()> {
+        // The first entry with commands in a term must not advance the clock for lock
+        // leases, even if the leader has proposed an advance. Part of the time since the
+        // previous entry passed under another leader.
+        let term = id.committed_leader_id().term;
+        let is_first_of_term = self.lease_term != Some(term);
+        self.lease_term = Some(term);
+        if is_first_of_term && batch.lease_advance.0 > 0 {
+            Arc::make_mut(&mut batch).lease_advance = DurationMs(0);
+        }
+
+        // A deliberate bug that tests can enable: it makes this node's state differ from
+        // the others'.
+        if Fault::DivergentReplica.is_planted() && output.wants_replies {
+            Arc::make_mut(&mut batch).stamp.0 += 1;
+        }
+
+        // A follower computes replies, too, if its own callers are waiting for them.
+        if self.progress.awaited_replies.contains(id) {
+            output.wants_replies = true;
+            output.awaited_entry = Some(Arc::clone(&batch));
+        }
+
+        let apply = || self.machine.apply(changes, LogIndex(id.index()), &batch, output);
+        match catch_unwind(AssertUnwindSafe(apply)) {
+            Ok(Ok(())) => {}
+            // The Raft task tried to apply the entry itself, and had to abort to avoid
+            // blocking. No command is at fault, so don't log a failed command.
+            Ok(Err(error)) if changes.would_block() => return Err(io::Error::other(error)),
+            Ok(Err(ApplyError::UnsupportedLevel(unsupported))) => {
+                self.progress.levels.record_unsupported(unsupported);
+                return Err(io::Error::other(unsupported));
+            }
+            Ok(Err(error)) => {
+                return Err(self.report_failure(id, &batch, &error_chain(&error)));
+            }
+            Err(_) => return Err(self.report_failure(id, &batch, "a rule panicked")),
+        }
+
+        output.command_count = batch.commands.len();
+        let mut operations = batch.commands.iter().map(|command| &command.operation);
+        output.sets_local_checks =
+            operations.any(|operation| matches!(operation, Operation::SetLocalChecks(_)));
+        Ok(())
     }
 
     /// Logs the command at which the state machine failed, and returns the error.
@@ -358,10 +382,12 @@ impl Applier {
         let meta = self.machine.meta();
         let first_position = Position::new(meta.base, LogIndex(id.index()), 0);
         let offset = meta.position.0.checked_sub(first_position.0).map(|offset| offset as usize);
-        let watchdog_and_offset = self.watchdog.as_ref().zip(offset);
-        let suspect_command = watchdog_and_offset.and_then(|(watchdog, offset)| {
-            watchdog.log_suspect(id, batch, offset, format_args!("{reason}"))
-        });
+        let suspect_command = match (&self.watchdog, offset) {
+            (Some(watchdog), Some(offset)) => {
+                watchdog.log_suspect(id, batch, offset, format_args!("{reason}"))
+            }
+            _ => None,
+        };
 
         io::Error::other(match suspect_command {
             Some(command) => format!("command {command} can't be applied: {reason}"),
@@ -400,10 +426,9 @@ impl Applier {
 
         // Subscribers are notified before the reads that wait for this entry resume.
         if let Some(sink) = &self.events {
-            output
-                .key_notices
-                .into_iter()
-                .for_each(|(tenant, db, notice)| sink.key_notice(&tenant, db, notice));
+            for (tenant, db, notice) in output.key_notices {
+                sink.key_notice(&tenant, db, notice);
+            }
         }
         self.publish_progress(id.index());
 
@@ -536,8 +561,8 @@ struct EntryOutput {
 }
 
 impl EntryOutput {
-    fn new(events: Option<Arc<dyn EventSink>>, wants_replies: bool, is_inline: bool) -> Self {
-        Self { events, wants_replies, is_inline, ..Self::default() }
+    fn new(events: Option<Arc<dyn EventSink>>, wants_replies: bool) -> Self {
+        Self { events, wants_replies, ..Self::default() }
     }
 }
 
@@ -570,24 +595,30 @@ impl Replies for EntryOutput {
 
     fn event(&mut self, event: Event) {
         self.has_events = true;
+        if self.is_inline {
+            return;
+        }
+        let Some(sink) = &self.events else { return };
+
         // Erasure events are reported even during a log replay: missing one would leave personal
         // data behind, whereas repeating one is harmless.
-        let sink = self.events.as_ref().filter(|_| !self.is_inline);
-        if let Some(sink) = sink.filter(|_| !self.is_already_reported || event.erases) {
+        if !self.is_already_reported || event.erases {
             sink.event(event);
         }
     }
 
     fn login(&mut self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
-        let sink = self.events.as_ref().filter(|_| !self.is_already_reported);
-        match sink {
+        if self.is_already_reported {
+            return;
+        }
+        let Some(sink) = &self.events else { return };
+
+        if self.is_inline {
             // The Raft task is applying this entry, and may still abort it. So hold the event back
             // until the entry's rows are committed to the state.
-            Some(_) if self.is_inline => {
-                self.login_events.push((tenant.clone(), subject.clone(), event));
-            }
-            Some(sink) => sink.login(tenant, subject, event),
-            None => {}
+            self.login_events.push((tenant.clone(), subject.clone(), event));
+        } else {
+            sink.login(tenant, subject, event);
         }
     }
 

@@ -127,7 +127,9 @@ impl ApplyWatchdog {
         // and remove it if this was the last entry to replay.
         if self.is_replaying.load(Ordering::Relaxed) {
             let mut replay = self.replay.lock();
-            replay.iter_mut().for_each(|cursor| cursor.write(None));
+            if let Some(cursor) = replay.as_mut() {
+                cursor.write(None);
+            }
             if let Some(cursor) = replay.take_if(|cursor| index >= cursor.last_index) {
                 self.is_replaying.store(false, Ordering::Relaxed);
                 // A leftover file is harmless: it only makes the next start record cheap commands
@@ -158,9 +160,11 @@ impl ApplyWatchdog {
 
         let id = watched.id;
         let location = (watched.id.index(), offset as u64);
-        cursor.write(
-            (cursor.records_short_commands || !command.operation.is_short()).then_some(location),
-        );
+        if cursor.records_short_commands || !command.operation.is_short() {
+            cursor.write(Some(location));
+        } else {
+            cursor.write(None);
+        }
 
         if cursor.previous_stop == Some(location) && !is_placeholder(command) {
             // Release the lock on `self.entry`, because `log_if_running` would otherwise deadlock
@@ -289,10 +293,11 @@ impl CommandCost {
                     || memory_growth_mib >= MEMORY_GROWTH_THRESHOLD_MIB
             }
         };
-        is_due.then(|| {
-            self.logged_at = Some(self.running_time);
-            memory_growth_mib
-        })
+        if !is_due {
+            return None;
+        }
+        self.logged_at = Some(self.running_time);
+        Some(memory_growth_mib)
     }
 }
 
@@ -306,7 +311,8 @@ fn watch_until_dropped(watchdog: &Weak<ApplyWatchdog>) {
                     let running_ms = cost.running_time.as_millis();
                     let reason =
                         format_args!("it has taken {running_ms} ms and {mib} MiB of memory so far");
-                    watchdog.log_if_running(command.0, command.1, reason);
+                    let (entry, offset) = command;
+                    watchdog.log_if_running(entry, offset, reason);
                 }
             }
             // Another command is running, or none: start a new measurement.

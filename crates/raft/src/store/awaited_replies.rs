@@ -21,8 +21,13 @@ const AWAITED_ENTRIES_MAX: usize = 256;
 /// Receives a reply on the apply thread. Must not block.
 pub(crate) type ReplyCallback = Box<dyn FnOnce(Reply) + Send>;
 
-/// A command's offset in its entry, its request id, and its reply callback.
-type ReplyWaiter = (usize, RequestId, ReplyCallback);
+/// A caller that waits for the reply to one command.
+struct ReplyWaiter {
+    /// The command's offset in its entry.
+    offset: usize,
+    request: RequestId,
+    deliver: ReplyCallback,
+}
 
 /// The callers that wait for commands of entries that this node has not applied yet.
 #[derive(Default)]
@@ -38,11 +43,8 @@ impl AwaitedReplies {
         deliver: ReplyCallback,
     ) {
         let mut awaited_replies = self.0.lock();
-        awaited_replies.entry(location.entry).or_default().push((
-            location.offset,
-            request,
-            deliver,
-        ));
+        let waiter = ReplyWaiter { offset: location.offset, request, deliver };
+        awaited_replies.entry(location.entry).or_default().push(waiter);
         if awaited_replies.len() > AWAITED_ENTRIES_MAX {
             awaited_replies.pop_first();
         }
@@ -62,7 +64,7 @@ impl AwaitedReplies {
             awaited_replies.remove(&id).unwrap_or_default()
         };
 
-        for (offset, request, deliver) in callers {
+        for ReplyWaiter { offset, request, deliver } in callers {
             // Compare the request ids, because an operator may have made this node skip a command
             // that the leader applies.
             let applied_request =

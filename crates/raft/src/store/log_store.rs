@@ -109,13 +109,24 @@ impl LogStore {
             let shared = self.shared.lock();
             let search_result =
                 shared.decoded_cache.binary_search_by_key(&index, |(id, _)| id.index());
-            proposal.entry = search_result
-                .ok()
-                .and_then(|slot| shared.decoded_cache.get(slot))
-                .filter(|(id, _)| *id == entry.log_id)
-                .map(|(_, decoded)| Arc::clone(decoded));
+            if let Ok(slot) = search_result
+                && let Some((cached_id, decoded)) = shared.decoded_cache.get(slot)
+                && *cached_id == entry.log_id
+            {
+                proposal.entry = Some(Arc::clone(decoded));
+            } else {
+                proposal.entry = None;
+            }
         }
         Ok(entry)
+    }
+
+    /// Removes the entries before `index` from the cache of decoded entries.
+    fn evict_decoded_before(&self, index: u64) {
+        let mut shared = self.shared.lock();
+        while shared.decoded_cache.front().is_some_and(|(id, _)| id.index() < index) {
+            shared.decoded_cache.pop_front();
+        }
     }
 
     /// Returns the persisted vote. A new vote is visible here before openraft sends it to any peer.
@@ -126,8 +137,10 @@ impl LogStore {
     /// Returns the id of the entry `distance` entries before the last, if it can be read.
     pub(crate) fn id_before_last(&self, distance: u64) -> Option<LogId> {
         let state = self.log.state();
-        let index =
-            state.last?.checked_sub(distance).filter(|index| Some(*index) >= state.first)?;
+        let index = state.last?.checked_sub(distance)?;
+        if state.first.is_some_and(|first| index < first) {
+            return None;
+        }
         let records = self.log.read(index, index + 1, READ_BYTES_MAX).ok()?;
         let (index, record) = records.first()?;
         decode_record_header(*index, record).ok().map(|(_, id)| id)
@@ -198,6 +211,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     {
         let (from, to) = bounds(&range);
         let store = self.clone();
+        // The stream's state holds the range that remains to be read, and is `None` after an error.
         let batches = stream::unfold(Some((store, from, to)), |state| async move {
             let (store, from, to) = state?;
             if from >= to {
@@ -208,15 +222,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 Err(error) => Some((vec![Err(error)], None)),
                 Ok(batch) => {
                     let next_index = batch.last()?.log_id.index() + 1;
-                    let mut shared = store.shared.lock();
-                    while shared
-                        .decoded_cache
-                        .front()
-                        .is_some_and(|(id, _)| id.index() < next_index)
-                    {
-                        shared.decoded_cache.pop_front();
-                    }
-                    drop(shared);
+                    store.evict_decoded_before(next_index);
                     Some((batch.into_iter().map(Ok).collect(), Some((store, next_index, to))))
                 }
             }

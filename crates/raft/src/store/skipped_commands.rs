@@ -101,7 +101,8 @@ impl SkippedCommands {
 
             // A command can't be skipped if the state already contains its changes.
             let command = read_command_from_log(log, id).map_err(boxed(StartError::Log))?;
-            if applied >= Some(id.index) && !command.as_deref().is_some_and(is_placeholder) {
+            let is_applied = applied.is_some_and(|applied| applied >= id.index);
+            if is_applied && !command.as_deref().is_some_and(is_placeholder) {
                 return Err(StartError::Config(format!(
                     "skip_commands names {id}, but this node has already applied entry {}, and \
                      can't undo that. If other nodes skip the command, replace this node. If none \
@@ -144,9 +145,10 @@ impl SkippedCommands {
     /// Replaces each skipped command in `entry` with a no-op.
     pub(crate) fn replace_in_entry(&self, entry: &mut Entry) -> io::Result<()> {
         let mut ids = self.0.iter().filter(|id| id.entry() == entry.log_id).peekable();
-        let (Some(_), Payload::Normal(proposal)) = (ids.peek(), &mut entry.payload) else {
+        if ids.peek().is_none() {
             return Ok(());
-        };
+        }
+        let Payload::Normal(proposal) = &mut entry.payload else { return Ok(()) };
 
         let mut batch = codec::decode_entry(&proposal.bytes).map_err(io::Error::other)?;
         for id in ids {
@@ -180,7 +182,8 @@ fn check_unacknowledged(id: &CommandId, applied: AppliedIndex) -> Result<(), Sta
 /// Reads the command with this id from the log. Returns `None` if the log doesn't contain it.
 fn read_command_from_log(log: &RaftLog, id: &CommandId) -> io::Result<Option<Arc<Command>>> {
     let log_state = log.state();
-    if log_state.first.is_none_or(|first| id.index < first) || Some(id.index) > log_state.last {
+    let (Some(first), Some(last)) = (log_state.first, log_state.last) else { return Ok(None) };
+    if !(first..=last).contains(&id.index) {
         return Ok(None);
     }
 

@@ -148,17 +148,15 @@ impl MarkerForm {
         let rows = meta.rows;
         let applied_id = Some(log_id_to_parts(&applied_id));
         let membership = encode_membership(membership);
-        (
-            rows,
-            Self {
-                meta,
-                applied: applied_id,
-                membership_at: applied_id,
-                membership,
-                leased_in: None,
-                level,
-            },
-        )
+        let marker = Self {
+            meta,
+            applied: applied_id,
+            membership_at: applied_id,
+            membership,
+            leased_in: None,
+            level,
+        };
+        (rows, marker)
     }
 
     /// Encodes this metadata as the opaque bytes of a [`Marker`].
@@ -168,8 +166,8 @@ impl MarkerForm {
             return encoded_fields.into();
         }
 
-        let level_prefix = [&[LEVEL_MARKER_TAG][..], &self.level.0.to_be_bytes()];
-        [level_prefix[0], level_prefix[1], &encoded_fields].concat().into()
+        let level = self.level.0.to_be_bytes();
+        [&[LEVEL_MARKER_TAG][..], &level[..], &encoded_fields[..]].concat().into()
     }
 
     /// The machine's counters.
@@ -202,8 +200,8 @@ pub(crate) fn log_id_to_parts(id: &LogId) -> (u64, u64, u64) {
     (id.committed_leader_id().term, id.committed_leader_id().node_id, id.index())
 }
 
-fn log_id_from_parts(parts: (u64, u64, u64)) -> LogId {
-    log_id(parts.0, parts.1, parts.2)
+fn log_id_from_parts((term, leader, index): (u64, u64, u64)) -> LogId {
+    log_id(term, leader, index)
 }
 
 /// The applier and the job queue of its thread.
@@ -357,8 +355,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        (force || self.state.base().is_some())
-            .then(|| SnapshotBuilder { machine: self.clone(), force })
+        if !force && self.state.base().is_none() {
+            return None;
+        }
+        Some(SnapshotBuilder { machine: self.clone(), force })
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {

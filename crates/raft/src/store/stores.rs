@@ -90,7 +90,7 @@ pub(crate) async fn open(
         log.reserve_disk_space(state.reserved_disk_bytes());
 
         // Check that the log and the state belong together.
-        let base_index = state.base().map(|base_index| base_index.marker.index);
+        let base_index = state.base().map(|base| base.marker.index);
         let applied_index = report.applied.as_ref().map(|marker| marker.index);
         let has_state = applied_index.is_some() || base_index.is_some();
         node_dirs.check(&log, has_state).map_err(boxed(StartError::Ownership))?;
@@ -141,8 +141,11 @@ impl Stores {
 
             // If the log is ahead of the state, the entries up to this index remain to be applied.
             let replay_upto = self.log.state().last.filter(|last| Some(*last) > applied_index);
-            let watchdog = needs_watchdog.then(|| ApplyWatchdog::start(&dir, cluster, replay_upto));
-            let watchdog = watchdog.transpose().map_err(StartError::Thread)?;
+            let watchdog = if needs_watchdog {
+                Some(ApplyWatchdog::start(&dir, cluster, replay_upto).map_err(StartError::Thread)?)
+            } else {
+                None
+            };
             Ok(ClaimedStores { stores: self, skipped, older_cluster_state, watchdog })
         };
         worker::run("jeton-claim", claim).await.map_err(StartError::Thread)?

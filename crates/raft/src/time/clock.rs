@@ -157,10 +157,8 @@ impl TimestampState {
         let voter_time = self.median_wall_time?.time;
         let fresh_reports = self.reports.keys().filter_map(|node| self.fresh_report(*node, uptime));
         let reported_time = lower_median(fresh_reports.filter_map(|report| {
-            Some(
-                ClockReading { time: report.cluster?, uptime: report.wall_time.uptime }
-                    .extrapolate(uptime),
-            )
+            let reading = ClockReading { time: report.cluster?, uptime: report.wall_time.uptime };
+            Some(reading.extrapolate(uptime))
         }));
         if let Some(reported_time) = reported_time {
             return Some(ClusterClock::from_peer(reported_time, voter_time, uptime));
@@ -170,8 +168,10 @@ impl TimestampState {
         // back to the wall clocks only after all voters have reported, or after the timeout.
         let all_voters_reported =
             configs.iter().flatten().all(|node| self.fresh_report(*node, uptime).is_some());
-        (all_voters_reported || timed_out)
-            .then(|| ClusterClock::from_wall_time(voter_time, applied, uptime))
+        if !all_voters_reported && !timed_out {
+            return None;
+        }
+        Some(ClusterClock::from_wall_time(voter_time, applied, uptime))
     }
 }
 

@@ -83,11 +83,11 @@ impl StallDetector {
     /// [`STALL_THRESHOLD`]. Returns how long a stall may have delayed a request that is read now.
     pub(crate) fn poll(&self) -> DurationMs {
         let history = self.record_sample();
-        let stall_start = history
-            .stalls_since(history.last_sample.instant)
-            .last()
-            .map_or(history.last_sample, |oldest| oldest.start);
-        DurationMs(millis(history.last_sample.uptime.saturating_sub(stall_start.uptime)))
+        let now = history.last_sample;
+        let Some(oldest_stall) = history.stalls_since(now.instant).last() else {
+            return DurationMs(0);
+        };
+        DurationMs(millis(now.uptime.saturating_sub(oldest_stall.start.uptime)))
     }
 
     /// Returns the stalls that may have delayed requests read at `received` or later.
@@ -130,7 +130,8 @@ impl StallHistory {
     fn stalls_since(&self, received: Instant) -> impl Iterator<Item = &Stall> {
         let is_recent = move |stall: &&Stall| received < stall.drain_start + SOCKET_DRAIN_WINDOW;
         // Skip the scan if even the newest stall is too old to have delayed the request.
-        let count = self.stalls.back().filter(is_recent).map_or(0, |_| STALL_HISTORY_MAX);
+        let is_newest_recent = self.stalls.back().is_some_and(|newest| is_recent(&newest));
+        let count = if is_newest_recent { STALL_HISTORY_MAX } else { 0 };
         self.stalls.iter().rev().take(count).filter(is_recent)
     }
 }
@@ -176,16 +177,20 @@ impl RecentStalls {
         let long_stalls_total: Duration =
             long_stalls.map(|stall| stall.uncounted_delay(received)).sum();
         let longest_stall = relevant_stalls.max_by_key(|stall| stall.uncounted_delay(received));
-        let Some(longest_stall) = longest_stall.filter(|_| !Fault::LateWrite.is_planted()) else {
+        let Some(longest_stall) = longest_stall else { return Ok(deadline) };
+        // A deliberate bug that tests can enable: stalls don't shorten the deadline.
+        if Fault::LateWrite.is_planted() {
             return Ok(deadline);
-        };
+        }
 
+        let delay = longest_stall.uncounted_delay(received).max(long_stalls_total);
+        if let Some(propose_by) = deadline.checked_sub(delay)
+            && propose_by > now
+        {
+            return Ok(propose_by);
+        }
         let retry_after = longest_stall.drained_at().saturating_duration_since(now);
-        let shortened =
-            deadline.checked_sub(longest_stall.uncounted_delay(received).max(long_stalls_total));
-        shortened
-            .filter(|propose_by| *propose_by > now)
-            .ok_or(ProposeError::NotProposed { retry_after })
+        Err(ProposeError::NotProposed { retry_after })
     }
 }
 

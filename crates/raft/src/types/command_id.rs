@@ -98,11 +98,10 @@ impl FromStr for CommandToSkip {
     type Err = ParseCommandIdError;
 
     fn from_str(text: &str) -> Result<Self, ParseCommandIdError> {
-        let without_suffix = text.trim().strip_suffix(":force");
-        Ok(Self {
-            id: without_suffix.unwrap_or(text).parse()?,
-            is_forced: without_suffix.is_some(),
-        })
+        match text.trim().strip_suffix(":force") {
+            Some(id) => Ok(Self { id: id.parse()?, is_forced: true }),
+            None => Ok(Self { id: text.parse()?, is_forced: false }),
+        }
     }
 }
 

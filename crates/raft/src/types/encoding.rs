@@ -37,6 +37,8 @@ pub enum FormatError {
 
 /// Size of an encoded log id: term, leader's node id and index, each as a big-endian `u64`.
 pub const LOG_ID_BYTES: usize = 24;
+/// Size of an encoded vote: eight bytes each for the term and the node id, and one for the flag.
+const VOTE_BYTES: usize = 17;
 
 /// Encodes a log id.
 pub fn encode_log_id(id: &LogId) -> Bytes {
@@ -70,8 +72,7 @@ pub fn encode_vote(vote: &Vote) -> Bytes {
 /// # Errors
 /// [`FormatError::Short`] if bytes are missing.
 pub fn decode_vote(mut bytes: &[u8]) -> Result<Vote, FormatError> {
-    // Eight bytes each for the term and the node id, and one for the flag.
-    if bytes.len() < 17 {
+    if bytes.len() < VOTE_BYTES {
         return Err(FormatError::Short { what: "a vote", len: bytes.len() });
     }
 

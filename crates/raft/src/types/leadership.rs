@@ -86,7 +86,7 @@ impl Leadership {
 
     /// Whether the leader or the term differs from `before`.
     pub(crate) fn has_leader_changed(&self, before: &Self) -> bool {
-        (&self.role, self.term) != (&before.role, before.term)
+        self.role != before.role || self.term != before.term
     }
 
     pub(crate) fn follows(&self, node: NodeId) -> bool {

@@ -176,8 +176,8 @@ impl BatchCompletion {
             let work =
                 costly_command_work.next_if(|(index, _)| *index == offset).map(|(_, work)| *work);
             if work.is_some() || ticket.is_prepaid() {
-                // From here on, `None` means that the command was not applied.
-                let work = (offset < applied_count).then(|| work.unwrap_or_default());
+                let was_applied = offset < applied_count;
+                let work = if was_applied { Some(work.unwrap_or_default()) } else { None };
                 self.writes.queue.charge_actual_work(ticket, work);
             }
         }
@@ -230,7 +230,9 @@ impl BatcherState {
     /// Keeps the stream to the old leader open briefly for outstanding replies. Commands that get
     /// no reply are then sent to the new leader.
     fn retire_link(&mut self) {
-        self.draining_links.extend(self.link.take().map(|link| (Instant::now(), link)));
+        if let Some(link) = self.link.take() {
+            self.draining_links.push((Instant::now(), link));
+        }
     }
 
     fn prune_draining_links(&mut self, timeout: Duration) {
@@ -329,8 +331,11 @@ impl Writes {
         let may_start =
             has_full_batch || queued > 0 && self.queue.is_quorum_distant.load(Ordering::Relaxed);
 
-        let extra_batch_at = batcher.next_extra_batch_at.filter(|at| *at > now && may_start);
-        extra_batch_at.map_or(now + EXPIRY_CHECK_INTERVAL, |at| at.min(now + EXPIRY_CHECK_INTERVAL))
+        let next_check = now + EXPIRY_CHECK_INTERVAL;
+        match batcher.next_extra_batch_at {
+            Some(batch_at) if may_start && batch_at > now => batch_at.min(next_check),
+            _ => next_check,
+        }
     }
 
     fn fail_expired(&self, batcher: &BatcherState) {

@@ -96,9 +96,6 @@ impl PendingCommand {
         let bytes = bytes + COMMAND_OVERHEAD_BYTES;
         let age_updated_at = Instant::now();
         let caller = sink.caller();
-        let rotation_key = None;
-        let in_doubt = false;
-        let prepaid_work = Work::NONE;
 
         Self {
             command,
@@ -113,9 +110,9 @@ impl PendingCommand {
             sink,
             forwarded_by,
             caller,
-            rotation_key,
-            in_doubt,
-            prepaid_work,
+            rotation_key: None,
+            in_doubt: false,
+            prepaid_work: Work::NONE,
         }
     }
 
@@ -125,12 +122,16 @@ impl PendingCommand {
     /// transient refusal from the retry would falsely suggest that nothing happened, so it is
     /// replaced by an error that leaves the outcome open.
     pub(crate) fn reply(self, result: Result<Reply, ProposeError>) {
+        if !self.in_doubt {
+            self.sink.reply(self.tag, result);
+            return;
+        }
+
         let is_transient = |refusal: &Refusal| {
             matches!(refusal, Refusal::RateLimited { .. } | Refusal::StaleRequest)
         };
 
         let result = match result {
-            result if !self.in_doubt => result,
             Ok(reply) if !reply.outcome.as_ref().is_err_and(is_transient) => Ok(reply),
             Err(ProposeError::DeadlineExceeded { .. }) => {
                 Err(ProposeError::DeadlineExceeded { sent: true })
@@ -425,10 +426,9 @@ impl Queue {
     }
 
     fn record_deadline(&mut self, deadline: Instant) {
-        self.earliest_deadline = Some(
-            self.earliest_deadline
-                .map_or(deadline, |earliest_deadline| earliest_deadline.min(deadline)),
-        );
+        if self.earliest_deadline.is_none_or(|earliest| deadline < earliest) {
+            self.earliest_deadline = Some(deadline);
+        }
     }
 
     fn push_back(&mut self, pending: PendingCommand) {

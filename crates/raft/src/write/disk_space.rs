@@ -74,7 +74,10 @@ impl DiskSpace {
 
     /// Returns the free bytes on this node's disk, or `None` if they are unknown.
     pub(crate) fn free_bytes(&self) -> Option<u64> {
-        Some(self.free_bytes.load(Ordering::Relaxed)).filter(|free| *free != u64::MAX)
+        match self.free_bytes.load(Ordering::Relaxed) {
+            u64::MAX => None,
+            free_bytes => Some(free_bytes),
+        }
     }
 
     /// Returns whether this node's disk is full, and purging old log entries has not freed enough
@@ -101,7 +104,10 @@ impl DiskSpace {
     /// refused: a node with a full disk can't write checkpoints, so the swept rows would fill its
     /// memory until it stops applying entries.
     pub(super) fn disk_full_error(&self, pending: &PendingCommand) -> Option<ProposeError> {
-        let node = self.full_disk_node().filter(|_| self.replica.leads())?;
+        let node = self.full_disk_node()?;
+        if !self.replica.leads() {
+            return None;
+        }
         let must_refuse =
             !is_urgent(&pending.command) || !self.replica.log().has_capacity(pending.bytes);
         must_refuse.then_some(ProposeError::DiskFull { node })
@@ -132,15 +138,16 @@ impl DiskSpace {
 
     /// Updates the disk-full flag, and logs its changes.
     pub(crate) fn update_full_state(&self, period: &mut DiskFullPeriod) {
-        if !self.replica.log().is_disk_full() && !self.replica.state().disk_full() {
+        let is_full = self.replica.log().is_disk_full() || self.replica.state().disk_full();
+        if is_full {
+            let full_since = period.full_since.get_or_insert_with(Instant::now);
+            if full_since.elapsed() < DISK_FULL_CONFIRM_DELAY {
+                return;
+            }
+        } else {
             period.full_since = None;
-        } else if period.full_since.get_or_insert_with(Instant::now).elapsed()
-            < DISK_FULL_CONFIRM_DELAY
-        {
-            return;
         }
 
-        let is_full = period.full_since.is_some();
         if self.full.swap(is_full, Ordering::AcqRel) == is_full {
             return;
         }
@@ -181,11 +188,13 @@ impl DiskSpace {
     pub(crate) fn low_space_problem(&self) -> Option<Trouble> {
         let free_bytes = self.free_bytes.load(Ordering::Relaxed);
         let needed_bytes = self.needed_space();
-        (free_bytes < needed_bytes).then(|| {
-            let description = format!("its disk has {} MiB left", free_bytes >> 20);
-            let advice = format!("make sure that {} MiB are free", needed_bytes >> 20);
-            Trouble::new(TroubleKind::DiskLow, description, &advice)
-        })
+        if free_bytes >= needed_bytes {
+            return None;
+        }
+
+        let description = format!("its disk has {} MiB left", free_bytes >> 20);
+        let advice = format!("make sure that {} MiB are free", needed_bytes >> 20);
+        Some(Trouble::new(TroubleKind::DiskLow, description, &advice))
     }
 }
 
@@ -198,8 +207,10 @@ fn find_blocking_voter(
 ) -> Option<NodeId> {
     let quorum_has_reported = is_majority(config, |node| reports.contains_key(node));
     let quorum_has_space = is_majority(config, |node| reports.get(node) == Some(&false));
-    let mut full_voters = config.iter().filter(|node| reports.get(node) == Some(&true));
-    full_voters.next().copied().filter(|_| quorum_has_reported && !quorum_has_space)
+    if !quorum_has_reported || quorum_has_space {
+        return None;
+    }
+    config.iter().copied().find(|node| reports.get(node) == Some(&true))
 }
 
 /// Returns a channel on which the log reports whether it has run out of disk space.

@@ -140,9 +140,9 @@ impl LeaderLink {
 impl Drop for LeaderLink {
     /// Retries or fails the outstanding commands, for example after a leader change or at shutdown.
     fn drop(&mut self) {
-        // Pass `true`, because the outstanding commands may have reached the leader, so their
-        // outcome is unknown.
-        self.forwards.on_closed(true);
+        // The outstanding commands may have reached the leader, so their outcome is unknown.
+        let sent_anything = true;
+        self.forwards.on_closed(sent_anything);
     }
 }
 

@@ -112,11 +112,21 @@ impl RecentTenants {
     }
 }
 
-/// Identifies a [`WorkDebt`]: the tenant, and whether the work is for revocations. A tenant's
-/// revocations are rate-limited separately, so that its other commands can't delay them.
-type WorkDebtKey = (TenantId, bool);
-/// The key of a cost estimate: a tenant, one of its callers, and the name of an operation.
-type CostKey = (TenantId, u64, &'static str);
+/// Identifies a [`WorkDebt`].
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct WorkDebtKey {
+    tenant: TenantId,
+    /// Revocations are rate-limited separately, so that a tenant's other commands can't delay them.
+    is_revocation: bool,
+}
+
+/// Identifies a cost estimate.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CostKey {
+    tenant: TenantId,
+    caller: u64,
+    operation: &'static str,
+}
 
 /// The data needed to count a proposed command's actual work against its tenant's rate limit once
 /// the command is applied. It is kept even if the caller stops waiting.
@@ -174,11 +184,13 @@ fn charged_tenant(command: &Command) -> Option<&TenantId> {
 }
 
 fn work_debt_key(command: &Command) -> Option<WorkDebtKey> {
-    Some((charged_tenant(command)?.clone(), is_urgent(command)))
+    let tenant = charged_tenant(command)?.clone();
+    Some(WorkDebtKey { tenant, is_revocation: is_urgent(command) })
 }
 
 fn cost_key(command: &Command, caller: u64) -> Option<CostKey> {
-    Some((charged_tenant(command)?.clone(), caller, command.operation.name()))
+    let tenant = charged_tenant(command)?.clone();
+    Some(CostKey { tenant, caller, operation: command.operation.name() })
 }
 
 impl Pacer {
@@ -197,7 +209,10 @@ impl Pacer {
     /// Returns the [`WorkDebt`] to which a command's work is added. Returns `None` unless several
     /// tenants are active, because a sole tenant is not rate-limited.
     fn debt_mut(&mut self, command: &Command, now: Instant) -> Option<&mut WorkDebt> {
-        let debt_key = work_debt_key(command).filter(|_| self.has_multiple_active_tenants(now))?;
+        if !self.has_multiple_active_tenants(now) {
+            return None;
+        }
+        let debt_key = work_debt_key(command)?;
         Some(self.debts.entry(debt_key).or_default())
     }
 
@@ -222,9 +237,10 @@ impl Pacer {
         let in_flight_since =
             self.heavy_debtors.get(&debt_key).and_then(|heavy| heavy.in_flight_since);
         // If `dequeued_at` equals `now`, that batch is still being filled, and may take more.
-        in_flight_since
-            .is_some_and(|dequeued_at| dequeued_at < now && now < dequeued_at + SETTLEMENT_TIMEOUT)
-            || self.debts.get(&debt_key).is_some_and(|debt| debt.paid_at(now).is_some())
+        let has_batch_in_flight = in_flight_since
+            .is_some_and(|dequeued_at| dequeued_at < now && now < dequeued_at + SETTLEMENT_TIMEOUT);
+        let is_in_debt = self.debts.get(&debt_key).is_some_and(|debt| debt.paid_at(now).is_some());
+        has_batch_in_flight || is_in_debt
     }
 
     /// Counts a command's estimated work against its tenant's rate limit, just before the command
@@ -257,7 +273,8 @@ impl Pacer {
         }
 
         if let Some(debtor) = work_debt_key(command) {
-            if work > Some(Work::HEAVY) && self.has_multiple_active_tenants(now) {
+            let was_heavy = work.is_some_and(|work| work > Work::HEAVY);
+            if was_heavy && self.has_multiple_active_tenants(now) {
                 self.heavy_debtors
                     .insert(debtor, HeavyDebtor { last_heavy_at: now, in_flight_since: None });
             } else if let Some(heavy) = self.heavy_debtors.get_mut(&debtor) {

@@ -120,10 +120,12 @@ impl Writes {
                 self.decide_reuse(pending, stall_delay, timestamp);
             }
             Ok(_) if stall_delay.0 > 0 => self.enqueue(pending),
-            // The rotation changes the state, so it must be proposed. Pass `false` so that it
-            // doesn't wait for an identical pending rotation: any duplicates have been evaluated
-            // here, too.
-            Ok(_) => self.queue.push(pending, false),
+            // The rotation changes the state, so it must be proposed. It need not wait for an
+            // identical pending rotation, because any duplicates have been evaluated here, too.
+            Ok(_) => {
+                let collapse_duplicates = false;
+                self.queue.push(pending, collapse_duplicates);
+            }
             Err(error) => self.fail_read(pending, &error),
         }
     }

@@ -61,8 +61,8 @@ impl DelayedNotice {
             self.timer = None;
         }
 
-        self.append.as_ref()?;
-        if is_expired || waiters.has_waiters(cx.waker()) { self.append.take() } else { None }
+        let is_due = self.append.is_some() && (is_expired || waiters.has_waiters(cx.waker()));
+        if is_due { self.append.take() } else { None }
     }
 }
 

@@ -198,7 +198,7 @@ async fn run_stream(
 /// outer `Err` means that the message is malformed, and the inner `Err` that the command failed.
 fn result_from_pb(reply: pb::ForwardedReply) -> Result<Result<Reply, ProposeError>, String> {
     use pb::forwarded_reply::Outcome as Case;
-    Ok(Err(match reply.outcome.ok_or("a forwarded reply without an outcome")? {
+    let error = match reply.outcome.ok_or("a forwarded reply without an outcome")? {
         Case::Reply(bytes) => {
             return codec::decode_reply(&bytes, MESSAGE_BYTES_MAX)
                 .map(Ok)
@@ -221,7 +221,8 @@ fn result_from_pb(reply: pb::ForwardedReply) -> Result<Result<Reply, ProposeErro
             ProposeError::TooLarge { bytes: 0, max: size_limit }
         }
         Case::Rejected(reason) => ProposeError::Rejected { why: reason.into() },
-    }))
+    };
+    Ok(Err(error))
 }
 
 #[cfg(test)]

@@ -38,7 +38,8 @@ impl ConfirmedLogPrefix {
     pub(super) async fn probe(
         peers: &Peers,
         log: &LogStore,
-        (node, address): (NodeId, &str),
+        node: NodeId,
+        address: &str,
         vote: Vote,
         timeout: Duration,
     ) -> Self {
@@ -47,7 +48,10 @@ impl ConfirmedLogPrefix {
             let prev_log_id = Some(entry);
             let entries = Vec::new();
             let append = AppendRequest { vote, prev_log_id, entries, leader_commit: None };
-            peers.heartbeat(node, address, append_to_pb(&append), timeout).await.ok()?.ok()?
+            match peers.heartbeat(node, address, append_to_pb(&append), timeout).await {
+                Ok(Ok(last_match)) => last_match,
+                Ok(Err(_)) | Err(_) => None,
+            }
         });
         Self { vote, last_match: join_all(probes).await.into_iter().flatten().max() }
     }

@@ -132,9 +132,16 @@ impl PeerNetwork {
             && log.id_before_last(1).is_some_and(|recent| last_log_id(first) <= Some(recent))
         {
             let address = self.address();
-            let peer = (self.target, address.as_str());
-            self.known_log =
-                Some(ConfirmedLogPrefix::probe(&self.peers, log, peer, first.vote, timeout).await);
+            let prefix = ConfirmedLogPrefix::probe(
+                &self.peers,
+                log,
+                self.target,
+                &address,
+                first.vote,
+                timeout,
+            )
+            .await;
+            self.known_log = Some(prefix);
         }
 
         self.known_log.is_some_and(|known| known.has_entries_through(first))
@@ -284,7 +291,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         };
 
         result.map(SnapshotResponse::new).map_err(|error| {
-            if !std::mem::replace(&mut self.snapshot_failure_logged, true) {
+            if !self.snapshot_failure_logged {
+                self.snapshot_failure_logged = true;
                 tracing::warn!(peer = self.target, %error, "a base file was not installed");
             }
             StreamingError::Unreachable(Unreachable::new(&error))

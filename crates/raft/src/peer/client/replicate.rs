@@ -63,18 +63,14 @@ impl<S> AppendPipeline<S> {
         waiters: Arc<FollowerWaiters>,
         throttle: AppendThrottle,
     ) -> Self {
-        let input = Some(input);
-        let requests = Some(requests);
-        let is_finished = false;
-        let delayed_commit_notice = DelayedNotice::default();
         Self {
             address,
-            input,
-            requests,
+            input: Some(input),
+            requests: Some(requests),
             responses,
-            is_finished,
+            is_finished: false,
             in_flight: 1,
-            delayed_commit_notice,
+            delayed_commit_notice: DelayedNotice::default(),
             throttle,
             waiters,
         }
@@ -155,8 +151,8 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> AppendPipeline<
 }
 
 fn append_indexes(request: &AppendEntriesRequest<TypeConfig>) -> AppendIndexes {
-    let [previous_index, commit_index] =
-        [request.prev_log_id, request.leader_commit].map(|id| id.map_or(0, |id| id.index()));
+    let previous_index = request.prev_log_id.map_or(0, |id| id.index());
+    let commit_index = request.leader_commit.map_or(0, |id| id.index());
     AppendIndexes {
         previous_index,
         last_index: previous_index + request.entries.len() as u64,

@@ -79,23 +79,24 @@ impl AppendThrottle {
             self.latency_probe.get_or_insert((last_index, Instant::now()));
         }
 
-        self.delays_left = match self.delays_left {
-            _ if !self.is_near
-                || bytes > THROTTLED_BYTES_MAX
-                || last_index - previous_index > THROTTLED_ENTRIES_MAX =>
-            {
-                0
-            }
-            0 if commits_without_follower => CONSECUTIVE_DELAYS_MAX,
+        let is_large =
+            bytes > THROTTLED_BYTES_MAX || last_index - previous_index > THROTTLED_ENTRIES_MAX;
+        let committed_before_sent = commit_index > previous_index;
+        self.delays_left = if !self.is_near || is_large {
+            0
+        } else if self.delays_left == 0 && commits_without_follower {
+            CONSECUTIVE_DELAYS_MAX
+        } else if committed_before_sent {
             // Keep throttling as long as entries commit before they are sent to this follower.
-            delays_left @ 1.. if commit_index > previous_index => delays_left - 1,
-            _ => 0,
+            self.delays_left.saturating_sub(1)
+        } else {
+            0
         };
 
         if self.delays_left > 0 {
             self.throttled_index.fetch_max(last_index, Ordering::Relaxed);
             self.delay = Some(Box::pin(sleep(APPEND_DELAY)));
-        } else if commit_index > previous_index {
+        } else if committed_before_sent {
             // These entries were committed before they were sent to this follower, so their commit
             // doesn't show that the follower is slow. Count them as acknowledged, or the next
             // append would start the throttling again.
@@ -117,9 +118,12 @@ impl AppendThrottle {
     /// task is woken when the delay ends, or earlier if a request begins to wait for followers to
     /// apply entries.
     pub(super) fn is_delayed(&mut self, waiters: &FollowerWaiters, cx: &mut Context<'_>) -> bool {
-        self.delay
-            .take_if(|timer| waiters.has_waiters(cx.waker()) || timer.as_mut().poll(cx).is_ready());
-        self.delay.is_some()
+        let Some(timer) = &mut self.delay else { return false };
+        if waiters.has_waiters(cx.waker()) || timer.as_mut().poll(cx).is_ready() {
+            self.delay = None;
+            return false;
+        }
+        true
     }
 }
 

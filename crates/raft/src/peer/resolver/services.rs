@@ -32,7 +32,10 @@ pub(super) fn name_servers() -> io::Result<Vec<SocketAddr>> {
 fn parse_resolv_conf(resolv_conf: &str) -> Vec<SocketAddr> {
     let servers = resolv_conf.lines().filter_map(|line| {
         let mut fields = line.split_whitespace();
-        let address = fields.next().filter(|word| *word == "nameserver").and(fields.next())?;
+        if fields.next()? != "nameserver" {
+            return None;
+        }
+        let address = fields.next()?;
         Some(SocketAddr::new(address.parse().ok()?, DNS_PORT))
     });
     servers.collect()

@@ -41,6 +41,8 @@ use crate::types::Vote;
 
 /// The suffix of incomplete files.
 const PARTIAL_FILE_SUFFIX: &str = ".part";
+/// Maximum length of the id by which the sender names its file.
+const FILE_ID_BYTES_MAX: usize = 200;
 /// Size of the write buffer.
 const WRITE_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum interval between progress reports to the sender while chunks arrive.
@@ -112,7 +114,8 @@ pub(crate) async fn receive<H: PeerHandler>(
             }
             Err(ReceiveError::Refused(reason)) => {
                 // The sender tries again twice a second: log only the first refusal.
-                if !std::mem::replace(was_refused, true) {
+                if !*was_refused {
+                    *was_refused = true;
                     tracing::warn!(why = reason, "a base file was refused");
                 }
                 Ok(progress_response(Progress::Refused(reason)))
@@ -214,7 +217,10 @@ impl PartialFile {
     ) -> Result<Self, ReceiveError> {
         // The id comes from the peer and becomes a file name, so it must not contain a path.
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-';
-        if file_id.is_empty() || file_id.len() > 200 || !file_id.chars().all(is_allowed) {
+        if file_id.is_empty()
+            || file_id.len() > FILE_ID_BYTES_MAX
+            || !file_id.chars().all(is_allowed)
+        {
             return Err(protocol_error("the base file has an invalid name"));
         }
 

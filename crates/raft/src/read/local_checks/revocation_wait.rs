@@ -33,7 +33,13 @@ fn propagation_timeout() -> Duration {
 
 /// Raises the watched position to `to`, and notifies the receivers only if it has increased.
 fn advance_position(known: &watch::Sender<Position>, to: Position) {
-    known.send_if_modified(|known| std::mem::replace(known, to.max(*known)) < to);
+    known.send_if_modified(|known| {
+        if to <= *known {
+            return false;
+        }
+        *known = to;
+        true
+    });
 }
 
 impl LocalChecks {
@@ -69,10 +75,11 @@ impl LocalChecks {
     ) -> Option<Position> {
         let checks = self.replica.progress().checks.borrow();
         let setting = &checks.setting;
-        let for_current_setting = setting
-            .is_on
-            .then(|| revocation_position(&|kind| setting.covers(Some(kind))))
-            .flatten();
+        let mut position = if setting.is_on {
+            revocation_position(&|kind| setting.covers(Some(kind)))
+        } else {
+            None
+        };
 
         // If the setting for local checks has just changed, other nodes may still use the earlier
         // setting, under which any record kind may be checked locally. So wait until those nodes
@@ -80,12 +87,14 @@ impl LocalChecks {
         let has_just_changed =
             checks.changed_at.is_some_and(|at| at.elapsed() < propagation_timeout())
                 && !Fault::ForgottenSetting.is_planted();
-        let for_earlier_setting = (has_just_changed && revocation_position(&|_| true).is_some())
-            .then_some(setting.changed);
+        if has_just_changed
+            && revocation_position(&|_| true).is_some()
+            && position.is_none_or(|position| position < setting.changed)
+        {
+            position = Some(setting.changed);
+        }
 
-        for_current_setting
-            .max(for_earlier_setting)
-            .filter(|position| *position > *self.visible_position.borrow())
+        position.filter(|position| *position > *self.visible_position.borrow())
     }
 
     /// Waits until no node can serve a local check from a state older than `position`. This node
@@ -127,7 +136,8 @@ impl LocalChecks {
                 Some(()) = in_flight.next() => {}
                 Ok(position) = next => {
                     in_flight.push(self.query_members(position));
-                    (queried_position, last_sent) = (position, Instant::now());
+                    queried_position = position;
+                    last_sent = Instant::now();
                 }
             }
         }
@@ -157,7 +167,8 @@ impl LocalChecks {
         if let Some((elapsed, slowest)) = join_all(member_waits).await.into_iter().max() {
             let mut waits = self.member_waits.lock();
             let (count, time) = waits.by_member.entry(slowest).or_default();
-            (*count, *time) = (*count + 1, *time + elapsed);
+            *count += 1;
+            *time += elapsed;
             waits.latest = Some((slowest, elapsed));
         }
 

@@ -144,6 +144,10 @@ impl Lanes {
         })
     }
 
+    fn has_commands(&self, class: CommandClass) -> bool {
+        !self.round_robin[class as usize].is_empty()
+    }
+
     /// Returns the command that is next in line in the priority class `class`, without removing it.
     fn peek(&self, class: CommandClass) -> Option<&PendingCommand> {
         self.lanes.get(self.round_robin[class as usize].front()?)?.commands.front()
@@ -199,15 +203,18 @@ impl Lanes {
         let mut batch = BatchBuilder { commands, bytes: 0 };
 
         // Decide how many revocations, ordinary commands and costly commands the batch may hold.
-        let has_costly = !self.round_robin[CommandClass::Costly as usize].is_empty();
-        let mut free_slots = BATCH_COMMANDS_MAX - if has_costly { COSTLY_SLOTS } else { 0 };
+        let mut free_slots = BATCH_COMMANDS_MAX;
+        if self.has_commands(CommandClass::Costly) {
+            free_slots -= COSTLY_SLOTS;
+        }
         let mut urgent_slots = free_slots;
         if self.pacer.has_multiple_active_tenants(now) {
             free_slots = free_slots.min(speed.shared_batch_commands());
             // Reserve an eighth of the slots for ordinary commands, so that one tenant's flood of
             // revocations can't block other tenants' logins.
-            let has_ordinary = !self.round_robin[CommandClass::Ordinary as usize].is_empty();
-            urgent_slots = free_slots - if has_ordinary { free_slots / 8 } else { 0 };
+            let reserved_slots =
+                if self.has_commands(CommandClass::Ordinary) { free_slots / 8 } else { 0 };
+            urgent_slots = free_slots - reserved_slots;
         }
 
         for (class, slots) in
@@ -225,10 +232,10 @@ impl Lanes {
             }
         }
 
-        let rejected_commands = if self.round_robin[CommandClass::Costly as usize].is_empty() {
-            Vec::new()
-        } else {
+        let rejected_commands = if self.has_commands(CommandClass::Costly) {
             self.add_costly(&mut batch, now, is_state_backlogged())
+        } else {
+            Vec::new()
         };
         (batch.commands, rejected_commands)
     }
