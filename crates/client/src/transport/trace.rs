@@ -19,6 +19,6 @@ pub(crate) fn current_traceparent() -> String {
 
 /// Returns an empty `traceparent`, because the `opentelemetry` feature is off.
 #[cfg(not(feature = "opentelemetry"))]
-pub(crate) const fn parent() -> String {
+pub(crate) const fn current_traceparent() -> String {
     String::new()
 }
