@@ -20,7 +20,10 @@ pub fn create_tenant(
     request: &pb::CreateTenantRequest,
     key: KeyMaterial,
 ) -> Result<Command, Violation> {
-    let settings = request.settings.as_ref().map(settings_from_pb).transpose()?.unwrap_or_default();
+    let settings = match &request.settings {
+        Some(settings) => settings_from_pb(settings)?,
+        None => TenantSettings::default(),
+    };
     let reuse_name = request.reuse_name;
     let operation = Operation::CreateTenant(CreateTenant { settings, key, reuse_name });
     checked_command(&request.tenant, &request.request_id, request.age_ms, operation)
@@ -209,10 +212,8 @@ fn logins_from_pb(pb: &pb::ActiveLogins) -> Result<ActiveLogins, Violation> {
 /// # Errors
 /// [`Violation`] if the message violates the protocol.
 pub fn tenant_from_pb(tenant: &pb::Tenant) -> Result<TenantView, Violation> {
-    let decode_kid = |decode_kid: u32| {
-        u16::try_from(decode_kid)
-            .map(Kid)
-            .map_err(|_| Violation::new("tenant.kid", "is above 65535"))
+    let decode_kid = |number: u32| {
+        u16::try_from(number).map(Kid).map_err(|_| Violation::new("tenant.kid", "is above 65535"))
     };
     let pb_settings = check::required("tenant.settings", tenant.settings.as_ref())?;
     Ok(TenantView {

@@ -6,7 +6,7 @@ use jeton_types::ids::{FamilyId, Generation, Kid, Mac, Position, UnixMs};
 use jeton_types::reply::Refusal;
 
 use crate::check::{self, Violation};
-use crate::field::{choice, decode_field, unknown_enum_value};
+use crate::field::{Wire, decode_field, unknown_enum_value};
 use crate::pb::v1;
 use crate::refusal;
 
@@ -118,10 +118,25 @@ pub fn decode_issued(field: &str, token: &v1::IssuedToken) -> Result<IssuedToken
     })
 }
 
-choice!(
-    Revocation = v1::RevocationResult { Revoked: Revoked, Already: Already, Unknown: Unknown },
-    unknown_enum_value
-);
+impl Wire<i32> for Revocation {
+    fn to_wire(&self) -> i32 {
+        let variant = match self {
+            Self::Revoked => v1::RevocationResult::Revoked,
+            Self::Already => v1::RevocationResult::Already,
+            Self::Unknown => v1::RevocationResult::Unknown,
+        };
+        variant.into()
+    }
+
+    fn from_wire(number: i32) -> Result<Self, Violation> {
+        match v1::RevocationResult::try_from(number) {
+            Ok(v1::RevocationResult::Revoked) => Ok(Self::Revoked),
+            Ok(v1::RevocationResult::Already) => Ok(Self::Already),
+            Ok(v1::RevocationResult::Unknown) => Ok(Self::Unknown),
+            _ => Err(Violation::new("", unknown_enum_value(number))),
+        }
+    }
+}
 
 /// Decodes a write response that has a `refusal` field instead of an `outcome`. If there is no
 /// refusal, the result is `success_value`.
@@ -142,7 +157,7 @@ pub(crate) fn decode_write_outcome<T>(
 
 /// Decodes `next_page_token`. Returns `None` for the empty token, which marks the last page.
 pub(crate) fn decode_page_token(token: String) -> Option<String> {
-    Some(token).filter(|token| !token.is_empty())
+    if token.is_empty() { None } else { Some(token) }
 }
 
 /// Decodes a page, applying `decode_row` to each row.

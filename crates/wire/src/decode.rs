@@ -38,9 +38,14 @@ pub struct Write {
 }
 
 impl Write {
-    pub(crate) fn new(operation: impl Into<Operation>, mac: Option<Mac>) -> Self {
+    pub(crate) fn new(operation: impl Into<Operation>) -> Self {
         let command = Command { tenant: None, request: None, operation: operation.into() };
-        Self { command, mac, part_macs: Vec::new() }
+        Self { command, mac: None, part_macs: Vec::new() }
+    }
+
+    pub(crate) fn with_mac(mut self, mac: Option<Mac>) -> Self {
+        self.mac = mac;
+        self
     }
 
     pub(crate) fn with_header(mut self, tenant: TenantId, name: RequestName) -> Self {

@@ -1,8 +1,8 @@
 //! Converts core values to protobuf fields and back.
 //!
-//! One [`Wire`] implementation covers both directions. For a struct, [`message!`] generates it from
-//! a list of field pairs, and fails to compile if the list omits a field of the struct or of the
-//! message. `None` is encoded as an empty field.
+//! One [`Wire`] implementation covers both directions. This file has the implementations for
+//! numbers, ids, text and lists, which the modules of all operations use. `None` is encoded as an
+//! empty field.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -185,36 +185,9 @@ impl Wire<String> for IpRange {
 }
 unless_empty!(IpRange = String);
 
-/// Implements [`Wire`] for an enum by mapping each variant to its protobuf value. The last argument
-/// builds the error message for an unknown number.
-macro_rules! choice {
-    ($ours:ident = $pb:ty { $($value:ident: $name:ident),* $(,)? }, $unknown:expr) => {
-        impl $crate::field::Wire<i32> for $ours {
-            #[allow(unreachable_patterns, reason = "some enums are non-exhaustive")]
-            fn to_wire(&self) -> i32 {
-                type Pb = $pb;
-                let pb = match self {
-                    $(Self::$value => Pb::$name,)*
-                    _ => Pb::Unspecified,
-                };
-                pb.into()
-            }
-
-            fn from_wire(pb: i32) -> Result<Self, $crate::check::Violation> {
-                type Pb = $pb;
-                match Pb::try_from(pb) {
-                    $(Ok(Pb::$name) => Ok(Self::$value),)*
-                    _ => Err($crate::check::Violation::new("", $unknown(pb))),
-                }
-            }
-        }
-    };
-}
-pub(crate) use choice;
-
 /// Returns a client's error message for an unknown enum value.
-pub(crate) fn unknown_enum_value(choice: i32) -> String {
-    format!("{choice} is unknown to this client")
+pub(crate) fn unknown_enum_value(number: i32) -> String {
+    format!("{number} is unknown to this client")
 }
 
 impl Wire<String> for Arc<str> {
@@ -347,35 +320,3 @@ impl Wire<v1::Precondition> for Precondition {
         Ok(Self { name, digest: decode_field("digest", pb.digest)? })
     }
 }
-
-/// Implements [`Wire`] for a struct, from a list of `struct_field: protobuf_field` pairs. `a: b +
-/// c` maps one struct field to two protobuf fields.
-///
-/// `beside` lists the fields that only the message has, and `without` lists the fields that only
-/// the struct has. The conversion sets those fields to their defaults.
-macro_rules! message {
-    ($ours:ident = $pb:ident { $($field:ident: $name:ident $(+ $more:ident)?),* $(,)? }
-        $(beside { $($beside:ident),* $(,)? })? $(without { $($without:ident),* $(,)? })?) => {
-        #[allow(unused_parens, clippy::double_parens, reason = "a field may map to a pair")]
-        impl $crate::field::Wire<$crate::pb::v1::$pb> for $ours {
-            fn to_wire(&self) -> $crate::pb::v1::$pb {
-                $(let ($name $(, $more)?) = $crate::field::Wire::to_wire(&self.$field);)*
-                $crate::pb::v1::$pb {
-                    $($name, $($more,)?)*
-                    $($($beside: Default::default(),)*)?
-                }
-            }
-
-            fn from_wire(pb: $crate::pb::v1::$pb) -> Result<Self, $crate::check::Violation> {
-                Ok(Self {
-                    $($field: $crate::field::decode_field(
-                        stringify!($name),
-                        (pb.$name $(, pb.$more)?),
-                    )?,)*
-                    $($($without: Default::default(),)*)?
-                })
-            }
-        }
-    };
-}
-pub(crate) use message;

@@ -6,7 +6,7 @@ use jeton_types::identity::{ApiKey, Grant, Identity, KeptIdentity, KeyHash, Role
 use jeton_types::ids::{IdentityName, UnixMs};
 
 use crate::check::Violation;
-use crate::field::{Wire as _, choice, decode_field};
+use crate::field::{Wire, decode_field};
 use crate::pb::admin_v1 as pb;
 
 /// A caller identity, as decoded from an admin request.
@@ -74,11 +74,8 @@ pub fn from_pb(identity: Option<&pb::Identity>) -> Result<RequestedIdentity, Vio
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
-pub fn decode_keys(
-    field: &str,
-    decode_keys: &[pb::ApiKey],
-) -> Result<Vec<RequestedKey>, Violation> {
-    let keys = decode_keys.iter().enumerate().map(|(index, key)| {
+pub fn decode_keys(field: &str, keys: &[pb::ApiKey]) -> Result<Vec<RequestedKey>, Violation> {
+    let keys = keys.iter().enumerate().map(|(index, key)| {
         let invalid = |problem: &str| Violation::new(&format!("{field}[{index}]"), problem);
         let ends_at = key.ends_at_unix_ms.map(UnixMs);
         // In a request, a new API key or client secret has the number 0 and a hash. An existing key
@@ -101,17 +98,31 @@ fn normalize_certificate_name(name: &str) -> Arc<str> {
     if name.contains(':') { Arc::from(name) } else { name.to_ascii_lowercase().into() }
 }
 
-choice!(
-    Role = pb::Role {
-        AuthServer: AuthServer,
-        ResourceServer: ResourceServer,
-        Auditor: Auditor,
-        Backup: Backup,
-        Operator: Operator,
-        Support: Support,
-    },
-    |_| "is missing or unknown"
-);
+impl Wire<i32> for Role {
+    fn to_wire(&self) -> i32 {
+        let variant = match self {
+            Self::AuthServer => pb::Role::AuthServer,
+            Self::ResourceServer => pb::Role::ResourceServer,
+            Self::Auditor => pb::Role::Auditor,
+            Self::Backup => pb::Role::Backup,
+            Self::Operator => pb::Role::Operator,
+            Self::Support => pb::Role::Support,
+        };
+        variant.into()
+    }
+
+    fn from_wire(number: i32) -> Result<Self, Violation> {
+        match pb::Role::try_from(number) {
+            Ok(pb::Role::AuthServer) => Ok(Self::AuthServer),
+            Ok(pb::Role::ResourceServer) => Ok(Self::ResourceServer),
+            Ok(pb::Role::Auditor) => Ok(Self::Auditor),
+            Ok(pb::Role::Backup) => Ok(Self::Backup),
+            Ok(pb::Role::Operator) => Ok(Self::Operator),
+            Ok(pb::Role::Support) => Ok(Self::Support),
+            _ => Err(Violation::new("", "is missing or unknown")),
+        }
+    }
+}
 
 /// Decodes roles and their tenants, without duplicates.
 ///

@@ -9,9 +9,8 @@
 //! * [`operation`] is the table of all operations. Each has a file with its conversions, in the
 //!   folder of its service: [`token`], [`revocation`], [`session`], [`lock`], [`record`],
 //!   [`transaction`].
-//! * [`encode`], [`decode`], [`reply`] and [`answer`] contain what the operations share. Most
-//!   operations define their conversions with the macros in three private modules
-//!   (`field`, `request`, `response`). [`query`] contains the queries of reads.
+//! * [`encode`], [`decode`], [`reply`] and [`answer`] contain what the operations share.
+//!   [`query`] contains the queries of reads.
 //! * [`failure::Failure`] is the common form of all gRPC errors. Its details are sent as
 //!   `google.rpc` messages.
 //! * [`resp`] reads requests of the Redis protocol, and writes the replies.
@@ -40,8 +39,6 @@ mod field;
 pub mod query;
 pub mod refusal;
 pub mod reply;
-mod request;
-mod response;
 
 // The messages of each service.
 pub mod admin;

@@ -13,10 +13,26 @@ use jeton_types::command::LeaseName;
 use jeton_types::reply::HeldView;
 
 use crate::check::{self, Violation};
-use crate::field::{Wire, message};
+use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 
-message!(LeaseName = LeaseName { lock: lock, holder: holder, fence: fence });
+impl Wire<v1::LeaseName> for LeaseName {
+    fn to_wire(&self) -> v1::LeaseName {
+        v1::LeaseName {
+            lock: self.lock.to_wire(),
+            holder: self.holder.to_wire(),
+            fence: self.fence.to_wire(),
+        }
+    }
+
+    fn from_wire(pb: v1::LeaseName) -> Result<Self, Violation> {
+        Ok(Self {
+            lock: decode_field("lock", pb.lock)?,
+            holder: decode_field("holder", pb.holder)?,
+            fence: decode_field("fence", pb.fence)?,
+        })
+    }
+}
 
 impl Wire<Option<v1::LeaseName>> for LeaseName {
     fn to_wire(&self) -> Option<v1::LeaseName> {
@@ -28,6 +44,22 @@ impl Wire<Option<v1::LeaseName>> for LeaseName {
     }
 }
 
-message!(
-    HeldView = LockHold { holder: holder, fence: fence, ttl: ttl_ms, remaining: remaining_ms }
-);
+impl Wire<v1::LockHold> for HeldView {
+    fn to_wire(&self) -> v1::LockHold {
+        v1::LockHold {
+            holder: self.holder.to_wire(),
+            fence: self.fence.to_wire(),
+            ttl_ms: self.ttl.to_wire(),
+            remaining_ms: self.remaining.to_wire(),
+        }
+    }
+
+    fn from_wire(pb: v1::LockHold) -> Result<Self, Violation> {
+        Ok(Self {
+            holder: decode_field("holder", pb.holder)?,
+            fence: decode_field("fence", pb.fence)?,
+            ttl: decode_field("ttl_ms", pb.ttl_ms)?,
+            remaining: decode_field("remaining_ms", pb.remaining_ms)?,
+        })
+    }
+}

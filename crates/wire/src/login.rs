@@ -3,22 +3,38 @@
 use jeton_types::reply::{LoginEvent, LoginEventKind};
 
 use crate::check::Violation;
-use crate::field::{Wire, decode_field, message};
+use crate::field::{Wire, decode_field};
 use crate::pb::v1::{self, login_event::Kind};
 
-message!(
-    LoginEvent = LoginEvent {
-        position: position,
-        at: at_unix_ms,
-        family: family_id,
-        client: client,
-        device: device,
-        session: session,
-        ip: ip,
-        kind: kind,
-        release: release,
+impl Wire<v1::LoginEvent> for LoginEvent {
+    fn to_wire(&self) -> v1::LoginEvent {
+        v1::LoginEvent {
+            position: self.position.to_wire(),
+            at_unix_ms: self.at.to_wire(),
+            family_id: self.family.to_wire(),
+            client: self.client.to_wire(),
+            device: self.device.to_wire(),
+            session: self.session.to_wire(),
+            ip: self.ip.to_wire(),
+            kind: self.kind.to_wire(),
+            release: self.release.to_wire(),
+        }
     }
-);
+
+    fn from_wire(pb: v1::LoginEvent) -> Result<Self, Violation> {
+        Ok(Self {
+            position: decode_field("position", pb.position)?,
+            at: decode_field("at_unix_ms", pb.at_unix_ms)?,
+            family: decode_field("family_id", pb.family_id)?,
+            client: decode_field("client", pb.client)?,
+            device: decode_field("device", pb.device)?,
+            session: decode_field("session", pb.session)?,
+            ip: decode_field("ip", pb.ip)?,
+            kind: decode_field("kind", pb.kind)?,
+            release: decode_field("release", pb.release)?,
+        })
+    }
+}
 
 impl Wire<Option<Kind>> for LoginEventKind {
     fn to_wire(&self) -> Option<Kind> {

@@ -6,7 +6,7 @@ use jeton_types::ids::{ClientId, TenantId};
 use jeton_types::oauth_client::{KeptOauthClient, OauthClient, OauthKind, Reach};
 
 use crate::check::{self, Violation};
-use crate::field::{Wire as _, choice, decode_field};
+use crate::field::{Wire, decode_field};
 use crate::identity::{self, RequestedKey};
 use crate::pb::admin_v1 as pb;
 
@@ -83,7 +83,25 @@ pub fn kind_to_pb(kind: &OauthKind) -> (pb::OauthClientKind, &str) {
     }
 }
 
-choice!(Reach = pb::OauthReach { None: Unspecified, Own: Own, Any: Any }, |_| "is unknown");
+impl Wire<i32> for Reach {
+    fn to_wire(&self) -> i32 {
+        let variant = match self {
+            Self::None => pb::OauthReach::Unspecified,
+            Self::Own => pb::OauthReach::Own,
+            Self::Any => pb::OauthReach::Any,
+        };
+        variant.into()
+    }
+
+    fn from_wire(number: i32) -> Result<Self, Violation> {
+        match pb::OauthReach::try_from(number) {
+            Ok(pb::OauthReach::Unspecified) => Ok(Self::None),
+            Ok(pb::OauthReach::Own) => Ok(Self::Own),
+            Ok(pb::OauthReach::Any) => Ok(Self::Any),
+            _ => Err(Violation::new("", "is unknown")),
+        }
+    }
+}
 
 /// Encodes which tokens a client may act on.
 #[must_use]

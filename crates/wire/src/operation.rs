@@ -4,9 +4,9 @@
 //! To add an operation, add a row to the table. Then create the module that the row names, with the
 //! four conversion functions that [`crate::token`] describes.
 //!
-//! The `table!` macro generates this module's API from the rows. It passes each row's section
-//! (`parts`, `writes` or `reads`) as `$sort` to the smaller macros. In those macros, a rule that
-//! starts with `$writes` handles both `parts` and `writes`. `$folder::$label` is the row's module.
+//! The `table!` macro generates this module's API from the rows. It passes each row's `$section`
+//! (`parts`, `writes` or `reads`) to the smaller macros. In those macros, a rule that starts with
+//! `$writes` handles both `parts` and `writes`. `$service::$module` is the row's module.
 //!
 //! A *reply* comes from the state machine. The server encodes it as a protobuf *response*, which
 //! the client decodes into the operation's `Answer`.
@@ -185,31 +185,31 @@ macro_rules! decode_checked {
     (writes revocation revoke_where $request:ident) => {
         crate::revocation::revoke_where::decode_request($request)?
     };
-    (reads $folder:ident $label:ident $request:ident) => {{
+    (reads $service:ident $module:ident $request:ident) => {{
         let tenant = check::tenant(&$request.tenant)?;
         let consistency = $request.consistency;
-        let query = crate::$folder::$label::decode_request($request)?;
+        let query = crate::$service::$module::decode_request($request)?;
         let consistency = decode::consistency(consistency)?;
         CheckedRequest::Read(Read { tenant, query, consistency })
     }};
-    ($writes:ident $folder:ident $label:ident $request:ident) => {{
+    ($writes:ident $service:ident $module:ident $request:ident) => {{
         let mut request = $request;
         let tenant = check::tenant(&request.tenant)?;
         let name = decode::name(request.request.take())?;
-        let write = crate::$folder::$label::decode_request(request)?;
+        let write = crate::$service::$module::decode_request(request)?;
         CheckedRequest::Write(write.with_header(tenant, name))
     }};
 }
 
 /// Builds the response to a mutation.
 macro_rules! encode_done {
-    (reads $name:ident $folder:ident $label:ident $position:ident $done:ident $mac:ident) => {{
+    (reads $name:ident $service:ident $module:ident $position:ident $done:ident $mac:ident) => {{
         let _ = ($position, $done, $mac);
         Err(internal_error("a read received the reply of a write"))
     }};
-    ($writes:ident $name:ident $folder:ident $label:ident
+    ($writes:ident $name:ident $service:ident $module:ident
         $position:ident $done:ident $mac:ident) => {{
-        let mut response = crate::$folder::$label::encode_response($done, $mac)?;
+        let mut response = crate::$service::$module::encode_response($done, $mac)?;
         response.position = $position.0;
         Ok(Response::$name(response))
     }};
@@ -228,18 +228,18 @@ pub trait Mutation {
 }
 
 macro_rules! mutation {
-    (reads $name:ident $folder:ident $label:ident) => {};
-    ($writes:ident $name:ident $folder:ident $label:ident) => {
+    (reads $name:ident $service:ident $module:ident) => {};
+    ($writes:ident $name:ident $service:ident $module:ident) => {
         impl Mutation for command::$name {
-            type Answer = crate::$folder::$label::Answer;
+            type Answer = crate::$service::$module::Answer;
 
             fn encode_request(&self, header: Header<'_>) -> Request {
-                Request::$name(crate::$folder::$label::encode_request(header, self))
+                Request::$name(crate::$service::$module::encode_request(header, self))
             }
 
             fn decode_response(response: Response) -> Option<Result<Self::Answer, Violation>> {
                 match response {
-                    Response::$name(r) => Some(crate::$folder::$label::decode_response(r)),
+                    Response::$name(r) => Some(crate::$service::$module::decode_response(r)),
                     _ => None,
                 }
             }
@@ -248,14 +248,14 @@ macro_rules! mutation {
 }
 
 macro_rules! table {
-    ($($sort:ident {
-        $($name:ident $folder:ident::$label:ident $location:ident;)*
+    ($($section:ident {
+        $($name:ident $service:ident::$module:ident $location:ident;)*
     })*) => {
         /// Identifies an operation of the API.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum Kind {
             $($(
-                #[doc = concat!("`", service!($folder), ".", stringify!($name), "`")]
+                #[doc = concat!("`", service!($service), ".", stringify!($name), "`")]
                 $name,
             )*)*
         }
@@ -268,7 +268,7 @@ macro_rules! table {
             #[must_use]
             pub fn label(self) -> &'static str {
                 let label = match self {
-                    $($(Self::$name => stringify!($label),)*)*
+                    $($(Self::$name => stringify!($module),)*)*
                 };
                 // The label is the name of the operation's module. `await` is a keyword, so its
                 // module is called `r#await`. Remove that prefix.
@@ -281,7 +281,7 @@ macro_rules! table {
                 match self {
                     $($(
                         Self::$name => {
-                            concat!("/jeton.v1.", service!($folder), "/", stringify!($name))
+                            concat!("/jeton.v1.", service!($service), "/", stringify!($name))
                         }
                     )*)*
                 }
@@ -292,7 +292,7 @@ macro_rules! table {
             pub fn from_path(path: &str) -> Option<Self> {
                 match path {
                     $($(
-                        concat!("/jeton.v1.", service!($folder), "/", stringify!($name)) => {
+                        concat!("/jeton.v1.", service!($service), "/", stringify!($name)) => {
                             Some(Self::$name)
                         }
                     )*)*
@@ -320,7 +320,7 @@ macro_rules! table {
         /// Returns the request id field of a mutation; `None` for a read.
         pub fn name(request: &mut Request) -> Option<&mut Option<v1::RequestName>> {
             match request {
-                $($(Request::$name(r) => request_name!($sort r),)*)*
+                $($(Request::$name(r) => request_name!($section r),)*)*
             }
         }
 
@@ -330,7 +330,7 @@ macro_rules! table {
         /// [`Violation`] names the field, relative to the operation's own request.
         pub fn decode(request: Option<Request>) -> Result<CheckedRequest, Violation> {
             let checked = match check::required("request", request)? {
-                $($(Request::$name(r) => decode_checked!($sort $folder $label r),)*)*
+                $($(Request::$name(r) => decode_checked!($section $service $module r),)*)*
             };
             if let CheckedRequest::Write(write) = &checked {
                 write.command.operation.check()?;
@@ -390,7 +390,9 @@ macro_rules! table {
                 Err(refusal) => return refuse(kind, read_mark(position, None), refusal),
             };
             match kind {
-                $($(Kind::$name => encode_done!($sort $name $folder $label position done mac),)*)*
+                $($(Kind::$name => {
+                    encode_done!($section $name $service $module position done mac)
+                })*)*
             }
         }
 
@@ -405,7 +407,7 @@ macro_rules! table {
             Ok(match kind {
                 $($(
                     Kind::$name => response_with(Response::$name, |response| {
-                        set_position!($sort response at);
+                        set_position!($section response at);
                         set_refusal!($location response refusal);
                     }),
                 )*)*
@@ -421,7 +423,7 @@ macro_rules! table {
             })
         }
 
-        $($(mutation!($sort $name $folder $label);)*)*
+        $($(mutation!($section $name $service $module);)*)*
     };
 }
 operations!(table);

@@ -33,41 +33,51 @@ pub(crate) fn is_within_limit(package: &str, name: &str, request: &[u8]) -> bool
     let full_name = || package.bytes().chain([b'.']).chain(name.bytes());
     let search_result = MESSAGES.binary_search_by(|(known, _)| known.bytes().cmp(full_name()));
 
-    let mut remaining_entries = Some(PARTS_MAX);
-    if let Ok(index) = search_result {
-        count_parts(index, request, DEPTH_MAX, &mut remaining_entries);
+    let Ok(index) = search_result else {
+        // The table omits the messages that contain no lists or maps.
+        return true;
+    };
+
+    let mut remaining_entries = PARTS_MAX;
+    match count_parts(index, request, DEPTH_MAX, &mut remaining_entries) {
+        Ok(()) | Err(ScanError::Malformed) => true,
+        Err(ScanError::TooManyParts) => false,
     }
-    remaining_entries.is_some()
+}
+
+/// Why the scan of a message stopped early.
+enum ScanError {
+    Malformed,
+    TooManyParts,
 }
 
 /// Counts the list and map entries of an encoded message, and subtracts each entry's weight from
 /// the allowance in `remaining_entries`.
-///
-/// Returns `None` if the message is malformed or the allowance is exceeded. To distinguish the two
-/// cases, `remaining_entries` is set to `None` only if the allowance is exceeded.
 fn count_parts(
     message_index: usize,
     mut bytes: &[u8],
     depth: usize,
-    remaining_entries: &mut Option<usize>,
-) -> Option<()> {
-    let fields = MESSAGES[message_index].1;
+    remaining_entries: &mut usize,
+) -> Result<(), ScanError> {
+    let (_name, fields) = MESSAGES[message_index];
     while bytes.has_remaining() {
-        let (number, wire_type) = decode_key(&mut bytes).ok()?;
-        let field = fields.iter().find(|field| field.number == number);
-        let Some(field) = field.filter(|_| wire_type == WireType::LengthDelimited) else {
-            skip_field(wire_type, number, &mut bytes, DecodeContext::default()).ok()?;
-            continue;
+        let (number, wire_type) = decode_key(&mut bytes).map_err(|_| ScanError::Malformed)?;
+        let field = match fields.iter().find(|field| field.number == number) {
+            Some(field) if wire_type == WireType::LengthDelimited => field,
+            _ => {
+                skip_field(wire_type, number, &mut bytes, DecodeContext::default())
+                    .map_err(|_| ScanError::Malformed)?;
+                continue;
+            }
         };
 
-        let len = usize::try_from(decode_varint(&mut bytes).ok()?).ok()?;
-        let (part, rest) = bytes.split_at_checked(len)?;
+        let (part, rest) = split_length_delimited(bytes).ok_or(ScanError::Malformed)?;
         bytes = rest;
 
-        // Count this entry, and stop as soon as the limit is exceeded.
-        *remaining_entries =
-            remaining_entries.and_then(|remaining| remaining.checked_sub(field.weight));
-        (*remaining_entries)?;
+        if field.weight > *remaining_entries {
+            return Err(ScanError::TooManyParts);
+        }
+        *remaining_entries -= field.weight;
 
         if let Some(nested) = field.nested
             && depth > 0
@@ -75,5 +85,11 @@ fn count_parts(
             count_parts(nested, part, depth - 1, remaining_entries)?;
         }
     }
-    Some(())
+    Ok(())
+}
+
+/// Reads a length prefix, and returns the value of that length and the bytes after the value.
+fn split_length_delimited(mut bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let len = decode_varint(&mut bytes).ok()?;
+    bytes.split_at_checked(usize::try_from(len).ok()?)
 }

@@ -15,26 +15,42 @@ mod view;
 use jeton_types::command::RecordRoots;
 
 use crate::check::Violation;
-use crate::field::{Wire, message};
+use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 
-message!(
-    RecordRoots = RecordRoots {
-        subject: subject,
-        client: client,
-        session: session,
-        device: device,
-        family: family_id,
-        grant: grant,
+impl Wire<v1::RecordRoots> for RecordRoots {
+    fn to_wire(&self) -> v1::RecordRoots {
+        v1::RecordRoots {
+            subject: self.subject.to_wire(),
+            client: self.client.to_wire(),
+            session: self.session.to_wire(),
+            device: self.device.to_wire(),
+            family_id: self.family.to_wire(),
+            grant: self.grant.to_wire(),
+        }
     }
-);
+
+    fn from_wire(pb: v1::RecordRoots) -> Result<Self, Violation> {
+        Ok(Self {
+            subject: decode_field("subject", pb.subject)?,
+            client: decode_field("client", pb.client)?,
+            session: decode_field("session", pb.session)?,
+            device: decode_field("device", pb.device)?,
+            family: decode_field("family_id", pb.family_id)?,
+            grant: decode_field("grant", pb.grant)?,
+        })
+    }
+}
 
 impl Wire<Option<v1::RecordRoots>> for RecordRoots {
     fn to_wire(&self) -> Option<v1::RecordRoots> {
-        (!self.is_empty()).then(|| Wire::to_wire(self))
+        if self.is_empty() { None } else { Some(Wire::to_wire(self)) }
     }
 
     fn from_wire(pb: Option<v1::RecordRoots>) -> Result<Self, Violation> {
-        pb.map_or_else(|| Ok(Self::default()), Wire::from_wire)
+        match pb {
+            Some(roots) => Wire::from_wire(roots),
+            None => Ok(Self::default()),
+        }
     }
 }

@@ -21,9 +21,7 @@ use tonic::Code;
 
 use crate::check::{self, Violation};
 use crate::failure::{Failure, reason};
-use crate::field::{
-    Wire as _, choice, decode_field, message as fields, stored_text, unknown_enum_value,
-};
+use crate::field::{Wire, decode_field, stored_text, unknown_enum_value};
 use crate::pb::v1;
 use v1::refusal::Code as Pb;
 
@@ -138,37 +136,106 @@ fn encode_code_refusal(pb: &mut v1::Refusal, code: CodeRefusal) -> Pb {
     }
 }
 
-fields!(RevokedBy = Revoked { cause: cause, position: position, at: at_unix_ms, reason: reason });
-choice!(
-    RevocationCause = v1::revoked::Cause {
-        Family: Family,
-        Token: Token,
-        Reuse: Reuse,
-        Cutoff: Cutoff,
-        Reauthentication: Reauthentication,
-        Evicted: Evicted,
-        Session: Session,
-        CodeReplay: CodeReplay,
-        Suspension: Suspension,
-        AccessToken: AccessToken,
-        Predicate: Predicate,
-    },
-    unknown_enum_value
-);
-fields!(
-    Reuse = Reused {
-        class: class,
-        age: age_ms,
-        generation_gap: generation_gap,
-        same_device: same_device,
-        same_ip: same_ip,
-        revoked: revoked,
+impl Wire<v1::Revoked> for RevokedBy {
+    fn to_wire(&self) -> v1::Revoked {
+        v1::Revoked {
+            cause: self.cause.to_wire(),
+            position: self.position.to_wire(),
+            at_unix_ms: self.at.to_wire(),
+            reason: self.reason.to_wire(),
+        }
     }
-);
-choice!(
-    ReuseClass = v1::reused::Class { Predecessor: Predecessor, Recent: Recent, Ancestor: Ancestor },
-    unknown_enum_value
-);
+
+    fn from_wire(pb: v1::Revoked) -> Result<Self, Violation> {
+        Ok(Self {
+            cause: decode_field("cause", pb.cause)?,
+            position: decode_field("position", pb.position)?,
+            at: decode_field("at_unix_ms", pb.at_unix_ms)?,
+            reason: decode_field("reason", pb.reason)?,
+        })
+    }
+}
+
+impl Wire<i32> for RevocationCause {
+    fn to_wire(&self) -> i32 {
+        let variant = match self {
+            Self::Family => v1::revoked::Cause::Family,
+            Self::Token => v1::revoked::Cause::Token,
+            Self::Reuse => v1::revoked::Cause::Reuse,
+            Self::Cutoff => v1::revoked::Cause::Cutoff,
+            Self::Reauthentication => v1::revoked::Cause::Reauthentication,
+            Self::Evicted => v1::revoked::Cause::Evicted,
+            Self::Session => v1::revoked::Cause::Session,
+            Self::CodeReplay => v1::revoked::Cause::CodeReplay,
+            Self::Suspension => v1::revoked::Cause::Suspension,
+            Self::AccessToken => v1::revoked::Cause::AccessToken,
+            Self::Predicate => v1::revoked::Cause::Predicate,
+            _ => v1::revoked::Cause::Unspecified,
+        };
+        variant.into()
+    }
+
+    fn from_wire(number: i32) -> Result<Self, Violation> {
+        match v1::revoked::Cause::try_from(number) {
+            Ok(v1::revoked::Cause::Family) => Ok(Self::Family),
+            Ok(v1::revoked::Cause::Token) => Ok(Self::Token),
+            Ok(v1::revoked::Cause::Reuse) => Ok(Self::Reuse),
+            Ok(v1::revoked::Cause::Cutoff) => Ok(Self::Cutoff),
+            Ok(v1::revoked::Cause::Reauthentication) => Ok(Self::Reauthentication),
+            Ok(v1::revoked::Cause::Evicted) => Ok(Self::Evicted),
+            Ok(v1::revoked::Cause::Session) => Ok(Self::Session),
+            Ok(v1::revoked::Cause::CodeReplay) => Ok(Self::CodeReplay),
+            Ok(v1::revoked::Cause::Suspension) => Ok(Self::Suspension),
+            Ok(v1::revoked::Cause::AccessToken) => Ok(Self::AccessToken),
+            Ok(v1::revoked::Cause::Predicate) => Ok(Self::Predicate),
+            _ => Err(Violation::new("", unknown_enum_value(number))),
+        }
+    }
+}
+
+impl Wire<v1::Reused> for Reuse {
+    fn to_wire(&self) -> v1::Reused {
+        v1::Reused {
+            class: self.class.to_wire(),
+            age_ms: self.age.to_wire(),
+            generation_gap: self.generation_gap.to_wire(),
+            same_device: self.same_device.to_wire(),
+            same_ip: self.same_ip.to_wire(),
+            revoked: self.revoked.to_wire(),
+        }
+    }
+
+    fn from_wire(pb: v1::Reused) -> Result<Self, Violation> {
+        Ok(Self {
+            class: decode_field("class", pb.class)?,
+            age: decode_field("age_ms", pb.age_ms)?,
+            generation_gap: decode_field("generation_gap", pb.generation_gap)?,
+            same_device: decode_field("same_device", pb.same_device)?,
+            same_ip: decode_field("same_ip", pb.same_ip)?,
+            revoked: decode_field("revoked", pb.revoked)?,
+        })
+    }
+}
+
+impl Wire<i32> for ReuseClass {
+    fn to_wire(&self) -> i32 {
+        let variant = match self {
+            Self::Predecessor => v1::reused::Class::Predecessor,
+            Self::Recent => v1::reused::Class::Recent,
+            Self::Ancestor => v1::reused::Class::Ancestor,
+        };
+        variant.into()
+    }
+
+    fn from_wire(number: i32) -> Result<Self, Violation> {
+        match v1::reused::Class::try_from(number) {
+            Ok(v1::reused::Class::Predecessor) => Ok(Self::Predecessor),
+            Ok(v1::reused::Class::Recent) => Ok(Self::Recent),
+            Ok(v1::reused::Class::Ancestor) => Ok(Self::Ancestor),
+            _ => Err(Violation::new("", unknown_enum_value(number))),
+        }
+    }
+}
 
 /// Returns a human-readable description of the refusal and its remedy.
 #[must_use]

@@ -161,14 +161,22 @@ impl RequestParser {
             self.arg_bytes_remaining = None;
             self.args_remaining -= 1;
             if self.args_remaining == 0 {
-                return Ok(Some(match (self.is_too_large(), std::mem::take(&mut self.args)) {
-                    (true, _) => {
-                        Request::TooLarge { arg_count: self.arg_count, bytes: self.total_bytes }
-                    }
-                    (false, args) if self.exceeds_normal_limits() => Request::ManyKeys(args),
-                    (false, args) => Request::Command(args),
-                }));
+                return Ok(Some(self.finish_request()));
             }
+        }
+    }
+
+    /// Returns the request whose last argument has just been read.
+    fn finish_request(&mut self) -> Request {
+        // `is_too_large` reads the command name, so call it before the arguments are moved out.
+        let is_too_large = self.is_too_large();
+        let args = std::mem::take(&mut self.args);
+        if is_too_large {
+            Request::TooLarge { arg_count: self.arg_count, bytes: self.total_bytes }
+        } else if self.exceeds_normal_limits() {
+            Request::ManyKeys(args)
+        } else {
+            Request::Command(args)
         }
     }
 
@@ -251,17 +259,23 @@ fn read_inline_arg(rest: &mut &[u8]) -> Option<Vec<u8>> {
 
 /// Consumes the escape sequence after a backslash, and returns the unescaped byte.
 fn unescape(rest: &mut &[u8]) -> Option<u8> {
-    let digit = |at: usize| char::from(*rest.get(at)?).to_digit(16);
-    let (byte, len) = match (*rest.first()?, digit(1).zip(digit(2))) {
-        // `\xHH` is a byte in two hexadecimal digits.
-        (b'x', Some((high, low))) => ((high << 4 | low) as u8, 3),
-        (other, _) => {
-            // `\n`, `\r`, `\t`, `\b` and `\a` are control characters. Any other byte is literal.
-            let escape_index = b"nrtba".iter().position(|letter| *letter == other);
-            (escape_index.map_or(other, |nth| b"\n\r\t\x08\x07"[nth]), 1)
-        }
-    };
-    rest.split_off(..len).map(|_| byte)
+    // `\xHH` is a byte in two hexadecimal digits.
+    if let [b'x', high, low, ..] = **rest
+        && let Some(high) = char::from(high).to_digit(16)
+        && let Some(low) = char::from(low).to_digit(16)
+    {
+        rest.advance(3);
+        return Some((high * 16 + low) as u8);
+    }
+
+    Some(match *rest.split_off_first()? {
+        b'n' => b'\n',
+        b'r' => b'\r',
+        b't' => b'\t',
+        b'b' => 0x08, // backspace
+        b'a' => 0x07, // bell
+        literal => literal,
+    })
 }
 
 fn parse_integer(digits: &[u8]) -> Option<i64> {

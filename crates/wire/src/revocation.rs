@@ -7,7 +7,7 @@ use jeton_types::reply::Done;
 use crate::Failure;
 use crate::answer::Revocation;
 use crate::check::{self, Violation};
-use crate::field::{Wire, decode_field, message};
+use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
@@ -33,21 +33,43 @@ fn to_revocation(done: &Done) -> Result<Revocation, Failure> {
     })
 }
 
-message!(
-    Criteria = RevokeWhereRequest {
-        subject: subject,
-        client: client,
-        device: device,
-        session: session,
-        region: region,
-        ip: ip,
-        attributes: attributes,
-        created_before: created_before_unix_ms,
-    } beside {
-        tenant, request, reason, except_family_ids, except_sessions, whole_tenant, dry_run, grant,
-        all_users
+impl Wire<v1::RevokeWhereRequest> for Criteria {
+    fn to_wire(&self) -> v1::RevokeWhereRequest {
+        v1::RevokeWhereRequest {
+            subject: self.subject.to_wire(),
+            client: self.client.to_wire(),
+            device: self.device.to_wire(),
+            session: self.session.to_wire(),
+            region: self.region.to_wire(),
+            ip: self.ip.to_wire(),
+            attributes: self.attributes.to_wire(),
+            created_before_unix_ms: self.created_before.to_wire(),
+            // The remaining fields are not criteria, so the caller sets them.
+            tenant: String::new(),
+            request: None,
+            reason: String::new(),
+            except_family_ids: Vec::new(),
+            except_sessions: Vec::new(),
+            whole_tenant: false,
+            dry_run: false,
+            grant: String::new(),
+            all_users: false,
+        }
     }
-);
+
+    fn from_wire(pb: v1::RevokeWhereRequest) -> Result<Self, Violation> {
+        Ok(Self {
+            subject: decode_field("subject", pb.subject)?,
+            client: decode_field("client", pb.client)?,
+            device: decode_field("device", pb.device)?,
+            session: decode_field("session", pb.session)?,
+            region: decode_field("region", pb.region)?,
+            ip: decode_field("ip", pb.ip)?,
+            attributes: decode_field("attributes", pb.attributes)?,
+            created_before: decode_field("created_before_unix_ms", pb.created_before_unix_ms)?,
+        })
+    }
+}
 
 /// Builds a request that contains only the criteria. If there are no criteria, it sets
 /// `whole_tenant`, which the API requires for revoking everything.

@@ -7,7 +7,7 @@ use jeton_types::issuer::{Hidden, StoredIssuer};
 use jeton_types::stream::{Acknowledged, Delivery, Status, StoredStream, Stream};
 
 use crate::check::{self, Violation};
-use crate::field::{Wire as _, choice, decode_field};
+use crate::field::{Wire, decode_field};
 use crate::pb::admin_v1 as pb;
 
 /// Encodes an issuer, without its private keys.
@@ -27,10 +27,25 @@ pub fn issuer_to_pb(tenant: &TenantId, stored: &StoredIssuer) -> pb::Issuer {
     }
 }
 
-choice!(
-    Status = pb::StreamStatus { Enabled: Enabled, Paused: Paused, Disabled: Disabled },
-    |_| "is unknown"
-);
+impl Wire<i32> for Status {
+    fn to_wire(&self) -> i32 {
+        let variant = match self {
+            Self::Enabled => pb::StreamStatus::Enabled,
+            Self::Paused => pb::StreamStatus::Paused,
+            Self::Disabled => pb::StreamStatus::Disabled,
+        };
+        variant.into()
+    }
+
+    fn from_wire(number: i32) -> Result<Self, Violation> {
+        match pb::StreamStatus::try_from(number) {
+            Ok(pb::StreamStatus::Enabled) => Ok(Self::Enabled),
+            Ok(pb::StreamStatus::Paused) => Ok(Self::Paused),
+            Ok(pb::StreamStatus::Disabled) => Ok(Self::Disabled),
+            _ => Err(Violation::new("", "is unknown")),
+        }
+    }
+}
 
 /// Encodes a stream, without the credentials for its receiver.
 #[must_use]

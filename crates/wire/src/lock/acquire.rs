@@ -1,19 +1,82 @@
 //! Encodes and decodes the messages of `Acquire`.
 
 use jeton_types::command::Acquire;
+use jeton_types::ids::Mac;
 use jeton_types::reply::{Done, Granted};
 
-use crate::field::message;
+use crate::answer::WriteOutcome;
+use crate::check::{self, Violation};
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire, decode_field};
+use crate::pb::v1;
 use crate::pb::v1::acquire_response::Outcome;
-use crate::request::request;
-use crate::response::response;
+use crate::reply::reply_mismatch;
+use crate::{Failure, refusal};
 
-request!(Acquire = AcquireRequest { lock: lock, holder: holder, ttl: ttl_ms, wait: wait_ms });
+/// The decoded response.
+pub type Answer = WriteOutcome<Granted>;
 
-message!(Granted = LockGrant { fence: fence, ttl: ttl_ms, waited: waited });
-// `Done::Queued` needs no encoding, because it is never sent to the caller. The node keeps the call
-// open, and responds when the wait for the lock is over.
-response!(
-    /// Decodes the granted lease.
-    Done::Granted(granted) => AcquireResponse::Granted(granted) -> Granted
-);
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &Acquire) -> v1::AcquireRequest {
+    v1::AcquireRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        lock: command.lock.to_wire(),
+        holder: command.holder.to_wire(),
+        ttl_ms: command.ttl.to_wire(),
+        wait_ms: command.wait.to_wire(),
+    }
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::AcquireRequest) -> Result<Write, Violation> {
+    let command = Acquire {
+        lock: decode_field("lock", request.lock)?,
+        holder: decode_field("holder", request.holder)?,
+        ttl: decode_field("ttl_ms", request.ttl_ms)?,
+        wait: decode_field("wait_ms", request.wait_ms)?,
+    };
+    Ok(Write::new(command))
+}
+
+impl Wire<v1::LockGrant> for Granted {
+    fn to_wire(&self) -> v1::LockGrant {
+        v1::LockGrant {
+            fence: self.fence.to_wire(),
+            ttl_ms: self.ttl.to_wire(),
+            waited: self.waited.to_wire(),
+        }
+    }
+
+    fn from_wire(pb: v1::LockGrant) -> Result<Self, Violation> {
+        Ok(Self {
+            fence: decode_field("fence", pb.fence)?,
+            ttl: decode_field("ttl_ms", pb.ttl_ms)?,
+            waited: decode_field("waited", pb.waited)?,
+        })
+    }
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+///
+/// `Done::Queued` needs no encoding, because it is never sent to the caller. The node keeps the
+/// call open, and responds when the wait for the lock is over.
+pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::AcquireResponse, Failure> {
+    let Done::Granted(granted) = done else { return Err(reply_mismatch()) };
+    let outcome = Outcome::Granted(granted.to_wire());
+    Ok(v1::AcquireResponse { outcome: Some(outcome), ..Default::default() })
+}
+
+/// Decodes the granted lease.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::AcquireResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Granted(pb) => Ok(Granted::from_wire(pb)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    WriteOutcome::new(response.position, outcome)
+}

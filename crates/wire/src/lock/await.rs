@@ -1,19 +1,24 @@
 //! `Await`: returns the result that a lock's holder publishes (single flight), and optionally waits
 //! until the result is available.
+//!
+//! A [`Flight`] is `Landed` once the result is published, `Flying` while the holder computes the
+//! result, and `Grounded` if there is neither a result nor a holder.
 
 use jeton_types::ids::{DurationMs, Fence, TenantId};
 use jeton_types::limits;
 use jeton_types::reply::Flight;
 
 use crate::answer::ReadOutcome;
-use crate::check::Violation;
+use crate::check::{self, Violation};
 use crate::decode::Consistency;
-use crate::encode;
 use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::await_response::Outcome;
 use crate::query::{FlightQuery, Query};
-use crate::response::response_decoder;
+use crate::{encode, refusal};
+
+/// The decoded response.
+pub type Answer = ReadOutcome<Flight>;
 
 /// Builds the request.
 #[must_use]
@@ -31,6 +36,7 @@ pub fn encode_request(
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::AwaitRequest) -> Result<Query, Violation> {
     let wait = DurationMs(request.wait_ms);
     let max = limits::LOCK_WAIT_MAX;
@@ -57,12 +63,19 @@ pub fn encode_response(read: v1::ReadMark, flight: Flight) -> v1::AwaitResponse 
     v1::AwaitResponse { read: Some(read), outcome: Some(outcome) }
 }
 
-response_decoder!(
-    /// Decodes the response to `Await`: the published result, the lock holder that is still
-    /// computing the result, or the absence of both.
-    (r: AwaitResponse, read) -> ReadOutcome<Flight> {
-        Outcome::Landed(pb) => Flight::Landed { fence: Fence(pb.fence), sealed: pb.sealed_result },
-        Outcome::Flying(pb) => Flight::Flying(decode_field("flying", pb)?),
-        Outcome::Grounded(_) => Flight::Grounded,
-    }
-);
+/// Decodes the response to `Await`: the published result, the lock holder that is still
+/// computing the result, or the absence of both.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::AwaitResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Landed(pb) => {
+            Ok(Flight::Landed { fence: Fence(pb.fence), sealed: pb.sealed_result })
+        }
+        Outcome::Flying(pb) => Ok(Flight::Flying(decode_field("flying", pb)?)),
+        Outcome::Grounded(_) => Ok(Flight::Grounded),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    ReadOutcome::new(response.read, outcome)
+}

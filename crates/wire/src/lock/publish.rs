@@ -2,15 +2,55 @@
 //! waiting callers.
 
 use jeton_types::command::Publish;
+use jeton_types::ids::Mac;
 use jeton_types::reply::Done;
 
-use crate::request::request;
-use crate::response::response;
+use crate::Failure;
+use crate::answer::{WriteOutcome, decode_write_outcome};
+use crate::check::Violation;
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire as _, decode_field};
+use crate::pb::v1;
+use crate::reply::reply_mismatch;
 
-request!(
-    Publish = PublishRequest { lease: lease, sealed: sealed_result, ttl: ttl_ms, release: release }
-);
-response!(
-    /// Decodes the response to `Publish`, which is either a success without data or a refusal.
-    Done::Published => PublishResponse {} -> ()
-);
+/// The decoded response.
+pub type Answer = WriteOutcome<()>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &Publish) -> v1::PublishRequest {
+    v1::PublishRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        lease: command.lease.to_wire(),
+        sealed_result: command.sealed.to_wire(),
+        ttl_ms: command.ttl.to_wire(),
+        release: command.release.to_wire(),
+    }
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::PublishRequest) -> Result<Write, Violation> {
+    let command = Publish {
+        lease: decode_field("lease", request.lease)?,
+        sealed: decode_field("sealed_result", request.sealed_result)?,
+        ttl: decode_field("ttl_ms", request.ttl_ms)?,
+        release: decode_field("release", request.release)?,
+    };
+    Ok(Write::new(command))
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::PublishResponse, Failure> {
+    let Done::Published = done else { return Err(reply_mismatch()) };
+    Ok(v1::PublishResponse::default())
+}
+
+/// Decodes the response to `Publish`, which is either a success without data or a refusal.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::PublishResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(response.position, response.refusal, ())
+}

@@ -1,14 +1,48 @@
 //! `Renew`: renews many leases at once.
 
 use jeton_types::command::Renew;
+use jeton_types::ids::Mac;
 use jeton_types::reply::Done;
 
-use crate::request::request;
-use crate::response::response;
+use crate::Failure;
+use crate::answer::{WriteOutcome, decode_write_outcome};
+use crate::check::Violation;
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire as _, decode_field};
+use crate::pb::v1;
+use crate::reply::reply_mismatch;
 
-request!(Renew = RenewRequest { leases: leases });
-response!(
-    /// Decodes the response to `Renew`: the indexes of the requested leases that the caller no
-    /// longer holds.
-    Done::Renewed { lost } => RenewResponse { lost } -> Vec<u32>
-);
+/// The decoded response.
+pub type Answer = WriteOutcome<Vec<u32>>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &Renew) -> v1::RenewRequest {
+    v1::RenewRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        leases: command.leases.to_wire(),
+    }
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::RenewRequest) -> Result<Write, Violation> {
+    let command = Renew { leases: decode_field("leases", request.leases)? };
+    Ok(Write::new(command))
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::RenewResponse, Failure> {
+    let Done::Renewed { lost } = done else { return Err(reply_mismatch()) };
+    Ok(v1::RenewResponse { lost, ..Default::default() })
+}
+
+/// Decodes the response to `Renew`: the indexes of the requested leases that the caller no
+/// longer holds.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::RenewResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(response.position, response.refusal, response.lost)
+}

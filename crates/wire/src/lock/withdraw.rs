@@ -3,13 +3,55 @@
 //! field, with which the `Acquire` is cancelled only if it has not been retried in the meantime.
 
 use jeton_types::command::Withdraw;
+use jeton_types::ids::Mac;
 use jeton_types::reply::Done;
 
-use crate::request::request;
-use crate::response::response;
+use crate::Failure;
+use crate::answer::{WriteOutcome, decode_write_outcome};
+use crate::check::Violation;
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire as _, decode_field};
+use crate::pb::v1;
+use crate::reply::reply_mismatch;
 
-request!(Withdraw = WithdrawRequest { lock: lock, acquire: acquire_id } without { asked });
-response!(
-    /// Decodes the response to `Withdraw`, which is either a success without data or a refusal.
-    Done::Withdrawn => WithdrawResponse {} -> ()
-);
+/// The decoded response.
+pub type Answer = WriteOutcome<()>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &Withdraw) -> v1::WithdrawRequest {
+    v1::WithdrawRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        lock: command.lock.to_wire(),
+        acquire_id: command.acquire.to_wire(),
+    }
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::WithdrawRequest) -> Result<Write, Violation> {
+    let command = Withdraw {
+        lock: decode_field("lock", request.lock)?,
+        acquire: decode_field("acquire_id", request.acquire_id)?,
+        asked: None,
+    };
+    Ok(Write::new(command))
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::WithdrawResponse, Failure> {
+    let Done::Withdrawn = done else { return Err(reply_mismatch()) };
+    Ok(v1::WithdrawResponse::default())
+}
+
+/// Decodes the response to `Withdraw`, which is either a success without data or a refusal.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::WithdrawResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(response.position, response.refusal, ())
+}

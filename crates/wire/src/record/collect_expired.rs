@@ -11,7 +11,7 @@ use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
 use crate::decode::Write;
 use crate::encode::Header;
-use crate::field::{Wire as _, message};
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::reply::reply_mismatch;
 
@@ -27,34 +27,36 @@ pub struct Collected {
 /// The decoded response.
 pub type Answer = WriteOutcome<Collected>;
 
-message!(
-    CollectExpired =
-        CollectExpiredRequest { kind: kind, before: before_unix_ms, rows_max: records_max }
-        beside { tenant, request }
-);
-
 /// Builds the request.
 #[must_use]
 pub fn encode_request(header: Header<'_>, collect: &CollectExpired) -> v1::CollectExpiredRequest {
-    let tenant = header.tenant();
-    let request = header.request();
-    v1::CollectExpiredRequest { tenant, request, ..collect.to_wire() }
+    v1::CollectExpiredRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        kind: collect.kind.to_wire(),
+        before_unix_ms: collect.before.to_wire(),
+        records_max: collect.rows_max,
+    }
 }
 
-pub(crate) fn decode_request(mut request: v1::CollectExpiredRequest) -> Result<Write, Violation> {
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::CollectExpiredRequest) -> Result<Write, Violation> {
     let max = limits::COLLECT_ROWS_MAX;
-    match request.records_max {
-        0 => request.records_max = max,
-        requested if requested > max => {
-            let problem = format!("is {requested}: the limit is {max}; call again for more");
-            return Err(Violation::new("records_max", problem));
-        }
-        _ => {}
+    let requested = request.records_max;
+    if requested > max {
+        let problem = format!("is {requested}: the limit is {max}; call again for more");
+        return Err(Violation::new("records_max", problem));
     }
 
-    Ok(Write::new(Operation::CollectExpired(CollectExpired::from_wire(request)?), None))
+    let command = CollectExpired {
+        kind: decode_field("kind", request.kind)?,
+        before: decode_field("before_unix_ms", request.before_unix_ms)?,
+        rows_max: if requested == 0 { max } else { requested },
+    };
+    Ok(Write::new(Operation::CollectExpired(command)))
 }
 
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
 pub(crate) fn encode_response(
     done: Done,
     _: Option<&Mac>,

@@ -2,24 +2,46 @@
 //! the value. A request that creates a family can also consume a record.
 
 use jeton_types::command::Consume;
+use jeton_types::ids::Mac;
 use jeton_types::reply::{ConsumedRecord, Done};
 
+use crate::answer::WriteOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Write;
 use crate::encode::Header;
-use crate::field::{Wire as _, decode_field, message};
+use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::consume_response::Outcome;
-use crate::response::response;
+use crate::reply::reply_mismatch;
+use crate::{Failure, refusal};
 
-message!(Consume = Consumption {
-    guesser: guesser,
-    kind: kind,
-    key: key,
-    preconditions: preconditions,
-    revoke_on_replay: revoke_on_replay,
-    keep_value: keep_value,
-} without { family });
+/// The decoded response.
+pub type Answer = WriteOutcome<ConsumedRecord>;
+
+impl Wire<v1::Consumption> for Consume {
+    fn to_wire(&self) -> v1::Consumption {
+        v1::Consumption {
+            guesser: self.guesser.to_wire(),
+            kind: self.kind.to_wire(),
+            key: self.key.to_wire(),
+            preconditions: self.preconditions.to_wire(),
+            revoke_on_replay: self.revoke_on_replay.to_wire(),
+            keep_value: self.keep_value.to_wire(),
+        }
+    }
+
+    fn from_wire(pb: v1::Consumption) -> Result<Self, Violation> {
+        Ok(Self {
+            guesser: decode_field("guesser", pb.guesser)?,
+            kind: decode_field("kind", pb.kind)?,
+            key: decode_field("key", pb.key)?,
+            preconditions: decode_field("preconditions", pb.preconditions)?,
+            revoke_on_replay: decode_field("revoke_on_replay", pb.revoke_on_replay)?,
+            keep_value: decode_field("keep_value", pb.keep_value)?,
+            family: None,
+        })
+    }
+}
 
 /// Builds the request.
 #[must_use]
@@ -32,22 +54,53 @@ pub fn encode_request(header: Header<'_>, consume: &Consume) -> v1::ConsumeReque
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::ConsumeRequest) -> Result<Write, Violation> {
     let mut consume: Consume = decode_field("record", check::required("record", request.record)?)?;
     consume.family = decode_field("family_id", request.family_id)?;
-    Ok(Write::new(consume, None))
+    Ok(Write::new(consume))
 }
 
-message!(
-    ConsumedRecord = ConsumedRecord {
-        value: value,
-        created_at: created_at_unix_ms,
-        origin: origin_position,
-        authenticated_at: authenticated_at_position,
-        expires_at: expires_at_unix_ms,
+impl Wire<v1::ConsumedRecord> for ConsumedRecord {
+    fn to_wire(&self) -> v1::ConsumedRecord {
+        v1::ConsumedRecord {
+            value: self.value.to_wire(),
+            created_at_unix_ms: self.created_at.to_wire(),
+            origin_position: self.origin.to_wire(),
+            authenticated_at_position: self.authenticated_at.to_wire(),
+            expires_at_unix_ms: self.expires_at.to_wire(),
+        }
     }
-);
-response!(
-    /// Decodes the consumed record.
-    Done::Consumed(record) => ConsumeResponse::First(*record) -> ConsumedRecord
-);
+
+    fn from_wire(pb: v1::ConsumedRecord) -> Result<Self, Violation> {
+        Ok(Self {
+            value: decode_field("value", pb.value)?,
+            created_at: decode_field("created_at_unix_ms", pb.created_at_unix_ms)?,
+            origin: decode_field("origin_position", pb.origin_position)?,
+            authenticated_at: decode_field(
+                "authenticated_at_position",
+                pb.authenticated_at_position,
+            )?,
+            expires_at: decode_field("expires_at_unix_ms", pb.expires_at_unix_ms)?,
+        })
+    }
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::ConsumeResponse, Failure> {
+    let Done::Consumed(record) = done else { return Err(reply_mismatch()) };
+    let outcome = Outcome::First(record.to_wire());
+    Ok(v1::ConsumeResponse { outcome: Some(outcome), ..Default::default() })
+}
+
+/// Decodes the consumed record.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::ConsumeResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::First(pb) => Ok(ConsumedRecord::from_wire(pb)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    WriteOutcome::new(response.position, outcome)
+}

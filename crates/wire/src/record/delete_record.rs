@@ -1,16 +1,58 @@
 //! Encodes and decodes the messages of `DeleteRecord`.
 
 use jeton_types::command::DeleteRecord;
+use jeton_types::ids::Mac;
 use jeton_types::reply::Done;
 
-use crate::request::request;
-use crate::response::response;
+use crate::Failure;
+use crate::answer::{WriteOutcome, decode_write_outcome};
+use crate::check::Violation;
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire as _, decode_field};
+use crate::pb::v1;
+use crate::reply::reply_mismatch;
 
-request!(
-    DeleteRecord =
-        DeleteRecordRequest { kind: kind, key: key, version: version, created: created_position }
-);
-response!(
-    /// Decodes whether the record existed.
-    Done::RecordDeleted { existed } => DeleteRecordResponse { existed } -> bool
-);
+/// The decoded response.
+pub type Answer = WriteOutcome<bool>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &DeleteRecord) -> v1::DeleteRecordRequest {
+    v1::DeleteRecordRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        kind: command.kind.to_wire(),
+        key: command.key.to_wire(),
+        version: command.version.to_wire(),
+        created_position: command.created.to_wire(),
+    }
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::DeleteRecordRequest) -> Result<Write, Violation> {
+    let command = DeleteRecord {
+        kind: decode_field("kind", request.kind)?,
+        key: decode_field("key", request.key)?,
+        version: decode_field("version", request.version)?,
+        created: decode_field("created_position", request.created_position)?,
+    };
+    Ok(Write::new(command))
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::DeleteRecordResponse, Failure> {
+    let Done::RecordDeleted { existed } = done else { return Err(reply_mismatch()) };
+    Ok(v1::DeleteRecordResponse { existed, ..Default::default() })
+}
+
+/// Decodes whether the record existed.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::DeleteRecordResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(response.position, response.refusal, response.existed)
+}

@@ -1,13 +1,54 @@
 //! `DeleteRecords`: deletes all records that are indexed under a given index key.
 
 use jeton_types::command::DeleteRecords;
+use jeton_types::ids::Mac;
 use jeton_types::reply::Done;
 
-use crate::request::request;
-use crate::response::response;
+use crate::Failure;
+use crate::answer::{WriteOutcome, decode_write_outcome};
+use crate::check::Violation;
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire as _, decode_field};
+use crate::pb::v1;
+use crate::reply::reply_mismatch;
 
-request!(DeleteRecords = DeleteRecordsRequest { kind: kind, index: index_key });
-response!(
-    /// Decodes the position at which the records were deleted.
-    Done::Cut => DeleteRecordsResponse {} -> ()
-);
+/// The decoded response.
+pub type Answer = WriteOutcome<()>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &DeleteRecords) -> v1::DeleteRecordsRequest {
+    v1::DeleteRecordsRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        kind: command.kind.to_wire(),
+        index_key: command.index.to_wire(),
+    }
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::DeleteRecordsRequest) -> Result<Write, Violation> {
+    let command = DeleteRecords {
+        kind: decode_field("kind", request.kind)?,
+        index: decode_field("index_key", request.index_key)?,
+    };
+    Ok(Write::new(command))
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::DeleteRecordsResponse, Failure> {
+    let Done::Cut = done else { return Err(reply_mismatch()) };
+    Ok(v1::DeleteRecordsResponse::default())
+}
+
+/// Decodes the position at which the records were deleted.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::DeleteRecordsResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(response.position, response.refusal, ())
+}

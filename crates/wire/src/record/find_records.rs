@@ -6,14 +6,16 @@ use jeton_types::text::hex;
 
 use super::view;
 use crate::answer::{Page, ReadOutcome, decode_page};
-use crate::check::Violation;
+use crate::check::{self, Violation};
 use crate::decode::{Consistency, page_size};
-use crate::encode;
 use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::find_records_response::Outcome;
 use crate::query::{Query, RecordPageQuery};
-use crate::response::response_decoder;
+use crate::{encode, refusal};
+
+/// The decoded response.
+pub type Answer = ReadOutcome<Page<RecordView>>;
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
@@ -37,6 +39,7 @@ pub fn encode_request(
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::FindRecordsRequest) -> Result<Query, Violation> {
     let records_max = page_size(request.page_size)?;
     let after = match request.page_token.as_str() {
@@ -68,9 +71,14 @@ pub fn encode_response(read: v1::ReadMark, page: RecordPage) -> v1::FindRecordsR
     v1::FindRecordsResponse { read: Some(read), outcome: Some(Outcome::Page(page)) }
 }
 
-response_decoder!(
-    /// Decodes one page of records, ordered by key.
-    (r: FindRecordsResponse, read) -> ReadOutcome<Page<RecordView>> {
-        Outcome::Page(pb) => decode_page(pb.records, pb.next_page_token, view::decode)?
-    }
-);
+/// Decodes one page of records, ordered by key.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::FindRecordsResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Page(pb) => Ok(decode_page(pb.records, pb.next_page_token, view::decode)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    ReadOutcome::new(response.read, outcome)
+}

@@ -7,14 +7,16 @@ use jeton_types::reply::RecordView;
 
 use super::view;
 use crate::answer::ReadOutcome;
-use crate::check::Violation;
+use crate::check::{self, Violation};
 use crate::decode::Consistency;
-use crate::encode;
 use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::get_record_response::Outcome;
 use crate::query::Query;
-use crate::response::response_decoder;
+use crate::{encode, refusal};
+
+/// The decoded response.
+pub type Answer = ReadOutcome<RecordView>;
 
 /// Builds the request.
 #[must_use]
@@ -40,15 +42,16 @@ pub fn encode_request(
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::GetRecordRequest) -> Result<Query, Violation> {
     let kind = decode_field("kind", request.kind)?;
-    let by = match (request.key.is_empty(), request.index_key.is_empty()) {
-        (_, true) => RecordName::Key(decode_field("key", request.key)?),
-        (true, false) => RecordName::Index(decode_field("index_key", request.index_key)?),
-        (false, false) => {
-            let problem = "is set together with key: send one of them";
-            return Err(Violation::new("index_key", problem));
-        }
+    let by = if request.index_key.is_empty() {
+        RecordName::Key(decode_field("key", request.key)?)
+    } else if request.key.is_empty() {
+        RecordName::Index(decode_field("index_key", request.index_key)?)
+    } else {
+        let problem = "is set together with key: send one of them";
+        return Err(Violation::new("index_key", problem));
     };
 
     Ok(Query::Record { kind, by, include_suspended: request.include_suspended })
@@ -61,9 +64,14 @@ pub fn encode_response(read: v1::ReadMark, record: RecordView) -> v1::GetRecordR
     v1::GetRecordResponse { read: Some(read), outcome }
 }
 
-response_decoder!(
-    /// Decodes the record.
-    (r: GetRecordResponse, read) -> ReadOutcome<RecordView> {
-        Outcome::Record(record) => view::decode(*record)?
-    }
-);
+/// Decodes the record.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::GetRecordResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Record(record) => Ok(view::decode(*record)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    ReadOutcome::new(response.read, outcome)
+}

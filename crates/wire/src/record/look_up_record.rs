@@ -2,16 +2,44 @@
 //! lookups for a rate limit.
 
 use jeton_types::command::{LookUpRecord, RecordName};
+use jeton_types::ids::Mac;
 use jeton_types::reply::{Done, RecordView};
 
-use crate::check::Violation;
+use crate::answer::WriteOutcome;
+use crate::check::{self, Violation};
+use crate::decode::Write;
+use crate::encode::Header;
 use crate::field::{Wire, decode_field};
+use crate::pb::v1;
 use crate::pb::v1::look_up_record_request::By;
 use crate::pb::v1::look_up_record_response::Outcome;
-use crate::request::request;
-use crate::response::response;
+use crate::reply::reply_mismatch;
+use crate::{Failure, refusal};
 
-request!(LookUpRecord = LookUpRecordRequest { by: by, kind: kind, guesser: guesser });
+/// The decoded response.
+pub type Answer = WriteOutcome<RecordView>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &LookUpRecord) -> v1::LookUpRecordRequest {
+    v1::LookUpRecordRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        by: command.by.to_wire(),
+        kind: command.kind.to_wire(),
+        guesser: command.guesser.to_wire(),
+    }
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::LookUpRecordRequest) -> Result<Write, Violation> {
+    let command = LookUpRecord {
+        by: decode_field("by", request.by)?,
+        kind: decode_field("kind", request.kind)?,
+        guesser: decode_field("guesser", request.guesser)?,
+    };
+    Ok(Write::new(command))
+}
 
 impl Wire<Option<By>> for RecordName {
     fn to_wire(&self) -> Option<By> {
@@ -32,7 +60,24 @@ impl Wire<Option<By>> for RecordName {
     }
 }
 
-response!(
-    /// Decodes the record that was found.
-    Done::RecordFound(record) => LookUpRecordResponse::Record(*record) -> RecordView, in "record"
-);
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::LookUpRecordResponse, Failure> {
+    let Done::RecordFound(record) = done else { return Err(reply_mismatch()) };
+    let outcome = Outcome::Record(record.to_wire());
+    Ok(v1::LookUpRecordResponse { outcome: Some(outcome), ..Default::default() })
+}
+
+/// Decodes the record that was found.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::LookUpRecordResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Record(pb) => Ok(decode_field("record", pb)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    WriteOutcome::new(response.position, outcome)
+}

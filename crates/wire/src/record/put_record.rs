@@ -1,32 +1,68 @@
 //! Encodes and decodes the messages of `PutRecord`.
 
 use jeton_types::command::{PutRecord, PutWhen, RecordKey};
+use jeton_types::ids::Mac;
 use jeton_types::reply::Done;
 
+use crate::Failure;
+use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
-use crate::field::{Wire, message};
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire, decode_field};
+use crate::pb::v1;
 use crate::pb::v1::put_record_request::When;
-use crate::request::request;
-use crate::response::response;
+use crate::reply::reply_mismatch;
 
-request!(
-    PutRecord = PutRecordRequest {
-        when: when,
-        kind: kind,
-        key: key,
-        value: value,
-        lifetime: lifetime_ms,
-        index: index_keys,
-        roots: roots,
-        family: family_id,
-        preconditions: preconditions,
-        authenticated_at: authenticated_at_position,
-        ends_at: expires_at_unix_ms,
-        idle: idle_ms,
-        made_from: made_from,
-        created: created_position,
+/// The decoded response.
+pub type Answer = WriteOutcome<u64>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &PutRecord) -> v1::PutRecordRequest {
+    v1::PutRecordRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        when: command.when.to_wire(),
+        kind: command.kind.to_wire(),
+        key: command.key.to_wire(),
+        value: command.value.to_wire(),
+        lifetime_ms: command.lifetime.to_wire(),
+        index_keys: command.index.to_wire(),
+        roots: command.roots.to_wire(),
+        family_id: command.family.to_wire(),
+        preconditions: command.preconditions.to_wire(),
+        authenticated_at_position: command.authenticated_at.to_wire(),
+        expires_at_unix_ms: command.ends_at.to_wire(),
+        idle_ms: command.idle.to_wire(),
+        made_from: command.made_from.to_wire(),
+        created_position: command.created.to_wire(),
     }
-);
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::PutRecordRequest) -> Result<Write, Violation> {
+    let command = PutRecord {
+        when: decode_field("when", request.when)?,
+        kind: decode_field("kind", request.kind)?,
+        key: decode_field("key", request.key)?,
+        value: decode_field("value", request.value)?,
+        lifetime: decode_field("lifetime_ms", request.lifetime_ms)?,
+        index: decode_field("index_keys", request.index_keys)?,
+        roots: decode_field("roots", request.roots)?,
+        family: decode_field("family_id", request.family_id)?,
+        preconditions: decode_field("preconditions", request.preconditions)?,
+        authenticated_at: decode_field(
+            "authenticated_at_position",
+            request.authenticated_at_position,
+        )?,
+        ends_at: decode_field("expires_at_unix_ms", request.expires_at_unix_ms)?,
+        idle: decode_field("idle_ms", request.idle_ms)?,
+        made_from: decode_field("made_from", request.made_from)?,
+        created: decode_field("created_position", request.created_position)?,
+    };
+    Ok(Write::new(command))
+}
 
 impl Wire<Option<When>> for PutWhen {
     fn to_wire(&self) -> Option<When> {
@@ -49,9 +85,29 @@ impl Wire<Option<When>> for PutWhen {
     }
 }
 
-message!(RecordKey = RecordKey { kind: kind, key: key });
+impl Wire<v1::RecordKey> for RecordKey {
+    fn to_wire(&self) -> v1::RecordKey {
+        v1::RecordKey { kind: self.kind.to_wire(), key: self.key.to_wire() }
+    }
 
-response!(
-    /// Decodes the record's new version.
-    Done::RecordPut { version } => PutRecordResponse { version } -> u64
-);
+    fn from_wire(pb: v1::RecordKey) -> Result<Self, Violation> {
+        Ok(Self { kind: decode_field("kind", pb.kind)?, key: decode_field("key", pb.key)? })
+    }
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::PutRecordResponse, Failure> {
+    let Done::RecordPut { version } = done else { return Err(reply_mismatch()) };
+    Ok(v1::PutRecordResponse { version, ..Default::default() })
+}
+
+/// Decodes the record's new version.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::PutRecordResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(response.position, response.refusal, response.version)
+}

@@ -1,22 +1,61 @@
 //! `SeenOnce`: detects the replay of a single-use proof, such as a DPoP proof.
 
 use jeton_types::command::SeenOnce;
+use jeton_types::ids::Mac;
 use jeton_types::reply::Done;
 
-use crate::request::request;
-use crate::response::response;
+use crate::Failure;
+use crate::answer::{WriteOutcome, decode_write_outcome};
+use crate::check::Violation;
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire as _, decode_field};
+use crate::pb::v1;
+use crate::reply::reply_mismatch;
 
-request!(
-    SeenOnce = SeenOnceRequest {
-        kind: kind,
-        issuer: issuer,
-        key: key,
-        expires_at: expires_at_unix_ms,
-        issued_at: issued_at_unix_ms,
+/// The decoded response.
+pub type Answer = WriteOutcome<()>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &SeenOnce) -> v1::SeenOnceRequest {
+    v1::SeenOnceRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        kind: command.kind.to_wire(),
+        issuer: command.issuer.to_wire(),
+        key: command.key.to_wire(),
+        expires_at_unix_ms: command.expires_at.to_wire(),
+        issued_at_unix_ms: command.issued_at.to_wire(),
     }
-);
-response!(
-    /// Decodes the response, which is a success without data if the proof was presented for the
-    /// first time.
-    Done::Fresh => SeenOnceResponse {} -> ()
-);
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::SeenOnceRequest) -> Result<Write, Violation> {
+    let command = SeenOnce {
+        kind: decode_field("kind", request.kind)?,
+        issuer: decode_field("issuer", request.issuer)?,
+        key: decode_field("key", request.key)?,
+        expires_at: decode_field("expires_at_unix_ms", request.expires_at_unix_ms)?,
+        issued_at: decode_field("issued_at_unix_ms", request.issued_at_unix_ms)?,
+    };
+    Ok(Write::new(command))
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::SeenOnceResponse, Failure> {
+    let Done::Fresh = done else { return Err(reply_mismatch()) };
+    Ok(v1::SeenOnceResponse::default())
+}
+
+/// Decodes the response, which is a success without data if the proof was presented for the
+/// first time.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::SeenOnceResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(response.position, response.refusal, ())
+}

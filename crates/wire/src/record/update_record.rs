@@ -1,27 +1,52 @@
 //! `UpdateRecord`: changes only those fields of a record that are set in the request.
 
 use jeton_types::command::UpdateRecord;
-use jeton_types::ids::KeyDigest;
+use jeton_types::ids::{KeyDigest, Mac};
 use jeton_types::reply::Done;
 
+use crate::Failure;
+use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
+use crate::decode::Write;
+use crate::encode::Header;
 use crate::field::{Wire, decode_field};
 use crate::pb::v1;
-use crate::request::request;
-use crate::response::response;
+use crate::reply::reply_mismatch;
 
-request!(
-    UpdateRecord = UpdateRecordRequest {
-        kind: kind,
-        key: key,
-        version: version,
-        value: value,
-        lifetime: lifetime_ms,
-        ends_at: expires_at_unix_ms,
-        index: index_keys,
-        created: created_position,
+/// The decoded response.
+pub type Answer = WriteOutcome<u64>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &UpdateRecord) -> v1::UpdateRecordRequest {
+    v1::UpdateRecordRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        kind: command.kind.to_wire(),
+        key: command.key.to_wire(),
+        version: command.version.to_wire(),
+        value: command.value.to_wire(),
+        lifetime_ms: command.lifetime.to_wire(),
+        expires_at_unix_ms: command.ends_at.to_wire(),
+        index_keys: command.index.to_wire(),
+        created_position: command.created.to_wire(),
     }
-);
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::UpdateRecordRequest) -> Result<Write, Violation> {
+    let command = UpdateRecord {
+        kind: decode_field("kind", request.kind)?,
+        key: decode_field("key", request.key)?,
+        version: decode_field("version", request.version)?,
+        value: decode_field("value", request.value)?,
+        lifetime: decode_field("lifetime_ms", request.lifetime_ms)?,
+        ends_at: decode_field("expires_at_unix_ms", request.expires_at_unix_ms)?,
+        index: decode_field("index_keys", request.index_keys)?,
+        created: decode_field("created_position", request.created_position)?,
+    };
+    Ok(Write::new(command))
+}
 
 impl Wire<v1::IndexKeys> for Vec<KeyDigest> {
     fn to_wire(&self) -> v1::IndexKeys {
@@ -33,7 +58,19 @@ impl Wire<v1::IndexKeys> for Vec<KeyDigest> {
     }
 }
 
-response!(
-    /// Decodes the record's new version.
-    Done::RecordPut { version } => UpdateRecordResponse { version } -> u64
-);
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::UpdateRecordResponse, Failure> {
+    let Done::RecordPut { version } = done else { return Err(reply_mismatch()) };
+    Ok(v1::UpdateRecordResponse { version, ..Default::default() })
+}
+
+/// Decodes the record's new version.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::UpdateRecordResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(response.position, response.refusal, response.version)
+}

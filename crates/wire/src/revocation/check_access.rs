@@ -8,7 +8,7 @@ use jeton_types::limits;
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Consistency;
-use crate::field::{Wire, choice, decode_field, message, unknown_enum_value};
+use crate::field::{Wire, decode_field, unknown_enum_value};
 use crate::pb::v1;
 use crate::query::Query;
 use crate::{encode, refusal};
@@ -27,31 +27,62 @@ pub fn encode_request(
     }
 }
 
-message!(
-    AccessClaims = AccessClaims {
-        jti: jti,
-        subject: subject,
-        client: client,
-        device: device,
-        session: session,
-        family: family_id,
-        position: position,
-        issued_at: issued_at_unix_ms,
+impl Wire<v1::AccessClaims> for AccessClaims {
+    fn to_wire(&self) -> v1::AccessClaims {
+        v1::AccessClaims {
+            jti: self.jti.to_wire(),
+            subject: self.subject.to_wire(),
+            client: self.client.to_wire(),
+            device: self.device.to_wire(),
+            session: self.session.to_wire(),
+            family_id: self.family.to_wire(),
+            position: self.position.to_wire(),
+            issued_at_unix_ms: self.issued_at.to_wire(),
+        }
     }
-);
 
-choice!(
-    Basis = v1::access_denied::Basis {
-        Jti: Jti,
-        Suspension: Suspension,
-        Session: Session,
-        Family: Family,
-        Position: Position,
-        IssuedAt: Iat,
-    },
-    unknown_enum_value
-);
+    fn from_wire(pb: v1::AccessClaims) -> Result<Self, Violation> {
+        Ok(Self {
+            jti: decode_field("jti", pb.jti)?,
+            subject: decode_field("subject", pb.subject)?,
+            client: decode_field("client", pb.client)?,
+            device: decode_field("device", pb.device)?,
+            session: decode_field("session", pb.session)?,
+            family: decode_field("family_id", pb.family_id)?,
+            position: decode_field("position", pb.position)?,
+            issued_at: decode_field("issued_at_unix_ms", pb.issued_at_unix_ms)?,
+        })
+    }
+}
 
+impl Wire<i32> for Basis {
+    fn to_wire(&self) -> i32 {
+        let variant = match self {
+            Self::Jti => v1::access_denied::Basis::Jti,
+            Self::Suspension => v1::access_denied::Basis::Suspension,
+            Self::Session => v1::access_denied::Basis::Session,
+            Self::Family => v1::access_denied::Basis::Family,
+            Self::Position => v1::access_denied::Basis::Position,
+            Self::IssuedAt => v1::access_denied::Basis::Iat,
+            _ => v1::access_denied::Basis::Unspecified,
+        };
+        variant.into()
+    }
+
+    fn from_wire(number: i32) -> Result<Self, Violation> {
+        match v1::access_denied::Basis::try_from(number) {
+            Ok(v1::access_denied::Basis::Jti) => Ok(Self::Jti),
+            Ok(v1::access_denied::Basis::Suspension) => Ok(Self::Suspension),
+            Ok(v1::access_denied::Basis::Session) => Ok(Self::Session),
+            Ok(v1::access_denied::Basis::Family) => Ok(Self::Family),
+            Ok(v1::access_denied::Basis::Position) => Ok(Self::Position),
+            Ok(v1::access_denied::Basis::Iat) => Ok(Self::IssuedAt),
+            _ => Err(Violation::new("", unknown_enum_value(number))),
+        }
+    }
+}
+
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::CheckAccessRequest) -> Result<Query, Violation> {
     if request.tokens.is_empty() || request.tokens.len() > limits::ACCESS_CHECKS_MAX {
         let len = request.tokens.len();

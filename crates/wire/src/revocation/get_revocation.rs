@@ -1,29 +1,62 @@
 //! `GetRevocation`: returns the state of a revocation.
 
-use jeton_types::ids::{Position, UnixMs};
+use jeton_types::ids::{Position, TenantId, UnixMs};
 use jeton_types::reply::{RevocationView, SweepProgress};
 
 use super::{decode_spared, encode_criteria, encode_except};
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
-use crate::field::{Wire, decode_field, message};
+use crate::decode::Consistency;
+use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::get_revocation_response::Outcome;
 use crate::query::Query;
-use crate::request::read_request;
-use crate::response::response_decoder;
+use crate::{encode, refusal};
 
-read_request!(GetRevocationRequest { revocation: Position } => Query::Revocation);
+/// The decoded response.
+pub type Answer = ReadOutcome<RevocationView>;
 
-message!(
-    SweepProgress = RevocationSweep {
-        looked: rows_looked_at,
-        rows_estimate: rows_estimate,
-        families: families_marked,
-        sessions: sessions_marked,
-        done_at: done_at_unix_ms,
+/// Builds the request.
+#[must_use]
+pub fn encode_request(
+    tenant: &TenantId,
+    revocation: Position,
+    consistency: Consistency,
+) -> v1::GetRevocationRequest {
+    v1::GetRevocationRequest {
+        tenant: tenant.to_wire(),
+        revocation: revocation.to_wire(),
+        consistency: encode::consistency(consistency),
     }
-);
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::GetRevocationRequest) -> Result<Query, Violation> {
+    let revocation = decode_field("revocation", request.revocation)?;
+    Ok(Query::Revocation(revocation))
+}
+
+impl Wire<v1::RevocationSweep> for SweepProgress {
+    fn to_wire(&self) -> v1::RevocationSweep {
+        v1::RevocationSweep {
+            rows_looked_at: self.looked.to_wire(),
+            rows_estimate: self.rows_estimate.to_wire(),
+            families_marked: self.families.to_wire(),
+            sessions_marked: self.sessions.to_wire(),
+            done_at_unix_ms: self.done_at.to_wire(),
+        }
+    }
+
+    fn from_wire(pb: v1::RevocationSweep) -> Result<Self, Violation> {
+        Ok(Self {
+            looked: decode_field("rows_looked_at", pb.rows_looked_at)?,
+            rows_estimate: decode_field("rows_estimate", pb.rows_estimate)?,
+            families: decode_field("families_marked", pb.families_marked)?,
+            sessions: decode_field("sessions_marked", pb.sessions_marked)?,
+            done_at: decode_field("done_at_unix_ms", pb.done_at_unix_ms)?,
+        })
+    }
+}
 
 /// Builds the response.
 #[must_use]
@@ -42,12 +75,17 @@ pub fn encode_response(read: v1::ReadMark, view: &RevocationView) -> v1::GetRevo
     v1::GetRevocationResponse { read: Some(read), outcome }
 }
 
-response_decoder!(
-    /// Decodes the state of the revocation.
-    (r: GetRevocationResponse, read) -> ReadOutcome<RevocationView> {
-        Outcome::Revocation(pb) => decode_view(pb)?
-    }
-);
+/// Decodes the state of the revocation.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::GetRevocationResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Revocation(pb) => Ok(decode_view(pb)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    ReadOutcome::new(response.read, outcome)
+}
 
 fn decode_view(pb: v1::Revocation) -> Result<RevocationView, Violation> {
     Ok(RevocationView {

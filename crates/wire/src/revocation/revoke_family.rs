@@ -1,15 +1,59 @@
 //! Encodes and decodes the messages of `RevokeFamily`.
 
 use jeton_types::command::RevokeFamily;
+use jeton_types::ids::Mac;
+use jeton_types::reply::Done;
 
 use super::to_revocation;
-use crate::answer::Revocation;
+use crate::answer::{Revocation, WriteOutcome};
+use crate::check::{self, Violation};
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire as _, decode_field};
+use crate::pb::v1;
 use crate::pb::v1::revoke_family_response::Outcome;
-use crate::request::request;
-use crate::response::response;
+use crate::{Failure, refusal};
 
-request!(RevokeFamily = RevokeFamilyRequest { family: family_id, reason: reason });
-response!(
-    /// Decodes the result of the revocation.
-    done => RevokeFamilyResponse::Result(to_revocation(&done)?) -> Revocation, in "result"
-);
+/// The decoded response.
+pub type Answer = WriteOutcome<Revocation>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &RevokeFamily) -> v1::RevokeFamilyRequest {
+    v1::RevokeFamilyRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        family_id: command.family.to_wire(),
+        reason: command.reason.to_wire(),
+    }
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::RevokeFamilyRequest) -> Result<Write, Violation> {
+    let command = RevokeFamily {
+        family: decode_field("family_id", request.family_id)?,
+        reason: decode_field("reason", request.reason)?,
+    };
+    Ok(Write::new(command))
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::RevokeFamilyResponse, Failure> {
+    let outcome = Outcome::Result(to_revocation(&done)?.to_wire());
+    Ok(v1::RevokeFamilyResponse { outcome: Some(outcome), ..Default::default() })
+}
+
+/// Decodes the result of the revocation.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::RevokeFamilyResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Result(pb) => Ok(decode_field("result", pb)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    WriteOutcome::new(response.position, outcome)
+}

@@ -1,16 +1,21 @@
 //! `RevokeToken`: revokes a refresh token's family (RFC 7009).
 
 use jeton_types::command::{Operation, RevokeToken};
+use jeton_types::ids::Mac;
+use jeton_types::reply::Done;
 
 use super::to_revocation;
-use crate::answer::Revocation;
-use crate::check::Violation;
+use crate::answer::{Revocation, WriteOutcome};
+use crate::check::{self, Violation};
 use crate::decode::{Write, presented};
 use crate::encode::Header;
 use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::revoke_token_response::Outcome;
-use crate::response::response;
+use crate::{Failure, refusal};
+
+/// The decoded response.
+pub type Answer = WriteOutcome<Revocation>;
 
 /// Builds the request.
 #[must_use]
@@ -23,13 +28,30 @@ pub fn encode_request(header: Header<'_>, revoke: &RevokeToken) -> v1::RevokeTok
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::RevokeTokenRequest) -> Result<Write, Violation> {
     let (token, mac) = presented(request.token)?;
     let client = decode_field("client", request.client)?;
-    Ok(Write::new(Operation::RevokeToken(RevokeToken { token, client }), mac))
+    Ok(Write::new(Operation::RevokeToken(RevokeToken { token, client })).with_mac(mac))
 }
 
-response!(
-    /// Decodes the result of the revocation.
-    done => RevokeTokenResponse::Result(to_revocation(&done)?) -> Revocation, in "result"
-);
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::RevokeTokenResponse, Failure> {
+    let outcome = Outcome::Result(to_revocation(&done)?.to_wire());
+    Ok(v1::RevokeTokenResponse { outcome: Some(outcome), ..Default::default() })
+}
+
+/// Decodes the result of the revocation.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::RevokeTokenResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Result(pb) => Ok(decode_field("result", pb)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    WriteOutcome::new(response.position, outcome)
+}

@@ -1,4 +1,8 @@
-//! `RevokeWhere`: revokes everything that matches. Its dry run is a read.
+//! Encodes and decodes the messages of `RevokeWhere`. One request message has three uses:
+//!
+//! * It revokes everything that matches its criteria, such as all logins of a user on one device.
+//! * With `dry_run`, it only counts the matches. The server runs this form as a read.
+//! * With `grant`, it revokes one OAuth grant, which is a separate command of the state machine.
 
 use jeton_types::command::{Criteria, Operation, RevokeGrant, RevokeWhere};
 use jeton_types::ids::{GrantId, Mac, TenantId};
@@ -8,9 +12,9 @@ use super::{decode_except, decode_spared, encode_criteria, encode_except};
 use crate::Failure;
 use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::{self, Violation};
-use crate::decode::{CheckedRequest, Consistency, Read, Write, name};
+use crate::decode::{self, CheckedRequest, Consistency, Read, Write};
 use crate::encode::Header;
-use crate::field::{Wire as _, decode_field, message};
+use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 use crate::query::Query;
 use crate::reply::reply_mismatch;
@@ -73,10 +77,11 @@ pub fn encode_dry_run(tenant: &TenantId, revoke: &RevokeWhere) -> v1::RevokeWher
     v1::RevokeWhereRequest { tenant: tenant.to_wire(), dry_run: true, ..encode_selection(revoke) }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(pb: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violation> {
     let tenant = check::tenant(&pb.tenant)?;
     // A dry run is a read, so it has no request id.
-    let request_name = if pb.dry_run { None } else { Some(name(pb.request.clone())?) };
+    let request_name = if pb.dry_run { None } else { Some(decode::name(pb.request.clone())?) };
     let reason = decode_field("reason", pb.reason.clone())?;
     let except = decode_except(&pb.except_family_ids, &pb.except_sessions, "except_family_ids")?;
     let whole_tenant = pb.whole_tenant;
@@ -85,66 +90,66 @@ pub(crate) fn decode_request(pb: v1::RevokeWhereRequest) -> Result<CheckedReques
     // Revoking a grant is a separate command, which allows no other criteria or options.
     let grant: Option<GrantId> = decode_field("grant", pb.grant.clone())?;
     if let Some(grant) = grant {
-        let grant_only = v1::RevokeWhereRequest {
-            tenant: pb.tenant.clone(),
-            request: pb.request.clone(),
-            reason: pb.reason.clone(),
-            grant: pb.grant.clone(),
-            ..v1::RevokeWhereRequest::default()
-        };
-        return match request_name {
-            Some(request_name) if pb == grant_only => {
-                let revoke = Operation::RevokeGrant(RevokeGrant { grant, reason });
-                Ok(CheckedRequest::Write(
-                    Write::new(revoke, None).with_header(tenant, request_name),
-                ))
-            }
-            _ => {
-                let problem = "can't be combined with other criteria, exceptions or a dry run";
-                Err(Violation::new("grant", problem))
-            }
-        };
+        if let Some(request_name) = request_name
+            && selects_only_grant(&pb)
+        {
+            let write = Write::new(Operation::RevokeGrant(RevokeGrant { grant, reason }));
+            return Ok(CheckedRequest::Write(write.with_header(tenant, request_name)));
+        }
+        let problem = "can't be combined with other criteria, exceptions or a dry run";
+        return Err(Violation::new("grant", problem));
     }
 
-    // The request must have exactly one of these: criteria, `whole_tenant` or `all_users`.
     let matching = Criteria::from_wire(pb)?;
-    match (matching.names_any(), whole_tenant) {
-        (true, _) | (_, true) if all_users => {
-            let problem = "can't be combined with criteria or with whole_tenant";
-            return Err(Violation::new("all_users", problem));
-        }
-        (false, false) if !all_users => {
-            return Err(Violation::new(
-                "whole_tenant",
-                "is false and nothing is named: name a subject, client, device or session, or \
-                 something else that must match, or set it to revoke everything of the tenant",
-            ));
-        }
-        (true, true) => {
-            return Err(Violation::new(
-                "whole_tenant",
-                "is true although the request has criteria: leave one of them out",
-            ));
-        }
-        _ => {}
+    check_scope(&matching, whole_tenant, all_users)?;
+    let revoke = Box::new(RevokeWhere { matching, except, reason, all_users });
+
+    if let Some(request_name) = request_name {
+        let write = Write::new(Operation::RevokeWhere(revoke));
+        return Ok(CheckedRequest::Write(write.with_header(tenant, request_name)));
     }
 
-    let revoke = Box::new(RevokeWhere { matching, except, reason, all_users });
-    Ok(match request_name {
-        Some(request_name) => {
-            let revoke = Operation::RevokeWhere(revoke);
-            CheckedRequest::Write(Write::new(revoke, None).with_header(tenant, request_name))
-        }
-        None => {
-            // `operation::decode` checks the limits only for writes, so check the dry run here.
-            revoke.matching.check()?;
-            revoke.except.check()?;
-            let query = Query::Matching(revoke);
-            CheckedRequest::Read(Read { tenant, query, consistency: Consistency::default() })
-        }
-    })
+    // `operation::decode` checks the limits only for writes, so check the dry run here.
+    revoke.matching.check()?;
+    revoke.except.check()?;
+    let query = Query::Matching(revoke);
+    Ok(CheckedRequest::Read(Read { tenant, query, consistency: Consistency::default() }))
 }
 
+/// Returns whether the request has no criteria, exceptions or options other than `grant`.
+fn selects_only_grant(pb: &v1::RevokeWhereRequest) -> bool {
+    let grant_only = v1::RevokeWhereRequest {
+        tenant: pb.tenant.clone(),
+        request: pb.request.clone(),
+        reason: pb.reason.clone(),
+        grant: pb.grant.clone(),
+        ..v1::RevokeWhereRequest::default()
+    };
+    *pb == grant_only
+}
+
+/// Checks that the request has exactly one of these: criteria, `whole_tenant` or `all_users`.
+fn check_scope(matching: &Criteria, whole_tenant: bool, all_users: bool) -> Result<(), Violation> {
+    let has_criteria = matching.names_any();
+    if all_users && (has_criteria || whole_tenant) {
+        let problem = "can't be combined with criteria or with whole_tenant";
+        return Err(Violation::new("all_users", problem));
+    }
+    if has_criteria && whole_tenant {
+        let problem = "is true although the request has criteria: leave one of them out";
+        return Err(Violation::new("whole_tenant", problem));
+    }
+    if !has_criteria && !whole_tenant && !all_users {
+        return Err(Violation::new(
+            "whole_tenant",
+            "is false and nothing is named: name a subject, client, device or session, or \
+             something else that must match, or set it to revoke everything of the tenant",
+        ));
+    }
+    Ok(())
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
 pub(crate) fn encode_response(
     done: Done,
     _: Option<&Mac>,
@@ -180,16 +185,29 @@ pub fn encode_dry_run_response(read: v1::ReadMark, matched: MatchCount) -> v1::R
     v1::RevokeWhereResponse { position, matched, ..v1::RevokeWhereResponse::default() }
 }
 
-message!(
-    MatchCount = MatchCount {
-        families: families,
-        sessions: sessions,
-        exact: exact,
-        records: records,
-        redis_keys: redis_keys,
-        others_exact: others_exact,
+impl Wire<v1::MatchCount> for MatchCount {
+    fn to_wire(&self) -> v1::MatchCount {
+        v1::MatchCount {
+            families: self.families.to_wire(),
+            sessions: self.sessions.to_wire(),
+            exact: self.exact.to_wire(),
+            records: self.records.to_wire(),
+            redis_keys: self.redis_keys.to_wire(),
+            others_exact: self.others_exact.to_wire(),
+        }
     }
-);
+
+    fn from_wire(pb: v1::MatchCount) -> Result<Self, Violation> {
+        Ok(Self {
+            families: decode_field("families", pb.families)?,
+            sessions: decode_field("sessions", pb.sessions)?,
+            exact: decode_field("exact", pb.exact)?,
+            records: decode_field("records", pb.records)?,
+            redis_keys: decode_field("redis_keys", pb.redis_keys)?,
+            others_exact: decode_field("others_exact", pb.others_exact)?,
+        })
+    }
+}
 
 /// Decodes the response to a revocation or a dry run.
 ///

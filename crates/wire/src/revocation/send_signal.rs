@@ -1,16 +1,21 @@
 //! `SendSignal`: sends OpenID CAEP events that are not revocations.
 
 use jeton_types::command::{Operation, Signal};
-use jeton_types::ids::SubjectId;
+use jeton_types::ids::{Mac, SubjectId};
 use jeton_types::reply::Done;
 use jeton_types::signal;
 
+use crate::Failure;
+use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
 use crate::decode::Write;
 use crate::encode::Header;
 use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
-use crate::response::response;
+use crate::reply::reply_mismatch;
+
+/// The decoded response.
+pub type Answer = WriteOutcome<()>;
 
 /// Builds the request.
 #[must_use]
@@ -24,6 +29,7 @@ pub fn encode_request(header: Header<'_>, command: &Signal) -> v1::SendSignalReq
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::SendSignalRequest) -> Result<Write, Violation> {
     let subject: SubjectId = decode_field("subject", request.subject)?;
     let event = signal::event_type(&request.event).ok_or_else(|| {
@@ -32,10 +38,22 @@ pub(crate) fn decode_request(request: v1::SendSignalRequest) -> Result<Write, Vi
     })?;
     let details = if request.details.trim().is_empty() { "{}" } else { &request.details }.into();
     let signal = Signal { subject: Some(subject), stream: None, event, details };
-    Ok(Write::new(Operation::SendSignal(Box::new(signal)), None))
+    Ok(Write::new(Operation::SendSignal(Box::new(signal))))
 }
 
-response!(
-    /// Decodes the response, which carries no data if the signal was accepted.
-    Done::SignalSent => SendSignalResponse {} -> ()
-);
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::SendSignalResponse, Failure> {
+    let Done::SignalSent = done else { return Err(reply_mismatch()) };
+    Ok(v1::SendSignalResponse::default())
+}
+
+/// Decodes the response, which carries no data if the signal was accepted.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::SendSignalResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(response.position, response.refusal, ())
+}

@@ -1,13 +1,51 @@
 //! Encodes and decodes the messages of `Suspend`.
 
 use jeton_types::command::Suspend;
+use jeton_types::ids::Mac;
 use jeton_types::reply::Done;
 
-use crate::request::request;
-use crate::response::response;
+use crate::Failure;
+use crate::answer::{WriteOutcome, decode_write_outcome};
+use crate::check::Violation;
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire as _, decode_field};
+use crate::pb::v1;
+use crate::reply::reply_mismatch;
 
-request!(Suspend = SuspendRequest { what: what, reason: reason });
-response!(
-    /// Decodes the response: `true` if the target was already suspended.
-    Done::Suspended { already } => SuspendResponse { already } -> bool
-);
+/// The decoded response.
+pub type Answer = WriteOutcome<bool>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &Suspend) -> v1::SuspendRequest {
+    v1::SuspendRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        what: command.what.to_wire(),
+        reason: command.reason.to_wire(),
+    }
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::SuspendRequest) -> Result<Write, Violation> {
+    let command = Suspend {
+        what: decode_field("what", request.what)?,
+        reason: decode_field("reason", request.reason)?,
+    };
+    Ok(Write::new(command))
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::SuspendResponse, Failure> {
+    let Done::Suspended { already } = done else { return Err(reply_mismatch()) };
+    Ok(v1::SuspendResponse { already, ..Default::default() })
+}
+
+/// Decodes the response: `true` if the target was already suspended.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::SuspendResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(response.position, response.refusal, response.already)
+}

@@ -1,17 +1,22 @@
 //! `TrackAccessToken`: reserves an index in a status list for an access token.
 
-use jeton_types::access::AccessClaims;
-use jeton_types::access::StatusPlace;
+use jeton_types::access::{AccessClaims, StatusPlace};
 use jeton_types::command::{Operation, TrackAccessToken};
+use jeton_types::ids::Mac;
 use jeton_types::reply::Done;
 
+use crate::answer::WriteOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Write;
 use crate::encode::Header;
-use crate::field::{Wire as _, decode_field, message};
+use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::track_access_token_response::Outcome;
-use crate::response::response;
+use crate::reply::reply_mismatch;
+use crate::{Failure, refusal};
+
+/// The decoded response.
+pub type Answer = WriteOutcome<StatusPlace>;
 
 /// Builds the request.
 #[must_use]
@@ -24,6 +29,7 @@ pub fn encode_request(header: Header<'_>, track: &TrackAccessToken) -> v1::Track
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::TrackAccessTokenRequest) -> Result<Write, Violation> {
     let claims: AccessClaims = decode_field("claims", check::required("claims", request.claims)?)?;
     if claims.jti.is_some() && claims.client.is_none() && claims.family.is_none() {
@@ -42,11 +48,37 @@ pub(crate) fn decode_request(request: v1::TrackAccessTokenRequest) -> Result<Wri
 
     let expires_at = decode_field("expires_at_unix_ms", request.expires_at_unix_ms)?;
     let track = Operation::TrackAccessToken(Box::new(TrackAccessToken { claims, expires_at }));
-    Ok(Write::new(track, None))
+    Ok(Write::new(track))
 }
 
-message!(StatusPlace = StatusPlace { uri: uri, index: idx });
-response!(
-    /// Decodes the token's status list URI and index.
-    Done::AccessTokenTracked(entry) => TrackAccessTokenResponse::Place(*entry) -> StatusPlace
-);
+impl Wire<v1::StatusPlace> for StatusPlace {
+    fn to_wire(&self) -> v1::StatusPlace {
+        v1::StatusPlace { uri: self.uri.to_wire(), idx: self.index.to_wire() }
+    }
+
+    fn from_wire(pb: v1::StatusPlace) -> Result<Self, Violation> {
+        Ok(Self { uri: decode_field("uri", pb.uri)?, index: decode_field("idx", pb.idx)? })
+    }
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::TrackAccessTokenResponse, Failure> {
+    let Done::AccessTokenTracked(entry) = done else { return Err(reply_mismatch()) };
+    let outcome = Outcome::Place(entry.to_wire());
+    Ok(v1::TrackAccessTokenResponse { outcome: Some(outcome), ..Default::default() })
+}
+
+/// Decodes the token's status list URI and index.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::TrackAccessTokenResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Place(pb) => Ok(StatusPlace::from_wire(pb)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    WriteOutcome::new(response.position, outcome)
+}

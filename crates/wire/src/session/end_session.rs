@@ -5,14 +5,18 @@ use jeton_types::ids::{ClientId, Mac};
 use jeton_types::reply::Done;
 
 use super::{decode_clients, encode_page_token};
-use crate::Failure;
 use crate::answer::{Revocation, WriteOutcome, decode_page_token};
+use crate::check::{self, Violation};
+use crate::decode::Write;
+use crate::encode::Header;
 use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::end_session_response::Outcome;
 use crate::reply::reply_mismatch;
-use crate::request::request;
-use crate::response::response_decoder;
+use crate::{Failure, refusal};
+
+/// The decoded response.
+pub type Answer = WriteOutcome<SessionEnded>;
 
 /// The result of ending a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,8 +29,27 @@ pub struct SessionEnded {
     pub next: Option<String>,
 }
 
-request!(EndSession = EndSessionRequest { session: session, reason: reason });
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &EndSession) -> v1::EndSessionRequest {
+    v1::EndSessionRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        session: command.session.to_wire(),
+        reason: command.reason.to_wire(),
+    }
+}
 
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::EndSessionRequest) -> Result<Write, Violation> {
+    let command = EndSession {
+        session: decode_field("session", request.session)?,
+        reason: decode_field("reason", request.reason)?,
+    };
+    Ok(Write::new(command))
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
 pub(crate) fn encode_response(
     done: Done,
     _: Option<&Mac>,
@@ -35,9 +58,10 @@ pub(crate) fn encode_response(
         Done::SessionEnded(session) => {
             let result = if session.already { Revocation::Already } else { Revocation::Revoked };
             // If the list of clients is truncated, add a page token for `ListSessionClients`.
-            let last_client = session.clients.last().filter(|_| session.more);
-            let next_page_token =
-                last_client.map(|client| encode_page_token(client.as_str())).unwrap_or_default();
+            let next_page_token = match session.clients.last() {
+                Some(last_client) if session.more => encode_page_token(last_client.as_str()),
+                _ => String::new(),
+            };
             let clients = session.clients.iter().map(|client| client.to_wire()).collect();
             v1::EndedSession { result: result.to_wire(), clients, next_page_token }
         }
@@ -50,13 +74,18 @@ pub(crate) fn encode_response(
     Ok(v1::EndSessionResponse { outcome: Some(Outcome::Ended(ended)), ..Default::default() })
 }
 
-response_decoder!(
-    /// Decodes the result, and the clients to notify.
-    (r: EndSessionResponse, position) -> WriteOutcome<SessionEnded> {
-        Outcome::Ended(session) => SessionEnded {
+/// Decodes the result, and the clients to notify.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::EndSessionResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Ended(session) => Ok(SessionEnded {
             revocation: decode_field("result", session.result)?,
             clients: decode_clients(session.clients)?,
             next: decode_page_token(session.next_page_token),
-        }
-    }
-);
+        }),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    WriteOutcome::new(response.position, outcome)
+}

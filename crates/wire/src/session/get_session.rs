@@ -1,19 +1,40 @@
 //! Encodes and decodes the messages of `GetSession`.
 
-use jeton_types::ids::SessionId;
+use jeton_types::ids::{SessionId, TenantId};
 use jeton_types::reply::SessionView;
 
 use super::view;
-use crate::Failure;
 use crate::answer::ReadOutcome;
-use crate::field::Wire as _;
+use crate::check::{self, Violation};
+use crate::decode::Consistency;
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::get_session_response::Outcome;
 use crate::query::Query;
-use crate::request::read_request;
-use crate::response::response_decoder;
+use crate::{Failure, encode, refusal};
 
-read_request!(GetSessionRequest { session: &SessionId } => Query::Session);
+/// The decoded response.
+pub type Answer = ReadOutcome<SessionView>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(
+    tenant: &TenantId,
+    session: &SessionId,
+    consistency: Consistency,
+) -> v1::GetSessionRequest {
+    v1::GetSessionRequest {
+        tenant: tenant.to_wire(),
+        session: session.to_wire(),
+        consistency: encode::consistency(consistency),
+    }
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::GetSessionRequest) -> Result<Query, Violation> {
+    let session = decode_field("session", request.session)?;
+    Ok(Query::Session(session))
+}
 
 /// Builds the response.
 ///
@@ -28,9 +49,14 @@ pub fn encode_response(
     Ok(v1::GetSessionResponse { read: Some(read), outcome })
 }
 
-response_decoder!(
-    /// Decodes the session, which may have ended.
-    (r: GetSessionResponse, read) -> ReadOutcome<SessionView> {
-        Outcome::Session(session) => view::decode(*session)?
-    }
-);
+/// Decodes the session, which may have ended.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::GetSessionResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Session(session) => Ok(view::decode(*session)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    ReadOutcome::new(response.read, outcome)
+}

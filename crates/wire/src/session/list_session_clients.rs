@@ -6,14 +6,16 @@ use jeton_types::reply::Page as Rows;
 
 use super::{decode_client, encode_page_token, parse_page_token};
 use crate::answer::{Page, ReadOutcome, decode_page};
-use crate::check::Violation;
+use crate::check::{self, Violation};
 use crate::decode::{Consistency, page_size};
-use crate::encode;
 use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::list_session_clients_response::Outcome;
 use crate::query::{ClientPageQuery, Query};
-use crate::response::response_decoder;
+use crate::{encode, refusal};
+
+/// The decoded response.
+pub type Answer = ReadOutcome<Page<ClientId>>;
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
@@ -33,6 +35,7 @@ pub fn encode_request(
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::ListSessionClientsRequest) -> Result<Query, Violation> {
     Ok(Query::SessionClients(ClientPageQuery {
         session: decode_field("session", request.session)?,
@@ -54,9 +57,14 @@ pub fn encode_response(
     v1::ListSessionClientsResponse { read: Some(read), outcome: Some(Outcome::Page(page)) }
 }
 
-response_decoder!(
-    /// Decodes one page of the listing.
-    (r: ListSessionClientsResponse, read) -> ReadOutcome<Page<ClientId>> {
-        Outcome::Page(pb) => decode_page(pb.clients, pb.next_page_token, decode_client)?
-    }
-);
+/// Decodes one page of the listing.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::ListSessionClientsResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Page(pb) => Ok(decode_page(pb.clients, pb.next_page_token, decode_client)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    ReadOutcome::new(response.read, outcome)
+}

@@ -5,14 +5,16 @@ use jeton_types::reply::{Page as Rows, SessionView};
 
 use super::{encode_page_token, parse_page_token, view};
 use crate::answer::{Page, ReadOutcome, decode_page};
-use crate::check::Violation;
+use crate::check::{self, Violation};
 use crate::decode::{Consistency, page_size};
 use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::list_sessions_response::Outcome;
 use crate::query::{Query, SessionPageQuery};
-use crate::response::response_decoder;
-use crate::{Failure, encode};
+use crate::{Failure, encode, refusal};
+
+/// The decoded response.
+pub type Answer = ReadOutcome<Page<SessionView>>;
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
@@ -34,6 +36,7 @@ pub fn encode_request(
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::ListSessionsRequest) -> Result<Query, Violation> {
     Ok(Query::Sessions(SessionPageQuery {
         subject: decode_field("subject", request.subject)?,
@@ -59,9 +62,14 @@ pub fn encode_response(
     Ok(v1::ListSessionsResponse { read: Some(read), outcome: Some(Outcome::Page(page)) })
 }
 
-response_decoder!(
-    /// Decodes one page of the listing.
-    (r: ListSessionsResponse, read) -> ReadOutcome<Page<SessionView>> {
-        Outcome::Page(pb) => decode_page(pb.sessions, pb.next_page_token, view::decode)?
-    }
-);
+/// Decodes one page of the listing.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::ListSessionsResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Page(pb) => Ok(decode_page(pb.sessions, pb.next_page_token, view::decode)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    ReadOutcome::new(response.read, outcome)
+}

@@ -1,28 +1,84 @@
 //! Encodes and decodes the messages of `TouchSession`.
 
 use jeton_types::command::TouchSession;
+use jeton_types::ids::Mac;
 use jeton_types::reply::{Done, SessionTouched};
 
-use crate::field::message;
+use crate::answer::WriteOutcome;
+use crate::check::{self, Violation};
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire, decode_field};
+use crate::pb::v1;
 use crate::pb::v1::touch_session_response::Outcome;
-use crate::request::request;
-use crate::response::response;
+use crate::reply::reply_mismatch;
+use crate::{Failure, refusal};
 
-request!(
-    TouchSession = TouchSessionRequest {
-        session: session,
-        version: version,
-        attributes: attributes,
-        payload: payload,
-        client: client,
-        proof: proof,
+/// The decoded response.
+pub type Answer = WriteOutcome<SessionTouched>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &TouchSession) -> v1::TouchSessionRequest {
+    v1::TouchSessionRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        session: command.session.to_wire(),
+        version: command.version.to_wire(),
+        attributes: command.attributes.to_wire(),
+        payload: command.payload.to_wire(),
+        client: command.client.to_wire(),
+        proof: command.proof.to_wire(),
     }
-);
+}
 
-message!(
-    SessionTouched = TouchedSession { version: version, idle_expires_at: idle_expires_at_unix_ms }
-);
-response!(
-    /// Decodes the session's new version and idle expiry time.
-    Done::SessionTouched(touched) => TouchSessionResponse::Touched(touched) -> SessionTouched
-);
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::TouchSessionRequest) -> Result<Write, Violation> {
+    let command = TouchSession {
+        session: decode_field("session", request.session)?,
+        version: decode_field("version", request.version)?,
+        attributes: decode_field("attributes", request.attributes)?,
+        payload: decode_field("payload", request.payload)?,
+        client: decode_field("client", request.client)?,
+        proof: decode_field("proof", request.proof)?,
+    };
+    Ok(Write::new(command))
+}
+
+impl Wire<v1::TouchedSession> for SessionTouched {
+    fn to_wire(&self) -> v1::TouchedSession {
+        v1::TouchedSession {
+            version: self.version.to_wire(),
+            idle_expires_at_unix_ms: self.idle_expires_at.to_wire(),
+        }
+    }
+
+    fn from_wire(pb: v1::TouchedSession) -> Result<Self, Violation> {
+        Ok(Self {
+            version: decode_field("version", pb.version)?,
+            idle_expires_at: decode_field("idle_expires_at_unix_ms", pb.idle_expires_at_unix_ms)?,
+        })
+    }
+}
+
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::TouchSessionResponse, Failure> {
+    let Done::SessionTouched(touched) = done else { return Err(reply_mismatch()) };
+    let outcome = Outcome::Touched(touched.to_wire());
+    Ok(v1::TouchSessionResponse { outcome: Some(outcome), ..Default::default() })
+}
+
+/// Decodes the session's new version and idle expiry time.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::TouchSessionResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Touched(pb) => Ok(SessionTouched::from_wire(pb)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    WriteOutcome::new(response.position, outcome)
+}

@@ -1,12 +1,21 @@
 //! Encodes and decodes the messages of `CountFamilies`.
 
+use std::borrow::Borrow;
+
+use jeton_types::ids::TenantId;
 use jeton_types::read::FamilyQuery;
 
-use crate::field::{Wire as _, message};
+use crate::answer::ReadOutcome;
+use crate::check::{self, Violation};
+use crate::decode::Consistency;
+use crate::field::{Wire, decode_field};
+use crate::pb::v1;
 use crate::pb::v1::count_families_response::Outcome;
 use crate::query::Query;
-use crate::request::read_request;
-use crate::response::read_response;
+use crate::{encode, refusal};
+
+/// The decoded response.
+pub type Answer = ReadOutcome<Count>;
 
 /// The number of families.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,9 +26,54 @@ pub struct Count {
     pub at_least: bool,
 }
 
-message!(Count = FamilyCount { families: families, at_least: at_least });
-read_request!(CountFamiliesRequest { filter: &FamilyQuery } => Query::FamilyCount);
-read_response!(
-    /// Decodes the number of families.
-    CountFamiliesResponse::Count(Count)
-);
+impl Wire<v1::FamilyCount> for Count {
+    fn to_wire(&self) -> v1::FamilyCount {
+        v1::FamilyCount { families: self.families.to_wire(), at_least: self.at_least.to_wire() }
+    }
+
+    fn from_wire(pb: v1::FamilyCount) -> Result<Self, Violation> {
+        Ok(Self {
+            families: decode_field("families", pb.families)?,
+            at_least: decode_field("at_least", pb.at_least)?,
+        })
+    }
+}
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(
+    tenant: &TenantId,
+    filter: &FamilyQuery,
+    consistency: Consistency,
+) -> v1::CountFamiliesRequest {
+    v1::CountFamiliesRequest {
+        tenant: tenant.to_wire(),
+        filter: filter.to_wire(),
+        consistency: encode::consistency(consistency),
+    }
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::CountFamiliesRequest) -> Result<Query, Violation> {
+    let filter = decode_field("filter", request.filter)?;
+    Ok(Query::FamilyCount(filter))
+}
+
+/// Builds the response.
+#[must_use]
+pub fn encode_response(read: v1::ReadMark, view: impl Borrow<Count>) -> v1::CountFamiliesResponse {
+    let view: &Count = view.borrow();
+    v1::CountFamiliesResponse { read: Some(read), outcome: Some(Outcome::Count(view.to_wire())) }
+}
+
+/// Decodes the number of families.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::CountFamiliesResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Count(pb) => Ok(Count::from_wire(pb)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    ReadOutcome::new(response.read, outcome)
+}

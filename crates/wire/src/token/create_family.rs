@@ -4,15 +4,18 @@ use jeton_types::command::CreateFamily;
 use jeton_types::ids::{FamilyId, Mac};
 use jeton_types::reply::Done;
 
-use crate::Failure;
 use crate::answer::{IssuedTokenParts, WriteOutcome, decode_issued};
 use crate::check::{self, Violation};
-use crate::field::Wire as _;
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::create_family_response::Outcome;
 use crate::reply::{self, reply_mismatch};
-use crate::request::request;
-use crate::response::response_decoder;
+use crate::{Failure, refusal};
+
+/// The decoded response.
+pub type Answer = WriteOutcome<CreatedFamily>;
 
 /// A created family.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +28,69 @@ pub struct CreatedFamily {
     pub over_soft_quota: bool,
 }
 
-request!(CreateFamily = CreateFamilyRequest, checked by check_request);
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &CreateFamily) -> v1::CreateFamilyRequest {
+    let (grace_ms, grace_until_used) = command.grace.to_wire();
+    v1::CreateFamilyRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        family_id: command.family.to_wire(),
+        secret_digest: command.digest.to_wire(),
+        opaque: command.opaque.to_wire(),
+        subject: command.subject.to_wire(),
+        client: command.client.to_wire(),
+        device: command.device.to_wire(),
+        binding: command.binding.to_wire(),
+        ip: command.ip.to_wire(),
+        attributes: command.attributes.to_wire(),
+        payload: command.payload.to_wire(),
+        lifetime_ms: command.lifetime.to_wire(),
+        idle_ms: command.idle.to_wire(),
+        grace_ms,
+        grace_until_used,
+        authenticated_at_position: command.authenticated_at.to_wire(),
+        cap: command.cap.to_wire(),
+        session: command.session.to_wire(),
+        code: command.code.to_wire(),
+        grant: command.grant.to_wire(),
+        parent_family_id: command.parent.to_wire(),
+        issued_at_unix_ms: command.issued_at.to_wire(),
+        mint: false,
+    }
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::CreateFamilyRequest) -> Result<Write, Violation> {
+    check_request(&request)?;
+
+    let command = CreateFamily {
+        family: decode_field("family_id", request.family_id)?,
+        digest: decode_field("secret_digest", request.secret_digest)?,
+        opaque: decode_field("opaque", request.opaque)?,
+        subject: decode_field("subject", request.subject)?,
+        client: decode_field("client", request.client)?,
+        device: decode_field("device", request.device)?,
+        binding: decode_field("binding", request.binding)?,
+        ip: decode_field("ip", request.ip)?,
+        attributes: decode_field("attributes", request.attributes)?,
+        payload: decode_field("payload", request.payload)?,
+        lifetime: decode_field("lifetime_ms", request.lifetime_ms)?,
+        idle: decode_field("idle_ms", request.idle_ms)?,
+        grace: decode_field("grace_ms", (request.grace_ms, request.grace_until_used))?,
+        authenticated_at: decode_field(
+            "authenticated_at_position",
+            request.authenticated_at_position,
+        )?,
+        cap: decode_field("cap", request.cap)?,
+        session: decode_field("session", request.session)?,
+        code: decode_field("code", request.code)?,
+        grant: decode_field("grant", request.grant)?,
+        parent: decode_field("parent_family_id", request.parent_family_id)?,
+        issued_at: decode_field("issued_at_unix_ms", request.issued_at_unix_ms)?,
+    };
+    Ok(Write::new(command))
+}
 
 /// Rejects a request with `mint` set, or with an all-zero family id.
 ///
@@ -45,6 +110,7 @@ fn check_request(request: &v1::CreateFamilyRequest) -> Result<(), Violation> {
     Ok(())
 }
 
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
 pub(crate) fn encode_response(
     done: Done,
     mac: Option<&Mac>,
@@ -58,17 +124,22 @@ pub(crate) fn encode_response(
     })
 }
 
-response_decoder!(
-    /// Decodes the new family's first token and the evicted families.
-    (r: CreateFamilyResponse, position) -> WriteOutcome<CreatedFamily> {
+/// Decodes the new family's first token and the evicted families.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::CreateFamilyResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
         Outcome::Created(token) => {
-            let evicted_ids = r.evicted_family_ids.iter();
+            let evicted_ids = response.evicted_family_ids.iter();
             let evicted_ids = evicted_ids.map(|family| check::family("evicted_family_ids", family));
-            CreatedFamily {
+            Ok(CreatedFamily {
                 token: decode_issued("created", &token)?,
                 evicted: evicted_ids.collect::<Result<_, _>>()?,
-                over_soft_quota: r.over_soft_quota,
-            }
+                over_soft_quota: response.over_soft_quota,
+            })
         }
-    }
-);
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    WriteOutcome::new(response.position, outcome)
+}

@@ -4,20 +4,34 @@ use jeton_types::command;
 use jeton_types::read::FamilyQuery;
 
 use crate::check::{self, Violation};
-use crate::field::{Wire, message};
+use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 
-message!(
-    FamilyQuery = FamilyFilter {
-        subject: subject,
-        client: client,
-        device: device,
-        session: session,
-        attributes: attributes,
-        include_dead: include_dead,
-        grant: grant,
+impl Wire<v1::FamilyFilter> for FamilyQuery {
+    fn to_wire(&self) -> v1::FamilyFilter {
+        v1::FamilyFilter {
+            subject: self.subject.to_wire(),
+            client: self.client.to_wire(),
+            device: self.device.to_wire(),
+            session: self.session.to_wire(),
+            attributes: self.attributes.to_wire(),
+            include_dead: self.include_dead.to_wire(),
+            grant: self.grant.to_wire(),
+        }
     }
-);
+
+    fn from_wire(pb: v1::FamilyFilter) -> Result<Self, Violation> {
+        Ok(Self {
+            subject: decode_field("subject", pb.subject)?,
+            client: decode_field("client", pb.client)?,
+            device: decode_field("device", pb.device)?,
+            session: decode_field("session", pb.session)?,
+            attributes: decode_field("attributes", pb.attributes)?,
+            include_dead: decode_field("include_dead", pb.include_dead)?,
+            grant: decode_field("grant", pb.grant)?,
+        })
+    }
+}
 
 impl Wire<Option<v1::FamilyFilter>> for FamilyQuery {
     fn to_wire(&self) -> Option<v1::FamilyFilter> {

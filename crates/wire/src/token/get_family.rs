@@ -6,14 +6,16 @@ use jeton_types::read::FamilyView;
 
 use super::family;
 use crate::answer::ReadOutcome;
-use crate::check::Violation;
+use crate::check::{self, Violation};
 use crate::decode::{Consistency, presented};
 use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::get_family_response::Outcome;
 use crate::query::Query;
-use crate::response::response_decoder;
-use crate::{Failure, encode};
+use crate::{Failure, encode, refusal};
+
+/// The decoded response.
+pub type Answer = ReadOutcome<FamilyView>;
 
 /// Builds the request with a family's id.
 #[must_use]
@@ -45,6 +47,7 @@ pub fn encode_request_by_token(
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::GetFamilyRequest) -> Result<Query, Violation> {
     match request.token {
         None => decode_field("family_id", request.family_id).map(Query::Family),
@@ -69,9 +72,14 @@ pub fn encode_response(
     Ok(v1::GetFamilyResponse { read: Some(read), outcome })
 }
 
-response_decoder!(
-    /// Decodes the family, which may be revoked or expired.
-    (r: GetFamilyResponse, read) -> ReadOutcome<FamilyView> {
-        Outcome::Family(pb) => family::decode(*pb)?
-    }
-);
+/// Decodes the family, which may be revoked or expired.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::GetFamilyResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Family(pb) => Ok(family::decode(*pb)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    ReadOutcome::new(response.read, outcome)
+}

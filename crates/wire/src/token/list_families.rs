@@ -16,8 +16,10 @@ use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::list_families_response::Outcome;
 use crate::query::{FamilyPageQuery, Query};
-use crate::response::response_decoder;
-use crate::{Failure, encode};
+use crate::{Failure, encode, refusal};
+
+/// The decoded response.
+pub type Answer = ReadOutcome<Page<FamilyView>>;
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
@@ -37,6 +39,7 @@ pub fn encode_request(
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::ListFamiliesRequest) -> Result<Query, Violation> {
     let tenant = check::tenant(&request.tenant)?;
     let query: FamilyQuery = decode_field("filter", request.filter)?;
@@ -94,12 +97,17 @@ pub fn encode_response(
     Ok(v1::ListFamiliesResponse { read: Some(read), outcome: Some(Outcome::Page(page)) })
 }
 
-response_decoder!(
-    /// Decodes one page of the listing.
-    (r: ListFamiliesResponse, read) -> ReadOutcome<Page<FamilyView>> {
-        Outcome::Page(pb) => decode_page(pb.families, pb.next_page_token, family::decode)?
-    }
-);
+/// Decodes one page of the listing.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::ListFamiliesResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Page(pb) => Ok(decode_page(pb.families, pb.next_page_token, family::decode)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    ReadOutcome::new(response.read, outcome)
+}
 
 /// Returns the approximate size of an encoded family in bytes. Listings use the estimate to keep
 /// each page below the message size limit.
@@ -108,7 +116,7 @@ pub fn estimated_size(view: &FamilyView) -> usize {
     let pairs = |pairs: &[(Arc<str>, Arc<str>)]| {
         pairs.iter().map(|(name, value)| name.len() + value.len() + 8).sum::<usize>()
     };
-    let device_len = view.device.as_ref().map_or(0, |device_len| device_len.as_str().len());
+    let device_len = view.device.as_ref().map_or(0, |device| device.as_str().len());
     // 256 bytes is an allowance for all other fields.
     256 + view.subject.as_str().len()
         + view.client.as_str().len()

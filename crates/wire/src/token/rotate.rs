@@ -5,16 +5,18 @@ use jeton_types::command::{Losers, Operation, Rotate};
 use jeton_types::ids::{Generation, Mac};
 use jeton_types::reply::Done;
 
-use crate::Failure;
 use crate::answer::{IssuedTokenParts, WriteOutcome, decode_issued};
 use crate::check::{self, Violation};
 use crate::decode::{Write, presented};
 use crate::encode::Header;
-use crate::field::{Wire as _, choice, decode_field};
+use crate::field::{Wire, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::rotate_response::Outcome;
 use crate::reply::{self, reply_mismatch};
-use crate::response::response_decoder;
+use crate::{Failure, refusal};
+
+/// The decoded response.
+pub type Answer = WriteOutcome<Rotated>;
 
 /// The result of a rotation.
 #[derive(Clone, PartialEq)]
@@ -53,10 +55,23 @@ impl std::fmt::Debug for Rotated {
     }
 }
 
-choice!(
-    Losers = v1::Losers { Replay: Unspecified, Adopt: Adopt },
-    |_| "is unknown: leave it unset, or ADOPT"
-);
+impl Wire<i32> for Losers {
+    fn to_wire(&self) -> i32 {
+        let variant = match self {
+            Self::Replay => v1::Losers::Unspecified,
+            Self::Adopt => v1::Losers::Adopt,
+        };
+        variant.into()
+    }
+
+    fn from_wire(number: i32) -> Result<Self, Violation> {
+        match v1::Losers::try_from(number) {
+            Ok(v1::Losers::Unspecified) => Ok(Self::Replay),
+            Ok(v1::Losers::Adopt) => Ok(Self::Adopt),
+            _ => Err(Violation::new("", "is unknown: leave it unset, or ADOPT")),
+        }
+    }
+}
 
 /// Builds the request.
 #[must_use]
@@ -75,6 +90,7 @@ pub fn encode_request(header: Header<'_>, rotate: &Rotate) -> v1::RotateRequest 
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::RotateRequest) -> Result<Write, Violation> {
     let (token, mac) = presented(request.token)?;
     let successor = request.successor.ok_or_else(|| {
@@ -101,9 +117,10 @@ pub(crate) fn decode_request(request: v1::RotateRequest) -> Result<Write, Violat
         binding: decode_field("binding", request.binding)?,
         origin: decode_field("origin", request.origin)?,
     };
-    Ok(Write::new(Operation::Rotate(Box::new(rotate)), mac))
+    Ok(Write::new(Operation::Rotate(Box::new(rotate))).with_mac(mac))
 }
 
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
 pub(crate) fn encode_response(
     done: Done,
     mac: Option<&Mac>,
@@ -124,16 +141,21 @@ pub(crate) fn encode_response(
     Ok(v1::RotateResponse { outcome: Some(outcome), ..Default::default() })
 }
 
-response_decoder!(
-    /// Decodes the result of the rotation.
-    (r: RotateResponse, position) -> WriteOutcome<Rotated> {
-        Outcome::Rotated(token) => Rotated::Rotated(decode_issued("rotated", &token)?),
-        Outcome::Adopted(token) => Rotated::Adopted(decode_issued("adopted", &token)?),
+/// Decodes the result of the rotation.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::RotateResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Rotated(token) => Ok(Rotated::Rotated(decode_issued("rotated", &token)?)),
+        Outcome::Adopted(token) => Ok(Rotated::Adopted(decode_issued("adopted", &token)?)),
         Outcome::Replayed(replayed) => {
             let token = check::required("replayed.token", replayed.token)?;
             let token = decode_issued("replayed.token", &token)?;
-            Rotated::Replayed { token, seal: replayed.seal }
-        },
-        Outcome::Superseded(pb) => Rotated::Superseded { head: Generation(pb.head_generation) },
-    }
-);
+            Ok(Rotated::Replayed { token, seal: replayed.seal })
+        }
+        Outcome::Superseded(pb) => Ok(Rotated::Superseded { head: Generation(pb.head_generation) }),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    WriteOutcome::new(response.position, outcome)
+}

@@ -25,11 +25,13 @@ pub fn encode_request(header: Header<'_>, touch: &Touch) -> v1::TouchRequest {
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::TouchRequest) -> Result<Write, Violation> {
     let (token, mac) = presented(request.token)?;
-    Ok(Write::new(Operation::Touch(Touch { token }), mac))
+    Ok(Write::new(Operation::Touch(Touch { token })).with_mac(mac))
 }
 
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
 pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::TouchResponse, Failure> {
     let refusal = match done {
         Done::Touched => None,

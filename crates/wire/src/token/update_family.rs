@@ -1,20 +1,50 @@
 //! Encodes and decodes the messages of `UpdateFamily`.
 
 use jeton_types::command::UpdateFamily;
+use jeton_types::ids::Mac;
 use jeton_types::reply::Done;
 
+use crate::Failure;
+use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
+use crate::decode::Write;
+use crate::encode::Header;
+use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
-use crate::request::request;
-use crate::response::response;
+use crate::reply::reply_mismatch;
 
-request!(UpdateFamily = UpdateFamilyRequest {
-    family: family_id,
-    version: version,
-    attributes: attributes,
-    payload: payload,
-    grace: grace_ms + grace_until_used,
-}, checked by check_has_changes);
+/// The decoded response.
+pub type Answer = WriteOutcome<u64>;
+
+/// Builds the request.
+#[must_use]
+pub fn encode_request(header: Header<'_>, command: &UpdateFamily) -> v1::UpdateFamilyRequest {
+    let (grace_ms, grace_until_used) = command.grace.to_wire();
+    v1::UpdateFamilyRequest {
+        tenant: header.tenant(),
+        request: header.request(),
+        family_id: command.family.to_wire(),
+        version: command.version.to_wire(),
+        attributes: command.attributes.to_wire(),
+        payload: command.payload.to_wire(),
+        grace_ms,
+        grace_until_used,
+    }
+}
+
+/// Validates and decodes the request on the server.
+pub(crate) fn decode_request(request: v1::UpdateFamilyRequest) -> Result<Write, Violation> {
+    check_has_changes(&request)?;
+
+    let command = UpdateFamily {
+        family: decode_field("family_id", request.family_id)?,
+        version: decode_field("version", request.version)?,
+        attributes: decode_field("attributes", request.attributes)?,
+        payload: decode_field("payload", request.payload)?,
+        grace: decode_field("grace_ms", (request.grace_ms, request.grace_until_used))?,
+    };
+    Ok(Write::new(command))
+}
 
 fn check_has_changes(request: &v1::UpdateFamilyRequest) -> Result<(), Violation> {
     if request.attributes.is_none()
@@ -28,7 +58,19 @@ fn check_has_changes(request: &v1::UpdateFamilyRequest) -> Result<(), Violation>
     Ok(())
 }
 
-response!(
-    /// Decodes the family's new version.
-    Done::FamilyUpdated { version } => UpdateFamilyResponse { version } -> u64
-);
+/// Builds the response from `done`, the state machine's result. The caller sets the log position.
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::UpdateFamilyResponse, Failure> {
+    let Done::FamilyUpdated { version } = done else { return Err(reply_mismatch()) };
+    Ok(v1::UpdateFamilyResponse { version, ..Default::default() })
+}
+
+/// Decodes the family's new version.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::UpdateFamilyResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(response.position, response.refusal, response.version)
+}

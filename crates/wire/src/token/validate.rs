@@ -6,14 +6,16 @@ use jeton_types::read::FamilyView;
 
 use super::family;
 use crate::answer::ReadOutcome;
-use crate::check::Violation;
+use crate::check::{self, Violation};
 use crate::decode::{Consistency, presented};
 use crate::field::{Wire as _, decode_field};
 use crate::pb::v1;
 use crate::pb::v1::validate_response::Outcome;
 use crate::query::Query;
-use crate::response::response_decoder;
-use crate::{Failure, encode};
+use crate::{Failure, encode, refusal};
+
+/// The decoded response.
+pub type Answer = ReadOutcome<FamilyView>;
 
 /// Builds the request for a token. See [`encode::presented`].
 #[must_use]
@@ -33,6 +35,7 @@ pub fn encode_request(
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::ValidateRequest) -> Result<Query, Violation> {
     let (token, mac) = presented(request.token)?;
     let binding: Binding = decode_field("binding", request.binding)?;
@@ -53,10 +56,15 @@ pub fn encode_response(
     Ok(v1::ValidateResponse { read: Some(read), outcome })
 }
 
-response_decoder!(
-    /// Decodes the token's family. The outcome is a refusal unless the family is active and the
-    /// token is its newest token.
-    (r: ValidateResponse, read) -> ReadOutcome<FamilyView> {
-        Outcome::Active(pb) => family::decode(*pb)?
-    }
-);
+/// Decodes the token's family. The outcome is a refusal unless the family is active and the
+/// token is its newest token.
+///
+/// # Errors
+/// [`Violation`] if the response violates the protocol.
+pub fn decode_response(response: v1::ValidateResponse) -> Result<Answer, Violation> {
+    let outcome = match check::required("outcome", response.outcome)? {
+        Outcome::Active(pb) => Ok(family::decode(*pb)?),
+        Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
+    };
+    ReadOutcome::new(response.read, outcome)
+}

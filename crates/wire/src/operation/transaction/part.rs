@@ -1,4 +1,8 @@
 //! The operations that can be part of a transaction.
+//!
+//! `table!` generates one match arm for each row in the `parts` section of [`crate::operations!`].
+//! For the row `Rotate token::rotate rotate_response`, `$name` is `Rotate`, `$service::$module` is
+//! the module with its conversions, and `$location` selects where its response stores a refusal.
 
 use jeton_types::command::Part;
 use jeton_types::ids::Mac;
@@ -17,7 +21,7 @@ use crate::reply::reply_mismatch;
 
 macro_rules! table {
     (
-        parts { $($name:ident $folder:ident::$label:ident $place:ident;)* }
+        parts { $($name:ident $service:ident::$module:ident $location:ident;)* }
         $($others:tt)*
     ) => {
         /// The decoded response to one operation of a transaction.
@@ -25,7 +29,7 @@ macro_rules! table {
         pub enum PartAnswer {
             $(
                 #[doc = concat!("The response to `", stringify!($name), "`.")]
-                $name(crate::$folder::$label::Answer),
+                $name(crate::$service::$module::Answer),
             )*
         }
 
@@ -42,7 +46,7 @@ macro_rules! table {
             let header = Header::default().mac(mac);
             let operation = match part {
                 $(Part::$name(command) => {
-                    Operation::$name(crate::$folder::$label::encode_request(header, command))
+                    Operation::$name(crate::$service::$module::encode_request(header, command))
                 })*
             };
             v1::TransactOperation { operation: Some(operation) }
@@ -56,8 +60,8 @@ macro_rules! table {
             match operation {
                 $(Operation::$name(r) => {
                     let write = check_no_header(&r.tenant, r.request.as_ref())
-                        .and_then(|()| crate::$folder::$label::decode_request(r));
-                    (stringify!($label), write)
+                        .and_then(|()| crate::$service::$module::decode_request(r));
+                    (stringify!($module), write)
                 })*
             }
         }
@@ -79,7 +83,7 @@ macro_rules! table {
         pub(super) fn decode_response(answer: Pb) -> Result<PartAnswer, Violation> {
             match answer {
                 $(Pb::$name(r) => {
-                    crate::$folder::$label::decode_response(r).map(PartAnswer::$name)
+                    crate::$service::$module::decode_response(r).map(PartAnswer::$name)
                 })*
             }
         }
@@ -87,7 +91,7 @@ macro_rules! table {
         /// Returns the refusal with which the operation aborted its transaction, if any.
         pub(super) fn refusal(answer: &Pb) -> Option<&v1::Refusal> {
             match answer {
-                $(Pb::$name(r) => refusal_in!($place r),)*
+                $(Pb::$name(r) => refusal_in!($location r),)*
             }
         }
     };

@@ -75,6 +75,7 @@ pub fn encode_request(header: Header<'_>, transact: &Transact) -> v1::TransactRe
     }
 }
 
+/// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::TransactRequest) -> Result<Write, Violation> {
     let compare =
         decode_list(request.compare).map_err(|violation| prefix_path("compare", violation))?;
@@ -95,7 +96,7 @@ pub(crate) fn decode_request(request: v1::TransactRequest) -> Result<Write, Viol
     let otherwise = decode_branch("otherwise", request.otherwise)?;
 
     let command = Transact { compare, then, otherwise };
-    let write = Write::new(Operation::Transact(Box::new(command)), None);
+    let write = Write::new(Operation::Transact(Box::new(command)));
     Ok(Write { part_macs, ..write })
 }
 
