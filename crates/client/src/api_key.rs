@@ -83,7 +83,12 @@ pub(crate) fn hash(text: &str) -> KeyHash {
     KeyHash(Sha256::digest(text.as_bytes()).into())
 }
 
-crate::debug::redacted_debug!(ApiKey: nothing);
+// Not derived, so that no secret reaches a log.
+impl std::fmt::Debug for ApiKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ApiKey(…)")
+    }
+}
 
 /// The source of the API key with which the client authenticates.
 #[derive(Debug, Clone, Default)]

@@ -143,12 +143,11 @@ impl Client {
         encode: RequestEncoder<'a>,
     ) -> CallFuture<'a, Bytes> {
         Box::pin(async move {
-            let run_attempt = |node: Arc<Node>, run_attempt: Attempt| {
-                let timing = run_attempt.timing();
+            let run_attempt = |node: Arc<Node>, attempt: Attempt| {
+                let timing = attempt.timing();
                 let message = encode(timing);
                 async move {
-                    unary::call_raw(&node.channel, path, message, timing.remaining, run_attempt)
-                        .await
+                    unary::call_raw(&node.channel, path, message, timing.remaining, attempt).await
                 }
             };
 
@@ -225,7 +224,8 @@ impl Client {
         let decision = retry_state.decide_retry(error, Instant::now());
 
         // If the node has reported the leader's address, and the client may use it, retry there.
-        if let (Some(redirect), Some(node)) = (decision.redirect, node)
+        if let Some(redirect) = decision.redirect
+            && let Some(node) = node
             && let Some(leader) = self.router.follow_hint(&redirect.address, node, deadline.0).await
         {
             retry_state.record_redirect();
@@ -235,7 +235,9 @@ impl Client {
             return Ok((Some(leader), redirect.delay));
         }
 
-        if let Some(node) = node.filter(|_| decision.fail_over) {
+        if decision.fail_over
+            && let Some(node) = node
+        {
             self.router.fail_over(node, &reason);
         }
         match decision.next {

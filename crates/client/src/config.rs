@@ -10,7 +10,6 @@ use parking_lot::RwLock;
 use tonic::metadata::AsciiMetadataValue;
 
 use crate::api_key::{ApiKey, KeySource};
-use crate::builder::setters;
 use crate::entropy::{Entropy, OsEntropy};
 use crate::error::{Error, Violation};
 use crate::tls::Tls;
@@ -170,26 +169,40 @@ impl Config {
 
         if violations.is_empty() { Ok(self) } else { Err(Error::InvalidArgument { violations }) }
     }
-}
 
-setters!(self: Config {
     /// Sets how long a node may take to accept a connection before the client tries the next one.
     /// Default 1 s, at least 1 ms.
-    pub fn connect_timeout(timeout: Duration) => self.connect_timeout = timeout;
+    #[must_use]
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.connect_timeout = timeout;
+        self
+    }
 
     /// Sets the timeout of an operation's first attempt. After a timeout, the client retries on
     /// another node with the same request id, and doubles the timeout. Default 3 s, at least 1 ms.
     /// This limits the delay that a partitioned node can cause; the deadline limits the whole call.
-    pub fn attempt_timeout(timeout: Duration) => self.attempt_timeout = timeout;
+    #[must_use]
+    pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
+        self.attempt_timeout = timeout;
+        self
+    }
 
     /// Sets the interval of HTTP/2 PINGs on a connection in use. The same duration is the PING
     /// timeout, after which the connection counts as broken. Default 1 s, at least 1 ms.
-    pub fn keep_alive(interval: Duration) => self.keep_alive = interval;
+    #[must_use]
+    pub fn keep_alive(mut self, interval: Duration) -> Self {
+        self.keep_alive = interval;
+        self
+    }
 
     /// Sets whether every operation is a separate gRPC call, instead of sharing one stream.
     /// Separate calls need 10 to 20 times the CPU time, so use them only for benchmarks, or behind
     /// proxies that break streams. Default off.
-    pub fn unary(unary: bool) => self.unary = unary;
+    #[must_use]
+    pub fn unary(mut self, unary: bool) -> Self {
+        self.unary = unary;
+        self
+    }
 
     /// Sets whether the client connects to the leader whenever the leader is reachable, which saves
     /// forwarding by another node. The client looks up the leader once a second, and also learns it
@@ -197,52 +210,106 @@ setters!(self: Config {
     ///
     /// Default off. The client then uses the endpoint with the lowest latency, or any endpoint with
     /// a similar latency.
-    pub fn prefer_leader(prefer: bool) => self.prefer_leader = prefer;
+    #[must_use]
+    pub fn prefer_leader(mut self, prefer: bool) -> Self {
+        self.prefer_leader = prefer;
+        self
+    }
 
     /// Sets which addresses the client may connect to. Default [`Reach::Members`]. Set
     /// [`Reach::Configured`] if clients can't use the members' own addresses: behind an address
     /// translation, a tunnel, or a firewall that lets only some nodes through.
-    pub fn reach(reach: Reach) => self.reach = reach;
+    #[must_use]
+    pub fn reach(mut self, reach: Reach) -> Self {
+        self.reach = reach;
+        self
+    }
 
     /// Sets how long the client caches the leader's address from a redirect. During that time,
     /// membership changes go directly to the leader. With [`Config::prefer_leader`], all operations
     /// do. Default 5 s. With zero, only the next attempt of the redirected operation uses the
     /// address.
-    pub fn hint_lifetime(lifetime: Duration) => self.hint_lifetime = lifetime;
+    #[must_use]
+    pub fn hint_lifetime(mut self, lifetime: Duration) -> Self {
+        self.hint_lifetime = lifetime;
+        self
+    }
 
     /// Sets the source of secrets, ids, nonces and jitter. Default [`OsEntropy`].
-    pub fn entropy(entropy: Arc<dyn Entropy>) => self.entropy = entropy;
+    #[must_use]
+    pub fn entropy(mut self, entropy: Arc<dyn Entropy>) -> Self {
+        self.entropy = entropy;
+        self
+    }
 
     /// Sets the monotonic clock that measures the age of revocation views. For tests only.
-    pub fn clock(now: fn() -> Duration) => self.clock = now;
+    #[must_use]
+    pub fn clock(mut self, now: fn() -> Duration) -> Self {
+        self.clock = now;
+        self
+    }
 
     /// Connects through a simulated network instead of TCP, without TLS. For tests only.
-    pub fn network(network: Arc<dyn Network>) => self.network = Some(network);
+    #[must_use]
+    pub fn network(mut self, network: Arc<dyn Network>) -> Self {
+        self.network = Some(network);
+        self
+    }
 
     /// Enables TLS for all nodes, with these settings. By default, the client uses TLS only if an
     /// address begins with `https://`, and then trusts the system's certificate authorities.
-    pub fn tls(tls: Tls) => self.tls = Some(tls);
+    #[must_use]
+    pub fn tls(mut self, tls: Tls) -> Self {
+        self.tls = Some(tls);
+        self
+    }
 
     /// Sets the API key to send with each call, for clusters with access control. The key is sent
     /// only over TLS, or to a node on the same machine.
-    pub fn api_key(key: ApiKey) => self.key = KeySource::Text(key);
+    #[must_use]
+    pub fn api_key(mut self, key: ApiKey) -> Self {
+        self.key = KeySource::Text(key);
+        self
+    }
 
     /// Sends the API key in this file. The client reads the file for each connection, so a new key
     /// applies from the next connection on.
-    pub fn api_key_file(file: impl Into<PathBuf>) => self.key = KeySource::File(file.into());
+    #[must_use]
+    pub fn api_key_file(mut self, file: impl Into<PathBuf>) -> Self {
+        self.key = KeySource::File(file.into());
+        self
+    }
+
     /// Sets the exponential backoff between attempts. Each delay is random, below a bound that
     /// starts at `first` and doubles up to `max`. If the cluster requests a delay, the client waits
     /// at least that long. Defaults: 10 ms and 200 ms.
-    pub fn backoff(first: Duration, max: Duration) => {
+    #[must_use]
+    pub fn backoff(mut self, first: Duration, max: Duration) -> Self {
         self.backoff_first = first;
         self.backoff_max = max;
-    };
-});
+        self
+    }
+}
 
-crate::debug::redacted_debug!(Config:
-    endpoints, connect_timeout, attempt_timeout, keep_alive, backoff_first, backoff_max,
-    unary, prefer_leader, reach, hint_lifetime, tls, key
-);
+// Not derived, so that no secret reaches a log.
+impl std::fmt::Debug for Config {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Config")
+            .field("endpoints", &self.endpoints)
+            .field("connect_timeout", &self.connect_timeout)
+            .field("attempt_timeout", &self.attempt_timeout)
+            .field("keep_alive", &self.keep_alive)
+            .field("backoff_first", &self.backoff_first)
+            .field("backoff_max", &self.backoff_max)
+            .field("unary", &self.unary)
+            .field("prefer_leader", &self.prefer_leader)
+            .field("reach", &self.reach)
+            .field("hint_lifetime", &self.hint_lifetime)
+            .field("tls", &self.tls)
+            .field("key", &self.key)
+            .finish_non_exhaustive()
+    }
+}
 
 /// Normalizes `host:port`, `http://host:port` or `https://host:port` to an `http://` URI. The
 /// configuration, not this scheme, determines whether the channel uses TLS.

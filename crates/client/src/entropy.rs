@@ -44,7 +44,12 @@ impl SeededEntropy {
     }
 }
 
-crate::debug::redacted_debug!(SeededEntropy: nothing);
+// Not derived, so that no secret reaches a log.
+impl std::fmt::Debug for SeededEntropy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SeededEntropy(…)")
+    }
+}
 
 impl Entropy for SeededEntropy {
     fn fill(&self, bytes: &mut [u8]) -> Result<(), EntropyError> {

@@ -41,7 +41,6 @@
 mod answer;
 mod builder;
 mod clock;
-mod debug;
 mod entropy;
 mod error;
 mod id;

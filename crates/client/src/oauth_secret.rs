@@ -36,4 +36,9 @@ impl OauthSecret {
     }
 }
 
-crate::debug::redacted_debug!(OauthSecret: nothing);
+// Not derived, so that no secret reaches a log.
+impl std::fmt::Debug for OauthSecret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("OauthSecret(…)")
+    }
+}

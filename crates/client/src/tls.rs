@@ -6,8 +6,6 @@ use std::sync::Arc;
 use jeton_tls::{ClientTls, Files, Oldest};
 use jeton_types::text::error_chain;
 
-use crate::builder::setters;
-
 /// The TLS settings of a client. The client reads the files for each connection, so renewed files
 /// apply from the next connection on.
 ///
@@ -44,22 +42,34 @@ impl Tls {
         tls.check().map_err(|error| error_chain(&error))?;
         Ok(Arc::new(tls))
     }
-}
 
-setters!(self: Tls {
     /// Trusts the certificate authorities in this file (PEM), and no others.
-    pub fn authorities(file: impl Into<PathBuf>) => self.files.authorities = file.into();
+    #[must_use]
+    pub fn authorities(mut self, file: impl Into<PathBuf>) -> Self {
+        self.files.authorities = file.into();
+        self
+    }
 
     /// Presents this client certificate (PEM files), by which the cluster recognises the caller.
-    pub fn certificate(certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) => {
+    #[must_use]
+    pub fn certificate(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.files.certificate = certificate.into();
         self.files.key = key.into();
-    };
+        self
+    }
 
     /// Sets the name that the nodes' certificates must contain. The default is the host in each
     /// address. Use this if you connect through an address that is not in the certificates.
-    pub fn server_name(name: impl Into<String>) => self.server_name = Some(name.into());
+    #[must_use]
+    pub fn server_name(mut self, name: impl Into<String>) -> Self {
+        self.server_name = Some(name.into());
+        self
+    }
 
     /// Allows TLS 1.2 for nodes that support no later version.
-    pub fn or_1_2() => self.min_version = Oldest::V1_2;
-});
+    #[must_use]
+    pub fn or_1_2(mut self) -> Self {
+        self.min_version = Oldest::V1_2;
+        self
+    }
+}

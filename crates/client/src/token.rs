@@ -72,7 +72,12 @@ impl FromStr for RefreshToken {
     }
 }
 
-crate::debug::redacted_debug!(RefreshToken: nothing);
+// Not derived, so that no secret reaches a log.
+impl std::fmt::Debug for RefreshToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RefreshToken(…)")
+    }
+}
 
 /// An issued token and its properties.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,7 +134,7 @@ impl<T> Issued<T> {
     ) -> Result<Self, Error> {
         let CreatedFamily { token, evicted, over_soft_quota } =
             response.outcome.map_err(Error::Refused)?;
-        if (token.generation.0, token.family) != (0, family) {
+        if token.generation != Generation(0) || token.family != family {
             return Err(Error::protocol("the first token is of another family or generation"));
         }
         Ok(Self { evicted, over_soft_quota, ..issue(&token, response.position)? })

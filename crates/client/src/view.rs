@@ -326,8 +326,10 @@ impl RevocationView {
             // reported the start of the retained history.
             let knows_history_start =
                 self.shared.revocation_index.load().covers(&Claims::default());
-            let age = self.staleness().filter(|_| knows_history_start);
-            *received >= position && age.is_some_and(|age| age <= self.options.max_staleness)
+            let age = self.staleness();
+            knows_history_start
+                && *received >= position
+                && age.is_some_and(|age| age <= self.options.max_staleness)
         };
 
         tokio::select! {

@@ -236,8 +236,8 @@ async fn next_notice(watcher: &mut Watcher) -> Result<Value> {
     }
 }
 
-fn verdict_to_json(verdict_to_json: Verdict) -> Value {
-    let outcome = match verdict_to_json {
+fn verdict_to_json(verdict: Verdict) -> Value {
+    let outcome = match verdict {
         Verdict::Active => "active",
         Verdict::Denied(_) => "denied",
         Verdict::Stale(_) => "stale",

@@ -1,5 +1,8 @@
 //! Executes the test steps that each call one operation of a tenant. List operations return only
 //! their first page, which is enough for every conformance scenario.
+//!
+//! `with!(builder, request, grace = duration("grace_ms"))` calls the setter `builder.grace` with
+//! `request.duration("grace_ms")`, but only if the request has that field.
 
 use std::time::Duration;
 

@@ -80,24 +80,24 @@ impl Admin {
         lines: &[AuditLine],
         deadline: impl Into<Deadline>,
     ) -> Result<(Vec<bool>, Vec<AuditChain>), Error> {
-        let encode_line = |encode_line: &AuditLine| pb::AuditLine {
-            chain: Bytes::copy_from_slice(&encode_line.chain.0),
-            sha256: Bytes::copy_from_slice(&encode_line.sha256),
-            code: Bytes::copy_from_slice(&encode_line.code.0),
+        let encode_line = |line: &AuditLine| pb::AuditLine {
+            chain: Bytes::copy_from_slice(&line.chain.0),
+            sha256: Bytes::copy_from_slice(&line.sha256),
+            code: Bytes::copy_from_slice(&line.code.0),
         };
         let request = pb::CheckAuditLinesRequest { lines: lines.iter().map(encode_line).collect() };
         let response = self.call(RetryPolicy::Read, deadline, request).await?;
 
-        let decode_chain = |decode_chain: pb::AuditChain| {
-            let chain_id = <[u8; 8]>::try_from(&*decode_chain.chain);
+        let decode_chain = |chain: pb::AuditChain| {
+            let chain_id = <[u8; 8]>::try_from(&*chain.chain);
             let chain_id = chain_id.map_err(|_| Error::protocol("invalid audit chain id"))?;
-            let mac = <[u8; 16]>::try_from(&*decode_chain.code);
+            let mac = <[u8; 16]>::try_from(&*chain.code);
             let mac = mac.map_err(|_| Error::protocol("invalid audit chain MAC"))?;
             Ok(AuditChain {
                 chain: ChainId(chain_id),
-                node: decode_chain.node_id,
-                sequence: decode_chain.sequence,
-                told_at: UnixMs(decode_chain.told_at_unix_ms),
+                node: chain.node_id,
+                sequence: chain.sequence,
+                told_at: UnixMs(chain.told_at_unix_ms),
                 code: Mac(mac),
             })
         };

@@ -32,7 +32,8 @@ impl Admin {
     /// [`Error::Denied`] if the caller lacks the permission. [`Error::Unavailable`] if no node
     /// creates a backup. That error reports why the last node failed.
     pub fn backup(&self, begin: Duration, silence_max: Duration) -> CallFuture<'_, BackupStream> {
-        self.begin_backup(begin, silence_max, false)
+        let encrypt = false;
+        self.begin_backup(begin, silence_max, encrypt)
     }
 
     /// Streams a backup like [`Admin::backup`]. If the node's files are encrypted, the node
@@ -46,7 +47,8 @@ impl Admin {
         begin: Duration,
         silence_max: Duration,
     ) -> CallFuture<'_, BackupStream> {
-        self.begin_backup(begin, silence_max, true)
+        let encrypt = true;
+        self.begin_backup(begin, silence_max, encrypt)
     }
 
     fn begin_backup(

@@ -138,8 +138,8 @@ pub(super) fn decode_keys(keys: &[pb::ApiKey]) -> Vec<HeldKey> {
     keys.iter().map(decode).collect()
 }
 
-fn decode_grants(decode_grants: &[pb::Grant]) -> Result<Vec<Grant>, Error> {
-    jeton_wire::identity::grants(decode_grants).map_err(Error::protocol)
+fn decode_grants(grants: &[pb::Grant]) -> Result<Vec<Grant>, Error> {
+    jeton_wire::identity::grants(grants).map_err(Error::protocol)
 }
 
 impl Admin {

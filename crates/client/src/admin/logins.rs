@@ -81,10 +81,10 @@ impl Admin {
         let events = response.events.into_iter().map(login::decode).collect::<Result<_, _>>();
         let logins =
             response.logins.into_iter().map(token::family::decode).collect::<Result<_, _>>();
-        let decode_member_history = |decode_member_history: v1::MemberHistory| MemberHistory {
-            node_id: decode_member_history.node_id,
-            since: Some(UnixMs(decode_member_history.since_unix_ms)).filter(|since| since.0 > 0),
-            lost: decode_member_history.lost,
+        let decode_member_history = |member: v1::MemberHistory| MemberHistory {
+            node_id: member.node_id,
+            since: Some(UnixMs(member.since_unix_ms)).filter(|since| since.0 > 0),
+            lost: member.lost,
         };
 
         Ok(LoginHistory {

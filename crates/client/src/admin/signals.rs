@@ -9,7 +9,6 @@ use jeton_wire::pb::admin_v1 as pb;
 use pb::stream::Delivery as Pb;
 
 use super::Admin;
-use crate::builder::setters;
 use crate::client::Deadline;
 use crate::error::Error;
 use crate::transport::retry::RetryPolicy;
@@ -50,33 +49,53 @@ impl IssuerChange {
     pub fn new() -> Self {
         Self::default()
     }
-}
 
-setters!(self: IssuerChange {
     /// Sets the issuer's URL, which becomes the `iss` claim. Required for a new issuer.
-    pub fn url(url: &str) => self.0.url = url.to_owned();
+    #[must_use]
+    pub fn url(mut self, url: &str) -> Self {
+        self.0.url = url.to_owned();
+        self
+    }
 
     /// Sets the public URL of the nodes' HTTP port. Defaults to `url`.
-    pub fn endpoints(endpoints: &str) => self.0.endpoints = endpoints.to_owned();
+    #[must_use]
+    pub fn endpoints(mut self, endpoints: &str) -> Self {
+        self.0.endpoints = endpoints.to_owned();
+        self
+    }
 
     /// Rotates the signing key. `ahead` is how long the new public key is published before the
     /// issuer starts signing with the new key: 1 h if it is `None`, and at most 7 days.
-    pub fn new_key(ahead: Option<Duration>) => {
+    #[must_use]
+    pub fn new_key(mut self, ahead: Option<Duration>) -> Self {
         self.0.new_key = true;
         self.0.publish_ahead_ms = ahead.map(|ahead| ahead.as_millis() as u64);
-    };
+        self
+    }
 
     /// Imports a private signing key instead of generating one. `pem` is an RSA, P-256, P-384 or
     /// Ed25519 key in PEM format.
-    pub fn private_key(pem: &str) => self.0.private_key = pem.to_owned().into();
+    #[must_use]
+    pub fn private_key(mut self, pem: &str) -> Self {
+        self.0.private_key = pem.to_owned().into();
+        self
+    }
 
     /// Sets the `kid` of the imported private key. Defaults to the key's thumbprint.
-    pub fn key_id(id: &str) => self.0.key_id = id.to_owned();
+    #[must_use]
+    pub fn key_id(mut self, id: &str) -> Self {
+        self.0.key_id = id.to_owned();
+        self
+    }
 
     /// Sets the new key's algorithm: `RS256`, `PS256`, `ES256`, `ES384` or `EdDSA`. The default
     /// follows from the type of an imported key, and is `RS256` for a generated key.
-    pub fn algorithm(name: &str) => self.0.algorithm = name.to_owned();
-});
+    #[must_use]
+    pub fn algorithm(mut self, name: &str) -> Self {
+        self.0.algorithm = name.to_owned();
+        self
+    }
+}
 
 /// The method by which events are delivered to a receiver.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -232,19 +251,14 @@ impl Stream {
     }
 }
 
-fn decode_issuer(decode_issuer: pb::Issuer) -> Issuer {
-    let keys = decode_issuer.keys.into_iter().map(|key| SigningKey {
+fn decode_issuer(issuer: pb::Issuer) -> Issuer {
+    let keys = issuer.keys.into_iter().map(|key| SigningKey {
         id: key.id,
         signs_from: UnixMs(key.signs_from_unix_ms),
         ends_at: key.ends_at_unix_ms.map(UnixMs),
     });
     let keys = keys.collect();
-    Issuer {
-        tenant: decode_issuer.tenant,
-        url: decode_issuer.url,
-        endpoints: decode_issuer.endpoints,
-        keys,
-    }
+    Issuer { tenant: issuer.tenant, url: issuer.url, endpoints: issuer.endpoints, keys }
 }
 
 impl Admin {

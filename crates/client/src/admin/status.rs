@@ -199,7 +199,7 @@ impl ClusterStatus {
             state: NodeState::from_pb(status.state),
             missing_members: status.missing_members,
             problems: status.problems.into_iter().map(Problem::decode).collect(),
-            not_ready: (!status.ready).then_some(status.why_not_ready),
+            not_ready: if status.ready { None } else { Some(status.why_not_ready) },
             version: status.version,
             started_at: UnixMs(status.started_at_unix_ms),
             clock: UnixMs(status.clock_unix_ms),

@@ -34,8 +34,9 @@ impl Admin {
         settings: SettingsChange,
         deadline: impl Into<Deadline>,
     ) -> Result<TenantView, Error> {
-        self.send_create_tenant(validate_tenant_name(tenant)?, settings, false, deadline.into())
-            .await
+        let tenant = validate_tenant_name(tenant)?;
+        let reuse_name = false;
+        self.send_create_tenant(tenant, settings, reuse_name, deadline.into()).await
     }
 
     /// Creates and returns a tenant, even if a deleted tenant had the same name. The new tenant is
@@ -50,8 +51,9 @@ impl Admin {
         settings: SettingsChange,
         deadline: impl Into<Deadline>,
     ) -> Result<TenantView, Error> {
-        self.send_create_tenant(validate_tenant_name(tenant)?, settings, true, deadline.into())
-            .await
+        let tenant = validate_tenant_name(tenant)?;
+        let reuse_name = true;
+        self.send_create_tenant(tenant, settings, reuse_name, deadline.into()).await
     }
 
     async fn send_create_tenant(

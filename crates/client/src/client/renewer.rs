@@ -50,7 +50,8 @@ impl Renewer {
         let mut queue = self.queue.lock();
         queue.leases.push(Arc::downgrade(lease));
         // Start the renewal task, unless it is already running.
-        if !std::mem::replace(&mut queue.is_task_running, true) {
+        if !queue.is_task_running {
+            queue.is_task_running = true;
             tokio::spawn(Arc::clone(self).run());
         }
         drop(queue);

@@ -21,7 +21,12 @@ pub(crate) struct RepeatableWrite {
     started_at: Instant,
 }
 
-crate::debug::redacted_debug!(RepeatableWrite: nothing);
+// Not derived, so that no secret reaches a log.
+impl std::fmt::Debug for RepeatableWrite {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RepeatableWrite(…)")
+    }
+}
 
 impl Tenant {
     /// Returns a strict handle that lets you retry **one** write safely. If the write's outcome is

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use jeton_types::command::RequestName;
 use jeton_types::ids::{DurationMs, Position, RequestId, TenantId};
-use jeton_wire::Violation;
 use jeton_wire::answer::{self, WriteOutcome};
 use jeton_wire::encode::Header;
 use jeton_wire::operation::{self, Mutation};
@@ -22,48 +21,15 @@ use crate::transport::node::Node;
 use crate::transport::retry::RetryPolicy;
 use crate::transport::router::Target;
 
-/// Decodes `$response` with `$decode` if it is of the expected `$variant`. Any other variant is a
-/// protocol error.
-macro_rules! decoded {
-    ($response:expr, $variant:ident, $decode:path) => {
-        crate::client::tenant::response_or_error(match $response {
-            jeton_wire::pb::v1::operation_result::Response::$variant(response) => {
-                Some($decode(response))
-            }
-            _ => None,
-        })
-    };
-}
-pub(crate) use decoded;
-
-/// Performs a read operation: encodes the arguments with `$module`, sends them as the request
-/// `$variant`, and decodes the response.
-macro_rules! read {
-    ($tenant:ident, $variant:ident by $module:ident($($argument:expr),*), $deadline:ident) => {{
-        let build_request = || {
-            let request = $module::encode_request($tenant.id(), $($argument),*);
-            jeton_wire::pb::v1::operation::Request::$variant(request)
-        };
-        let policy = crate::transport::retry::RetryPolicy::Read;
-        let response = $tenant.call(policy, $deadline.into(), build_request).await?;
-        let outcome = crate::client::tenant::decoded!(response, $variant, $module::decode_response);
-        outcome.and_then(crate::answer::Read::from_outcome)
-    }};
-}
-pub(crate) use read;
-
-/// Unwraps a decoded response. Returns a protocol error if decoding failed, or if `response` is
-/// `None` because the node responded to a different type of operation.
-pub(crate) fn response_or_error<T>(response: Option<Result<T, Violation>>) -> Result<T, Error> {
-    match response {
-        Some(response) => response.map_err(Error::protocol),
-        None => Err(Error::protocol("the response belongs to another operation")),
-    }
+/// Returns the protocol error for a response whose type doesn't match the request.
+pub(crate) fn response_mismatch() -> Error {
+    Error::protocol("the response belongs to another operation")
 }
 
 /// Decodes the response to a mutation.
 pub(crate) fn decode_response<M: Mutation>(response: Response) -> Result<M::Answer, Error> {
-    response_or_error(M::decode_response(response))
+    let Some(decoded) = M::decode_response(response) else { return Err(response_mismatch()) };
+    decoded.map_err(Error::protocol)
 }
 
 /// A handle for calling the operations of one tenant. It is cheap to clone.
@@ -144,9 +110,9 @@ impl Tenant {
     ) -> CallFuture<'a, Response> {
         static WARN_ONCE: Once = Once::new();
         Box::pin(async move {
-            let run_attempt = |node: Arc<Node>, run_attempt| {
+            let run_attempt = |node: Arc<Node>, attempt| {
                 let request = build_request();
-                async move { node.call(request, run_attempt).await }
+                async move { node.call(request, attempt).await }
             };
             let response = self
                 .client
@@ -187,6 +153,12 @@ impl Tenant {
         Ok(Header::new(&self.tenant, self.request_name(self.preset_request_id(request_id)?)?))
     }
 
+    /// Builds the header of a mutation whose caller can't pass a request id. The id is new, unless
+    /// this handle is [repeatable](Tenant::repeatable).
+    pub(crate) fn default_header(&self) -> Result<Header<'_>, Error> {
+        self.header(None)
+    }
+
     /// Builds a request header with a newly generated request id. Use this in calls that send
     /// several writes, each of which needs its own id.
     pub(crate) fn new_header(&self) -> Result<Header<'_>, Error> {
@@ -196,7 +168,10 @@ impl Tenant {
     /// Pairs a write's request id with its age, the time since the first attempt. Generates the id
     /// if none is given. The age starts at zero, and the transport updates it for each attempt.
     pub(crate) fn request_name(&self, request_id: Option<RequestId>) -> Result<RequestName, Error> {
-        let id = request_id.map_or_else(|| self.client.new_request_id(), Ok)?;
+        let id = match request_id {
+            Some(id) => id,
+            None => self.client.new_request_id()?,
+        };
         Ok(RequestName { id, age: DurationMs(0) })
     }
 }

@@ -8,15 +8,18 @@ use jeton_types::command::{RevokeAccessToken, Signal, TrackAccessToken};
 use jeton_types::ids::{ClientId, Jti, Position, SubjectId, UnixMs};
 use jeton_types::limits;
 use jeton_wire::decode::Consistency;
+use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::revocation::check_access;
 
 use crate::answer::{Read, Revoked};
 use crate::builder::Validator;
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, into_position, into_result, into_revoked, read};
+use crate::client::tenant::{Tenant, into_position, into_result, into_revoked, response_mismatch};
 use crate::error::Error;
 use crate::id::{IntoId, validate_id};
 use crate::operations::revocation::TIMESTAMP_MIN;
+use crate::transport::retry::RetryPolicy;
 
 impl Tenant {
     /// Revokes an access token (RFC 7009) by its `jti` and the client that it was issued to.
@@ -50,7 +53,8 @@ impl Tenant {
         let expires_at = expires_at.filter(|expiry| *expiry >= TIMESTAMP_MIN);
 
         let revoke_command = RevokeAccessToken { jti, client, expires_at };
-        into_revoked(self.mutate(self.header(None)?, &revoke_command, deadline).await?)
+        let response = self.mutate(self.default_header()?, &revoke_command, deadline).await?;
+        into_revoked(response)
     }
 
     /// Reserves an entry in an OAuth Token Status List for an access token. Call this when you
@@ -69,8 +73,8 @@ impl Tenant {
     ) -> Result<Read<StatusPlace>, Error> {
         let track_command =
             TrackAccessToken { claims: validate_claims("claims", claims)?, expires_at };
-        let (value, position) =
-            into_result(self.mutate(self.header(None)?, &track_command, deadline).await?)?;
+        let response = self.mutate(self.default_header()?, &track_command, deadline).await?;
+        let (value, position) = into_result(response)?;
         Ok(Read { value, position, age: None })
     }
 
@@ -93,7 +97,8 @@ impl Tenant {
         let event = event.into();
         let details = details.into();
         let signal = Signal { subject: Some(subject), stream: None, event, details };
-        into_position(self.mutate(self.header(None)?, &signal, deadline).await?)
+        let response = self.mutate(self.default_header()?, &signal, deadline).await?;
+        into_position(response)
     }
 
     /// Checks the claims of 1 to 256 access tokens against the tenant's revocations. Returns one
@@ -120,8 +125,18 @@ impl Tenant {
             .map(|(index, claims)| validate_claims(&format!("tokens[{index}]"), claims));
         let validated_claims = validated_claims.collect::<Result<Vec<_>, _>>()?;
 
-        let read =
-            read!(self, CheckAccess by check_access(&validated_claims, consistency), deadline)?;
+        let build_request = || {
+            Request::CheckAccess(check_access::encode_request(
+                self.id(),
+                &validated_claims,
+                consistency,
+            ))
+        };
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::CheckAccess(response) = response else { return Err(response_mismatch()) };
+        let outcome = check_access::decode_response(response).map_err(Error::protocol)?;
+        let read = Read::from_outcome(outcome)?;
         if read.value.len() != tokens.len() {
             return Err(Error::protocol("the numbers of results and access tokens differ"));
         }

@@ -60,7 +60,12 @@ impl RecordSecret {
     }
 }
 
-crate::debug::redacted_debug!(RecordSecret: nothing);
+// Not derived, so that no secret reaches a log.
+impl std::fmt::Debug for RecordSecret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("RecordSecret(…)")
+    }
+}
 
 /// The reason why a sealed record value could not be decrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

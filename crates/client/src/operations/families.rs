@@ -11,19 +11,22 @@ use jeton_types::token::{NativeToken, Secret};
 use jeton_wire::answer::{self, WriteOutcome};
 use jeton_wire::decode::Consistency;
 use jeton_wire::encode;
+use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::token::{get_family, rotate, validate};
 use zeroize::Zeroizing;
 
 use crate::answer::{Read, Revoked, Rotation, Updated, Validation};
 use crate::client::Deadline;
 use crate::client::tenant::{
-    Tenant, into_position, into_revoked, into_updated, read, split_random,
+    Tenant, into_position, into_revoked, into_updated, response_mismatch, split_random,
 };
 use crate::error::Error;
 use crate::id::{IntoId, validate_id};
 use crate::operations::families::types::{Check, FamilyUpdate, NewFamily, RotateContext};
 use crate::operations::opaque::Token;
 use crate::token::{Issued, RefreshToken};
+use crate::transport::retry::RetryPolicy;
 
 impl Tenant {
     /// Creates a family and issues its first token.
@@ -38,7 +41,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Issued, Error> {
         let (create, secret) = self.prepare_native_family(new)?;
-        let response = self.mutate(self.header(None)?, &create, deadline).await?;
+        let response = self.mutate(self.default_header()?, &create, deadline).await?;
         Issued::from_creation(create.family, response, |issued, position| {
             Issued::new(self.id(), secret, issued, position)
         })
@@ -58,9 +61,9 @@ impl Tenant {
         }
 
         let (secret, random) = split_secret(&random[..]);
-        // `false` selects native rather than opaque tokens.
-        let create_command =
-            new.into_command(FamilyId(split_random(random).0), secret.digest(), false)?;
+        let (family_id, _) = split_random(random);
+        let is_opaque = false;
+        let create_command = new.into_command(FamilyId(family_id), secret.digest(), is_opaque)?;
         Ok((create_command, secret))
     }
 
@@ -139,13 +142,12 @@ impl Tenant {
         let native_token = token.native();
         let seal_context = self.seal_context(native_token, &client);
 
-        let build_issued_token = |secret: Secret, build_issued_token: &answer::IssuedTokenParts| {
-            if (build_issued_token.family, build_issued_token.generation)
-                != (native_token.family, native_token.generation.next())
-            {
+        let build_issued_token = |secret: Secret, issued: &answer::IssuedTokenParts| {
+            let next_generation = native_token.generation.next();
+            if issued.family != native_token.family || issued.generation != next_generation {
                 return Err(Error::protocol("the successor is not of the next generation"));
             }
-            Issued::new(&self.tenant, secret, build_issued_token, position)
+            Issued::new(&self.tenant, secret, issued, position)
         };
 
         Ok(match outcome {
@@ -192,7 +194,20 @@ impl Tenant {
         let binding = &check.binding;
         let consistency = check.consistency;
 
-        match read!(self, Validate by validate(token(), client, binding, consistency), deadline) {
+        let build_request = || {
+            Request::Validate(validate::encode_request(
+                self.id(),
+                token(),
+                client,
+                binding,
+                consistency,
+            ))
+        };
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::Validate(response) = response else { return Err(response_mismatch()) };
+        let outcome = validate::decode_response(response).map_err(Error::protocol)?;
+        match Read::from_outcome(outcome) {
             Ok(read) => Ok(Validation::Active(Box::new(read))),
             Err(Error::Refused(refusal)) => Ok(Validation::Refused(refusal)),
             Err(error) => Err(error),
@@ -212,8 +227,9 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Position, Error> {
         let (token, mac) = token.to_presented();
-        let header = self.header(None)?.mac(mac.as_ref());
-        into_position(self.mutate(header, &Touch { token }, deadline).await?)
+        let header = self.default_header()?.mac(mac.as_ref());
+        let response = self.mutate(header, &Touch { token }, deadline).await?;
+        into_position(response)
     }
 
     /// Returns a family, whether it is active, revoked or expired. The response never contains a
@@ -228,7 +244,13 @@ impl Tenant {
         consistency: Consistency,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<FamilyView>, Error> {
-        read!(self, GetFamily by get_family(family, consistency), deadline)
+        let build_request =
+            || Request::GetFamily(get_family::encode_request(self.id(), family, consistency));
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::GetFamily(response) = response else { return Err(response_mismatch()) };
+        let outcome = get_family::decode_response(response).map_err(Error::protocol)?;
+        Read::from_outcome(outcome)
     }
 
     /// Changes a family, if its version still equals the version in `update`. Returns the new
@@ -244,7 +266,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Updated, Error> {
         let header = self.header(update.request)?;
-        into_updated(self.mutate(header, &update.into_command(family), deadline).await?)
+        let response = self.mutate(header, &update.into_command(family), deadline).await?;
+        into_updated(response)
     }
 
     /// Revokes the family of a token (RFC 7009). Any authentic token of the family works, even a
@@ -261,8 +284,9 @@ impl Tenant {
     ) -> Result<Revoked, Error> {
         let client = validate_id("client", client)?;
         let (token, mac) = token.to_presented();
-        let header = self.header(None)?.mac(mac.as_ref());
-        into_revoked(self.mutate(header, &RevokeToken { token, client }, deadline).await?)
+        let header = self.default_header()?.mac(mac.as_ref());
+        let response = self.mutate(header, &RevokeToken { token, client }, deadline).await?;
+        into_revoked(response)
     }
 
     /// Revokes one family, and returns the revocation's position and outcome. `reason` may have up
@@ -277,7 +301,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Revoked, Error> {
         let revoke = RevokeFamily { family, reason: reason.map(Into::into) };
-        into_revoked(self.mutate(self.header(None)?, &revoke, deadline).await?)
+        let response = self.mutate(self.default_header()?, &revoke, deadline).await?;
+        into_revoked(response)
     }
 }
 

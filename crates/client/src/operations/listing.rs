@@ -3,15 +3,18 @@
 use jeton_types::ids::{ClientId, DeviceId, GrantId, SessionId, SubjectId};
 use jeton_types::read::{FamilyQuery, FamilyView};
 use jeton_wire::decode::{Consistency, PAGE_SIZE_DEFAULT};
+use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::token::count_families::{self, Count};
 use jeton_wire::token::list_families;
 
 use crate::answer::Read;
-use crate::builder::{Validator, setters};
+use crate::builder::Validator;
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, read};
+use crate::client::tenant::{Tenant, response_mismatch};
 use crate::error::Error;
 use crate::id::IntoId;
+use crate::transport::retry::RetryPolicy;
 
 /// A query for the families that match *all* of its criteria. It matches only active families,
 /// unless [`Families::include_dead`] is set.
@@ -57,45 +60,72 @@ impl Families {
     pub fn of_grant(grant: impl IntoId<GrantId>) -> Self {
         Self::new().grant(grant)
     }
-}
 
-setters!(self: Families {
     /// Matches only families that belong to this grant.
-    pub fn grant(grant: impl IntoId<GrantId>) =>
+    #[must_use]
+    pub fn grant(mut self, grant: impl IntoId<GrantId>) -> Self {
         self.query.grant = self.validator.id("filter.grant", grant);
+        self
+    }
 
     /// Matches only families of this subject.
-    pub fn subject(subject: impl IntoId<SubjectId>) =>
+    #[must_use]
+    pub fn subject(mut self, subject: impl IntoId<SubjectId>) -> Self {
         self.query.subject = self.validator.id("filter.subject", subject);
+        self
+    }
 
     /// Matches only families of this client.
-    pub fn client(client: impl IntoId<ClientId>) =>
+    #[must_use]
+    pub fn client(mut self, client: impl IntoId<ClientId>) -> Self {
         self.query.client = self.validator.id("filter.client", client);
+        self
+    }
 
     /// Matches only families on this device.
-    pub fn device(device: impl IntoId<DeviceId>) =>
+    #[must_use]
+    pub fn device(mut self, device: impl IntoId<DeviceId>) -> Self {
         self.query.device = self.validator.id("filter.device", device);
+        self
+    }
 
     /// Matches only families that are bound to this session.
-    pub fn session(session: impl IntoId<SessionId>) =>
+    #[must_use]
+    pub fn session(mut self, session: impl IntoId<SessionId>) -> Self {
         self.query.session = self.validator.id("filter.session", session);
+        self
+    }
 
     /// Also matches revoked, expired and suspended families. The cluster reports an ended family,
     /// and the reason why it ended, for 24 hours.
-    pub fn include_dead() => self.query.include_dead = true;
+    #[must_use]
+    pub fn include_dead(mut self) -> Self {
+        self.query.include_dead = true;
+        self
+    }
 
     /// Sets the page size, 1 to 1,000. Default 100.
-    pub fn page_size(families: u32) => self.page_size = families;
+    #[must_use]
+    pub fn page_size(mut self, families: u32) -> Self {
+        self.page_size = families;
+        self
+    }
 
     /// Sets the read consistency. Default: linearizable.
-    pub fn consistency(consistency: Consistency) => self.consistency = consistency;
+    #[must_use]
+    pub fn consistency(mut self, consistency: Consistency) -> Self {
+        self.consistency = consistency;
+        self
+    }
 
     /// Matches only families whose attribute has exactly this value. Can be used up to 16 times.
-    pub fn attribute(name: &str, value: &str) => {
+    #[must_use]
+    pub fn attribute(mut self, name: &str, value: &str) -> Self {
         self.query.attributes.push((name.into(), value.into()));
         self.query.attributes.sort();
-    };
-});
+        self
+    }
+}
 
 /// A page of families, in the order of their creation.
 #[derive(Debug, Clone, PartialEq)]
@@ -139,11 +169,20 @@ impl Tenant {
         }
 
         let Families { query, page_size, consistency, .. } = families;
-        let page = read!(
-            self,
-            ListFamilies by list_families(query, *page_size, page, *consistency),
-            deadline
-        )?;
+        let build_request = || {
+            Request::ListFamilies(list_families::encode_request(
+                self.id(),
+                query,
+                *page_size,
+                page,
+                *consistency,
+            ))
+        };
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::ListFamilies(response) = response else { return Err(response_mismatch()) };
+        let outcome = list_families::decode_response(response).map_err(Error::protocol)?;
+        let page = Read::from_outcome(outcome)?;
         Ok(page.map(|page| FamilyPage { families: page.rows, next: page.next }))
     }
 
@@ -160,7 +199,14 @@ impl Tenant {
     ) -> Result<Read<FamilyCount>, Error> {
         families.validator.finish()?;
         let Families { query, consistency, .. } = families;
-        let count = read!(self, CountFamilies by count_families(query, *consistency), deadline)?;
+        let build_request = || {
+            Request::CountFamilies(count_families::encode_request(self.id(), query, *consistency))
+        };
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::CountFamilies(response) = response else { return Err(response_mismatch()) };
+        let outcome = count_families::decode_response(response).map_err(Error::protocol)?;
+        let count = Read::from_outcome(outcome)?;
         Ok(count.map(|Count { families, at_least }| FamilyCount { families, at_least }))
     }
 }

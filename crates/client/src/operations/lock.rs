@@ -13,14 +13,15 @@ use jeton_wire::encode::Header;
 use jeton_wire::lock::{r#await, get_lock};
 use jeton_wire::operation::Mutation as _;
 use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::query::FlightQuery;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::answer::Read;
-use crate::builder::{Validator, millis, setters};
+use crate::builder::{Validator, millis};
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, decode_response, decoded, into_value, read};
+use crate::client::tenant::{Tenant, decode_response, into_value, response_mismatch};
 use crate::error::Error;
 use crate::id::{IntoId, validate_id};
 use crate::operations::lease::Lease;
@@ -51,23 +52,32 @@ impl NewLease {
         let lock = validator.validate_required_id("lock", lock);
         Self { validator, lock, holder: None, ttl: LEASE_TTL_DEFAULT, wait: Duration::ZERO }
     }
-}
 
-setters!(self: NewLease {
     /// Sets the holder's name, such as a host name and a process id. Other callers see this name
     /// when they read the lock. The default is random. Locks are not reentrant, even for requests
     /// with the same holder name.
-    pub fn holder(holder: impl IntoId<HolderId>) =>
+    #[must_use]
+    pub fn holder(mut self, holder: impl IntoId<HolderId>) -> Self {
         self.holder = self.validator.id("holder", holder);
+        self
+    }
 
     /// Sets how long the lease lasts if it isn't renewed, 100 ms to 1 h. That is how long the lock
     /// stays taken after its holder has crashed. Default 15 s.
-    pub fn ttl(ttl: Duration) => self.ttl = ttl;
+    #[must_use]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = ttl;
+        self
+    }
 
     /// Sets how long to wait if another caller holds the lock, at most 10 min. By default, the call
     /// doesn't wait.
-    pub fn wait(wait: Duration) => self.wait = wait;
-});
+    #[must_use]
+    pub fn wait(mut self, wait: Duration) -> Self {
+        self.wait = wait;
+        self
+    }
+}
 
 /// The result of [`Tenant::acquire`].
 #[derive(Debug)]
@@ -246,13 +256,15 @@ impl Tenant {
         lease: LeaseName,
         deadline: impl Into<Deadline>,
     ) -> Result<bool, Error> {
-        was_still_held(self.mutate(self.new_header()?, &Release { lease }, deadline).await?)
+        let response = self.mutate(self.new_header()?, &Release { lease }, deadline).await?;
+        was_still_held(response)
     }
 
     /// Cancels the earlier request for `lock` that has the request id `acquire`.
     async fn withdraw(&self, lock: LockName, acquire: RequestId) -> Result<(), Error> {
         let withdraw = Withdraw { lock, acquire, asked: None };
-        into_value(self.mutate(self.new_header()?, &withdraw, WITHDRAW_TIMEOUT).await?)
+        let response = self.mutate(self.new_header()?, &withdraw, WITHDRAW_TIMEOUT).await?;
+        into_value(response)
     }
 
     /// Publishes a sealed result of at most 64 KiB to all callers that wait for it. The result
@@ -272,7 +284,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<bool, Error> {
         let publish = Publish { lease, sealed, ttl: millis(ttl), release };
-        was_still_held(self.mutate(self.new_header()?, &publish, deadline).await?)
+        let response = self.mutate(self.new_header()?, &publish, deadline).await?;
+        was_still_held(response)
     }
 
     /// Waits up to `wait` for a result that is published under a lease whose fence is larger than
@@ -306,7 +319,8 @@ impl Tenant {
             )
             .await?;
 
-        let read = decoded!(response, Await, r#await::decode_response)?;
+        let Response::Await(response) = response else { return Err(response_mismatch()) };
+        let read = r#await::decode_response(response).map_err(Error::protocol)?;
         // A flight is one computation of a shared result. It has landed once the result is
         // published, is flying while a caller holds the lock, and is grounded otherwise.
         Ok(match read.outcome.map_err(Error::Refused)? {
@@ -327,7 +341,13 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Read<LockView>, Error> {
         let lock = validate_id("lock", lock)?;
-        read!(self, GetLock by get_lock(&lock, consistency), deadline)
+        let build_request =
+            || Request::GetLock(get_lock::encode_request(self.id(), &lock, consistency));
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::GetLock(response) = response else { return Err(response_mismatch()) };
+        let outcome = get_lock::decode_response(response).map_err(Error::protocol)?;
+        Read::from_outcome(outcome)
     }
 }
 

@@ -15,12 +15,13 @@ use jeton_wire::answer::{self, WriteOutcome};
 use jeton_wire::decode::Consistency;
 use jeton_wire::encode;
 use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::token::{get_family, rotate};
 use zeroize::Zeroizing;
 
 use crate::answer::Read;
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, decoded};
+use crate::client::tenant::{Tenant, response_mismatch};
 use crate::error::Error;
 use crate::operations::families::types::{NewFamily, RotateContext};
 use crate::token::{Issued, RefreshToken};
@@ -125,7 +126,12 @@ impl PartialEq for OpaqueToken {
 
 impl Eq for OpaqueToken {}
 
-crate::debug::redacted_debug!(OpaqueToken: nothing);
+// Not derived, so that no secret reaches a log.
+impl std::fmt::Debug for OpaqueToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("OpaqueToken(…)")
+    }
+}
 
 /// The digest by which the cluster finds an opaque token: the first 16 bytes of the token's SHA-256
 /// hash. Use it to import a token if your previous store has only the token's hash. Its `Debug`
@@ -231,7 +237,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Issued<OpaqueToken>, Error> {
         let create_command = self.prepare_opaque_family(new, first.into())?;
-        let response = self.mutate(self.header(None)?, &create_command, deadline).await?;
+        let response = self.mutate(self.default_header()?, &create_command, deadline).await?;
         Issued::from_creation(create_command.family, response, |metadata, position| {
             first.to_issued(metadata, position)
         })
@@ -256,7 +262,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Issued<()>, Error> {
         let create_command = self.prepare_opaque_family(new, first)?;
-        let response = self.mutate(self.header(None)?, &create_command, deadline).await?;
+        let response = self.mutate(self.default_header()?, &create_command, deadline).await?;
         Issued::from_creation(create_command.family, response, |metadata, position| {
             Ok(Issued::from_parts((), metadata, position))
         })
@@ -274,9 +280,12 @@ impl Tenant {
             .repeatable_write
             .as_ref()
             .and_then(|write| write.family_secret_and_id.last_chunk().copied());
-        let id: [u8; 16] = preset_id.map_or_else(|| self.client.random_bytes(), Ok)?;
-        // `true` selects opaque rather than native tokens.
-        new.into_command(FamilyId(id), first.0, true)
+        let id: [u8; 16] = match preset_id {
+            Some(id) => id,
+            None => self.client.random_bytes()?,
+        };
+        let is_opaque = true;
+        new.into_command(FamilyId(id), first.0, is_opaque)
     }
 
     /// Exchanges an opaque token for `successor`, which the caller has generated. If several
@@ -335,15 +344,13 @@ impl Tenant {
     ) -> Result<OpaqueRotation, Error> {
         let WriteOutcome { position, outcome } = response;
         let OpaqueRotationParts { token, successor, client, losers } = parts;
-        let build_issued_token =
-            |token: &OpaqueToken, build_issued_token| token.to_issued(build_issued_token, position);
 
         Ok(match outcome {
             Ok(rotate::Rotated::Rotated(metadata)) => {
-                OpaqueRotation::Rotated(build_issued_token(successor, &metadata)?)
+                OpaqueRotation::Rotated(successor.to_issued(&metadata, position)?)
             }
             Ok(rotate::Rotated::Adopted(metadata)) if *losers == Losers::Adopt => {
-                OpaqueRotation::Adopted(build_issued_token(successor, &metadata)?)
+                OpaqueRotation::Adopted(successor.to_issued(&metadata, position)?)
             }
             Ok(rotate::Rotated::Adopted(_)) => {
                 return Err(Error::protocol("the node adopted a successor without a request"));
@@ -356,7 +363,7 @@ impl Tenant {
                 // If the sealed successor is the one that this call sent, an earlier attempt of
                 // this call rotated the token. Report that as a rotation, not as a replay.
                 let is_own_successor = stored_successor == *successor;
-                let issued_token = build_issued_token(&stored_successor, &metadata)?;
+                let issued_token = stored_successor.to_issued(&metadata, position)?;
                 if is_own_successor {
                     OpaqueRotation::Rotated(issued_token)
                 } else {
@@ -389,7 +396,9 @@ impl Tenant {
         };
 
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
-        Read::from_outcome(decoded!(response, GetFamily, get_family::decode_response)?)
+        let Response::GetFamily(response) = response else { return Err(response_mismatch()) };
+        let outcome = get_family::decode_response(response).map_err(Error::protocol)?;
+        Read::from_outcome(outcome)
     }
 
     fn text_seal_context<'a>(

@@ -9,16 +9,19 @@ use jeton_types::ids::{IssuerId, KeyDigest, Position, RecordKind, UnixMs};
 use jeton_types::limits;
 use jeton_types::reply::{RecordView, Refusal};
 use jeton_wire::decode::Consistency;
+use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::record::{find_records, get_record};
 
 use crate::answer::{Read, Updated};
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, into_position, into_updated, into_value, read};
+use crate::client::tenant::{Tenant, into_position, into_updated, into_value, response_mismatch};
 use crate::error::Error;
 use crate::id::{IntoId, validate_id};
 use crate::operations::records::types::{
     Collected, Consumed, Consumption, NewRecord, RecordPage, RecordUpdate, Seen, digest,
 };
+use crate::transport::retry::RetryPolicy;
 
 impl Tenant {
     /// Creates or replaces a record. Returns its new version and the write's position.
@@ -33,7 +36,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Updated, Error> {
         let header = self.header(new.request)?;
-        into_updated(self.mutate(header, &new.into_command()?, deadline).await?)
+        let response = self.mutate(header, &new.into_command()?, deadline).await?;
+        into_updated(response)
     }
 
     /// Returns the record with this `kind` and `key`.
@@ -51,8 +55,21 @@ impl Tenant {
     ) -> Result<Read<RecordView>, Error> {
         let kind = validate_id("kind", kind)?;
         let by = RecordName::Key(key);
-        // `false` excludes suspended records.
-        read!(self, GetRecord by get_record(&kind, &by, false, consistency), deadline)
+        let include_suspended = false;
+        let build_request = || {
+            Request::GetRecord(get_record::encode_request(
+                self.id(),
+                &kind,
+                &by,
+                include_suspended,
+                consistency,
+            ))
+        };
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::GetRecord(response) = response else { return Err(response_mismatch()) };
+        let outcome = get_record::decode_response(response).map_err(Error::protocol)?;
+        Read::from_outcome(outcome)
     }
 
     /// Returns a record even if it is suspended, and doesn't renew its idle lifetime. Use this only
@@ -71,8 +88,21 @@ impl Tenant {
     ) -> Result<Read<RecordView>, Error> {
         let kind = validate_id("kind", kind)?;
         let by = RecordName::Key(key);
-        // `true` includes suspended records.
-        read!(self, GetRecord by get_record(&kind, &by, true, consistency), deadline)
+        let include_suspended = true;
+        let build_request = || {
+            Request::GetRecord(get_record::encode_request(
+                self.id(),
+                &kind,
+                &by,
+                include_suspended,
+                consistency,
+            ))
+        };
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::GetRecord(response) = response else { return Err(response_mismatch()) };
+        let outcome = get_record::decode_response(response).map_err(Error::protocol)?;
+        Read::from_outcome(outcome)
     }
 
     /// Returns the newest of the records that have `index_key`.
@@ -91,8 +121,21 @@ impl Tenant {
     ) -> Result<Read<RecordView>, Error> {
         let kind = validate_id("kind", kind)?;
         let by = RecordName::Index(index_key);
-        // `false` excludes suspended records.
-        read!(self, GetRecord by get_record(&kind, &by, false, consistency), deadline)
+        let include_suspended = false;
+        let build_request = || {
+            Request::GetRecord(get_record::encode_request(
+                self.id(),
+                &kind,
+                &by,
+                include_suspended,
+                consistency,
+            ))
+        };
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::GetRecord(response) = response else { return Err(response_mismatch()) };
+        let outcome = get_record::decode_response(response).map_err(Error::protocol)?;
+        Read::from_outcome(outcome)
     }
 
     /// Updates a record, and returns its new version. Fields that `update` doesn't set stay
@@ -107,7 +150,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Updated, Error> {
         let header = self.header(update.request)?;
-        into_updated(self.mutate(header, &update.into_command()?, deadline).await?)
+        let response = self.mutate(header, &update.into_command()?, deadline).await?;
+        into_updated(response)
     }
 
     /// Returns a page of at most `records_max` records (1 to 1,000) that have `index_key`. Pass
@@ -131,12 +175,23 @@ impl Tenant {
         let page = page.unwrap_or_default();
         let consistency = Consistency::Linearizable;
 
-        // `false` excludes suspended records.
-        let page_response = read!(
-            self,
-            FindRecords by find_records(&kind, &index_key, records_max, page, false, consistency),
-            deadline
-        )?;
+        let include_suspended = false;
+        let build_request = || {
+            Request::FindRecords(find_records::encode_request(
+                self.id(),
+                &kind,
+                &index_key,
+                records_max,
+                page,
+                include_suspended,
+                consistency,
+            ))
+        };
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::FindRecords(response) = response else { return Err(response_mismatch()) };
+        let outcome = find_records::decode_response(response).map_err(Error::protocol)?;
+        let page_response = Read::from_outcome(outcome)?;
         Ok(page_response.map(|page| RecordPage { records: page.rows, next: page.next }))
     }
 
@@ -159,12 +214,23 @@ impl Tenant {
         let page = page.unwrap_or_default();
         let consistency = Consistency::Linearizable;
 
-        // `true` includes suspended records.
-        let page_response = read!(
-            self,
-            FindRecords by find_records(&kind, &index_key, records_max, page, true, consistency),
-            deadline
-        )?;
+        let include_suspended = true;
+        let build_request = || {
+            Request::FindRecords(find_records::encode_request(
+                self.id(),
+                &kind,
+                &index_key,
+                records_max,
+                page,
+                include_suspended,
+                consistency,
+            ))
+        };
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::FindRecords(response) = response else { return Err(response_mismatch()) };
+        let outcome = find_records::decode_response(response).map_err(Error::protocol)?;
+        let page_response = Read::from_outcome(outcome)?;
         Ok(page_response.map(|page| RecordPage { records: page.rows, next: page.next }))
     }
 
@@ -184,7 +250,8 @@ impl Tenant {
     ) -> Result<RecordView, Error> {
         let look_up =
             LookUpRecord { kind: validate_id("kind", kind)?, by, guesser: digest(guesser) };
-        into_value(self.mutate(self.header(None)?, &look_up, deadline).await?)
+        let response = self.mutate(self.default_header()?, &look_up, deadline).await?;
+        into_value(response)
     }
 
     /// Deletes a record, and returns whether it existed. If `version` is given, it must equal the
@@ -202,7 +269,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<bool, Error> {
         let delete = DeleteRecord { kind: validate_id("kind", kind)?, key, version, created: None };
-        into_value(self.mutate(self.header(None)?, &delete, deadline).await?)
+        let response = self.mutate(self.default_header()?, &delete, deadline).await?;
+        into_value(response)
     }
 
     /// Deletes a record only if it was created at the position `created` (see
@@ -223,7 +291,8 @@ impl Tenant {
         let version = None;
         let created = Some(created);
         let delete = DeleteRecord { kind, key, version, created };
-        into_value(self.mutate(self.header(None)?, &delete, deadline).await?).map(drop)
+        let response = self.mutate(self.default_header()?, &delete, deadline).await?;
+        into_value(response).map(drop)
     }
 
     /// Deletes all records that have `index_key`, however many there are. Returns the position at
@@ -238,7 +307,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Position, Error> {
         let delete = DeleteRecords { kind: validate_id("kind", kind)?, index: index_key };
-        into_position(self.mutate(self.header(None)?, &delete, deadline).await?)
+        let response = self.mutate(self.default_header()?, &delete, deadline).await?;
+        into_position(response)
     }
 
     /// Deletes the expired records of a kind that retains records after their expiry, and returns
@@ -344,7 +414,7 @@ impl Tenant {
     }
 
     async fn present_proof(&self, proof: &SeenOnce, deadline: Deadline) -> Result<Seen, Error> {
-        match self.mutate(self.header(None)?, proof, deadline).await?.outcome {
+        match self.mutate(self.default_header()?, proof, deadline).await?.outcome {
             Ok(()) => Ok(Seen::Fresh),
             Err(Refusal::Replay) => Ok(Seen::Replay),
             Err(Refusal::Expired { .. }) => Ok(Seen::Expired),

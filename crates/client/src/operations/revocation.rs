@@ -14,13 +14,14 @@ use jeton_types::reply::{
 use jeton_wire::Violation;
 use jeton_wire::decode::Consistency;
 use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::revocation::get_revocation;
 use jeton_wire::revocation::revoke_where::{self, RevokeWhereResult};
 
 use crate::answer::Read;
-use crate::builder::{Validator, request_id_setter, setters};
+use crate::builder::Validator;
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, decode_response, into_result, into_value, read};
+use crate::client::tenant::{Tenant, decode_response, into_result, into_value, response_mismatch};
 use crate::error::Error;
 use crate::id::IntoId;
 use crate::transport::retry::RetryPolicy;
@@ -155,67 +156,96 @@ impl Cut {
         }
         Ok(Some(RevokeGrant { grant: grant.clone(), reason: reason.clone() }))
     }
-}
 
-setters!(self: Cut {
     /// Restricts the revocation to this subject.
-    pub fn subject(subject: impl IntoId<SubjectId>) =>
+    #[must_use]
+    pub fn subject(mut self, subject: impl IntoId<SubjectId>) -> Self {
         self.overwrite_detector
             .set(&mut self.revoke.matching.subject, self.validator.id("subject", subject));
+        self
+    }
 
     /// Restricts the revocation to this OAuth client.
-    pub fn client(client: impl IntoId<ClientId>) =>
+    #[must_use]
+    pub fn client(mut self, client: impl IntoId<ClientId>) -> Self {
         self.overwrite_detector
             .set(&mut self.revoke.matching.client, self.validator.id("client", client));
+        self
+    }
 
     /// Restricts the revocation to this device.
-    pub fn device(device: impl IntoId<DeviceId>) =>
+    #[must_use]
+    pub fn device(mut self, device: impl IntoId<DeviceId>) -> Self {
         self.overwrite_detector
             .set(&mut self.revoke.matching.device, self.validator.id("device", device));
+        self
+    }
 
     /// Restricts the revocation to this session, and everything bound to it.
-    pub fn session(session: impl IntoId<SessionId>) =>
+    #[must_use]
+    pub fn session(mut self, session: impl IntoId<SessionId>) -> Self {
         self.overwrite_detector
             .set(&mut self.revoke.matching.session, self.validator.id("session", session));
+        self
+    }
 
     /// Restricts the revocation to logins that were created before the given time. That time must
     /// not be in the future.
-    pub fn created_before(before: UnixMs) =>
+    #[must_use]
+    pub fn created_before(mut self, before: UnixMs) -> Self {
         self.overwrite_detector.set(&mut self.revoke.matching.created_before, Some(before));
+        self
+    }
 
     /// Exempts an active family from the revocation. If the family is bound to a session that is
     /// revoked, the family is still revoked with it. You can exempt at most 16 families and
     /// sessions in total.
-    pub fn except_family(family: FamilyId) => self.revoke.except.families.push(family);
+    #[must_use]
+    pub fn except_family(mut self, family: FamilyId) -> Self {
+        self.revoke.except.families.push(family);
+        self
+    }
 
     /// Exempts an active session, and everything that is bound to it, from the revocation.
-    pub fn except_session(session: impl IntoId<SessionId>) =>
+    #[must_use]
+    pub fn except_session(mut self, session: impl IntoId<SessionId>) -> Self {
         self.revoke.except.sessions.extend(self.validator.id("except_sessions", session));
+        self
+    }
 
     /// Sets the reason for the revocation, at most 256 bytes. It appears in events and refusals.
-    pub fn reason(reason: &str) => self.revoke.reason = Some(reason.into());
+    #[must_use]
+    pub fn reason(mut self, reason: &str) -> Self {
+        self.revoke.reason = Some(reason.into());
+        self
+    }
 
     /// Restricts the revocation to logins whose `region` attribute has this value. The value must
     /// not be empty, because an empty value would match every region.
-    pub fn region(region: &str) => {
+    #[must_use]
+    pub fn region(mut self, region: &str) -> Self {
         if region.is_empty() {
-            self.validator.0.push(Violation::new("region", "is empty: name one, or leave it out"));
+            self.validator.reject(Violation::new("region", "is empty: name one, or leave it out"));
         }
         self.overwrite_detector.set(&mut self.revoke.matching.region, Some(region.into()));
-    };
+        self
+    }
 
     /// Restricts the revocation to logins that were last used from this IP address range, such as
     /// `10.0.0.0/8`, `2001:db8::/32`, or a single address.
-    pub fn ip(range: &str) => {
+    #[must_use]
+    pub fn ip(mut self, range: &str) -> Self {
         match range.parse::<IpRange>() {
             Ok(range) => self.overwrite_detector.set(&mut self.revoke.matching.ip, Some(range)),
-            Err(error) => self.validator.0.push(Violation::new("ip", error.to_string())),
+            Err(error) => self.validator.reject(Violation::new("ip", error.to_string())),
         }
-    };
+        self
+    }
 
     /// Restricts the revocation to logins whose attribute `name` equals `value`. Can be used up to
     /// 16 times.
-    pub fn attribute(name: &str, value: &str) => {
+    #[must_use]
+    pub fn attribute(mut self, name: &str, value: &str) -> Self {
         let attributes = &mut self.revoke.matching.attributes;
         match attributes.binary_search_by(|(known, _)| (**known).cmp(name)) {
             Ok(index) => {
@@ -224,10 +254,18 @@ setters!(self: Cut {
             }
             Err(index) => attributes.insert(index, (name.into(), value.into())),
         }
-    };
-});
+        self
+    }
 
-request_id_setter!(Cut, "cut");
+    /// Sets the request id of this cut.
+    ///
+    /// By default the client generates an id, and reuses it for retries.
+    #[must_use]
+    pub fn request_id(mut self, id: RequestId) -> Self {
+        self.request = Some(id);
+        self
+    }
+}
 
 /// The number of families and sessions that a revocation matches. [`FullMatchCount`] also counts
 /// records and Redis keys.
@@ -405,6 +443,17 @@ impl Tenant {
         consistency: Consistency,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RevocationProgress>, Error> {
-        read!(self, GetRevocation by get_revocation(revocation, consistency), deadline)
+        let build_request = || {
+            Request::GetRevocation(get_revocation::encode_request(
+                self.id(),
+                revocation,
+                consistency,
+            ))
+        };
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::GetRevocation(response) = response else { return Err(response_mismatch()) };
+        let outcome = get_revocation::decode_response(response).map_err(Error::protocol)?;
+        Read::from_outcome(outcome)
     }
 }

@@ -10,16 +10,17 @@ use jeton_types::limits;
 use jeton_types::reply::{SessionCreated, SessionTouched, SessionView};
 use jeton_wire::answer::{Page, WriteOutcome};
 use jeton_wire::decode::{Consistency, PAGE_SIZE_DEFAULT};
+use jeton_wire::pb::v1::operation::Request;
+use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::session::{end_session, get_session, list_session_clients, list_sessions};
 
 use crate::answer::{Read, Revocation};
-use crate::builder::{
-    Validator, create_data_setters, millis, request_id_setter, setters, update_data_setters,
-};
+use crate::builder::{Validator, millis};
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, into_result, read};
+use crate::client::tenant::{Tenant, into_result, response_mismatch};
 use crate::error::Error;
 use crate::id::{IntoId, validate_id};
+use crate::transport::retry::RetryPolicy;
 
 /// A session to create.
 #[derive(Debug, Clone)]
@@ -52,33 +53,70 @@ impl NewSession {
     pub(crate) fn into_command(self) -> Result<CreateSession, Error> {
         self.validator.finish().map(|()| self.create)
     }
-}
 
-setters!(self: NewSession {
     /// Sets the device that the user signed in on.
-    pub fn device(device: impl IntoId<DeviceId>) =>
+    #[must_use]
+    pub fn device(mut self, device: impl IntoId<DeviceId>) -> Self {
         self.create.device = self.validator.id("device", device);
+        self
+    }
 
     /// Sets the absolute lifetime. The tenant's maximum for families is both the default and the
     /// upper limit.
-    pub fn lifetime(lifetime: Duration) => self.create.lifetime = Some(millis(lifetime));
+    #[must_use]
+    pub fn lifetime(mut self, lifetime: Duration) -> Self {
+        self.create.lifetime = Some(millis(lifetime));
+        self
+    }
 
     /// Sets the idle lifetime: the session expires after this long without a touch. Defaults to the
     /// tenant's setting.
-    pub fn idle(idle: Duration) => self.create.idle = Some(millis(idle));
+    #[must_use]
+    pub fn idle(mut self, idle: Duration) -> Self {
+        self.create.idle = Some(millis(idle));
+        self
+    }
 
     /// Sets the cluster position that you read when you checked the user's credentials. Revocations
     /// after that position apply to the session. Defaults to the position of the session's
     /// creation.
-    pub fn authenticated_at(position: Position) =>
+    #[must_use]
+    pub fn authenticated_at(mut self, position: Position) -> Self {
         self.create.authenticated_at = Some(position);
+        self
+    }
 
     /// Records how the user authenticated, so that services can read it from the session.
-    pub fn proof(proof: Proof) => self.create.proof = Some(proof);
-});
+    #[must_use]
+    pub fn proof(mut self, proof: Proof) -> Self {
+        self.create.proof = Some(proof);
+        self
+    }
 
-create_data_setters!(NewSession);
-request_id_setter!(NewSession, "creation");
+    /// Adds an attribute of your own: at most 16, with names of up to 64 and values of up
+    /// to 256 bytes.
+    #[must_use]
+    pub fn attribute(mut self, name: &str, value: &str) -> Self {
+        self.create.attributes.push((name.into(), value.into()));
+        self
+    }
+
+    /// Sets a payload of your own, at most 64 KiB. The store doesn't interpret it.
+    #[must_use]
+    pub fn payload(mut self, payload: impl Into<Bytes>) -> Self {
+        self.create.payload = payload.into();
+        self
+    }
+
+    /// Sets the request id of this creation.
+    ///
+    /// By default the client generates an id, and reuses it for retries.
+    #[must_use]
+    pub fn request_id(mut self, id: RequestId) -> Self {
+        self.request = Some(id);
+        self
+    }
+}
 
 /// The changes that [`Tenant::touch_session`] applies, optionally only at a given version.
 #[derive(Debug, Clone, Default)]
@@ -104,23 +142,51 @@ impl SessionChange {
     pub fn at_version(version: u64) -> Self {
         Self { version: Some(version), ..Self::default() }
     }
-}
 
-setters!(self: SessionChange {
     /// Registers an OAuth client that the user signed in to without a refresh token, so that this
     /// client is also notified when the session ends. This change doesn't require
     /// [`Self::at_version`].
-    pub fn client(client: ClientId) => self.client = Some(client);
+    #[must_use]
+    pub fn client(mut self, client: ClientId) -> Self {
+        self.client = Some(client);
+        self
+    }
 
     /// Replaces the session's description of how the user authenticated. This change doesn't
     /// require [`Self::at_version`].
-    pub fn proof(proof: Proof) => self.proof = Some(proof);
-});
+    #[must_use]
+    pub fn proof(mut self, proof: Proof) -> Self {
+        self.proof = Some(proof);
+        self
+    }
 
-update_data_setters!(SessionChange);
-request_id_setter!(SessionChange, "touch");
+    /// Replaces all attributes.
+    #[must_use]
+    pub fn attributes<'a>(
+        mut self,
+        attributes: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Self {
+        let pairs = attributes.into_iter().map(|(name, value)| (name.into(), value.into()));
+        self.attributes = Some(pairs.collect());
+        self
+    }
 
-impl SessionChange {
+    /// Replaces the payload; at most 64 KiB.
+    #[must_use]
+    pub fn payload(mut self, payload: impl Into<Bytes>) -> Self {
+        self.payload = Some(payload.into());
+        self
+    }
+
+    /// Sets the request id of this touch.
+    ///
+    /// By default the client generates an id, and reuses it for retries.
+    #[must_use]
+    pub fn request_id(mut self, id: RequestId) -> Self {
+        self.request = Some(id);
+        self
+    }
+
     pub(crate) fn into_command(self, session: SessionId) -> TouchSession {
         let Self { version, attributes, payload, client, proof, request: _ } = self;
         TouchSession { session, version, attributes, payload, client, proof }
@@ -212,19 +278,29 @@ impl Sessions {
         let page_size = PAGE_SIZE_DEFAULT;
         Self { validator, subject, ended, page_size, consistency: Consistency::Linearizable }
     }
-}
 
-setters!(self: Sessions {
     /// Also matches revoked and expired sessions. The cluster reports an ended session, and the
     /// reason why it ended, for 24 hours.
-    pub fn include_ended() => self.ended = true;
+    #[must_use]
+    pub fn include_ended(mut self) -> Self {
+        self.ended = true;
+        self
+    }
 
     /// Sets the page size, 1 to 1,000. Default 100.
-    pub fn page_size(sessions: u32) => self.page_size = sessions;
+    #[must_use]
+    pub fn page_size(mut self, sessions: u32) -> Self {
+        self.page_size = sessions;
+        self
+    }
 
     /// Sets the read consistency. Default: linearizable.
-    pub fn consistency(consistency: Consistency) => self.consistency = consistency;
-});
+    #[must_use]
+    pub fn consistency(mut self, consistency: Consistency) -> Self {
+        self.consistency = consistency;
+        self
+    }
+}
 
 impl Tenant {
     /// Creates a session. Returns its expiry times and the write's position.
@@ -239,7 +315,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<SessionMade, Error> {
         let header = self.header(new.request)?;
-        SessionMade::from_outcome(self.mutate(header, &new.into_command()?, deadline).await?)
+        let response = self.mutate(header, &new.into_command()?, deadline).await?;
+        SessionMade::from_outcome(response)
     }
 
     /// Restarts a session's idle lifetime, and applies `change`. Returns the session's version and
@@ -256,7 +333,8 @@ impl Tenant {
     ) -> Result<SessionUsed, Error> {
         let header = self.header(change.request)?;
         let touch_command = change.into_command(validate_id("session", session)?);
-        SessionUsed::from_outcome(self.mutate(header, &touch_command, deadline).await?)
+        let response = self.mutate(header, &touch_command, deadline).await?;
+        SessionUsed::from_outcome(response)
     }
 
     /// Atomically revokes a session and everything bound to it. Returns the OAuth clients to
@@ -275,7 +353,8 @@ impl Tenant {
             session: validate_id("session", session)?,
             reason: reason.map(Into::into),
         };
-        SessionEnded::from_outcome(self.mutate(self.header(None)?, &end_command, deadline).await?)
+        let response = self.mutate(self.default_header()?, &end_command, deadline).await?;
+        SessionEnded::from_outcome(response)
     }
 
     /// Returns a session, whether it is active or has ended.
@@ -290,7 +369,13 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Read<SessionView>, Error> {
         let session = validate_id("session", session)?;
-        read!(self, GetSession by get_session(&session, consistency), deadline)
+        let build_request =
+            || Request::GetSession(get_session::encode_request(self.id(), &session, consistency));
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::GetSession(response) = response else { return Err(response_mismatch()) };
+        let outcome = get_session::decode_response(response).map_err(Error::protocol)?;
+        Read::from_outcome(outcome)
     }
 
     /// Returns a page of a subject's sessions, without their payloads. Pass `None` as `cursor` for
@@ -312,11 +397,21 @@ impl Tenant {
 
         let Sessions { ref subject, ended, page_size, consistency, .. } = *sessions;
         let page = cursor.unwrap_or_default();
-        read!(
-            self,
-            ListSessions by list_sessions(subject, ended, page_size, page, consistency),
-            deadline
-        )
+        let build_request = || {
+            Request::ListSessions(list_sessions::encode_request(
+                self.id(),
+                subject,
+                ended,
+                page_size,
+                page,
+                consistency,
+            ))
+        };
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::ListSessions(response) = response else { return Err(response_mismatch()) };
+        let outcome = list_sessions::decode_response(response).map_err(Error::protocol)?;
+        Read::from_outcome(outcome)
     }
 
     /// Returns a page of up to 1,000 OAuth clients whose families were bound to a session. Pass
@@ -337,10 +432,21 @@ impl Tenant {
         let page = cursor.unwrap_or_default();
         let consistency = Consistency::Linearizable;
 
-        read!(
-            self,
-            ListSessionClients by list_session_clients(&session, max, page, consistency),
-            deadline
-        )
+        let build_request = || {
+            Request::ListSessionClients(list_session_clients::encode_request(
+                self.id(),
+                &session,
+                max,
+                page,
+                consistency,
+            ))
+        };
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+
+        let Response::ListSessionClients(response) = response else {
+            return Err(response_mismatch());
+        };
+        let outcome = list_session_clients::decode_response(response).map_err(Error::protocol)?;
+        Read::from_outcome(outcome)
     }
 }

@@ -1,5 +1,6 @@
 //! Single flight across processes: if several callers want the same result at once, one does the
-//! work, and all get its result.
+//! work, and all get its result. The work is `Flying` while a caller holds the lock, `Landed` once
+//! its result is published, and `Grounded` if there is neither a holder nor a result.
 //!
 //! ```text
 //! key  = HKDF-SHA256(ikm = secret, salt = context, info = "jeton/flight/1") (32)
@@ -19,7 +20,6 @@ use jeton_types::ids::{Fence, LockName, TenantId};
 use tokio::time::{Instant, timeout_at};
 use zeroize::Zeroizing;
 
-use crate::builder::setters;
 use crate::client::Deadline;
 use crate::client::tenant::Tenant;
 use crate::error::Error;
@@ -45,7 +45,16 @@ pub struct SingleFlight {
     after: Fence,
 }
 
-crate::debug::redacted_debug!(SingleFlight: lease, result_ttl, after);
+// Not derived, so that no secret reaches a log.
+impl std::fmt::Debug for SingleFlight {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SingleFlight")
+            .field("lease", &self.lease)
+            .field("result_ttl", &self.result_ttl)
+            .field("after", &self.after)
+            .finish_non_exhaustive()
+    }
+}
 
 impl SingleFlight {
     /// Configures a single flight that uses `lock`. `secret` must be at least 16 unguessable bytes,
@@ -64,21 +73,31 @@ impl SingleFlight {
         let context = encode_names(&[tenant.as_str(), self.lease.lock.as_str()]);
         Sealer::new(&self.secret, INFO, context, &fence.0.to_be_bytes())
     }
-}
 
-setters!(self: SingleFlight {
     /// Sets the TTL of the lock's lease. If the caller that does the work crashes, the other
     /// callers wait up to this long before one of them takes over. Default 15 s.
-    pub fn ttl(ttl: Duration) => self.lease = self.lease.ttl(ttl);
+    #[must_use]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.lease = self.lease.ttl(ttl);
+        self
+    }
 
     /// Sets how long the result is cached for later callers, 1 ms to 1 h. Default 30 s.
-    pub fn result_ttl(ttl: Duration) => self.result_ttl = ttl;
+    #[must_use]
+    pub fn result_ttl(mut self, ttl: Duration) -> Self {
+        self.result_ttl = ttl;
+        self
+    }
 
     /// Accepts only a result that is newer than the one whose [`Landed::fence`] you pass. Use this
     /// option if a result that you received earlier has become stale. By default, any cached result
     /// is accepted.
-    pub fn after(fence: Fence) => self.after = fence;
-});
+    #[must_use]
+    pub fn after(mut self, fence: Fence) -> Self {
+        self.after = fence;
+        self
+    }
+}
 
 /// The result that [`Tenant::single_flight`] returns, whether this caller or a concurrent caller
 /// computed it.
@@ -93,7 +112,15 @@ pub struct Landed {
     pub shared: bool,
 }
 
-crate::debug::redacted_debug!(Landed: fence, shared);
+// Not derived, so that no secret reaches a log.
+impl std::fmt::Debug for Landed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Landed")
+            .field("fence", &self.fence)
+            .field("shared", &self.shared)
+            .finish_non_exhaustive()
+    }
+}
 
 /// The error of [`Tenant::single_flight`].
 #[derive(Debug, thiserror::Error)]
@@ -217,7 +244,9 @@ impl Tenant {
     /// Publishes the result and releases the lock in one write. If the lock were released first,
     /// another caller could acquire it, find no result, and repeat the work.
     async fn publish(self, lease: Lease, sealed: Bytes, ttl: Duration) -> Result<(), Error> {
-        match self.publish_result(lease.name().clone(), sealed, ttl, true, PUBLISH_TIMEOUT).await {
+        let name = lease.name().clone();
+        let release_lock = true;
+        match self.publish_result(name, sealed, ttl, release_lock, PUBLISH_TIMEOUT).await {
             // Publishing the result has also released the lock. `into_name` discards the lease
             // without sending a second release.
             Ok(true) => drop(lease.into_name()),

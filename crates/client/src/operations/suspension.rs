@@ -32,8 +32,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Held, Error> {
         let suspend = Suspend { what, reason: reason.map(Into::into) };
-        let (already, position) =
-            into_result(self.mutate(self.header(None)?, &suspend, deadline).await?)?;
+        let response = self.mutate(self.default_header()?, &suspend, deadline).await?;
+        let (already, position) = into_result(response)?;
         Ok(Held { position, already })
     }
 
@@ -49,8 +49,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Held, Error> {
         let resume = Resume { what };
-        let (already, position) =
-            into_result(self.mutate(self.header(None)?, &resume, deadline).await?)?;
+        let response = self.mutate(self.default_header()?, &resume, deadline).await?;
+        let (already, position) = into_result(response)?;
         Ok(Held { position, already })
     }
 
@@ -69,6 +69,8 @@ impl Tenant {
         let subject = validate_id("subject", subject)?;
         let reauthentication_command =
             RequireReauthentication { subject, reason: reason.map(Into::into) };
-        into_position(self.mutate(self.header(None)?, &reauthentication_command, deadline).await?)
+        let response =
+            self.mutate(self.default_header()?, &reauthentication_command, deadline).await?;
+        into_position(response)
     }
 }

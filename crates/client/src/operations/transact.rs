@@ -162,26 +162,40 @@ impl Tenant {
     }
 }
 
-crate::builder::setters!(self: Transaction {
+impl Transaction {
     /// Adds a condition. A transaction can have up to 32 conditions, which the cluster checks in
     /// order before it changes anything.
-    pub fn when(condition: When) => self.compare.push(condition);
+    #[must_use]
+    pub fn when(mut self, condition: When) -> Self {
+        self.compare.push(condition);
+        self
+    }
 
     /// Adds a step that runs if all conditions hold. This branch can have up to 32 steps.
-    pub fn then(step: Step) => self.then.push(step);
+    #[must_use]
+    pub fn then(mut self, step: Step) -> Self {
+        self.then.push(step);
+        self
+    }
 
     /// Adds a step that runs if any condition fails. This branch can have up to 32 steps.
-    pub fn otherwise(step: Step) => self.otherwise.push(step);
+    #[must_use]
+    pub fn otherwise(mut self, step: Step) -> Self {
+        self.otherwise.push(step);
+        self
+    }
 
     /// Sets the request id of the transaction. By default, the client generates an id and reuses it
     /// for retries.
     ///
     /// Each call of [`Self::send`] generates new tokens. So if the transaction issues a token, a
     /// second call is a different transaction rather than a retry, even with the same id.
-    pub fn request_id(id: RequestId) => self.request = Some(id);
-});
+    #[must_use]
+    pub fn request_id(mut self, id: RequestId) -> Self {
+        self.request = Some(id);
+        self
+    }
 
-impl Transaction {
     /// Sends the transaction and returns its result.
     ///
     /// # Errors

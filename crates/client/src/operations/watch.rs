@@ -117,12 +117,20 @@ pub struct Watcher {
     pub(crate) is_incomplete: bool,
 }
 
+/// A heartbeat that the watcher has sent.
+struct Heartbeat {
+    nonce: u64,
+    /// The send time on tokio's clock.
+    sent_at: Instant,
+    /// The send time on [`crate::Config::clock`].
+    clock_time: Duration,
+}
+
 struct OpenStream {
     requests: mpsc::Sender<v1::WatchRequest>,
     responses: Streaming<v1::WatchResponse>,
-    /// The unacknowledged heartbeats, oldest first. Each entry has the nonce, the send time on
-    /// tokio's clock, and the send time on [`crate::Config::clock`].
-    pending_heartbeats: VecDeque<(u64, Instant, Duration)>,
+    /// The unacknowledged heartbeats, oldest first.
+    pending_heartbeats: VecDeque<Heartbeat>,
     nonce: u64,
     next_heartbeat_at: Instant,
     /// When the node last sent anything.
@@ -234,8 +242,9 @@ impl Watcher {
         }
 
         // If the node can't resume from the cursor, the next stream starts with a snapshot.
-        self.needs_snapshot |=
-            [reason::COMPACTED, reason::WRONG_CLUSTER].contains(&&*failure.reason);
+        if failure.reason == reason::COMPACTED || failure.reason == reason::WRONG_CLUSTER {
+            self.needs_snapshot = true;
+        }
 
         let node = self.tenant.client.config().with_actual_scheme(&self.uri);
         let error_text = format!("{node}: {}", failure.message);
@@ -304,7 +313,8 @@ impl Watcher {
         let mut entries = Vec::new();
         while let Some(part) = snapshot_stream.message().await? {
             for event in part.events {
-                entries.push(wire::decode_event(event).map_err(protocol_error)?.1);
+                let (_cluster, entry) = wire::decode_event(event).map_err(protocol_error)?;
+                entries.push(entry);
             }
             if let Some(place) = part.complete_at {
                 return Ok((
@@ -384,19 +394,18 @@ impl Watcher {
                     wire::decode_cursor("echo.at", &encoded_cursor).map_err(protocol_error)?;
                 self.place = Some(feed_cursor);
 
-                let Some((_, sent, sent_clock_time)) = stream.acknowledge_heartbeat(echo.nonce)
-                else {
+                let Some(heartbeat) = stream.acknowledge_heartbeat(echo.nonce) else {
                     return Ok(None);
                 };
 
-                self.confirmed_at = sent_clock_time;
+                self.confirmed_at = heartbeat.clock_time;
                 self.is_incomplete = echo.incomplete;
                 self.formed_at = UnixMs(echo.formed_unix_ms);
                 self.history_start = Horizon {
                     issued_at: UnixMs(echo.horizon_unix_ms),
                     position: Position(echo.horizon_position),
                 };
-                Ok(Some(Notice::Fresh { sent, place: feed_cursor }))
+                Ok(Some(Notice::Fresh { sent: heartbeat.sent_at, place: feed_cursor }))
             }
             _ => Err(Status::internal("it sent an unknown message")),
         }
@@ -420,20 +429,27 @@ impl OpenStream {
         let heartbeat_request =
             v1::watch_request::Request::Probe(v1::WatchProbe { nonce: self.nonce });
         if self.requests.try_send(v1::WatchRequest { request: Some(heartbeat_request) }).is_ok() {
-            self.pending_heartbeats.push_back((self.nonce, now, clock_time));
+            self.pending_heartbeats.push_back(Heartbeat {
+                nonce: self.nonce,
+                sent_at: now,
+                clock_time,
+            });
         }
     }
 
     /// Removes and returns the pending heartbeat with `nonce`. Also discards all earlier
     /// heartbeats.
-    fn acknowledge_heartbeat(&mut self, nonce: u64) -> Option<(u64, Instant, Duration)> {
+    fn acknowledge_heartbeat(&mut self, nonce: u64) -> Option<Heartbeat> {
         self.last_message_at = Instant::now();
-        let index = self
-            .pending_heartbeats
-            .iter()
-            .position(|(pending_nonce, ..)| *pending_nonce == nonce)?;
+        let index =
+            self.pending_heartbeats.iter().position(|heartbeat| heartbeat.nonce == nonce)?;
         self.pending_heartbeats.drain(..=index).next_back()
     }
 }
 
-crate::debug::redacted_debug!(Watcher: place);
+// Not derived, so that no secret reaches a log.
+impl std::fmt::Debug for Watcher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Watcher").field("place", &self.place).finish_non_exhaustive()
+    }
+}

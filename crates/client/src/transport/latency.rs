@@ -25,8 +25,11 @@ const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay before an unavailable node is measured again.
 const MEASUREMENT_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// An endpoint's latency, or `None` if it is unavailable, and the time of the next measurement.
-type Measurement = (Option<Duration>, Instant);
+struct Measurement {
+    /// The endpoint's latency, or `None` if the endpoint is unavailable.
+    latency: Option<Duration>,
+    next_measurement_at: Instant,
+}
 
 /// The latest latency measurement of each endpoint.
 #[derive(Default)]
@@ -36,7 +39,10 @@ impl Latencies {
     /// Measures the latency of every configured endpoint whose next measurement is due.
     pub async fn update(&self, config: &Config) {
         let is_due = |uri: &&String| {
-            self.0.lock().get(uri.as_str()).is_none_or(|entry| entry.1 <= Instant::now())
+            self.0
+                .lock()
+                .get(uri.as_str())
+                .is_none_or(|entry| entry.next_measurement_at <= Instant::now())
         };
 
         let measurements = config.endpoints.iter().filter(is_due).map(async |uri| {
@@ -51,7 +57,7 @@ impl Latencies {
     pub fn record(&self, uri: &str, latency: Option<Duration>) {
         let next_measurement_at = Instant::now()
             + if latency.is_some() { MEASUREMENT_INTERVAL } else { MEASUREMENT_RETRY_DELAY };
-        self.0.lock().insert(uri.into(), (latency, next_measurement_at));
+        self.0.lock().insert(uri.into(), Measurement { latency, next_measurement_at });
     }
 
     /// Returns the endpoint with the lowest latency, or `None` if `current` is within
@@ -59,12 +65,13 @@ impl Latencies {
     pub fn nearer_than(&self, current: &str) -> Option<Arc<str>> {
         let measurements = self.0.lock();
         let (lowest, nearest) =
-            measurements.iter().filter_map(|(uri, entry)| Some((entry.0?, uri))).min()?;
+            measurements.iter().filter_map(|(uri, entry)| Some((entry.latency?, uri))).min()?;
 
-        let current_latency = measurements.get(current).and_then(|entry| entry.0);
-        current_latency
-            .is_none_or(|current_latency| current_latency > lowest + LATENCY_TOLERANCE)
-            .then(|| Arc::clone(nearest))
+        let current_latency = measurements.get(current).and_then(|entry| entry.latency);
+        if current_latency.is_some_and(|latency| latency <= lowest + LATENCY_TOLERANCE) {
+            return None;
+        }
+        Some(Arc::clone(nearest))
     }
 }
 
@@ -76,11 +83,10 @@ async fn measure(uri: &str, config: &Config) -> Option<Duration> {
     let mut lowest_latency = Duration::MAX;
     for _ in 0..SAMPLE_COUNT {
         let sent_at = Instant::now();
-        cluster
-            .get_status(GetStatusRequest {})
-            .await
-            .ok()
-            .filter(|response| response.get_ref().ready)?;
+        let response = cluster.get_status(GetStatusRequest {}).await.ok()?;
+        if !response.get_ref().ready {
+            return None;
+        }
         lowest_latency = lowest_latency.min(sent_at.elapsed());
     }
     Some(lowest_latency)

@@ -171,12 +171,11 @@ fn handle_rejection(status: &Status) -> Result<Route, String> {
 async fn requires_tls(uri: &str, config: &Config) -> bool {
     let Ok(uri) = uri.parse::<Uri>() else { return false };
     // Probe the port only if the client has TLS turned off, and uses real TCP connections.
-    let (Some(host), Some(port), None) = (uri.host(), uri.port_u16(), &config.client_tls) else {
-        return false;
-    };
-    if config.network.is_some() {
+    if config.client_tls.is_some() || config.network.is_some() {
         return false;
     }
+    let Some(host) = uri.host() else { return false };
+    let Some(port) = uri.port_u16() else { return false };
 
     let plaintext_exchange = async {
         let mut stream = addresses::connect(host.trim_matches(['[', ']']), port).await?;
@@ -193,7 +192,11 @@ async fn requires_tls(uri: &str, config: &Config) -> bool {
 /// Repeats the TLS handshake to learn why the client certificate was rejected. HTTP/2 hides the
 /// reason.
 async fn diagnose_certificate_rejection(uri: &str, config: &Config) -> Option<String> {
-    let tls = config.client_tls.clone().filter(|_| config.network.is_none())?;
+    // A simulated network has no TLS.
+    if config.network.is_some() {
+        return None;
+    }
+    let tls = config.client_tls.clone()?;
     let mut stream = Dialer::servers(tls).call(uri.parse().ok()?).await.ok()?.into_inner();
 
     // Close the sending side. A node that accepts the certificate then closes the connection, so
@@ -264,9 +267,10 @@ pub(crate) fn select_dialer(uri: &Uri, config: &Config, with_key: bool) -> Resul
 /// Returns whether the host of `uri` is a loopback address.
 fn is_loopback(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-    let is_loopback_ip =
-        host.parse::<IpAddr>().map(|is_loopback_ip| is_loopback_ip.to_canonical().is_loopback());
-    is_loopback_ip.unwrap_or_else(|_| host.eq_ignore_ascii_case("localhost"))
+    match host.parse::<IpAddr>() {
+        Ok(ip) => ip.to_canonical().is_loopback(),
+        Err(_) => host.eq_ignore_ascii_case("localhost"),
+    }
 }
 
 #[cfg(test)]

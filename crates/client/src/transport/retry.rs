@@ -47,6 +47,8 @@ pub(crate) enum RetryPolicy {
 
 /// The maximum number of leader redirects that one operation follows.
 pub(crate) const REDIRECTS_MAX: u32 = 3;
+/// Caps the exponent of timeouts and backoff, so that the shift can't overflow.
+const DOUBLINGS_MAX: u32 = 16;
 /// After the cluster has returned an error, the client retries only if at least this much time
 /// remains until the call's deadline.
 const RETRY_TIME_MIN: Duration = Duration::from_millis(50);
@@ -133,7 +135,7 @@ impl<'a> RetryState<'a> {
         // The timeout doubles only for attempts that timed out. If quick failures also doubled it,
         // a single unresponsive node could use up the whole deadline before a healthy node is
         // tried.
-        let limit = self.attempt_timeout.saturating_mul(1 << self.timeouts.min(16));
+        let limit = self.attempt_timeout.saturating_mul(1 << self.timeouts.min(DOUBLINGS_MAX));
 
         self.attempts += 1;
         self.attempt_deadline =
@@ -152,7 +154,9 @@ impl<'a> RetryState<'a> {
         // as a timeout, too.
         let timed_out =
             matches!(&error, CallError::Failed(failure) if failure.code == Code::DeadlineExceeded);
-        self.timeouts += u32::from(timed_out || now >= self.attempt_deadline);
+        if timed_out || now >= self.attempt_deadline {
+            self.timeouts += 1;
+        }
 
         let message = error.to_string();
         // `Full` means that this client has too many operations in flight, so it is no reason to
@@ -198,7 +202,7 @@ impl<'a> RetryState<'a> {
         // have taken effect, because only a retry can reveal that attempt's outcome.
         let is_rate_limited = failure.reason == reason::RATE_LIMITED;
         if is_transient || is_overloaded || (is_rate_limited && self.outcome_unknown) {
-            let leader = failure.metadata.remove(LEADER).filter(|_| is_transient);
+            let leader = if is_transient { failure.metadata.remove(LEADER) } else { None };
             // This flag applies only if the redirect is followed. A node that merely isn't the
             // leader can still serve other operations.
             let fail_over = failure.reason != reason::NOT_LEADER;
@@ -289,7 +293,7 @@ impl<'a> RetryState<'a> {
 
     /// Returns `min_delay` plus a random delay, whose upper bound doubles with each attempt.
     fn backoff(&self, min_delay: Option<Duration>) -> Duration {
-        let doublings = self.attempts.saturating_sub(1).min(16);
+        let doublings = self.attempts.saturating_sub(1).min(DOUBLINGS_MAX);
         let bound =
             self.config.backoff_first.saturating_mul(1 << doublings).min(self.config.backoff_max);
         let bound = u64::try_from(bound.as_micros()).unwrap_or(u64::MAX);
@@ -299,7 +303,10 @@ impl<'a> RetryState<'a> {
 
     fn mark_outcome_unknown(&mut self) {
         self.reached_node = true;
-        self.outcome_unknown |= self.policy != RetryPolicy::Read;
+        // A read changes nothing, so it has no outcome that could be unknown.
+        if self.policy != RetryPolicy::Read {
+            self.outcome_unknown = true;
+        }
     }
 
     /// Returns the error of an operation that got no response in time.

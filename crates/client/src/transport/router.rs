@@ -271,22 +271,20 @@ impl Router {
     }
 
     async fn open_leader_locked(&self, pool: &mut Pool, leader: &Arc<str>) -> Option<Arc<Node>> {
-        let connect_result = pool.open(leader, &self.config).await;
-        // Don't switch from a working node to a leader that is at its connection limit.
-        let connect_result = connect_result.and_then(|node| {
-            if node.is_full() {
-                Err("all its client connections are in use".to_owned())
-            } else {
-                Ok(node)
-            }
-        });
+        let connect_result = match pool.open(leader, &self.config).await {
+            // Don't switch from a working node to a leader that is at its connection limit.
+            Ok(node) if node.is_full() => Err("all its client connections are in use".to_owned()),
+            other => other,
+        };
 
-        let node = connect_result
-            .map_err(|why| {
+        let node = match connect_result {
+            Ok(node) => node,
+            Err(why) => {
                 tracing::debug!(%leader, ?why, "the reported leader can't be reached");
                 self.hints.mark_unreachable(leader, why, Instant::now());
-            })
-            .ok()?;
+                return None;
+            }
+        };
 
         if self.config.prefer_leader {
             *self.current_node.write() = Some(Arc::clone(&node));
@@ -343,17 +341,17 @@ impl Router {
         let connect_deadline = || Instant::now() + self.config.connect_timeout;
         // Skip a node that rejects operations. It may not have joined its cluster yet, and would
         // then report no members.
-        let Some(node) =
-            self.node(connect_deadline()).await.ok().filter(|node| !node.rejects_operations())
-        else {
+        let Ok(node) = self.node(connect_deadline()).await else { return };
+        if node.rejects_operations() {
             return;
-        };
+        }
 
         let deadline = connect_deadline();
         let Some(status) = self.fetch_status(&node, deadline).await else { return };
 
         // Stay on this node if the leader is unknown (id 0), or if this node is the leader.
-        if !self.config.prefer_leader || [0, status.node_id].contains(&status.leader_id) {
+        if !self.config.prefer_leader || status.leader_id == 0 || status.leader_id == status.node_id
+        {
             return;
         }
         let leader = status.members.iter().find(|member| member.node_id == status.leader_id);
@@ -389,7 +387,7 @@ async fn run_discovery(router: Weak<Router>) {
         let Config { prefer_leader, reach, .. } = router.config;
         // With `prefer_leader`, refresh in every round to follow the leader. Otherwise, refresh at
         // growing intervals, and only if the client may connect to discovered members.
-        if prefer_leader || reach == Reach::Members && refresh_at <= Instant::now() {
+        if prefer_leader || (reach == Reach::Members && refresh_at <= Instant::now()) {
             router.refresh_members().await;
             refresh_at = Instant::now() + refresh_interval;
             refresh_interval = MEMBER_REFRESH_INTERVAL_MAX.min(refresh_interval * 2);

@@ -130,9 +130,9 @@ impl RevocationIndex {
     pub(super) fn from_snapshot(seed: u64, entries: &[FeedEntry]) -> Self {
         let change_count = entries.iter().map(|entry| entry.changes.len()).sum();
         let revocation_index = Self::with_table(seed, Table::with_capacity(change_count));
-        entries.iter().for_each(|entry| {
-            revocation_index.for_each_row(entry, |row| revocation_index.table.set(row))
-        });
+        for entry in entries {
+            revocation_index.for_each_row(entry, |row| revocation_index.table.set(row));
+        }
         revocation_index
     }
 
@@ -168,9 +168,10 @@ impl RevocationIndex {
 
         let expired_count = self.table.rows().filter(|row| row.expires_at <= clock).count();
         let total = usize::try_from(self.len()).unwrap_or(usize::MAX);
-        let should_rebuild = expired_count > 0 && expired_count >= total / PRUNE_THRESHOLD_DIVISOR;
-        should_rebuild
-            .then(|| self.clone_with_table(self.table.rebuild(0, |row| clock < row.expires_at)))
+        if expired_count == 0 || expired_count < total / PRUNE_THRESHOLD_DIVISOR {
+            return None;
+        }
+        Some(self.clone_with_table(self.table.rebuild(0, |row| clock < row.expires_at)))
     }
 
     fn clone_with_table(&self, table: Table) -> Self {
@@ -178,8 +179,7 @@ impl RevocationIndex {
         let used_cutoff_masks = copy_bits(&self.used_cutoff_masks);
         let used_rare_kinds = copy_bits(&self.used_rare_kinds);
         let exceptions = ArcSwap::new(self.exceptions.load_full());
-        let copy_atomic =
-            |copy_atomic: &AtomicU64| AtomicU64::new(copy_atomic.load(Ordering::Acquire));
+        let copy_atomic = |value: &AtomicU64| AtomicU64::new(value.load(Ordering::Acquire));
 
         Self {
             seed: self.seed,
@@ -357,7 +357,10 @@ impl RevocationIndex {
     }
 
     fn find_rare(&self, kind: RevocationKind, name: Option<&str>) -> Option<Mark> {
-        self.has_kind(kind).then(|| self.find(self.key(kind as u8, &[name])))?
+        if !self.has_kind(kind) {
+            return None;
+        }
+        self.find(self.key(kind as u8, &[name]))
     }
 }
 
@@ -390,10 +393,10 @@ impl RevocationFacts for RevocationIndex {
         if let Some(revoked) = self.find(self.family_key(RevocationKind::Family, family)) {
             return Ok(Some(revoked));
         }
-        let has_suspended_families = self.has_kind(RevocationKind::FamilySuspended);
-        Ok(has_suspended_families
-            .then(|| self.find(self.family_key(RevocationKind::FamilySuspended, family)))
-            .flatten())
+        if !self.has_kind(RevocationKind::FamilySuspended) {
+            return Ok(None);
+        }
+        Ok(self.find(self.family_key(RevocationKind::FamilySuspended, family)))
     }
 
     /// Returns `Unknown`, because the view stores only revocations, and can't look up the login

@@ -201,16 +201,18 @@ impl Table {
             self.set_tag(slot, REPLACED);
         }
 
-        // The number of revocations in force changes by -1, 0 or 1. The counter is unsigned, so -1
-        // is represented by wrapping.
-        let delta = u64::from(row.cause.is_some()).wrapping_sub(u64::from(was_in_force));
-        self.len.fetch_add(delta, Ordering::Relaxed);
+        let is_in_force = row.cause.is_some();
+        if is_in_force && !was_in_force {
+            self.len.fetch_add(1, Ordering::Relaxed);
+        } else if was_in_force && !is_in_force {
+            self.len.fetch_sub(1, Ordering::Relaxed);
+        }
     }
 
-    fn set_tag(&self, slot: usize, set_tag: u8) {
+    fn set_tag(&self, slot: usize, tag: u8) {
         let group = &self.tags[slot / GROUP_SIZE];
         let mut tags = group.load(Ordering::Relaxed).to_le_bytes();
-        tags[slot % GROUP_SIZE] = set_tag;
+        tags[slot % GROUP_SIZE] = tag;
         group.store(u64::from_le_bytes(tags), Ordering::Release);
     }
 

@@ -14,10 +14,7 @@ use jeton_types::ids::{
 };
 use jeton_wire::decode::Consistency;
 
-use crate::builder::{
-    Validator, binding_setters, create_data_setters, millis, request_id_setter, setters,
-    update_data_setters,
-};
+use crate::builder::{Validator, millis};
 use crate::error::Error;
 use crate::id::IntoId;
 use crate::operations::records::types::Consumption;
@@ -53,50 +50,86 @@ impl NewFamily {
         opaque: bool,
     ) -> Result<CreateFamily, Error> {
         self.validator.finish()?;
-        let code = self.code.map(Consumption::into_command).transpose()?.map(Box::new);
+        let code = match self.code {
+            Some(code) => Some(Box::new(code.into_command()?)),
+            None => None,
+        };
         let family = self.family.unwrap_or(generated_id);
         Ok(CreateFamily { family, digest, opaque, code, ..self.create })
     }
-}
 
-setters!(self: NewFamily {
     /// Sets the family's id: 16 random bytes that were never used before. By default the client
     /// generates it.
-    pub fn family(family: FamilyId) => self.family = Some(family);
+    #[must_use]
+    pub fn family(mut self, family: FamilyId) -> Self {
+        self.family = Some(family);
+        self
+    }
 
     /// Sets the device that the family is for.
-    pub fn device(device: impl IntoId<DeviceId>) =>
+    #[must_use]
+    pub fn device(mut self, device: impl IntoId<DeviceId>) -> Self {
         self.create.device = self.validator.id("device", device);
+        self
+    }
 
     /// Binds the family's tokens to a DPoP key: its JWK thumbprint, base64url (RFC 9449 §6.1).
-    pub fn jkt(thumbprint: &str) => self.create.binding.jkt = Some(thumbprint.into());
+    #[must_use]
+    pub fn jkt(mut self, thumbprint: &str) -> Self {
+        self.create.binding.jkt = Some(thumbprint.into());
+        self
+    }
 
     /// Binds the family's tokens to a client certificate: its thumbprint, base64url (RFC 8705
     /// §3.1).
-    pub fn x5t_s256(thumbprint: &str) => self.create.binding.x5t_s256 = Some(thumbprint.into());
+    #[must_use]
+    pub fn x5t_s256(mut self, thumbprint: &str) -> Self {
+        self.create.binding.x5t_s256 = Some(thumbprint.into());
+        self
+    }
 
     /// Sets the IP address from which the user logged in.
-    pub fn ip(ip: &str) => self.create.ip = Some(ip.into());
+    #[must_use]
+    pub fn ip(mut self, ip: &str) -> Self {
+        self.create.ip = Some(ip.into());
+        self
+    }
 
     /// For an [import](crate::Tenant::import_opaque_family), sets the time at which your previous
     /// token store issued the token. The import is refused if a revocation after that time applies
     /// to the family. Pass `UnixMs(0)` if the time is unknown.
-    pub fn issued_at(at: UnixMs) => self.create.issued_at = Some(at);
+    #[must_use]
+    pub fn issued_at(mut self, at: UnixMs) -> Self {
+        self.create.issued_at = Some(at);
+        self
+    }
 
     /// Sets the absolute lifetime. The tenant's maximum is both the default and the upper limit.
-    pub fn lifetime(lifetime: Duration) => self.create.lifetime = Some(millis(lifetime));
+    #[must_use]
+    pub fn lifetime(mut self, lifetime: Duration) -> Self {
+        self.create.lifetime = Some(millis(lifetime));
+        self
+    }
 
     /// Sets the idle lifetime: the family expires after this long without a rotation. Defaults to
     /// the tenant's setting.
-    pub fn idle(idle: Duration) => self.create.idle = Some(millis(idle));
+    #[must_use]
+    pub fn idle(mut self, idle: Duration) -> Self {
+        self.create.idle = Some(millis(idle));
+        self
+    }
 
     /// Sets the grace period, at most one hour. During this period, presenting a spent token again
     /// returns the same successor, so a theft can't be distinguished from a concurrent refresh.
     /// Defaults to the tenant's setting.
-    pub fn grace(grace: Duration) => self.create.grace = Grace::from_fields(
-        Some(millis(grace)),
-        self.create.grace.is_some_and(Grace::is_until_used),
-    );
+    #[must_use]
+    pub fn grace(mut self, grace: Duration) -> Self {
+        self.create.grace = Grace::from_fields(
+            Some(millis(grace)),
+            self.create.grace.is_some_and(Grace::is_until_used),
+        );
+        self
+    }
 
     /// Extends the grace of the last spent token until its successor is first used, without a time
     /// limit. Use this for apps that may be killed before they receive a response.
@@ -104,39 +137,77 @@ setters!(self: NewFamily {
     /// A thief who replays each token before the owner uses its successor goes undetected, so bind
     /// such families to a key. The timed [`Self::grace`] still applies, and defaults to 30 seconds
     /// with this option.
-    pub fn grace_until_used() =>
+    #[must_use]
+    pub fn grace_until_used(mut self) -> Self {
         self.create.grace = Grace::from_fields(self.create.grace.map(Grace::time), true);
+        self
+    }
 
     /// Sets the cluster position that you read when you checked the user's credentials. Revocations
     /// after that position apply to the family, even if they precede its creation.
-    pub fn authenticated_at(position: Position) => self.create.authenticated_at = Some(position);
+    #[must_use]
+    pub fn authenticated_at(mut self, position: Position) -> Self {
+        self.create.authenticated_at = Some(position);
+        self
+    }
 
     /// Limits how many families may be active at once, including this one. The cluster checks the
     /// cap atomically with the creation.
-    pub fn cap(cap: FamilyCap) => self.create.cap = Some(cap);
+    #[must_use]
+    pub fn cap(mut self, cap: FamilyCap) -> Self {
+        self.create.cap = Some(cap);
+        self
+    }
 
     /// Binds the family to one of its subject's sessions, so that ending the session also ends the
     /// family. By default, a family is independent of sessions ("offline access").
-    pub fn session(session: impl IntoId<SessionId>) =>
+    #[must_use]
+    pub fn session(mut self, session: impl IntoId<SessionId>) -> Self {
         self.create.session = self.validator.id("session", session);
+        self
+    }
 
     /// Sets the family's grant, a name of your choice that need not be created first. Revoking the
     /// grant ([`crate::Cut::of_grant`]) revokes the family. If the family is created from an
     /// authorization code, the default is that code's grant. A grant can have at most 1,000
     /// families.
-    pub fn grant(grant: impl IntoId<GrantId>) =>
+    #[must_use]
+    pub fn grant(mut self, grant: impl IntoId<GrantId>) -> Self {
         self.create.grant = self.validator.id("grant", grant);
+        self
+    }
 
     /// Sets the parent family in a token exchange (RFC 8693). The new family ends when its parent
     /// ends, for any reason. A chain of exchanges is at most 64 deep.
-    pub fn parent(family: FamilyId) => self.create.parent = Some(family);
+    #[must_use]
+    pub fn parent(mut self, family: FamilyId) -> Self {
+        self.create.parent = Some(family);
+        self
+    }
 
     /// Consumes an authorization code atomically with the creation. If the code can't be consumed,
     /// no family is created.
-    pub fn code(code: Consumption) => self.code = Some(code);
-});
+    #[must_use]
+    pub fn code(mut self, code: Consumption) -> Self {
+        self.code = Some(code);
+        self
+    }
 
-create_data_setters!(NewFamily);
+    /// Adds an attribute of your own: at most 16, with names of up to 64 and values of up
+    /// to 256 bytes.
+    #[must_use]
+    pub fn attribute(mut self, name: &str, value: &str) -> Self {
+        self.create.attributes.push((name.into(), value.into()));
+        self
+    }
+
+    /// Sets a payload of your own, at most 64 KiB. The store doesn't interpret it.
+    #[must_use]
+    pub fn payload(mut self, payload: impl Into<Bytes>) -> Self {
+        self.create.payload = payload.into();
+        self
+    }
+}
 
 /// The details of a rotation request: which OAuth client presents the token, and from which device
 /// and IP address.
@@ -170,30 +241,55 @@ impl RotateContext {
     pub(crate) fn validate(&self) -> Result<&ClientId, Error> {
         self.validator.finish().map(|()| &self.client)
     }
-}
 
-setters!(self: RotateContext {
     /// Keeps the successor that this call sends valid even if a concurrent call rotates the token
     /// first. Both calls' successors are then valid. This works only for opaque tokens. It is meant
     /// for frameworks that can't change their new token once the cluster has responded.
-    pub fn adopt() => self.losers = Losers::Adopt;
+    #[must_use]
+    pub fn adopt(mut self) -> Self {
+        self.losers = Losers::Adopt;
+        self
+    }
 
     /// Sets the device that presents the token. It appears in events, and does not affect the
     /// result.
-    pub fn device(device: impl IntoId<DeviceId>) =>
+    #[must_use]
+    pub fn device(mut self, device: impl IntoId<DeviceId>) -> Self {
         self.origin.device = self.validator.id("origin.device", device);
+        self
+    }
 
     /// Sets the IP address from which the token was presented. It appears in events, and does not
     /// affect the result.
-    pub fn ip(ip: &str) => self.origin.ip = Some(ip.into());
+    #[must_use]
+    pub fn ip(mut self, ip: &str) -> Self {
+        self.origin.ip = Some(ip.into());
+        self
+    }
 
     /// Sets the request id. To retry a rotation whose outcome is unknown, for example after a
     /// crash, pass the same id again. By default, the client generates an id and reuses it for
     /// retries.
-    pub fn request_id(id: RequestId) => self.request = Some(id);
-});
+    #[must_use]
+    pub fn request_id(mut self, id: RequestId) -> Self {
+        self.request = Some(id);
+        self
+    }
 
-binding_setters!(RotateContext);
+    /// Sets the JWK thumbprint of the client's DPoP key, in base64url (RFC 9449 §6.1).
+    #[must_use]
+    pub fn jkt(mut self, thumbprint: &str) -> Self {
+        self.binding.jkt = Some(thumbprint.into());
+        self
+    }
+
+    /// Sets the thumbprint of the client's certificate, in base64url (RFC 8705 §3.1).
+    #[must_use]
+    pub fn x5t_s256(mut self, thumbprint: &str) -> Self {
+        self.binding.x5t_s256 = Some(thumbprint.into());
+        self
+    }
+}
 
 /// The options for validating a refresh token: the expected OAuth client, the thumbprints of its
 /// DPoP key or certificate, and the read consistency.
@@ -213,18 +309,35 @@ impl Check {
     pub fn new() -> Self {
         Self::default()
     }
-}
 
-setters!(self: Check {
     /// Accepts the token only if it belongs to this client.
-    pub fn client(client: impl IntoId<ClientId>) =>
+    #[must_use]
+    pub fn client(mut self, client: impl IntoId<ClientId>) -> Self {
         self.client = self.validator.id("client", client);
+        self
+    }
 
     /// Sets the read consistency.
-    pub fn consistency(consistency: Consistency) => self.consistency = consistency;
-});
+    #[must_use]
+    pub fn consistency(mut self, consistency: Consistency) -> Self {
+        self.consistency = consistency;
+        self
+    }
 
-binding_setters!(Check);
+    /// Sets the JWK thumbprint of the client's DPoP key, in base64url (RFC 9449 §6.1).
+    #[must_use]
+    pub fn jkt(mut self, thumbprint: &str) -> Self {
+        self.binding.jkt = Some(thumbprint.into());
+        self
+    }
+
+    /// Sets the thumbprint of the client's certificate, in base64url (RFC 8705 §3.1).
+    #[must_use]
+    pub fn x5t_s256(mut self, thumbprint: &str) -> Self {
+        self.binding.x5t_s256 = Some(thumbprint.into());
+        self
+    }
+}
 
 /// A change to a family that was read at `version`. Fields that are not set stay unchanged.
 #[derive(Debug, Clone)]
@@ -241,11 +354,14 @@ impl FamilyUpdate {
     /// Creates an update that applies only if the family is still at `version`.
     #[must_use]
     pub fn new(version: u64) -> Self {
-        let attributes = None;
-        let payload = None;
-        let grace = None;
-        let request = None;
-        Self { version, attributes, payload, grace, grace_until_used: false, request }
+        Self {
+            version,
+            attributes: None,
+            payload: None,
+            grace: None,
+            grace_until_used: false,
+            request: None,
+        }
     }
 
     /// Builds the command.
@@ -254,16 +370,46 @@ impl FamilyUpdate {
         let grace = Grace::from_fields(grace, grace_until_used);
         UpdateFamily { family, version, attributes, payload, grace }
     }
-}
 
-setters!(self: FamilyUpdate {
     /// Sets the grace period, at most one hour. This turns off [`Self::grace_until_used`] for the
     /// family, unless the same update sets that option, too.
-    pub fn grace(grace: Duration) => self.grace = Some(millis(grace));
+    #[must_use]
+    pub fn grace(mut self, grace: Duration) -> Self {
+        self.grace = Some(millis(grace));
+        self
+    }
 
     /// Extends the grace until the successor is first used. See [`NewFamily::grace_until_used`].
-    pub fn grace_until_used() => self.grace_until_used = true;
-});
+    #[must_use]
+    pub fn grace_until_used(mut self) -> Self {
+        self.grace_until_used = true;
+        self
+    }
 
-update_data_setters!(FamilyUpdate);
-request_id_setter!(FamilyUpdate, "change");
+    /// Replaces all attributes.
+    #[must_use]
+    pub fn attributes<'a>(
+        mut self,
+        attributes: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Self {
+        let pairs = attributes.into_iter().map(|(name, value)| (name.into(), value.into()));
+        self.attributes = Some(pairs.collect());
+        self
+    }
+
+    /// Replaces the payload; at most 64 KiB.
+    #[must_use]
+    pub fn payload(mut self, payload: impl Into<Bytes>) -> Self {
+        self.payload = Some(payload.into());
+        self
+    }
+
+    /// Sets the request id of this change.
+    ///
+    /// By default the client generates an id, and reuses it for retries.
+    #[must_use]
+    pub fn request_id(mut self, id: RequestId) -> Self {
+        self.request = Some(id);
+        self
+    }
+}

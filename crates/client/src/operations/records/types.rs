@@ -19,7 +19,7 @@ use jeton_types::reply::{ConsumedRecord, RecordView, Refusal};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
-use crate::builder::{Validator, millis, request_id_setter, setters};
+use crate::builder::{Validator, millis};
 use crate::error::Error;
 use crate::id::IntoId;
 
@@ -68,7 +68,12 @@ impl Pepper {
     }
 }
 
-crate::debug::redacted_debug!(Pepper: nothing);
+// Not derived, so that no secret reaches a log.
+impl std::fmt::Debug for Pepper {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Pepper(…)")
+    }
+}
 
 /// A record to put. It replaces an existing record under the same key, unless
 /// [`NewRecord::create_only`] or [`NewRecord::at_version`] is set.
@@ -108,86 +113,155 @@ impl NewRecord {
         sort_by_name(&mut self.put.preconditions);
         Ok(self.put)
     }
-}
 
-setters!(self: NewRecord {
     /// Makes the write fail if a record with this key already exists.
-    pub fn create_only() => self.put.when = PutWhen::Absent;
+    #[must_use]
+    pub fn create_only(mut self) -> Self {
+        self.put.when = PutWhen::Absent;
+        self
+    }
 
     /// Replaces the record only if its current version equals `version`.
-    pub fn at_version(version: u64) => self.put.when = PutWhen::Version(version);
+    #[must_use]
+    pub fn at_version(mut self, version: u64) -> Self {
+        self.put.when = PutWhen::Version(version);
+        self
+    }
 
     /// Replaces the record only if it was created at this position (see
     /// [`crate::RecordView::created`]). A later record under the same key does not match,
     /// regardless of its version.
-    pub fn created_at(position: Position) => self.put.created = Some(position);
+    #[must_use]
+    pub fn created_at(mut self, position: Position) -> Self {
+        self.put.created = Some(position);
+        self
+    }
 
     /// Sets the value, at most 256 KiB. Seal it first: see [`crate::Tenant::seal_value`].
-    pub fn value(value: impl Into<Bytes>) => self.put.value = value.into();
+    #[must_use]
+    pub fn value(mut self, value: impl Into<Bytes>) -> Self {
+        self.put.value = value.into();
+        self
+    }
 
     /// Sets the record's lifetime, at most 400 days. By default, the record never expires. A record
     /// that has a root, such as a subject or a session, must have an expiry.
-    pub fn lifetime(lifetime: Duration) => self.put.lifetime = Some(millis(lifetime));
+    #[must_use]
+    pub fn lifetime(mut self, lifetime: Duration) -> Self {
+        self.put.lifetime = Some(millis(lifetime));
+        self
+    }
 
     /// Sets the time at which the record expires, at most 400 days from now. This is an alternative
     /// to [`Self::lifetime`].
-    pub fn expires_at(at: UnixMs) => self.put.ends_at = Some(at);
+    #[must_use]
+    pub fn expires_at(mut self, at: UnixMs) -> Self {
+        self.put.ends_at = Some(at);
+        self
+    }
 
     /// Sets the idle lifetime, at least 1 s. The record expires if it is neither read by its key
     /// nor updated for this long.
-    pub fn idle(idle: Duration) => self.put.idle = Some(millis(idle));
+    #[must_use]
+    pub fn idle(mut self, idle: Duration) -> Self {
+        self.put.idle = Some(millis(idle));
+        self
+    }
 
     /// Adds a secondary index key. A record can have at most 8.
-    pub fn index_key(key: KeyDigest) => self.put.index.push(key);
+    #[must_use]
+    pub fn index_key(mut self, key: KeyDigest) -> Self {
+        self.put.index.push(key);
+        self
+    }
 
     /// Sets the record's grant, a name of your choice that need not be created first. Revoking the
     /// grant ([`crate::Cut::of_grant`]) revokes the record.
-    pub fn grant(grant: impl IntoId<GrantId>) =>
+    #[must_use]
+    pub fn grant(mut self, grant: impl IntoId<GrantId>) -> Self {
         self.put.roots.grant = self.validator.id("roots.grant", grant);
+        self
+    }
 
     /// Sets the record's subject. Revoking that subject also revokes the record.
-    pub fn subject(subject: impl IntoId<SubjectId>) =>
+    #[must_use]
+    pub fn subject(mut self, subject: impl IntoId<SubjectId>) -> Self {
         self.put.roots.subject = self.validator.id("roots.subject", subject);
+        self
+    }
 
     /// Sets the record's OAuth client. Revoking that client also revokes the record.
-    pub fn client(client: impl IntoId<ClientId>) =>
+    #[must_use]
+    pub fn client(mut self, client: impl IntoId<ClientId>) -> Self {
         self.put.roots.client = self.validator.id("roots.client", client);
+        self
+    }
 
     /// Sets the record's session. The record becomes invalid when that session ends.
-    pub fn session(session: impl IntoId<SessionId>) =>
+    #[must_use]
+    pub fn session(mut self, session: impl IntoId<SessionId>) -> Self {
         self.put.roots.session = self.validator.id("roots.session", session);
+        self
+    }
 
     /// Sets the record's device. Revoking that device also revokes the record.
-    pub fn device(device: impl IntoId<DeviceId>) =>
+    #[must_use]
+    pub fn device(mut self, device: impl IntoId<DeviceId>) -> Self {
         self.put.roots.device = self.validator.id("roots.device", device);
+        self
+    }
 
     /// Sets the family that the record depends on. The record becomes invalid when that family is
     /// revoked or expires.
-    pub fn family_root(family: FamilyId) => self.put.roots.family = Some(family);
+    #[must_use]
+    pub fn family_root(mut self, family: FamilyId) -> Self {
+        self.put.roots.family = Some(family);
+        self
+    }
 
     /// Associates the record with a family. Unlike with [`Self::family_root`], the record stays
     /// valid when the family ends.
-    pub fn family(family: FamilyId) => self.put.family = Some(family);
+    #[must_use]
+    pub fn family(mut self, family: FamilyId) -> Self {
+        self.put.family = Some(family);
+        self
+    }
 
     /// Adds a named value that a caller must present to consume the record, such as the client id,
     /// the redirect URI or the PKCE challenge. A record can have at most 8 preconditions.
-    pub fn precondition(name: &str, value: impl AsRef<[u8]>) =>
+    #[must_use]
+    pub fn precondition(mut self, name: &str, value: impl AsRef<[u8]>) -> Self {
         self.put.preconditions.push(precondition(name, value.as_ref()));
+        self
+    }
 
     /// Sets the cluster position that you read when you checked the user's credentials. Revocations
     /// after that position apply to the record, even if they precede its creation.
-    pub fn authenticated_at(position: Position) => self.put.authenticated_at = Some(position);
+    #[must_use]
+    pub fn authenticated_at(mut self, position: Position) -> Self {
+        self.put.authenticated_at = Some(position);
+        self
+    }
 
     /// Names the record from which the new record is derived, such as an authorization code. That
     /// source record may already be consumed. Revocations made since the source was created also
     /// apply to the new record. The new record inherits the source's grant, unless you set a grant.
-    pub fn made_from(kind: impl IntoId<RecordKind>, key: KeyDigest) => {
+    #[must_use]
+    pub fn made_from(mut self, kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
         let kind = self.validator.id("made_from.kind", kind);
         self.put.made_from = kind.map(|kind| RecordKey { kind, key });
-    };
-});
+        self
+    }
 
-request_id_setter!(NewRecord, "change");
+    /// Sets the request id of this change.
+    ///
+    /// By default the client generates an id, and reuses it for retries.
+    #[must_use]
+    pub fn request_id(mut self, id: RequestId) -> Self {
+        self.request = Some(id);
+        self
+    }
+}
 
 /// A change to a record. Fields that are not set stay unchanged, including the expiry, the index
 /// keys and the roots.
@@ -214,32 +288,60 @@ impl RecordUpdate {
         }
         Ok(self.update)
     }
-}
 
-setters!(self: RecordUpdate {
     /// Changes the record only if its current version equals `version`.
-    pub fn at_version(version: u64) => self.update.version = Some(version);
+    #[must_use]
+    pub fn at_version(mut self, version: u64) -> Self {
+        self.update.version = Some(version);
+        self
+    }
 
     /// Changes the record only if it was created at this position (see
     /// [`crate::RecordView::created`]). A later record under the same key does not match,
     /// regardless of its version.
-    pub fn created_at(position: Position) => self.update.created = Some(position);
+    #[must_use]
+    pub fn created_at(mut self, position: Position) -> Self {
+        self.update.created = Some(position);
+        self
+    }
 
     /// Replaces the value; at most 256 KiB.
-    pub fn value(value: impl Into<Bytes>) => self.update.value = Some(value.into());
+    #[must_use]
+    pub fn value(mut self, value: impl Into<Bytes>) -> Self {
+        self.update.value = Some(value.into());
+        self
+    }
 
     /// Sets the lifetime, counted from now.
-    pub fn lifetime(lifetime: Duration) => self.update.lifetime = Some(millis(lifetime));
+    #[must_use]
+    pub fn lifetime(mut self, lifetime: Duration) -> Self {
+        self.update.lifetime = Some(millis(lifetime));
+        self
+    }
 
     /// Sets the time at which the record expires. This is an alternative to [`Self::lifetime`].
-    pub fn expires_at(at: UnixMs) => self.update.ends_at = Some(at);
+    #[must_use]
+    pub fn expires_at(mut self, at: UnixMs) -> Self {
+        self.update.ends_at = Some(at);
+        self
+    }
 
     /// Replaces all index keys.
-    pub fn index_keys(keys: impl IntoIterator<Item = KeyDigest>) =>
+    #[must_use]
+    pub fn index_keys(mut self, keys: impl IntoIterator<Item = KeyDigest>) -> Self {
         self.update.index = Some(keys.into_iter().collect());
-});
+        self
+    }
 
-request_id_setter!(RecordUpdate, "change");
+    /// Sets the request id of this change.
+    ///
+    /// By default the client generates an id, and reuses it for retries.
+    #[must_use]
+    pub fn request_id(mut self, id: RequestId) -> Self {
+        self.request = Some(id);
+        self
+    }
+}
 
 fn precondition(name: &str, value: &[u8]) -> Precondition {
     Precondition { name: name.into(), digest: digest(value) }
@@ -278,37 +380,58 @@ impl Consumption {
         sort_by_name(&mut self.consume.preconditions);
         Ok(self.consume)
     }
-}
 
-setters!(self: Consumption {
     /// Presents the value of a precondition. The presented preconditions must match the record's
     /// preconditions exactly, with none missing and none extra.
-    pub fn precondition(name: &str, value: impl AsRef<[u8]>) =>
+    #[must_use]
+    pub fn precondition(mut self, name: &str, value: impl AsRef<[u8]>) -> Self {
         self.consume.preconditions.push(precondition(name, value.as_ref()));
+        self
+    }
 
     /// Identifies the requester, for example by session or IP address. Record kinds that limit
     /// failed look-ups count the failures of each requester, to prevent guessing of keys.
-    pub fn guesser(guesser: impl AsRef<[u8]>) => self.consume.guesser = Some(digest(guesser));
+    #[must_use]
+    pub fn guesser(mut self, guesser: impl AsRef<[u8]>) -> Self {
+        self.consume.guesser = Some(digest(guesser));
+        self
+    }
 
     /// Sets the id of the family that you will create in exchange for this record, such as an
     /// authorization code. The cluster stores the id with the consumed record.
-    pub fn family(family: FamilyId) => self.consume.family = Some(family);
+    #[must_use]
+    pub fn family(mut self, family: FamilyId) -> Self {
+        self.consume.family = Some(family);
+        self
+    }
 
     /// Treats a second attempt to consume the record as theft. That attempt atomically revokes the
     /// family that was created from the record, and everything that belongs to the record's grant.
     /// Access tokens that carry the family's id are revoked even if the family itself was never
     /// created.
-    pub fn revoke_on_replay() => self.consume.revoke_on_replay = true;
+    #[must_use]
+    pub fn revoke_on_replay(mut self) -> Self {
+        self.consume.revoke_on_replay = true;
+        self
+    }
 
     /// Keeps the record's value readable after the record has been consumed. Reads then also report
     /// when it was consumed.
-    pub fn keep_value() => self.consume.keep_value = true;
+    #[must_use]
+    pub fn keep_value(mut self) -> Self {
+        self.consume.keep_value = true;
+        self
+    }
 
     /// Sets the request id. To retry a call whose outcome is unknown, pass the same id again. If
     /// the earlier call consumed the record, the retry receives the value again. By default, the
     /// client generates an id and reuses it for retries.
-    pub fn request_id(id: RequestId) => self.request = Some(id);
-});
+    #[must_use]
+    pub fn request_id(mut self, id: RequestId) -> Self {
+        self.request = Some(id);
+        self
+    }
+}
 
 /// The result of an attempt to consume a single-use record, such as an authorization code.
 #[derive(Debug, Clone, PartialEq, Eq)]
