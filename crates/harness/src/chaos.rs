@@ -186,7 +186,7 @@ impl NodeResources {
                 match Network::new(dir, plan.nodes) {
                     Ok(network) => resources.network = Some(network),
                     Err(error) => {
-                        drop(skip_reasons.insert(FaultRequirement::Network, format!("{error:#}")))
+                        skip_reasons.insert(FaultRequirement::Network, format!("{error:#}"));
                     }
                 }
             }
@@ -194,7 +194,7 @@ impl NodeResources {
                 match (1..=plan.nodes).map(|node| Disk::new(dir, node)).collect() {
                     Ok(disks) => resources.disks = disks,
                     Err(error) => {
-                        drop(skip_reasons.insert(FaultRequirement::Disks, format!("{error:#}")))
+                        skip_reasons.insert(FaultRequirement::Disks, format!("{error:#}"));
                     }
                 }
             }
@@ -239,7 +239,12 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     let dir = scratch.path().to_owned();
 
     // `_scratch` removes the directory when it is dropped, unless the plan keeps the files.
-    let _scratch = if plan.keep { scratch.keep().map(|_| None)? } else { Some(scratch) };
+    let _scratch = if plan.keep {
+        scratch.keep()?;
+        None
+    } else {
+        Some(scratch)
+    };
     if plan.isolated {
         network::enable_loopback()?;
     }
@@ -252,21 +257,15 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     }
     ensure!(!resources.available_faults(plan).is_empty(), "none of these faults is possible here");
 
-    // Start the cluster, on the older release if the plan has one.
-    let mut spec = ClusterSpec::new(plan.from.as_ref().unwrap_or(&plan.binary), plan.nodes);
-    spec.dir = Some(dir.clone());
-    spec.flags = NODE_FLAGS.map(Into::into).into();
-    let has_redis_subjects = supports_flag(&spec.binary, REDIS_SUBJECTS_FLAG).await?;
+    // The nodes start on the older release if the plan has one.
+    let first_binary = plan.from.as_ref().unwrap_or(&plan.binary);
+    let mut spec = cluster_spec(plan, first_binary, &dir, &resources);
+    let has_redis_subjects = supports_flag(first_binary, REDIS_SUBJECTS_FLAG).await?;
     if has_redis_subjects {
-        spec.flags.push(format!("{REDIS_SUBJECTS_FLAG}={USER_FIELD}").into())
+        spec.flags.push(format!("{REDIS_SUBJECTS_FLAG}={USER_FIELD}").into());
     } else {
-        log("Redis sessions with users are skipped: the older release doesn't support them")
+        log("Redis sessions with users are skipped: the older release doesn't support them");
     }
-
-    spec.settings.clone_from(&plan.settings);
-    spec.adjustable_clocks = true;
-    spec.round_trips.clone_from(&plan.round_trips);
-    spec.hosts = resources.hosts(plan.nodes);
 
     let mut cluster = Cluster::start(spec)?;
     log(&format!("{} nodes start, data in {}", plan.nodes, dir.display()));
@@ -340,19 +339,29 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         let nodes: Vec<&str> = (0..cluster.len()).map(|node| cluster.name(node)).collect();
         // A failure to save the evidence must not hide the result.
         let save_result =
-            Scratch::new().and_then(|save_result| evidence.save_to(save_result, &dir, &nodes));
+            Scratch::new().and_then(|scratch| evidence.save_to(scratch, &dir, &nodes));
         report.evidence_dir = save_result
             .inspect_err(|error| log(&format!("can't save the evidence: {error:#}")))
             .ok();
     }
 
-    match (failure, &report.evidence_dir) {
-        (None, _) => Ok(report),
-        (Some(error), None) => Err(error),
-        (Some(error), Some(saved)) => {
-            log(&format!("history and logs: {}", saved.display()));
-            Err(error)
-        }
+    let Some(error) = failure else { return Ok(report) };
+    if let Some(saved) = &report.evidence_dir {
+        log(&format!("history and logs: {}", saved.display()));
+    }
+    Err(error)
+}
+
+/// Returns the settings of the plan's cluster, whose nodes run `binary` in `dir`.
+fn cluster_spec(plan: &Plan, binary: &Path, dir: &Path, resources: &NodeResources) -> ClusterSpec {
+    ClusterSpec {
+        dir: Some(dir.to_owned()),
+        flags: NODE_FLAGS.map(Into::into).into(),
+        settings: plan.settings.clone(),
+        adjustable_clocks: true,
+        round_trips: plan.round_trips.clone(),
+        hosts: resources.hosts(plan.nodes),
+        ..ClusterSpec::new(binary, plan.nodes)
     }
 }
 
@@ -400,10 +409,9 @@ impl ChaosRun<'_> {
         // With local checks, a node validates logins from its own state, which can be stale only
         // during the first second of a fault. Run several session workloads at once, so that a
         // logout is likely to happen in that second.
-        let extra_kinds =
-            LogoutMethod::ALL.iter().filter(|_| self.plan.local_checks).map(|_| SESSION_KIND);
+        let extra_sessions = if self.plan.local_checks { LogoutMethod::ALL.len() } else { 0 };
         let workloads = (0..=WEB_APPS_KIND)
-            .chain(extra_kinds)
+            .chain(std::iter::repeat_n(SESSION_KIND, extra_sessions))
             .map(|kind| self.run_workload(kind, &clients, &tenants, &nodes));
 
         let fault_injection = async {
@@ -516,16 +524,14 @@ impl ChaosRun<'_> {
 
             // Alternate between upgrading a node and injecting another fault, until all nodes are
             // upgraded.
+            let has_outdated_nodes = !injector.outdated_nodes.is_empty();
+            let is_upgrade_due = has_outdated_nodes && previous_fault != Some(Fault::Upgrade);
             let fault = match remaining_faults.pop() {
-                _ if previous_fault != Some(Fault::Upgrade)
-                    && !injector.outdated_nodes.is_empty() =>
-                {
-                    Fault::Upgrade
-                }
+                _ if is_upgrade_due => Fault::Upgrade,
                 // `Fault::Outage` checks that the grace of spent tokens pauses during an outage,
                 // which older releases don't implement. While any node runs an older release,
                 // upgrade a node instead.
-                Some(Fault::Outage) if !injector.outdated_nodes.is_empty() => Fault::Upgrade,
+                Some(Fault::Outage) if has_outdated_nodes => Fault::Upgrade,
                 Some(fault) => fault,
                 None => {
                     injector.run_without_faults(cluster).await?;

@@ -152,10 +152,10 @@ impl CheckedLogin {
 
         match self.method {
             LogoutMethod::RevokeFamily => {
-                _ = store.revoke_family(issued.family, None, CALL_TIMEOUT).await?
+                store.revoke_family(issued.family, None, CALL_TIMEOUT).await?;
             }
             LogoutMethod::RevokeToken => {
-                _ = store.revoke_token(&issued.token, name, CALL_TIMEOUT).await?
+                store.revoke_token(&issued.token, name, CALL_TIMEOUT).await?;
             }
             LogoutMethod::Reuse => {
                 let present_token =
@@ -184,14 +184,16 @@ impl CheckedLogin {
                 store.consume(replay, CALL_TIMEOUT).await?;
             }
             LogoutMethod::DenyJti => {
-                _ = store.revoke_access_token(name, name, None, CALL_TIMEOUT).await?
+                store.revoke_access_token(name, name, None, CALL_TIMEOUT).await?;
             }
-            LogoutMethod::EndSession => _ = store.end_session(name, None, CALL_TIMEOUT).await?,
+            LogoutMethod::EndSession => {
+                store.end_session(name, None, CALL_TIMEOUT).await?;
+            }
             LogoutMethod::LogOut => {
-                _ = store.revoke_where(Cut::of_subject(name), CALL_TIMEOUT).await?
+                store.revoke_where(Cut::of_subject(name), CALL_TIMEOUT).await?;
             }
             LogoutMethod::Erase => {
-                _ = client.admin().erase_subject(self.tenant, name, CALL_TIMEOUT).await?
+                client.admin().erase_subject(self.tenant, name, CALL_TIMEOUT).await?;
             }
             LogoutMethod::Suspend => {
                 store
@@ -202,7 +204,7 @@ impl CheckedLogin {
                 store.transact().then(Step::end_session(name, None)).send(CALL_TIMEOUT).await?;
             }
             LogoutMethod::DeleteRecord => {
-                _ = store.delete_record(RECORD_KIND, digest(name), None, CALL_TIMEOUT).await?
+                store.delete_record(RECORD_KIND, digest(name), None, CALL_TIMEOUT).await?;
             }
         }
         Ok(())
@@ -234,8 +236,11 @@ impl CheckedLogin {
             session.map(|read| read.value.dead.is_none()),
             record.map(|_| true),
         ];
-        // A refusal means that the credential is inactive, and becomes `Some(false)`. Any other
-        // error means that the node gave no decision, and becomes `None`.
-        responses.map(|response| response.map_or_else(|error| error.refusal().map(|_| false), Some))
+        responses.map(|response| match response {
+            Ok(is_active) => Some(is_active),
+            Err(jeton_client::Error::Refused(_)) => Some(false),
+            // The node gave no decision.
+            Err(_) => None,
+        })
     }
 }

@@ -168,17 +168,21 @@ impl Cluster {
     pub fn start(spec: ClusterSpec) -> Result<Self> {
         let (dir, temporary_dir) = match &spec.dir {
             Some(dir) => (dir.clone(), None),
-            None => Scratch::new().map(|scratch| (scratch.path().to_owned(), Some(scratch)))?,
+            None => {
+                let scratch = Scratch::new()?;
+                (scratch.path().to_owned(), Some(scratch))
+            }
         };
 
         // Allocate all addresses first, because each node is started with the list of all peers.
         let mut addresses = Vec::new();
         for node in 0..spec.nodes {
-            let configured_address = spec.first_client_address.filter(|_| node == 0);
-            addresses.push((
-                configured_address.map_or_else(|| allocate_address(&spec, node), Ok)?,
-                allocate_address(&spec, node)?,
-            ));
+            let client_address = match spec.first_client_address {
+                Some(address) if node == 0 => address,
+                _ => allocate_address(&spec, node)?,
+            };
+            let peer_address = allocate_address(&spec, node)?;
+            addresses.push((client_address, peer_address));
         }
 
         let peers: Vec<String> = addresses.iter().map(|(_, peer)| peer.to_string()).collect();
@@ -536,7 +540,8 @@ impl Cluster {
     pub async fn replace(&mut self, node: usize, id: u64) -> Result<u64> {
         self.remove_and_wipe(node, id).await?;
         self.restart(node)?;
-        self.join(node, true).await
+        let voter = true;
+        self.join(node, voter).await
     }
 
     /// Removes a stopped node, whose id was `id`, from the cluster, and empties its directory.
@@ -667,9 +672,8 @@ fn server_args(
 
     // A segment size in `spec.flags` takes precedence over `spec.log_segment_bytes`.
     const SEGMENT_FLAG: &str = "--log-segment-bytes";
-    if let Some(bytes) =
-        spec.log_segment_bytes.filter(|_| !spec.flags.iter().any(|flag| flag == SEGMENT_FLAG))
-    {
+    let has_segment_flag = spec.flags.iter().any(|flag| flag == SEGMENT_FLAG);
+    if !has_segment_flag && let Some(bytes) = spec.log_segment_bytes {
         args.extend([SEGMENT_FLAG.into(), bytes.to_string().into()]);
     }
 

@@ -148,7 +148,9 @@ impl Relays {
         // that a busy workload doesn't add latency.
         std::thread::Builder::new().name("relay".to_owned()).spawn(move || {
             let listen = || {
-                network.as_ref().map(enter_network).transpose()?;
+                if let Some(namespace) = &network {
+                    enter_network(namespace)?;
+                }
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
                 io::Result::Ok((runtime.block_on(TcpListener::bind(relay_address))?, runtime))
             };
@@ -256,9 +258,13 @@ async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) ->
     let read_task = async move {
         let mut buffer = vec![0; CHUNK_BYTES];
         // Queue each chunk with its delivery time, until the connection closes or the writer stops.
-        while let Ok(count @ 1..) = from.read(&mut buffer).await
-            && chunk_tx.send((Instant::now() + delay, buffer[..count].to_vec())).await.is_ok()
+        while let Ok(count) = from.read(&mut buffer).await
+            && count > 0
         {
+            let due = Instant::now() + delay;
+            if chunk_tx.send((due, buffer[..count].to_vec())).await.is_err() {
+                break;
+            }
         }
         Ok(())
     };

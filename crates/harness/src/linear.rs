@@ -152,9 +152,10 @@ fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
     response_ticks.sort_unstable();
     let linearizable_prefixes = response_ticks
         .partition_point(|end| is_linearizable(&prefix_until(&history.0, *end)) != Some(false));
-    let mut shortest_counterexample = response_ticks
-        .get(linearizable_prefixes)
-        .map_or_else(|| history.0.clone(), |end| prefix_until(&history.0, *end));
+    let mut shortest_counterexample = match response_ticks.get(linearizable_prefixes) {
+        Some(end) => prefix_until(&history.0, *end),
+        None => history.0.clone(),
+    };
 
     // Also drop each read-only operation that the counterexample doesn't need.
     for index in (0..shortest_counterexample.len()).rev() {
@@ -173,16 +174,15 @@ fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
 /// Returns the history as it was known at tick `end`. Writes that were still in flight get an
 /// unknown outcome, and reads that were still in flight are omitted.
 fn prefix_until<O: Operation>(calls: &[Call<O>], end: u64) -> Vec<Call<O>> {
-    let prefix =
-        calls.iter().take_while(|call| call.invoked < end).filter_map(|call| match call.returned {
-            Some(returned) if returned <= end => Some(call.clone()),
-            _ => Some(Call {
-                returned: None,
-                operation: call.operation.without_response()?,
-                ..call.clone()
-            }),
-        });
-    prefix.collect()
+    let mut prefix = Vec::new();
+    for call in calls.iter().take_while(|call| call.invoked < end) {
+        if call.returned.is_some_and(|returned| returned <= end) {
+            prefix.push(call.clone());
+        } else if let Some(operation) = call.operation.without_response() {
+            prefix.push(Call { returned: None, operation, ..call.clone() });
+        }
+    }
+    prefix
 }
 
 /// Returns whether the calls are linearizable, or `None` if the search gave up.
@@ -197,7 +197,10 @@ fn is_linearizable<O: Operation>(calls: &[Call<O>]) -> Option<bool> {
         search.linearize(LinearizedCallSet::default(), &O::Object::default(), completed_count);
     // If the search gave up at `VISITED_STATES_MAX` without finding a valid order, such an order
     // may still exist, so return `None`.
-    (has_order || search.visited_states.len() < VISITED_STATES_MAX).then_some(has_order)
+    if !has_order && search.visited_states.len() >= VISITED_STATES_MAX {
+        return None;
+    }
+    Some(has_order)
 }
 
 /// A bit set of the operations that the linearizability search has already placed in its sequential

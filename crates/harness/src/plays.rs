@@ -322,6 +322,7 @@ async fn exercise_lock(setup: Setup<'_>, object: u64) -> Result<usize> {
     .await
 }
 
+/// Converts a refusal for the record model. Returns `None` for an unexpected refusal.
 fn to_model_refusal(refusal: Refusal) -> Option<RecordRefusal> {
     Some(match refusal {
         Refusal::AlreadyExists => RecordRefusal::Exists,
@@ -330,19 +331,6 @@ fn to_model_refusal(refusal: Refusal) -> Option<RecordRefusal> {
         Refusal::Already { .. } => RecordRefusal::Consumed,
         _ => return None,
     })
-}
-
-/// Converts a response to the `answer` field of a record operation. Returns `None` for an
-/// unexpected refusal. The inner `Option` is always `Some`, because `None` in that field means an
-/// unknown outcome.
-fn to_model_response<T, U>(
-    response: Result<T, Refusal>,
-    convert: impl FnOnce(T) -> U,
-) -> Option<Option<Result<U, RecordRefusal>>> {
-    Some(Some(match response {
-        Ok(response) => Ok(convert(response)),
-        Err(refusal) => Err(to_model_refusal(refusal)?),
-    }))
 }
 
 fn decode_value(value: &[u8]) -> u32 {
@@ -372,11 +360,11 @@ async fn exercise_record(setup: Setup<'_>, object: u64) -> Result<usize> {
 
                 let request = Record::Put { when, value, answer: None };
                 let to_operation = |put: Result<jeton_client::Updated, Refusal>| {
-                    Some(Record::Put {
-                        when,
-                        value,
-                        answer: to_model_response(put, |response| response.version)?,
-                    })
+                    let answer = match put {
+                        Ok(updated) => Ok(updated.version),
+                        Err(refusal) => Err(to_model_refusal(refusal)?),
+                    };
+                    Some(Record::Put { when, value, answer: Some(answer) })
                 };
                 caller.call(&request, tenant.put_record(new, timeout), to_operation).await
             }
@@ -405,11 +393,9 @@ async fn exercise_record(setup: Setup<'_>, object: u64) -> Result<usize> {
                 let to_operation = |response: Result<Consumed, Refusal>| {
                     let result = match response.ok()? {
                         Consumed::First { record, .. } => Ok(decode_value(&record.value)),
-                        Consumed::Refused(refusal) => Err(refusal),
+                        Consumed::Refused(refusal) => Err(to_model_refusal(refusal)?),
                     };
-                    Some(Record::Consume {
-                        answer: to_model_response(result, |response| response)?,
-                    })
+                    Some(Record::Consume { answer: Some(result) })
                 };
                 caller.call(&Record::Consume { answer: None }, consume, to_operation).await
             }
@@ -573,7 +559,8 @@ async fn exercise_watch(setup: Setup<'_>, object: u64) -> Result<usize> {
 
             for subject in subjects.map(Some) {
                 recording.record_completed(caller, invoked_at, Watch::Receive { place, subject });
-                (place, invoked_at) = (place + 1, recording.invoke());
+                place += 1;
+                invoked_at = recording.invoke();
             }
         }
     });

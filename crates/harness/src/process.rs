@@ -177,10 +177,10 @@ impl Process {
         self.send_signal(Signal::HUP).context("can't send SIGHUP")
     }
 
-    fn send_signal(&self, send_signal: Signal) -> Result<()> {
+    fn send_signal(&self, signal: Signal) -> Result<()> {
         let id = self.pid().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         let pid = id.context("the process is not running")?;
-        kill_process(pid, send_signal).context("no such process")
+        kill_process(pid, signal).context("no such process")
     }
 
     /// Sends SIGTERM and waits for the process to shut down. After the timeout it kills the

@@ -176,14 +176,14 @@ impl Recorder {
     }
 
     /// Records all attempts to redeem one authorization code.
-    pub fn record_code(&self, record_code: CodeHistory) {
-        self.0.history.lock().codes.push(record_code);
+    pub fn record_code(&self, code: CodeHistory) {
+        self.0.history.lock().codes.push(code);
     }
 
     /// Records that a lock was held.
-    pub fn record_hold(&self, record_hold: Hold) {
+    pub fn record_hold(&self, hold: Hold) {
         self.0.totals.lock().grants += 1;
-        self.0.history.lock().holds.push(record_hold);
+        self.0.history.lock().holds.push(hold);
     }
 
     /// Records an accepted or refused write to a record that is protected by a lock.

@@ -201,9 +201,13 @@ impl<'s> App<'s> {
             // Try to consume this round's code. A text reply means that this app got the code, any
             // other reply that the code was gone, and `None` that the outcome is unknown.
             match self.redis.send(&["GETDEL", &shared.code_key(round)]).await? {
-                Some(RedisAnswer::Text(_)) => drop(result.consumed_codes.insert(round)),
+                Some(RedisAnswer::Text(_)) => {
+                    result.consumed_codes.insert(round);
+                }
                 Some(_) => {}
-                None => drop(result.maybe_consumed_codes.insert(round)),
+                None => {
+                    result.maybe_consumed_codes.insert(round);
+                }
             }
 
             self.lock(&session).await?;

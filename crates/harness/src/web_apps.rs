@@ -68,7 +68,9 @@ impl WebApp<'_> {
         // logged out, so all of the neighbour's logins must stay active.
         let other_user = format!("{user}-neighbour");
         let mut kinds = vec![LoginKind::WebSession, LoginKind::WebSession, LoginKind::Family];
-        kinds.extend(self.redis_nodes.map(|_| LoginKind::RedisSession));
+        if self.redis_nodes.is_some() {
+            kinds.push(LoginKind::RedisSession);
+        }
         let specs = [&user, &other_user].into_iter();
         let specs = specs.flat_map(|user| kinds.iter().map(move |kind| (user, *kind)));
         let logins = specs.enumerate().map(|(number, (user, kind))| {
@@ -241,17 +243,20 @@ impl<'a> Login<'a> {
 
     /// Reads or saves the login through the client with this index, and records the result in the
     /// history.
-    async fn access_login(&mut self, access_login: Access, client: usize) -> Result<ObservedLogin> {
+    async fn access_login(&mut self, access: Access, client: usize) -> Result<ObservedLogin> {
         let tenant = self.app.tenant(client)?;
         let key = digest(&self.history.name);
         let invoked = Tick::now();
         let consistency = Consistency::Linearizable;
 
-        let observed_login = match (self.history.kind, access_login) {
+        let observed_login = match (self.history.kind, access) {
             (LoginKind::WebSession, Access::Read) => {
                 let read_result =
                     tenant.get_record(RECORD_KIND, key, consistency, CALL_TIMEOUT).await;
-                classify_response(read_result.map(|read| self.version = read.value.version))?
+                if let Ok(read) = &read_result {
+                    self.version = read.value.version;
+                }
+                classify_response(read_result.map(drop))?
             }
             (LoginKind::WebSession, Access::Save) if self.rng.random_bool(0.5) => {
                 let update =
@@ -264,8 +269,9 @@ impl<'a> Login<'a> {
             }
             (LoginKind::Family, _) => {
                 let read_result = tenant.get_family(self.family, consistency, CALL_TIMEOUT).await;
-                classify_response(read_result.and_then(|read| {
-                    read.value.dead.map_or(Ok(()), |refusal| Err(Error::Refused(refusal)))
+                classify_response(read_result.and_then(|read| match read.value.dead {
+                    Some(end_reason) => Err(Error::Refused(end_reason)),
+                    None => Ok(()),
                 }))?
             }
             (LoginKind::RedisSession, Access::Read) => {
@@ -279,7 +285,7 @@ impl<'a> Login<'a> {
 
         self.history.uses.push(LoginUse {
             call: Call::since(invoked),
-            access: access_login,
+            access,
             seen: observed_login,
         });
         Ok(observed_login)

@@ -90,10 +90,11 @@ impl Disk {
     fn unmount(&self) -> Result<(), ToolError> {
         let mut retries = 0;
         while let Err(error) = run("umount", &[&self.mount_point], "") {
-            match error.to_string() {
-                message if message.contains("not mounted") => break,
-                _ if retries == UNMOUNT_RETRIES => return Err(error),
-                _ => {}
+            if error.to_string().contains("not mounted") {
+                break;
+            }
+            if retries == UNMOUNT_RETRIES {
+                return Err(error);
             }
             retries += 1;
             std::thread::sleep(UNMOUNT_RETRY_DELAY);

@@ -26,20 +26,12 @@ pub(super) struct Evidence<'e> {
 impl Evidence<'_> {
     /// Writes the evidence into the run's directory, next to the nodes' logs.
     pub fn write(&self, dir: &Path) -> Result<()> {
-        let write =
-            |name: &str, write_contents: &dyn Fn(&mut BufWriter<File>) -> io::Result<()>| {
-                let path = dir.join(name);
-                let file = OpenOptions::new().create_new(true).write(true).open(&path);
-                let write_result = file.map(BufWriter::new).and_then(|mut writer| {
-                    write_contents(&mut writer).and_then(|()| writer.flush())
-                });
-                write_result.with_context(|| format!("can't write {}", path.display()))
-            };
-
         for (name, lines) in [("violations.txt", self.violations), ("faults.txt", self.faults)] {
-            write(name, &|writer| lines.iter().try_for_each(|line| writeln!(writer, "{line}")))?;
+            write_file(&dir.join(name), |writer| {
+                lines.iter().try_for_each(|line| writeln!(writer, "{line}"))
+            })?;
         }
-        write("history.txt", &|writer| self.history.write(writer))
+        write_file(&dir.join("history.txt"), |writer| self.history.write(writer))
     }
 
     /// Writes the evidence into `destination`, and copies the nodes' logs there from `run_dir`.
@@ -58,6 +50,18 @@ impl Evidence<'_> {
 
         destination.keep()
     }
+}
+
+/// Creates a new file, and fills it by calling `write_contents`.
+fn write_file(
+    path: &Path,
+    write_contents: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>,
+) -> Result<()> {
+    let context = || format!("can't write {}", path.display());
+    let file = OpenOptions::new().create_new(true).write(true).open(path).with_context(context)?;
+    let mut writer = BufWriter::new(file);
+    write_contents(&mut writer).with_context(context)?;
+    writer.flush().with_context(context)
 }
 
 #[cfg(test)]

@@ -49,6 +49,9 @@ const BIT_FLIP_COUNT: u64 = 10;
 /// The number of log lines to report for a node that has exited.
 const LOG_TAIL_LINES: usize = 12;
 
+/// Returns whether the packets from the first node to the second node are dropped.
+type IsLinkCut = Box<dyn Fn(usize, usize) -> bool>;
+
 /// A fault that took effect.
 pub(super) struct InjectedFault {
     /// The number of times that the fault was injected.
@@ -134,8 +137,11 @@ impl Injector<'_> {
     async fn inject_outage(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
         super::wait_for_level(cluster).await?;
         let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
-        let survivor = self.rng.random_bool(0.5).then_some(leader);
-        let nodes: Vec<_> = (0..cluster.len()).filter(|node| Some(*node) != survivor).collect();
+        let leader_survives = self.rng.random_bool(0.5);
+        let mut nodes: Vec<_> = (0..cluster.len()).collect();
+        if leader_survives {
+            nodes.retain(|node| *node != leader);
+        }
 
         // Create the logins with a client that tries the leader first.
         let mut endpoints = cluster.endpoints();
@@ -270,39 +276,7 @@ impl Injector<'_> {
         let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
         let target = if self.rng.random_bool(0.5) { leader } else { self.choose_node(cluster) };
 
-        let ring_distance = move |from: usize, to: usize| (from + count - to) % count;
-        // Choose the partition's shape. `is_cut(from, to)` returns whether packets in that
-        // direction are dropped.
-        let (shape, is_cut): (_, Box<dyn Fn(usize, usize) -> bool>) =
-            match self.rng.random_range(0..5) {
-                0 => ("alone", Box::new(move |from, to| from == target || to == target)),
-                1 => ("receives nothing", Box::new(move |_, to| to == target)),
-                2 => ("can't send", Box::new(move |from, _| from == target)),
-                3 => {
-                    // Cut a minority off from the other nodes. The minority consists of `target`
-                    // and the nodes with the next indexes.
-                    let is_in_minority = move |node| ring_distance(node, target) < count / 2;
-                    (
-                        "in the smaller half",
-                        Box::new(move |a, b| is_in_minority(a) != is_in_minority(b)),
-                    )
-                }
-                // With five or more nodes, cut links so that the nodes form a ring, in which each
-                // node reaches only its two neighbours.
-                _ if count > 4 => {
-                    let are_not_neighbours =
-                        move |a, b| ring_distance(a, b) > 1 && ring_distance(b, a) > 1;
-                    ("in a ring", Box::new(are_not_neighbours))
-                }
-                _ => {
-                    // Cut a single link. One end must be the leader, because two followers may
-                    // exchange no packets, and the fault would then have no effect.
-                    let peer = if target == leader { (target + 1) % count } else { leader };
-                    let is_pair =
-                        move |a, b| (a == target && b == peer) || (a == peer && b == target);
-                    ("without its neighbour", Box::new(is_pair))
-                }
-            };
+        let (shape, is_cut) = self.choose_partition(count, leader, target);
 
         let lost_before = network.lost_packet_count()?;
         network.cut(is_cut)?;
@@ -316,6 +290,44 @@ impl Injector<'_> {
         ensure!(lost_packets > 0, ToolError::new("no packet was lost on cut links"));
         self.wait_all_ready(cluster).await?;
         Ok(InjectedFault::new(vec![target], format!("{shape}: {lost_packets} packets lost")))
+    }
+
+    /// Chooses a partition of `count` nodes around `target`. Returns its description and its links.
+    fn choose_partition(
+        &mut self,
+        count: usize,
+        leader: usize,
+        target: usize,
+    ) -> (&'static str, IsLinkCut) {
+        let ring_distance = move |from: usize, to: usize| (from + count - to) % count;
+        match self.rng.random_range(0..5) {
+            0 => ("alone", Box::new(move |from, to| from == target || to == target)),
+            1 => ("receives nothing", Box::new(move |_, to| to == target)),
+            2 => ("can't send", Box::new(move |from, _| from == target)),
+            3 => {
+                // Cut a minority off from the other nodes. The minority consists of `target`
+                // and the nodes with the next indexes.
+                let is_in_minority = move |node| ring_distance(node, target) < count / 2;
+                (
+                    "in the smaller half",
+                    Box::new(move |a, b| is_in_minority(a) != is_in_minority(b)),
+                )
+            }
+            // With five or more nodes, cut links so that the nodes form a ring, in which each
+            // node reaches only its two neighbours.
+            _ if count > 4 => {
+                let are_not_neighbours =
+                    move |a, b| ring_distance(a, b) > 1 && ring_distance(b, a) > 1;
+                ("in a ring", Box::new(are_not_neighbours))
+            }
+            _ => {
+                // Cut a single link. One end must be the leader, because two followers may
+                // exchange no packets, and the fault would then have no effect.
+                let peer = if target == leader { (target + 1) % count } else { leader };
+                let is_pair = move |a, b| (a == target && b == peer) || (a == peer && b == target);
+                ("without its neighbour", Box::new(is_pair))
+            }
+        }
     }
 
     async fn fill_disks(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {

@@ -67,9 +67,10 @@ fn has_logout_started(history: &History, code: &CodeHistory, before: crate::hist
 /// Checks that a family is inactive on every node after its code was presented again.
 pub(super) fn check_family(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
     let Some(code) = trace.code else { return };
-    if !code.redemptions.iter().any(|redemption| {
+    let was_replayed = code.redemptions.iter().any(|redemption| {
         redemption.by == Redeemer::Thief && redemption.seen == RedemptionOutcome::Already
-    }) {
+    });
+    if !was_replayed {
         return;
     }
 

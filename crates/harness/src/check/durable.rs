@@ -31,7 +31,9 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
                 check_head(node, *head, newest_generation, may_have_rotated, *newest_valid)
             }
         };
-        report.violations.extend(problem.map(|(rule, detail)| trace.violation(rule, detail)));
+        if let Some((rule, detail)) = problem {
+            report.violations.push(trace.violation(rule, detail));
+        }
     }
 
     check_responses(trace, newest_generation, report);

@@ -42,7 +42,9 @@ fn check_nodes(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
             }
             _ => None,
         };
-        report.violations.extend(violation.map(|(rule, detail)| trace.violation(rule, detail)));
+        if let Some((rule, detail)) = violation {
+            report.violations.push(trace.violation(rule, detail));
+        }
     }
 }
 
@@ -111,8 +113,8 @@ fn has_cause_in_history(
             .any(|r| r.caller == Caller::Thief && began_in_time(r.call));
     }
     if cause == RevocationCause::CodeReplay {
-        let redemptions = trace.code.into_iter().flat_map(|code| &code.redemptions);
-        return redemptions.into_iter().any(|r| r.by == Redeemer::Thief && began_in_time(r.call));
+        let Some(code) = trace.code else { return false };
+        return code.redemptions.iter().any(|r| r.by == Redeemer::Thief && began_in_time(r.call));
     }
 
     // A revocation with an unknown outcome may have taken effect at any position.

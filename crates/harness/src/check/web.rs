@@ -16,34 +16,8 @@ const LATE_SET_REFUSAL_WINDOW: Duration = Duration::from_secs(8);
 /// login as active or as ended. Once any call has seen the login as ended, all later calls must see
 /// it as ended, too.
 pub fn check_login(login: &LoginHistory) -> CheckReport {
-    let is_ended = |login_use: &&LoginUse| login_use.seen == ObservedLogin::Ended;
-    let end_invoked = login.ended.map(|(_, call)| call.invoked);
-    let is_before_logout = |login_use: &&LoginUse| {
-        end_invoked.is_none_or(|end_invoked| login_use.call.returned < end_invoked)
-    };
-
-    let violation = match (login.uses.iter().filter(is_ended).find(is_before_logout), login.ended) {
-        (Some(_), _) => Some((Rule::FalseRevocation, "was ended by nobody")),
-        (None, Some((_, end))) => {
-            // Find the earliest time at which the login is known to have ended: when the logout
-            // call returned, or when a read or save reported the login as ended.
-            let observed_end_times =
-                login.uses.iter().filter(is_ended).map(|login_use| login_use.call.returned);
-            let known_ended_at = observed_end_times.fold(end.returned, Tick::min);
-            let mut later_uses =
-                login.uses.iter().filter(|login_use| login_use.call.invoked > known_ended_at);
-            later_uses
-                .any(|login_use| {
-                    login_use.seen == ObservedLogin::Active
-                        && !may_see_new_login(login, end, login_use)
-                })
-                .then_some((Rule::SucceededWhenDead, "is active after its end"))
-        }
-        (None, None) => None,
-    };
-
     let mut report = CheckReport::default();
-    if let Some((rule, description)) = violation {
+    if let Some((rule, description)) = find_violation(login) {
         let logout_line = login.ended.map(|(ending, call)| format!("{call}  {ending:?}"));
         let uses = login.uses.iter().map(|login_use| login_use as &dyn Display);
         let involved_operations: Vec<_> =
@@ -55,6 +29,40 @@ pub fn check_login(login: &LoginHistory) -> CheckReport {
         );
     }
     report
+}
+
+/// Returns the rule that the login's history violates, if any, with a description.
+fn find_violation(login: &LoginHistory) -> Option<(Rule, &'static str)> {
+    let first_seen_ended_at = login
+        .uses
+        .iter()
+        .filter(|login_use| login_use.seen == ObservedLogin::Ended)
+        .map(|login_use| login_use.call.returned)
+        .min();
+    let logout = login.ended.map(|(_, call)| call);
+
+    if let Some(seen_ended_at) = first_seen_ended_at
+        && logout.is_none_or(|logout| seen_ended_at < logout.invoked)
+    {
+        return Some((Rule::FalseRevocation, "was ended by nobody"));
+    }
+
+    // Find the earliest time at which the login is known to have ended: when the logout call
+    // returned, or when a read or save reported the login as ended.
+    let logout = logout?;
+    let known_ended_at = match first_seen_ended_at {
+        Some(seen_ended_at) => Tick::min(seen_ended_at, logout.returned),
+        None => logout.returned,
+    };
+
+    for login_use in &login.uses {
+        let is_active_after_end =
+            login_use.call.invoked > known_ended_at && login_use.seen == ObservedLogin::Active;
+        if is_active_after_end && !may_see_new_login(login, logout, login_use) {
+            return Some((Rule::SucceededWhenDead, "is active after its end"));
+        }
+    }
+    None
 }
 
 /// Returns whether `read` may legitimately have found an active session after the logout call

@@ -83,21 +83,28 @@ impl History {
     pub fn write(&self, out: &mut impl io::Write) -> io::Result<()> {
         for (key, family) in &self.families {
             writeln!(out, "family {} {}", key.tenant, key.family)?;
-            family.creation.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
-            family.rotations.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
+            write_indented(out, family.creation.as_slice())?;
+            write_indented(out, &family.rotations)?;
         }
 
         for code in &self.codes {
             writeln!(out, "code {} {}", code.tenant, code.roots.subject)?;
-            code.redemptions.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
+            write_indented(out, &code.redemptions)?;
         }
 
         writeln!(out, "revocations")?;
-        self.revocations.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
-        self.view_delays.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
+        write_indented(out, &self.revocations)?;
+        write_indented(out, &self.view_delays)?;
 
         writeln!(out, "locks")?;
-        self.holds.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
-        self.guarded.iter().try_for_each(|operation| writeln!(out, "  {operation}"))
+        write_indented(out, &self.holds)?;
+        write_indented(out, &self.guarded)
     }
+}
+
+fn write_indented(out: &mut impl io::Write, operations: &[impl fmt::Display]) -> io::Result<()> {
+    for operation in operations {
+        writeln!(out, "  {operation}")?;
+    }
+    Ok(())
 }

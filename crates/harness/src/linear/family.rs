@@ -94,7 +94,7 @@ impl Operation for Family {
             // response is a replay that returns the newest token.
             Self::Rotate { presented, answer } if presented + 1 == family.newest_generation => {
                 match answer {
-                    None => unchanged_if(true),
+                    None => vec![family.clone()],
                     Some(RotateOutcome::Replayed(digest))
                         if family.digest.is_none_or(|known| known == digest) =>
                     {

@@ -74,14 +74,14 @@ impl Operation for Lock {
                 (None, None) => {
                     vec![LockState { held_by: Some((holder, None)), fence: lock.fence }]
                 }
-                (None, Some(_)) => unchanged_if(true),
+                (None, Some(_)) => vec![lock.clone()],
             },
             Self::Release { holder, held } => {
                 let is_holder = lock.held_by.is_some_and(|(by, _)| by == holder);
                 match held {
                     Some(held) if held != is_holder => Vec::new(),
                     _ if is_holder => released_state(),
-                    _ => unchanged_if(true),
+                    _ => vec![lock.clone()],
                 }
             }
             Self::Look { held: None } => unchanged_if(lock.held_by.is_none()),

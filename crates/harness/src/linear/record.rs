@@ -100,8 +100,10 @@ impl Operation for Record {
         let (is_possible, after) = match self {
             Self::Put { when, value, answer } => {
                 let result = record.evaluate_put(*when);
-                let version_and_value =
-                    result.ok().map(|version| (version, *value)).or(record.version_and_value);
+                let version_and_value = match result {
+                    Ok(version) => Some((version, *value)),
+                    Err(_) => record.version_and_value,
+                };
                 (
                     answer.is_none_or(|observed| observed == result),
                     Register { version_and_value, ..record.clone() },

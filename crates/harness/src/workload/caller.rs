@@ -116,7 +116,8 @@ impl Caller {
         {
             // Leave the family unused until the grace of its spent tokens has expired. `run` then
             // presents one of those tokens as a thief.
-            return self.planned_thefts.push_back((Instant::now() + THEFT_DELAY, family));
+            self.planned_thefts.push_back((Instant::now() + THEFT_DELAY, family));
+            return;
         } else if random_per_mille >= 1_000 - LOGOUTS_PER_MILLE {
             self.log_out(&family).await
         } else {
@@ -135,7 +136,9 @@ impl Caller {
             FamilyStatus::Ended => {
                 let new =
                     self.workload.create_family(self.client(0), family.tenant, family.roots).await;
-                self.families.extend(new.ok());
+                if let Ok(family) = new {
+                    self.families.push(family);
+                }
             }
         }
     }
@@ -215,7 +218,8 @@ impl Caller {
             self.outage_free.end < self.outage_free.start.max(unused_since) + RESTARTED_GRACE_MAX;
         let stealable_count = family.spent_tokens.len() - usize::from(may_have_grace);
         if stealable_count == 0 {
-            return self.families.push(family);
+            self.families.push(family);
+            return;
         }
 
         let stolen_index = self.rng.random_range(0..stealable_count);
@@ -249,7 +253,8 @@ impl Caller {
         };
 
         let owner_status = rotation.map(|(seen, token)| apply_response(&mut family, seen, token));
-        let status = match theft.0 {
+        let (theft_response, _) = theft;
+        let status = match theft_response {
             // The thief's call has an unknown outcome, so it may have revoked the family. The
             // legitimate client's next rotation will show whether the family is still active.
             ObservedRotation::Unknown => owner_status.unwrap_or(FamilyStatus::Active),
@@ -314,15 +319,15 @@ async fn rotate_and_record(
 ) -> (ObservedRotation, Option<RefreshToken>) {
     let invoked_at = workload.recorder.invoke();
     let tenant = &workload.tenants[family.tenant];
-    let response = calls::rotate(client, tenant, token, &family.roots, request_id).await;
+    let (seen, successor) = calls::rotate(client, tenant, token, &family.roots, request_id).await;
     workload.recorder.record_rotation(
         invoked_at,
         &family.key,
         token.generation(),
         caller,
-        response.0.clone(),
+        seen.clone(),
     );
-    response
+    (seen, successor)
 }
 
 /// Stores the successor, if the response contained one. Returns whether the owner can keep using

@@ -88,7 +88,9 @@ async fn redeem(
     let (seen, position) =
         calls::redeem_code(client, tenant_id, code, roots, as_client, revoke_on_replay).await;
 
-    if let (RedemptionOutcome::First(key), Redeemer::Client) = (&seen, redeemer) {
+    if redeemer == Redeemer::Client
+        && let RedemptionOutcome::First(key) = &seen
+    {
         recorder.record_creation(invoked_at, key.clone(), roots.clone(), position);
     }
     recorder.finish_redemption(invoked_at, redeemer, seen)

@@ -47,7 +47,9 @@ pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<ResourceServer>) 
 
         // If the cluster acknowledged a logout of all the user's devices, measure how long the
         // resource server's view takes to deny the user's access tokens.
-        if let (Some(position), None) = (position, device) {
+        if let Some(position) = position
+            && device.is_none()
+        {
             let workload = Arc::clone(&workload);
             let resource_server = Arc::clone(&resource);
             view_checks.spawn(async move {
