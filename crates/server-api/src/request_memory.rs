@@ -63,10 +63,14 @@ impl RequestMemory {
         let acquire = async {
             let share_permit = self.callers.acquire(&caller, to_kib(bytes)).await;
             let units = u32::try_from(share_permit.num_permits()).ok()?;
-            Some([share_permit, Arc::clone(&self.free_kib).acquire_many_owned(units).await.ok()?])
+            let pool_permit = Arc::clone(&self.free_kib).acquire_many_owned(units).await.ok()?;
+            Some([share_permit, pool_permit])
         };
 
-        timeout(RESERVATION_TIMEOUT, acquire).await.ok().flatten().ok_or_else(overloaded_failure)
+        match timeout(RESERVATION_TIMEOUT, acquire).await {
+            Ok(Some(reservation)) => Ok(reservation),
+            Ok(None) | Err(_) => Err(overloaded_failure()),
+        }
     }
 }
 

@@ -185,9 +185,12 @@ pub fn is_method(path: &str) -> bool {
 
 /// Extracts the API key from an `Authorization: Bearer` header.
 fn parse_bearer(value: &[u8]) -> Option<&[u8]> {
-    // "Bearer " has seven bytes.
-    let (scheme, text) = value.split_at_checked(7)?;
-    parse_key(text).filter(|_| scheme.eq_ignore_ascii_case(b"bearer "))
+    const SCHEME: &[u8] = b"bearer ";
+    let (scheme, text) = value.split_at_checked(SCHEME.len())?;
+    if !scheme.eq_ignore_ascii_case(SCHEME) {
+        return None;
+    }
+    parse_key(text)
 }
 
 /// Trims whitespace, and returns the text if it has the form of an API key.
@@ -246,10 +249,15 @@ impl Access {
 
     /// Returns the caller's name, if the caller is authenticated.
     fn name(&self, caller: &Caller) -> Option<Arc<str>> {
-        match &caller.client {
-            Some(client) => Some(Arc::clone(&client.name)),
-            None if caller.is_relay => None,
-            None => Some(self.resolve_identity(caller).ok()??.name),
+        if let Some(client) = &caller.client {
+            return Some(Arc::clone(&client.name));
+        }
+        if caller.is_relay {
+            return None;
+        }
+        match self.resolve_identity(caller) {
+            Ok(Some(identity)) => Some(identity.name),
+            Ok(None) | Err(_) => None,
         }
     }
 
@@ -307,8 +315,11 @@ impl Access {
         caller: &Caller,
         tenant: Option<&TenantId>,
     ) -> Result<(), Failure> {
+        if !self.is_enabled || caller.is_preauthorized() {
+            return Ok(());
+        }
+
         let permission = match permissions::for_method(path) {
-            _ if !self.is_enabled || caller.is_preauthorized() => return Ok(()),
             Some(Permission::Public) => return Ok(()),
             Some(permission) => permission,
             None => {
@@ -332,6 +343,7 @@ impl Access {
     ) -> Result<Arc<str>, Failure> {
         let key = Some(KeyHash(Sha256::digest(key).into()));
         let credentials = Credentials { certificate: None, key, has_unencrypted_key: false };
+        // An unknown method gets an empty list of roles, which no identity satisfies.
         let permission = permissions::for_method(path).unwrap_or(Permission::ClusterWide(&[]));
         let authorize = || {
             let identity = self.directory.find_identity(&credentials, None)?;
@@ -351,7 +363,8 @@ impl Access {
             self.throttle_failed_login(caller).await;
         }
 
-        catch_up_result.and(result)
+        catch_up_result?;
+        result
     }
 
     /// Decides whether a caller may call a method. If not, writes the refusal to the audit log.
@@ -476,8 +489,12 @@ impl Access {
             (identity.from_leader.clone(), identity.invalidations)
         };
 
-        let from_leader = from_leader.filter(|_| directory.node().is_some_and(Node::lags));
-        let lookup_result = directory.find_identity(&caller.credentials(), from_leader.as_ref());
+        // The leader's response counts only as long as this node lags.
+        let leader_response = match &from_leader {
+            Some(response) if directory.node().is_some_and(Node::lags) => Some(response),
+            _ => None,
+        };
+        let lookup_result = directory.find_identity(&caller.credentials(), leader_response);
 
         // Cache the result, unless the cache was invalidated during the lookup.
         let mut identity = caller.identity.lock();
@@ -506,7 +523,7 @@ impl Access {
     /// address if access control is off.
     pub(crate) fn limit_name(&self, caller: &Caller) -> Option<Arc<str>> {
         let name = self.name(caller).unwrap_or_else(|| Arc::clone(&caller.remote.address));
-        Some(name).filter(|name| !name.is_empty())
+        if name.is_empty() { None } else { Some(name) }
     }
 }
 
@@ -536,16 +553,12 @@ impl Caller {
 
     fn credentials(&self) -> Credentials<'_> {
         let certificate = self.remote.handshake.certificate();
-        match self.key {
-            PresentedKey::Key(hash) => {
-                Credentials { certificate, key: Some(hash), has_unencrypted_key: false }
-            }
-            key => Credentials {
-                certificate,
-                key: None,
-                has_unencrypted_key: key == PresentedKey::Unencrypted,
-            },
-        }
+        let key = match self.key {
+            PresentedKey::Key(hash) => Some(hash),
+            PresentedKey::None | PresentedKey::Unencrypted => None,
+        };
+        let has_unencrypted_key = self.key == PresentedKey::Unencrypted;
+        Credentials { certificate, key, has_unencrypted_key }
     }
 }
 

@@ -124,13 +124,13 @@ impl Admission {
         }
 
         let audit = &self.access.audit;
-        let entry = match action.audited_as.filter(|_| audit.is_enabled()) {
-            Some(name) => {
+        let entry = match action.audited_as {
+            Some(name) if audit.is_enabled() => {
                 audit.check_writable().map_err(Denial::Unavailable)?;
                 let actor = self.access.actor(caller);
                 Some(AuditEntry::new(Arc::clone(audit), actor, name, tenant))
             }
-            None => None,
+            _ => None,
         };
 
         Ok(Permit::new(requester.caller_id(), limit_guard, entry))
@@ -160,9 +160,10 @@ impl Admission {
         action: Action,
     ) -> Result<(), Failure> {
         if let Some(client) = caller.oauth_client() {
-            return action
-                .required_client_right
-                .map_or(Ok(()), |right| client.require_right(right));
+            return match action.required_client_right {
+                Some(right) => client.require_right(right),
+                None => Ok(()),
+            };
         }
         if !self.access.is_enabled() {
             return Ok(());
@@ -176,9 +177,10 @@ impl Admission {
     /// original cluster still exists. The logins are stored in the original cluster, so a logout on
     /// this node would have no effect.
     pub fn check_cluster(&self) -> Result<(), Failure> {
-        self.node.duplicate_cluster_reason().map_or(Ok(()), |message| {
-            Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, message))
-        })
+        if let Some(message) = self.node.duplicate_cluster_reason() {
+            return Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, message));
+        }
+        Ok(())
     }
 
     /// Fails if the node is draining, that is, refusing new work before it shuts down. Used for

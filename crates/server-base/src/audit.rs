@@ -70,6 +70,22 @@ fn unwritable_failure() -> Failure {
     Failure::new(Code::Unavailable, reason::STORAGE_FAILED, message).not_executed()
 }
 
+/// Formats a line about the audit log itself.
+fn format_writer_event(writer_event: WriterEvent, clock: &dyn Clock) -> String {
+    let no_actor = Actor::default();
+    let event = match writer_event {
+        WriterEvent::Gap(count) => {
+            let message = "this many lines before this one could not be written";
+            let outcome = Outcome::Failure { reason: "LINES_LOST", message };
+            AuditEvent { count, ..AuditEvent::new(&no_actor, "AuditLogResumed", outcome) }
+        }
+        WriterEvent::Removed(count) => {
+            AuditEvent { count, ..AuditEvent::new(&no_actor, "RemoveAuditLines", Outcome::Success) }
+        }
+    };
+    line::format_line(&event, clock.wall(), None)
+}
+
 /// A caller in the audit log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Actor {
@@ -84,7 +100,8 @@ pub struct Actor {
 impl Audit {
     /// Creates a disabled audit log.
     pub fn disabled(clock: Arc<dyn Clock>) -> Arc<Self> {
-        Self::new(None, clock, false)
+        let is_required = false;
+        Self::new(None, clock, is_required)
     }
 
     /// Opens the audit log at `file`, and starts its writer thread. The log's MAC key is stored in
@@ -102,21 +119,7 @@ impl Audit {
         let log = AuditFiles::open(Arc::new(RealDisk), file, data_disk, &key_path, limits)?;
 
         let writer_clock = Arc::clone(&clock);
-        let format_event = move |writer_event| {
-            let no_actor = Actor::default();
-            let event = match writer_event {
-                WriterEvent::Gap(count) => {
-                    let message = "this many lines before this one could not be written";
-                    let outcome = Outcome::Failure { reason: "LINES_LOST", message };
-                    AuditEvent { count, ..AuditEvent::new(&no_actor, "AuditLogResumed", outcome) }
-                }
-                WriterEvent::Removed(count) => AuditEvent {
-                    count,
-                    ..AuditEvent::new(&no_actor, "RemoveAuditLines", Outcome::Success)
-                },
-            };
-            line::format_line(&event, writer_clock.wall(), None)
-        };
+        let format_event = move |event| format_writer_event(event, writer_clock.as_ref());
 
         let audit =
             Self::new(Some(AuditWriter::start(log, counters, format_event)?), clock, is_required);
@@ -210,21 +213,20 @@ impl Audit {
         // Setting the node id can't fail, because no other code sets it.
         let _ = self.node_id.set(node.id());
 
+        let Some(writer) = &self.writer else { return };
+
         // Start the writer, and pass it the last line that the cluster has recorded for this log.
-        if let Some(writer) = &self.writer {
-            let cluster_head = node.view(|rows, _| chain(rows, writer.chain()));
-            let cluster_head =
-                cluster_head.inspect_err(|error| error!(%error, "the state can't be read"));
-            let cluster_head = cluster_head
-                .ok()
-                .flatten()
-                .map(|cluster_head| (cluster_head.sequence, cluster_head.code));
-            writer.send(Job::Begin(cluster_head));
-        }
+        let cluster_head = match node.view(|rows, _| chain(rows, writer.chain())) {
+            Ok(head) => head.map(|head| (head.sequence, head.code)),
+            Err(error) => {
+                error!(%error, "the state can't be read");
+                None
+            }
+        };
+        writer.send(Job::Begin(cluster_head));
 
         let mut reported_sequence = 0;
-        // This loop runs forever if the audit log is enabled, and otherwise not at all.
-        while let Some(writer) = &self.writer {
+        loop {
             sleep(REPORT_INTERVAL).await;
 
             // `is_failing` is called for its side effect: after a write error, it makes the writer

@@ -80,11 +80,11 @@ impl AllowedHost {
             AllowedPorts::All => true,
         };
 
-        is_port_allowed
-            && match self.host.strip_prefix('*') {
-                Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
-                None => self.host == host,
-            }
+        let is_host_allowed = match self.host.strip_prefix('*') {
+            Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
+            None => self.host == host,
+        };
+        is_port_allowed && is_host_allowed
     }
 }
 
@@ -136,12 +136,11 @@ impl HttpResponse {
             io::Result::Ok(Self { status: head.status, body_excerpt, retry_delay })
         });
 
-        let timeout_error =
-            |_| format!("{action} got no answer within {} s", request_timeout.as_secs_f32());
-        response_future
-            .await
-            .map_err(timeout_error)?
-            .map_err(|error| format!("{action} failed: {error}"))
+        let Ok(result) = response_future.await else {
+            let seconds = request_timeout.as_secs_f32();
+            return Err(format!("{action} got no answer within {seconds} s"));
+        };
+        result.map_err(|error| format!("{action} failed: {error}"))
     }
 }
 
@@ -189,13 +188,15 @@ impl HttpClient {
         };
 
         let lowercase_host = host.to_ascii_lowercase();
-        (!self.hosts.iter().any(|allowed| allowed.allows(uri, &lowercase_host))).then(|| {
-            let port = uri.port_u16().map_or_else(String::new, |port| format!(":{port}"));
-            format!(
-                "{host}{port} is not in receiver_hosts, so this node doesn't call it: an operator \
-                 can add it"
-            )
-        })
+        if self.hosts.iter().any(|allowed| allowed.allows(uri, &lowercase_host)) {
+            return None;
+        }
+
+        let port = uri.port_u16().map_or_else(String::new, |port| format!(":{port}"));
+        Some(format!(
+            "{host}{port} is not in receiver_hosts, so this node doesn't call it: an operator can \
+             add it"
+        ))
     }
 
     /// Posts a message, and returns the response.
@@ -216,7 +217,8 @@ impl HttpClient {
 
         let request =
             request.body(message.body.clone().into()).map_err(|error| error.to_string())?;
-        HttpResponse::fetch(&self.transport, request, RESPONSE_TIMEOUT, false).await
+        let reads_success_body = false;
+        HttpResponse::fetch(&self.transport, request, RESPONSE_TIMEOUT, reads_success_body).await
     }
 }
 

@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use crate::metrics::Tally;
 use crate::resources::accounts::{Resource, UsageGuard, evict_if_full};
 pub use share::{Limit, LimitTarget};
-use share::{LimitKind, Share};
+use share::{LimitKind, LimitWarning, Share};
 
 /// The minimum delay before a rate-limited caller receives its refusal.
 pub(crate) const REFUSAL_DELAY: Duration = Duration::from_millis(100);
@@ -115,9 +115,10 @@ impl ActiveLimits {
                 LimitTarget::Identity(name) => (&mut identities, name),
                 LimitTarget::Tenant(name) => (&mut tenants, name),
             };
-            // An entry without a name sets the default. `drop` only discards `insert`'s result.
             match name {
-                Some(name) => drop(shares.overrides.insert(name.clone(), limit.clone())),
+                Some(name) => {
+                    shares.overrides.insert(name.clone(), limit.clone());
+                }
                 None => shares.default_limit = Some(limit.clone()),
             }
         }
@@ -160,41 +161,52 @@ impl Limits {
         is_revocation: bool,
     ) -> Result<Option<Arc<InFlightGuard>>, Box<LimitRefusal>> {
         // Don't store an overlong tenant name in the table. Validation refuses the request later.
-        let tenant = Some(tenant).filter(|tenant| tenant.len() <= ID_BYTES_MAX);
-        let tenant = tenant.and_then(|tenant| self.active_limits.load().tenants.get(tenant));
+        let tenant = if tenant.len() <= ID_BYTES_MAX {
+            self.active_limits.load().tenants.get(tenant)
+        } else {
+            None
+        };
         if caller_share.share.is_none() && tenant.is_none() {
             return Ok(None);
         }
 
         let now = Instant::now();
         let multiplier = if is_revocation { 2 } else { 1 };
-        if let Some(share) =
-            caller_share.share.as_ref().filter(|share| !try_use_connection(share, connection))
+        if let Some(share) = &caller_share.share
+            && !try_use_connection(share, connection)
         {
             return Err(self.refuse(share, LimitKind::Connections, now));
         }
 
-        let mut guards = [None, None];
-        for (share, slot) in [&caller_share.share, &tenant].into_iter().zip(&mut guards) {
-            let Some(share) = share else { continue };
-            let (guard, near_limit) = share
-                .try_acquire(now, multiplier)
-                .map_err(|limit_kind| self.refuse(share, limit_kind, now))?;
-            if let Some(limit_kind) = near_limit {
-                self.near_limit.add(&format!("{}_{}", share.scope, limit_kind.label()));
-                // The argument `false` selects the warning that the limit is almost reached,
-                // instead of the warning about a refused operation.
-                share.log(limit_kind, false, now);
-            }
-            *slot = guard;
-        }
+        let identity_guard =
+            self.count_operation(caller_share.share.as_deref(), multiplier, now)?;
+        let tenant_guard = self.count_operation(tenant.as_deref(), multiplier, now)?;
+        Ok(Some(Arc::new(InFlightGuard { _guards: [identity_guard, tenant_guard] })))
+    }
 
-        Ok(Some(Arc::new(InFlightGuard { _guards: guards })))
+    /// Counts an operation against one share, or refuses it. Returns a guard if the share limits
+    /// the operations in flight.
+    fn count_operation(
+        &self,
+        share: Option<&Share>,
+        multiplier: u32,
+        now: Instant,
+    ) -> Result<Option<UsageGuard>, Box<LimitRefusal>> {
+        let Some(share) = share else { return Ok(None) };
+        let usage = share
+            .try_acquire(now, multiplier)
+            .map_err(|limit_kind| self.refuse(share, limit_kind, now))?;
+
+        if let Some(limit_kind) = usage.near_limit {
+            self.near_limit.add(&format!("{}_{}", share.scope, limit_kind.label()));
+            share.log(limit_kind, LimitWarning::NearLimit, now);
+        }
+        Ok(usage.in_flight_guard)
     }
 
     fn refuse(&self, share: &Share, limit_kind: LimitKind, now: Instant) -> Box<LimitRefusal> {
         self.refusal_counts.add(&format!("{}_{}", share.scope, limit_kind.label()));
-        share.log(limit_kind, true, now);
+        share.log(limit_kind, LimitWarning::Refused, now);
         Box::new(LimitRefusal {
             failure: share.refusal(limit_kind),
             respond_at: share.schedule_refusal(now),

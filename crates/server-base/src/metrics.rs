@@ -144,14 +144,17 @@ pub struct Metrics {
 impl Metrics {
     /// Returns the label and description of each missing protection.
     pub fn missing_protections(&self) -> Vec<(&'static str, &'static str)> {
-        let from_settings =
-            self.protection.get().into_iter().flat_map(|protection| &protection.missing).copied();
-        let is_unchecked = self.has_unchecked_password.load(Ordering::Relaxed);
-        let is_unknown = self.has_unknown_redis_user.load(Ordering::Relaxed);
-        from_settings
-            .chain(is_unchecked.then_some(UNCHECKED_PASSWORD))
-            .chain(is_unknown.then_some(UNKNOWN_REDIS_USER))
-            .collect()
+        let mut missing = Vec::new();
+        if let Some(protection) = self.protection.get() {
+            missing.extend_from_slice(&protection.missing);
+        }
+        if self.has_unchecked_password.load(Ordering::Relaxed) {
+            missing.push(UNCHECKED_PASSWORD);
+        }
+        if self.has_unknown_redis_user.load(Ordering::Relaxed) {
+            missing.push(UNKNOWN_REDIS_USER);
+        }
+        missing
     }
 
     /// Warns once that a Redis client's user name is not a tenant. The name is not logged, because
@@ -184,9 +187,8 @@ impl Metrics {
         let expiries =
             served_certificates.iter().map(|(port, certificate, _)| (port, certificate.not_after));
         page.write_labeled(&list::CERTIFICATE_END, expiries);
-        let staleness_by_port = served_certificates
-            .iter()
-            .map(|(port, _, staleness_by_port)| (port, u8::from(*staleness_by_port)));
+        let staleness_by_port =
+            served_certificates.iter().map(|(port, _, is_stale)| (port, u8::from(*is_stale)));
         page.write_labeled(&list::CERTIFICATE_STALE, staleness_by_port);
 
         page.write_header(&list::CERTIFICATE);
@@ -237,17 +239,16 @@ impl Metrics {
         logins::render(&mut page, self.logins.newest().as_deref(), include_names);
         status::render(&mut page, status);
 
-        let load_nonzero_ms =
-            |ms: &AtomicU64| Some(ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0);
-        let ms_to_seconds = |ms: u64| ms as f64 / 1_000.0;
-        page.write_optional(
-            &list::BACKUP_TIME,
-            load_nonzero_ms(&self.backup_ms).map(ms_to_seconds),
-        );
-        page.write_optional(
-            &list::BACKUP_TRIAL_TIME,
-            load_nonzero_ms(&self.backup_trial_ms).map(ms_to_seconds),
-        );
+        page.write_optional(&list::BACKUP_TIME, load_unix_seconds(&self.backup_ms));
+        page.write_optional(&list::BACKUP_TRIAL_TIME, load_unix_seconds(&self.backup_trial_ms));
         page.into_text()
+    }
+}
+
+/// Returns a Unix time in seconds, or `None` if it has never been set.
+fn load_unix_seconds(unix_ms: &AtomicU64) -> Option<f64> {
+    match unix_ms.load(Ordering::Relaxed) {
+        0 => None,
+        ms => Some(ms as f64 / 1_000.0),
     }
 }

@@ -59,8 +59,10 @@ pub(super) async fn get_login_history(
                 call.deadline,
             )
             .await;
-            merged_history.events.drain(..merged_history.events.len().saturating_sub(EVENTS_MAX));
-            merged_history.events.iter_mut().for_each(|event| event.family_id.clear());
+            keep_newest(&mut merged_history.events);
+            for event in &mut merged_history.events {
+                event.family_id.clear();
+            }
             return Ok(merged_history);
         }
         Whose::Subject(_) => parse_subject(&selector)?,
@@ -82,8 +84,7 @@ pub(super) async fn get_login_history(
         Whose::FamilyId(family) => event.family_id == *family,
         Whose::Session(session) => event.session == *session,
     });
-    // Keep only the newest events.
-    merged_history.events.drain(..merged_history.events.len().saturating_sub(EVENTS_MAX));
+    keep_newest(&mut merged_history.events);
 
     // Add the current state of each family in the events, without its payload and attributes.
     let families: BTreeSet<_> =
@@ -96,6 +97,12 @@ pub(super) async fn get_login_history(
         }
     }
     Ok(merged_history)
+}
+
+/// Shortens a list that is sorted oldest first to its newest [`EVENTS_MAX`] events.
+fn keep_newest(events: &mut Vec<v1::LoginEvent>) {
+    let excess = events.len().saturating_sub(EVENTS_MAX);
+    events.drain(..excess);
 }
 
 /// Returns the subject to query, or `None` to query the reuse events of all subjects.

@@ -124,16 +124,15 @@ impl MethodTable {
             let method = move |grpc_request: Request<Bytes>| -> rpc::ResponseFuture<Bytes> {
                 Box::pin(async move {
                     let request: Q = decode_message(grpc_request.get_ref().clone())?;
-                    let response =
-                        match admit_or_relay(&services, Q::PATH, tenant(&request), grpc_request)
-                            .await?
-                        {
-                            CallDisposition::Relayed(response) => response,
-                            CallDisposition::Admitted { caller, permit, deadline } => {
-                                let call = Call { request, services, caller, permit, deadline };
-                                handler(call).await?.encode_to_vec().into()
-                            }
-                        };
+                    let disposition =
+                        admit_or_relay(&services, Q::PATH, tenant(&request), grpc_request).await?;
+                    let response = match disposition {
+                        CallDisposition::Relayed(response) => response,
+                        CallDisposition::Admitted { caller, permit, deadline } => {
+                            let call = Call { request, services, caller, permit, deadline };
+                            handler(call).await?.encode_to_vec().into()
+                        }
+                    };
                     Ok(Response::new(response))
                 })
             };

@@ -88,8 +88,8 @@ impl PipelineHandler {
 }
 
 async fn next_request(incoming: &mut MessageReader) -> Result<Option<v1::PipelineRequest>, Status> {
-    let message = incoming.next().await?;
-    Ok(message.map(|framed| pipeline::decode_request(framed.into_message())).transpose()?)
+    let Some(framed) = incoming.next().await? else { return Ok(None) };
+    Ok(Some(pipeline::decode_request(framed.into_message())?))
 }
 
 /// Reads a stream's messages and dispatches their operations. Closes the response queue when the
@@ -114,37 +114,44 @@ async fn read_requests(
             Ok(Some(message)) if message.operations.len() > OPERATIONS_MAX => {
                 break Some(too_many_operations(message.operations.len()).into());
             }
-            Ok(Some(message)) => {
-                let received_at = Instant::now();
-                let dispatch = |operations: Vec<_>| {
-                    // The caller's permissions may have changed since the stream was opened.
-                    queue.requesting_caller().invalidate_identity();
-                    // Pass `None` as the parent trace. The trace context in the stream's headers
-                    // belongs to the call that opened the stream, not to these operations.
-                    queue.traced.begin(&operations, received_at, None);
-                    dispatcher.dispatch(operations, received_at, &queue);
-                };
-
-                let mut operations = message.operations;
-                // Dispatch a large message in chunks, and wait for capacity in between. Most
-                // messages fit into one chunk.
-                while operations.len() > DISPATCH_CHUNK_SIZE {
-                    let remaining_operations = operations.split_off(DISPATCH_CHUNK_SIZE);
-                    dispatch(std::mem::replace(&mut operations, remaining_operations));
-                    yield_now().await;
-                    queue.wait_for_capacity().await;
-                }
-                dispatch(operations);
-            }
+            Ok(Some(message)) => dispatch_in_chunks(&dispatcher, message.operations, &queue).await,
             Ok(None) => break None,
             Err(status) => break Some(status),
         }
     };
 
-    final_status
-        .iter()
-        .for_each(|status| dispatcher.services().metrics.over_limit.count_status(status));
+    if let Some(status) = &final_status {
+        dispatcher.services().metrics.over_limit.count_status(status);
+    }
     queue.close(final_status);
+}
+
+/// Dispatches the operations of one message, and waits for queue capacity between chunks. Most
+/// messages fit into one chunk.
+async fn dispatch_in_chunks(
+    dispatcher: &Arc<Dispatcher>,
+    mut operations: Vec<v1::Operation>,
+    queue: &Arc<ResponseQueue>,
+) {
+    let received_at = Instant::now();
+    let dispatch = |chunk: Vec<v1::Operation>| {
+        // The caller's permissions may have changed since the stream was opened.
+        queue.requesting_caller().invalidate_identity();
+        // The trace context in the stream's headers belongs to the call that opened the stream, not
+        // to these operations.
+        let parent_trace = None;
+        queue.traced.begin(&chunk, received_at, parent_trace);
+        dispatcher.dispatch(chunk, received_at, queue);
+    };
+
+    while operations.len() > DISPATCH_CHUNK_SIZE {
+        let remaining_operations = operations.split_off(DISPATCH_CHUNK_SIZE);
+        dispatch(operations);
+        operations = remaining_operations;
+        yield_now().await;
+        queue.wait_for_capacity().await;
+    }
+    dispatch(operations);
 }
 
 /// Encodes completed results into messages, and sends them until the response queue is closed or

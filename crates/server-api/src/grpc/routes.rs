@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use jeton_server_base::access;
 use jeton_server_base::connections::limit::ConnectionSlot;
 use jeton_server_base::operations::dispatcher::Dispatcher;
@@ -84,22 +85,19 @@ impl GrpcRoutes {
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, Infallible> {
         let (head, body) = request.into_parts();
-        // Operations are limited to `bytes_max`. Other methods get at least the default limit.
-        let limit_floor =
-            if Kind::from_path(head.uri.path()).is_some() { 0 } else { DEFAULT_REQUEST_BYTES_MAX };
+        let is_operation = Kind::from_path(head.uri.path()).is_some();
+        let bytes_max = if is_operation {
+            self.bytes_max
+        } else {
+            self.bytes_max.max(DEFAULT_REQUEST_BYTES_MAX)
+        };
         let services = self.dispatcher.services();
         let caller = services.admission.requester(&access::caller(&head.extensions)).caller_id();
-        let incoming = MessageReader::new(
-            body,
-            self.bytes_max.max(limit_floor),
-            Arc::clone(&self.memory_budget),
-            caller,
-        );
+        let incoming = MessageReader::new(body, bytes_max, Arc::clone(&self.memory_budget), caller);
 
         let (bytes, _reservation) = match incoming.read_single().await {
-            Ok(message) => {
-                message.map(|framed| (framed.bytes, framed.reservation)).unwrap_or_default()
-            }
+            Ok(Some(message)) => (message.bytes, message.reservation),
+            Ok(None) => (Bytes::new(), None),
             Err(status) => {
                 services.metrics.over_limit.count_status(&status);
                 return Ok(status.into_http());

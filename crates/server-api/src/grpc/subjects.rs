@@ -49,10 +49,13 @@ fn parse_request(
     let subject = SubjectId::new(subject);
     let subject = subject.map_err(|error| Violation::new("subject", error.to_string()))?;
 
-    let cursor = (!cursor.is_empty()).then(|| codec::decode(cursor, PAGE_TOKEN_BYTES_MAX));
+    if cursor.is_empty() {
+        return Ok((tenant, subject, None));
+    }
     let problem = "was not returned by this method: start again without a page token";
-    let cursor = cursor.transpose().map_err(|_| Violation::new("page_token", problem))?;
-    Ok((tenant, subject, cursor))
+    let cursor = codec::decode(cursor, PAGE_TOKEN_BYTES_MAX)
+        .map_err(|_| Violation::new("page_token", problem))?;
+    Ok((tenant, subject, Some(cursor)))
 }
 
 async fn export_subject(

@@ -26,11 +26,10 @@ async fn wait_for_all(call: Call<v1::WaitForAllRequest>) -> MethodResult<v1::Wai
         return Err(Violation::new("wait_ms", problem).into());
     }
 
-    let requested_deadline = Instant::now() + Duration::from_millis(wait_ms);
-    let deadline = call
-        .deadline
-        .checked_sub(RESPONSE_MARGIN)
-        .map_or(requested_deadline, |latest| requested_deadline.min(latest));
+    let mut deadline = Instant::now() + Duration::from_millis(wait_ms);
+    if let Some(respond_by) = call.deadline.checked_sub(RESPONSE_MARGIN) {
+        deadline = deadline.min(respond_by);
+    }
     let pending_members = call.services.node.wait_for_all(Position(position), deadline).await;
 
     // A member that hasn't applied the revocation may still serve bounded-staleness reads that miss

@@ -114,8 +114,8 @@ where
         }
     });
 
-    let failure_stream = stream::once(failure_receiver)
-        .filter_map(|failure_stream| async move { failure_stream.ok().map(Err) });
+    let failure_stream =
+        stream::once(failure_receiver).filter_map(|status| async move { status.ok().map(Err) });
     ReceiverStream::new(receiver).map(Ok).chain(failure_stream).boxed()
 }
 
@@ -194,6 +194,12 @@ async fn send_snapshot(
     }
 }
 
+/// The position up to which a watcher was sent all events, and the cluster's time at that position.
+struct WatchCursor {
+    position: Position,
+    at: UnixMs,
+}
+
 /// The state of one watch stream.
 struct Watcher {
     services: Arc<Services>,
@@ -201,8 +207,7 @@ struct Watcher {
     tenant: TenantId,
     feed: Arc<Feed>,
     sender: ResponseSender<v1::WatchResponse>,
-    /// The position up to which all events were sent, and the cluster's time at that position.
-    cursor: (Position, UnixMs),
+    cursor: WatchCursor,
     /// Tracks the start of the retained revocation history, which each heartbeat response reports.
     history_start_cursor: HorizonCursor,
 }
@@ -251,17 +256,19 @@ impl Watcher {
 
         // Start at the requested position, or else at the current one. The feed must still have all
         // later events.
-        let cursor =
-            from.map_or((position, clock.confirmed_now()), |from| (from.position, from.at));
-        if cursor.0 > position {
+        let cursor = match from {
+            Some(from) => WatchCursor { position: from.position, at: from.at },
+            None => WatchCursor { position, at: clock.confirmed_now() },
+        };
+        if cursor.position > position {
             let problem = "is in the future: this cluster has not reached it";
             return Err(Violation::new("start.from.position", problem).into());
         }
-        if !clock.reaches_back_to(cursor.0, cursor.1) {
+        if !clock.reaches_back_to(cursor.position, cursor.at) {
             return Err(compacted_failure());
         }
 
-        let start_position = feed_position(&services, cursor.0, cursor.1);
+        let start_position = feed_position(&services, cursor.position, cursor.at);
         let history_start_cursor = HorizonCursor::default();
         let watcher = Self { services, caller, tenant, feed, sender, cursor, history_start_cursor };
         watcher.send(v1::watch_response::Response::Started(start_position)).await?;
@@ -338,12 +345,12 @@ impl Watcher {
         // The API calls the start of the retained revocation history the "horizon".
         let (horizon, formed_at) = read_state(node, |tables, meta| {
             let history_start =
-                self.history_start_cursor.advance(tables, meta, &self.tenant, self.cursor.1)?;
+                self.history_start_cursor.advance(tables, meta, &self.tenant, self.cursor.at)?;
             Ok((history_start, node.token_horizon(tables, meta, &self.tenant)?))
         })?;
         let heartbeat_response = v1::WatchEcho {
             nonce,
-            at: Some(feed_position(&self.services, self.cursor.0, self.cursor.1)),
+            at: Some(feed_position(&self.services, self.cursor.position, self.cursor.at)),
             horizon_unix_ms: horizon.issued_at.0,
             formed_unix_ms: formed_at.0,
             horizon_position: horizon.position.0,
@@ -373,13 +380,17 @@ impl Watcher {
 
         let min_position = deletion_position.unwrap_or(min_position);
         loop {
-            let feed_read_result =
-                self.feed.next(&self.services.node, self.cursor.0, self.cursor.1, min_position);
+            let feed_read_result = self.feed.next(
+                &self.services.node,
+                self.cursor.position,
+                self.cursor.at,
+                min_position,
+            );
             match feed_read_result.map_err(|error| state_unreadable(&error))? {
                 FeedReadOutcome::Entries(entries) => {
                     for entry in entries {
                         let event = wire::encode_event(self.services.node.cluster(), &entry);
-                        self.cursor = (entry.position, entry.at);
+                        self.cursor = WatchCursor { position: entry.position, at: entry.at };
                         if event.changes.is_empty() {
                             continue;
                         }
@@ -391,7 +402,8 @@ impl Watcher {
                     return Err(unknown_tenant());
                 }
                 FeedReadOutcome::CaughtUp(position, clock) => {
-                    self.cursor = (position, clock.confirmed_now_after(self.cursor.1));
+                    let at = clock.confirmed_now_after(self.cursor.at);
+                    self.cursor = WatchCursor { position, at };
                     return Ok(());
                 }
                 FeedReadOutcome::Compacted => return Err(compacted_failure()),

@@ -15,6 +15,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       connect-src 'self'; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'";
 
+/// Embeds the console's files in the program. Each entry is `"content type": "file" "file" …;`.
 macro_rules! files {
     ($($kind:literal: $($file:literal)*;)*) => {
         &[$($(($file, $kind, include_str!(concat!("../../console/", $file))),)*)*]
@@ -33,7 +34,8 @@ const FILES: &[(&str, &str, &str)] = files! {
 
 /// Returns a router that serves the console's embedded files.
 pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    FILES.iter().fold(Router::new(), |router, &(file, content_type, text)| {
+    let mut router = Router::new();
+    for &(file, content_type, text) in FILES {
         let path = format!("/console/{file}");
         let headers = [
             (CONTENT_TYPE, content_type),
@@ -43,9 +45,8 @@ pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
             (REFERRER_POLICY, "same-origin"),
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         ];
-        router.route(
-            path.trim_end_matches("/index.html"),
-            get(async move || (headers, text).into_response()),
-        )
-    })
+        let handler = get(async move || (headers, text).into_response());
+        router = router.route(path.trim_end_matches("/index.html"), handler);
+    }
+    router
 }

@@ -39,7 +39,8 @@ pub(super) fn check(request: &Request, json: &[u8]) -> Result<(), Violation> {
     if !may_match_whole_tenant(request) {
         return Ok(());
     }
-    serde_json::from_slice(json).map_or(Ok(()), |criteria| check_criteria(&criteria))
+    let Ok(criteria) = serde_json::from_slice::<Criteria>(json) else { return Ok(()) };
+    check_criteria(&criteria)
 }
 
 /// Checks every operation of a batch that was sent as `json`.
@@ -47,11 +48,8 @@ pub(super) fn check(request: &Request, json: &[u8]) -> Result<(), Violation> {
 /// # Errors
 /// A [`Violation`] with the name of a criterion that is present but empty.
 pub(super) fn check_all(operations: &[v1::Operation], json: &[u8]) -> Result<(), Violation> {
-    if !operations
-        .iter()
-        .filter_map(|operation| operation.request.as_ref())
-        .any(may_match_whole_tenant)
-    {
+    let mut requests = operations.iter().filter_map(|operation| operation.request.as_ref());
+    if !requests.any(may_match_whole_tenant) {
         return Ok(());
     }
 
@@ -68,22 +66,23 @@ fn may_match_whole_tenant(request: &Request) -> bool {
 }
 
 fn check_criteria(criteria: &Criteria) -> Result<(), Violation> {
-    let is_empty =
-        |name: &&&str| matches!(&criteria[**name], Value::Null) || criteria[**name] == "";
     // If every criterion is present, the JSON probably comes from a protobuf library that prints
     // unset fields as empty strings. Accept the empty values in that case.
     if STRING_CRITERIA.iter().all(|name| criteria.contains_key(*name)) {
         return Ok(());
     }
 
-    match STRING_CRITERIA.iter().filter(|name| criteria.contains_key(**name)).find(is_empty) {
-        Some(name) => Err(Violation::new(
-            name,
-            "was sent without a value, which would revoke everything of the tenant: give it a \
-             value, or leave it out",
-        )),
-        None => Ok(()),
+    for name in STRING_CRITERIA {
+        let Some(value) = criteria.get(name) else { continue };
+        if value.is_null() || value.as_str() == Some("") {
+            return Err(Violation::new(
+                name,
+                "was sent without a value, which would revoke everything of the tenant: give it a \
+                 value, or leave it out",
+            ));
+        }
     }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -34,8 +34,10 @@ pub(super) fn fill_operation(
     index: u64,
 ) -> Result<(), Failure> {
     let method = Kind::from_request(request).path().rsplit('/').next().unwrap_or_default();
-    // A request's "name" holds its id. The pattern matches if that field exists, but is unset.
-    if let Some(name @ None) = operation::name(request) {
+    // A request's "name" holds its id. Only mutations have that field.
+    if let Some(name) = operation::name(request)
+        && name.is_none()
+    {
         *name = Some(generate_id(&format!("jeton.v1.{method}Request"), headers, index)?);
     }
     Ok(())

@@ -164,69 +164,70 @@ async fn send_events(
     sender: &EventSender,
 ) -> Result<(), Status> {
     let WatchParameters { tenant, snapshot, from, is_cursor_in_url } = parameters;
-    let mut active_watch = None;
     let mut text = String::new();
 
-    // Try to start the watch without sending a snapshot. Skip this attempt if the caller has
-    // requested a snapshot and has no position to resume from.
-    if !snapshot || from.is_some() {
-        match EventWatch::begin(&mut client, &tenant, from)
-            .await
-            .map_err(|status| Failure::from(&status))
-        {
+    let starts_with_snapshot = snapshot && from.is_none();
+    if !starts_with_snapshot {
+        let failure = match EventWatch::begin(&mut client, &tenant, from).await {
             Ok((cursor, event_watch)) => {
-                active_watch = Some(event_watch);
-                text = format_event(
-                    "started",
-                    Some(&event_id(&cursor)),
-                    &position_json(&cursor).to_string(),
-                );
+                let started = position_event("started", &cursor);
+                return follow_watch(event_watch, started, sender).await;
             }
-            // Report the invalid position as an event, because a browser doesn't reconnect after an
-            // error status.
-            Err(failure) if is_cursor_invalid(&failure) => text = final_event(&failure),
-            Err(failure) => return Err(failure.into()),
+            Err(status) => Failure::from(&status),
+        };
+        if !is_cursor_invalid(&failure) {
+            return Err(failure.into());
         }
 
-        // If the position was invalid, the failure event in `text` clears the client's
-        // `Last-Event-ID`. Close the stream, so that the client reconnects without a position. A
-        // position in the URL can't be cleared, and every reconnect would fail again. In that case,
-        // keep the stream open and send a snapshot.
-        if active_watch.is_none() && !is_cursor_in_url {
+        // Report the invalid position as an event, because a browser doesn't reconnect after an
+        // error status. The event clears the client's `Last-Event-ID`.
+        text = final_event(&failure);
+
+        // Close the stream, so that the client reconnects without a position. A position in the URL
+        // can't be cleared, and every reconnect would fail again. In that case, keep the stream
+        // open and send a snapshot.
+        if !is_cursor_in_url {
             return send(sender, text).await;
         }
     }
 
-    // If no watch has started, send a snapshot, and watch from the snapshot's position.
-    let mut active_watch = match active_watch {
-        Some(active_watch) => active_watch,
-        None => {
-            text += &format_event("snapshot", None, "{}");
-            let request = v1::SnapshotRevocationsRequest { tenant: tenant.clone() };
-            let mut snapshot_batches = client.snapshot_revocations(request).await?.into_inner();
-            let cursor = loop {
-                let snapshot_batch =
-                    snapshot_batches.message().await?.ok_or_else(interrupted_error)?;
-                for event in &snapshot_batch.events {
-                    // Send the event without an id, because a client can't resume in the middle of
-                    // a snapshot.
-                    text += &format_event("revocation", None, &event_json(event)?);
-                }
-                if let Some(cursor) = snapshot_batch.complete_at {
-                    break cursor;
-                }
-                send(sender, std::mem::take(&mut text)).await?;
-            };
+    let cursor = send_snapshot(&mut client, &tenant, &mut text, sender).await?;
+    let (_, event_watch) = EventWatch::begin(&mut client, &tenant, Some(cursor)).await?;
+    follow_watch(event_watch, text, sender).await
+}
 
-            text += &format_event(
-                "complete",
-                Some(&event_id(&cursor)),
-                &position_json(&cursor).to_string(),
-            );
-            EventWatch::begin(&mut client, &tenant, Some(cursor)).await?.1
+/// Sends all revocations in force, and returns the snapshot's position. `text` buffers the unsent
+/// events. It still contains the snapshot's last batch when this function returns.
+async fn send_snapshot(
+    client: &mut Client,
+    tenant: &str,
+    text: &mut String,
+    sender: &EventSender,
+) -> Result<v1::FeedPosition, Status> {
+    text.push_str(&format_event("snapshot", None, "{}"));
+    let request = v1::SnapshotRevocationsRequest { tenant: tenant.to_owned() };
+    let mut batches = client.snapshot_revocations(request).await?.into_inner();
+
+    loop {
+        let batch = batches.message().await?.ok_or_else(interrupted_error)?;
+        for event in &batch.events {
+            // The event has no id, because a client can't resume in the middle of a snapshot.
+            text.push_str(&format_event("revocation", None, &event_json(event)?));
         }
-    };
+        if let Some(cursor) = batch.complete_at {
+            text.push_str(&position_event("complete", &cursor));
+            return Ok(cursor);
+        }
+        send(sender, std::mem::take(text)).await?;
+    }
+}
 
+/// Sends `text`, and then each event of the watch until the caller disconnects.
+async fn follow_watch(
+    mut active_watch: EventWatch,
+    mut text: String,
+    sender: &EventSender,
+) -> Result<(), Status> {
     loop {
         send(sender, text).await?;
         text = tokio::select! {
@@ -274,20 +275,21 @@ impl WatchParameters {
         // A reconnecting client sends both the URL parameter `from` and the `Last-Event-ID` header.
         // Prefer the header, which has the newer position.
         let last_event_id = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty());
-        let from = match last_event_id {
-            Some(last_event_id) => {
-                Some(("Last-Event-ID", last_event_id.to_str().unwrap_or_default()))
-            }
-            None => form.get("from").map(|from| ("from", from)),
-        };
-        let from = from.map(|(field, text)| {
+        let parse_position = |field: &str, text: &str| {
             let problem = "must be the id of an event of this stream, unchanged";
             parse_event_id(text).ok_or_else(|| Violation::new(field, problem))
-        });
+        };
+        let from = if let Some(id) = last_event_id {
+            Some(parse_position("Last-Event-ID", id.to_str().unwrap_or_default())?)
+        } else if let Some(id) = form.get("from") {
+            Some(parse_position("from", id)?)
+        } else {
+            None
+        };
 
         let tenant = tenant.to_owned();
         let is_cursor_in_url = last_event_id.is_none();
-        Ok(Self { tenant, snapshot, from: from.transpose()?, is_cursor_in_url })
+        Ok(Self { tenant, snapshot, from, is_cursor_in_url })
     }
 }
 
@@ -394,6 +396,11 @@ fn interrupted_error() -> Status {
 fn format_event(event: &str, id: Option<&str>, data: &str) -> String {
     let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
     format!("{id}event: {event}\ndata: {data}\n\n")
+}
+
+/// Formats an event that only reports a position, from which a client can resume.
+fn position_event(event: &str, cursor: &v1::FeedPosition) -> String {
+    format_event(event, Some(&event_id(cursor)), &position_json(cursor).to_string())
 }
 
 fn event_json(event: &v1::RevocationEvent) -> Result<String, Status> {

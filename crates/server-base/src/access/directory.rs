@@ -24,8 +24,12 @@ pub(crate) struct Credentials<'c> {
     pub(crate) has_unencrypted_key: bool,
 }
 
-/// The identity that the leader returned for a caller, or `None` if the credentials match none.
-pub(super) type LeaderResponse = Option<CallerIdentity>;
+/// The result of looking up a caller's credentials at the leader.
+#[derive(Clone)]
+pub(super) enum LeaderResponse {
+    Identified(CallerIdentity),
+    UnknownCredentials,
+}
 
 /// The name and grants of an authenticated caller.
 #[derive(Debug, Clone)]
@@ -130,41 +134,47 @@ impl IdentityDirectory {
 
         let mut names = certificate.iter().flat_map(|certificate| certificate.names.all());
         let identity = match from_leader {
-            Some(from_leader) => from_leader.as_ref(),
+            Some(LeaderResponse::Identified(identity)) => Some(identity),
+            Some(LeaderResponse::UnknownCredentials) => None,
             None => names.find_map(|name| index.by_certificate.get(name)),
         };
 
         let operators = self.operators.load();
         let operator = certificate
             .and_then(|certificate| operators.iter().find(|name| certificate.names.has(name)));
-        match (identity, operator) {
-            // An operator named in the settings has the operator role, whatever the cluster's state
-            // contains. Otherwise one change to the state could lock out all operators.
-            (identity, Some(operator)) => {
-                let name = identity.map_or_else(
-                    || Arc::from(&**operator),
-                    |stored_identity| stored_identity.name.clone(),
-                );
-                let mut grants = identity
-                    .map_or_else(Vec::new, |stored_identity| stored_identity.grants.to_vec());
-                grants.push(Grant { role: Role::Operator, tenant: None });
-                return Ok(CallerIdentity { name, grants: grants.into() });
-            }
-            (Some(identity), None) => return Ok(identity.clone()),
-            (None, None) => {}
+        // An operator named in the settings has the operator role, whatever the cluster's state
+        // contains. Otherwise one change to the state could lock out all operators.
+        if let Some(operator) = operator {
+            return Ok(operator_identity(operator, identity));
+        }
+        if let Some(identity) = identity {
+            return Ok(identity.clone());
         }
 
         // No certificate matched, so try the API key, unless the leader has already checked it.
-        let key = credentials.key.filter(|_| from_leader.is_none());
-        let by_key = key.and_then(|key| index.by_key.get(&key));
+        let by_key = match credentials.key {
+            Some(key) if from_leader.is_none() => index.by_key.get(&key),
+            _ => None,
+        };
         if let Some((identity, ends_at)) = by_key
             && ends_at.is_none_or(|expiry| expiry > now)
         {
             return Ok(identity.clone());
         }
 
-        Err(unauthenticated_failure(credentials, certificate, by_key.is_some()))
+        let is_key_expired = by_key.is_some();
+        Err(unauthenticated_failure(credentials, certificate, is_key_expired))
     }
+}
+
+/// Adds the operator role to a stored identity, or to a new one named after the certificate.
+fn operator_identity(certificate_name: &str, stored: Option<&CallerIdentity>) -> CallerIdentity {
+    let (name, mut grants) = match stored {
+        Some(stored) => (Arc::clone(&stored.name), stored.grants.to_vec()),
+        None => (Arc::from(certificate_name), Vec::new()),
+    };
+    grants.push(Grant { role: Role::Operator, tenant: None });
+    CallerIdentity { name, grants: grants.into() }
 }
 
 /// Builds the failure for an unknown caller, explaining why its credentials were refused.

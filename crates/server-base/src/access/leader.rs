@@ -22,8 +22,7 @@ use crate::calls::relay;
 /// Timeout for the leader's response, after which this node falls back to its own rows.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Requests a caller's identity from the leader. Returns `None` if there is no usable response, and
-/// `Some(None)` if the leader doesn't know the credentials.
+/// Requests a caller's identity from the leader. Returns `None` if there is no usable response.
 pub(super) async fn request_identity(
     node: &Node,
     credentials: &Credentials<'_>,
@@ -44,12 +43,18 @@ pub(super) async fn request_identity(
         Ok(caller) => {
             let caller: WhoAmIResponse = decode_message(caller).ok()?;
             // An empty name means that access control is off at the leader.
-            let name = Some(caller.name).filter(|name| !name.is_empty())?;
+            if caller.name.is_empty() {
+                return None;
+            }
             let grants = identity::grants(&caller.grants).ok()?;
-            Some(Some(CallerIdentity { name: name.into(), grants: grants.into() }))
+            let identity = CallerIdentity { name: caller.name.into(), grants: grants.into() };
+            Some(LeaderResponse::Identified(identity))
         }
-        // Only `Unauthenticated` proves that the credentials are unknown: return `Some(None)`.
-        Err(failure) => (failure.code == Code::Unauthenticated).then_some(None),
+        // Only `Unauthenticated` proves that the credentials are unknown.
+        Err(failure) if failure.code == Code::Unauthenticated => {
+            Some(LeaderResponse::UnknownCredentials)
+        }
+        Err(_) => None,
     }
 }
 
@@ -80,15 +85,12 @@ pub async fn handle_identity_request(
         has_unencrypted_key: false,
     };
 
-    Ok(who_am_i_response(access.find_identity(&credentials, deadline).await?)
-        .encode_to_vec()
-        .into())
+    let identity = access.find_identity(&credentials, deadline).await?;
+    Ok(who_am_i_response(identity).encode_to_vec().into())
 }
 
 /// Converts an identity into a `WhoAmI` response.
 pub fn who_am_i_response(caller: Option<CallerIdentity>) -> WhoAmIResponse {
-    caller.map_or_else(WhoAmIResponse::default, |caller| WhoAmIResponse {
-        name: caller.name.to_string(),
-        grants: identity::grants_to_pb(&caller.grants),
-    })
+    let Some(caller) = caller else { return WhoAmIResponse::default() };
+    WhoAmIResponse { name: caller.name.to_string(), grants: identity::grants_to_pb(&caller.grants) }
 }

@@ -45,11 +45,13 @@ pub struct Action {
 impl Action {
     /// Creates an action for a method call, exempt from limits and without an audit entry.
     pub fn method(method: &'static str) -> Self {
-        let is_served_while_draining = SERVED_WHILE_DRAINING.contains(&method);
-        let required_client_right = None;
-        let limit_policy = LimitPolicy::Never;
-        let audited_as = None;
-        Self { method, required_client_right, limit_policy, audited_as, is_served_while_draining }
+        Self {
+            method,
+            required_client_right: None,
+            limit_policy: LimitPolicy::Never,
+            audited_as: None,
+            is_served_while_draining: SERVED_WHILE_DRAINING.contains(&method),
+        }
     }
 
     /// Creates the action for an operation. The action is audited if the operation revokes or

@@ -111,12 +111,12 @@ impl Permit {
             Err(error) => Some(ProposalResult::Failed(failures::from_propose_error(error, None))),
         };
 
-        // Don't write the audit line after the two errors below, because the command may be
-        // retried. Only the last attempt is logged.
-        if !matches!(
+        // Only the last attempt of a command is logged.
+        let may_be_retried = matches!(
             result,
             Err(ProposeError::NotProposed { .. } | ProposeError::BeyondLevel { .. })
-        ) {
+        );
+        if !may_be_retried {
             entry.write(&mut details);
         }
     }

@@ -215,7 +215,9 @@ impl AuditFiles {
         if end >= self.limits.file_bytes {
             // The lines are durable even if rotation fails. The next append retries the rotation.
             let rotation_error = self.rotate().err();
-            if let Some(error) = rotation_error.as_ref().filter(|_| !self.has_rotation_failed) {
+            if let Some(error) = &rotation_error
+                && !self.has_rotation_failed
+            {
                 warn!(%error, "the full audit file can't be renamed: it keeps growing");
             }
             self.has_rotation_failed = rotation_error.is_some();
@@ -361,20 +363,23 @@ fn rotated_files(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(u64, PathBuf)>
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
 
-    let parse_suffix = |file: &String| {
-        let number = file.strip_prefix(&name)?.strip_prefix('.')?;
-        let is_rotated =
-            number.len() >= NUMBER_DIGITS && number.bytes().all(|byte| byte.is_ascii_digit());
-        is_rotated.then(|| number.parse().ok()).flatten()
-    };
-
-    let mut numbered_files: Vec<(u64, PathBuf)> = disk
-        .list(dir)?
-        .iter()
-        .filter_map(|file| parse_suffix(file).map(|number| (number, path.with_file_name(file))))
-        .collect();
+    let mut numbered_files = Vec::new();
+    for file in disk.list(dir)? {
+        if let Some(number) = rotation_number(&file, &name) {
+            numbered_files.push((number, path.with_file_name(file)));
+        }
+    }
     numbered_files.sort();
     Ok(numbered_files)
+}
+
+/// Returns the number in a name such as `audit.jsonl.000001`, or `None` for any other file.
+fn rotation_number(file_name: &str, log_name: &str) -> Option<u64> {
+    let suffix = file_name.strip_prefix(log_name)?.strip_prefix('.')?;
+    if suffix.len() < NUMBER_DIGITS || !suffix.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    suffix.parse().ok()
 }
 
 fn rotated_path(path: &Path, number: u64) -> PathBuf {

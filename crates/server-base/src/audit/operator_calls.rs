@@ -94,16 +94,23 @@ impl Audit {
         let body = Body::new(axum::body::Body::from(bytes));
         let Ok(response) = handler(http::Request::from_parts(parts, body)).await;
 
-        // Log the outcome. Authentication and permission failures were already logged by access
-        // control.
-        let failure =
-            Status::from_header_map(response.headers()).map(|status| Failure::from(&status));
-        let failure = failure.filter(|failure| failure.code != Code::Ok);
-        if !failure.as_ref().is_some_and(is_refusal) {
-            self.write(&event(failure.as_ref().map_or(Outcome::Success, failure_outcome))).await;
-        }
+        let failure = response_failure(&response);
+        let outcome = match &failure {
+            // Access control has already logged authentication and permission failures.
+            Some(failure) if is_refusal(failure) => return response,
+            Some(failure) => failure_outcome(failure),
+            None => Outcome::Success,
+        };
+        self.write(&event(outcome)).await;
         response
     }
+}
+
+/// Returns the failure that a gRPC response reports in its headers, if any.
+fn response_failure(response: &http::Response<Body>) -> Option<Failure> {
+    let status = Status::from_header_map(response.headers())?;
+    let failure = Failure::from(&status);
+    if failure.code == Code::Ok { None } else { Some(failure) }
 }
 
 /// Whether a caller was refused for lack of authentication or permission.

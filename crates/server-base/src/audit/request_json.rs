@@ -40,11 +40,9 @@ pub fn operation_to_json(request: v1::operation::Request) -> Option<Json> {
         pipeline::encode_operation(&v1::Operation { request: Some(request), ..Default::default() });
 
     // The JSON of an `Operation` has the request as its only member, so return that member's value.
-    message_to_json("jeton.v1.Operation", &bytes)?
-        .as_object_mut()?
-        .values_mut()
-        .next()
-        .map(Json::take)
+    let mut operation = message_to_json("jeton.v1.Operation", &bytes)?;
+    let request = operation.as_object_mut()?.values_mut().next()?;
+    Some(request.take())
 }
 
 fn fields_to_json(message: &DynamicMessage) -> Json {
@@ -53,7 +51,9 @@ fn fields_to_json(message: &DynamicMessage) -> Json {
         if field.full_name() == TOKEN_TEXT_FIELD {
             return None;
         }
-        if let Some(bytes) = value.as_bytes().filter(|_| LOGGED_ID_FIELDS.contains(&field.name())) {
+        if let Some(bytes) = value.as_bytes()
+            && LOGGED_ID_FIELDS.contains(&field.name())
+        {
             return Some((name, hex::encode(bytes).into()));
         }
         Some((name, value_to_json(&field, value)?))

@@ -19,6 +19,9 @@ pub struct EventLog(pub Arc<Tally>);
 pub const TARGET: &str = "jeton::events";
 
 /// Logs an event with the common fields and the given extra ones, and evaluates to `$kind`.
+///
+/// For example, `line!(warn, event, "soft_quota", kept = 3)` logs a warning with the fields
+/// `event = "soft_quota"` and `kept = 3`.
 macro_rules! line {
     ($level:ident, $event:expr, $kind:literal $(, $name:ident = $value:expr)* $(,)?) => {{
         let event: &Event = $event;

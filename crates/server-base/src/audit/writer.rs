@@ -146,7 +146,8 @@ impl AuditWriter {
     /// Returns the sequence number and MAC of the audit log's last line, or `None` if the log has
     /// no lines.
     pub(super) fn head(&self) -> Option<ChainHead> {
-        Some(self.shared.head.lock().clone()).filter(|head| head.sequence > 0)
+        let head = self.shared.head.lock().clone();
+        if head.sequence == 0 { None } else { Some(head) }
     }
 }
 

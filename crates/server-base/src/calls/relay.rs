@@ -18,6 +18,13 @@ use jeton_wire::rpc::client::UnaryRequest;
 use prost::Message as _;
 use tokio::time::Instant;
 
+/// The first byte of a request that has a header.
+const REQUEST_MARKER: u8 = 0;
+/// The first byte of a response that contains the method's response message.
+const SUCCESS_MARKER: u8 = 0;
+/// The first byte of a response that contains a `Failure`.
+const FAILURE_MARKER: u8 = 1;
+
 /// Read-only methods that a lagging node relays to the leader.
 const RELAYED_READS: [&str; 7] = [
     admin_v1::GetTenantRequest::PATH,
@@ -74,22 +81,22 @@ pub async fn call_other_members<Q: UnaryRequest>(
 }
 
 fn encode_request(path: &str, message: &[u8]) -> Option<Bytes> {
-    let header = [0, u8::try_from(path.len()).ok()?];
+    let header = [REQUEST_MARKER, u8::try_from(path.len()).ok()?];
     Some([&header[..], path.as_bytes(), message].concat().into())
 }
 
 fn decode_response(mut response: Bytes) -> Result<Bytes, Failure> {
-    // The first byte is 0 for a response message, and 1 for a failure.
     let message = response.split_off(1);
-    match response[0] {
-        0 => Ok(message),
-        _ => Err(decode_message::<v1::Failure>(message).map_or_else(|error| error, Into::into)),
+    if response[0] == SUCCESS_MARKER {
+        return Ok(message);
     }
+    let failure: v1::Failure = decode_message(message)?;
+    Err(failure.into())
 }
 
 /// Decodes the path and message of a call in [`RELAYED_READS`] or [`SUBQUERIES`].
 pub fn decode_request(request: &Bytes) -> Option<(&'static str, Bytes)> {
-    let [0, len, rest @ ..] = &request[..] else { return None };
+    let [REQUEST_MARKER, len, rest @ ..] = &request[..] else { return None };
     let path = rest.get(..usize::from(*len))?;
     let path =
         RELAYED_READS.into_iter().chain(SUBQUERIES).find(|method| method.as_bytes() == path)?;
@@ -99,8 +106,8 @@ pub fn decode_request(request: &Bytes) -> Option<(&'static str, Bytes)> {
 /// Encodes the response to a relayed call.
 pub fn encode_response(result: Result<Bytes, Failure>) -> Bytes {
     let (kind, message) = match result {
-        Ok(message) => (0, message),
-        Err(failure) => (1, v1::Failure::from(failure).encode_to_vec().into()),
+        Ok(message) => (SUCCESS_MARKER, message),
+        Err(failure) => (FAILURE_MARKER, v1::Failure::from(failure).encode_to_vec().into()),
     };
     [&[kind][..], &message].concat().into()
 }

@@ -104,17 +104,16 @@ impl ClientPort {
                 accepted = self.accept() => accepted,
             };
 
+            let Some(accepted) = accepted else { continue };
+
             // A trusted proxy's connection arrives here twice: first without a `caller`, and again
             // with one after its PROXY protocol header has been read.
-            match accepted {
-                Some(accepted)
-                    if accepted.caller.is_none() && self.proxies.contains(accepted.from.ip()) =>
-                {
-                    headers.push(Box::pin(read_proxy_header(accepted)));
-                }
-                Some(accepted) => return self.connect(accepted),
-                None => {}
+            let expects_header =
+                accepted.caller.is_none() && self.proxies.contains(accepted.from.ip());
+            if !expects_header {
+                return self.connect(accepted);
             }
+            headers.push(Box::pin(read_proxy_header(accepted)));
         }
     }
 
@@ -301,7 +300,8 @@ impl AsyncRead for Connection {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         // Return the bytes from `put_back` first, if any remain and `buf` has room.
-        if let len @ 1.. = buf.remaining().min(self.replay_buffer.len()) {
+        let len = buf.remaining().min(self.replay_buffer.len());
+        if len > 0 {
             buf.put_slice(&self.replay_buffer.split_to(len));
             return Poll::Ready(Ok(()));
         }

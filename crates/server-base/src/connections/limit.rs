@@ -112,7 +112,9 @@ impl RemoteEndpoint {
     /// Records that the caller is identified: it has authenticated or, without access control, has
     /// sent a request. If one of the `connections_max` permits is free, the connection takes it.
     pub fn mark_identified(&self) {
-        if let Some(claim) = self.claim.as_ref().filter(|claim| !claim.probation.has_passed()) {
+        if let Some(claim) = &self.claim
+            && !claim.probation.has_passed()
+        {
             claim.is_identified.store(true, Ordering::Relaxed);
             claim.store_permit(Arc::clone(&claim.permits).try_acquire_owned().ok());
         }
@@ -160,7 +162,7 @@ impl PermitClaim {
             self.probation.pass(self.connections_max);
             // Keep the permit only if the call to `pass` above took effect. It doesn't if the
             // connection is already closed, and a closed connection must not hold a permit.
-            *current_permit = permit.filter(|_| self.probation.has_passed());
+            *current_permit = if self.probation.has_passed() { permit } else { None };
         }
     }
 }

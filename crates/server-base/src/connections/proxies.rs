@@ -28,6 +28,9 @@ const LINE_BYTES_MAX: usize = 107;
 const PEEK_BACKOFF_MIN: Duration = Duration::from_millis(2);
 const PEEK_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
+/// The address in one entry of a forwarding header, or `None` if the entry is invalid.
+type Hop = Option<IpAddr>;
+
 /// The address ranges of the proxies that are trusted to report their callers' addresses.
 #[derive(Debug, Clone, Default)]
 pub struct TrustedProxies(Vec<IpRange>);
@@ -40,47 +43,60 @@ impl TrustedProxies {
     }
 
     pub(crate) fn contains(&self, address: IpAddr) -> bool {
-        !self.0.is_empty() && {
-            let address = address.to_string();
-            self.0.iter().any(|range| range.contains(&address))
+        if self.0.is_empty() {
+            return false;
         }
+        let address = address.to_string();
+        self.0.iter().any(|range| range.contains(&address))
     }
 
     /// Returns the caller's address from a proxy's forwarding headers, if any.
     pub fn caller(&self, headers: &HeaderMap) -> Option<IpAddr> {
-        let last_untrusted = |name, parse: fn(&str) -> Vec<Option<IpAddr>>| {
-            let lines = headers.get_all(name).iter();
-            let hops =
-                lines.flat_map(|line| line.to_str().map(parse).unwrap_or_else(|_| vec![None]));
-            let mut hops: Vec<Option<IpAddr>> = hops.collect();
+        let forwarded = self.last_untrusted_hop(headers, "forwarded", parse_forwarded);
+        let x_forwarded_for =
+            self.last_untrusted_hop(headers, "x-forwarded-for", parse_x_forwarded_for);
 
-            // Skip the trusted proxies at the end of the list, but always keep the first entry.
-            while hops.len() > 1
-                && hops.last().is_some_and(|hop| hop.is_some_and(|hop| self.contains(hop)))
-            {
-                hops.pop();
-            }
-            hops.pop()
-        };
-
-        // Each result is `None` if the header is missing, and `Some(None)` if its entry is invalid.
-        match (
-            last_untrusted("forwarded", parse_forwarded),
-            last_untrusted("x-forwarded-for", parse_x_forwarded_for),
-        ) {
-            (Some(left), Some(right)) if left != right => None,
-            (left, right) => left.or(right).flatten(),
+        match (forwarded, x_forwarded_for) {
+            // The two headers disagree, so one of them may be forged.
+            (Some(first), Some(second)) if first != second => None,
+            (Some(hop), _) | (None, Some(hop)) => hop,
+            (None, None) => None,
         }
+    }
+
+    /// Returns the last entry of the header `name` that is not a trusted proxy, or its first entry
+    /// if all are trusted. Returns `None` if the header is missing.
+    fn last_untrusted_hop(
+        &self,
+        headers: &HeaderMap,
+        name: &str,
+        parse: fn(&str) -> Vec<Hop>,
+    ) -> Option<Hop> {
+        let mut hops: Vec<Hop> = Vec::new();
+        for line in headers.get_all(name) {
+            match line.to_str() {
+                Ok(line) => hops.extend(parse(line)),
+                Err(_) => hops.push(None),
+            }
+        }
+
+        for hop in hops.iter().rev() {
+            let is_trusted = hop.is_some_and(|address| self.contains(address));
+            if !is_trusted {
+                return Some(*hop);
+            }
+        }
+        hops.first().copied()
     }
 }
 
 /// Parses the addresses in `X-Forwarded-For`, in order. An invalid entry yields `None`.
-fn parse_x_forwarded_for(line: &str) -> Vec<Option<IpAddr>> {
+fn parse_x_forwarded_for(line: &str) -> Vec<Hop> {
     line.split(',').map(parse_address).collect()
 }
 
 /// Parses the `for` addresses in `Forwarded`, in order. An invalid entry yields `None`.
-fn parse_forwarded(line: &str) -> Vec<Option<IpAddr>> {
+fn parse_forwarded(line: &str) -> Vec<Hop> {
     let elements = line.split(',').map(|element| {
         let mut pairs = element.split(';').filter_map(|pair| pair.trim().split_once('='));
         let from = pairs.find(|(name, _)| name.eq_ignore_ascii_case("for"));

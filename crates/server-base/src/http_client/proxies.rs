@@ -36,19 +36,22 @@ pub(super) fn proxy_for(
         return Ok(None);
     }
 
-    let proxy = intercept_with(&proxy)
-        .filter(|_| !has_unescaped_password(&proxy))
-        .filter(|proxy| matches!(proxy.uri().scheme_str(), Some("http" | "https")));
-    match proxy {
-        // Use the proxy for a loopback URI only if the proxy runs on this machine. A remote proxy
-        // would connect to its own loopback address instead of this machine's.
-        proxy if is_loopback(uri) => Ok(proxy.filter(|proxy| is_loopback(proxy.uri()))),
-        None => Err(io::Error::other(format!(
-            "{name} names no HTTP proxy: write http://HOST:PORT, and \
-             percent-encode a password"
-        ))),
-        proxy => Ok(proxy),
+    let proxy = intercept_with(&proxy).filter(|parsed| {
+        let is_http = matches!(parsed.uri().scheme_str(), Some("http" | "https"));
+        is_http && !has_unescaped_password(&proxy)
+    });
+
+    // Use the proxy for a loopback URI only if the proxy runs on this machine. A remote proxy would
+    // connect to its own loopback address instead of this machine's.
+    if is_loopback(uri) {
+        return Ok(proxy.filter(|proxy| is_loopback(proxy.uri())));
     }
+    if proxy.is_none() {
+        return Err(io::Error::other(format!(
+            "{name} names no HTTP proxy: write http://HOST:PORT, and percent-encode a password"
+        )));
+    }
+    Ok(proxy)
 }
 
 fn host_ip(uri: &Uri) -> Option<IpAddr> {

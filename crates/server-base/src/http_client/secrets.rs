@@ -90,14 +90,15 @@ fn collect_secrets_with_env<B>(
         user_and_password(uri).map(|(user, secret)| if secret.is_empty() { user } else { secret });
     let url_parts = [Some(uri.path()).filter(|path| *path != "/"), uri.query(), password];
 
-    let raw_secrets = credentials.iter().copied().chain(url_parts.into_iter().flatten());
-    let raw_and_decoded = raw_secrets
-        .flat_map(|secret| [secret.into(), percent_decode_str(secret).decode_utf8_lossy().into()]);
-    raw_and_decoded
-        .chain(basic_passwords)
-        .chain(basic_credentials(uri))
-        .filter(|secret: &String| !secret.is_empty())
-        .collect()
+    let mut secrets: Vec<String> = Vec::new();
+    for secret in credentials.iter().copied().chain(url_parts.into_iter().flatten()) {
+        secrets.push(secret.to_owned());
+        secrets.push(percent_decode_str(secret).decode_utf8_lossy().into_owned());
+    }
+    secrets.extend(basic_passwords);
+    secrets.extend(basic_credentials(uri));
+    secrets.retain(|secret| !secret.is_empty());
+    secrets
 }
 
 /// Redacts tokens and `secrets` from a server's error text. Fragments are redacted, too, because
@@ -121,20 +122,22 @@ pub fn redact_text(text: &str, secrets: &[String]) -> String {
     // If a secret still occurs in the text, escaped or with different capitalization, withhold the
     // whole text.
     let normalized_text = normalize(&redacted);
-    let is_repeated = |secret: &String| {
-        let secret = normalize(secret);
-        let mut parts = secret
-            .as_bytes()
-            .windows(secret.len().clamp(SECRET_PART_BYTES, NORMALIZED_MATCH_BYTES));
-        parts
-            .any(|part| normalized_text.as_bytes().windows(part.len()).any(|window| window == part))
-    };
-
-    if secrets.iter().any(is_repeated) {
+    if secrets.iter().any(|secret| contains_part_of(&normalized_text, secret)) {
         "(the text repeats a secret)".to_owned()
     } else {
         redacted
     }
+}
+
+/// Returns whether a normalized text contains a recognizable part of `secret`.
+fn contains_part_of(normalized_text: &str, secret: &str) -> bool {
+    let secret = normalize(secret);
+    let part_len = secret.len().clamp(SECRET_PART_BYTES, NORMALIZED_MATCH_BYTES);
+    let text = normalized_text.as_bytes();
+    secret
+        .as_bytes()
+        .windows(part_len)
+        .any(|part| text.windows(part_len).any(|window| window == part))
 }
 
 /// Reduces a text to its lowercase letters and digits, dropping URL, JSON and HTML escapes.
@@ -154,7 +157,9 @@ fn normalize(text: &str) -> String {
             _ => first.len_utf8(),
         };
 
-        normalized.extend(first.is_ascii_alphanumeric().then(|| first.to_ascii_lowercase()));
+        if first.is_ascii_alphanumeric() {
+            normalized.push(first.to_ascii_lowercase());
+        }
         rest = &rest[consumed_bytes..];
     }
     normalized

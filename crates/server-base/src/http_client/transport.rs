@@ -52,7 +52,8 @@ impl Transport {
     ) -> BoxFuture<'_, io::Result<Response<Incoming>>> {
         Box::pin(async move {
             let proxy = proxy_for(request.uri(), |name| std::env::var(name).ok())?;
-            let forward_proxy = proxy.filter(|_| !is_https(request.uri()));
+            // An HTTPS request goes through a tunnel, so the proxy never sees its headers.
+            let forward_proxy = if is_https(request.uri()) { None } else { proxy };
             set_headers(&mut request, forward_proxy.as_ref()).map_err(io::Error::other)?;
 
             let response = self.client.request(request).await.map_err(|error| {

@@ -63,8 +63,29 @@ struct RateLimiter {
     soft_empty_at: Instant,
     /// The time for which the latest refusal is scheduled.
     last_refusal_at: Instant,
-    /// When the near-limit warning and the refusal warning were last logged.
-    logged_at: [Option<Instant>; 2],
+    near_limit_logged_at: Option<Instant>,
+    refusal_logged_at: Option<Instant>,
+}
+
+/// Whether an operation fitted into each bucket of a [`RateLimiter`].
+struct RateCheck {
+    is_within_limit: bool,
+    is_within_soft_limit: bool,
+}
+
+/// The result of counting an operation that is within the limits.
+pub(super) struct OperationUsage {
+    /// Counts the operation as in flight, if there is an in-flight limit.
+    pub(super) in_flight_guard: Option<UsageGuard>,
+    /// A limit that is now more than 80 % used.
+    pub(super) near_limit: Option<LimitKind>,
+}
+
+/// A warning about a share in the node's log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LimitWarning {
+    NearLimit,
+    Refused,
 }
 
 /// Identifies one of the three limits in a [`Limit`].
@@ -77,28 +98,35 @@ pub(super) enum LimitKind {
 
 impl LimitKind {
     pub(super) fn label(self) -> &'static str {
-        self.descriptions().0
+        match self {
+            Self::PerSecond => "per_second",
+            Self::InFlight => "in_flight",
+            Self::Connections => "connections",
+        }
     }
 
-    /// Returns three texts about this kind of limit: its label, its unit, and advice for a caller
-    /// that exceeds it.
-    fn descriptions(self) -> (&'static str, &'static str, &'static str) {
+    fn unit(self) -> &'static str {
         match self {
-            Self::PerSecond => ("per_second", "operations a second", "repeat it after a pause"),
-            Self::InFlight => {
-                ("in_flight", "operations in flight", "repeat it when earlier ones have finished")
-            }
-            Self::Connections => {
-                ("connections", "connections", "use those that are open, or close some")
-            }
+            Self::PerSecond => "operations a second",
+            Self::InFlight => "operations in flight",
+            Self::Connections => "connections",
+        }
+    }
+
+    /// Returns advice for a caller that exceeds this limit.
+    fn advice(self) -> &'static str {
+        match self {
+            Self::PerSecond => "repeat it after a pause",
+            Self::InFlight => "repeat it when earlier ones have finished",
+            Self::Connections => "use those that are open, or close some",
         }
     }
 }
 
 impl RateLimiter {
-    /// Counts one operation in both leaky buckets. Returns `(within the limit, within 80 % of the
-    /// limit)`. The limit is `per_second * multiplier`, where `multiplier` is 2 for revocations.
-    fn try_acquire(&mut self, per_second: u32, now: Instant, multiplier: u32) -> (bool, bool) {
+    /// Counts one operation in both leaky buckets. The limit is `per_second * multiplier`, where
+    /// `multiplier` is 2 for revocations.
+    fn try_acquire(&mut self, per_second: u32, now: Instant, multiplier: u32) -> RateCheck {
         let cost = Duration::from_secs(1) / per_second / multiplier;
         let try_add = |empty_at: &mut Instant, cost: Duration| {
             let next_empty_at = (*empty_at).max(now) + cost;
@@ -111,7 +139,10 @@ impl RateLimiter {
 
         // An operation costs 5/4 as much in the bucket that triggers the warning. That bucket
         // therefore overflows at 80 % of the rate limit.
-        (try_add(&mut self.hard_empty_at, cost), try_add(&mut self.soft_empty_at, cost * 5 / 4))
+        RateCheck {
+            is_within_limit: try_add(&mut self.hard_empty_at, cost),
+            is_within_soft_limit: try_add(&mut self.soft_empty_at, cost * 5 / 4),
+        }
     }
 }
 
@@ -122,19 +153,18 @@ impl Share {
             hard_empty_at: now,
             soft_empty_at: now,
             last_refusal_at: now,
-            logged_at: [None, None],
+            near_limit_logged_at: None,
+            refusal_logged_at: None,
         });
         Self { scope, name: name.to_owned(), limit, account: Arc::default(), rate_limiter }
     }
 
-    /// Counts an operation, or fails with the limit that the operation would exceed. On success,
-    /// returns two optional values: a guard that counts the operation as in flight, if there is an
-    /// in-flight limit, and a limit that is now more than 80 % used.
+    /// Counts an operation, or fails with the limit that the operation would exceed.
     pub(super) fn try_acquire(
         &self,
         now: Instant,
         multiplier: u32,
-    ) -> Result<(Option<UsageGuard>, Option<LimitKind>), LimitKind> {
+    ) -> Result<OperationUsage, LimitKind> {
         let mut in_flight_guard = None;
         let mut near_limit = None;
 
@@ -146,20 +176,23 @@ impl Share {
                 .ok_or(LimitKind::InFlight)?;
             let other_operations = self.account.usage(Resource::Operations).saturating_sub(1);
             // Check whether the other operations already use 80 % of the limit.
-            near_limit = (other_operations * 5 >= max as usize * 4).then_some(LimitKind::InFlight);
+            if other_operations * 5 >= max as usize * 4 {
+                near_limit = Some(LimitKind::InFlight);
+            }
             in_flight_guard = Some(guard);
         }
 
         if let Some(max) = self.limit.per_second {
-            let (fits, is_below_soft_limit) =
-                self.rate_limiter.lock().try_acquire(max, now, multiplier);
-            if !fits {
+            let rate = self.rate_limiter.lock().try_acquire(max, now, multiplier);
+            if !rate.is_within_limit {
                 return Err(LimitKind::PerSecond);
             }
-            near_limit = near_limit.or((!is_below_soft_limit).then_some(LimitKind::PerSecond));
+            if near_limit.is_none() && !rate.is_within_soft_limit {
+                near_limit = Some(LimitKind::PerSecond);
+            }
         }
 
-        Ok((in_flight_guard, near_limit))
+        Ok(OperationUsage { in_flight_guard, near_limit })
     }
 
     /// Returns when to send the next refusal. Refusals are spaced out, up to a maximum delay.
@@ -183,13 +216,17 @@ impl Share {
             LimitKind::InFlight => self.limit.in_flight,
             LimitKind::Connections => self.limit.connections,
         };
-        format!("{} {}", limit.unwrap_or(u32::MAX), limit_kind.descriptions().1)
+        format!("{} {}", limit.unwrap_or(u32::MAX), limit_kind.unit())
     }
 
     /// Logs a warning that this identity or tenant is near or above a limit, at most once per
     /// [`LOG_INTERVAL`].
-    pub(super) fn log(&self, limit_kind: LimitKind, is_refused: bool, now: Instant) {
-        let logged_at = &mut self.rate_limiter.lock().logged_at[usize::from(is_refused)];
+    pub(super) fn log(&self, limit_kind: LimitKind, warning: LimitWarning, now: Instant) {
+        let mut rate_limiter = self.rate_limiter.lock();
+        let logged_at = match warning {
+            LimitWarning::NearLimit => &mut rate_limiter.near_limit_logged_at,
+            LimitWarning::Refused => &mut rate_limiter.refusal_logged_at,
+        };
         if logged_at.is_some_and(|last| now < last + LOG_INTERVAL) {
             return;
         }
@@ -198,7 +235,7 @@ impl Share {
         let limit_scope = self.scope;
         let name = &self.name;
         let limit = self.describe(limit_kind);
-        if is_refused {
+        if warning == LimitWarning::Refused {
             warn!(what = limit_scope, name, limit, "beyond its limit: operations are refused")
         } else {
             warn!(what = limit_scope, name, limit, "near its limit: more than four fifths are used")
@@ -209,7 +246,7 @@ impl Share {
         let limit_scope = self.scope;
         let name = &self.name;
         let limit = self.describe(limit_kind);
-        let advice = limit_kind.descriptions().2;
+        let advice = limit_kind.advice();
         let message = format!(
             "the {limit_scope} {name:?} has reached its limit of {limit} at this node; the request \
              was not executed: {advice}"

@@ -64,7 +64,7 @@ impl LoginCounts {
 
     /// Updates the counts periodically until the future is dropped.
     pub async fn run(node: Node, login_counts: Arc<Self>) {
-        let mut counter = None;
+        let mut counter: Option<LoginCounter> = None;
         let mut counted_at = None::<Instant>;
         let mut interval = COUNT_INTERVAL_MIN;
         loop {
@@ -79,26 +79,11 @@ impl LoginCounts {
             // Run steps on a background thread until all written rows are evaluated.
             loop {
                 let step_start = Instant::now();
-                let (sender, receiver) = oneshot::channel();
-                let thread_node = node.clone();
-                let is_backlogged = counter.as_ref().map(LoginCounter::backlog) > Some(BACKLOG_MAX);
-                let start_result = background::start("jeton-logins", move || {
-                    if !is_backlogged {
-                        background::lower_priority();
-                    }
-                    let counts = count_step(&mut counter, &thread_node, read_point.now);
-                    // The receiver is gone if the server is stopping.
-                    let _ = sender.send((counter, counts));
-                });
-
-                let step_result = match start_result {
-                    Ok(()) => receiver.await.ok(),
-                    Err(_) => None,
-                };
-                // If the counting thread failed, its intermediate state is lost, and the next step
-                // starts a scan of all rows.
-                let (returned_counter, counts) = step_result.unwrap_or((None, Ok(None)));
-                counter = returned_counter;
+                let is_backlogged =
+                    counter.as_ref().is_some_and(|counter| counter.backlog() > BACKLOG_MAX);
+                let counts =
+                    count_step_in_background(&mut counter, &node, read_point.now, is_backlogged)
+                        .await;
 
                 match counts {
                     Ok(Some(counts)) => {
@@ -118,12 +103,40 @@ impl LoginCounts {
 
                 let is_stale = counted_at.is_none_or(|at| at.elapsed() > STALENESS_THRESHOLD);
                 if !is_backlogged {
-                    sleep(step_start.elapsed() * if is_stale { 1 } else { STEP_DELAY_FACTOR })
-                        .await;
+                    let delay_factor = if is_stale { 1 } else { STEP_DELAY_FACTOR };
+                    sleep(step_start.elapsed() * delay_factor).await;
                 }
             }
         }
     }
+}
+
+/// Runs [`count_step`] on a background thread. If the thread fails, `counter` is left empty, so the
+/// next step starts a scan of all rows.
+async fn count_step_in_background(
+    counter: &mut Option<LoginCounter>,
+    node: &Node,
+    now: UnixMs,
+    is_backlogged: bool,
+) -> Result<Option<ActiveLoginsByTenant>, TablesError> {
+    let (sender, receiver) = oneshot::channel();
+    let node = node.clone();
+    let mut thread_counter = counter.take();
+    let start_result = background::start("jeton-logins", move || {
+        if !is_backlogged {
+            background::lower_priority();
+        }
+        let counts = count_step(&mut thread_counter, &node, now);
+        // The receiver is gone if the server is stopping.
+        let _ = sender.send((thread_counter, counts));
+    });
+    if start_result.is_err() {
+        return Ok(None);
+    }
+
+    let Ok((returned_counter, counts)) = receiver.await else { return Ok(None) };
+    *counter = returned_counter;
+    counts
 }
 
 /// Counts logins in as many rows as one step's work budget allows. Returns the totals if all rows
@@ -169,10 +182,11 @@ fn count_step(
             return Ok(Some(current_counter.count(now, position)));
         }
 
-        deferred_keys
-            .iter()
-            .flat_map(|keys| keys.iter())
-            .for_each(|(key, hint)| current_counter.record_write(key, hint));
+        if let Some(keys) = deferred_keys {
+            for (key, hint) in keys.iter() {
+                current_counter.record_write(key, hint);
+            }
+        }
     }
     Ok(None)
 }

@@ -54,6 +54,15 @@ impl Metric {
     }
 }
 
+/// Defines a [`Metric`] constant for each entry. The entry's doc comment becomes its help text.
+///
+/// ```text
+/// Type CONSTANT = "scraped_name", ["label", …], "unit";
+/// Type CONSTANT = "scraped_name", [], "unit", |status| value;
+/// ```
+///
+/// In the second form, the closure computes the value from the node's [`Status`], and the generated
+/// function `render` writes it. Other metrics are written by the modules that count them.
 macro_rules! metrics {
     ($( $(#[doc = $help:literal])+ $kind:ident $id:ident = $name:literal,
         [$($label:literal),*], $unit:literal $(, |$status:ident| $value:expr)?; )*) => {

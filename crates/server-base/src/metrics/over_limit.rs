@@ -45,7 +45,8 @@ impl OverLimitCounters {
 
         let mut key = (tenant.to_owned(), limit.to_owned());
         if by_key.len() >= SERIES_MAX && !by_key.contains_key(&key) {
-            key.0.clear();
+            let (tenant_label, _) = &mut key;
+            tenant_label.clear();
         }
 
         let series = by_key.entry(key).or_default();
@@ -65,18 +66,14 @@ impl OverLimitCounters {
     /// large, the field's name becomes the `limit` label.
     pub fn count_failure(&self, tenant: &str, failure: &Failure) {
         let too_large = failure.violations.iter().find(|violation| violation.is_too_large());
-        let limit = match (too_large, &*failure.reason) {
-            (Some(violation), _) => {
-                // Reduce a path such as `then[3].put_record.value` or `attributes[7]` to a field
-                // name.
-                let name =
-                    violation.field.split('[').next().filter(|_| violation.field.ends_with(']'));
-                let path = name.unwrap_or(&violation.field);
-                path.rsplit('.').next().unwrap_or(path)
+        let limit = if let Some(violation) = too_large {
+            field_name(&violation.field)
+        } else {
+            match &*failure.reason {
+                reason::TOO_LARGE => REQUEST_SIZE,
+                reason::OVERLOADED => reason::OVERLOADED,
+                _ => return,
             }
-            (None, reason::TOO_LARGE) => REQUEST_SIZE,
-            (None, reason::OVERLOADED) => reason::OVERLOADED,
-            _ => return,
         };
 
         self.count(tenant, limit, failure);
@@ -116,8 +113,8 @@ impl OverLimitCounters {
         let by_key = self.0.lock();
         let mut totals: BTreeMap<[&str; 2], u64> = BTreeMap::new();
         for ((tenant, limit), series) in &*by_key {
-            *totals.entry([if include_names { tenant } else { "" }, limit]).or_default() +=
-                series.count;
+            let tenant = if include_names { tenant.as_str() } else { "" };
+            *totals.entry([tenant, limit.as_str()]).or_default() += series.count;
         }
 
         page.write_header(&list::OVER_LIMIT);
@@ -125,6 +122,16 @@ impl OverLimitCounters {
             page.write_sample(&list::OVER_LIMIT, &labels, count);
         }
     }
+}
+
+/// Reduces a path to a field's name: `then[3].put_record.value` to `value`, and `attributes[7]` to
+/// `attributes`.
+fn field_name(path: &str) -> &str {
+    let path = match path.split_once('[') {
+        Some((before_index, _)) if path.ends_with(']') => before_index,
+        _ => path,
+    };
+    path.rsplit('.').next().unwrap_or(path)
 }
 
 #[cfg(test)]

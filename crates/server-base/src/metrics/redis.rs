@@ -18,9 +18,16 @@ pub struct RedisCommands {
     /// Counts unsupported commands, by command name and client library.
     unsupported_counts: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
     pub(super) latencies: DurationHistogram,
-    /// For each tenant, the number of session values in which no user was found, and the number of
-    /// writes that were dropped because the session had already been revoked.
-    session_counts: Mutex<BTreeMap<TenantId, (u64, u64)>>,
+    session_counts: Mutex<BTreeMap<TenantId, SessionCounts>>,
+}
+
+/// Problems with the web sessions that a tenant stores in Redis keys.
+#[derive(Default)]
+struct SessionCounts {
+    /// The number of session values in which no user was found.
+    unreadable: u64,
+    /// The number of writes that were dropped because the session had already been revoked.
+    late: u64,
 }
 
 impl RedisCommands {
@@ -45,9 +52,9 @@ impl RedisCommands {
     pub fn count_sessions(&self, tenant: &TenantId, result: &KeysRan) {
         if result.unreadable > 0 || result.late > 0 {
             let mut sessions = self.session_counts.lock();
-            let (unreadable, late) = sessions.entry(tenant.clone()).or_default();
-            *unreadable += u64::from(result.unreadable);
-            *late += u64::from(result.late);
+            let counts = sessions.entry(tenant.clone()).or_default();
+            counts.unreadable += u64::from(result.unreadable);
+            counts.late += u64::from(result.late);
         }
     }
 
@@ -64,11 +71,11 @@ impl RedisCommands {
         let sessions = self.session_counts.lock();
         page.write_labeled(
             &list::REDIS_UNREADABLE,
-            sessions.iter().map(|(id, counts)| (id.as_str(), counts.0)),
+            sessions.iter().map(|(id, counts)| (id.as_str(), counts.unreadable)),
         );
         page.write_labeled(
             &list::REDIS_LATE,
-            sessions.iter().map(|(id, counts)| (id.as_str(), counts.1)),
+            sessions.iter().map(|(id, counts)| (id.as_str(), counts.late)),
         );
     }
 }

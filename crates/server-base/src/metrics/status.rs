@@ -13,9 +13,8 @@ pub(super) fn render(page: &mut Page, status: &Status) {
 
     // Only the leader reports metrics about the individual members.
     let is_leader = status.leader == Some(status.node);
-    let members = || {
-        status.members.iter().filter(|_| is_leader).map(|member| (member.id.to_string(), member))
-    };
+    let reported_members = if is_leader { status.members.as_slice() } else { &[] };
+    let members = || reported_members.iter().map(|member| (member.id.to_string(), member));
     let lag = members().filter_map(|(id, member)| Some((id, member.health.lag_entries?)));
     page.write_labeled(&list::LAG, lag);
     let reachable = members().filter_map(|(id, member)| Some((id, u8::from(member.reachable?))));
@@ -63,9 +62,9 @@ pub(super) fn render(page: &mut Page, status: &Status) {
 }
 
 /// Writes the number of problems by kind.
-pub(super) fn render_problems(page: &mut Page, render_problems: &[Problem]) {
+pub(super) fn render_problems(page: &mut Page, problems: &[Problem]) {
     let mut counts = BTreeMap::new();
-    for problem in render_problems {
+    for problem in problems {
         *counts.entry((problem.kind(), problem.severity())).or_insert(0) += 1;
     }
 

@@ -43,7 +43,8 @@ impl TrafficHistory {
             // A sample is the difference between the current and the previous totals.
             let total = totals(&metrics);
             let mut sample = TrafficSample { at_unix_ms, ..total.clone() };
-            combine(&mut sample, &std::mem::replace(&mut previous, total), u64::saturating_sub);
+            combine(&mut sample, &previous, u64::saturating_sub);
+            previous = total;
 
             // Drop expired samples, and samples from the future in case the clock was set back.
             let mut samples = metrics.traffic.samples.lock();
@@ -113,13 +114,16 @@ fn totals(metrics: &Metrics) -> TrafficSample {
     total
 }
 
+/// Adds or subtracts the counts of `other`, depending on `operator`.
 fn combine(into: &mut TrafficSample, other: &TrafficSample, operator: fn(u64, u64) -> u64) {
     into.calls = operator(into.calls, other.calls);
     into.failures = operator(into.failures, other.failures);
 
     let bucket_counts = &mut into.calls_by_duration;
     bucket_counts.resize(bucket_counts.len().max(other.calls_by_duration.len()), 0);
-    bucket_counts.iter_mut().zip(&other.calls_by_duration).for_each(|(a, b)| *a = operator(*a, *b));
+    for (count, other_count) in bucket_counts.iter_mut().zip(&other.calls_by_duration) {
+        *count = operator(*count, *other_count);
+    }
 }
 
 /// Estimates a percentile in microseconds by linear interpolation within a histogram bucket, as
@@ -128,20 +132,22 @@ fn percentile(cumulative_counts: &[u64], quantile: f64) -> u32 {
     let Some(total) = cumulative_counts.last().filter(|total| **total > 0) else { return 0 };
     let rank = *total as f64 * quantile;
 
-    // `lower_bucket` and `upper_bucket` are pairs of a bucket's bound and its cumulative count.
-    let mut lower_bucket = (0.0, 0.0);
+    let mut lower_micros = 0.0_f64;
+    let mut lower_count = 0.0_f64;
     // The empty histogram only supplies the buckets' bounds.
     for ((bound, _), calls) in
         DurationHistogram::default().cumulative_counts().zip(cumulative_counts)
     {
-        let upper_bucket = (bound.as_micros() as f64, *calls as f64);
-        if upper_bucket.1 >= rank {
-            let fraction = (rank - lower_bucket.1) / (upper_bucket.1 - lower_bucket.1);
-            return (lower_bucket.0 + (upper_bucket.0 - lower_bucket.0) * fraction).round() as u32;
+        let upper_micros = bound.as_micros() as f64;
+        let upper_count = *calls as f64;
+        if upper_count >= rank {
+            let fraction = (rank - lower_count) / (upper_count - lower_count);
+            return (lower_micros + (upper_micros - lower_micros) * fraction).round() as u32;
         }
-        lower_bucket = upper_bucket;
+        lower_micros = upper_micros;
+        lower_count = upper_count;
     }
-    lower_bucket.0 as u32
+    lower_micros as u32
 }
 
 #[cfg(test)]

@@ -23,7 +23,10 @@ pub(crate) fn check(signal: &Signal) -> Result<(), Violation> {
     for (field, allowed) in ALLOWED_VALUES {
         let (event, name) = field.split_once('/').unwrap_or(("", field));
         let applies = event.is_empty() || event == signal::short_name(&signal.event);
-        let Some(value) = details.get(name).filter(|_| applies) else { continue };
+        if !applies {
+            continue;
+        }
+        let Some(value) = details.get(name) else { continue };
         if !value.as_str().is_some_and(|value| allowed.contains(&value)) {
             let problem = format!("has an invalid {name}: write one of {}", allowed.join(", "));
             return Err(Violation::new("details", problem));

@@ -154,7 +154,10 @@ impl Dispatcher {
             let refresh_result = access.refresh_identity(queue.requesting_caller(), deadline).await;
             let on_forbidden = |operation: v1::Operation, failure| {
                 // If the identity could not be updated, report that failure instead.
-                let failure = refresh_result.clone().err().unwrap_or(failure);
+                let failure = match &refresh_result {
+                    Ok(()) => failure,
+                    Err(refresh_failure) => refresh_failure.clone(),
+                };
                 let failure =
                     dispatcher.log_refusal(&operation, queue.requesting_caller(), failure);
                 queue.respond(operation.tag, Err(failure));
@@ -275,7 +278,7 @@ impl Dispatcher {
             CheckedRequest::Read(read) => {
                 let slot = queue.register_operation(pending);
                 let is_linearizable = read.consistency == decode::Consistency::Linearizable;
-                let request_to_relay = request_to_relay.filter(|_| is_linearizable);
+                let request_to_relay = if is_linearizable { request_to_relay } else { None };
                 reads.push(PendingRead {
                     read,
                     request_to_relay,
@@ -337,27 +340,37 @@ impl Dispatcher {
         let tenant = tenant.clone();
         tokio::spawn(async move {
             let catch_up_result = catch_up(&dispatcher.services.node, call.deadline).await;
-            match catch_up_result.and_then(|_| dispatcher.refusal_after_catch_up(&write, &tenant)) {
+            match catch_up_result.and_then(|_| dispatcher.recheck_tokens(&write, &tenant)) {
                 Ok(None) => dispatcher.submit(&permit, write.command, slot, call),
                 Ok(Some(refusal)) => {
-                    let mut response = dispatcher.refuse(call.kind, refusal);
-                    // The token wasn't found, but it may be a reference token that another request
-                    // has just deleted. Nodes that check tokens locally may not have applied that
-                    // deletion yet. Report success only once none of them can still accept the
-                    // token.
-                    if let Ok(Response::RevokeToken(revoked)) = &response {
-                        let checks = dispatcher.services.node.local_checks();
-                        let propagation = checks.wait_for_revocation(Position(revoked.position));
-                        if timeout_at(call.deadline, propagation).await.is_err() {
-                            response = Err(failures::timed_out());
-                        }
-                    }
+                    let response = dispatcher.refuse_after_catch_up(&call, refusal).await;
                     call.queue.complete(slot, response);
                 }
                 Err(failure) => call.queue.complete(slot, Err(failure)),
             }
         });
         Ok(())
+    }
+
+    /// Builds the response to a write whose token is refused after a read barrier.
+    async fn refuse_after_catch_up(
+        &self,
+        call: &OperationContext,
+        refusal: Refusal,
+    ) -> Result<Response, Failure> {
+        let response = self.refuse(call.kind, refusal)?;
+
+        // The token wasn't found, but it may be a reference token that another request has just
+        // deleted. Nodes that check tokens locally may not have applied that deletion yet. Report
+        // success only once none of them can still accept the token.
+        if let Response::RevokeToken(revoked) = &response {
+            let checks = self.services.node.local_checks();
+            let propagation = checks.wait_for_revocation(Position(revoked.position));
+            if timeout_at(call.deadline, propagation).await.is_err() {
+                return Err(failures::timed_out());
+            }
+        }
+        Ok(response)
     }
 
     /// Verifies the MACs of all tokens in a write, and returns the least favourable result. A
@@ -391,11 +404,7 @@ impl Dispatcher {
     }
 
     /// Verifies a write's tokens again after a read barrier, and returns the refusal, if any.
-    fn refusal_after_catch_up(
-        &self,
-        write: &Write,
-        tenant: &TenantId,
-    ) -> Result<Option<Refusal>, Failure> {
+    fn recheck_tokens(&self, write: &Write, tenant: &TenantId) -> Result<Option<Refusal>, Failure> {
         Ok(match self.verify_macs(write, tenant)? {
             MacCheck::Genuine => None,
             MacCheck::Forged => Some(Refusal::NotFound),
@@ -456,7 +465,9 @@ impl Dispatcher {
                     Some(Err(failure))
                 }
             };
-            results.extend(response.map(|response| operation_result(tag, response)));
+            if let Some(response) = response {
+                results.push(operation_result(tag, response));
+            }
         }
 
         for pending in ready.timed_out_operations {

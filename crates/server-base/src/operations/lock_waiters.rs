@@ -134,6 +134,42 @@ pub(crate) struct FlightWaiter {
     pub(crate) caller: WaitingCaller,
 }
 
+impl FlightWaiter {
+    /// Reads the lock, and returns the caller's response, or `None` if it must keep waiting.
+    fn look_up_response(&self, node: &Node, now: Instant) -> Option<Result<Response, Failure>> {
+        let mut position = Position::default();
+        let result = node.query(|view, meta| {
+            position = meta.position;
+            read::flight(view, meta, &self.tenant, &self.query.lock, self.query.after)
+        });
+
+        let read_mark = read_mark(position, None);
+        let response = match result {
+            // `Flying` means that the holder is still working on the result.
+            Ok(Ok(Flight::Flying(_))) if self.caller.deadline > now => return None,
+            Ok(Ok(flight)) => Ok(Response::Await(r#await::encode_response(read_mark, flight))),
+            Ok(Err(refusal)) => operation::refuse(Kind::Await, read_mark, refusal),
+            Err(error) => Err(state_unreadable(&error)),
+        };
+        Some(response)
+    }
+}
+
+/// A command that removes a departed caller from a lock's queue, and the time to submit it.
+struct PendingWithdrawal {
+    due_at: Instant,
+    tenant: TenantId,
+    withdraw: Withdraw,
+}
+
+/// The waiters that the background task must look up in the state.
+struct DueChecks {
+    /// The queue positions of callers that wait for a lock.
+    acquire_positions: Vec<Position>,
+    /// The locks for whose published result callers wait.
+    locks: HashSet<(TenantId, LockName)>,
+}
+
 #[derive(Default)]
 struct WaiterTables {
     /// The callers that wait for a lock, by the position at which their request was queued.
@@ -147,7 +183,7 @@ struct WaiterTables {
     changed_locks: HashSet<(TenantId, LockName)>,
     /// Whether a snapshot was installed, so that all waiters must be checked again.
     state_replaced: bool,
-    pending_withdrawals: Vec<(Instant, TenantId, Withdraw)>,
+    pending_withdrawals: Vec<PendingWithdrawal>,
     closed: bool,
 }
 
@@ -161,7 +197,27 @@ impl WaiterTables {
     fn schedule_withdrawal(&mut self, waiter: LockWaiter) {
         let AcquireKey { tenant, lock, request } = waiter.key;
         let withdraw = Withdraw { lock, acquire: request, asked: Some(waiter.requested_at) };
-        self.pending_withdrawals.push((Instant::now() + WITHDRAW_DELAY, tenant, withdraw));
+        let due_at = Instant::now() + WITHDRAW_DELAY;
+        self.pending_withdrawals.push(PendingWithdrawal { due_at, tenant, withdraw });
+    }
+
+    fn take_due_checks(&mut self, now: Instant) -> DueChecks {
+        let mut acquire_positions = std::mem::take(&mut self.unchecked_acquire_positions);
+        let mut locks = std::mem::take(&mut self.changed_locks);
+
+        // A caller whose wait has ended gets the lock's current state.
+        for (key, waiters) in &self.single_flight_waiters {
+            if waiters.iter().any(|waiter| waiter.caller.deadline <= now) {
+                locks.insert(key.clone());
+            }
+        }
+
+        if self.state_replaced {
+            self.state_replaced = false;
+            acquire_positions = self.acquire_waiters.keys().copied().collect();
+            locks.extend(self.single_flight_waiters.keys().cloned());
+        }
+        DueChecks { acquire_positions, locks }
     }
 }
 
@@ -210,8 +266,8 @@ impl LockWaiters {
     }
 
     /// Handles a notice from the state machine about a lock.
-    pub(crate) fn handle_notice(&self, handle_notice: LeaseNotice) {
-        match handle_notice {
+    pub(crate) fn handle_notice(&self, notice: LeaseNotice) {
+        match notice {
             LeaseNotice::Settled { place, reply } => self.reply_to_waiters(place, &reply),
             LeaseNotice::Changed { tenant, lock } => {
                 let mut inner = self.inner.lock();
@@ -251,18 +307,16 @@ impl LockWaiters {
     pub fn close(&self) {
         let mut inner = self.inner.lock();
         inner.closed = true;
-        let drained_waiters = (
-            std::mem::take(&mut inner.acquire_waiters),
-            std::mem::take(&mut inner.single_flight_waiters),
-        );
+        let acquire_waiters = std::mem::take(&mut inner.acquire_waiters);
+        let single_flight_waiters = std::mem::take(&mut inner.single_flight_waiters);
         drop(inner);
 
-        let acquire_callers = drained_waiters.0.into_values().flatten().map(|waiter| waiter.caller);
-        let single_flight_callers =
-            drained_waiters.1.into_values().flatten().map(|waiter| waiter.caller);
-        acquire_callers
-            .chain(single_flight_callers)
-            .for_each(|caller| caller.respond(Err(failures::shutting_down())));
+        for waiter in acquire_waiters.into_values().flatten() {
+            waiter.caller.respond(Err(failures::shutting_down()));
+        }
+        for waiter in single_flight_waiters.into_values().flatten() {
+            waiter.caller.respond(Err(failures::shutting_down()));
+        }
     }
 
     /// Fails all callers that wait for a lock, so that they retry at another node. This node has
@@ -306,9 +360,8 @@ impl LockWaiters {
         }
         inner.single_flight_waiters.retain(|_, waiters| !waiters.is_empty());
 
-        for (_, tenant, withdraw) in
-            inner.pending_withdrawals.extract_if(.., |(deadline, ..)| *deadline <= now)
-        {
+        let due = inner.pending_withdrawals.extract_if(.., |withdrawal| withdrawal.due_at <= now);
+        for PendingWithdrawal { tenant, withdraw, .. } in due {
             let operation = Operation::Withdraw(withdraw);
             let command = Command { tenant: Some(tenant), request: None, operation };
             Permit::internal().submit_and_forget(node, command, now + WITHDRAW_TIMEOUT);
@@ -347,32 +400,14 @@ impl LockWaiters {
         for key in keys {
             let waiters = self.inner.lock().single_flight_waiters.remove(&key).unwrap_or_default();
             let mut still_waiting = Vec::new();
-            for flight_waiter in
-                waiters.into_iter().filter(|waiter| waiter.caller.queue().is_some())
-            {
-                let lock = &flight_waiter.query.lock;
-                let after = flight_waiter.query.after;
-                let mut position = Position::default();
-                let result = node.query(|view, meta| {
-                    position = meta.position;
-                    read::flight(view, meta, &flight_waiter.tenant, lock, after)
-                });
-
-                let read_mark = read_mark(position, None);
-                match result {
-                    // `Flying` means that the holder is still working on the result.
-                    Ok(Ok(Flight::Flying(_))) if flight_waiter.caller.deadline > now => {
-                        still_waiting.push(flight_waiter)
-                    }
-                    Ok(Ok(flight)) => flight_waiter
-                        .caller
-                        .respond(Ok(Response::Await(r#await::encode_response(read_mark, flight)))),
-                    Ok(Err(refusal)) => flight_waiter.caller.respond(operation::refuse(
-                        Kind::Await,
-                        read_mark,
-                        refusal,
-                    )),
-                    Err(error) => flight_waiter.caller.respond(Err(state_unreadable(&error))),
+            for waiter in waiters {
+                let has_disconnected = waiter.caller.queue().is_none();
+                if has_disconnected {
+                    continue;
+                }
+                match waiter.look_up_response(node, now) {
+                    Some(response) => waiter.caller.respond(response),
+                    None => still_waiting.push(waiter),
                 }
             }
 
@@ -395,13 +430,11 @@ impl LockWaiters {
             return None;
         }
 
-        let deadline = inner
-            .single_flight_waiters
-            .values()
-            .flatten()
-            .map(|waiter| waiter.caller.deadline)
-            .min();
-        Some(deadline.map_or(next_scan_at, |deadline| deadline.min(next_scan_at)))
+        let mut wakeup_at = next_scan_at;
+        for waiter in inner.single_flight_waiters.values().flatten() {
+            wakeup_at = wakeup_at.min(waiter.caller.deadline);
+        }
+        Some(wakeup_at)
     }
 
     /// Serves this node's waiting callers until the server ends.
@@ -417,30 +450,10 @@ impl LockWaiters {
                     if wakeup_at.is_some() => {}
             }
 
-            // Collect the waiters whose lock, or whose lock holder's result, must be looked up in
-            // the state.
             let now = Instant::now();
-            let (unchecked, changed) = {
-                let mut inner = self.inner.lock();
-                let check_all = std::mem::take(&mut inner.state_replaced);
-                let mut unchecked_positions =
-                    std::mem::take(&mut inner.unchecked_acquire_positions);
-                let mut changed_locks = std::mem::take(&mut inner.changed_locks);
-
-                let timed_out = inner.single_flight_waiters.iter().filter(|(_, waiters)| {
-                    waiters.iter().any(|waiter| waiter.caller.deadline <= now)
-                });
-                changed_locks.extend(timed_out.map(|(key, _)| key.clone()));
-
-                if check_all {
-                    unchecked_positions = inner.acquire_waiters.keys().copied().collect();
-                    changed_locks.extend(inner.single_flight_waiters.keys().cloned());
-                }
-                (unchecked_positions, changed_locks)
-            };
-
-            self.check_acquires(&node, unchecked);
-            self.check_flights(&node, changed);
+            let due_checks = self.inner.lock().take_due_checks(now);
+            self.check_acquires(&node, due_checks.acquire_positions);
+            self.check_flights(&node, due_checks.locks);
 
             if now < next_scan_at {
                 continue;

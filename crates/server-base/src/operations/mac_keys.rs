@@ -96,8 +96,8 @@ impl MacKeys {
     /// Returns the refusal for a token that is still [`MacCheck::Unknown`] after a read barrier:
     /// either the tenant or the key doesn't exist.
     pub(crate) fn unknown_token_refusal(&self, tenant: &TenantId) -> Result<Refusal, Failure> {
-        let known = self.with_keys(tenant, |_| Some(()))?;
-        Ok(known.map_or(Refusal::TenantUnknown, |()| Refusal::NotFound))
+        let tenant_exists = self.with_keys(tenant, |_| Some(()))?.is_some();
+        Ok(if tenant_exists { Refusal::NotFound } else { Refusal::TenantUnknown })
     }
 
     /// Calls `lookup` with the tenant's cached MAC keys. If it finds nothing, calls it again with

@@ -81,7 +81,10 @@ fn mint_first_token(
     let request_id = check::request_id("request.id", &request_name.id)?;
     // The tenant's pepper ensures that a retry derives the same token. If this node doesn't know
     // the tenant yet, there is no earlier attempt to reproduce, so use a random pepper.
-    let pepper = keys.pepper(&tenant)?.map_or_else(random, Ok)?;
+    let pepper = match keys.pepper(&tenant)? {
+        Some(pepper) => pepper,
+        None => random()?,
+    };
     let seal::DerivedFamily { request, family, secret } =
         seal::derive_family(&pepper, &tenant, request_id);
 
@@ -106,9 +109,9 @@ fn mint_first_token(
 /// Mints the successor of a token that was presented as text, and adds the successor's digest and
 /// seal to the request. Returns `None` if the request contains no token text.
 fn mint_successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>, Failure> {
-    let Some(text) = rotate.token.as_ref().map(|token| &token.text).filter(|text| !text.is_empty())
-    else {
-        return Ok(None);
+    let text = match &rotate.token {
+        Some(token) if !token.text.is_empty() => &token.text,
+        _ => return Ok(None),
     };
 
     let tenant = check::tenant(&rotate.tenant)?;

@@ -55,11 +55,8 @@ impl Followup {
             Operation::CreateFamily(create) => mac_followup(create.digest),
             Operation::Rotate(rotate) => mac_followup(rotate.successor),
             Operation::Transact(transact) => {
-                let to_pending_parts = |to_pending_parts: &[Part]| {
-                    to_pending_parts.iter().map(PendingPart::new).collect()
-                };
-                let then = to_pending_parts(&transact.then);
-                let otherwise = to_pending_parts(&transact.otherwise);
+                let then = transact.then.iter().map(PendingPart::new).collect();
+                let otherwise = transact.otherwise.iter().map(PendingPart::new).collect();
                 Self::Macs(Arc::new(TransactionParts { tenant: tenant.clone(), then, otherwise }))
             }
             Operation::RevokeWhere(revoke) => {

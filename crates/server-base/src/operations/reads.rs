@@ -77,7 +77,8 @@ impl ReadExecutor {
         // read barrier.
         if self.mac_keys.node.local_checks().setting(|setting| setting.is_on) {
             for read in std::mem::take(&mut reads) {
-                if !(read.may_be_check && self.check_locally(&read, queue).await) {
+                let is_served = read.may_be_check && self.check_locally(&read, queue).await;
+                if !is_served {
                     reads.push(read);
                 }
             }

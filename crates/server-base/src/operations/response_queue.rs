@@ -1,10 +1,16 @@
 //! The pending operations of one caller, and the responses that are ready to be sent. Each pipeline
 //! and each unary call has one queue.
 //!
-//! Each pending operation occupies a *slot* in a table. A write completes with the state machine's
-//! *reply*, which the dispatcher later converts into the API's *response*. A read completes
-//! directly with its response. A *result* is a response or failure together with the operation's
-//! tag. `next` returns all replies and results that are ready.
+//! An operation passes through the queue in three steps:
+//!
+//! 1. The dispatcher calls `register_operation`, which puts it into a *slot* of a table.
+//! 2. The operation completes, which frees its slot. For a write, the node calls `reply` with the
+//!    state machine's *reply*. A read calls `complete` with the API's response.
+//! 3. The task that responds to the caller takes everything that is ready with `next`. The
+//!    dispatcher then converts the replies into responses.
+//!
+//! The caller receives a *result* for each operation: its response or failure, together with the
+//! tag by which the caller identifies the operation.
 //!
 //! Once the slot table has grown, neither a slot nor a response costs an allocation. Responses that
 //! become ready together are sent together. A slot completes exactly once: later responses for it
@@ -69,6 +75,20 @@ fn weight(kind: Kind) -> usize {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Slot(pub(crate) u64);
 
+impl Slot {
+    fn new(index: usize, generation: u32) -> Self {
+        Self((u64::from(generation) << 32) | index as u64)
+    }
+
+    fn index(self) -> usize {
+        (self.0 & u64::from(u32::MAX)) as usize
+    }
+
+    fn generation(self) -> u32 {
+        (self.0 >> 32) as u32
+    }
+}
+
 /// A reply of the node, with the operation that it answers.
 pub(crate) type OperationReply = (PendingOperation, Result<Reply, ProposeError>);
 
@@ -117,6 +137,12 @@ struct SlotEntry {
     pending: Option<PendingOperation>,
 }
 
+/// The refusal of a rate-limited operation, which is held back to slow down the caller's retries.
+struct DelayedResult {
+    due_at: Instant,
+    result: v1::OperationResult,
+}
+
 #[derive(Default)]
 struct QueueState {
     entries: Vec<SlotEntry>,
@@ -130,7 +156,7 @@ struct QueueState {
     replies: Vec<OperationReply>,
     finished_results: Vec<v1::OperationResult>,
     /// Results to be sent later, the earliest first.
-    delayed_results: VecDeque<(Instant, v1::OperationResult)>,
+    delayed_results: VecDeque<DelayedResult>,
     memory: ResponseMemory,
     /// Whether no more operations will arrive. The remaining responses are still sent.
     closed: bool,
@@ -143,6 +169,7 @@ struct QueueState {
 }
 
 impl QueueState {
+    /// Returns the capacity that pending operations and unsent responses use together.
     fn occupancy(&self) -> usize {
         self.used_capacity
             + self.replies.len()
@@ -153,16 +180,18 @@ impl QueueState {
     /// Moves each delayed result whose delay has elapsed to `finished_results`, the list of results
     /// that are ready to be sent.
     fn release_due(&mut self, now: Instant) {
-        while let Some((_, result)) = self.delayed_results.pop_front_if(|(due, _)| *due <= now) {
-            self.finished_results.push(result);
+        while let Some(delayed) = self.delayed_results.pop_front_if(|next| next.due_at <= now) {
+            self.finished_results.push(delayed.result);
         }
     }
 
+    /// Frees a slot, and returns its operation. Returns `None` if it has already completed.
     fn close_slot(&mut self, slot: Slot) -> Option<PendingOperation> {
-        let index = (slot.0 & u64::from(u32::MAX)) as usize;
-        let generation = (slot.0 >> 32) as u32;
-        self.entries.get(index).filter(|entry| entry.generation == generation)?;
-        self.close_at(index)
+        let entry = self.entries.get(slot.index())?;
+        if entry.generation != slot.generation() {
+            return None;
+        }
+        self.close_at(slot.index())
     }
 
     fn close_at(&mut self, index: usize) -> Option<PendingOperation> {
@@ -178,17 +207,46 @@ impl QueueState {
     /// Removes and returns the operations whose deadline passed more than [`DEADLINE_GRACE`] ago.
     /// Does nothing until the next periodic scan for such operations is due.
     fn take_overdue(&mut self, now: Instant) -> Vec<PendingOperation> {
-        if now < *self.next_scan_at.get_or_insert(now + OVERDUE_SCAN_INTERVAL) {
+        let scan_at = *self.next_scan_at.get_or_insert(now + OVERDUE_SCAN_INTERVAL);
+        if now < scan_at {
             return Vec::new();
         }
         self.next_scan_at = Some(now + OVERDUE_SCAN_INTERVAL);
 
-        let is_late = |entry: &SlotEntry| {
-            entry.pending.as_ref().is_some_and(|pending| pending.deadline + DEADLINE_GRACE < now)
-        };
-        let overdue_indexes: Vec<_> =
-            (0..self.entries.len()).filter(|index| is_late(&self.entries[*index])).collect();
-        overdue_indexes.into_iter().filter_map(|index| self.close_at(index)).collect()
+        let mut overdue = Vec::new();
+        for index in 0..self.entries.len() {
+            let Some(pending) = &self.entries[index].pending else { continue };
+            if pending.deadline + DEADLINE_GRACE < now {
+                overdue.extend(self.close_at(index));
+            }
+        }
+        overdue
+    }
+
+    /// Removes and returns everything that can be sent now.
+    fn take_ready(&mut self, now: Instant) -> ReadyBatch {
+        self.release_due(now);
+        ReadyBatch {
+            timed_out_operations: self.take_overdue(now),
+            replies: std::mem::take(&mut self.replies),
+            finished_results: std::mem::take(&mut self.finished_results),
+            memory: std::mem::take(&mut self.memory),
+        }
+    }
+
+    /// Whether an operation is still pending, or a result is still delayed.
+    fn expects_more_results(&self) -> bool {
+        let are_all_slots_free = self.free_indexes.len() == self.entries.len();
+        !are_all_slots_free || !self.delayed_results.is_empty()
+    }
+
+    /// Returns when the next delayed result or the next scan for overdue operations is due.
+    fn next_wakeup(&self, now: Instant) -> Instant {
+        let next_scan_at = self.next_scan_at.unwrap_or(now + OVERDUE_SCAN_INTERVAL);
+        match self.delayed_results.front() {
+            Some(delayed) => delayed.due_at.min(next_scan_at),
+            None => next_scan_at,
+        }
     }
 }
 
@@ -259,7 +317,7 @@ impl ResponseQueue {
         let entry = &mut inner.entries[index];
         entry.generation = entry.generation.wrapping_add(1);
         entry.pending = Some(pending);
-        Slot((u64::from(entry.generation) << 32) | index as u64)
+        Slot::new(index, entry.generation)
     }
 
     /// Registers an operation as pending again, because more work is needed after the state
@@ -312,7 +370,11 @@ impl ResponseQueue {
     /// Waits for permission to buffer one more page of list results. Returns `None` on timeout, or
     /// if the caller no longer reads responses.
     pub(crate) async fn acquire_page(&self, deadline: Instant) -> Option<OwnedSemaphorePermit> {
-        self.unread.acquire_pipeline_page(deadline).await.filter(|_| !self.is_abandoned())
+        let permit = self.unread.acquire_pipeline_page(deadline).await?;
+        if self.is_abandoned() {
+            return None;
+        }
+        Some(permit)
     }
 
     /// Removes the pending operation in `slot` without sending a response.
@@ -330,15 +392,15 @@ impl ResponseQueue {
 
     /// Queues the refusal of an operation that exceeded a limit. The refusal is sent after a delay,
     /// to slow down the caller's retries.
-    pub(crate) fn refuse_after_delay(
-        &self,
-        tag: u64,
-        LimitRefusal { failure, respond_at }: LimitRefusal,
-    ) {
+    pub(crate) fn refuse_after_delay(&self, tag: u64, refusal: LimitRefusal) {
         let delayed_results = &mut self.inner.lock().delayed_results;
         // Keep the queue sorted, by never scheduling a refusal before the previous one.
-        let due_at = delayed_results.back().map_or(respond_at, |(last, _)| respond_at.max(*last));
-        delayed_results.push_back((due_at, operation_result(tag, Err(failure))));
+        let due_at = match delayed_results.back() {
+            Some(previous) => refusal.respond_at.max(previous.due_at),
+            None => refusal.respond_at,
+        };
+        let result = operation_result(tag, Err(refusal.failure));
+        delayed_results.push_back(DelayedResult { due_at, result });
         self.response_ready.notify_one();
     }
 
@@ -414,28 +476,17 @@ impl ResponseQueue {
             let wakeup_at = {
                 let mut inner = self.inner.lock();
                 let now = Instant::now();
-                inner.release_due(now);
-                let ready_batch = ReadyBatch {
-                    timed_out_operations: inner.take_overdue(now),
-                    replies: std::mem::take(&mut inner.replies),
-                    finished_results: std::mem::take(&mut inner.finished_results),
-                    memory: std::mem::take(&mut inner.memory),
-                };
+                let ready_batch = inner.take_ready(now);
                 if !ready_batch.is_empty() {
                     drop(inner);
                     self.capacity_freed.notify_waiters();
                     return Some(ready_batch);
                 }
 
-                let next_refusal_at = inner.delayed_results.front().map(|(due, _)| *due);
-                let is_drained =
-                    inner.entries.len() == inner.free_indexes.len() && next_refusal_at.is_none();
-                if inner.closed && is_drained {
+                if inner.closed && !inner.expects_more_results() {
                     return None;
                 }
-
-                let next_scan_at = inner.next_scan_at.unwrap_or(now + OVERDUE_SCAN_INTERVAL);
-                next_refusal_at.map_or(next_scan_at, |refusal_at| refusal_at.min(next_scan_at))
+                inner.next_wakeup(now)
             };
 
             tokio::select! {
@@ -464,10 +515,9 @@ impl ReplySink for ResponseQueue {
         }
 
         // Count the stored values in the reply, if any, towards the limit on unread responses.
-        if let Ok(reply) = &result
-            && let bytes @ 1.. = reply.stored_bytes()
-        {
-            inner.memory.bytes(&self.unread).add(bytes);
+        let stored_bytes = result.as_ref().map_or(0, Reply::stored_bytes);
+        if stored_bytes > 0 {
+            inner.memory.bytes(&self.unread).add(stored_bytes);
         }
         inner.replies.push((pending, result));
         drop(inner);

@@ -30,9 +30,14 @@ pub(crate) enum ReplyConversion {
     KeyUnknown(Reply),
 }
 
-/// The MAC of the token that a reply issues. `Some(None)` if the reply needs no MAC, and `None` if
-/// this node doesn't know the key yet.
-type IssuedMac = Option<Option<Mac>>;
+/// The MAC of the token that a reply issues.
+enum IssuedMac {
+    Computed(Mac),
+    /// The reply issues no token that has a MAC.
+    NotNeeded,
+    /// This node doesn't know the token's key yet.
+    KeyUnknown,
+}
 
 impl ResponseWriter {
     /// Converts the state machine's reply into a response. Returns [`ReplyConversion::KeyUnknown`]
@@ -45,8 +50,9 @@ impl ResponseWriter {
         let mac = match &pending.followup {
             Followup::Macs(parts) => return self.write_transaction(parts, reply),
             Followup::Mac(secret) => match self.mac_for(secret, &reply)? {
-                Some(mac) => mac,
-                None => return Ok(ReplyConversion::KeyUnknown(reply)),
+                IssuedMac::Computed(mac) => Some(mac),
+                IssuedMac::NotNeeded => None,
+                IssuedMac::KeyUnknown => return Ok(ReplyConversion::KeyUnknown(reply)),
             },
             Followup::Nothing | Followup::Count(_) => None,
         };
@@ -125,8 +131,11 @@ impl ResponseWriter {
                 continue;
             };
             let secret = IssuedSecret { tenant: parts.tenant.clone(), digest };
-            let Some(mac) = self.mac_for(&secret, part_reply)? else { return Ok(None) };
-            macs.push(mac);
+            match self.mac_for(&secret, part_reply)? {
+                IssuedMac::Computed(mac) => macs.push(Some(mac)),
+                IssuedMac::NotNeeded => macs.push(None),
+                IssuedMac::KeyUnknown => return Ok(None),
+            }
         }
         Ok(Some(macs))
     }
@@ -136,13 +145,16 @@ impl ResponseWriter {
             Ok(Done::FamilyCreated(created)) => (secret.digest, &created.first),
             Ok(Done::Rotated(rotated)) => (secret.digest, rotated),
             Ok(Done::Replayed(replayed)) => (replayed.successor, &replayed.rotated),
-            _ => return Ok(Some(None)),
+            _ => return Ok(IssuedMac::NotNeeded),
         };
 
         // An opaque token has no key id, and needs no MAC.
-        let Some(kid) = token.kid else { return Ok(Some(None)) };
-        let mac = self.mac_keys.mac(&secret.tenant, digest, kid, token);
-        Ok(mac.map_err(|failure| failures::result_unavailable(&failure))?.map(Some))
+        let Some(kid) = token.kid else { return Ok(IssuedMac::NotNeeded) };
+        match self.mac_keys.mac(&secret.tenant, digest, kid, token) {
+            Ok(Some(mac)) => Ok(IssuedMac::Computed(mac)),
+            Ok(None) => Ok(IssuedMac::KeyUnknown),
+            Err(failure) => Err(failures::result_unavailable(&failure)),
+        }
     }
 }
 
@@ -154,9 +166,9 @@ pub(crate) fn log_security_events(pending: &PendingOperation, reply: &Reply) {
         }
         (Followup::Macs(parts), Ok(Done::Transacted(done))) => {
             if let TransactionRun::Through(replies) = &done.ran {
-                replies.iter().for_each(|part_reply| {
-                    security_events::log_replay_from_elsewhere(&parts.tenant, part_reply)
-                });
+                for part_reply in replies {
+                    security_events::log_replay_from_elsewhere(&parts.tenant, part_reply);
+                }
             }
         }
         _ => {}

@@ -1,5 +1,6 @@
 //! Follow-up work for revocations by criteria: counts what was revoked, and retries a revocation
-//! that was refused because too many sweeps are pending.
+//! that was refused because too many sweeps are pending. A *sweep* is the background scan that
+//! marks the logins that match such a revocation.
 //!
 //! A revocation is in force before anything is counted. If counting times out, the response omits
 //! the count, and the revocation still succeeds.
@@ -62,11 +63,12 @@ pub(crate) fn count_or_retry(
             });
             return None;
         }
-        Err(Refusal::SweepsPending { retry_after })
-            if !admission.is_draining()
-                && schedule_retry(node, pending, revocation, retry_after, queue) =>
-        {
-            return None;
+        Err(Refusal::SweepsPending { retry_after }) if !admission.is_draining() => {
+            let is_scheduled = schedule_retry(node, pending, revocation, retry_after, queue);
+            if is_scheduled {
+                return None;
+            }
+            Err(Refusal::SweepsPending { retry_after })
         }
         outcome => outcome,
     };
@@ -96,9 +98,8 @@ fn schedule_retry(
 
     tokio::spawn(async move {
         tokio::time::sleep_until(retry_at).await;
-        let PendingRevokeWhere { command, received_at: received, .. } = &*revocation;
-        let command = command.clone();
-        let received_at = *received;
+        let command = revocation.command.clone();
+        let received_at = revocation.received_at;
         let tag = slot.0;
         permit.submit(&node, Submission { command, received_at, deadline, tag, sink: queue });
     });

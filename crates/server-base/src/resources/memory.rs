@@ -18,14 +18,15 @@ pub fn state_budget() -> usize {
     let limits =
         [physical_memory(), cgroup_limit(&groups, Path::new("/sys/fs/cgroup")), resource_limit()];
     let available_bytes = limits.into_iter().flatten().min().unwrap_or(FALLBACK_MEMORY_BYTES);
-    usize::try_from(available_bytes / if available_bytes < LOW_MEMORY_BYTES { 3 } else { 2 })
-        .unwrap_or(usize::MAX)
+    let divisor = if available_bytes < LOW_MEMORY_BYTES { 3 } else { 2 };
+    usize::try_from(available_bytes / divisor).unwrap_or(usize::MAX)
 }
 
 /// Returns the resident set size of this process.
 pub fn resident_bytes() -> Option<usize> {
     let statm_text = std::fs::read_to_string("/proc/self/statm").ok()?;
-    Some(statm_text.split(' ').nth(1)?.parse::<usize>().ok()? * rustix::param::page_size())
+    let resident_pages: usize = statm_text.split(' ').nth(1)?.parse().ok()?;
+    Some(resident_pages * rustix::param::page_size())
 }
 
 /// Estimates the usable memory as 40 % of the lower of `ulimit -d` and `ulimit -v`. These limits

@@ -107,6 +107,21 @@ impl ReadPacer {
         state.readers.insert(reader);
     }
 
+    /// Records that the tenant is active, and returns its queue if `reader` must wait in it.
+    fn queue_if_throttled(
+        &self,
+        tenant: &TenantId,
+        reader: (u64, &'static str),
+    ) -> Option<Arc<tokio::sync::Mutex<()>>> {
+        let mut state = self.0.lock();
+        let now = Instant::now();
+        state.recent_tenants.record(tenant, now);
+
+        let throttled = state.throttled_tenants.get(tenant)?;
+        let must_wait = throttled.readers.contains(&reader) && throttled.is_busy(now);
+        if must_wait { Some(Arc::clone(&throttled.queue)) } else { None }
+    }
+
     /// Waits until throttling allows the next step of a read. `reader` is the caller's id and the
     /// operation's kind. Returns `None` if the deadline passes first.
     async fn acquire(
@@ -115,21 +130,11 @@ impl ReadPacer {
         reader: (u64, &'static str),
         deadline: Instant,
     ) -> Option<ReadPermit> {
-        let queue = {
-            let mut readers = self.0.lock();
-            let now = Instant::now();
-            readers.recent_tenants.record(tenant, now);
-            let must_wait =
-                |state: &&ThrottledTenant| state.readers.contains(&reader) && state.is_busy(now);
-            readers
-                .throttled_tenants
-                .get(tenant)
-                .filter(must_wait)
-                .map(|state| Arc::clone(&state.queue))
+        let Some(queue) = self.queue_if_throttled(tenant, reader) else {
+            // A read that is not throttled may run at once, so its permit holds no lock.
+            let permit: ReadPermit = None;
+            return Some(permit);
         };
-
-        // A read that is not throttled may run at once, without locking the tenant's queue.
-        let Some(queue) = queue else { return Some(None) };
 
         let wait = async {
             let permit = queue.lock_owned().await;

@@ -29,12 +29,15 @@ impl<Owner: Ord + Clone> PerOwnerSemaphores<Owner> {
 
     fn semaphore(&self, owner: &Owner) -> Arc<Semaphore> {
         let mut by_owner = self.by_owner.lock();
-        by_owner.get(owner).and_then(Weak::upgrade).unwrap_or_else(|| {
-            by_owner.retain(|_, share| share.strong_count() > 0);
-            let share = Arc::new(Semaphore::new(self.share_size as usize));
-            by_owner.insert(owner.clone(), Arc::downgrade(&share));
-            share
-        })
+        if let Some(share) = by_owner.get(owner).and_then(Weak::upgrade) {
+            return share;
+        }
+
+        // Forget the owners that neither hold nor wait for a permit.
+        by_owner.retain(|_, share| share.strong_count() > 0);
+        let share = Arc::new(Semaphore::new(self.share_size as usize));
+        by_owner.insert(owner.clone(), Arc::downgrade(&share));
+        share
     }
 }
 

@@ -29,7 +29,11 @@ impl BlockingTaskRunner {
         // Move the permit into the blocking task. The work continues even if this future is
         // cancelled, so it must keep counting towards the tenant's thread limit.
         let permit = self.0.acquire(tenant, 1).await;
-        let task = tokio::task::spawn_blocking(move || (work(), drop(permit)).0);
+        let task = tokio::task::spawn_blocking(move || {
+            let result = work();
+            drop(permit);
+            result
+        });
         task.await.map_err(|error| {
             tracing::error!(%error, "a thread for signatures has failed");
             reply::internal_error("the response could not be created: see the log of this node")

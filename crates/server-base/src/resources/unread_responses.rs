@@ -67,10 +67,11 @@ pub struct UnreadResponses {
     account: Arc<Account>,
     /// The limit for the responses on all connections together, in bytes.
     bytes_max: usize,
-    /// Semaphores that limit how many pages of list results the connection may buffer. The first is
-    /// for unary calls, and the second for pipelines. They are separate because a pipeline may need
-    /// a permit while a unary call holds one.
-    pages: [Arc<Semaphore>; 2],
+    /// Limits how many pages of list results the connection may buffer for unary calls.
+    unary_pages: Arc<Semaphore>,
+    /// Limits the buffered pages of pipelines. It is a separate semaphore, because a pipeline may
+    /// need a permit while a unary call holds one.
+    pipeline_pages: Arc<Semaphore>,
     responses: Mutex<BufferedResponses>,
 }
 
@@ -124,12 +125,12 @@ pub fn is_page(path: &str) -> bool {
 
 impl UnreadResponses {
     pub(crate) fn new(account: Arc<Account>, bytes_max: usize) -> Arc<Self> {
-        let new_page_semaphore = || Arc::new(Semaphore::new(PAGES_MAX));
         let responses = Mutex::new(BufferedResponses { count: 0, last_read_at: Instant::now() });
         Arc::new(Self {
             account,
             bytes_max,
-            pages: [new_page_semaphore(), new_page_semaphore()],
+            unary_pages: Arc::new(Semaphore::new(PAGES_MAX)),
+            pipeline_pages: Arc::new(Semaphore::new(PAGES_MAX)),
             responses,
         })
     }
@@ -142,7 +143,7 @@ impl UnreadResponses {
     /// Waits for permission to buffer one more page of list results for a unary call. Returns
     /// `None` on timeout.
     pub async fn acquire_page(&self, deadline: Instant) -> Option<OwnedSemaphorePermit> {
-        acquire_permit(&self.pages[0], deadline).await
+        acquire_permit(&self.unary_pages, deadline).await
     }
 
     /// Waits for permission to buffer one more page of list results for a pipeline. Returns `None`
@@ -151,7 +152,7 @@ impl UnreadResponses {
         &self,
         deadline: Instant,
     ) -> Option<OwnedSemaphorePermit> {
-        acquire_permit(&self.pages[1], deadline).await
+        acquire_permit(&self.pipeline_pages, deadline).await
     }
 
     /// Waits until the connection's unread responses are below its limit. Returns `false` if the
@@ -248,10 +249,12 @@ impl UnreadResponses {
         let responses = self.responses.lock();
         let is_over_share = self.is_under_pressure() && self.is_full();
         let stall_timeout = if is_over_share { PRESSURE_STALL_TIMEOUT } else { READ_STALL_TIMEOUT };
-        match responses.count {
-            0 => ReaderState::Idle,
-            _ if responses.last_read_at.elapsed() < stall_timeout => ReaderState::Reading,
-            _ => ReaderState::Stalled,
+        if responses.count == 0 {
+            ReaderState::Idle
+        } else if responses.last_read_at.elapsed() < stall_timeout {
+            ReaderState::Reading
+        } else {
+            ReaderState::Stalled
         }
     }
 }
@@ -259,13 +262,15 @@ impl UnreadResponses {
 type FrameResult = Result<Frame<Bytes>, Status>;
 
 fn frame_len(frame: Option<&FrameResult>) -> usize {
-    frame.and_then(|frame| frame.as_ref().ok()?.data_ref()).map_or(0, Bytes::len)
+    let Some(Ok(frame)) = frame else { return 0 };
+    frame.data_ref().map_or(0, Bytes::len)
 }
 
 async fn acquire_permit(pages: &Arc<Semaphore>, deadline: Instant) -> Option<OwnedSemaphorePermit> {
     timeout_at(deadline, Arc::clone(pages).acquire_owned()).await.ok()?.ok()
 }
 
+/// A response body that is sent in chunks, and counts as unread until the transport has taken it.
 struct CountedBody {
     body: Body,
     /// The body's first frame, if it was read ahead to learn its size and hasn't been sent yet.
@@ -323,10 +328,8 @@ impl http_body::Body for CountedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let first_frame_len = self
-            .first_frame
-            .as_ref()
-            .map_or(0, |first_frame_len| frame_len(first_frame_len.as_ref()));
+        let first_frame_len =
+            self.first_frame.as_ref().map_or(0, |frame| frame_len(frame.as_ref()));
         let hint = self.body.size_hint();
         let buffered_len = (self.remaining_bytes.len() + first_frame_len) as u64;
 

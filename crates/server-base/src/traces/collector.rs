@@ -9,6 +9,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
 
+const DEFAULT_TIMEOUT_MS: u64 = 10_000;
+const DEFAULT_EXPORT_INTERVAL_MS: u64 = 1_000;
 const INVALID_URL_MESSAGE: &str =
     "is not the address of a collector: write http://collector:4318/v1/traces";
 /// Environment variables and values that disable tracing.
@@ -79,23 +81,26 @@ impl Collector {
         };
 
         let certificate = otlp_option("CERTIFICATE");
-        if let Some((name, _)) =
-            certificate.as_ref().filter(|variable| !Path::new(&variable.1).is_file())
+        if let Some((name, file)) = &certificate
+            && !Path::new(file).is_file()
         {
             return Err(format!("{name} names no file"));
         }
 
         let mut resource = parse_pairs(read_variable("OTEL_RESOURCE_ATTRIBUTES").as_ref())?;
-        resource.extend(
-            read_variable("OTEL_SERVICE_NAME").map(|(_, value)| ("service.name".into(), value)),
-        );
+        if let Some((_, service_name)) = read_variable("OTEL_SERVICE_NAME") {
+            resource.insert("service.name".to_owned(), service_name);
+        }
 
         Ok(Some(Self {
             uri,
             headers: parse_headers(otlp_option("HEADERS"))?,
             authorities: certificate.map_or(authorities.into(), |(_, file)| file.into()),
-            timeout: parse_duration(otlp_option("TIMEOUT"), 10_000)?,
-            export_interval: parse_duration(read_variable("OTEL_BSP_SCHEDULE_DELAY"), 1_000)?,
+            timeout: parse_duration(otlp_option("TIMEOUT"), DEFAULT_TIMEOUT_MS)?,
+            export_interval: parse_duration(
+                read_variable("OTEL_BSP_SCHEDULE_DELAY"),
+                DEFAULT_EXPORT_INTERVAL_MS,
+            )?,
             resource,
         }))
     }
@@ -122,8 +127,8 @@ fn parse_endpoint((name, url): Variable, protocol: Option<Variable>) -> Result<U
 /// Reads `name=value,name=value`, whose values are percent-encoded.
 fn parse_pairs(variable: Option<&Variable>) -> Result<BTreeMap<String, String>, String> {
     let Some((name, list)) = variable else { return Ok(BTreeMap::new()) };
-    let parse_pair = |parse_pair: &str| {
-        let (key, value) = parse_pair.split_once('=')?;
+    let parse_pair = |pair: &str| {
+        let (key, value) = pair.split_once('=')?;
         Some((key.trim().into(), percent_decode_str(value.trim()).decode_utf8().ok()?.into()))
     };
     let pairs: Option<_> =

@@ -56,9 +56,12 @@ impl Trace {
             && is_hex(flags, 2)
             && is_valid_version
             && has_valid_end;
+        if !is_valid {
+            return None;
+        }
 
         // The standard forbids a trace id of all zeros.
-        let id = hex::decode_array(id).filter(|id| is_valid && *id != [0; 16])?;
+        let id = hex::decode_array(id).filter(|id| *id != [0; 16])?;
         let parent = hex::decode_array(parent)?;
         let is_sampled = hex::decode_array(flags).is_some_and(|[flags]: [u8; 1]| flags & 1 == 1);
         Some(Self { id, parent, is_sampled })
@@ -82,7 +85,9 @@ pub(crate) fn log_if_slow_or_failed(
     let failure = failure.filter(|failure| server_errors.contains(&failure.code));
     // These operations wait by design, so they never count as slow.
     let is_blocking = matches!(kind, Kind::Acquire | Kind::Await);
-    if failure.is_none() && (elapsed < SLOW_CALL_THRESHOLD || is_blocking) || !may_log() {
+    let is_slow = elapsed >= SLOW_CALL_THRESHOLD && !is_blocking;
+    let is_noteworthy = is_slow || failure.is_some();
+    if !is_noteworthy || !may_log() {
         return;
     }
 
@@ -96,21 +101,24 @@ pub(crate) fn log_if_slow_or_failed(
     }
 }
 
+/// The current one-second window of the rate limit on log lines.
+struct RateWindow {
+    started_at: Option<Instant>,
+    line_count: u32,
+}
+
 /// Returns whether the rate limit allows another log line.
 fn may_log() -> bool {
-    // The start of the current one-second window, and the number of lines logged in that window.
-    static RATE_WINDOW: Mutex<(Option<Instant>, u32)> = Mutex::new((None, 0));
+    static RATE_WINDOW: Mutex<RateWindow> =
+        Mutex::new(RateWindow { started_at: None, line_count: 0 });
     let mut window = RATE_WINDOW.lock();
     let now = Instant::now();
-    if window
-        .0
-        .is_none_or(|window_start| now.duration_since(window_start) >= Duration::from_secs(1))
-    {
-        *window = (Some(now), 0);
+    if window.started_at.is_none_or(|start| now.duration_since(start) >= Duration::from_secs(1)) {
+        *window = RateWindow { started_at: Some(now), line_count: 0 };
     }
 
-    window.1 += 1;
-    window.1 <= LOG_LINES_PER_SECOND_MAX
+    window.line_count += 1;
+    window.line_count <= LOG_LINES_PER_SECOND_MAX
 }
 
 #[cfg(test)]

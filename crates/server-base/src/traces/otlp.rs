@@ -35,6 +35,11 @@ const EXPORT_BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// Maximum number of calls in one export request. Further calls in the same interval are dropped.
 const BATCH_CALLS_MAX: usize = 2_000;
 
+// Values of OTLP's enumerations.
+const SPAN_KIND_INTERNAL: u8 = 1;
+const SPAN_KIND_SERVER: u8 = 2;
+const STATUS_CODE_ERROR: u8 = 2;
+
 /// The timing and result of a traced call, from which its spans are built.
 pub(crate) struct TracedCall {
     pub(crate) trace: Trace,
@@ -95,11 +100,11 @@ impl SpanExporter {
 
             let spans = self.build_spans(&node, &calls);
             let count = spans.len() as u64;
-            let (lost, why) =
-                match self.send(self.export_request(&node, &spans).to_string().into()).await {
-                    Ok(response) => (rejected_spans(&response).min(count), response),
-                    Err(error) => (count, error),
-                };
+            let request = Bytes::from(self.export_request(&node, &spans).to_string());
+            let (lost, why) = match self.send(request).await {
+                Ok(response) => (rejected_spans(&response).min(count), response),
+                Err(error) => (count, error),
+            };
 
             // Log only the first of consecutive failures.
             if lost > 0 && !is_failing {
@@ -123,7 +128,9 @@ impl SpanExporter {
             request.headers_mut().clone_from(headers);
 
             let mut backoff = Duration::from_secs(1 << attempt);
-            match HttpResponse::fetch(&self.transport, request, *timeout, true).await {
+            let reads_success_body = true;
+            match HttpResponse::fetch(&self.transport, request, *timeout, reads_success_body).await
+            {
                 Ok(HttpResponse { status, body_excerpt, .. }) if status.is_success() => {
                     return Ok(body_excerpt);
                 }
@@ -147,35 +154,34 @@ impl SpanExporter {
         let now = Instant::now();
         let now_unix_ns = u128::from(self.clock.wall().0) * 1_000_000;
         // Converts a monotonic instant to Unix nanoseconds.
-        let to_unix_nanos = |to_unix_nanos: Instant| {
-            (now_unix_ns - now.duration_since(to_unix_nanos).as_nanos().min(now_unix_ns))
-                .to_string()
+        let to_unix_nanos = |instant: Instant| {
+            let age_ns = now.duration_since(instant).as_nanos();
+            now_unix_ns.saturating_sub(age_ns).to_string()
         };
 
         let mut spans = Vec::new();
         for call in calls {
             let id = random_span_id();
             let build_span =
-                |id: &str, parent: &str, name: &str, kind: u8, times: (Instant, Instant)| {
+                |id: &str, parent: &str, name: &str, kind: u8, (start, end): (Instant, Instant)| {
                     json!({
                         "traceId": call.trace.to_string(),
                         "spanId": id,
                         "parentSpanId": parent,
                         "name": name,
                         "kind": kind,
-                        "startTimeUnixNano": to_unix_nanos(times.0),
-                        "endTimeUnixNano": to_unix_nanos(times.1),
+                        "startTimeUnixNano": to_unix_nanos(start),
+                        "endTimeUnixNano": to_unix_nanos(end),
                     })
                 };
 
             let path = call.kind.path().trim_start_matches('/');
             let parent = hex::encode(&call.trace.parent);
-            // Span kind 2 is `SERVER`, and 1 is `INTERNAL`.
             let mut server_span =
-                build_span(&id, &parent, path, 2, (call.received_at, call.ended_at));
+                build_span(&id, &parent, path, SPAN_KIND_SERVER, (call.received_at, call.ended_at));
             if let Some(failure) = &call.failure {
-                // Status code 2 is `ERROR`.
-                server_span["status"] = json!({ "code": 2, "message": failure.reason });
+                server_span["status"] =
+                    json!({ "code": STATUS_CODE_ERROR, "message": failure.reason });
             }
 
             let (service, method) = path.split_once('/').unwrap_or_default();
@@ -192,7 +198,8 @@ impl SpanExporter {
             for (name, times) in
                 [("write the log", step_timings.written), ("apply", step_timings.applied)]
             {
-                spans.extend(times.map(|times| build_span(&random_span_id(), &id, name, 1, times)));
+                let Some(times) = times else { continue };
+                spans.push(build_span(&random_span_id(), &id, name, SPAN_KIND_INTERNAL, times));
             }
         }
         spans

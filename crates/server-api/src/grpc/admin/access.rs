@@ -98,16 +98,20 @@ pub fn merge_api_keys(
 ) -> Result<Vec<ApiKey>, Failure> {
     let made_at = read_state(node, |_, meta| Ok(meta.clock))?;
     let mut last_number = existing_keys.iter().map(|key| key.number).max().unwrap_or(0);
-    let keys = requested_keys.iter().map(|key| match *key {
-        RequestedKey::New { hash, ends_at } => {
-            last_number += 1;
-            Ok(ApiKey { number: last_number, hash, made_at, ends_at })
+    let mut keys = Vec::new();
+    for requested_key in requested_keys {
+        match *requested_key {
+            RequestedKey::New { hash, ends_at } => {
+                last_number += 1;
+                keys.push(ApiKey { number: last_number, hash, made_at, ends_at });
+            }
+            RequestedKey::Existing { number, ends_at } => {
+                let Some(stored_key) = existing_keys.iter().find(|key| key.number == number) else {
+                    return Err(Violation::new(field, format!("has no number {number}")).into());
+                };
+                keys.push(ApiKey { ends_at, ..stored_key.clone() });
+            }
         }
-        RequestedKey::Existing { number, ends_at } => {
-            let stored_key = existing_keys.iter().find(|key| key.number == number);
-            let unknown_key_error = || Violation::new(field, format!("has no number {number}"));
-            Ok(ApiKey { ends_at, ..stored_key.ok_or_else(unknown_key_error)?.clone() })
-        }
-    });
-    keys.collect()
+    }
+    Ok(keys)
 }

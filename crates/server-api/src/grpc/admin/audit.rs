@@ -57,12 +57,12 @@ async fn check_audit_lines(
         Some(audit::line_mac(key, &sha256) == mac)
     };
 
-    let chain_to_proto = |(id, chain_to_proto): &(ChainId, audit::Chain)| pb::AuditChain {
+    let chain_to_proto = |(id, chain): &(ChainId, audit::Chain)| pb::AuditChain {
         chain: Bytes::copy_from_slice(&id.0),
-        node_id: chain_to_proto.node,
-        sequence: chain_to_proto.sequence,
-        told_at_unix_ms: chain_to_proto.at.0,
-        code: Bytes::copy_from_slice(&chain_to_proto.code.0),
+        node_id: chain.node,
+        sequence: chain.sequence,
+        told_at_unix_ms: chain.at.0,
+        code: Bytes::copy_from_slice(&chain.code.0),
     };
     Ok(pb::CheckAuditLinesResponse {
         genuine: lines.iter().map(|line| verify_line(line).unwrap_or(false)).collect(),
@@ -106,20 +106,20 @@ fn send_log(
 ) -> io::Result<()> {
     for file in open_log_files(log)? {
         let mut offset = 0;
-        // Any non-zero value starts the loop.
-        let mut bytes_read = 1;
+        let mut is_at_end = false;
         let mut buffer = Vec::new();
-        while bytes_read > 0 {
+        while !is_at_end {
             let mut data = vec![0; CHUNK_BYTES];
-            bytes_read = file.read_at(&mut data, offset)?;
+            let bytes_read = file.read_at(&mut data, offset)?;
+            is_at_end = bytes_read == 0;
             offset += bytes_read as u64;
             buffer.extend_from_slice(&data[..bytes_read]);
 
             // Send only complete lines, except at the end of the file.
-            let complete_len = match buffer.iter().rposition(|byte| *byte == b'\n') {
-                Some(end) if bytes_read > 0 => end + 1,
-                None if bytes_read > 0 => 0,
-                _ => buffer.len(),
+            let complete_len = if is_at_end {
+                buffer.len()
+            } else {
+                buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1)
             };
             let data = decrypt_lines(&buffer[..complete_len], key);
             buffer.drain(..complete_len);
@@ -137,7 +137,7 @@ async fn read_audit_log(
     call: Call<pb::ReadAuditLogRequest>,
 ) -> MethodResult<ResponseStream<pb::ReadAuditLogResponse>> {
     let audit = &call.services.access.audit;
-    let Some((file, key)) = audit.file().map(Path::to_owned).zip(audit.key()) else {
+    let (Some(file), Some(key)) = (audit.file().map(Path::to_owned), audit.key()) else {
         let message = "this node keeps no audit log: set audit_log";
         return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
     };

@@ -98,11 +98,11 @@ async fn get_diagnostics(
 ) -> MethodResult<pb::GetDiagnosticsResponse> {
     let metrics = &call.services.metrics;
     let processors = std::thread::available_parallelism().map_or(0, usize::from);
+    // Diagnostics must not reveal the tenants' names.
+    let include_names = false;
     Ok(pb::GetDiagnosticsResponse {
         settings: metrics.settings.get().cloned().unwrap_or_default(),
-        // Pass `false` to leave the tenants' names out of the metrics, because diagnostics must not
-        // reveal them.
-        metrics: metrics.page(&call.services.status(), false),
+        metrics: metrics.page(&call.services.status(), include_names),
         log: recent_log(),
         machine: format!(
             "{} {}, {processors} processors, {} MiB of memory for the state by default\n",
@@ -220,7 +220,10 @@ async fn checkpoint(call: Call<pb::CheckpointRequest>) -> MethodResult<pb::Check
     })?;
 
     let status = node.status();
-    let base_index = if call.request.base { status.base.unwrap_or_default().0 } else { 0 };
+    let base_index = match status.base {
+        Some((index, _bytes)) if call.request.base => index,
+        _ => 0,
+    };
     Ok(pb::CheckpointResponse { checkpoint_index: status.checkpoint, base_index })
 }
 
@@ -311,9 +314,7 @@ fn member_to_pb(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
             .ok()
             .filter(|checks: &pb::MemberChecks| checks.checks_local.is_some()),
         // Older releases send no report.
-        report: Some(health.report)
-            .filter(|report| !report.is_empty())
-            .and_then(|report| decode_message(report).ok()),
+        report: if health.report.is_empty() { None } else { decode_message(health.report).ok() },
     }
 }
 

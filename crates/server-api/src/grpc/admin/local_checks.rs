@@ -1,4 +1,7 @@
 //! `ClusterService.SetLocalChecks`, and what a node reports about local checks.
+//!
+//! With *local checks*, a node confirms that a token or session is active from its own state,
+//! without a read barrier. In return, each revocation waits until all members have applied it.
 
 use std::collections::BTreeSet;
 
@@ -43,11 +46,15 @@ pub(super) fn to_pb(kinds: &[RecordKind]) -> pb::LocalChecks {
 /// Returns this node's statistics on local checks. All fields are unset if local checks are
 /// disabled.
 pub fn report(status: &Status) -> pb::MemberChecks {
-    let checks = Some(&status.local_checks).filter(|checks| checks.setting.is_on);
-    let latest_wait = checks.and_then(|checks| checks.waits.latest);
+    let checks = &status.local_checks;
+    if !checks.setting.is_on {
+        return pb::MemberChecks::default();
+    }
+
+    let latest_wait = checks.waits.latest;
     pb::MemberChecks {
-        checks_local: checks.map(|checks| checks.answered_locally),
-        checks_by_round: checks.map(|checks| checks.answered_by_round),
+        checks_local: Some(checks.answered_locally),
+        checks_by_round: Some(checks.answered_by_round),
         awaited_node_id: latest_wait.map(|(node, _)| node),
         awaited_ms: latest_wait.map(|(_, elapsed)| elapsed.as_millis() as u64),
     }

@@ -31,9 +31,11 @@ pub(super) async fn release_identity_streams<Q: UnaryRequest>(
     name: &IdentityName,
 ) -> Result<Vec<ReleasedStream>, Failure> {
     release_matching(call, |rows, ((tenant, id), stored)| {
-        Ok(*stored.stream.owner == *name.as_str()
-            && (identity::get(rows, name)?.is_none()
-                || has_owner_lost_access(rows, tenant, id, &stored.stream)?))
+        if *stored.stream.owner != *name.as_str() {
+            return Ok(false);
+        }
+        let is_deleted = identity::get(rows, name)?.is_none();
+        Ok(is_deleted || has_owner_lost_access(rows, tenant, id, &stored.stream)?)
     })
     .await
 }

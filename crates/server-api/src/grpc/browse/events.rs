@@ -1,4 +1,5 @@
-//! Lists a tenant's events: thefts, revocations and suspensions.
+//! Lists a tenant's events: thefts, revocations and suspensions. A *theft* is the reuse of a spent
+//! refresh token. The console calls this as `BrowseService/ListEvents`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -70,8 +71,8 @@ async fn list_thefts(
     for event in history.events.iter().rev().filter(|event| event.position < before_position) {
         // The page token is a position, so events with the same position must stay on one page. End
         // a full page only when the next event has a lower position.
-        if let Some(last) =
-            list.events.get(PAGE_ITEMS - 1).filter(|summary| summary.position > event.position)
+        if let Some(last) = list.events.get(PAGE_ITEMS - 1)
+            && last.position > event.position
         {
             list.next_page_token = last.position.to_string();
             break;
@@ -94,22 +95,17 @@ async fn with_owner(
 
     let now = reader.now;
     let tenant = &reader.tenant;
-    Ok(
-        match reader
-            .read_step(|rows, _| ignore_not_found(read::past_family(rows, now, tenant, family)))
-            .await?
-        {
-            // Ignore a login that was created after the theft: it is a different login that has the
-            // same family id.
-            Some(login)
-                if login.created.0 <= event.position
-                    && login.subject != personal_data::erased_subject() =>
-            {
-                with_login(theft, &login)
-            }
-            _ => theft,
-        },
-    )
+    let login = reader
+        .read_step(|rows, _| ignore_not_found(read::past_family(rows, now, tenant, family)))
+        .await?;
+    let Some(login) = login else { return Ok(theft) };
+
+    // A login that was created after the theft only has the same family id.
+    let is_different_login = login.created.0 > event.position;
+    if is_different_login || login.subject == personal_data::erased_subject() {
+        return Ok(theft);
+    }
+    Ok(with_login(theft, &login))
 }
 
 /// Summarizes a theft, without the details of its login.
@@ -123,17 +119,19 @@ pub(super) fn summarize_theft(event: &LoginEvent, reuse: &Reused) -> EventSummar
         (None, None) => "",
     };
     let result = if reuse.revoked { "Jeton ended that login" } else { "That revoked nothing" };
-    let release = Some(event.release.clone()).filter(|name| !name.is_empty());
 
-    EventSummary {
+    let mut summary = EventSummary {
         kind: EventKind::Theft.into(),
         at_unix_ms: event.at_unix_ms,
         position: event.position,
         what: format!("A spent refresh token was presented again{source_description}. {result}"),
         client: event.client.clone(),
-        details: release.map(|name| ("release".to_owned(), name)).into_iter().collect(),
         ..EventSummary::default()
+    };
+    if !event.release.is_empty() {
+        summary.details.insert("release".to_owned(), event.release.clone());
     }
+    summary
 }
 
 /// Counts the thefts for each combination of OAuth client and application version. The combination

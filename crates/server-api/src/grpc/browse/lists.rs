@@ -1,4 +1,5 @@
-//! Lists a tenant's current subjects, logins, sessions and locks.
+//! Lists a tenant's current subjects, logins, sessions and locks for the console. A response's
+//! `gap` is a notice that explains why its list is incomplete.
 
 use std::collections::BTreeSet;
 
@@ -57,7 +58,9 @@ pub(super) async fn find_subjects(
         for store in [WebSessionStore::Records, WebSessionStore::Redis] {
             let page = list_web_sessions(&reader, &exact_subject, store, "").await?;
             let has_any = !page.items.is_empty() || !page.next_page_token.is_empty();
-            matches.extend(has_any.then(|| exact_subject.clone()));
+            if has_any {
+                matches.push(exact_subject.clone());
+            }
         }
     }
 
@@ -116,8 +119,10 @@ async fn select_clients(reader: &TenantReader) -> Result<(Vec<ClientId>, String)
     }
 
     let login_counts = reader.services.metrics.logins.for_tenant(&reader.tenant);
-    let most_used = login_counts
-        .map_or(all_clients, |counts| counts.clients.into_iter().map(|counts| counts.0).collect());
+    let most_used = match login_counts {
+        Some(counts) => counts.clients.into_iter().map(|(client, _)| client).collect(),
+        None => all_clients,
+    };
     Ok((most_used, format!("This list has only the logins of the {CLIENTS_MAX} most used apps.")))
 }
 
@@ -127,13 +132,11 @@ async fn list_families(
 ) -> MethodResult<pb::ListLoginsResponse> {
     let query = reader.fill_page(|rows| {
         let (families, cursor) = scan.step(rows, reader.now, &reader.tenant)?;
-        Ok((
-            families
-                .iter()
-                .map(|family| reader.summarize_family(rows, family))
-                .collect::<Result<_, _>>()?,
-            cursor,
-        ))
+        let mut summaries = Vec::new();
+        for family in &families {
+            summaries.push(reader.summarize_family(rows, family)?);
+        }
+        Ok((summaries, cursor))
     });
     let (items, next_page_token) = query.await?;
     Ok(pb::ListLoginsResponse { items, next_page_token, gap: String::new() })
@@ -144,14 +147,18 @@ async fn list_sessions(
     subject: &SubjectId,
     page_token: &str,
 ) -> MethodResult<pb::ListLoginsResponse> {
-    let page_cursor = (!page_token.is_empty()).then(|| SessionId::new(page_token)).transpose();
-    let page_cursor = page_cursor.map_err(|_| invalid_page_token())?;
+    let page_cursor = match page_token {
+        "" => None,
+        token => Some(SessionId::new(token).map_err(|_| invalid_page_token())?),
+    };
 
     let query = reader.read_step(|rows, _| {
         let now = reader.now;
         let tenant = &reader.tenant;
         let limit = PAGE_ITEMS as u32;
-        let page = read::sessions(rows, now, tenant, subject, page_cursor.as_ref(), limit, true)?;
+        let include_ended = true;
+        let page =
+            read::sessions(rows, now, tenant, subject, page_cursor.as_ref(), limit, include_ended)?;
         let items = page
             .rows
             .iter()
@@ -190,8 +197,8 @@ async fn list_web_sessions(
             }
             Ok(more)
         });
-        // The query returns whether more web sessions follow.
-        if !query.await? {
+        let has_more = query.await?;
+        if !has_more {
             return Ok(list);
         }
         session_offset += PAGE_ITEMS;
@@ -203,8 +210,10 @@ pub(super) async fn list_locks(
     call: Call<pb::ListLocksRequest>,
 ) -> MethodResult<pb::ListLocksResponse> {
     let page_token = &call.request.page_token;
-    let page_cursor = (!page_token.is_empty()).then(|| LockName::new(page_token)).transpose();
-    let page_cursor = page_cursor.map_err(|_| invalid_page_token())?;
+    let page_cursor = match page_token.as_str() {
+        "" => None,
+        token => Some(LockName::new(token).map_err(|_| invalid_page_token())?),
+    };
 
     let reader = TenantReader::open(&call, &call.request.tenant).await?;
     let tenant = &reader.tenant;
@@ -215,8 +224,12 @@ pub(super) async fn list_locks(
         .await?;
 
     // If the extra lock exists, the page token is the name of this page's last lock.
-    let next_page_token =
-        string_or_empty(lock_rows.get(LOCKS_MAX).map(|_| &lock_rows[LOCKS_MAX - 1].0));
+    let next_page_token = if lock_rows.len() > LOCKS_MAX {
+        let (last_name, _) = &lock_rows[LOCKS_MAX - 1];
+        last_name.to_string()
+    } else {
+        String::new()
+    };
     let locks = lock_rows.into_iter().take(LOCKS_MAX).map(|(name, view)| pb::LockSummary {
         lock: name.to_string(),
         holder: string_or_empty(view.held.as_ref().map(|lease| &lease.holder)),

@@ -129,18 +129,22 @@ fn member_state(
         other => other.node() == Some(member.id),
     });
 
-    let (severity, state) = match (report, problem) {
-        (Some(report), _) if report.severity() == pb::Severity::Critical => return report.clone(),
-        (None, _) if member.reachable != Some(true) => (pb::Severity::Critical, "unreachable"),
-        // The member is reachable, but has not reported its state. That deserves a warning, unless
-        // the member runs an older release, which never sends such reports.
-        (None, _)
-            if member.health.level.is_none_or(|level| level >= Level::OF_MEMBER_REPORTS.0) =>
-        {
-            (pb::Severity::Warning, "not answering")
-        }
-        (_, Some(problem)) => (pb::Severity::Warning, problem.kind().trim_start_matches("member_")),
-        (_, None) => (pb::Severity::Unspecified, "healthy"),
+    if let Some(report) = report
+        && report.severity() == pb::Severity::Critical
+    {
+        return report.clone();
+    }
+
+    // Older releases never report their state, so their silence deserves no warning.
+    let should_report = member.health.level.is_none_or(|level| level >= Level::OF_MEMBER_REPORTS.0);
+    let (severity, state) = if report.is_none() && member.reachable != Some(true) {
+        (pb::Severity::Critical, "unreachable")
+    } else if report.is_none() && should_report {
+        (pb::Severity::Warning, "not answering")
+    } else if let Some(problem) = problem {
+        (pb::Severity::Warning, problem.kind().trim_start_matches("member_"))
+    } else {
+        (pb::Severity::Unspecified, "healthy")
     };
 
     let severity = severity.into();
@@ -156,8 +160,11 @@ fn summarize_health(status: &Status, members: &[pb::MemberState]) -> (pb::Severi
     // `Unspecified` means healthy.
     let none_serves = !members.iter().any(|state| state.counted && state.severity() != Critical);
     let voters = || status.members.iter().zip(members).filter(|(member, _)| member.voter);
+    let reachable_voters = voters().filter(|(_, state)| state.counted).count();
+    let has_majority = reachable_voters * 2 > voters().count();
+    let has_unhealthy_member = members.iter().any(|state| state.severity() != Unspecified);
 
-    if none_serves && voters().filter(|(_, state)| state.counted).count() * 2 <= voters().count() {
+    if none_serves && !has_majority {
         (Critical, "Logins, refreshes and logouts fail here: no majority of the nodes is in reach.")
     } else if none_serves {
         (Critical, "Logins, refreshes and logouts fail here, and at every node within reach.")
@@ -167,7 +174,7 @@ fn summarize_health(status: &Status, members: &[pb::MemberState]) -> (pb::Severi
         (Critical, "This node doesn't serve, but another one does.")
     } else if has_problem(|problem| problem.severity() == Severity::Critical) {
         (Critical, "The cluster serves, but has a critical problem.")
-    } else if has_problem(|_| true) || members.iter().any(|state| state.severity() != Unspecified) {
+    } else if !status.problems.is_empty() || has_unhealthy_member {
         (Warning, "The cluster serves, but needs attention.")
     } else {
         (Unspecified, "The cluster is healthy.")

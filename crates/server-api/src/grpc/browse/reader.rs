@@ -97,7 +97,8 @@ impl TenantReader {
             // Return a partial page only once the cursor has moved, so that paging always makes
             // progress.
             let has_moved = *first_cursor.get_or_insert(cursor) != cursor;
-            if items.len() >= PAGE_ITEMS || has_moved && started_at.elapsed() >= PAGE_TIME_LIMIT {
+            let is_out_of_time = has_moved && started_at.elapsed() >= PAGE_TIME_LIMIT;
+            if items.len() >= PAGE_ITEMS || is_out_of_time {
                 return Ok((items, cursor.0.to_string()));
             }
         }
@@ -110,7 +111,11 @@ pub(super) fn invalid_page_token() -> Violation {
 
 /// Parses a page token. Returns `None` for the first page.
 pub(super) fn parse_page<T: FromStr>(token: &str) -> Result<Option<T>, Violation> {
-    (!token.is_empty()).then(|| token.parse().map_err(|_| invalid_page_token())).transpose()
+    if token.is_empty() {
+        return Ok(None);
+    }
+    let cursor = token.parse().map_err(|_| invalid_page_token())?;
+    Ok(Some(cursor))
 }
 
 pub(super) fn parse_subject(subject: &str) -> Result<SubjectId, Violation> {

@@ -64,7 +64,7 @@ impl TenantReader {
             subject: session.subject.to_string(),
             device: string_or_empty(session.device.as_ref()),
             ip: string_or_empty(
-                string_pairs(&session.attributes).find(|pair| pair.0 == "ip").map(|pair| pair.1),
+                string_pairs(&session.attributes).find(|(name, _)| name == "ip").map(|(_, ip)| ip),
             ),
             created_at_unix_ms: session.created_at.0,
             used_at_unix_ms: session.touched_at.0,
@@ -106,42 +106,49 @@ impl TenantReader {
     ) -> Result<LoginSummary, Error> {
         // An `expiry` of 0 means that the login has no end time.
         let has_expired = |at: UnixMs| expiry.0 > 0 && expiry <= at;
-        let (state, cause, reason, end) = match refusal {
-            None => (LoginState::Active, String::new(), None, expiry),
-            Some(Refusal::Revoked(by)) if is_suspension(by) && !has_expired(self.now) => (
-                LoginState::Suspended,
-                causes::describe_revocation(by, None),
-                by.reason.as_ref(),
-                expiry,
-            ),
-            Some(Refusal::Revoked(by)) if !is_suspension(by) && !has_expired(by.at) => {
-                let stored_predicate =
-                    ignore_not_found(read::revocation(rows, self.now, &self.tenant, by.position))?;
-                let cause = causes::describe_revocation(
-                    by,
-                    stored_predicate
-                        .as_ref()
-                        .map(|predicate| (&predicate.matching, &predicate.kept)),
-                );
-                (LoginState::Revoked, cause, by.reason.as_ref(), by.at)
-            }
-            // A login that expired before it was revoked, or while suspended, counts as expired.
-            Some(other) => {
-                let is_idle_expiry =
-                    matches!(other, Refusal::Expired { absolute, idle } if idle < absolute);
-                (
-                    LoginState::Expired,
-                    causes::describe_expiry(is_idle_expiry).to_owned(),
-                    None,
-                    expiry,
-                )
-            }
+        let summary = LoginSummary { ends_at_unix_ms: expiry.0, ..Default::default() };
+        let Some(refusal) = refusal else {
+            return Ok(LoginSummary { state: LoginState::Active.into(), ..summary });
         };
 
-        let state = state.into();
-        let cause = capitalized(&cause);
-        let reason = string_or_empty(reason);
-        Ok(LoginSummary { state, cause, reason, ends_at_unix_ms: end.0, ..Default::default() })
+        if let Refusal::Revoked(revocation) = refusal {
+            if is_suspension(revocation) && !has_expired(self.now) {
+                return Ok(LoginSummary {
+                    state: LoginState::Suspended.into(),
+                    cause: capitalized(&causes::describe_revocation(revocation, None)),
+                    reason: string_or_empty(revocation.reason.as_ref()),
+                    ..summary
+                });
+            }
+            if !is_suspension(revocation) && !has_expired(revocation.at) {
+                return self.summarize_revoked_state(rows, revocation);
+            }
+        }
+
+        // A login that expired before it was revoked, or while suspended, counts as expired.
+        let is_idle_expiry =
+            matches!(refusal, Refusal::Expired { absolute, idle } if idle < absolute);
+        let cause = capitalized(causes::describe_expiry(is_idle_expiry));
+        Ok(LoginSummary { state: LoginState::Expired.into(), cause, ..summary })
+    }
+
+    /// Returns the state, cause, stated reason and end time of a revoked login.
+    fn summarize_revoked_state(
+        &self,
+        rows: &MeteredRows<'_, '_>,
+        revocation: &RevokedBy,
+    ) -> Result<LoginSummary, Error> {
+        // A revocation by criteria has a row with those criteria and their exceptions (`kept`).
+        let stored =
+            ignore_not_found(read::revocation(rows, self.now, &self.tenant, revocation.position))?;
+        let scope = stored.as_ref().map(|stored| (&stored.matching, &stored.kept));
+        Ok(LoginSummary {
+            state: LoginState::Revoked.into(),
+            cause: capitalized(&causes::describe_revocation(revocation, scope)),
+            reason: string_or_empty(revocation.reason.as_ref()),
+            ends_at_unix_ms: revocation.at.0,
+            ..Default::default()
+        })
     }
 }
 
@@ -190,10 +197,10 @@ pub(super) fn summarize_ending(
     ];
     let details = details
         .into_iter()
-        .filter(|pair| !pair.1.is_empty())
-        .map(|pair| (pair.0.to_owned(), pair.1));
-    let attributes =
-        string_pairs(&criteria.attributes).map(|pair| (format!("attribute {}", pair.0), pair.1));
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(name, value)| (name.to_owned(), value));
+    let attributes = string_pairs(&criteria.attributes)
+        .map(|(name, value)| (format!("attribute {name}"), value));
 
     EventSummary {
         subject: string_or_empty(criteria.subject.as_ref()),

@@ -1,10 +1,15 @@
-//! Builds the timeline of a subject's logins from two sources. The history of logins provides
-//! addresses, devices, thefts and older events. The replicated state provides each login's last
-//! refresh, and those revocations and expiries for which the history has no event.
+//! Serves `BrowseService/GetTimeline`, which the console uses to show what has happened to a user's
+//! logins. A *login* is a family of refresh tokens, and a *theft* is the reuse of a spent token.
+//!
+//! The timeline merges two sources:
+//!
+//! - Each member's login history provides addresses, devices, thefts and older events.
+//! - The replicated state provides each login's last refresh, and those revocations and expiries
+//!   for which the history has no event.
 
 use std::collections::BTreeSet;
 
-use jeton_core::ids::FamilyId;
+use jeton_core::ids::{FamilyId, SubjectId};
 use jeton_core::read::browse::{self, NewestLogins, ignore_not_found};
 use jeton_core::read::{self, FamilyView};
 use jeton_core::reply::{LoginEventKind, Refusal};
@@ -12,7 +17,7 @@ use jeton_core::text::hex;
 use jeton_wire::pb::admin_v1::{self as pb, EventKind, EventSummary, LoginState, LoginSummary};
 use jeton_wire::pb::v1::LoginEvent;
 use jeton_wire::pb::v1::login_event::Kind;
-use jeton_wire::{Violation, login};
+use jeton_wire::{Failure, Violation, login};
 
 use super::events::summarize_theft;
 use super::reader::{TenantReader, parse_subject};
@@ -39,47 +44,32 @@ pub(super) async fn get_timeline(
         call.deadline,
     )
     .await;
-    let matches_filter =
-        |entry: &&LoginEvent| family_filter.is_none_or(|family| entry.family_id == family.0[..]);
-    let mut events: Vec<_> =
-        history.events.iter().filter(matches_filter).filter_map(summarize_history_event).collect();
-    events.iter_mut().for_each(|event| event.subject = subject.to_string());
+    let mut events = events_from_history(&history.events, &subject, family_filter);
 
     // Add the events that can be derived from the stored logins.
-    let (logins, next_page) = match family_filter {
-        Some(family) => {
-            let query = reader.read_step(|rows, _| {
-                ignore_not_found(read::past_family(rows, now, tenant, family))
-            });
-            (Vec::from_iter(query.await?.filter(|login| login.subject == subject)), String::new())
-        }
-        None => {
-            let mut scan = NewestLogins::for_subject(tenant, &subject, reader.page_cursor("")?);
-            reader.fill_page(|rows| scan.step(rows, now, tenant)).await?
-        }
-    };
-
+    let page = read_logins(&reader, &subject, family_filter).await?;
     let mut response = pb::GetTimelineResponse::default();
-    for login in &logins {
+    for login in &page.logins {
         let summary = reader.read_step(|rows, _| reader.summarize_family(rows, login)).await?;
-        events.extend(
-            events_from_state(login, &summary).into_iter().map(|entry| with_login(entry, login)),
-        );
-        response.login = family_filter.map(|_| summary);
+        for event in events_from_state(login, &summary) {
+            events.push(with_login(event, login));
+        }
+        if family_filter.is_some() {
+            response.login = Some(summary);
+        }
     }
     sort_and_dedup(&mut events);
 
-    // Add a notice (`gap`) if the timeline may be incomplete: it is truncated, or no member's
-    // history reaches back to the earliest login. The range below starts at 1, because a
-    // `since_unix_ms` of 0 means that the member has provided no history.
-    let earliest_login = logins.iter().map(|login| login.created_at.0).min().unwrap_or(u64::MAX);
-    if events.len() > EVENTS_MAX || !next_page.is_empty() {
+    // Add a notice (`gap`) if the timeline may be incomplete.
+    let earliest_login_ms =
+        page.logins.iter().map(|login| login.created_at.0).min().unwrap_or(u64::MAX);
+    let is_history_complete = history.members.iter().any(|member| {
+        let has_history = member.since_unix_ms != 0;
+        has_history && member.since_unix_ms <= earliest_login_ms
+    });
+    if events.len() > EVENTS_MAX || page.has_more {
         response.gap = "These are the newest events. Each login's page has its own.".into();
-    } else if !history
-        .members
-        .iter()
-        .any(|member| (1..=earliest_login).contains(&member.since_unix_ms))
-    {
+    } else if !is_history_complete {
         response.gap = "No node has the whole history, so events may be missing.".into();
     }
 
@@ -88,28 +78,83 @@ pub(super) async fn get_timeline(
 
     let suspension =
         reader.read_step(|rows, _| browse::subject_suspension(rows, now, tenant, &subject)).await?;
-    response.suspension = suspension.map(|by| summarize_revocation(&by, None));
+    response.suspension = suspension.map(|revocation| summarize_revocation(&revocation, None));
 
-    // Report the subject's last logout only if there was a theft, and the logout came after the
-    // last one. A logout is a pair of its position and its time, so `logout.0.0` is its position.
+    // Report the subject's last logout only if it came after the last theft.
     let logout =
         reader.read_step(|rows, _| Ok(browse::last_logout(rows, tenant, &subject)?)).await?;
-    let logout_after_theft = logout
-        .zip(response.last_theft.as_ref())
-        .filter(|(logout, theft)| logout.0.0 > theft.position);
-    response.logged_out_at_unix_ms = logout_after_theft.map_or(0, |((_, at), _)| at.0);
+    if let Some((logout_position, logged_out_at)) = logout
+        && let Some(theft) = &response.last_theft
+        && logout_position.0 > theft.position
+    {
+        response.logged_out_at_unix_ms = logged_out_at.0;
+    }
     Ok(response)
 }
 
+/// The stored logins that a timeline covers.
+struct LoginPage {
+    logins: Vec<FamilyView>,
+    /// Whether the subject may have older logins that were not read.
+    has_more: bool,
+}
+
+/// Reads the subject's newest logins, or only the login that `family_filter` names.
+async fn read_logins(
+    reader: &TenantReader,
+    subject: &SubjectId,
+    family_filter: Option<FamilyId>,
+) -> Result<LoginPage, Failure> {
+    let now = reader.now;
+    let tenant = &reader.tenant;
+
+    if let Some(family) = family_filter {
+        let login = reader
+            .read_step(|rows, _| ignore_not_found(read::past_family(rows, now, tenant, family)))
+            .await?;
+        let logins = match login {
+            Some(login) if login.subject == *subject => vec![login],
+            _ => Vec::new(),
+        };
+        return Ok(LoginPage { logins, has_more: false });
+    }
+
+    let first_page = reader.page_cursor("")?;
+    let mut scan = NewestLogins::for_subject(tenant, subject, first_page);
+    let (logins, next_page_token) = reader.fill_page(|rows| scan.step(rows, now, tenant)).await?;
+    Ok(LoginPage { logins, has_more: !next_page_token.is_empty() })
+}
+
 fn parse_family(text: &str) -> Result<Option<FamilyId>, Violation> {
-    let invalid_family_error = || Violation::new("family", "must have 32 hexadecimal digits");
-    (!text.is_empty())
-        .then(|| hex::decode_array(text).map(FamilyId).ok_or_else(invalid_family_error))
-        .transpose()
+    if text.is_empty() {
+        return Ok(None);
+    }
+    match hex::decode_array(text) {
+        Some(bytes) => Ok(Some(FamilyId(bytes))),
+        None => Err(Violation::new("family", "must have 32 hexadecimal digits")),
+    }
 }
 
 fn new_event(kind: EventKind, at_unix_ms: u64, what: &str) -> EventSummary {
     EventSummary { kind: kind.into(), at_unix_ms, what: what.to_owned(), ..Default::default() }
+}
+
+/// Summarizes the subject's history, or only the part about the login that `family_filter` names.
+fn events_from_history(
+    history: &[LoginEvent],
+    subject: &SubjectId,
+    family_filter: Option<FamilyId>,
+) -> Vec<EventSummary> {
+    let mut events = Vec::new();
+    for entry in history {
+        if family_filter.is_some_and(|family| entry.family_id != family.0[..]) {
+            continue;
+        }
+        if let Some(event) = summarize_history_event(entry) {
+            events.push(EventSummary { subject: subject.to_string(), ..event });
+        }
+    }
+    events
 }
 
 /// Summarizes an event from the login history.
@@ -121,11 +166,16 @@ fn summarize_history_event(entry: &LoginEvent) -> Option<EventSummary> {
         Kind::RefreshedAfterMs(_) => new_event(EventKind::Refresh, entry.at_unix_ms, "Refreshed"),
         Kind::Reused(reuse) => summarize_theft(entry, reuse),
         Kind::Revoked(_) => {
-            let LoginEventKind::Revoked(by) = login::decode(entry.clone()).ok()?.kind else {
+            let decoded = login::decode(entry.clone()).ok()?;
+            let LoginEventKind::Revoked(revocation) = decoded.kind else {
                 return None;
             };
             // Omit the address: it belongs to the login, not to the caller that revoked it.
-            return Some(EventSummary { family, client, ..summarize_revocation(&by, None) });
+            return Some(EventSummary {
+                family,
+                client,
+                ..summarize_revocation(&revocation, None)
+            });
         }
     };
 
@@ -141,8 +191,9 @@ fn events_from_state(login: &FamilyView, summary: &LoginSummary) -> Vec<EventSum
     let device = summary.device.clone();
     let mut events = vec![EventSummary { position: login.created.0, device, ..sign_in }];
 
-    if login.generation.0 > 0 {
-        let refresh_description = match login.generation.0 {
+    let refresh_count = login.generation.0;
+    if refresh_count > 0 {
+        let refresh_description = match refresh_count {
             1 => "Refreshed".to_owned(),
             times => format!("Refreshed, the latest of {times} times"),
         };
@@ -150,39 +201,64 @@ fn events_from_state(login: &FamilyView, summary: &LoginSummary) -> Vec<EventSum
         events.push(EventSummary { ip: summary.ip.clone(), ..last_refresh });
     }
 
-    // If the login can't be used, `dead` holds the reason. Add an event for that reason.
-    events.extend(match (summary.state(), &login.dead) {
-        (LoginState::Revoked, Some(Refusal::Revoked(by))) => {
-            Some(EventSummary { what: summary.cause.clone(), ..summarize_revocation(by, None) })
-        }
-        (LoginState::Suspended, Some(Refusal::Revoked(by))) => Some(summarize_revocation(by, None)),
-        (_, Some(_)) => Some(new_event(EventKind::Expiry, summary.ends_at_unix_ms, &summary.cause)),
-        (_, None) => None,
-    });
+    // If the login can't be used, `dead` holds the reason.
+    if let Some(reason) = &login.dead {
+        events.push(final_event(reason, summary));
+    }
     events
+}
+
+/// Returns the revocation, suspension or expiry that has made a login unusable.
+fn final_event(reason: &Refusal, summary: &LoginSummary) -> EventSummary {
+    if let Refusal::Revoked(revocation) = reason {
+        if summary.state() == LoginState::Revoked {
+            let what = summary.cause.clone();
+            return EventSummary { what, ..summarize_revocation(revocation, None) };
+        }
+        if summary.state() == LoginState::Suspended {
+            return summarize_revocation(revocation, None);
+        }
+    }
+    new_event(EventKind::Expiry, summary.ends_at_unix_ms, &summary.cause)
 }
 
 /// Sorts events by time, and removes duplicates. If both the history and the state report an event,
 /// the history's version is kept, because it has the address and device. A theft replaces the
 /// revocation that it caused.
 fn sort_and_dedup(events: &mut Vec<EventSummary>) {
-    // The rank orders events with the same time. Of two duplicates the first is kept, so a theft
-    // must sort before its revocation. The sort is stable, so the history's events stay first.
-    let sort_rank = |summary: &EventSummary| match summary.kind() {
+    // Of two duplicates the first is kept. The sort is stable, so the history's events stay first.
+    events.sort_by_key(|event| (event.at_unix_ms, tie_break_rank(event.kind())));
+
+    let mut seen_events = BTreeSet::new();
+    events.retain(|event| seen_events.insert(EventKey::new(event)));
+}
+
+/// Orders events that have the same time. A theft sorts before the revocation that it caused.
+fn tie_break_rank(kind: EventKind) -> u8 {
+    match kind {
         EventKind::SignIn => 0,
         EventKind::Refresh => 1,
         EventKind::Theft => 2,
         _ => 3,
-    };
-    events.sort_by_key(|summary| (summary.at_unix_ms, sort_rank(summary)));
+    }
+}
 
-    let mut seen_events = BTreeSet::new();
-    events.retain(|summary| {
-        // Build the key that detects duplicate events. Sign-ins and refreshes (ranks 0 and 1) are
-        // identified by their time, and other events by their position. All higher ranks count as
-        // 2, so that a theft and the revocation that it caused get the same key.
-        let time_or_position =
-            if sort_rank(summary) < 2 { summary.at_unix_ms } else { summary.position };
-        seen_events.insert((summary.family.clone(), sort_rank(summary).min(2), time_or_position))
-    });
+/// Identifies an event. Two events with the same key are duplicates.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum EventKey {
+    SignIn { family: String, at_unix_ms: u64 },
+    Refresh { family: String, at_unix_ms: u64 },
+    // A theft and the revocation that it caused have the same position in the replicated log.
+    Other { family: String, position: u64 },
+}
+
+impl EventKey {
+    fn new(event: &EventSummary) -> Self {
+        let family = event.family.clone();
+        match event.kind() {
+            EventKind::SignIn => Self::SignIn { family, at_unix_ms: event.at_unix_ms },
+            EventKind::Refresh => Self::Refresh { family, at_unix_ms: event.at_unix_ms },
+            _ => Self::Other { family, position: event.position },
+        }
+    }
 }

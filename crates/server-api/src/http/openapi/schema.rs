@@ -89,22 +89,20 @@ impl Schemas {
         schema_reference(name)
     }
 
-    fn field_schema(&mut self, field_schema: &FieldDescriptor, comments: &Comments) -> Value {
-        let mut schema = if field_schema.is_map() {
-            let Kind::Message(entry) = field_schema.kind() else { return Value::Null };
+    fn field_schema(&mut self, field: &FieldDescriptor, comments: &Comments) -> Value {
+        let mut schema = if field.is_map() {
+            let Kind::Message(entry) = field.kind() else { return Value::Null };
             let value = self.type_schema(&entry.map_entry_value_field().kind());
             json!({ "type": "object", "additionalProperties": value })
-        } else if field_schema.is_list() {
-            json!({ "type": "array", "items": self.type_schema(&field_schema.kind()) })
+        } else if field.is_list() {
+            json!({ "type": "array", "items": self.type_schema(&field.kind()) })
         } else {
-            self.type_schema(&field_schema.kind())
+            self.type_schema(&field.kind())
         };
 
-        let mut description = comments.at(field_schema.path()).to_owned();
+        let mut description = comments.at(field.path()).to_owned();
         // proto3 represents an `optional` field as a oneof with one field, which needs no remark.
-        if let Some(oneof) =
-            field_schema.containing_oneof().filter(|oneof| oneof.fields().len() > 1)
-        {
+        if let Some(oneof) = field.containing_oneof().filter(|oneof| oneof.fields().len() > 1) {
             description.push_str(&format!(" At most one of `{}`.", oneof.name()));
         }
         schema["description"] = json!(description);
@@ -112,9 +110,9 @@ impl Schemas {
     }
 
     /// Returns the schema of a field type in protobuf's JSON form.
-    fn type_schema(&mut self, type_schema: &Kind) -> Value {
+    fn type_schema(&mut self, kind: &Kind) -> Value {
         let string_integer = |format: &str| json!({ "type": "string", "format": format });
-        match type_schema {
+        match kind {
             Kind::Message(message) => self.message(message),
             Kind::Enum(kind) => self.enum_schema(kind),
             Kind::String => json!({ "type": "string" }),

@@ -20,8 +20,11 @@ pub(in super::super) fn as_json_names(text: &str) -> Cow<'_, str> {
         let (word, after) = word.split_at(word.find(|c| !is_word(c)).unwrap_or(word.len()));
         renamed_text.push_str(before);
 
-        let name = TABLES.json_names.get(word).filter(|_| !before.ends_with(['\'', '"']));
-        renamed_text.push_str(name.map_or(word, String::as_str));
+        let is_quoted = before.ends_with(['\'', '"']);
+        match TABLES.json_names.get(word) {
+            Some(json_name) if !is_quoted => renamed_text.push_str(json_name),
+            _ => renamed_text.push_str(word),
+        }
         rest = after;
     }
 

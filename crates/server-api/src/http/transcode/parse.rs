@@ -186,7 +186,9 @@ impl<'de> Visitor<'de> for MessageVisitor<'_> {
             seen_fields |= 1 << index;
 
             let field = &schema.fields[index];
-            if !members.next_value_seed(ValueVisitor { field, is_element: false, out, state })? {
+            let has_value =
+                members.next_value_seed(ValueVisitor { field, is_element: false, out, state })?;
+            if !has_value {
                 continue;
             }
             present_fields |= 1 << index;
@@ -259,8 +261,11 @@ impl ValueVisitor<'_> {
     }
 
     fn write_integer<E: Error>(self, value: i128) -> Result<bool, E> {
+        if self.is_list() {
+            return Err(Self::type_error());
+        }
+
         let is_in_range = match self.field.kind {
-            _ if self.is_list() => false,
             FieldType::Uint32 => u32::try_from(value).is_ok(),
             FieldType::Uint64 => u64::try_from(value).is_ok(),
             FieldType::Int32 | FieldType::Enum(_) => i32::try_from(value).is_ok(),
@@ -316,11 +321,10 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
     fn visit_f64<E: Error>(self, value: f64) -> Result<bool, E> {
         // Refuse values of 2^64 and above, so that the `as` cast below can't saturate.
         let is_integer = value.fract() == 0.0 && value.abs() < 18_446_744_073_709_551_616.0;
-        match self.field.kind {
-            FieldType::Enum(_) => Err(Self::type_error()),
-            _ if is_integer => self.write_integer(value as i128),
-            _ => Err(Self::type_error()),
+        if !is_integer || matches!(self.field.kind, FieldType::Enum(_)) {
+            return Err(Self::type_error());
         }
+        self.write_integer(value as i128)
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<bool, E> {
@@ -363,10 +367,12 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, members: A) -> Result<bool, A::Error> {
-        let is_list = self.is_list();
+        if self.is_list() {
+            return Err(Self::type_error());
+        }
+
         let Self { field, out, state, .. } = self;
         match field.kind {
-            _ if is_list => Err(Self::type_error()),
             FieldType::StringMap => parse_string_map(members, field.number, out, state),
             FieldType::Message(index) => {
                 encode_key(field.number, WireType::LengthDelimited, out);

@@ -34,7 +34,9 @@ pub(in super::super) fn print(
     let mut rest = message;
     while !rest.is_empty() {
         let (number, raw) = decode_field(&mut rest)?;
-        values.extend(schema.field_index(number).map(|index| (index, raw)));
+        if let Some(index) = schema.field_index(number) {
+            values.push((index, raw));
+        }
     }
     values.sort_by_key(|(index, _)| *index);
 
@@ -79,6 +81,10 @@ fn decode_field<'a>(rest: &mut &'a [u8]) -> Result<(u32, RawValue<'a>), Malforme
     }
 }
 
+fn decode_text(bytes: &[u8]) -> Result<&str, MalformedMessage> {
+    str::from_utf8(bytes).map_err(|_| MalformedMessage)
+}
+
 /// Writes a comma, unless `json` ends with the opening bracket `open`.
 fn write_separator(json: &mut Vec<u8>, open: u8) {
     if json.last() != Some(&open) {
@@ -99,21 +105,22 @@ fn print_field(
         return print_value(&field.kind, values.last().map(|(_, raw)| *raw), json);
     }
 
+    let is_numeric =
+        !matches!(field.kind, FieldType::Text | FieldType::Bytes | FieldType::Message(_));
     json.push(b'[');
     for (_, raw) in values {
-        match (&field.kind, *raw) {
-            (FieldType::Text | FieldType::Bytes | FieldType::Message(_), _)
-            | (_, RawValue::Number(_)) => {
-                write_separator(json, b'[');
-                print_value(&field.kind, Some(*raw), json)?;
-            }
+        match *raw {
             // Protobuf packs repeated numbers into one length-delimited value.
-            (_, RawValue::Bytes(mut packed)) => {
+            RawValue::Bytes(mut packed) if is_numeric => {
                 while !packed.is_empty() {
                     write_separator(json, b'[');
                     let number = RawValue::Number(decode_varint(&mut packed)?);
                     print_value(&field.kind, Some(number), json)?;
                 }
+            }
+            value => {
+                write_separator(json, b'[');
+                print_value(&field.kind, Some(value), json)?;
             }
         }
     }
@@ -146,7 +153,7 @@ fn print_value(
             Some(name) => json.extend_from_slice(name.as_bytes()),
             None => write(json, &(number as i32)),
         },
-        FieldType::Text => write(json, str::from_utf8(bytes).map_err(|_| MalformedMessage)?),
+        FieldType::Text => write(json, decode_text(bytes)?),
         FieldType::Bytes => {
             json.push(b'"');
             let start = json.len();
@@ -170,18 +177,20 @@ fn print_string_map(
     for (_, entry) in values {
         let RawValue::Bytes(mut entry) = *entry else { return Err(MalformedMessage) };
         // A map entry is a message, with the key in field 1 and the value in field 2.
-        let mut key_and_value = [""; 2];
+        let mut key = "";
+        let mut value = "";
         while !entry.is_empty() {
-            if let (number @ 1..=2, RawValue::Bytes(text)) = decode_field(&mut entry)? {
-                key_and_value[number as usize - 1] =
-                    str::from_utf8(text).map_err(|_| MalformedMessage)?;
+            match decode_field(&mut entry)? {
+                (1, RawValue::Bytes(bytes)) => key = decode_text(bytes)?,
+                (2, RawValue::Bytes(bytes)) => value = decode_text(bytes)?,
+                _ => {}
             }
         }
 
         write_separator(json, b'{');
-        write(json, key_and_value[0]);
+        write(json, key);
         json.push(b':');
-        write(json, key_and_value[1]);
+        write(json, value);
     }
     json.push(b'}');
     Ok(())

@@ -32,11 +32,22 @@ pub(super) struct Compactor {
     /// Whether a compaction pass has been requested, or the last pass has failed.
     is_due: bool,
     not_before: Instant,
-    /// When the running compaction pass started, and the callers that wait for its result.
-    running_compaction: Option<(Instant, Vec<CompactionWaiter>)>,
+    running_compaction: Option<CompactionPass>,
     /// The callers that wait for the next compaction pass. If there are any, that pass starts
     /// without the usual delay.
     waiters: Vec<CompactionWaiter>,
+}
+
+struct CompactionPass {
+    started_at: Instant,
+    /// The callers that wait for the result of this pass.
+    waiters: Vec<CompactionWaiter>,
+}
+
+/// The state of a pass at the end of a time slice.
+enum PassProgress {
+    Unfinished,
+    Finished,
 }
 
 impl Compactor {
@@ -70,28 +81,35 @@ impl Compactor {
     pub(super) fn run_slice(&mut self, store: &mut History, secrets: &mut HistoryKeys) {
         let now = Instant::now();
 
-        // `Ok(true)` means that there are files to compact. It is the initial value, because a
-        // compaction pass that is already running needs no new plan.
-        let mut plan_result = Ok(true);
+        // A pass that continues from an earlier slice always has files to compact.
+        let mut has_work = true;
         if self.running_compaction.is_none() {
-            if !self.is_due || (now < self.not_before && self.waiters.is_empty()) {
+            let must_wait = now < self.not_before && self.waiters.is_empty();
+            if !self.is_due || must_wait {
                 return;
             }
+
             self.is_due = false;
-            plan_result = store.plan_compaction(secrets.is_rekeying());
-            self.running_compaction = Some((now, std::mem::take(&mut self.waiters)));
+            let waiters = std::mem::take(&mut self.waiters);
+            self.running_compaction = Some(CompactionPass { started_at: now, waiters });
+            match store.plan_compaction(secrets.is_rekeying()) {
+                Ok(has_files_to_compact) => has_work = has_files_to_compact,
+                Err(error) => return self.finish_pass(Err(error), has_work),
+            }
         }
 
-        let has_work = !matches!(plan_result, Ok(false));
-        let result = match plan_result.and_then(|_| compact_until(store, secrets, now + TIME_SLICE))
-        {
-            // Work remains for the next slice.
-            Ok(true) => return,
-            other => other.map(drop),
-        };
+        match compact_until(store, secrets, now + TIME_SLICE) {
+            Ok(PassProgress::Unfinished) => {}
+            Ok(PassProgress::Finished) => self.finish_pass(Ok(()), has_work),
+            Err(error) => self.finish_pass(Err(error), has_work),
+        }
+    }
 
-        // The pass has ended. Schedule the next one, and notify the waiters.
-        let Some((started_at, waiters)) = self.running_compaction.take() else { return };
+    /// Ends the running pass, and notifies its waiters. Delays the next pass if this one had work.
+    fn finish_pass(&mut self, result: io::Result<()>, has_work: bool) {
+        let Some(CompactionPass { started_at, waiters }) = self.running_compaction.take() else {
+            return;
+        };
         let mut delay =
             (started_at.elapsed() * PASS_DELAY_FACTOR).clamp(PASS_DELAY_MIN, PASS_DELAY_MAX);
         if let Err(error) = &result {
@@ -104,28 +122,31 @@ impl Compactor {
         }
 
         for waiter in waiters {
-            let result = result.as_ref().copied();
+            // Each waiter needs its own copy of the error, and `io::Error` can't be cloned.
+            let result = match &result {
+                Ok(()) => Ok(()),
+                Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
+            };
             // Ignore the error if the caller has stopped waiting.
-            let _ = waiter
-                .send(result.map_err(|error| io::Error::new(error.kind(), error.to_string())));
+            let _ = waiter.send(result);
         }
     }
 }
 
-/// Continues a pass until the deadline. Returns whether work remains.
+/// Continues a pass until the deadline.
 fn compact_until(
     store: &mut History,
     secrets: &mut HistoryKeys,
     deadline: Instant,
-) -> io::Result<bool> {
+) -> io::Result<PassProgress> {
     while store.compact(|entry| secrets.reencrypt(entry))? {
         if Instant::now() >= deadline {
-            return Ok(true);
+            return Ok(PassProgress::Unfinished);
         }
     }
 
     if secrets.is_rekeying() {
         secrets.finish_rekeying()?;
     }
-    Ok(false)
+    Ok(PassProgress::Finished)
 }

@@ -1,29 +1,36 @@
-//! The keys of the login history, which are stored in its file `KEY`. They are replaced whenever
-//! the disk's encryption keys change, so that an old copy of the directory can't decrypt later
-//! events. The file has one of two formats:
+//! The keys that protect the login history on disk. The history stores its events in encrypted
+//! blocks, with separate files for each day.
 //!
-//! - The first format is just a secret of 32 bytes, which has never been replaced.
-//! - The second format has the byte 2, the current secret, and one entry per retired secret.
+//! The file `KEY` holds a random secret, from which two keys are derived:
 //!
-//! An entry holds the name key and the value key (32 bytes each, see below), and the last day that
-//! uses the name key (a big-endian `u64`).
+//! - The *name key* hashes the names of tenants and subjects.
+//! - The *value key* encrypts the blocks.
 //!
-//! Two keys are derived from a secret. The *name key* hashes tenants and subjects, and the *value
-//! key* encrypts blocks. Blocks contain only the hashes of names, which can't be recomputed with a
-//! new key. A retired name key is therefore kept until the last day that uses it has expired. A
-//! retired value key is zeroed once all days are re-encrypted.
+//! # Replacing the secret
 //!
-//! Release 0.2.0 reads only the first format. If it finds the second, it removes the history and
-//! starts a new one.
+//! The secret is replaced whenever the disk's encryption keys change, so that an old copy of the
+//! directory can't decrypt later events. The keys of the old secret are then *retired*.
 //!
-//! The table lists the steps of a key change, and how the node recovers from a crash after each:
+//! 1. Create the marker file `REKEYING`. While it exists, the change of the disk's keys counts as
+//!    incomplete. After a crash, the node begins again.
+//! 2. Write `KEY` with the new secret and the retired keys.
+//! 3. Re-encrypt each day's blocks, which the compactor does. After a crash, it redoes all days.
+//! 4. Write `KEY` with the retired value keys zeroed.
+//! 5. Remove `REKEYING`. After a crash, the next start removes it.
 //!
-//! | after the step | the next start |
-//! |---|---|
-//! | create `REKEYING`, which keeps the change of the disk's keys incomplete | begins again |
-//! | write `KEY` with a new secret, and the earlier keys | copies all days |
-//! | copy each day, encrypted with the new secret | copies all days again |
-//! | write `KEY` without the earlier keys for values | removes `REKEYING` |
+//! Blocks contain only the hashes of names, which can't be recomputed with a new key. A retired
+//! name key is therefore kept until the last day that uses it has expired.
+//!
+//! # File format
+//!
+//! ```text
+//! version 1:  secret (32 bytes)
+//! version 2:  the byte 2, secret (32 bytes), one entry for each retired secret
+//! entry:      name key (32 bytes), value key (32 bytes), last day (big-endian u64)
+//! ```
+//!
+//! Release 0.2.0 reads only version 1. If it finds version 2, it removes the history and starts a
+//! new one.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -41,7 +48,9 @@ use super::block::SubjectHash;
 
 const VERSION: u8 = 2;
 const KEY_BYTES: usize = 32;
-const RETIRED_KEYS_BYTES: usize = 2 * KEY_BYTES + 8;
+const RETIRED_KEYS_BYTES: usize = 2 * KEY_BYTES + size_of::<u64>();
+/// What the file contains in place of a retired value key that has been discarded.
+const DISCARDED_KEY: [u8; KEY_BYTES] = [0; KEY_BYTES];
 
 type Key = Zeroizing<[u8; KEY_BYTES]>;
 
@@ -76,24 +85,18 @@ impl HistoryKeys {
     /// Reads the history's keys, and replaces them if the disk's encryption keys have changed.
     /// `days` contains the first and the last day of the stored history.
     pub(super) fn read(disk: &Arc<dyn Disk>, dir: &Path, days: (u64, u64)) -> io::Result<Self> {
+        let (first_day, last_day) = days;
         let path = dir.join(LOGINS_KEY);
         let content = Zeroizing::new(disk.open(&path)?.read_all()?);
         let (secret, mut retired) = decode(&content).ok_or(io::ErrorKind::InvalidData)?;
 
         // Discard each retired key once no stored events are encrypted or hashed with it any more.
-        retired.retain(|keys| keys.value_key.is_some() || keys.last_day >= days.0);
+        retired.retain(|keys| keys.value_key.is_some() || keys.last_day >= first_day);
 
         // A crash may have left a temporary file that contains retired keys.
         disk::remove_if_exists(disk.as_ref(), &path.with_extension("tmp"))?;
 
-        let must_replace = match disk.encryption() {
-            // Replace the secret if the key file has the format of release 0.2.0. That release
-            // never replaced the secret, so it may date from a time when the disk was unencrypted.
-            Some(disk) if disk.encrypts() && content.len() == KEY_BYTES => true,
-            Some(disk) => disk.is_outdated(&path)?,
-            None => false,
-        };
-        if !must_replace {
+        if !must_replace_secret(disk.as_ref(), &path, &content)? {
             let secrets = Self::new(disk, dir, secret, retired);
             if !secrets.is_rekeying() {
                 disk::remove_if_exists(disk.as_ref(), &dir.join(LOGINS_REKEYING))?;
@@ -107,7 +110,7 @@ impl HistoryKeys {
         disk.sync_dir(dir)?;
 
         let (name_key, value_key) = derive(&secret);
-        retired.push(RetiredKeys { name_key, value_key: Some(value_key), last_day: days.1 });
+        retired.push(RetiredKeys { name_key, value_key: Some(value_key), last_day });
         let secrets = Self::new(disk, dir, random_key()?, retired);
         secrets.write()?;
         Ok(secrets)
@@ -122,13 +125,14 @@ impl HistoryKeys {
 
     fn write(&self) -> io::Result<()> {
         let mut content = Zeroizing::new(Vec::new());
-        if self.disk.encryption().is_some() || !self.retired_keys.is_empty() {
+        let needs_version_2 = self.disk.encryption().is_some() || !self.retired_keys.is_empty();
+        if needs_version_2 {
             content.push(VERSION);
         }
         content.extend_from_slice(&*self.secret);
         for keys in &self.retired_keys {
             content.extend_from_slice(&*keys.name_key);
-            content.extend_from_slice(keys.value_key.as_deref().unwrap_or(&[0; KEY_BYTES]));
+            content.extend_from_slice(keys.value_key.as_deref().unwrap_or(&DISCARDED_KEY));
             content.extend_from_slice(&keys.last_day.to_be_bytes());
         }
 
@@ -151,10 +155,9 @@ impl HistoryKeys {
         if result.is_err() {
             // Saving the key file has failed. Restore the retired encryption keys in memory, so
             // that the next compaction pass tries again to discard them.
-            self.retired_keys
-                .iter_mut()
-                .zip(value_keys)
-                .for_each(|(keys, value_key)| keys.value_key = value_key);
+            for (keys, value_key) in self.retired_keys.iter_mut().zip(value_keys) {
+                keys.value_key = value_key;
+            }
         }
         result
     }
@@ -165,7 +168,7 @@ impl HistoryKeys {
     }
 
     /// Returns the keyed hashes under which a subject's events may be stored: one for the current
-    /// hash key, and one for each retired hash key.
+    /// name key, and one for each retired name key.
     pub(super) fn hashes(
         &self,
         tenant: &TenantId,
@@ -176,33 +179,56 @@ impl HistoryKeys {
         retired.chain([self.hash(tenant, subject)]).collect()
     }
 
-    /// Encrypts a block, and binds it to `key`, the database key under which it is stored.
-    pub(super) fn seal(&self, key: &[u8], mut block: Vec<u8>) -> io::Result<Vec<u8>> {
+    /// Encrypts a block, and binds it to the database key under which it is stored.
+    pub(super) fn seal(&self, db_key: &[u8], mut block: Vec<u8>) -> io::Result<Vec<u8>> {
         let mut nonce = [0; NONCE_LEN];
         getrandom::fill(&mut nonce).map_err(io::Error::other)?;
         let unique_nonce = Nonce::assume_unique_for_key(nonce);
-        let result = self.cipher.seal_in_place_append_tag(unique_nonce, Aad::from(key), &mut block);
+        let result =
+            self.cipher.seal_in_place_append_tag(unique_nonce, Aad::from(db_key), &mut block);
         result.map_err(io::Error::other)?;
         block.extend_from_slice(&nonce);
         Ok(block)
     }
 
     /// Decrypts a block with the current or a retired key. Returns `None` if it is corrupt.
-    pub(super) fn open(&self, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
-        let mut retired_value_keys =
-            self.retired_keys.iter().filter_map(|keys| keys.value_key.as_ref());
-        open(&self.cipher, key, sealed).or_else(|| {
-            retired_value_keys.find_map(|value_key| open(&cipher(value_key), key, sealed))
-        })
+    pub(super) fn open(&self, db_key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+        if let Some(block) = decrypt(&self.cipher, db_key, sealed) {
+            return Some(block);
+        }
+        self.retired_keys
+            .iter()
+            .filter_map(|keys| keys.value_key.as_ref())
+            .find_map(|value_key| decrypt(&cipher(value_key), db_key, sealed))
     }
 
     /// Returns the block encrypted with the current key, for compaction. Returns `None` if it is
     /// empty or corrupt, or if no nonce can be generated.
-    pub(super) fn reencrypt(&self, (key, sealed): Entry) -> Option<Entry> {
-        let block = self.open(&key, &sealed).filter(|block| !block.is_empty())?;
-        let sealed = if self.is_rekeying() { self.seal(&key, block).ok()? } else { sealed };
-        Some((key, sealed))
+    pub(super) fn reencrypt(&self, (db_key, sealed): Entry) -> Option<Entry> {
+        let block = self.open(&db_key, &sealed)?;
+        if block.is_empty() {
+            return None;
+        }
+        if !self.is_rekeying() {
+            return Some((db_key, sealed));
+        }
+
+        let resealed = self.seal(&db_key, block).ok()?;
+        Some((db_key, resealed))
     }
+}
+
+/// Returns whether the secret in the key file at `path` may be older than the disk's current keys.
+fn must_replace_secret(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<bool> {
+    let Some(encryption) = disk.encryption() else { return Ok(false) };
+
+    // A secret in version 1 has never been replaced, so it may date from a time when the disk was
+    // unencrypted.
+    let is_version_1 = content.len() == KEY_BYTES;
+    if encryption.encrypts() && is_version_1 {
+        return Ok(true);
+    }
+    encryption.is_outdated(path)
 }
 
 fn random_key() -> io::Result<Key> {
@@ -211,21 +237,30 @@ fn random_key() -> io::Result<Key> {
     Ok(secret)
 }
 
+/// Decodes the key file into the current secret and the retired keys. Returns `None` if the file is
+/// malformed.
 fn decode(content: &[u8]) -> Option<(Key, Vec<RetiredKeys>)> {
-    // In the key file's original format, the whole content is the secret.
+    // In version 1, the whole content is the secret.
     if let Ok(secret) = content.try_into() {
         return Some((Key::new(secret), Vec::new()));
     }
 
     let (secret, rest) = content.strip_prefix(&[VERSION])?.split_first_chunk()?;
-    let retired_keys = rest.chunks(RETIRED_KEYS_BYTES).map(|keys| {
-        let (name_key, keys) = keys.split_first_chunk()?;
-        let (value_key, day) = keys.split_first_chunk()?;
-        let value_key = (*value_key != [0; KEY_BYTES]).then(|| Key::new(*value_key));
-        let last_day = u64::from_be_bytes(day.try_into().ok()?);
-        Some(RetiredKeys { name_key: Key::new(*name_key), value_key, last_day })
-    });
-    Some((Key::new(*secret), retired_keys.collect::<Option<_>>()?))
+    let mut retired_keys = Vec::new();
+    for entry in rest.chunks(RETIRED_KEYS_BYTES) {
+        retired_keys.push(decode_retired_keys(entry)?);
+    }
+    Some((Key::new(*secret), retired_keys))
+}
+
+fn decode_retired_keys(entry: &[u8]) -> Option<RetiredKeys> {
+    let (name_key, rest) = entry.split_first_chunk::<KEY_BYTES>()?;
+    let (value_key, last_day) = rest.split_first_chunk::<KEY_BYTES>()?;
+    Some(RetiredKeys {
+        name_key: Key::new(*name_key),
+        value_key: if *value_key == DISCARDED_KEY { None } else { Some(Key::new(*value_key)) },
+        last_day: u64::from_be_bytes(last_day.try_into().ok()?),
+    })
 }
 
 /// Derives the keys for hashing names and encrypting values.
@@ -256,11 +291,11 @@ fn hash(key: &hmac::Key, tenant: &TenantId, subject: Option<&SubjectId>) -> Subj
         .expect("the tag is longer than a subject hash")
 }
 
-fn open(cipher: &LessSafeKey, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+fn decrypt(cipher: &LessSafeKey, db_key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
     let (sealed, nonce) = sealed.split_last_chunk::<NONCE_LEN>()?;
     let mut block = sealed.to_vec();
     let nonce = Nonce::assume_unique_for_key(*nonce);
-    let len = cipher.open_in_place(nonce, Aad::from(key), &mut block).ok()?.len();
+    let len = cipher.open_in_place(nonce, Aad::from(db_key), &mut block).ok()?.len();
     block.truncate(len);
     Some(block)
 }

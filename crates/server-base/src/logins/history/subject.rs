@@ -1,4 +1,4 @@
-//! Finds and erases the events of subjects.
+//! Finds and erases the events of subjects (users) in the login history's encrypted blocks.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,10 +26,9 @@ pub(super) fn find_events(
     let complete_since = store.find(&prefixes(hashes.iter()), |entries| {
         for (key, value) in entries {
             let Some(block) = secrets.open(&key, &value) else { continue };
-            for (_, event) in events(&block)
-                .filter(|(subject_hash, _)| hashes.iter().any(|hash| hash == subject_hash))
-            {
-                if let Ok(decoded) = v1::LoginEvent::decode(event) {
+            for (subject_hash, event) in events(&block) {
+                let is_match = hashes.iter().any(|hash| hash.as_slice() == subject_hash);
+                if is_match && let Ok(decoded) = v1::LoginEvent::decode(event) {
                     matching_events.insert((decoded.position, event.to_vec()), decoded);
                 }
             }
@@ -57,28 +56,26 @@ pub(super) fn erase(
     }
 
     let is_retained = |(subject_hash, event): &(&[u8], &[u8])| {
-        let is_later = |end: &Position| {
-            v1::LoginEvent::decode(*event).is_ok_and(|event| event.position > end.0)
-        };
-        erase_up_to.get(*subject_hash).is_none_or(is_later)
+        let Some(up_to) = erase_up_to.get(*subject_hash) else { return true };
+        v1::LoginEvent::decode(*event).is_ok_and(|event| event.position > up_to.0)
     };
 
+    // The closure returns a block's new content, or `None` to leave the block unchanged.
     store.rewrite(&prefixes(erase_up_to.keys()), |(key, value)| {
         // If a block can't be decrypted, discard its content, because it could contain events of an
         // erased subject.
         let Some(block) = secrets.open(key, value) else {
-            return (!value.is_empty()).then(Vec::new);
+            return if value.is_empty() { None } else { Some(Vec::new()) };
         };
 
-        // Returning `None` leaves the block unchanged.
         if events(&block).all(|event| is_retained(&event)) {
             return None;
         }
 
         let mut retained_events = Vec::new();
-        events(&block)
-            .filter(is_retained)
-            .for_each(|(subject_hash, event)| append(&mut retained_events, subject_hash, event));
+        for (subject_hash, event) in events(&block).filter(is_retained) {
+            append(&mut retained_events, subject_hash, event);
+        }
         // Encryption fails if no random nonce is available. Discard the whole block in that case,
         // so that the erased events are still removed.
         Some(secrets.seal(key, retained_events).unwrap_or_default())

@@ -1,4 +1,7 @@
-//! The thread that owns the history's files.
+//! The thread that owns the login history's files.
+//!
+//! It wakes up for each job, such as a query, and at least once a second. Each time, it writes the
+//! queued events, applies the queued erasures, answers the job, and then compacts for a short time.
 
 use std::io;
 use std::path::PathBuf;
@@ -65,33 +68,31 @@ impl HistoryThread {
         let mut must_clear = false;
 
         loop {
-            let job = inbox.recv_timeout(if compactor.is_busy() {
-                COMPACTION_POLL_INTERVAL
-            } else {
-                WRITE_INTERVAL
-            });
+            let timeout =
+                if compactor.is_busy() { COMPACTION_POLL_INTERVAL } else { WRITE_INTERVAL };
+            let job = inbox.recv_timeout(timeout);
             let now = self.clock.wall();
             let PendingChanges { is_invalidated, events, mut erasures } =
                 std::mem::take(&mut *self.shared.pending.lock());
 
             must_clear |= is_invalidated;
             if must_clear && now >= erase_not_before {
-                must_clear = !self.clear(&mut store);
-                if must_clear {
+                if self.clear(&mut store) {
+                    must_clear = false;
+                } else {
                     erase_not_before = now.plus(ERASE_BACKOFF);
                 }
                 writer = BlockWriter::new(now);
             }
 
-            events
-                .into_iter()
-                .for_each(|(tenant, subject, event)| writer.add(&secrets, tenant, subject, event));
+            for (tenant, subject, event) in events {
+                writer.add(&secrets, tenant, subject, event);
+            }
+
             // If events were lost since the last iteration, record that the history is incomplete.
-            if std::mem::replace(
-                &mut seen_lost_count,
-                self.shared.lost_event_count.load(Ordering::Relaxed),
-            ) != seen_lost_count
-            {
+            let lost_count = self.shared.lost_event_count.load(Ordering::Relaxed);
+            if lost_count != seen_lost_count {
+                seen_lost_count = lost_count;
                 store.record_gap();
             }
 
@@ -100,8 +101,8 @@ impl HistoryThread {
                 !erasures.is_empty() && (now >= erase_not_before || is_compaction_requested);
             // The writer's buffers must be empty before the thread erases subjects, compacts files
             // or closes. Sorting the events into their subjects' buckets empties those buffers.
-            let must_sort =
-                must_erase || !matches!(job, Ok(Job::Find(..)) | Err(RecvTimeoutError::Timeout));
+            let is_closing = matches!(job, Ok(Job::Close(_)) | Err(RecvTimeoutError::Disconnected));
+            let must_sort = must_erase || is_compaction_requested || is_closing;
 
             // Open today's history files even if there are no events to write, because opening them
             // also deletes the files of expired days.
@@ -115,9 +116,8 @@ impl HistoryThread {
                 Ok(()) => is_failing = false,
                 Err(_) => {}
             }
-            self.shared
-                .lost_event_count
-                .fetch_add(std::mem::take(&mut writer.lost_event_count), Ordering::Relaxed);
+            let unwritten_count = std::mem::take(&mut writer.lost_event_count);
+            self.shared.lost_event_count.fetch_add(unwritten_count, Ordering::Relaxed);
 
             if must_erase {
                 // Only a compaction removes erased events physically. No caller waits for it.
@@ -167,21 +167,23 @@ impl HistoryThread {
     /// because without its keys a history can't be queried, and subjects can't be erased from it.
     fn load_keys(&self, disk: &Arc<dyn Disk>, store: &history::History) -> io::Result<HistoryKeys> {
         let span = store.recover().and_then(|()| store.span(self.recording_since));
-        span.and_then(|span| HistoryKeys::read(disk, &self.dir, span)).or_else(|error| {
-            if error.kind() != io::ErrorKind::NotFound {
+        match span.and_then(|span| HistoryKeys::read(disk, &self.dir, span)) {
+            Ok(keys) => return Ok(keys),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => {
                 warn!(%error, "the history of logins can't be opened: starting an empty one");
             }
+        }
 
-            if disk.exists(&self.dir)? {
-                // Remove only the contents, because the directory itself may be a symlink or a
-                // mount point.
-                for name in disk.list(&self.dir)? {
-                    let path = self.dir.join(name);
-                    disk.remove(&path).or_else(|_| disk.remove_dir_all(&path))?;
-                }
+        if disk.exists(&self.dir)? {
+            // Remove only the contents, because the directory itself may be a symlink or a
+            // mount point.
+            for name in disk.list(&self.dir)? {
+                let path = self.dir.join(name);
+                disk.remove(&path).or_else(|_| disk.remove_dir_all(&path))?;
             }
-            HistoryKeys::create(disk, &self.dir)
-        })
+        }
+        HistoryKeys::create(disk, &self.dir)
     }
 
     /// Removes the whole history, and returns whether that succeeded.

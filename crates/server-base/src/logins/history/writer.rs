@@ -101,25 +101,7 @@ impl BlockWriter {
     ) -> io::Result<()> {
         let unsorted_events = std::mem::take(&mut self.unsorted_events);
         if must_sort || now >= self.next_sort || self.buffered_events >= UNSORTED_EVENTS_MAX {
-            self.next_sort = now.plus(SORT_INTERVAL);
-            let buckets = std::mem::take(&mut self.buckets);
-            let count = self.buffered_events;
-            self.buffered_events = 0;
-
-            let mut entries = Vec::with_capacity(buckets.len());
-            for (bucket, block) in &buckets {
-                self.seal_blocks(secrets, *bucket, block, now, &mut entries)?;
-            }
-
-            // The blocks sorted by subject replace all blocks that were written in order of arrival
-            // since the last sort.
-            let unsorted_keys = std::mem::take(&mut self.unsorted_keys);
-            if entries.is_empty() && unsorted_keys.is_empty() {
-                return Ok(());
-            }
-            return store
-                .put(now, entries, unsorted_keys)
-                .inspect_err(|_| self.lost_event_count += count as u64);
+            return self.write_sorted(secrets, store, now);
         }
 
         if unsorted_events.is_empty() {
@@ -132,6 +114,34 @@ impl BlockWriter {
         // If this write fails, the events stay buffered, and may still be stored when they are next
         // sorted into buckets.
         store.put(now, entries, Vec::new())
+    }
+
+    /// Writes the events since the last sort by bucket, and removes their unsorted blocks.
+    fn write_sorted(
+        &mut self,
+        secrets: &HistoryKeys,
+        store: &mut history::History,
+        now: UnixMs,
+    ) -> io::Result<()> {
+        self.next_sort = now.plus(SORT_INTERVAL);
+        let buckets = std::mem::take(&mut self.buckets);
+        let event_count = std::mem::take(&mut self.buffered_events);
+
+        let mut entries = Vec::with_capacity(buckets.len());
+        for (bucket, block) in &buckets {
+            self.seal_blocks(secrets, *bucket, block, now, &mut entries)?;
+        }
+
+        let unsorted_keys = std::mem::take(&mut self.unsorted_keys);
+        if entries.is_empty() && unsorted_keys.is_empty() {
+            return Ok(());
+        }
+
+        let result = store.put(now, entries, unsorted_keys);
+        if result.is_err() {
+            self.lost_event_count += event_count as u64;
+        }
+        result
     }
 
     /// Splits encoded events into blocks of about `BLOCK_BYTES`, encrypts the blocks, and appends

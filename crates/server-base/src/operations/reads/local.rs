@@ -52,7 +52,9 @@ impl ReadExecutor {
 
         let response = self.response_if_active(pending, kind, queue).await;
         checks.record_check(response.is_some());
-        response.map(|response| queue.complete(pending.slot, Ok(response))).is_some()
+        let Some(response) = response else { return false };
+        queue.complete(pending.slot, Ok(response));
+        true
     }
 
     /// Returns the response if everything that the read checks is active, and is not about to
@@ -63,12 +65,11 @@ impl ReadExecutor {
         kind: Option<&RecordKind>,
         queue: &ResponseQueue,
     ) -> Option<Response> {
-        let point = self
-            .mac_keys
-            .node
-            .local_checks()
-            .local_read_point(kind)
-            .filter(|_| !queue.unread.is_full())?;
+        let point = self.mac_keys.node.local_checks().local_read_point(kind)?;
+        if queue.unread.is_full() {
+            return None;
+        }
+
         let rows = RowReader::new(self.paced_reads(pending, queue), &point, pending.deadline);
         let tenant = rows.tenant;
         // Evaluate each item at this slightly later time, to detect an imminent expiry. A family or
@@ -93,10 +94,12 @@ impl ReadExecutor {
 
                 let response = queries::check_many(rows, tokens).await.ok()?;
                 let Response::CheckAccess(checked) = &response else { return None };
-                let mut verdicts = checked.answers.iter().map(|answer| &answer.verdict);
-                verdicts
-                    .all(|verdict| matches!(verdict, Some(Verdict::Active(_))))
-                    .then_some(response)
+                for answer in &checked.answers {
+                    if !matches!(answer.verdict, Some(Verdict::Active(_))) {
+                        return None;
+                    }
+                }
+                Some(response)
             }
             Query::Session(id) => {
                 let lookup = rows.paced_step(|tables| {
@@ -104,14 +107,18 @@ impl ReadExecutor {
                     Ok((session_at(rows.now)?, session_at(after_margin)?))
                 });
                 let (session, session_later) = lookup.await.ok()?;
-                let session = Some(session)
-                    .filter(|session| session.dead.is_none() && session_later.dead.is_none())?;
+                if session.dead.is_some() || session_later.dead.is_some() {
+                    return None;
+                }
                 get_session::encode_response(rows.read_mark, session).ok().map(Response::GetSession)
             }
             Query::Record { kind, by: by @ RecordName::Key(key), .. } => {
                 let lookup =
                     rows.paced_step(|tables| read::record(tables, after_margin, tenant, kind, key));
-                lookup.await.ok().filter(|record_later| !record_later.expired)?;
+                let record_later = lookup.await.ok()?;
+                if record_later.expired {
+                    return None;
+                }
 
                 let response = queries::record(&rows, kind, by).ok()?;
                 let Response::GetRecord(record_response) = &response else { return None };

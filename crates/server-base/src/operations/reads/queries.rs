@@ -49,16 +49,16 @@ type TokenWithMac<'a> = (&'a Presented, Option<&'a Mac>);
 pub(super) fn validate(
     rows: &RowReader<'_>,
     keys: &MacKeys,
-    token: TokenWithMac<'_>,
+    (token, mac): TokenWithMac<'_>,
     client: Option<&ClientId>,
     binding: &Binding,
 ) -> ReadResult {
-    verify_token(rows, keys, token)?;
+    verify_token(rows, keys, token, mac)?;
 
     // An empty binding means that the resource server has no proof of possession to check.
     let binding = (*binding != Binding::default()).then_some(binding);
     let family = rows.read_rows(|tables, _| {
-        read::validate(tables, rows.now, rows.tenant, token.0, client, binding)
+        read::validate(tables, rows.now, rows.tenant, token, client, binding)
     })?;
     Ok(Response::Validate(validate::encode_response(rows.read_mark, family)?))
 }
@@ -71,11 +71,11 @@ pub(super) fn family(rows: &RowReader<'_>, family: FamilyId) -> ReadResult {
 pub(super) fn family_by_token(
     rows: &RowReader<'_>,
     keys: &MacKeys,
-    token: TokenWithMac<'_>,
+    (token, mac): TokenWithMac<'_>,
 ) -> ReadResult {
-    verify_token(rows, keys, token)?;
+    verify_token(rows, keys, token, mac)?;
     let family =
-        rows.read_rows(|tables, _| read::family_by_token(tables, rows.now, rows.tenant, token.0))?;
+        rows.read_rows(|tables, _| read::family_by_token(tables, rows.now, rows.tenant, token))?;
     Ok(Response::GetFamily(get_family::encode_response(rows.read_mark, family)?))
 }
 
@@ -84,9 +84,9 @@ pub(super) fn family_by_token(
 fn verify_token(
     rows: &RowReader<'_>,
     keys: &MacKeys,
-    presented: TokenWithMac<'_>,
+    token: &Presented,
+    mac: Option<&Mac>,
 ) -> Result<(), ReadError> {
-    let (token, mac) = presented;
     match keys.verify(rows.tenant, token, mac)? {
         MacCheck::Genuine => Ok(()),
         MacCheck::Forged => Err(Refusal::NotFound.into()),
@@ -316,8 +316,8 @@ pub(super) async fn list_record_page(rows: RowReader<'_>, request: &RecordPageQu
     )))
 }
 
-pub(super) fn read_lock(rows: &RowReader<'_>, read_lock: &LockName) -> ReadResult {
-    let lock = rows.read_rows(|tables, meta| read::lock(tables, meta, rows.tenant, read_lock))?;
+pub(super) fn read_lock(rows: &RowReader<'_>, name: &LockName) -> ReadResult {
+    let lock = rows.read_rows(|tables, meta| read::lock(tables, meta, rows.tenant, name))?;
     Ok(Response::GetLock(get_lock::encode_response(rows.read_mark, &lock)))
 }
 

@@ -102,7 +102,9 @@ impl<'a> RowReader<'a> {
         if self.deadline <= Instant::now() {
             return Err(failures::timed_out().not_executed().into());
         }
-        Ok(self.reads.read_rows(budget, query).map_err(|error| state_unreadable(&error))??)
+        let outcome =
+            self.reads.read_rows(budget, query).map_err(|error| state_unreadable(&error))?;
+        outcome.map_err(ReadError::Refused)
     }
 
     /// Reads a page of at most `rows_max` rows after the cursor `after`. Calls `fetch` repeatedly
