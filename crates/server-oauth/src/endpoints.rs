@@ -124,16 +124,18 @@ pub fn routes(endpoints: Endpoints) -> Router {
         // request must contain a token or a secret, so another site can't act in a user's name.
         post(handler).options(async || PREFLIGHT_RESPONSE)
     };
+    let revocation_endpoint = || build_endpoint(true);
+    let introspection_endpoint = || build_endpoint(false);
 
     Router::new()
         .route(
             "/t/{tenant}/oauth2/global-token-revocation",
             post(global_revocation::handle_request),
         )
-        .route("/oauth2/revoke", build_endpoint(true))
-        .route("/oauth2/introspect", build_endpoint(false))
-        .route("/t/{tenant}/oauth2/revoke", build_endpoint(true))
-        .route("/t/{tenant}/oauth2/introspect", build_endpoint(false))
+        .route("/oauth2/revoke", revocation_endpoint())
+        .route("/oauth2/introspect", introspection_endpoint())
+        .route("/t/{tenant}/oauth2/revoke", revocation_endpoint())
+        .route("/t/{tenant}/oauth2/introspect", introspection_endpoint())
         .with_state(Arc::new(endpoints))
 }
 
@@ -317,13 +319,18 @@ async fn audit_and_throttle_failure(incoming: UnauthenticatedRequest<'_>) {
 
 /// Returns the request's caller with the rights of the authenticated client.
 fn client_caller(client: &GatewayClient, request: &Parts, is_revocation: bool) -> Arc<Caller> {
-    let rights = [
-        (client.revoke != Reach::None).then_some(ClientRight::Revoke),
-        (client.revoke == Reach::Any).then_some(ClientRight::RevokeAny),
-        (client.introspect != Reach::None).then_some(ClientRight::Introspect),
-    ];
+    let mut rights = Vec::new();
+    if client.revoke != Reach::None {
+        rights.push(ClientRight::Revoke);
+    }
+    if client.revoke == Reach::Any {
+        rights.push(ClientRight::RevokeAny);
+    }
+    if client.introspect != Reach::None {
+        rights.push(ClientRight::Introspect);
+    }
     let name = format!("{}/{}", client.tenant, client.id).into();
-    let client = AuthenticatedClient { name, rights: rights.into_iter().flatten().collect() };
+    let client = AuthenticatedClient { name, rights };
     access::caller(&request.extensions).for_oauth_endpoint(Some(client), is_revocation)
 }
 
@@ -357,7 +364,8 @@ impl ClientRequest {
         let mut parts = text.split('.');
         let header = URL_SAFE_NO_PAD.decode(parts.next()?).ok()?;
         let header = serde_json::from_slice::<serde_json::Value>(&header);
-        (parts.count() == 2 && header.is_ok_and(|header| header.is_object())).then_some(text)
+        let is_jwt = parts.count() == 2 && header.is_ok_and(|header| header.is_object());
+        is_jwt.then_some(text)
     }
 
     /// Executes an operation for the client within the request's deadline.

@@ -119,7 +119,7 @@ impl Channels {
             channels: Arc::clone(self),
             tenant_channels,
             mailbox,
-            topics: <_>::default(),
+            topics: Default::default(),
             memory,
         }
     }
@@ -141,7 +141,7 @@ impl Channels {
             // Disconnect the slowest subscribers until the mailboxes are within their limit. The
             // backlog also includes `queued_bytes`, which don't count towards that limit.
             while self.backlog.bytes() > self.queued_bytes.bytes() + NODE_BYTES_MAX
-                && self.close_slowest().is_some()
+                && self.close_slowest()
             {}
 
             if work > Work(Work::STEP.0 / 16) {
@@ -152,16 +152,18 @@ impl Channels {
         }
     }
 
-    /// Closes the mailbox with the most unread bytes. Returns `None` if all mailboxes are empty.
-    fn close_slowest(&self) -> Option<()> {
+    /// Closes the mailbox with the most unread bytes. Returns `false` if all mailboxes are empty.
+    fn close_slowest(&self) -> bool {
         let mailboxes = self.mailboxes.lock();
-        let slowest_mailbox = mailboxes
-            .values()
-            .max_by_key(|mailbox| mailbox.bytes())
-            .filter(|mailbox| mailbox.bytes() > 0);
-        slowest_mailbox.map(|mailbox| {
-            mailbox.close("it is the slowest reader, and the node has too many unread messages")
-        })
+        let Some(slowest) = mailboxes.values().max_by_key(|mailbox| mailbox.bytes()) else {
+            return false;
+        };
+        if slowest.bytes() == 0 {
+            return false;
+        }
+
+        slowest.close("it is the slowest reader, and the node has too many unread messages");
+        true
     }
 
     /// Queues a message for the tenant's delivery task. If the queue is full, disconnects all of
@@ -194,8 +196,11 @@ impl EventSink for Channels {
     fn event(&self, _: Event) {}
 
     fn key_notice(&self, tenant: &TenantId, db: u8, notice: KeyNotice) {
+        if db == RunKeys::SCRIPTS_DB || self.for_tenant(tenant).is_none() {
+            return;
+        }
+
         let (event, name) = match notice {
-            _ if db == RunKeys::SCRIPTS_DB || self.for_tenant(tenant).is_none() => return,
             KeyNotice::Published(message) => return self.enqueue(tenant, message, false),
             KeyNotice::Deleted(name) => (Bytes::from("del"), name),
             KeyNotice::Expired(name) => (Bytes::from("expired"), name),
@@ -210,10 +215,9 @@ impl EventSink for Channels {
     }
 
     fn snapshot_installed(&self) {
-        self.mailboxes
-            .lock()
-            .values()
-            .for_each(|mailbox| mailbox.close("this node has skipped entries"));
+        for mailbox in self.mailboxes.lock().values() {
+            mailbox.close("this node has skipped entries");
+        }
     }
 }
 
@@ -276,9 +280,9 @@ impl Drop for Subscriber {
         self.channels.mailboxes.lock().remove(&self.mailbox.connection_id);
         let mut subscriptions = self.tenant_channels.subscriptions.lock();
         for kind in TopicKind::ALL {
-            self.topics(kind)
-                .iter()
-                .for_each(|topic| subscriptions.remove(kind, topic, &self.mailbox));
+            for topic in self.topics(kind) {
+                subscriptions.remove(kind, topic, &self.mailbox);
+            }
         }
     }
 }

@@ -92,10 +92,12 @@ pub(crate) fn to_lowercase(word: &[u8]) -> String {
 
 /// Returns the metric label of a non-key command, or `"other"` if it is unsupported.
 pub(crate) fn metric_label(name: &str) -> &'static str {
-    SERVER_COMMANDS
-        .into_iter()
-        .find(|command| command.0 == name)
-        .map_or("other", |command| command.0)
+    for (command, _arity, _flag) in SERVER_COMMANDS {
+        if command == name {
+            return command;
+        }
+    }
+    "other"
 }
 
 /// Returns whether `name` is a supported non-key command or a known unsupported command. Scripts
@@ -118,8 +120,8 @@ pub(crate) fn not_allowed_in_script(name: &str) -> RedisError {
 /// table, and the explanation for the client.
 pub(crate) fn unsupported_reason(name: &str) -> Option<(&'static str, &'static str)> {
     // The commands of modules have names like `json.set`.
-    let module = name.split_once('.').filter(|(module, _)| MODULES.contains(module));
-    let name = if module.is_some() { "module" } else { name };
+    let is_module = name.split_once('.').is_some_and(|(prefix, _)| MODULES.contains(&prefix));
+    let name = if is_module { "module" } else { name };
     UNSUPPORTED_COMMANDS.iter().find_map(|(explanation, names)| {
         names.split(' ').find(|known| *known == name).map(|known| (known, *explanation))
     })

@@ -292,10 +292,11 @@ impl RedisConnectionState {
                 // Each call returns how many commands it ran. Continue with the remaining ones.
                 let mut commands = &commands[..];
                 while !commands.is_empty() && !self.should_close {
-                    commands = &commands[self.run_script_commands(commands, buffer, out).await?..];
+                    let ran_count = self.run_script_commands(commands, buffer, out).await?;
+                    commands = &commands[ran_count..];
                 }
-            } else if let (Some(change), None) =
-                (subscription_command(&command_name), &self.transaction)
+            } else if self.transaction.is_none()
+                && let Some(change) = subscription_command(&command_name)
             {
                 self.change_subscriptions(&command_name, change, args, out).await?;
             } else {
@@ -431,7 +432,8 @@ impl RedisConnectionState {
     pub(super) async fn authorize(&mut self) -> Result<TenantId, RedisError> {
         let server = Arc::clone(&self.server);
         let deadline = Instant::now() + COMMAND_TIMEOUT;
-        if self.tenant.is_none() && !(server.access.is_enabled() && self.caller.is_anonymous()) {
+        let needs_password = || server.access.is_enabled() && self.caller.is_anonymous();
+        if self.tenant.is_none() && !needs_password() {
             // No password is needed with a client certificate, or without access control.
             return self.log_in(b"", b"").await;
         }
@@ -439,12 +441,10 @@ impl RedisConnectionState {
         let admission = &server.services()?.admission;
         let action = Action::method(METHOD);
         let tenant = self.tenant.as_ref();
-        match (admission.admit_after_catch_up(&self.caller, tenant, action, deadline).await, tenant)
-        {
-            (Ok(_), Some(tenant)) => Ok(tenant.clone()),
-            (Err(failure), Some(_)) => Err(failure_to_error(failure)),
-            (_, None) => Err(RedisError::new(NOT_LOGGED_IN)),
-        }
+        let admitted = admission.admit_after_catch_up(&self.caller, tenant, action, deadline).await;
+        let Some(tenant) = tenant else { return Err(RedisError::new(NOT_LOGGED_IN)) };
+        admitted.map_err(failure_to_error)?;
+        Ok(tenant.clone())
     }
 
     /// Logs the client in, and returns its tenant. `password` is an API key, and `user` is the
@@ -532,21 +532,22 @@ fn default_tenant() -> TenantId {
 /// Chooses a tenant from an identity's grants when the client names none.
 fn implicit_tenant(grants: &[Grant]) -> Result<TenantId, RedisError> {
     let grants = grants.iter().filter(|grant| grant.role == Role::AuthServer);
-    // A grant without a tenant applies to all tenants, and makes the whole result `None`.
-    let tenants: Option<Vec<&TenantId>> = grants.map(|grant| grant.tenant.as_ref()).collect();
-    match tenants.as_deref() {
-        Some([only]) => Ok((*only).clone()),
-        // The identity may use all tenants, including the default tenant.
-        None => Ok(default_tenant()),
-        Some(several) => {
-            let names: Vec<_> = several.iter().map(|tenant| tenant.as_str()).collect();
-            if names.contains(&DEFAULT_TENANT) {
-                return Ok(default_tenant());
-            }
-            let names = names.join(", ");
-            Err(RedisError::new(&format!(
-                "WRONGPASS this key is for several tenants: name one of {names} as the user"
-            )))
-        }
+    let mut tenants = Vec::new();
+    for grant in grants {
+        // A grant without a tenant applies to all tenants, including the default tenant.
+        let Some(tenant) = &grant.tenant else { return Ok(default_tenant()) };
+        tenants.push(tenant);
     }
+    if let [only] = tenants[..] {
+        return Ok(only.clone());
+    }
+
+    let names: Vec<_> = tenants.iter().map(|tenant| tenant.as_str()).collect();
+    if names.contains(&DEFAULT_TENANT) {
+        return Ok(default_tenant());
+    }
+    let names = names.join(", ");
+    Err(RedisError::new(&format!(
+        "WRONGPASS this key is for several tenants: name one of {names} as the user"
+    )))
 }

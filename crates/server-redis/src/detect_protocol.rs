@@ -68,7 +68,7 @@ async fn detect_and_serve(
     let mut closing = server.closing.clone();
     let slot = connection.connect_info();
 
-    let read_first_byte = async {
+    let detection = async {
         connection.wait_for_handshake().await?;
         // A client certificate identifies the caller even before its first request.
         server.access.recognize(&Caller::with_key(b"", &slot.remote));
@@ -84,12 +84,12 @@ async fn detect_and_serve(
         io::Result::Ok(is_redis)
     };
 
-    let first_byte = tokio::select! {
+    let is_redis = tokio::select! {
         _ = closing.wait_for(|closing| *closing) => return,
-        first = read_first_byte => first,
+        result = detection => result,
     };
 
-    match first_byte {
+    match is_redis {
         Ok(true) => tokio::select! {
             biased;
             () = Box::pin(
@@ -149,7 +149,8 @@ fn is_redis(start: &[u8]) -> Option<bool> {
     // `GET` begins both a Redis command and an HTTP request, so look for an HTTP version.
     match memchr::memchr(b'\n', bytes_after_name) {
         Some(end) => Some(memchr::memmem::find(&bytes_after_name[..end], b" HTTP/").is_none()),
-        None => (start.len() >= INLINE_BYTES_MAX).then_some(false),
+        None if start.len() >= INLINE_BYTES_MAX => Some(false),
+        None => None,
     }
 }
 

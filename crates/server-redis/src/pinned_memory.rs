@@ -68,8 +68,8 @@ impl MemoryUsage {
     }
 
     fn release(&mut self, tenant: &Option<TenantId>, bytes: usize) {
-        if let Some(tenant_bytes) =
-            self.by_tenant.get_mut(tenant).filter(|_| bytes > SMALL_CLAIM_BYTES)
+        if bytes > SMALL_CLAIM_BYTES
+            && let Some(tenant_bytes) = self.by_tenant.get_mut(tenant)
         {
             *tenant_bytes -= bytes;
             self.bytes -= bytes;

@@ -1,4 +1,7 @@
 //! Proposes a batch of Redis commands to the cluster as one log entry.
+//!
+//! The cluster's *level* is the feature version that all members support. A command that needs a
+//! higher level is refused, because an older member could not apply it.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
@@ -84,7 +87,10 @@ fn into_replies(services: &Services, tenant: &TenantId, reply: Reply) -> Guarded
     match reply.outcome {
         Ok(Done::KeysRan(result)) => {
             services.metrics.redis.count_sessions(tenant, &result);
-            result.refused.map_or(Ok(result.answers), Err)
+            match result.refused {
+                Some(error) => Err(error),
+                None => Ok(result.answers),
+            }
         }
         Ok(other) => Err(RedisError::new(&format!("ERR unexpected reply: {other:?}"))),
         Err(refusal) => Err(refusal_to_error(tenant, &refusal)),
@@ -105,7 +111,7 @@ pub(crate) fn cluster_level(node: &Node) -> Level {
 pub(crate) fn check_level(node: &Node, step: &RedisCommand) -> Result<(), RedisError> {
     let is_supported_by_cluster =
         step.level() == Level::OF_KEYS || step.level() <= cluster_level(node);
-    is_supported_by_cluster.then_some(()).ok_or(RedisError::BeyondLevel)
+    if is_supported_by_cluster { Ok(()) } else { Err(RedisError::BeyondLevel) }
 }
 
 /// Returns a random number for commands like `SPOP`. It is called for every command, so it uses the

@@ -128,7 +128,12 @@ struct QueuedJobs {
 
 /// Identifies a queue of scripts by their tenant, their database number, and the first Redis key
 /// that they declare.
-type QueueKey = (TenantId, u8, Bytes);
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct QueueKey {
+    tenant: TenantId,
+    db: u8,
+    first_key: Bytes,
+}
 
 /// The script state that all connections share: the source cache, the job queues and the threads.
 pub(crate) struct Scripts {
@@ -172,32 +177,38 @@ impl Scripts {
         jobs: Vec<ScriptJob>,
     ) -> Vec<GuardedResult> {
         let may_relay = services.node.is_far() && !jobs.iter().any(|job| job.permit.is_audited());
-        self.run_or_relay(services, (tenant, db), jobs, may_relay).await
+        self.run_or_relay(services, tenant, db, jobs, may_relay).await
     }
 
+    /// Queues `jobs` on this node, and waits for their results. With `may_relay`, jobs on a
+    /// contended key go to the leader instead.
     async fn run_or_relay(
         self: &Arc<Self>,
         services: &Arc<Services>,
-        (tenant, db): (&TenantId, u8),
+        tenant: &TenantId,
+        db: u8,
         jobs: Vec<ScriptJob>,
         mut may_relay: bool,
     ) -> Vec<GuardedResult> {
-        let Some(queue_key) = jobs.first().map(|job| (tenant.clone(), db, job.first_key())) else {
-            return Vec::new();
-        };
+        let queue_key_of =
+            |job: &ScriptJob| QueueKey { tenant: tenant.clone(), db, first_key: job.first_key() };
+        let Some(first_job) = jobs.first() else { return Vec::new() };
+        let queue_key = queue_key_of(first_job);
 
         // A job on a different Redis key may join this batch only if that key has had no recent
         // conflict, and no other jobs are queued for it. Otherwise the batch would conflict with
         // the other writers of that key.
         let may_join = |job: &ScriptJob| {
-            let job_key = (tenant.clone(), db, job.first_key());
-            job_key == queue_key
-                || !self.contended_keys.contains(&job_key)
-                    && !self.queues.lock().contains_key(&job_key)
+            let job_key = queue_key_of(job);
+            if job_key == queue_key {
+                return true;
+            }
+            !self.contended_keys.contains(&job_key) && !self.queues.lock().contains_key(&job_key)
         };
         let mut jobs: Vec<Arc<ScriptJob>> =
             jobs.into_iter().take_while(may_join).map(Arc::new).collect();
-        let same_key_count = jobs.iter().take_while(|job| job.first_key() == queue_key.2).count();
+        let same_key_count =
+            jobs.iter().take_while(|job| job.first_key() == queue_key.first_key).count();
 
         loop {
             if may_relay && self.contended_keys.contains(&queue_key) {

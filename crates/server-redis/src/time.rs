@@ -16,12 +16,11 @@ const CLOCK_LEAD_MICROS_MAX: u64 = 1_000_000;
 /// same time to two scripts.
 pub(crate) fn unique_micros(now: UnixMs) -> u64 {
     let now = now.0 * 1_000;
-    let next_timestamp = |latest: u64| match latest {
-        // The clock has not passed the previous result, so add a microsecond to keep results
-        // unique. If the previous result is far ahead, the clock must have been set back, and the
-        // next match arm returns the clock's time.
-        ahead if (now..now + CLOCK_LEAD_MICROS_MAX).contains(&ahead) => ahead + 1,
-        _ => now,
+    let next_timestamp = |latest: u64| {
+        // If the clock has not passed the previous result, add a microsecond to that result. If the
+        // previous result is far ahead, the clock must have been set back, so follow the clock.
+        let is_slightly_ahead = (now..now + CLOCK_LEAD_MICROS_MAX).contains(&latest);
+        if is_slightly_ahead { latest + 1 } else { now }
     };
 
     // `fetch_update` returns the old value, so the stored value is computed once more.

@@ -27,7 +27,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use jeton_core::ids::{DurationMs, UnixMs};
+use jeton_core::ids::DurationMs;
 use jeton_core::text::error_chain;
 use jeton_raft::{Clock as _, Node, SystemClock, TroubleKind};
 use jeton_server_base::files::text;
@@ -80,8 +80,10 @@ pub(crate) struct Backups {
     passphrase_file: PathBuf,
     keys: BackupKeys,
     inventory: Inventory,
-    /// The time when the next trial restore is due, and the result of the previous trial restore.
-    trial: (Instant, Result<(), BackupError>),
+    /// When the next trial restore is due.
+    next_trial_at: Instant,
+    /// The error of the previous trial restore, if it failed.
+    trial_failure: Option<BackupError>,
     /// The delay until the leader next checks whether a backup is needed. It doubles after each
     /// corrupt upload, so that retries don't fill a bucket that retains every uploaded object.
     round_delay: Duration,
@@ -106,7 +108,8 @@ impl Backups {
             passphrase_file: settings.passphrase_file.clone(),
             keys: BackupKeys { passphrase: TypedPassphrase::default(), node_keys: keys },
             inventory: Inventory::default(),
-            trial: (Instant::now(), Ok(())),
+            next_trial_at: Instant::now(),
+            trial_failure: None,
             round_delay: ROUND_INTERVAL,
         }))
     }
@@ -301,41 +304,41 @@ impl Backups {
 
     /// Restores the backup `name` into a scratch directory, if a trial restore is due.
     async fn run_trial_restore_if_due(&mut self, node: &Node, name: BackupName) {
-        if Instant::now() < self.trial.0 {
+        if Instant::now() < self.next_trial_at {
             return;
         }
 
-        let result = self.archive.run_trial_restore(node, name, &self.keys).await;
-        if result.is_ok() {
-            self.metrics.backup_trial_ms.store(SystemClock.wall().0, Ordering::Relaxed);
+        match self.archive.run_trial_restore(node, name, &self.keys).await {
+            Ok(()) => {
+                self.metrics.backup_trial_ms.store(SystemClock.wall().0, Ordering::Relaxed);
+                self.next_trial_at = Instant::now() + TRIAL_RESTORE_INTERVAL;
+                self.trial_failure = None;
+            }
+            Err(reason) => {
+                self.next_trial_at = Instant::now() + FAILURE_BACKOFF_MAX;
+                self.trial_failure = Some(format!("{name} can't be restored: {reason}"));
+            }
         }
-
-        let next_trial_at = Instant::now()
-            + if result.is_ok() { TRIAL_RESTORE_INTERVAL } else { FAILURE_BACKOFF_MAX };
-        self.trial =
-            (next_trial_at, result.map_err(|reason| format!("{name} can't be restored: {reason}")));
     }
 
     /// For the stored backups that this node has not read yet, checks that it has the keys to
     /// decrypt them.
     async fn check_keys(&mut self) {
         for name in self.inventory.unchecked_backups().into_iter().take(KEY_CHECKS_MAX) {
-            let check_result = self.archive.check_key(name, &self.keys).await;
-            let check_result = check_result
-                .inspect_err(|reason| debug!(why = reason, "a backup's key can't be checked"));
-            if let Ok(damage @ BackupCheckResult::Damaged { .. }) = &check_result {
-                warn!("the backup {name} {damage}");
-            }
-
-            let is_unreadable = check_result.is_err();
-            // An unreadable backup may have been moved to cold storage by a lifecycle rule. Record
-            // the time of the attempt, so that the next round checks other backups first.
-            self.inventory.record(
-                name,
-                check_result.unwrap_or(BackupCheckResult::Unread(Some(Instant::now()))),
-            );
-            if is_unreadable {
-                return;
+            match self.archive.check_key(name, &self.keys).await {
+                Ok(check_result) => {
+                    if matches!(check_result, BackupCheckResult::Damaged { .. }) {
+                        warn!("the backup {name} {check_result}");
+                    }
+                    self.inventory.record(name, check_result);
+                }
+                Err(reason) => {
+                    debug!(why = reason, "a backup's key can't be checked");
+                    // A lifecycle rule may have moved the backup to cold storage. Record the time
+                    // of the attempt, so that the next round checks other backups first.
+                    self.inventory.record(name, BackupCheckResult::Unread(Some(Instant::now())));
+                    return;
+                }
             }
         }
     }
@@ -348,13 +351,12 @@ impl Backups {
             Some(_) => 2 * Duration::from_millis(self.interval.0).max(ROUND_INTERVAL),
             None => Duration::MAX,
         };
-        self.step_runner.report_failure(failure.or(self.trial.1.clone().err()));
+        self.step_runner.report_failure(failure.or(self.trial_failure.clone()));
 
         let newest_verified = self.inventory.newest_verified(max_age);
-        self.metrics.backup_ms.fetch_max(
-            newest_verified.map_or(UnixMs(0), |name| name.started_at).0,
-            Ordering::Relaxed,
-        );
+        if let Some(name) = newest_verified {
+            self.metrics.backup_ms.fetch_max(name.started_at.0, Ordering::Relaxed);
+        }
 
         let problem =
             newest_verified.is_none().then(|| "it knows of no backup that opens".to_owned());

@@ -38,9 +38,13 @@ impl Certificates {
     /// Loads the certificates of both ports. An error includes the name of the affected port's TLS
     /// setting.
     pub(crate) fn open(settings: TlsSettings) -> Result<Self, (&'static str, TlsError)> {
-        let open_port = |key, callers, mode, files| {
-            let open = || Port::open(mode, settings.min_version, callers, files);
-            let port = (mode != Mode::Off).then(open).transpose().map_err(|error| (key, error))?;
+        let open_port = |key, callers, mode: Mode, files| {
+            let port = if mode == Mode::Off {
+                None
+            } else {
+                let opened = Port::open(mode, settings.min_version, callers, files);
+                Some(opened.map_err(|error| (key, error))?)
+            };
             Ok(PortTls { key, port, is_stale: AtomicBool::new(false) })
         };
 
@@ -51,11 +55,13 @@ impl Certificates {
     }
 
     pub(crate) fn client(&self) -> Option<Arc<Port>> {
-        self.0[0].port.clone()
+        let [client, _peer] = &*self.0;
+        client.port.clone()
     }
 
     pub(crate) fn peer_port(&self) -> Option<Arc<Port>> {
-        self.0[1].port.clone()
+        let [_client, peer] = &*self.0;
+        peer.port.clone()
     }
 
     /// Reloads the certificate files. Changes apply to new connections.

@@ -52,6 +52,9 @@ pub struct Key {
     pub doc: &'static [&'static str],
 }
 
+/// Turns a list of `name: Type = default;` entries into the struct [`Config`], its defaults, the
+/// list [`KEYS`], and methods that get and set a setting by name. An entry's doc comment also
+/// becomes the setting's help text.
 macro_rules! settings {
     ($( $(#[doc = $doc:literal])+ $name:ident : $type:ty = $default:expr; )*) => {
         /// Settings of a server.

@@ -114,7 +114,11 @@ impl Outage {
 
         let is_lasting_outage =
             self.started_at.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_WARNING_DELAY;
-        is_lasting_outage && self.last_warned_kind.replace(problem.kind()) != Some(problem.kind())
+        if !is_lasting_outage || self.last_warned_kind == Some(problem.kind()) {
+            return false;
+        }
+        self.last_warned_kind = Some(problem.kind());
+        true
     }
 }
 
@@ -125,8 +129,8 @@ pub(crate) async fn monitor(
     reporter: HealthReporter,
     not_ready_reason: watch::Sender<Option<String>>,
 ) {
-    // The last published state: `None` before the first poll, and `Some(None)` while the node
-    // serves.
+    let mut has_published = false;
+    // The kind of problem that was last published, or `None` while the node serves.
     let mut last_kind = None;
     let mut outage = Outage::default();
     let mut logged_problems: BTreeSet<&str> = BTreeSet::new();
@@ -158,7 +162,7 @@ pub(crate) async fn monitor(
         // Update the health service only when the kind of problem changes. Don't compare the
         // problem's text, which may differ on every poll.
         let kind = blocker.map(Problem::kind);
-        if last_kind == Some(kind) {
+        if has_published && last_kind == kind {
             continue;
         }
 
@@ -168,7 +172,8 @@ pub(crate) async fn monitor(
         }
         set_serving_status(&reporter, blocker.is_none()).await;
         not_ready_reason.send_replace(blocker.map(Problem::to_string));
-        last_kind = Some(kind);
+        has_published = true;
+        last_kind = kind;
     }
 }
 

@@ -47,12 +47,8 @@ impl Port {
     /// node has taken over an address from a member of that cluster.
     pub(crate) fn check_cluster(&self, request: &Request<Body>) -> Result<(), Failure> {
         let is_this_cluster = |id: &[u8]| id.eq_ignore_ascii_case(self.cluster.as_bytes());
-        if request
-            .headers()
-            .get_all(CLUSTER_HEADER)
-            .iter()
-            .all(|value| is_this_cluster(value.as_bytes()))
-        {
+        let named_clusters = request.headers().get_all(CLUSTER_HEADER);
+        if named_clusters.iter().all(|value| is_this_cluster(value.as_bytes())) {
             return Ok(());
         }
 
@@ -123,7 +119,7 @@ pub(crate) fn deadline(request: &Request<Body>) -> Instant {
 pub(crate) fn api_method_name(request: &Request<Body>) -> Option<Cow<'_, str>> {
     let path = request.uri().path();
     if is_grpc(request) {
-        (!path.starts_with(REFLECTION_PATH_PREFIX)).then_some(path.into())
+        if path.starts_with(REFLECTION_PATH_PREFIX) { None } else { Some(path.into()) }
     } else if path == server_sent_events::PATH {
         Some(server_sent_events::method(request).into())
     } else {

@@ -11,6 +11,11 @@ use crate::config::ConfigError;
 use crate::config::encryption_keys::KeyError;
 use crate::process::logging::LoggingError;
 
+// The exit codes of BSD's `sysexits.h`.
+const EX_IOERR: u8 = 74;
+const EX_TEMPFAIL: u8 = 75;
+const EX_CONFIG: u8 = 78;
+
 /// An error that prevented the server from starting.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -97,21 +102,23 @@ impl StartError {
 
     fn exit_code_and_reason(&self) -> (u8, &'static str) {
         match self {
-            Self::Config(ConfigError::Read { .. }) => (74, "CONFIGURATION_UNREADABLE"),
-            Self::Config(_) | Self::Logging(_) => (78, "CONFIGURATION_INVALID"),
-            Self::Tls { source: TlsError::Read { .. }, .. } => (74, "CERTIFICATE_UNUSABLE"),
-            Self::Tls { .. } => (78, "CERTIFICATE_UNUSABLE"),
-            Self::EncryptionKey(error) if error.is_read_error => (74, "ENCRYPTION_KEY_UNUSABLE"),
-            Self::EncryptionKey(_) => (78, "ENCRYPTION_KEY_UNUSABLE"),
-            Self::Node(jeton_raft::StartError::Key(_)) => (78, "ENCRYPTION_KEY_UNUSABLE"),
-            Self::TokenKeys(KeysError::Read { .. }) => (74, "KEYS_UNUSABLE"),
-            Self::TokenKeys(_) => (78, "KEYS_UNUSABLE"),
-            Self::Audit { .. } => (74, "AUDIT_LOG_UNWRITABLE"),
-            Self::PortInUse { .. } => (75, "PORT_IN_USE"),
-            Self::Listen { .. } => (74, "CANNOT_LISTEN"),
-            Self::Node(jeton_raft::StartError::Config(_)) => (78, "CONFIGURATION_INVALID"),
-            Self::Node(jeton_raft::StartError::InUse(_)) => (75, "DIRECTORY_IN_USE"),
-            Self::Node(_) => (74, "NODE_NOT_STARTED"),
+            Self::Config(ConfigError::Read { .. }) => (EX_IOERR, "CONFIGURATION_UNREADABLE"),
+            Self::Config(_) | Self::Logging(_) => (EX_CONFIG, "CONFIGURATION_INVALID"),
+            Self::Tls { source: TlsError::Read { .. }, .. } => (EX_IOERR, "CERTIFICATE_UNUSABLE"),
+            Self::Tls { .. } => (EX_CONFIG, "CERTIFICATE_UNUSABLE"),
+            Self::EncryptionKey(error) if error.is_read_error => {
+                (EX_IOERR, "ENCRYPTION_KEY_UNUSABLE")
+            }
+            Self::EncryptionKey(_) => (EX_CONFIG, "ENCRYPTION_KEY_UNUSABLE"),
+            Self::Node(jeton_raft::StartError::Key(_)) => (EX_CONFIG, "ENCRYPTION_KEY_UNUSABLE"),
+            Self::TokenKeys(KeysError::Read { .. }) => (EX_IOERR, "KEYS_UNUSABLE"),
+            Self::TokenKeys(_) => (EX_CONFIG, "KEYS_UNUSABLE"),
+            Self::Audit { .. } => (EX_IOERR, "AUDIT_LOG_UNWRITABLE"),
+            Self::PortInUse { .. } => (EX_TEMPFAIL, "PORT_IN_USE"),
+            Self::Listen { .. } => (EX_IOERR, "CANNOT_LISTEN"),
+            Self::Node(jeton_raft::StartError::Config(_)) => (EX_CONFIG, "CONFIGURATION_INVALID"),
+            Self::Node(jeton_raft::StartError::InUse(_)) => (EX_TEMPFAIL, "DIRECTORY_IN_USE"),
+            Self::Node(_) => (EX_IOERR, "NODE_NOT_STARTED"),
         }
     }
 

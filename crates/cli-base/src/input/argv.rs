@@ -10,7 +10,8 @@
 //! `--subject` may replace a positional subject.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::iter::Peekable;
 
 use clap::{Arg, Command};
 
@@ -87,7 +88,9 @@ impl Arguments {
                         arguments.has_dashed_positional |= subject.starts_with('-');
                         // After a bare `--subject`, the value is the next word, so there is nothing
                         // to add here.
-                        arguments.words.extend((!subject.is_empty()).then(|| subject.into()));
+                        if !subject.is_empty() {
+                            arguments.words.push(subject.into());
+                        }
                     }
                     None => arguments.words.push(word),
                 },
@@ -96,51 +99,55 @@ impl Arguments {
                     arguments.words.push(word);
                 }
                 DashedWord::Flag(flag, value) => {
-                    let name = flag.get_long().unwrap_or_default();
-                    let needs_value = flag.get_action().takes_values() && value.is_none();
-
-                    // If the next word is a value that begins with a dash, take it now, so that it
-                    // is joined to the flag below.
-                    let is_dashed_value = |next: &OsString| {
-                        let Some(next_arg) = next.to_str() else { return false };
-                        next_arg.len() > 1
-                            && next_arg.starts_with('-')
-                            && matches!(classify_dashed_word(command, next_arg), DashedWord::Value)
-                    };
-                    let value = match value {
-                        None if needs_value => remaining_args
-                            .next_if(is_dashed_value)
-                            .and_then(|next| next.into_string().ok()),
-                        given => given,
-                    };
-
-                    // Record the flag and its value. The profile is applied before clap parses the
-                    // command line, and must not override the flags that the user has given.
-                    let next_arg = remaining_args.peek().and_then(|next_arg| next_arg.to_str());
-                    let flag_value = value.as_deref().or(next_arg).map(str::to_owned);
-                    if name == "output" {
-                        arguments.format.clone_from(&flag_value);
-                    }
-                    arguments.flags.push((name.to_owned(), flag_value.unwrap_or_default()));
-
-                    match value {
-                        Some(value) => arguments.words.push(format!("--{name}={value}").into()),
-                        None => {
-                            arguments.words.push(word);
-                            // Consume the flag's value, so that it isn't mistaken for a subcommand.
-                            let is_plain_value = |next: &OsString| {
-                                next == "-" || !next.to_string_lossy().starts_with('-')
-                            };
-                            arguments.words.extend(
-                                remaining_args.next_if(|next| needs_value && is_plain_value(next)),
-                            );
-                        }
-                    }
+                    arguments.read_flag(command, flag, word, value, &mut remaining_args);
                 }
             }
         }
 
         arguments
+    }
+
+    /// Adds `flag`, which was written as `word`. `value` is its value if `word` contains one.
+    /// Otherwise a flag that needs a value takes it from `remaining_args`.
+    fn read_flag(
+        &mut self,
+        command: &Command,
+        flag: &Arg,
+        word: OsString,
+        mut value: Option<String>,
+        remaining_args: &mut Peekable<impl Iterator<Item = OsString>>,
+    ) {
+        let name = flag.get_long().unwrap_or_default();
+        let needs_value = flag.get_action().takes_values() && value.is_none();
+
+        // Take a value that begins with a dash now, so that it is joined to the flag below.
+        if needs_value
+            && let Some(next) = remaining_args.next_if(|next| is_dashed_value(command, next))
+        {
+            value = next.into_string().ok();
+        }
+
+        // Record the flag and its value. The profile is applied before clap parses the command
+        // line, and must not override the flags that the user has given.
+        let next_arg = remaining_args.peek().and_then(|next_arg| next_arg.to_str());
+        let flag_value = value.as_deref().or(next_arg).map(str::to_owned);
+        if name == "output" {
+            self.format.clone_from(&flag_value);
+        }
+        self.flags.push((name.to_owned(), flag_value.unwrap_or_default()));
+
+        if let Some(value) = value {
+            self.words.push(format!("--{name}={value}").into());
+            return;
+        }
+
+        self.words.push(word);
+        // Consume the flag's value, so that it isn't mistaken for a subcommand.
+        let is_plain_value =
+            |next: &OsString| next == "-" || !next.to_string_lossy().starts_with('-');
+        if needs_value && let Some(next) = remaining_args.next_if(is_plain_value) {
+            self.words.push(next);
+        }
     }
 
     /// Configures `command` to parse these arguments.
@@ -172,7 +179,8 @@ impl Arguments {
 
     /// Returns the values of a flag, joined by commas.
     pub fn value(&self, flag: &str) -> Option<String> {
-        let values = self.flags.iter().filter(|pair| pair.0 == flag).map(|pair| pair.1.clone());
+        let values =
+            self.flags.iter().filter(|(name, _)| name == flag).map(|(_, value)| value.clone());
         values.reduce(|joined, next| format!("{joined},{next}"))
     }
 
@@ -207,13 +215,15 @@ fn with_command_first(root: &Command, words: impl IntoIterator<Item = OsString>)
         // The next word is the flag's value, unless the flag is written as `--flag=value`. `--tls`
         // needs no value, so it takes the next word only if that is `true` or `false`.
         let is_flag_value = |next: &OsString| name != "tls" || next == "true" || next == "false";
-        // `name == flag` means that the word contains no `=`.
-        let value = remaining_args.next_if(|next| name == flag && is_flag_value(next));
-        profile_words.extend([word].into_iter().chain(value));
+        let value = if flag.contains('=') { None } else { remaining_args.next_if(is_flag_value) };
+        profile_words.push(word);
+        profile_words.extend(value);
     }
 
     // Insert the profile flags at the end, but before a `--` separator.
-    reordered_args.extend(std::iter::from_fn(|| remaining_args.next_if(|word| word != "--")));
+    while let Some(word) = remaining_args.next_if(|word| word != "--") {
+        reordered_args.push(word);
+    }
     reordered_args.into_iter().chain(profile_words).chain(remaining_args).collect()
 }
 
@@ -251,6 +261,14 @@ fn allow_dashed_positionals(command: Command) -> Command {
         }
     };
     command.mut_args(allow_dash).mut_subcommands(allow_dashed_positionals)
+}
+
+/// Returns whether `word` begins with a dash, but is a value and not a flag of `command`.
+fn is_dashed_value(command: &Command, word: &OsStr) -> bool {
+    let Some(text) = word.to_str() else { return false };
+    text.len() > 1
+        && text.starts_with('-')
+        && matches!(classify_dashed_word(command, text), DashedWord::Value)
 }
 
 fn classify_dashed_word<'c>(command: &'c Command, text: &str) -> DashedWord<'c> {

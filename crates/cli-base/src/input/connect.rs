@@ -9,7 +9,6 @@ use jeton_client::{ApiKey, Client, Config, Tenant, Tls};
 
 use crate::input::flags::{Connection, TenantFlag};
 use crate::output::exit::UsageError;
-use crate::with;
 
 /// The environment variable for the API key. There is no flag for the key itself, because arguments
 /// are visible in the process list.
@@ -42,7 +41,13 @@ pub fn config(connection: &Connection) -> anyhow::Result<Config> {
 
     let Connection { tls, tls_ca, tls_cert, tls_key, tls_name, api_key_file, .. } = connection;
     if *tls || tls_ca.is_some() || tls_cert.is_some() || tls_name.is_some() {
-        let mut tls_config = with!(Tls::new(), authorities = tls_ca, server_name = tls_name);
+        let mut tls_config = Tls::new();
+        if let Some(authorities) = tls_ca {
+            tls_config = tls_config.authorities(authorities);
+        }
+        if let Some(name) = tls_name {
+            tls_config = tls_config.server_name(name);
+        }
         if let (Some(certificate), Some(key)) = (tls_cert, tls_key) {
             tls_config = tls_config.certificate(certificate, key);
         }

@@ -5,7 +5,10 @@ use jeton_core::text::hex;
 
 /// Parses an advertised `HOST:PORT`. Rejects addresses that other hosts can't connect to.
 pub fn host_port(text: &str) -> Result<String, String> {
-    jeton_server::config::address_problem(text).map_or_else(|| Ok(text.to_owned()), Err)
+    match jeton_server::config::address_problem(text) {
+        Some(problem) => Err(problem),
+        None => Ok(text.to_owned()),
+    }
 }
 
 /// Parses a node setting as `KEY=VALUE`, where `KEY` is a configuration key.

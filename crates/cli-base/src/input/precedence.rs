@@ -54,7 +54,9 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     let is_credential = |name: &str| name == API_KEY_FLAG || CERTIFICATE_FLAGS.contains(&name);
     let has_explicit_credential = explicit_flags.iter().any(|name| is_credential(name));
     profile.retain(|name, _| {
-        !(explicit_flags.contains(&name.as_str()) || has_explicit_credential && is_credential(name))
+        let is_overridden = explicit_flags.contains(&name.as_str())
+            || (has_explicit_credential && is_credential(name));
+        !is_overridden
     });
 
     // With `--profile`, ignore the environment variables for connection settings. With
@@ -76,10 +78,10 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     // Add the profile's remaining settings as flags, but only flags that this command can also read
     // from an environment variable. Any other flag, such as `--tenant` of `access grant`, merely
     // shares its name with a profile setting, and means something else.
-    for (name, value) in
-        profile.iter().filter(|setting| find_flag(setting.0).and_then(Arg::get_env).is_some())
-    {
-        arguments.add_flag(name, value);
+    for (name, value) in &profile {
+        if find_flag(name).and_then(Arg::get_env).is_some() {
+            arguments.add_flag(name, value);
+        }
     }
     Ok(())
 }

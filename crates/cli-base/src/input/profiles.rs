@@ -42,11 +42,11 @@ pub struct Profiles {
 fn config_dir() -> Option<PathBuf> {
     let path_from_env =
         |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    Some(
-        path_from_env("XDG_CONFIG_HOME")
-            .or_else(|| Some(path_from_env("HOME")?.join(".config")))?
-            .join("jeton"),
-    )
+    let config_home = match path_from_env("XDG_CONFIG_HOME") {
+        Some(path) => path,
+        None => path_from_env("HOME")?.join(".config"),
+    };
+    Some(config_home.join("jeton"))
 }
 
 impl Profiles {
@@ -77,17 +77,13 @@ impl Profiles {
         let parse_result = serde_json::from_str::<Self>(text.trim_start_matches('\u{feff}'));
         let profiles = parse_result.map_err(|error| file_error(error.to_string()))?;
 
-        match profiles
-            .profiles
-            .values()
-            .flat_map(Profile::keys)
-            .find(|flag| !PROFILE_FLAGS.contains(&flag.as_str()))
-        {
-            Some(flag) => {
-                Err(file_error(format!("{flag:?} is not one of {}", PROFILE_FLAGS.join(", "))))
+        for flag in profiles.profiles.values().flat_map(Profile::keys) {
+            if !PROFILE_FLAGS.contains(&flag.as_str()) {
+                let known_flags = PROFILE_FLAGS.join(", ");
+                return Err(file_error(format!("{flag:?} is not one of {known_flags}")));
             }
-            None => Ok(profiles),
         }
+        Ok(profiles)
     }
 
     pub fn get(&self, name: &str) -> Result<&Profile> {

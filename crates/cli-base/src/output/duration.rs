@@ -27,10 +27,12 @@ pub fn parse(text: &str) -> Result<Duration, String> {
 /// Formats a duration in the largest unit that gives a whole number, such as `90s` or `2m`.
 pub fn format(duration_ms: u64) -> String {
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
-    let exact_unit =
-        units.into_iter().find(|(ms, _)| duration_ms >= *ms && duration_ms.is_multiple_of(*ms));
-    let (ms, unit) = exact_unit.unwrap_or((1, "ms"));
-    format!("{}{unit}", duration_ms / ms)
+    for (unit_ms, unit) in units {
+        if duration_ms >= unit_ms && duration_ms.is_multiple_of(unit_ms) {
+            return format!("{}{unit}", duration_ms / unit_ms);
+        }
+    }
+    format!("{duration_ms}ms")
 }
 
 /// Formats a duration, rounded down. A duration under an hour is rounded to seconds, one under a

@@ -108,18 +108,16 @@ impl ErrorReport {
         let text = full_message(error);
         let mut report = Self { code, message: text, ..Self::default() };
 
-        report.reason = match error.downcast_ref::<Error>() {
-            Some(client_error) => {
-                report.fill_from_client_error(client_error);
-                if let Some(ReplacementMessage(replacement)) = error.downcast_ref() {
-                    report.message = replacement.to_string();
-                }
-                return report;
+        if let Some(client_error) = error.downcast_ref::<Error>() {
+            report.fill_from_client_error(client_error);
+            if let Some(ReplacementMessage(replacement)) = error.downcast_ref() {
+                report.message = replacement.to_string();
             }
-            None if error.is::<UsageError>() => "USAGE",
-            None => start_error(error).map_or("FAILED", StartError::reason),
+        } else if error.is::<UsageError>() {
+            report.reason = "USAGE".to_owned();
+        } else {
+            report.reason = start_error(error).map_or("FAILED", StartError::reason).to_owned();
         }
-        .to_owned();
         report
     }
 
@@ -145,7 +143,8 @@ impl ErrorReport {
             Error::Entropy(_) => ("ENTROPY", error.to_string()),
             other => ("FAILED", other.to_string()),
         };
-        (self.reason, self.message) = (reason.to_owned(), message);
+        self.reason = reason.to_owned();
+        self.message = message;
     }
 
     fn to_json(&self) -> String {
@@ -192,8 +191,19 @@ pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
         Format::Table => print_stderr(&format!("error: {}", full_message(error))),
     }
 
-    // At a terminal, suggest a command that helps to diagnose the error.
-    match error.downcast_ref().filter(|_| format == Format::Table) {
+    if format == Format::Table {
+        suggest_diagnosis(error);
+    }
+
+    match server_exit_code(error) {
+        Some(code) => ExitCode::from(code),
+        None => Exit::from_error(error).into(),
+    }
+}
+
+/// At a terminal, suggests a command that helps to diagnose the error.
+fn suggest_diagnosis(error: &anyhow::Error) {
+    match error.downcast_ref() {
         Some(Error::DeadlineExceeded { .. }) => {
             progress("\nThe cluster may have lost its majority. To find out, run: jeton status");
         }
@@ -202,8 +212,6 @@ pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
         }
         _ => {}
     }
-
-    server_exit_code(error).map_or_else(|| Exit::from_error(error).into(), ExitCode::from)
 }
 
 /// Prints a command-line parse error, or the requested help text.

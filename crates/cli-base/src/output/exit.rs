@@ -119,7 +119,8 @@ impl Exit {
         }
 
         // Errors of the client library.
-        error.downcast_ref::<Error>().map_or(Self::Failed, |error| match error {
+        let Some(error) = error.downcast_ref::<Error>() else { return Self::Failed };
+        match error {
             error if error.outcome_unknown() => Self::Unknown,
             Error::Refused(_) | Error::Denied { .. } => Self::Refused,
             Error::InvalidArgument { .. } => Self::Usage,
@@ -129,7 +130,7 @@ impl Exit {
                 _ => Self::Refused,
             },
             _ => Self::Failed,
-        })
+        }
     }
 }
 

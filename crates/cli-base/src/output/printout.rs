@@ -194,8 +194,11 @@ impl Printout {
 
     /// Adds a nested JSON object, and appends its rows to the table.
     pub fn part(mut self, name: &'static str, part: impl Into<Option<Self>>) -> Self {
-        let nested_json = part.into().map(|nested_json| Json::Object(self.take_rows(nested_json)));
-        self.json(name, nested_json.unwrap_or(Json::Value(Value::Null)))
+        let nested_json = match part.into() {
+            Some(part) => Json::Object(self.take_rows(part)),
+            None => Json::Value(Value::Null),
+        };
+        self.json(name, nested_json)
     }
 
     /// Adds a JSON array of objects, and appends their rows to the table.
@@ -239,15 +242,16 @@ impl Printout {
     /// Renders the table, the notes and the legend. Cells and notes were escaped when they were
     /// added, so they contain no terminal control sequences.
     pub fn render(&self, screen: Screen) -> String {
-        // `screen.columns` is set only if the output is a terminal.
-        let shows_empty_hint =
-            screen.columns.is_some() && !self.headings.is_empty() && self.rows.is_empty();
+        let is_terminal = screen.columns.is_some();
+        let shows_empty_hint = is_terminal && !self.headings.is_empty() && self.rows.is_empty();
 
         let mut rows = Cow::Borrowed(&self.rows);
-        for (label, text) in self.terminal_overrides.iter().filter(|_| screen.columns.is_some()) {
-            match rows.iter().position(|row| row[0] == *label) {
-                Some(index) => rows.to_mut()[index][1].clone_from(text),
-                None => rows.to_mut().push(vec![(*label).to_owned(), text.clone()]),
+        if is_terminal {
+            for (label, text) in &self.terminal_overrides {
+                match rows.iter().position(|row| row[0] == *label) {
+                    Some(index) => rows.to_mut()[index][1].clone_from(text),
+                    None => rows.to_mut().push(vec![(*label).to_owned(), text.clone()]),
+                }
             }
         }
 
@@ -257,16 +261,28 @@ impl Printout {
             table::render(&self.headings, &rows, screen)
         };
 
-        // Print only the legend entries whose word appears in the table's heading line. If the
-        // table has no headings, search the whole table for the word.
-        let labels = table.lines().next().filter(|_| !self.headings.is_empty()).unwrap_or(&table);
-        let visible_entries =
-            self.legend.iter().filter(|entry| screen.columns.is_some() && labels.contains(entry.0));
-        let legend_lines: Vec<String> =
-            visible_entries.map(|(word, meaning)| format!("{word} {meaning}.")).collect();
-        let legend = (!legend_lines.is_empty()).then(|| format!("\n{}", legend_lines.join("\n")));
+        let legend = if is_terminal { self.legend_for(&table) } else { None };
 
-        self.notes.iter().chain(&legend).fold(table, |text, note| text + &screen.fit(note) + "\n")
+        let mut text = table;
+        for note in self.notes.iter().chain(&legend) {
+            text.push_str(&screen.fit(note));
+            text.push('\n');
+        }
+        text
+    }
+
+    /// Renders the legend entries whose word appears in the heading line of `table`, or anywhere in
+    /// a table without headings. Returns `None` if there are no such entries.
+    fn legend_for(&self, table: &str) -> Option<String> {
+        let labels =
+            if self.headings.is_empty() { table } else { table.lines().next().unwrap_or_default() };
+        let mut legend = String::new();
+        for &(word, meaning) in self.legend {
+            if labels.contains(word) {
+                legend += &format!("\n{word} {meaning}.");
+            }
+        }
+        if legend.is_empty() { None } else { Some(legend) }
     }
 }
 

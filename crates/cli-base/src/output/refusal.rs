@@ -17,7 +17,8 @@ pub fn state(refusal: Option<&Refusal>) -> Printout {
         Some(Refusal::Expired { .. }) => "EXPIRED",
         Some(_) => "REVOKED",
     };
-    Printout::default().json("state", refusal.map_or("ACTIVE", |_| "DEAD")).row("state", label)
+    let json_state = if refusal.is_some() { "DEAD" } else { "ACTIVE" };
+    Printout::default().json("state", json_state).row("state", label)
 }
 
 /// Describes when and why a family or a session stopped being active.

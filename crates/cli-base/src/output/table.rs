@@ -12,6 +12,13 @@ const WRAP_WIDTH_MIN: usize = 24;
 /// Columns that are never hidden.
 const REQUIRED_COLUMNS: [&str; 2] = ["STATE", "WHAT"];
 
+/// A visible column.
+struct Column {
+    /// The index of the column's cell in each row.
+    index: usize,
+    width: usize,
+}
+
 /// Renders a table. Without headings, the first cell of each row is its label.
 pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) -> String {
     let heading_row: Vec<String> = headings.iter().map(|heading| (*heading).to_owned()).collect();
@@ -23,11 +30,8 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
     for (index, line) in lines.iter().enumerate() {
         let mut row_text = String::new();
         let mut indent = 0;
-        // Each visible column is a pair of its index and its width. A row may lack some cells.
-        for (cell, column, width) in visible_columns
-            .iter()
-            .filter_map(|column| Some((line.get(column.0)?, column.0, column.1)))
-        {
+        for &Column { index: column, width } in &visible_columns {
+            let Some(cell) = line.get(column) else { continue };
             // In a table without headings, column 0 holds the labels, and a row's label selects the
             // style of its other cells.
             let style = match headings.get(column) {
@@ -49,7 +53,7 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
     let hidden = headings
         .iter()
         .enumerate()
-        .filter(|(index, _)| visible_columns.iter().all(|column| column.0 != *index));
+        .filter(|(index, _)| visible_columns.iter().all(|column| column.index != *index));
     let hidden_headings: Vec<_> = hidden.map(|(_, heading)| *heading).collect();
     if !hidden_headings.is_empty() && !rows.is_empty() {
         let hint = format!("A wider window or a pipe also shows {}.", hidden_headings.join(", "));
@@ -58,32 +62,32 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
     text
 }
 
-/// Returns the index and width of each column that fits into `max_width`.
-fn fit_columns(headings: &[&str], lines: &[&Vec<String>], max_width: usize) -> Vec<(usize, usize)> {
+/// Returns the columns that fit into `max_width`.
+fn fit_columns(headings: &[&str], lines: &[&Vec<String>], max_width: usize) -> Vec<Column> {
     let column_cells = |column: usize| lines.iter().filter_map(move |line| line.get(column));
     let column_indexes = 0..lines.iter().map(|line| line.len()).max().unwrap_or(0);
     let column_width = |column| column_cells(column).map(|cell| cell.width()).max().unwrap_or(0);
     let mut visible_columns: Vec<_> =
-        column_indexes.map(|column| (column, column_width(column))).collect();
+        column_indexes.map(|index| Column { index, width: column_width(index) }).collect();
 
     // Hide columns one at a time, until the last visible column fits into the remaining width, with
     // or without wrapping its text.
-    while let Some(((last_column, width), earlier_columns)) = visible_columns.split_last_mut() {
-        let remaining_width = max_width
-            .saturating_sub(earlier_columns.iter().map(|column| column.1 + COLUMN_GAP).sum());
-        let words_fit = column_cells(*last_column)
+    while let Some((last, earlier_columns)) = visible_columns.split_last_mut() {
+        let used_width: usize =
+            earlier_columns.iter().map(|column| column.width + COLUMN_GAP).sum();
+        let remaining_width = max_width.saturating_sub(used_width);
+        let words_fit = column_cells(last.index)
             .flat_map(|text| text.split(' '))
             .all(|text| text.width() <= remaining_width);
-        if *width <= remaining_width
-            || remaining_width >= WRAP_WIDTH_MIN && (words_fit || headings.is_empty())
-        {
-            *width = remaining_width.min(*width);
+        let can_wrap = remaining_width >= WRAP_WIDTH_MIN && (words_fit || headings.is_empty());
+        if last.width <= remaining_width || can_wrap {
+            last.width = remaining_width.min(last.width);
             break;
         }
 
         // Hide the rightmost optional column, but never the first column.
-        let is_optional = |(column, _): &(usize, _)| {
-            headings.get(*column).is_some_and(|heading| !REQUIRED_COLUMNS.contains(heading))
+        let is_optional = |column: &Column| {
+            headings.get(column.index).is_some_and(|heading| !REQUIRED_COLUMNS.contains(heading))
         };
         let Some(index_to_hide) =
             visible_columns.iter().rposition(is_optional).filter(|index| *index > 0)

@@ -34,9 +34,10 @@ impl Screen {
             return Self::default();
         }
 
-        // The size is `(Width, Height)`, so `size.0.0` is the width as a number.
-        let columns =
-            terminal_size::terminal_size_of(stream).map_or(DEFAULT_COLUMNS, |size| size.0.0.into());
+        let columns = match terminal_size::terminal_size_of(stream) {
+            Some((terminal_size::Width(width), _height)) => usize::from(width),
+            None => DEFAULT_COLUMNS,
+        };
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Self { columns: Some(columns), has_colour: !no_colour && !is_dumb_terminal() }
     }

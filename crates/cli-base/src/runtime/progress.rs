@@ -81,7 +81,8 @@ impl Progress {
                 now - last_report_at,
                 time_left,
             ));
-            (last_done, last_report_at) = (completed_count, now);
+            last_done = completed_count;
+            last_report_at = now;
         }
     }
 

@@ -35,10 +35,12 @@ async fn set_oauth_client(
         merge_api_keys(&call.services.node, "client.secrets", &existing_secrets, &secrets)?;
     let client = OauthClient { secrets, ..client };
 
-    let tenant_id = tenant.clone();
-    let client_id = id.clone();
-    let new_client = Some(client.clone());
-    let update = SetOauthClient { tenant: tenant_id, id: client_id, client: new_client, version };
+    let update = SetOauthClient {
+        tenant: tenant.clone(),
+        id: id.clone(),
+        client: Some(client.clone()),
+        version,
+    };
     let operation = Operation::SetOauthClient(Box::new(update));
     let version = call.change(operation).await?;
 

@@ -57,9 +57,7 @@ pub(super) async fn verify(
     let UnauthenticatedRequest { endpoints, tenant, request, .. } = incoming;
 
     // Read `sub` before verifying the signature. It is used only to select the client's keys.
-    let payload = assertion.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
-    let unverified_claims =
-        payload.and_then(|part| serde_json::from_slice::<Map<String, Value>>(&part).ok());
+    let unverified_claims = decode_unverified_claims(assertion);
     let claimed_client_id = unverified_claims
         .as_ref()
         .and_then(|claims| claims.get("sub")?.as_str())
@@ -105,6 +103,12 @@ pub(super) async fn verify(
     Ok(Assertion { client, provider })
 }
 
+/// Decodes the payload of a JWT without checking its signature.
+fn decode_unverified_claims(jwt: &str) -> Option<Map<String, Value>> {
+    let payload = URL_SAFE_NO_PAD.decode(jwt.split('.').nth(1)?).ok()?;
+    serde_json::from_slice(&payload).ok()
+}
+
 /// Returns whether `kind`, the JWT header's `typ`, is allowed for an assertion. This keeps other
 /// tokens that are signed with the same key from passing as assertions (RFC 8725 §3.11).
 fn is_assertion_type(kind: Option<&str>, source: AssertionSource) -> bool {
@@ -118,13 +122,13 @@ fn is_assertion_type(kind: Option<&str>, source: AssertionSource) -> bool {
 /// Returns the assertion's validity period in Unix seconds if it includes `now`, with a tolerance
 /// of [`CLOCK_SKEW_S`].
 fn validity_if_current(claims: &Claims, now: f64) -> Option<Range<f64>> {
-    let expires_at = claims.claim_seconds("exp").ok()??;
+    let Ok(Some(expires_at)) = claims.claim_seconds("exp") else { return None };
     let claimed_start = claims.claim_seconds("nbf").ok()?.or(claims.claim_seconds("iat").ok()?);
     // An assertion counts as valid for at most the maximum lifetime before its expiry. So an
     // assertion that expires too far in the future is not valid yet.
     let valid_from = claimed_start.unwrap_or(0.0).max(expires_at - ASSERTION_LIFETIME_S_MAX);
-    (valid_from <= now + CLOCK_SKEW_S && now - CLOCK_SKEW_S <= expires_at)
-        .then_some(valid_from..expires_at)
+    let is_current = valid_from <= now + CLOCK_SKEW_S && now - CLOCK_SKEW_S <= expires_at;
+    is_current.then_some(valid_from..expires_at)
 }
 
 /// Records the assertion's `jti` in the cluster to prevent replay. Fails if the client has used
@@ -151,10 +155,9 @@ async fn consume_jti(
     };
 
     let caller = client_caller(client, request, is_revocation);
-    match unary::execute_for_caller(&endpoints.dispatcher, &caller, deadline, seen_once)
-        .await?
-        .refusal
-    {
+    let response =
+        unary::execute_for_caller(&endpoints.dispatcher, &caller, deadline, seen_once).await?;
+    match response.refusal {
         Some(_) => Err(OAuthError::invalid_assertion(
             "was used before, or may be older than a restore of the cluster: sign a new one with \
              iat for each request",

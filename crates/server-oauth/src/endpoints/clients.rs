@@ -44,8 +44,11 @@ struct ClientCredentials {
 
 impl ClientCredentials {
     fn new(id: &str, secret: &str) -> Self {
-        let secret = Some(secret).filter(|secret| !secret.is_empty());
-        let secret = secret.map(|secret| SecretHash(Sha256::digest(secret.as_bytes()).into()));
+        let secret = if secret.is_empty() {
+            None
+        } else {
+            Some(SecretHash(Sha256::digest(secret.as_bytes()).into()))
+        };
         Self { id: Zeroizing::new(id.to_owned()), secret }
     }
 
@@ -78,22 +81,16 @@ impl ClientCredentials {
 /// Converts a client from the cluster's state into a [`GatewayClient`], without its secrets.
 fn from_stored(tenant: &TenantId, id: &str, client: OauthClient) -> GatewayClient {
     let OauthClient { kind, revoke, introspect, access_token_kind, secrets: _ } = client;
-    let access_token_kind = access_token_kind.map(|kind| kind.to_string());
-    let id = id.to_owned();
-    let tenant = tenant.to_string();
-    let secret_sha256 = None;
-    let keys = None;
-    let certificate = None;
     GatewayClient {
-        id,
-        tenant,
+        id: id.to_owned(),
+        tenant: tenant.to_string(),
         kind,
-        secret_sha256,
+        secret_sha256: None,
         revoke,
         introspect,
-        access_token_kind,
-        keys,
-        certificate,
+        access_token_kind: access_token_kind.map(|kind| kind.to_string()),
+        keys: None,
+        certificate: None,
     }
 }
 
@@ -155,11 +152,10 @@ impl Clients {
         // credentials.
         let now = self.now();
         for credentials in &candidates {
-            let Some(id) =
-                ClientId::new(&credentials.id).ok().filter(|_| matching_clients.is_empty())
-            else {
+            if !matching_clients.is_empty() {
                 break;
-            };
+            }
+            let Ok(id) = ClientId::new(&credentials.id) else { break };
             for (client_tenant, _, client) in find_stored(&id)? {
                 let is_match = tenant.is_none_or(|tenant| client_tenant.as_str() == tenant);
                 if is_match && credentials.matches_stored(&client.client, now) {
@@ -239,15 +235,14 @@ fn parse_basic_auth(header: &[u8]) -> Option<Vec<ClientCredentials>> {
     let id = &decoded[..colon];
     let secret = &decoded[colon + 1..];
 
-    let url_decoded_pair = form::decode(id).zip(form::decode(secret));
-    let url_decoded_credentials =
-        url_decoded_pair.map(|(id, secret)| ClientCredentials::new(&id, &secret));
-    let literal_pair = std::str::from_utf8(id).ok().zip(std::str::from_utf8(secret).ok());
-    let literal_credentials = literal_pair.map(|(id, secret)| ClientCredentials::new(id, secret));
-
-    let candidates: Vec<_> =
-        url_decoded_credentials.into_iter().chain(literal_credentials).collect();
-    (!id.is_empty() && !candidates.is_empty()).then_some(candidates)
+    let mut candidates = Vec::new();
+    if let (Some(id), Some(secret)) = (form::decode(id), form::decode(secret)) {
+        candidates.push(ClientCredentials::new(&id, &secret));
+    }
+    if let (Ok(id), Ok(secret)) = (std::str::from_utf8(id), std::str::from_utf8(secret)) {
+        candidates.push(ClientCredentials::new(id, secret));
+    }
+    if id.is_empty() || candidates.is_empty() { None } else { Some(candidates) }
 }
 
 #[cfg(test)]

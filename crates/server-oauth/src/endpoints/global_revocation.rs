@@ -171,7 +171,7 @@ async fn authenticate_caller(
     let client = record_authentication(incoming, client).await;
     let client = client.map_err(OAuthError::into_failure)?;
     Ok((
-        client_caller(&client, incoming.request, true),
+        client_caller(&client, incoming.request, incoming.is_revocation),
         GlobalRevocationCaller { client: Some(client), issuer },
     ))
 }
@@ -186,10 +186,10 @@ async fn api_key_caller(
     let access = &incoming.endpoints.dispatcher.services().access;
     let caller = access::caller(&incoming.request.extensions);
     if access.is_enabled() {
-        return Ok(caller.for_oauth_endpoint(None, true));
+        return Ok(caller.for_oauth_endpoint(None, incoming.is_revocation));
     }
 
     let name = access.require_key(v1::RevokeWhereRequest::PATH, &caller, key, tenant).await?;
     let key_owner = AuthenticatedClient { name, rights: vec![ClientRight::RevokeAny] };
-    Ok(caller.for_oauth_endpoint(Some(key_owner), true))
+    Ok(caller.for_oauth_endpoint(Some(key_owner), incoming.is_revocation))
 }

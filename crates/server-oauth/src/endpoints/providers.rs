@@ -88,7 +88,9 @@ impl GlobalRevocationCaller {
     ) -> Result<bool, Failure> {
         let mut candidates =
             endpoints.clients.in_tenant(tenant).filter(|other| other.revoke == Reach::Any);
-        if let Some(caller) = self.client.as_ref().filter(|_| self.issuer.is_some()) {
+        if self.issuer.is_some()
+            && let Some(caller) = &self.client
+        {
             return Ok(candidates.any(|other| other.keys.is_some() && other.keys != caller.keys));
         }
 

@@ -132,10 +132,8 @@ fn hidden_family_owner(
     let Ok((token, _)) = decode::presented(Some(token.clone())) else { return Ok(None) };
     let node = &request.endpoints.dispatcher.services().node;
     let client_lookup = node.query(|rows, _| read::client_by_token(rows, &request.tenant, &token));
-    Ok(client_lookup
-        .map_err(|error| state_unreadable(&error))?
-        .ok()
-        .map(|client| client.to_string()))
+    let client = client_lookup.map_err(|error| state_unreadable(&error))?;
+    Ok(client.ok().map(|client| client.to_string()))
 }
 
 /// Generates a random request id. OAuth callers send none, and may safely repeat a request.

@@ -49,9 +49,8 @@ pub(super) async fn revoke(request: &ClientRequest) -> Result<RevocationOutcome,
     };
 
     // An entry on the deny list needs the token's id, client and expiry.
-    let expires_at_s = claims.claim_seconds("exp").ok().flatten();
-    let (Ok(Some(jti)), Ok(Some(client)), Some(expires_at_s)) =
-        (claims.id("jti"), claims.client(), expires_at_s)
+    let (Ok(Some(jti)), Ok(Some(client)), Ok(Some(expires_at_s))) =
+        (claims.id("jti"), claims.client(), claims.claim_seconds("exp"))
     else {
         return Ok(RevocationOutcome::MaybeValid);
     };

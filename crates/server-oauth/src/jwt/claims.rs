@@ -37,15 +37,18 @@ impl Claims {
             Some(Value::String(text)) => text.trim().parse().ok(),
             Some(_) => None,
         };
-        seconds.filter(|seconds| seconds.is_finite()).map(Some).ok_or(())
+        match seconds {
+            Some(seconds) if seconds.is_finite() => Ok(Some(seconds)),
+            _ => Err(()),
+        }
     }
 
     /// Returns whether `time` lies between `nbf` and `exp`. An absent claim sets no limit.
     pub(crate) fn is_current_at(&self, time: UnixMs) -> bool {
         let now = time.0 as f64 / 1_000.0;
-        let is_unexpired = self.claim_seconds("exp").map(|exp| exp.is_none_or(|exp| now < exp));
-        let has_begun = self.claim_seconds("nbf").map(|nbf| nbf.is_none_or(|nbf| nbf <= now));
-        is_unexpired == Ok(true) && has_begun == Ok(true)
+        let Ok(exp) = self.claim_seconds("exp") else { return false };
+        let Ok(nbf) = self.claim_seconds("nbf") else { return false };
+        exp.is_none_or(|exp| now < exp) && nbf.is_none_or(|nbf| nbf <= now)
     }
 
     /// Returns whether the claims belong to an access token, and not to another token signed with
@@ -94,13 +97,19 @@ impl Claims {
     /// Returns the client to which the token was issued. Some servers only write `azp`, the
     /// authorized party.
     pub(crate) fn client(&self) -> Result<Option<String>, MalformedClaim> {
-        self.id("client_id")?.map_or_else(|| self.id("azp"), |client| Ok(Some(client)))
+        match self.id("client_id")? {
+            Some(client) => Ok(Some(client)),
+            None => self.id("azp"),
+        }
     }
 
     /// Returns an identifier claim as a string. Some issuers write ids as numbers.
     pub(crate) fn id(&self, name: &'static str) -> Result<Option<String>, MalformedClaim> {
-        let id = match self.0.get(name).filter(|_| self.has_claim(name)) {
-            None => return Ok(None),
+        if !self.has_claim(name) {
+            return Ok(None);
+        }
+
+        let id = match self.0.get(name) {
             Some(Value::String(text)) => Some(text.clone()),
             Some(Value::Number(number)) if !number.is_f64() => Some(number.to_string()),
             // Accept a float only if it is a safe integer. The JSON parser may have rounded a
@@ -109,11 +118,14 @@ impl Claims {
                 .as_f64()
                 .filter(|number| number.fract() == 0.0 && number.abs() <= EXACT_FLOAT_MAX)
                 .map(|whole| (whole as i64).to_string()),
-            Some(_) => None,
+            _ => None,
         };
 
         // All kinds of ids follow the same rules, so `SubjectId` can validate any of them.
-        id.filter(|id| SubjectId::new(id).is_ok()).map(Some).ok_or(MalformedClaim(name))
+        match id {
+            Some(id) if SubjectId::new(&id).is_ok() => Ok(Some(id)),
+            _ => Err(MalformedClaim(name)),
+        }
     }
 
     /// Returns whether `iat` is no later than `time`, allowing for clock skew. Revocations apply
@@ -141,7 +153,9 @@ impl Claims {
         name: &'static str,
         parse: impl FnOnce(&str) -> Option<T>,
     ) -> Result<Option<T>, MalformedClaim> {
-        self.id(name)?.map(|text| parse(&text).ok_or(MalformedClaim(name))).transpose()
+        let Some(text) = self.id(name)? else { return Ok(None) };
+        let value = parse(&text).ok_or(MalformedClaim(name))?;
+        Ok(Some(value))
     }
 
     /// Whether the token has this claim. A claim that is null or empty counts as absent.
@@ -151,11 +165,12 @@ impl Claims {
 
     /// Returns the values of `aud`.
     pub(crate) fn audiences(&self) -> impl Iterator<Item = &str> {
-        let (single, list) = match self.0.get("aud") {
-            Some(Value::Array(list)) => (None, &list[..]),
-            single => (single, &[][..]),
+        let values: &[Value] = match self.0.get("aud") {
+            Some(Value::Array(list)) => list,
+            Some(single) => std::slice::from_ref(single),
+            None => &[],
         };
-        single.into_iter().chain(list).filter_map(Value::as_str)
+        values.iter().filter_map(Value::as_str)
     }
 }
 

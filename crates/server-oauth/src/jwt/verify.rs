@@ -116,34 +116,37 @@ pub(crate) enum Verification {
 impl VerificationKey {
     /// Returns whether this key matches the `alg` and `kid` in a token's header.
     fn may_have_signed(&self, algorithm: Algorithm, id: Option<&str>) -> bool {
-        let key_ids = id.zip(self.id.as_deref());
+        // Key ids are compared only if both the token and the key have one.
+        if let (Some(presented), Some(expected)) = (id, self.id.as_deref())
+            && presented != expected
+        {
+            return false;
+        }
         self.public_key.family() == algorithm.family()
             && self.algorithm.is_none_or(|expected| expected == algorithm.into())
-            && key_ids.is_none_or(|(presented, expected)| presented == expected)
     }
 }
 
 /// Returns the public signature keys in a JWK set. Skips encryption keys and shared HMAC secrets.
 fn parse_key_set(text: &str) -> Vec<VerificationKey> {
     let key_set = serde_json::from_str(text).unwrap_or(KeySet { keys: Vec::new() });
-    let parsed_keys =
-        key_set.keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
-    let signing_keys = parsed_keys.filter(|key| {
-        !matches!(
-            key.common.public_key_use,
-            Some(PublicKeyUse::Encryption | PublicKeyUse::Other(_))
-        )
-    });
+    key_set.keys.into_iter().filter_map(parse_signature_key).collect()
+}
 
-    let keys = signing_keys.filter_map(|key| {
-        let public_key = DecodingKey::from_jwk(&key).ok()?;
-        let algorithm = key
-            .common
-            .key_algorithm
-            .filter(|algorithm| *algorithm != KeyAlgorithm::UNKNOWN_ALGORITHM);
-        Some(VerificationKey { id: key.common.key_id, algorithm, public_key })
-    });
-    keys.filter(|key| key.public_key.family() != AlgorithmFamily::Hmac).collect()
+/// Parses one JWK. Returns `None` unless it is a public key for signatures.
+fn parse_signature_key(key: Value) -> Option<VerificationKey> {
+    let key: Jwk = serde_json::from_value(key).ok()?;
+    if matches!(key.common.public_key_use, Some(PublicKeyUse::Encryption | PublicKeyUse::Other(_)))
+    {
+        return None;
+    }
+    let public_key = DecodingKey::from_jwk(&key).ok()?;
+    if public_key.family() == AlgorithmFamily::Hmac {
+        return None;
+    }
+    let algorithm =
+        key.common.key_algorithm.filter(|algorithm| *algorithm != KeyAlgorithm::UNKNOWN_ALGORITHM);
+    Some(VerificationKey { id: key.common.key_id, algorithm, public_key })
 }
 
 impl KeyFile {

@@ -89,29 +89,9 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
     if keys.is_empty() || call.request.new_key || !call.request.private_key.is_empty() {
         let signs_from = if keys.is_empty() { now } else { now.plus(publish_ahead) };
         let pem = call.request.private_key.clone();
-        let mut key =
+        let key =
             import_or_generate_key(&call.services, &tenant, pem, algorithm, signs_from).await?;
-        if !sign::is_backward_compatible(&key.private.0)
-            && !all_members_run_this_release(&call.services)
-        {
-            let message = "older members can't sign with such a key: upgrade all of them first";
-            return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
-        }
-
-        let key_id = call.request.key_id.trim();
-        if !key_id.is_empty() {
-            key.id = key_id.into();
-        }
-        if keys.iter().any(|existing| existing.id == key.id) {
-            let field = if key_id.is_empty() { "private_key" } else { "key_id" };
-            return Err(Violation::new(field, "is already registered for this issuer").into());
-        }
-
-        // Schedule the removal of the keys that the new key replaces.
-        for old in &mut keys {
-            old.ends_at.get_or_insert(signs_from.plus(REPLACED_KEY_RETENTION));
-        }
-        keys.push(key);
+        add_key(&call.services, &mut keys, key, call.request.key_id.trim())?;
     } else if algorithm.is_some() {
         let problem = "is only for a new key: set new_key, too";
         return Err(Violation::new("algorithm", problem).into());
@@ -138,6 +118,34 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
 
     let issuer = wire::issuer_to_pb(&tenant, &StoredIssuer { issuer, version });
     Ok(pb::SetIssuerResponse { issuer: Some(issuer) })
+}
+
+/// Adds `key` to an issuer's keys, and schedules the removal of the keys that it replaces. A
+/// `key_id` that isn't empty overrides the key's own id.
+fn add_key(
+    services: &Services,
+    keys: &mut Vec<SigningKey>,
+    mut key: SigningKey,
+    key_id: &str,
+) -> Result<(), Failure> {
+    if !sign::is_backward_compatible(&key.private.0) && !all_members_run_this_release(services) {
+        let message = "older members can't sign with such a key: upgrade all of them first";
+        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
+    }
+
+    if !key_id.is_empty() {
+        key.id = key_id.into();
+    }
+    if keys.iter().any(|existing| existing.id == key.id) {
+        let field = if key_id.is_empty() { "private_key" } else { "key_id" };
+        return Err(Violation::new(field, "is already registered for this issuer").into());
+    }
+
+    for old in keys.iter_mut() {
+        old.ends_at.get_or_insert(key.signs_from.plus(REPLACED_KEY_RETENTION));
+    }
+    keys.push(key);
+    Ok(())
 }
 
 async fn remove_issuer(
@@ -187,13 +195,8 @@ async fn set_stream(
     if has_status_changed {
         let details =
             serde_json::json!({ "status": status.name(), "reason": OPERATOR_CHANGE_REASON });
-        call.permit
-            .execute(
-                &services.node,
-                events::stream_event_command(&tenant, &id, STREAM_UPDATED, &details)?,
-                deadline,
-            )
-            .await?;
+        let command = events::stream_event_command(&tenant, &id, STREAM_UPDATED, &details)?;
+        call.permit.execute(&services.node, command, deadline).await?;
     }
 
     // Catch up before reading the stream back, because this node may not have applied the change

@@ -1,6 +1,10 @@
 //! Converts changes into standard events: OpenID CAEP and RISC, with subjects in the form of RFC
 //! 9493.
 //!
+//! The changes come from a tenant's revocation feed. A *family* is the chain of refresh tokens of
+//! one login. A *cutoff* revokes everything issued earlier for its *roots*: a user, a client, a
+//! device or a session.
+//!
 //! | in the feed | event | subject |
 //! |---|---|---|
 //! | a session ended | `session-revoked` | user and session |
@@ -75,27 +79,33 @@ pub(crate) fn supported_types() -> Vec<String> {
 pub(crate) fn expand_type_names(requested: &[Arc<str>]) -> Result<Vec<Arc<str>>, String> {
     let known_types = supported_types();
     let short_name = |event: &str| event.rsplit('/').next().unwrap_or_default().to_owned();
-    let resolve_event_type = |requested: &Arc<str>| match known_types
-        .iter()
-        .find(|known| short_name(known) == **requested)
-    {
-        Some(known) => Ok(Arc::from(known.as_str())),
-        None if requested.contains(':') => Ok(Arc::clone(requested)),
-        None => {
+    let mut expanded = Vec::new();
+    for name in requested {
+        if let Some(known) = known_types.iter().find(|known| short_name(known) == **name) {
+            expanded.push(Arc::from(known.as_str()));
+        } else if name.contains(':') {
+            expanded.push(Arc::clone(name));
+        } else {
             let short_names: Vec<_> = known_types.iter().map(|known| short_name(known)).collect();
-            Err(format!("names \"{requested}\", which is not one of {}", short_names.join(", ")))
+            return Err(format!(
+                "names \"{name}\", which is not one of {}",
+                short_names.join(", ")
+            ));
         }
-    };
-    requested.iter().map(resolve_event_type).collect()
+    }
+    Ok(expanded)
 }
 
 /// Fails if any of the event types is unsupported. This check is for operators only: receivers may
 /// request unsupported types, and the response lists the types that they will get.
 pub(crate) fn check_types(events: &[Arc<str>]) -> Result<(), String> {
     let known_types = supported_types();
-    let unknown_type =
-        events.iter().find(|event| known_types.iter().all(|known| **known != ***event));
-    unknown_type.map_or(Ok(()), |event| Err(format!("names \"{event}\", which is never sent")))
+    for event in events {
+        if !known_types.iter().any(|known| **known == **event) {
+            return Err(format!("names \"{event}\", which is never sent"));
+        }
+    }
+    Ok(())
 }
 
 impl SecurityEvent {
@@ -215,9 +225,11 @@ impl EventConverter<'_> {
             matches!(change, Change::Resumed { .. }) && entry.changes.iter().any(is_subject_cutoff)
         };
 
-        for change in new_changes(entry, false)
-            .filter(|change| !has_event_per_login(change) && !is_from_erasure(change))
-        {
+        let for_client = false;
+        for change in new_changes(entry, for_client) {
+            if has_event_per_login(change) || is_from_erasure(change) {
+                continue;
+            }
             for (discriminator, converted) in self.convert_change(entry.at, change)? {
                 events
                     .push(SecurityEvent { part: event_part(change, &discriminator), ..converted });
@@ -312,14 +324,12 @@ impl EventConverter<'_> {
         Ok(vec![(String::new(), security_event)])
     }
 
-    fn convert_signal(&self, convert_signal: &Signal, at: UnixMs) -> SecurityEvent {
-        let details: Map<String, Value> =
-            serde_json::from_str(&convert_signal.details).unwrap_or_default();
-        let mut event =
-            SecurityEvent::new(&convert_signal.event, Value::Null, Value::Object(details));
-        event.target_stream = convert_signal.stream.clone();
+    fn convert_signal(&self, signal: &Signal, at: UnixMs) -> SecurityEvent {
+        let details: Map<String, Value> = serde_json::from_str(&signal.details).unwrap_or_default();
+        let mut event = SecurityEvent::new(&signal.event, Value::Null, Value::Object(details));
+        event.target_stream = signal.stream.clone();
 
-        event.subject = match (&convert_signal.subject, &convert_signal.stream) {
+        event.subject = match (&signal.subject, &signal.stream) {
             (Some(subject), _) => {
                 let details = &mut event.details;
                 details.entry("event_timestamp").or_insert_with(|| (at.0 / 1_000).into());
@@ -342,10 +352,10 @@ impl EventConverter<'_> {
 
     /// Returns a user's subject identifier, or `None` if the user has been erased.
     fn user_subject(&self, subject: &SubjectId) -> Option<Value> {
-        let is_not_erased = *subject != personal_data::erased_subject();
-        let build_user_subject =
-            || json!({ "format": "iss_sub", "iss": self.issuer, "sub": subject.as_str() });
-        is_not_erased.then(build_user_subject)
+        if *subject == personal_data::erased_subject() {
+            return None;
+        }
+        Some(json!({ "format": "iss_sub", "iss": self.issuer, "sub": subject.as_str() }))
     }
 
     /// Builds a complex subject identifier from the members that are present. If `user` is the only
@@ -355,39 +365,37 @@ impl EventConverter<'_> {
         let members = members.into_iter().filter_map(|(name, id)| Some((name.to_owned(), id?)));
         let mut members: Map<String, Value> = members.collect();
 
-        // The length is taken before `user` is removed. The last arm puts `user` back.
-        match (members.len(), members.remove("user")) {
-            (1, Some(user)) => return user,
-            (0, _) => {
-                drop(members.insert("tenant".to_owned(), opaque_subject(self.tenant.as_str())))
+        if members.is_empty() {
+            members.insert("tenant".to_owned(), opaque_subject(self.tenant.as_str()));
+        } else if let Some(user) = members.remove("user") {
+            if members.is_empty() {
+                return user;
             }
-            (_, user) => members.extend(user.map(|user| ("user".to_owned(), user))),
+            members.insert("user".to_owned(), user);
         }
 
         members.insert("format".to_owned(), "complex".into());
         Value::Object(members)
     }
 
-    fn session_subject(&self, session_subject: &SessionId) -> Result<Value, TablesError> {
-        let subject = read::session_subject(self.tables, self.tenant, session_subject)?;
+    fn session_subject(&self, session: &SessionId) -> Result<Value, TablesError> {
+        let subject = read::session_subject(self.tables, self.tenant, session)?;
         let user = subject.and_then(|subject| self.user_subject(&subject));
-        Ok(self.complex_subject([
-            ("user", user),
-            ("session", Some(opaque_subject(session_subject.as_str()))),
-        ]))
+        Ok(self
+            .complex_subject([("user", user), ("session", Some(opaque_subject(session.as_str())))]))
     }
 
-    fn family_subject(&self, family_subject: FamilyId) -> Result<Value, TablesError> {
+    fn family_subject(&self, family: FamilyId) -> Result<Value, TablesError> {
         let family_view =
-            none_if_refused(read::past_family(self.tables, self.now, self.tenant, family_subject))?;
+            none_if_refused(read::past_family(self.tables, self.now, self.tenant, family))?;
         let user = family_view.as_ref().and_then(|view| self.user_subject(&view.subject));
         let client = family_view.map(|view| opaque_subject(view.client.as_str()));
-        let session = Some(opaque_subject(&family_subject.to_string()));
+        let session = Some(opaque_subject(&family.to_string()));
         Ok(self.complex_subject([("user", user), ("application", client), ("session", session)]))
     }
 
-    fn suspended_subject(&self, suspended_subject: &Suspendable) -> Result<Value, TablesError> {
-        Ok(match suspended_subject {
+    fn suspended_subject(&self, suspended: &Suspendable) -> Result<Value, TablesError> {
+        Ok(match suspended {
             Suspendable::Subject(subject) => {
                 self.complex_subject([("user", self.user_subject(subject))])
             }
@@ -409,7 +417,8 @@ impl EventConverter<'_> {
         pairwise: bool,
     ) -> Result<Vec<SecurityEvent>, TablesError> {
         let mut events = Vec::new();
-        for change in new_changes(entry, true) {
+        let for_client = true;
+        for change in new_changes(entry, for_client) {
             let mut add_logout_event = |discriminator: &str, subject| {
                 let event = SecurityEvent::new(LOGOUT, subject, json!({}));
                 events.push(SecurityEvent { part: event_part(change, discriminator), ..event });
@@ -428,10 +437,7 @@ impl EventConverter<'_> {
             };
 
             for session in ended_sessions {
-                let tables = self.tables;
-                let now = self.now;
-                let tenant = self.tenant;
-                let user = read::signed_in(tables, now, tenant, session, client);
+                let user = read::signed_in(self.tables, self.now, self.tenant, session, client);
                 let Some(user) = none_if_refused(user)?.flatten() else { continue };
 
                 let sid = session.as_str();

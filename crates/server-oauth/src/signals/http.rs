@@ -56,14 +56,14 @@ where
 {
     type PathParams = Path<HashMap<String, String>>;
 
-    let handler =
-        move |State(transmitter), Path(path): PathParams, request: Request| async move {
-            let has_token = request.headers().contains_key(AUTHORIZATION);
-            let receiver = ReceiverRequest::from_request(transmitter, path, request).await;
-            handler(receiver.map_err(|problem| {
-                if has_token { problem.with_invalid_token() } else { problem }
-            })?)
-            .await
+    let handler = move |State(transmitter), Path(path): PathParams, request: Request| async move {
+        let has_token = request.headers().contains_key(AUTHORIZATION);
+        let receiver = match ReceiverRequest::from_request(transmitter, path, request).await {
+            Ok(receiver) => receiver,
+            Err(problem) if has_token => return Err(problem.with_invalid_token()),
+            Err(problem) => return Err(problem),
         };
+        handler(receiver).await
+    };
     on(method, handler)
 }

@@ -72,10 +72,19 @@ impl PendingEvent {
 }
 
 /// The position up to which the feed has been scanned, and the cluster's time at that position.
-type ReadProgress = (EventPosition, UnixMs);
+/// Values are ordered by position, and then by time.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct ReadProgress {
+    through: EventPosition,
+    at: UnixMs,
+}
 
 /// A command's position and time, and the events that result from it.
-type CommandEvents = (Position, UnixMs, Vec<SecurityEvent>);
+struct CommandEvents {
+    position: Position,
+    at: UnixMs,
+    events: Vec<SecurityEvent>,
+}
 
 /// The point at which an outbox scan resumes. With it, the next scan reads only the commands that
 /// had pending events, and newer feed entries.
@@ -184,7 +193,7 @@ impl Outbox {
         };
         let reports_gaps = client.is_none() && stored.stream.status == Status::Enabled;
         let has_missed_events = reports_gaps && has_gap;
-        let scanned_to = (acknowledged.through, acknowledged.at);
+        let scanned_to = ReadProgress { through: acknowledged.through, at: acknowledged.at };
         let mut outbox = Self {
             tenant: tenant.clone(),
             id: id.clone(),
@@ -270,20 +279,21 @@ impl Outbox {
             None => converter.events(entry)?,
         };
         events.sort_unstable_by_key(|content| content.part);
-        Ok((entry.position, entry.at, events))
+        Ok(CommandEvents { position: entry.position, at: entry.at, events })
     }
 
     /// Appends the events of several commands to the list of undelivered events. Returns `false` if
     /// it stopped early because the list had reached `pending_max` events.
     fn add_pending_events(&mut self, command_events: Vec<CommandEvents>) -> bool {
-        for (position, at, events) in command_events {
+        for CommandEvents { position, at, events } in command_events {
             for content in events {
                 if self.pending_events.len() == self.pending_max {
                     return false;
                 }
                 self.push(position, at, content);
             }
-            self.scanned_to = (EventPosition::last_in_command(position), at);
+            self.scanned_to =
+                ReadProgress { through: EventPosition::last_in_command(position), at };
         }
         true
     }
@@ -291,7 +301,7 @@ impl Outbox {
     /// Scans the next batch of feed entries. Returns whether more may follow.
     fn scan_next(&mut self, node: &Node) -> Result<bool, TablesError> {
         let (command_events, end) = node.view(|rows, meta| {
-            let after_position = self.scanned_to.0.last_complete_command();
+            let after_position = self.scanned_to.through.last_complete_command();
             let entries = feed::entries(rows, &self.tenant, after_position, SCAN_ENTRIES_MAX)?;
             let mut command_events = Vec::new();
             let mut event_count = 0;
@@ -299,28 +309,32 @@ impl Outbox {
                 if event_count >= SCAN_EVENTS_MAX {
                     break;
                 }
-                let events = self.events(rows, meta.clock, entry)?;
-                event_count += events.2.len();
-                command_events.push(events);
+                let command = self.events(rows, meta.clock, entry)?;
+                event_count += command.events.len();
+                command_events.push(command);
             }
 
             let is_at_end =
                 command_events.len() == entries.len() && entries.len() < SCAN_ENTRIES_MAX;
-            Ok((
-                command_events,
-                is_at_end.then_some((EventPosition::last_in_command(meta.position), meta.clock)),
-            ))
+            let end = ReadProgress {
+                through: EventPosition::last_in_command(meta.position),
+                at: meta.clock,
+            };
+            Ok((command_events, is_at_end.then_some(end)))
         })?;
 
         self.entries_read += command_events.len();
-        self.skipped_entries +=
-            if self.pending_events.is_empty() { command_events.len() } else { 0 };
+        if self.pending_events.is_empty() {
+            self.skipped_entries += command_events.len();
+        }
         if !self.add_pending_events(command_events) {
             return Ok(false);
         }
         // `end` is set if the scan reached the end of the feed. The scan then covers everything up
         // to this node's applied position.
-        self.scanned_to = end.map_or(self.scanned_to, |end| end.max(self.scanned_to));
+        if let Some(end) = end {
+            self.scanned_to = self.scanned_to.max(end);
+        }
         Ok(end.is_none())
     }
 
@@ -333,13 +347,13 @@ impl Outbox {
             None => stream.events.is_empty() || stream.events.contains(&content.event),
         };
 
-        if event <= self.scanned_to.0 {
+        if event <= self.scanned_to.through {
             return;
         }
         if is_wanted && !self.acknowledged.contains(event) {
             self.pending_events.push(PendingEvent { position: event, occurred_at, content });
         }
-        self.scanned_to = (event, occurred_at);
+        self.scanned_to = ReadProgress { through: event, at: occurred_at };
     }
 
     /// Returns the events that may be sent now. A stream that is not enabled gets only
@@ -376,27 +390,27 @@ impl Outbox {
         // Advance the stream's position to just before the first event that the receiver has not
         // acknowledged. If the receiver has missed events and has not yet acknowledged the notice
         // about that gap, keep the old position.
-        let (through, at) = match rest.first() {
-            _ if self.has_missed_events && delivered.is_empty() => {
-                (self.acknowledged.through, self.acknowledged.at)
-            }
-            Some(first) => (first.position.previous(), first.occurred_at),
-            None => self.scanned_to.max(
-                delivered.last().map(|last| (last.position, last.occurred_at)).unwrap_or_default(),
-            ),
+        let ReadProgress { through, at } = if self.has_missed_events && delivered.is_empty() {
+            ReadProgress { through: self.acknowledged.through, at: self.acknowledged.at }
+        } else if let Some(first) = rest.first() {
+            ReadProgress { through: first.position.previous(), at: first.occurred_at }
+        } else if let Some(last) = delivered.last() {
+            self.scanned_to.max(ReadProgress { through: last.position, at: last.occurred_at })
+        } else {
+            self.scanned_to
         };
 
         // A stream counts as having missed events while the time of its progress is older than the
         // feed's retention. Once the receiver has been notified of the gap, move that time into the
         // retention period. The receiver then gets the remaining events instead of the same notice
         // again.
-        let at = match delivered.first().filter(|_| self.has_missed_events) {
-            Some(notice) => {
+        let at = match delivered.first() {
+            Some(notice) if self.has_missed_events => {
                 let earliest_allowed_time =
                     notice.occurred_at.minus(DurationMs(FEED_RETENTION.0 - GAP_CATCH_UP_WINDOW.0));
                 at.clamp(earliest_allowed_time, notice.occurred_at)
             }
-            None => at.max(self.acknowledged.at),
+            _ => at.max(self.acknowledged.at),
         };
 
         let received_out_of_order =
@@ -409,12 +423,12 @@ impl Outbox {
     /// skipped.
     pub(crate) fn needs_renewal(&self) -> bool {
         let is_stored_position_old = self.pending_events.is_empty()
-            && self.scanned_to.1.since(self.acknowledged.at) > PROGRESS_RENEWAL_INTERVAL;
+            && self.scanned_to.at.since(self.acknowledged.at) > PROGRESS_RENEWAL_INTERVAL;
         // A stream that is paused for longer than the feed retains entries has missed events. Don't
         // store a newer position for it, or its receiver would never be notified of the gap.
         let is_enabled = self.stored.stream.status == Status::Enabled;
         let has_no_gap =
-            is_enabled || feed::reaches_back_to(self.acknowledged.at, self.scanned_to.1);
+            is_enabled || feed::reaches_back_to(self.acknowledged.at, self.scanned_to.at);
         (is_stored_position_old || self.skipped_entries > SKIPPED_ENTRIES_MAX)
             && has_no_gap
             && !self.has_missed_events
@@ -528,7 +542,9 @@ impl Outbox {
             claims["jti"] = format!("{}.{:x}", self.jti(*position), now.0).into();
             claims["exp"] = (issued_s + LOGOUT_TOKEN_LIFETIME_S).into();
             if let Value::Object(user) = &content.subject {
-                user.iter().for_each(|(name, id)| claims[name] = id.clone());
+                for (name, id) in user {
+                    claims[name] = id.clone();
+                }
             }
             "logout+jwt"
         } else {
@@ -591,7 +607,10 @@ mod tests {
             acknowledged: Acknowledged { through, at: UnixMs(HOUR), ahead: Vec::new() },
             pending_events: next.iter().map(make_pending_event).collect(),
             pending_max: next.len(),
-            scanned_to: (EventPosition::last_in_command(Position(9)), UnixMs(100 * HOUR)),
+            scanned_to: ReadProgress {
+                through: EventPosition::last_in_command(Position(9)),
+                at: UnixMs(100 * HOUR),
+            },
             entries_read: 0,
             skipped_entries: 0,
             has_missed_events,
@@ -670,7 +689,7 @@ mod tests {
         idle_outbox.stored.stream.status = Status::Paused;
         assert!(!idle_outbox.needs_renewal(), "a renewal would hide the gap of a long pause");
 
-        idle_outbox.acknowledged.at = idle_outbox.scanned_to.1;
+        idle_outbox.acknowledged.at = idle_outbox.scanned_to.at;
         assert!(!idle_outbox.needs_renewal(), "recent progress needs no renewal");
 
         idle_outbox.skipped_entries = SKIPPED_ENTRIES_MAX + 1;

@@ -172,14 +172,20 @@ struct ReceiverDeliveryState {
     /// The number of trial deliveries since the receiver went down. Each sends a single event to
     /// test whether it has recovered.
     trial_count: usize,
-    /// The deliveries that were slow and now continue in the background, keyed by their event. Each
-    /// value holds the user that the event is about, and the value that `accepted_count` had when
-    /// the call began.
-    slow_calls: HashMap<EventPosition, (String, u64)>,
+    /// The deliveries that were slow and now continue in the background, keyed by their event.
+    slow_calls: HashMap<EventPosition, SlowCall>,
     /// The tasks that run the slow calls.
     slow_call_tasks: JoinSet<LateResponse>,
     /// Responses to slow calls that have not been handled yet.
     late_responses: Vec<LateResponse>,
+}
+
+/// A delivery that continues in the background.
+struct SlowCall {
+    /// The user that the event is about.
+    user: String,
+    /// How many events the receiver had accepted when the call began.
+    accepted_before: u64,
 }
 
 /// The response to a slow call.
@@ -249,10 +255,13 @@ impl ReceiverDeliveryState {
     /// in the background.
     fn pick_trial_event<'o>(&mut self, ready: &[&'o PendingEvent]) -> Vec<&'o PendingEvent> {
         self.trial_count += 1;
-        let event_index =
-            if self.trial_count % 2 == 1 { 0 } else { self.trial_count / 2 % ready.len().max(1) };
-        let has_no_slow_calls = self.slow_calls.is_empty();
-        ready.get(event_index).filter(|_| has_no_slow_calls).copied().into_iter().collect()
+        if ready.is_empty() || !self.slow_calls.is_empty() {
+            return Vec::new();
+        }
+
+        let index =
+            if self.trial_count % 2 == 1 { 0 } else { (self.trial_count / 2) % ready.len() };
+        vec![ready[index]]
     }
 
     /// Waits until `deadline`. With `wake_early`, also returns when there is new work.
@@ -347,7 +356,8 @@ impl PushDelivery {
             }
 
             let now = Instant::now();
-            let (deadline, wake_early) = match round.failure {
+            let wake_early = round.failure.is_none() && !round.is_paused;
+            let deadline = match round.failure {
                 Some(ReceiverWideFailure { reason, retry_after }) => {
                     warn!(%tenant, stream = %id, why = reason, "an event could not be delivered to \
                                                        a receiver, and will be resent");
@@ -355,10 +365,10 @@ impl PushDelivery {
                     let requested_delay = retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
                     let deadline = now + backoff.max(requested_delay);
                     backoff = (backoff * 2).min(BACKOFF_MAX);
-                    (deadline, false)
+                    deadline
                 }
                 None if round.settled_count > 0 => continue,
-                None if round.is_paused => (now + PAUSED_POLL_INTERVAL, false),
+                None if round.is_paused => now + PAUSED_POLL_INTERVAL,
                 None => {
                     let retry_at = self
                         .transmitter
@@ -367,12 +377,10 @@ impl PushDelivery {
                     // Wait at least `INITIAL_BACKOFF` to avoid a busy loop. A retry may be overdue
                     // and still unable to start, because a slow call about the same user is
                     // running.
-                    (
-                        retry_at.map_or(now + IDLE_POLL_INTERVAL, |retry_at| {
-                            retry_at.max(now + INITIAL_BACKOFF)
-                        }),
-                        true,
-                    )
+                    match retry_at {
+                        Some(retry_at) => retry_at.max(now + INITIAL_BACKOFF),
+                        None => now + IDLE_POLL_INTERVAL,
+                    }
                 }
             };
 
@@ -438,7 +446,8 @@ impl PushDelivery {
             let Some(item) = outbox.find(event) else { continue };
             // If the receiver accepted other events during the call, a failure is specific to this
             // event.
-            let fails_alone = slow_call.is_some_and(|(_, count)| count < health.accepted_count);
+            let fails_alone =
+                slow_call.is_some_and(|call| call.accepted_before < health.accepted_count);
             match self.handle_response(&outbox, item, now(), response, fails_alone, health) {
                 Ok(is_settled) => round.settled_count += usize::from(is_settled),
                 Err(backoff) => round.failure = Some(backoff),
@@ -450,17 +459,7 @@ impl PushDelivery {
             _ => PROGRESS_BATCH_SIZE,
         };
 
-        // Send new events before events that the receiver has refused earlier. A failing receiver
-        // may be called only once a minute, and retries of many refused events could use up all of
-        // those calls.
-        let (retried, new): (Vec<_>, Vec<_>) = outbox.due_events().partition(|item| {
-            retries.with_receiver(stream_key, |refused| refused.contains_event(item.position))
-        });
-        let mut queue: Vec<&PendingEvent> = new.into_iter().chain(retried).collect();
-        if health.is_down() {
-            queue.retain(|item| self.is_ready(&outbox, item, health));
-            queue = health.pick_trial_event(&queue);
-        }
+        let queue = self.events_to_send(stream_key, &outbox, health);
 
         // How many of this round's settled events the stored progress already covers.
         let mut stored_count = 0;
@@ -484,7 +483,8 @@ impl PushDelivery {
 
             let response = self.send_event(&outbox, item, now(), health).await?;
             let Some(response) = response else { continue };
-            match self.handle_response(&outbox, item, now(), response, false, health) {
+            let fails_alone = false;
+            match self.handle_response(&outbox, item, now(), response, fails_alone, health) {
                 Ok(is_settled) => round.settled_count += usize::from(is_settled),
                 Err(backoff) => round.failure = Some(backoff),
             }
@@ -499,6 +499,29 @@ impl PushDelivery {
             self.store_progress(&outbox, health).await?;
         }
         Ok(round)
+    }
+
+    /// Returns the events to try in this round, in order. A receiver that is down gets at most one.
+    fn events_to_send<'o>(
+        &self,
+        stream_key: &StreamKey,
+        outbox: &'o Outbox,
+        health: &mut ReceiverDeliveryState,
+    ) -> Vec<&'o PendingEvent> {
+        // Send new events before events that the receiver has refused earlier. A failing receiver
+        // may be called only once a minute, and retries of many refused events could use up all of
+        // those calls.
+        let retries = &self.transmitter.retry_schedules;
+        let (retried, new): (Vec<_>, Vec<_>) = outbox.due_events().partition(|item| {
+            retries.with_receiver(stream_key, |refused| refused.contains_event(item.position))
+        });
+        let mut queue: Vec<&PendingEvent> = new.into_iter().chain(retried).collect();
+        if !health.is_down() {
+            return queue;
+        }
+
+        queue.retain(|item| self.is_ready(outbox, item, health));
+        health.pick_trial_event(&queue)
     }
 
     /// Stores which events the receiver has accepted.
@@ -530,7 +553,7 @@ impl PushDelivery {
         let user = item.subject_key();
         !health.accepted_events.contains(&item.position)
             && (!is_backing_off || outbox.is_full())
-            && health.slow_calls.values().all(|(other, _)| *other != user)
+            && health.slow_calls.values().all(|call| call.user != user)
     }
 
     /// Returns whether the stream is unchanged since `outbox` was read, and its owner may still
@@ -599,7 +622,10 @@ impl PushDelivery {
         drop((host_permit, global_permit));
 
         let event = item.position;
-        health.slow_calls.insert(event, (item.subject_key(), health.accepted_count));
+        health.slow_calls.insert(
+            event,
+            SlowCall { user: item.subject_key(), accepted_before: health.accepted_count },
+        );
         health.slow_call_tasks.spawn(async move {
             let response = call.await;
             drop(slow_permit);

@@ -160,9 +160,9 @@ async fn verify_access_token(
         let message = format!("the access token can't be checked for revocations: {malformed}");
         unexecuted(Code::Unauthenticated, reason::UNAUTHENTICATED, message)
     })?;
-    let client = claims.id("client_id").ok().flatten();
-    let Some(client) = client.filter(|_| claims.is_access_token(kind.as_deref())) else {
-        return Err(unauthenticated("this is not an access token with a client_id"));
+    let client = match claims.id("client_id") {
+        Ok(Some(client)) if claims.is_access_token(kind.as_deref()) => client,
+        _ => return Err(unauthenticated("this is not an access token with a client_id")),
     };
 
     let is_current = claims.is_current_at(now) && claims.was_issued_by(now);
@@ -200,7 +200,9 @@ async fn verify_access_token(
     });
     let name = format!("{tenant}/{client}").into();
     let rights = rights.copied().collect();
-    let caller = caller.for_oauth_endpoint(Some(AuthenticatedClient { name, rights }), false);
+    let is_revocation = false;
+    let caller =
+        caller.for_oauth_endpoint(Some(AuthenticatedClient { name, rights }), is_revocation);
 
     // Check that the token has not been revoked.
     let response =

@@ -63,9 +63,8 @@ pub(crate) fn record_refusal(
     // Limit how many refused events are kept for retry if the receiver polls. Otherwise a receiver
     // that refuses everything would make a whole day of events accumulate in memory.
     let is_polled = outbox.stored.stream.delivery.url().is_none();
-    let refused_count = transmitter
-        .retry_schedules
-        .with_receiver(&stream_key, |refused_count| refused_count.count());
+    let refused_count =
+        transmitter.retry_schedules.with_receiver(&stream_key, |refused| refused.count());
     let is_last_attempt = is_last_attempt || (is_polled && refused_count >= ACKNOWLEDGED_AHEAD_MAX);
 
     let is_first_failure = transmitter.retry_schedules.with_receiver(&stream_key, |refused| {
@@ -92,8 +91,9 @@ pub(crate) fn record_refusal(
     transmitter.services.metrics.signals_refused.add(&cause.code);
 
     if is_first_failure || is_last_attempt {
-        let owner = Some(&outbox.stored.stream.owner).filter(|owner| !owner.is_empty());
-        let actor = Actor { name: owner.cloned(), ..Actor::default() };
+        let owner = &outbox.stored.stream.owner;
+        let name = if owner.is_empty() { None } else { Some(owner.clone()) };
+        let actor = Actor { name, ..Actor::default() };
         let details = json!({ "stream": stream.as_str(), "jti": jti, "event": event });
         let outcome = Outcome::Failure { reason: &cause.code, message };
         let action = if is_last_attempt { "GiveUpEvent" } else { "RefuseEvent" };

@@ -116,7 +116,9 @@ impl RefusedEvents {
         // Events that failed only because the receiver was unavailable leave the schedule, and are
         // then sent like new events.
         self.events.retain(|_, event| event.is_refused);
-        self.events.values_mut().for_each(|event| event.retry_at = Instant::now());
+        for event in self.events.values_mut() {
+            event.retry_at = Instant::now();
+        }
     }
 
     /// Schedules a retry with exponential backoff.
@@ -134,8 +136,10 @@ impl RefusedEvents {
 
     /// Records the last failure.
     pub(crate) fn record_failure(&mut self, jti: String, event: &str, message: &str, now: UnixMs) {
-        let failing_since =
-            self.last_failure.take().map_or_else(Instant::now, |(_, failing_since)| failing_since);
+        let failing_since = match self.last_failure.take() {
+            Some((_, since)) => since,
+            None => Instant::now(),
+        };
         let reason = message[..message.floor_char_boundary(REASON_BYTES_MAX)].trim().to_owned();
         let event = event.to_owned();
         let latest_problem =
@@ -210,11 +214,14 @@ impl RetrySchedules {
     /// Returns a health problem if delivery to a receiver keeps failing.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         let by_stream = self.0.lock();
-        let lasting_problems = by_stream.iter().filter_map(|(stream_key, refused)| {
-            let (problem, since) = refused.problem()?;
-            (since.elapsed() > PROBLEM_REPORT_DELAY).then_some((stream_key, problem))
-        });
-        let mut lasting_problems: Vec<_> = lasting_problems.collect();
+        let mut lasting_problems = Vec::new();
+        for (stream_key, refused) in by_stream.iter() {
+            if let Some((problem, since)) = refused.problem()
+                && since.elapsed() > PROBLEM_REPORT_DELAY
+            {
+                lasting_problems.push((stream_key, problem));
+            }
+        }
         lasting_problems.sort_unstable_by_key(|(stream_key, _)| *stream_key);
         let ((tenant, stream, _), problem) = lasting_problems.first()?;
 

@@ -44,8 +44,8 @@ const LIFETIME_TTLS: u64 = 5;
 
 /// This node's cache of status lists.
 pub(crate) struct StatusLists {
-    /// Each list with the time of its last request.
-    lists: Mutex<HashMap<(TenantId, u64), (CacheSlot, Instant)>>,
+    /// The lists by tenant and list number.
+    lists: Mutex<HashMap<(TenantId, u64), CacheEntry>>,
     /// A status list is "lost" if the cluster no longer knows any of its tokens. Such lists are not
     /// cached, so this semaphore lets only one be built at a time.
     lost_list_permit: Semaphore,
@@ -53,7 +53,19 @@ pub(crate) struct StatusLists {
     ttl_s: u64,
 }
 
-/// The cache entry of one list. Its lock is held while the list is built.
+struct CacheEntry {
+    slot: CacheSlot,
+    requested_at: Instant,
+}
+
+impl CacheEntry {
+    /// Returns whether a request is using the list, so that it must not be evicted.
+    fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.slot) > 1
+    }
+}
+
+/// Holds one list. Its lock is held while the list is built.
 type CacheSlot = Arc<tokio::sync::Mutex<Option<CachedList>>>;
 
 /// The most recent build of a list.
@@ -125,8 +137,9 @@ impl StatusLists {
             // Requests that arrive while the list is being built wait for this lock, and then reuse
             // the result.
             let mut cached_list = slot.lock().await;
-            let is_fresh = |cached: &&CachedList| cached.built_at.elapsed() < REBUILD_INTERVAL;
-            if let Some(cached) = cached_list.as_ref().filter(is_fresh) {
+            if let Some(cached) = cached_list.as_ref()
+                && cached.built_at.elapsed() < REBUILD_INTERVAL
+            {
                 return Ok(Some(cached.signed_list.clone()));
             }
 
@@ -161,22 +174,22 @@ impl StatusLists {
         let key = (tenant.clone(), number);
 
         let retention = Duration::from_secs(self.ttl_s) * EVICT_AFTER_TTLS;
-        // If another `Arc` points to a cache entry, a request is using that entry, so don't evict
-        // it.
-        lists.retain(|_, (slot, requested_at)| {
-            Arc::strong_count(slot) > 1 || *requested_at + retention > now
-        });
+        lists.retain(|_, entry| entry.is_in_use() || entry.requested_at + retention > now);
         if lists.len() >= LISTS_MAX && !lists.contains_key(&key) {
-            let unused_entries = lists.iter().filter(|(_, (slot, _))| Arc::strong_count(slot) == 1);
+            let unused_entries = lists.iter().filter(|(_, entry)| !entry.is_in_use());
             let oldest = unused_entries
-                .min_by_key(|(_, (_, requested_at))| *requested_at)
+                .min_by_key(|(_, entry)| entry.requested_at)
                 .map(|(key, _)| key.clone());
-            oldest.map(|key| lists.remove(&key));
+            if let Some(oldest) = oldest {
+                lists.remove(&oldest);
+            }
         }
 
-        let (slot, requested_at) = lists.entry(key).or_insert_with(|| (CacheSlot::default(), now));
-        *requested_at = now;
-        Arc::clone(slot)
+        let entry = lists
+            .entry(key)
+            .or_insert_with(|| CacheEntry { slot: CacheSlot::default(), requested_at: now });
+        entry.requested_at = now;
+        Arc::clone(&entry.slot)
     }
 }
 
@@ -204,13 +217,14 @@ fn build_list(
     // Update the bits in short steps, until the list is complete.
     while !read_state(node, |rows, meta| list.update_step(rows, meta, tenant, TOKENS_PER_SCAN))? {}
 
-    // If the list is unchanged, reuse its signed JWT for half of the TTL (`ttl_s * 500`
-    // milliseconds). The ETag then stays the same, so clients need not download the list again.
-    let is_reusable = |signed: &SignedList| {
-        let inputs = (signed.change_count, &signed.issuer);
-        inputs == (list.changes(), &stored.issuer) && now.since(signed.issued_at).0 < ttl_s * 500
-    };
-    if let Some(signed) = signed.filter(is_reusable) {
+    // If the list is unchanged, reuse its signed JWT for half of the TTL. The ETag then stays the
+    // same, so clients need not download the list again.
+    let half_ttl_ms = ttl_s * 500;
+    if let Some(signed) = signed
+        && signed.change_count == list.changes()
+        && signed.issuer == stored.issuer
+        && now.since(signed.issued_at).0 < half_ttl_ms
+    {
         return Ok(Some((list, signed)));
     }
 

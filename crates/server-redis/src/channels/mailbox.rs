@@ -22,7 +22,10 @@ const RETAINED_CAPACITY: usize = 16;
 pub(super) struct Backlog(Arc<AtomicUsize>);
 
 /// A guard for bytes that were added to a [`Backlog`]. Dropping it subtracts them again.
-pub(super) struct BacklogGuard(Arc<AtomicUsize>, usize);
+pub(super) struct BacklogGuard {
+    total: Arc<AtomicUsize>,
+    bytes: usize,
+}
 
 impl Backlog {
     pub(super) fn bytes(&self) -> usize {
@@ -31,13 +34,13 @@ impl Backlog {
 
     pub(super) fn add(&self, bytes: usize) -> BacklogGuard {
         self.0.fetch_add(bytes, Ordering::Relaxed);
-        BacklogGuard(Arc::clone(&self.0), bytes)
+        BacklogGuard { total: Arc::clone(&self.0), bytes }
     }
 }
 
 impl Drop for BacklogGuard {
     fn drop(&mut self) {
-        self.0.fetch_sub(self.1, Ordering::Relaxed);
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -70,7 +73,7 @@ impl QueuedMessage {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.backlog_guard.1
+        self.backlog_guard.bytes
     }
 }
 
@@ -78,6 +81,7 @@ impl QueuedMessage {
 pub(crate) struct MatchedMessage {
     pub(crate) message: Arc<QueuedMessage>,
     pub(crate) pattern: Option<Bytes>,
+    /// Counts the message in the backlogs of the mailbox and of the node until it is dropped.
     _shares: [BacklogGuard; 2],
 }
 

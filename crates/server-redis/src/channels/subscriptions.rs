@@ -39,17 +39,30 @@ impl TopicKind {
     /// Returns the letter, if any, that Redis puts before `subscribe`, `unsubscribe` and `message`
     /// for this kind of topic, as in `psubscribe`.
     pub(crate) fn prefix(self) -> &'static str {
-        ["", "p", "s"][self as usize]
+        match self {
+            Self::Channel => "",
+            Self::Pattern => "p",
+            Self::Shard => "s",
+        }
     }
 }
 
-/// The subscribers of one topic, by connection id. Each has its mailbox, and the sequence number of
-/// the last message before it subscribed. It receives only later messages.
-type TopicSubscribers = BTreeMap<u64, (Arc<Mailbox>, u64)>;
+/// One connection's subscription to a topic.
+struct Listener {
+    mailbox: Arc<Mailbox>,
+    /// The listener receives only the messages after this sequence number.
+    after: u64,
+}
+
+/// The subscribers of one topic, by connection id.
+type TopicSubscribers = BTreeMap<u64, Listener>;
 
 /// The subscriptions of one tenant, by their kind and name.
 #[derive(Default)]
-pub(crate) struct Subscriptions([BTreeMap<Bytes, TopicSubscribers>; 3]);
+pub(crate) struct Subscriptions {
+    /// One map of topics for each [`TopicKind`].
+    by_kind: [BTreeMap<Bytes, TopicSubscribers>; 3],
+}
 
 /// Matches a glob pattern, with a fast path for the common `prefix*`.
 fn matches(pattern: &[u8], channel: &[u8], budget: &Budget) -> bool {
@@ -63,11 +76,11 @@ fn matches(pattern: &[u8], channel: &[u8], budget: &Budget) -> bool {
 
 impl Subscriptions {
     pub(crate) fn names(&self, kind: TopicKind) -> impl ExactSizeIterator<Item = &Bytes> {
-        self.0[kind as usize].keys()
+        self.by_kind[kind as usize].keys()
     }
 
     pub(crate) fn count(&self, kind: TopicKind, name: &[u8]) -> usize {
-        self.0[kind as usize].get(name).map_or(0, BTreeMap::len)
+        self.by_kind[kind as usize].get(name).map_or(0, BTreeMap::len)
     }
 
     pub(super) fn check_pattern_limits(
@@ -87,12 +100,12 @@ impl Subscriptions {
     }
 
     pub(super) fn add(&mut self, kind: TopicKind, name: Bytes, mailbox: &Arc<Mailbox>, after: u64) {
-        let listeners = self.0[kind as usize].entry(name).or_default();
-        listeners.insert(mailbox.connection_id, (Arc::clone(mailbox), after));
+        let listeners = self.by_kind[kind as usize].entry(name).or_default();
+        listeners.insert(mailbox.connection_id, Listener { mailbox: Arc::clone(mailbox), after });
     }
 
     pub(super) fn remove(&mut self, kind: TopicKind, name: &[u8], mailbox: &Mailbox) {
-        let topics = &mut self.0[kind as usize];
+        let topics = &mut self.by_kind[kind as usize];
         if let Some(listeners) = topics.get_mut(name)
             && listeners.remove(&mailbox.connection_id).is_some()
             && listeners.is_empty()
@@ -106,16 +119,21 @@ impl Subscriptions {
         &self,
         message: &ChannelMessage,
     ) -> impl Iterator<Item = (&Bytes, &TopicSubscribers)> {
-        self.0[TopicKind::Pattern as usize].iter().take_while(|_| !message.is_sharded)
+        self.by_kind[TopicKind::Pattern as usize].iter().take_while(|_| !message.is_sharded)
     }
 
     pub(super) fn count_receivers(&self, message: &ChannelMessage) -> usize {
         let budget = Budget::new(COUNTING_WORK);
-        let patterns = self.patterns(message).take_while(|_| !budget.is_spent());
-        let matching_patterns =
-            patterns.filter(|(pattern, _)| matches(pattern, &message.channel, &budget));
-        self.count(TopicKind::from_message(message), &message.channel)
-            + matching_patterns.map(|(_, listeners)| listeners.len()).sum::<usize>()
+        let mut count = self.count(TopicKind::from_message(message), &message.channel);
+        for (pattern, listeners) in self.patterns(message) {
+            if budget.is_spent() {
+                break;
+            }
+            if matches(pattern, &message.channel, &budget) {
+                count += listeners.len();
+            }
+        }
+        count
     }
 
     /// Puts a message into the mailboxes of its subscribers, and returns how much work that was.
@@ -123,15 +141,16 @@ impl Subscriptions {
         let content = &message.content;
         let mut work = Work::NONE;
         let mut send = |listeners: &TopicSubscribers, pattern| {
-            let already_subscribed =
-                listeners.values().filter(|(_, after)| *after < message.sequence_number);
-            already_subscribed
-                .for_each(|(mailbox, _)| mailbox.push(message, pattern, node_backlog));
+            for listener in listeners.values() {
+                if message.sequence_number > listener.after {
+                    listener.mailbox.push(message, pattern, node_backlog);
+                }
+            }
             work += Work::built(listeners.len());
         };
 
         if let Some(listeners) =
-            self.0[TopicKind::from_message(content) as usize].get(&content.channel)
+            self.by_kind[TopicKind::from_message(content) as usize].get(&content.channel)
         {
             send(listeners, None);
         }
@@ -150,9 +169,9 @@ impl Subscriptions {
             if is_wanted && matches(pattern, &content.channel, &budget) {
                 send(listeners, Some(pattern));
             } else if budget.is_spent() {
-                listeners
-                    .values()
-                    .for_each(|listener| listener.0.close("its pattern takes too much work"));
+                for listener in listeners.values() {
+                    listener.mailbox.close("its pattern takes too much work");
+                }
             }
 
             remaining_patterns -= 1;

@@ -31,7 +31,10 @@ fn is_eval(words: &[Bytes]) -> bool {
 
 /// Returns the digest argument of `EVALSHA`, or `None` for `EVAL`.
 fn digest_argument(name: &str, args: &[Bytes]) -> Option<String> {
-    args.first().filter(|_| name.starts_with("evalsha")).map(|digest| to_lowercase(digest))
+    if !name.starts_with("evalsha") {
+        return None;
+    }
+    args.first().map(|digest| to_lowercase(digest))
 }
 
 impl RedisConnectionState {
@@ -95,9 +98,10 @@ impl RedisConnectionState {
 
         let results =
             self.server.scripts.run(self.server.services().ok()?, &tenant, self.db, jobs).await;
-        if !results.is_empty() {
-            self.pending_permits = permits.split_off(results.len());
+        if results.is_empty() {
+            return None;
         }
+        self.pending_permits = permits.split_off(results.len());
 
         let to_reply = |(result, words): (GuardedResult, &Vec<Bytes>)| match result {
             Ok(replies) => {
@@ -106,7 +110,7 @@ impl RedisConnectionState {
             }
             Err(error) => error.into(),
         };
-        (!results.is_empty()).then(|| results.into_iter().zip(commands).map(to_reply).collect())
+        Some(results.into_iter().zip(commands).map(to_reply).collect())
     }
 
     /// Runs a single script, or queues it if a transaction is open.
@@ -116,10 +120,12 @@ impl RedisConnectionState {
         name: &str,
         args: &[Bytes],
     ) -> CommandResult {
-        let source = match digest_argument(name, args) {
-            _ if args.len() < 2 => Err(RedisError::arity(name)),
-            Some(digest) => self.find_source(tenant, &digest).await,
-            None => Ok(None),
+        let source = if args.len() < 2 {
+            Err(RedisError::arity(name))
+        } else if let Some(digest) = digest_argument(name, args) {
+            self.find_source(tenant, &digest).await
+        } else {
+            Ok(None)
         };
         // The outer error is a wrong argument count or a failed lookup. The inner error comes from
         // parsing the arguments, and includes `NOSCRIPT`.
@@ -139,14 +145,12 @@ impl RedisConnectionState {
         let mut memory = self.server.pinned_memory.new_reservation(Some(tenant));
         memory
             .add(script.text.len() + argument_bytes(&script.keys) + argument_bytes(&script.args))?;
-        let permit = self.admit_operation(tenant, false).await?;
+        let permit = self.admit_operation(tenant).await?;
 
         let replies = loop {
             let items = vec![Item::Script(script.clone())];
-            match self
-                .run_scripts(&permit, tenant, items, self.watched_keys.absent_key_guards(self.db))
-                .await?
-            {
+            let guards = self.watched_keys.absent_key_guards(self.db);
+            match self.run_scripts(&permit, tenant, items, guards).await? {
                 Some(replies) => break replies,
                 // The script did not run, because a key under `WATCH` has changed. Remember that
                 // `EXEC` must fail, and retry the script without checking the watched keys.

@@ -268,37 +268,57 @@ impl RedisConnectionState {
     }
 }
 
+/// What `COMMAND` reports about one command.
+struct CommandInfo {
+    name: &'static str,
+    arity: i64,
+    flag: &'static str,
+    /// The positions of the first and the last key among the arguments, and the step between keys.
+    keys: [i64; 3],
+}
+
+impl CommandInfo {
+    /// Lists all supported commands.
+    fn all() -> Vec<Self> {
+        let key_commands = RedisCommandSpec::all().map(|spec| Self {
+            name: spec.name,
+            arity: spec.arity,
+            flag: if spec.writes { "write" } else { "readonly" },
+            keys: spec.keys,
+        });
+        let server_commands =
+            SERVER_COMMANDS.map(|(name, arity, flag)| Self { name, arity, flag, keys: [0; 3] });
+        key_commands.chain(server_commands).collect()
+    }
+
+    fn to_reply(&self) -> RedisAnswer {
+        let arity = RedisAnswer::Int(self.arity);
+        let flags = RedisAnswer::List(vec![RedisAnswer::Word(self.flag.into())]);
+        let [first, last, step] = self.keys.map(RedisAnswer::Int);
+        RedisAnswer::List(vec![text(self.name), arity, flags, first, last, step])
+    }
+}
+
 /// Handles `COMMAND`. Some clients use it to learn which arguments of each command are keys.
 fn describe_commands(args: &[Bytes]) -> RedisAnswer {
-    let describe = |(name, arity, flag, keys): &(&str, i64, &str, [i64; 3])| {
-        let name = text(*name);
-        let arity = RedisAnswer::Int(*arity);
-        let flags = RedisAnswer::List(vec![RedisAnswer::Word((*flag).into())]);
-        let [first, last, step] = keys.map(RedisAnswer::Int);
-        RedisAnswer::List(vec![name, arity, flags, first, last, step])
-    };
-
-    let access_flag =
-        |command: &RedisCommandSpec| if command.writes { "write" } else { "readonly" };
-    let key_commands = RedisCommandSpec::all()
-        .map(|command| (command.name, command.arity, access_flag(command), command.keys));
-    let server_commands = SERVER_COMMANDS.map(|(name, arity, flag)| (name, arity, flag, [0; 3]));
-    let all_commands: Vec<_> = key_commands.chain(server_commands).collect();
+    let all_commands = CommandInfo::all();
 
     let subcommand = args.first().map(|subcommand| to_lowercase(subcommand));
     match (subcommand.as_deref(), args) {
         (None, _) | (Some("info"), [_]) => {
-            RedisAnswer::List(all_commands.iter().map(describe).collect())
+            RedisAnswer::List(all_commands.iter().map(CommandInfo::to_reply).collect())
         }
         (Some("count"), _) => RedisAnswer::count(all_commands.len()),
         (Some("list"), _) => {
-            RedisAnswer::List(all_commands.iter().map(|command| text(command.0)).collect())
+            RedisAnswer::List(all_commands.iter().map(|command| text(command.name)).collect())
         }
         (Some("info"), [_, names @ ..]) => {
-            let find_command =
-                |name: &Bytes| all_commands.iter().find(|command| command.0 == to_lowercase(name));
-            let descriptions =
-                names.iter().map(|name| find_command(name).map_or(RedisAnswer::NilList, describe));
+            let find_command = |name: &Bytes| {
+                all_commands.iter().find(|command| command.name == to_lowercase(name))
+            };
+            let descriptions = names
+                .iter()
+                .map(|name| find_command(name).map_or(RedisAnswer::NilList, CommandInfo::to_reply));
             RedisAnswer::List(descriptions.collect())
         }
         (Some("getkeys"), [_, words @ ..]) => {

@@ -167,7 +167,8 @@ impl RedisConnectionState {
                 }
             });
 
-            if let [keys @ (1..), expiring] = count_future.await? {
+            let [keys, expiring] = count_future.await?;
+            if keys > 0 {
                 // Metrics exporters require `avg_ttl`. Redis also reports 0 if it doesn't know the
                 // value.
                 let _ = writeln!(fields, "db{db}:keys={keys},expires={expiring},avg_ttl=0");

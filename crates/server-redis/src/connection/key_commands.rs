@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
-use futures::future::OptionFuture;
 use jeton_core::budget::Work;
 use jeton_core::command::{AnyCommand, RedisCommand, RedisCommandSpec, RedisError, RunKeys};
 use jeton_core::error::Error;
@@ -75,15 +74,14 @@ impl RedisConnectionState {
         words: &[Bytes],
         out: &mut Output,
     ) -> io::Result<()> {
-        let step =
-            match spec.parse(&words[1..], random()).and_then(|command| self.require_level(command))
-            {
-                Ok(step) => step,
-                Err(error) => {
-                    group.push_reply(error);
-                    return Ok(());
-                }
-            };
+        let parsed = spec.parse(&words[1..], random());
+        let step = match parsed.and_then(|command| self.require_level(command)) {
+            Ok(step) => step,
+            Err(error) => {
+                group.push_reply(error);
+                return Ok(());
+            }
+        };
 
         // `FLUSHDB` and `FLUSHALL` get a log entry of their own, so that the audit log records
         // their individual outcome.
@@ -100,8 +98,9 @@ impl RedisConnectionState {
             step,
             RedisCommand::Any(AnyCommand::SetEnd { .. } | AnyCommand::Delete { .. })
         );
-        if is_flush || may_save && session_keys.iter().any(|name| group.session_keys.contains(name))
-        {
+        let may_hide_logout =
+            may_save && session_keys.iter().any(|name| group.session_keys.contains(name));
+        if is_flush || may_hide_logout {
             self.run_group(group, out).await?;
         }
         group.session_keys.extend(session_keys);
@@ -162,13 +161,10 @@ impl RedisConnectionState {
         })
     }
 
-    /// Applies the rate limits to a script, a transaction or a scan, and returns a permit to run
-    /// it. Each counts as one operation, however many keys it uses.
-    pub(crate) async fn admit_operation(
-        &self,
-        tenant: &TenantId,
-        flushes: bool,
-    ) -> Result<Permit, RedisError> {
+    /// Applies the rate limits to a script, a scan or a similar command, and returns a permit to
+    /// run it. Each counts as one operation, however many keys it uses.
+    pub(crate) async fn admit_operation(&self, tenant: &TenantId) -> Result<Permit, RedisError> {
+        let flushes = false;
         self.admit_or_delay(tenant, LimitPolicy::Always, flushes).await
     }
 
@@ -183,7 +179,9 @@ impl RedisConnectionState {
         match self.admit(tenant, limit_policy, flushes) {
             Ok(permit) => Ok(permit),
             Err((error, not_before)) => {
-                OptionFuture::from(not_before.map(sleep_until)).await;
+                if let Some(not_before) = not_before {
+                    sleep_until(not_before).await;
+                }
                 Err(error)
             }
         }
@@ -213,8 +211,9 @@ impl RedisConnectionState {
         // `run_steps` stops early once the replies reach their size limit, so call it until all
         // commands have run.
         let mut replies = replies.into_iter().peekable();
-        while let (Some(Ok(tenant)), Some(permit), false) =
-            (&tenant, permits.first(), steps.is_empty())
+        while !steps.is_empty()
+            && let Some(Ok(tenant)) = &tenant
+            && let Some(permit) = permits.first()
         {
             let mut results = self.run_steps(permit, tenant, &steps, has_writes).await;
             // `steps` shrinks as commands run, but `specs` doesn't. Find the first remaining
@@ -255,28 +254,27 @@ impl RedisConnectionState {
         }
 
         drop(permits);
-        specs.into_iter().for_each(|spec| self.record_command(spec.name, started));
+        for spec in specs {
+            self.record_command(spec.name, started);
+        }
         Ok(())
     }
 
     /// Writes a reply, and counts any size or cost refusals in it.
-    pub(crate) async fn send_reply(
-        &self,
-        out: &mut Output,
-        send_reply: RedisAnswer,
-    ) -> io::Result<()> {
+    pub(crate) async fn send_reply(&self, out: &mut Output, reply: RedisAnswer) -> io::Result<()> {
         // A transaction returns a list of replies.
-        let replies = match &send_reply {
+        let replies = match &reply {
             RedisAnswer::List(replies) => &replies[..],
             single => std::slice::from_ref(single),
         };
         for reply in replies {
-            if let (RedisAnswer::Error(error), Some(services)) = (reply, self.server.services.get())
+            if let RedisAnswer::Error(error) = reply
+                && let Some(services) = self.server.services.get()
             {
                 count_refusal(&services.metrics, self.tenant.as_ref(), error);
             }
         }
-        out.write_reply(self.version, send_reply).await
+        out.write_reply(self.version, reply).await
     }
 
     /// Runs the commands in `steps` in order, and stops early if their replies reach the size

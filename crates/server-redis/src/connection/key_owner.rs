@@ -17,7 +17,7 @@ impl RedisConnectionState {
         args: &[Bytes],
     ) -> Result<RedisAnswer, RedisError> {
         let [name] = args else { return Err(RedisError::arity("jeton.owner")) };
-        let _permit = self.admit_operation(tenant, false).await?;
+        let _permit = self.admit_operation(tenant).await?;
 
         let rules = self.server.subjects.rules_for(tenant);
         let db = self.db;

@@ -2,7 +2,6 @@
 //! has its own work budget, and expensive pages are throttled.
 
 use bytes::Bytes;
-use futures::future::OptionFuture;
 use jeton_core::budget::{Budget, Work};
 use jeton_core::command::RedisError;
 use jeton_core::ids::TenantId;
@@ -94,21 +93,21 @@ impl RedisConnectionState {
         name: &str,
         args: &[Bytes],
     ) -> CommandResult {
-        let _permit = self.admit_operation(tenant, false).await?;
+        let _permit = self.admit_operation(tenant).await?;
 
         // `KEYS` and `DBSIZE` read the whole database, so only a few of them may run at once for a
         // tenant. Wait for a permit.
-        let scan_permit = self.server.full_scans.acquire(tenant, 1);
-        let scan_permit =
-            matches!(name, "keys" | "dbsize").then(|| timeout(COMMAND_TIMEOUT, scan_permit));
-        let scan_permit = OptionFuture::from(scan_permit).await.transpose();
-        let _scan_permit =
-            scan_permit.map_err(|_| failure_to_error(failures::reads_too_costly()))?;
+        let _scan_permit = if matches!(name, "keys" | "dbsize") {
+            let permit = timeout(COMMAND_TIMEOUT, self.server.full_scans.acquire(tenant, 1)).await;
+            Some(permit.map_err(|_| failure_to_error(failures::reads_too_costly()))?)
+        } else {
+            None
+        };
 
         let reader = self.key_reader(tenant, "redis scan").await?;
         let mut scanner =
             KeyScanner { reader, db: self.db, excess_budget: Budget::new(Work::STEP) };
-        let no_filter = ScanOptions::default();
+
         match (name, args) {
             ("scan", [cursor, options @ ..]) => scan(&mut scanner, cursor, options).await,
             ("keys", [pattern]) => {
@@ -128,41 +127,48 @@ impl RedisConnectionState {
                     }
                 }
             }
-            ("dbsize", []) => {
-                let mut count = 0;
-                let mut cursor = 0;
-                loop {
-                    let (page, next) = scanner.next_page(cursor, PAGE_ROWS_MAX, &no_filter).await?;
-                    count += page.len();
-                    cursor = next;
-                    if cursor == 0 {
-                        return Ok(RedisAnswer::count(count));
-                    }
-                }
-            }
-            ("randomkey", []) => {
-                // Take the first key after a random cursor, wrapping around if there is none.
-                for begin in [random() >> 16, 0] {
-                    let mut cursor = begin;
-                    loop {
-                        let (page, next) =
-                            scanner.next_page(cursor, PAGE_ROWS_MAX, &no_filter).await?;
-                        if let Some(name) = page.into_iter().next() {
-                            return Ok(name);
-                        }
-                        cursor = next;
-                        if cursor == 0 {
-                            break;
-                        }
-                    }
-                }
-                Ok(RedisAnswer::Nil)
-            }
+            ("dbsize", []) => count_keys(&mut scanner).await,
+            ("randomkey", []) => random_key(&mut scanner).await,
             (name, _) => Err(RedisError::arity(name)),
         }
     }
 }
 
+/// Handles `DBSIZE`.
+async fn count_keys(scanner: &mut KeyScanner<'_>) -> CommandResult {
+    let no_filter = ScanOptions::default();
+    let mut count = 0;
+    let mut cursor = 0;
+    loop {
+        let (page, next) = scanner.next_page(cursor, PAGE_ROWS_MAX, &no_filter).await?;
+        count += page.len();
+        cursor = next;
+        if cursor == 0 {
+            return Ok(RedisAnswer::count(count));
+        }
+    }
+}
+
+/// Handles `RANDOMKEY`: takes the first key after a random cursor, wrapping around at the end.
+async fn random_key(scanner: &mut KeyScanner<'_>) -> CommandResult {
+    let no_filter = ScanOptions::default();
+    let random_cursor = random() >> 16;
+    for mut cursor in [random_cursor, 0] {
+        loop {
+            let (page, next) = scanner.next_page(cursor, PAGE_ROWS_MAX, &no_filter).await?;
+            if let Some(name) = page.into_iter().next() {
+                return Ok(name);
+            }
+            cursor = next;
+            if cursor == 0 {
+                break;
+            }
+        }
+    }
+    Ok(RedisAnswer::Nil)
+}
+
+/// Handles `SCAN`.
 async fn scan(scanner: &mut KeyScanner<'_>, cursor: &[u8], options: &[Bytes]) -> CommandResult {
     let parse_number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
     let mut cursor = parse_number(cursor).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;

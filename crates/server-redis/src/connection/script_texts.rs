@@ -67,7 +67,7 @@ impl RedisConnectionState {
             return Ok(Some(text));
         }
 
-        let permit = self.admit_operation(tenant, false).await?;
+        let permit = self.admit_operation(tenant).await?;
         self.run_on_script_store(&permit, tenant, vec![get_script(digest)], false)
             .await
             .map(into_text)
@@ -92,7 +92,7 @@ impl RedisConnectionState {
     /// Handles `SCRIPT`.
     pub(super) async fn script_command(&self, tenant: &TenantId, args: &[Bytes]) -> CommandResult {
         let [subcommand, args @ ..] = args else { return Err(RedisError::arity("script")) };
-        let permit = self.admit_operation(tenant, false).await?;
+        let permit = self.admit_operation(tenant).await?;
         let cache = &self.server.scripts.cache;
         match (&*to_lowercase(subcommand), args) {
             ("load", [text]) => self.load(&permit, tenant, text).await,

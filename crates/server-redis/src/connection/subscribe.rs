@@ -27,15 +27,18 @@ use crate::proposal::COMMAND_TIMEOUT;
 /// this node may have lost contact with the leader.
 const SUBSCRIBER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Parses a command name such as `psubscribe` or `sunsubscribe`. Returns the kind of topic, and
-/// `true` for subscribing or `false` for unsubscribing. Returns `None` for other commands.
-pub(super) fn subscription_command(name: &str) -> Option<(TopicKind, bool)> {
-    let command_prefix = name.strip_suffix("subscribe")?;
-    let prefix = command_prefix.strip_suffix("un").unwrap_or(command_prefix);
-    Some((
-        TopicKind::ALL.into_iter().find(|kind| kind.prefix() == prefix)?,
-        prefix == command_prefix,
-    ))
+/// A command of the `SUBSCRIBE` or `UNSUBSCRIBE` family.
+pub(super) struct SubscriptionCommand {
+    kind: TopicKind,
+    subscribes: bool,
+}
+
+/// Parses a command name such as `psubscribe` or `sunsubscribe`. Returns `None` for other commands.
+pub(super) fn subscription_command(name: &str) -> Option<SubscriptionCommand> {
+    let subscribes = !name.ends_with("unsubscribe");
+    let prefix = name.strip_suffix(if subscribes { "subscribe" } else { "unsubscribe" })?;
+    let kind = TopicKind::ALL.into_iter().find(|kind| kind.prefix() == prefix)?;
+    Some(SubscriptionCommand { kind, subscribes })
 }
 
 impl RedisConnectionState {
@@ -43,7 +46,12 @@ impl RedisConnectionState {
     /// replies from messages. Returns a special reply for `PING`, an error for a forbidden command,
     /// and `None` if the command should run normally.
     pub(super) fn subscriber_reply(&self, name: &str, args: &[Bytes]) -> Option<RedisAnswer> {
-        self.subscriber.as_ref().filter(|_| self.version == Version::Two)?;
+        if self.subscriber.is_none() || self.version != Version::Two {
+            return None;
+        }
+        if matches!(name, "quit" | "reset") || subscription_command(name).is_some() {
+            return None;
+        }
         if name == "ping" && args.len() < 2 {
             let echo = RedisAnswer::Text(args.first().cloned().unwrap_or_default());
             return Some(RedisAnswer::List(vec![text("pong"), echo]));
@@ -53,15 +61,14 @@ impl RedisConnectionState {
             "ERR Can't execute '{name:.64}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT \
              / RESET are allowed in this context"
         );
-        let is_allowed = matches!(name, "quit" | "reset") || subscription_command(name).is_some();
-        (!is_allowed).then(|| RedisError::new(&message).into())
+        Some(RedisError::new(&message).into())
     }
 
     /// Runs a [`subscription_command`], and sends one confirmation for each topic.
     pub(super) async fn change_subscriptions(
         &mut self,
         name: &str,
-        (kind, subscribes): (TopicKind, bool),
+        SubscriptionCommand { kind, subscribes }: SubscriptionCommand,
         topics: &[Bytes],
         out: &mut Output,
     ) -> io::Result<()> {
@@ -86,8 +93,11 @@ impl RedisConnectionState {
         }
 
         // If there are no topics at all, send a single confirmation with a nil topic.
-        for topic in topics.iter().map(Some).chain(topics.is_empty().then_some(None)) {
-            if let Some((subscriber, topic)) = self.subscriber.as_mut().zip(topic) {
+        if topics.is_empty() {
+            out.push(self.version, &self.confirmation(name, kind, None)).await?;
+        }
+        for topic in &topics {
+            if let Some(subscriber) = &mut self.subscriber {
                 if !subscribes {
                     subscriber.unsubscribe(kind, topic);
                 } else if let Err(error) = subscriber.subscribe(kind, topic) {
@@ -96,10 +106,7 @@ impl RedisConnectionState {
                 }
             }
 
-            let count = RedisAnswer::count(
-                self.subscriber.as_ref().map_or(0, |subscriber| subscriber.count(kind)),
-            );
-            out.push(self.version, &[text(name), RedisAnswer::text(topic), count]).await?;
+            out.push(self.version, &self.confirmation(name, kind, Some(topic))).await?;
         }
 
         self.subscriber.take_if(|subscriber| subscriber.is_idle());
@@ -107,12 +114,18 @@ impl RedisConnectionState {
         Ok(())
     }
 
+    /// Builds the confirmation of the command `name`, with the connection's subscription count.
+    fn confirmation(&self, name: &str, kind: TopicKind, topic: Option<&Bytes>) -> [RedisAnswer; 3] {
+        let count = self.subscriber.as_ref().map_or(0, |subscriber| subscriber.count(kind));
+        [text(name), RedisAnswer::text(topic), RedisAnswer::count(count)]
+    }
+
     /// Prepares a subscribe or unsubscribe command. Checks the client's permission and rate limits,
     /// and waits until all messages published earlier have been queued for this connection.
     async fn prepare_change(&mut self) -> Result<(), RedisError> {
         let admission = async {
             let tenant = self.authorize().await?;
-            self.admit_operation(&tenant, false).await.map(|permit| (tenant, permit))
+            self.admit_operation(&tenant).await.map(|permit| (tenant, permit))
         };
         // If the change is refused, close the connection. Client libraries don't retry a refused
         // subscription, but they do resubscribe after reconnecting.
@@ -144,11 +157,8 @@ impl RedisConnectionState {
     /// Checks the subscriber's access, and sends the messages in its mailbox. After an error, the
     /// caller must close the connection.
     pub(super) async fn forward_messages(&mut self, out: &mut Output) -> io::Result<()> {
-        let Some(mailbox) =
-            self.subscriber.as_ref().map(|subscriber| Arc::clone(&subscriber.mailbox))
-        else {
-            return Ok(());
-        };
+        let Some(subscriber) = &self.subscriber else { return Ok(()) };
+        let mailbox = Arc::clone(&subscriber.mailbox);
 
         // Send only the messages that were queued before the access check. Later messages may have
         // been published after the API key was revoked.
@@ -179,7 +189,7 @@ impl RedisConnectionState {
         read_point.map_err(|_| "this node doesn't keep up with a leader")?;
 
         let is_allowed = self.authorize().await.is_ok_and(|current| current == *tenant);
-        is_allowed.then_some(()).ok_or("it has lost access to its tenant")
+        if is_allowed { Ok(()) } else { Err("it has lost access to its tenant") }
     }
 
     async fn send_messages(
@@ -199,10 +209,8 @@ impl RedisConnectionState {
             };
             let topic = pattern.as_ref().unwrap_or(&message.channel);
             // Skip the message if the client has unsubscribed since it was queued.
-            if self
-                .subscriber
-                .as_ref()
-                .is_some_and(|subscriber| subscriber.topics(kind).contains(topic))
+            if let Some(subscriber) = &self.subscriber
+                && subscriber.topics(kind).contains(topic)
             {
                 let mut parts = vec![text(format!("{}message", kind.prefix()))];
                 let texts = pattern.iter().chain([&message.channel, &message.text]);
@@ -216,7 +224,7 @@ impl RedisConnectionState {
     /// Handles `PUBSUB`. As in a Redis Cluster, it reports only the subscribers on this node.
     pub(super) async fn pubsub(&self, tenant: &TenantId, args: &[Bytes]) -> CommandResult {
         let [subcommand, args @ ..] = args else { return Err(RedisError::arity("pubsub")) };
-        let _permit = self.admit_operation(tenant, false).await?;
+        let _permit = self.admit_operation(tenant).await?;
         let (reply, work) = {
             let subcommand = to_lowercase(subcommand);
             let budget = Budget::new(Work::STEP);

@@ -10,7 +10,7 @@ use jeton_core::ids::TenantId;
 use jeton_core::limits::KEY_NAME_BYTES_MAX;
 use jeton_core::redis;
 use jeton_core::reply::RedisAnswer;
-use jeton_server_base::admission::Permit;
+use jeton_server_base::admission::{LimitPolicy, Permit};
 use jeton_wire::resp::REQUEST_BYTES_MAX;
 
 use super::{CommandResult, RedisConnectionState};
@@ -66,10 +66,10 @@ impl Transaction {
         self.add(Item::Answer(reply), &[], bytes)
     }
 
-    pub(crate) fn push_script(&mut self, push_script: Script, args: &[Bytes]) -> RedisAnswer {
-        let is_new = !self.is_aborted && self.digests.insert(Arc::clone(&push_script.digest));
-        let text_bytes = if is_new { push_script.text.len() } else { 0 };
-        self.add(Item::Script(push_script), args, text_bytes)
+    pub(crate) fn push_script(&mut self, script: Script, args: &[Bytes]) -> RedisAnswer {
+        let is_new = !self.is_aborted && self.digests.insert(Arc::clone(&script.digest));
+        let text_bytes = if is_new { script.text.len() } else { 0 };
+        self.add(Item::Script(script), args, text_bytes)
     }
 
     /// Queues an item. `more_bytes` is the item's memory use besides its arguments.
@@ -120,11 +120,17 @@ impl WatchedKeys {
     /// such a key could be created, read by this client, and deleted again, and `EXEC` would not
     /// notice.
     pub(crate) fn absent_key_guards(&self, db: u8) -> Vec<RedisKeyGuard> {
-        // A guard's `changed` is `None` if its key didn't exist. Once `EXEC` is bound to fail
-        // (`is_changed`), no guards are needed.
-        let keys =
-            self.keys.iter().filter(|(key_db, guard)| *key_db == db && guard.changed.is_none());
-        keys.filter(|_| !self.is_changed).map(|(_, guard)| guard.clone()).collect()
+        if self.is_changed {
+            // `EXEC` will fail anyway.
+            return Vec::new();
+        }
+
+        // A guard's `changed` is `None` if its key didn't exist.
+        self.keys
+            .iter()
+            .filter(|(key_db, guard)| *key_db == db && guard.changed.is_none())
+            .map(|(_, guard)| guard.clone())
+            .collect()
     }
 }
 
@@ -182,7 +188,7 @@ impl RedisConnectionState {
 
         let guards = watched_keys.keys.into_iter().map(|(_, guard)| guard).collect();
         let has_flush = transaction.items.iter().filter_map(Item::step).any(RedisCommand::flushes);
-        let permit = self.admit_operation(tenant, has_flush).await?;
+        let permit = self.admit_or_delay(tenant, LimitPolicy::Always, has_flush).await?;
 
         let replies = if transaction.items.iter().any(|item| matches!(item, Item::Script(_))) {
             self.run_scripts(&permit, tenant, transaction.items, guards).await?

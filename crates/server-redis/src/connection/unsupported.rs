@@ -61,8 +61,8 @@ impl RedisConnectionState {
     /// Counts and logs a refusal. `name` goes only to the log, to keep the metric's cardinality
     /// bounded.
     fn record_refusal(&self, command: &'static str, name: &str) {
-        let is_client_library = |library: &&&str| self.library.starts_with(**library);
-        let library = LIBRARIES.iter().find(is_client_library).copied().unwrap_or("other");
+        let library =
+            LIBRARIES.into_iter().find(|known| self.library.starts_with(*known)).unwrap_or("other");
         if let Some(services) = self.server.services.get() {
             services.metrics.redis.count_unsupported(command, library);
         }

@@ -36,9 +36,8 @@ impl<'a> Arguments<'a> {
 
     pub(super) fn next_value(&mut self) -> mlua::Result<Value> {
         self.consumed_count += 1;
-        self.budget
-            .spend(VALUE_STEPS)
-            .map(|()| self.remaining_values.pop_front().unwrap_or_default())
+        self.budget.spend(VALUE_STEPS)?;
+        Ok(self.remaining_values.pop_front().unwrap_or_default())
     }
 
     /// Returns an error about the argument that was read last.
@@ -57,8 +56,12 @@ impl<'a> Arguments<'a> {
         if self.remaining_values.front().is_none_or(Value::is_nil) {
             return self.next_value().map(|_| min);
         }
-        let number = Some(self.next_number()?).filter(|number| *number >= min as f64);
-        number.map(|number| number as usize).ok_or_else(|| self.argument_error("out of range"))
+        let number = self.next_number()?;
+        if number >= min as f64 {
+            Ok(number as usize)
+        } else {
+            Err(self.argument_error("out of range"))
+        }
     }
 
     pub(super) fn next_string(&mut self) -> mlua::Result<LuaString> {

@@ -45,10 +45,13 @@ pub(super) fn create_library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Resu
                 BitFunction::Shift(shift) => {
                     Ok(shift(first_operand, next_i32(&mut arguments)?.cast_unsigned()))
                 }
-                BitFunction::Variadic(operation) => (0..arguments.remaining_count())
-                    .try_fold(first_operand, |result, _| {
-                        Ok(operation(result, next_i32(&mut arguments)?))
-                    }),
+                BitFunction::Variadic(operation) => {
+                    let mut result = first_operand;
+                    while arguments.remaining_count() > 0 {
+                        result = operation(result, next_i32(&mut arguments)?);
+                    }
+                    Ok(result)
+                }
             }
         };
         library.set(name, lua.create_function(call)?)?;

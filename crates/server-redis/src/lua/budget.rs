@@ -213,7 +213,9 @@ impl ScriptBudget {
 }
 
 fn try_deduct(left: &Cell<usize>, amount: usize) -> bool {
-    left.get().checked_sub(amount).map(|rest| left.set(rest)).is_some()
+    let Some(rest) = left.get().checked_sub(amount) else { return false };
+    left.set(rest);
+    true
 }
 
 /// Returns the internal error that unwinds Lua. Neither scripts nor clients see it.

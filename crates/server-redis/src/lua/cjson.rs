@@ -106,9 +106,12 @@ impl<'a> JsonDecoder<'a> {
                 self.expect(",")?;
             }
             count += 1;
-            let key = match open {
-                "{" => self.parse_string().and_then(|name| self.expect(":").map(|()| name))?,
-                _ => Value::Integer(count),
+            let key = if open == "{" {
+                let name = self.parse_string()?;
+                self.expect(":")?;
+                name
+            } else {
+                Value::Integer(count)
             };
             table.raw_set(key, self.parse_value(depth)?)?;
         }
@@ -137,11 +140,20 @@ impl<'a> JsonDecoder<'a> {
 
 /// Decodes an escape sequence. Returns the character and the sequence's length.
 fn unescape(text: &[u8]) -> Option<(char, usize)> {
-    // The two byte strings are parallel: each escape letter, and the character that it stands for.
-    if let Some(nth) = memchr::memchr(*text.get(1)?, b"\"\\/bfnrt") {
-        return Some((b"\"\\/\x08\x0c\n\r\t"[nth].into(), 2));
-    }
+    let character = match *text.get(1)? {
+        literal @ (b'"' | b'\\' | b'/') => char::from(literal),
+        b'b' => '\x08',
+        b'f' => '\x0c',
+        b'n' => '\n',
+        b'r' => '\r',
+        b't' => '\t',
+        _ => return unescape_unicode(text),
+    };
+    Some((character, 2))
+}
 
+/// Decodes a Unicode escape. Returns the character and the sequence's length.
+fn unescape_unicode(text: &[u8]) -> Option<(char, usize)> {
     // A `\uXXXX` escape has six bytes and holds one UTF-16 unit. A surrogate pair needs two.
     let utf16_units = text.chunks_exact(6).map_while(|escape| {
         let mut digits =
@@ -163,9 +175,9 @@ impl JsonEncoder<'_> {
         self.budget.append(&mut self.json, bytes)
     }
 
-    fn write_value(&mut self, write_value: &Value, depth: usize) -> mlua::Result<()> {
+    fn write_value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         self.budget.spend(VALUE_STEPS)?;
-        match write_value {
+        match value {
             Value::Nil => self.put(b"null"),
             value if value.is_null() => self.put(b"null"),
             Value::Boolean(flag) => self.put(flag.to_string().as_bytes()),
@@ -184,13 +196,13 @@ impl JsonEncoder<'_> {
         }
     }
 
-    fn write_number(&mut self, write_number: f64) -> mlua::Result<()> {
-        if !write_number.is_finite() {
+    fn write_number(&mut self, number: f64) -> mlua::Result<()> {
+        if !number.is_finite() {
             return Err(mlua::Error::runtime("Cannot serialise number: must not be NaN or Inf"));
         }
         // Round to 14 significant digits, as Redis' cjson does, so that 0.1 + 0.2 is written as
         // 0.3.
-        let rounded = format!("{write_number:.13e}").parse().unwrap_or(write_number);
+        let rounded = format!("{number:.13e}").parse().unwrap_or(number);
         self.put(jeton_core::reply::format_float(rounded).as_bytes())
     }
 

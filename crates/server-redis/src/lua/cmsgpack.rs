@@ -17,6 +17,31 @@ pub(super) const FUNCTIONS: &[(&str, LibraryFunction)] = &[
 const WRITTEN_DEPTH_MAX: usize = 16;
 const READ_DEPTH_MAX: usize = 64;
 
+// The type markers of the MessagePack specification. Each value begins with one. A `FIX` marker
+// holds a length in its low bits.
+const FIXMAP: u8 = 0x80;
+const FIXMAP_LAST: u8 = 0x8f;
+const FIXARRAY: u8 = 0x90;
+const FIXARRAY_LAST: u8 = 0x9f;
+const FIXSTR: u8 = 0xa0;
+const FIXSTR_LAST: u8 = 0xbf;
+const NIL: u8 = 0xc0;
+const FALSE: u8 = 0xc2;
+const TRUE: u8 = 0xc3;
+const FLOAT_32: u8 = 0xca;
+const FLOAT_64: u8 = 0xcb;
+const UINT_8: u8 = 0xcc;
+const UINT_64: u8 = 0xcf;
+const INT_8: u8 = 0xd0;
+const INT_64: u8 = 0xd3;
+const STR_8: u8 = 0xd9;
+const STR_16: u8 = 0xda;
+const STR_32: u8 = 0xdb;
+const ARRAY_16: u8 = 0xdc;
+const ARRAY_32: u8 = 0xdd;
+const MAP_16: u8 = 0xde;
+const MAP_32: u8 = 0xdf;
+
 fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     if call.remaining_count() == 0 {
         return Err(call.argument_error("MessagePack pack needs input."));
@@ -59,38 +84,35 @@ impl MessagePackEncoder<'_> {
         }
     }
 
-    fn write_value(&mut self, write_value: &Value, depth: usize) -> mlua::Result<()> {
+    fn write_value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         self.budget.spend(VALUE_STEPS)?;
-        // Markers: 0xc0 is nil, 0xc2 false and 0xc3 true. 0xa0, 0xd9 and 0xda begin strings.
-        match write_value {
-            Value::Boolean(flag) => self.put(0xc2 + u8::from(*flag), 0, 0),
+        match value {
+            Value::Boolean(flag) => self.put(if *flag { TRUE } else { FALSE }, 0, 0),
             Value::Integer(number) => self.write_number(*number as f64),
             Value::Number(number) => self.write_number(*number),
             Value::String(text) => {
                 match text.as_bytes().len() {
-                    len @ 32..=0xff => self.put(0xd9, len as u64, 1)?,
-                    len => self.write_length(len, (0xa0, 32), 0xda)?,
+                    len @ 32..=0xff => self.put(STR_8, len as u64, 1)?,
+                    len => self.write_length(len, (FIXSTR, 32), STR_16)?,
                 }
                 self.budget.append(&mut self.bytes, &text.as_bytes())
             }
             Value::Table(table) if depth < WRITTEN_DEPTH_MAX => self.write_table(table, depth + 1),
-            _ => self.put(0xc0, 0, 0),
+            _ => self.put(NIL, 0, 0),
         }
     }
 
-    fn write_number(&mut self, write_number: f64) -> mlua::Result<()> {
-        let integer =
-            i64::try_from(write_number as i128).ok().filter(|_| write_number.fract() == 0.0);
-        // Choose the shortest encoding. A small integer is its own marker. Otherwise 0xcc is
-        // unsigned, 0xd0 signed, 0xca a 32-bit float, and 0xcb a 64-bit float.
+    fn write_number(&mut self, number: f64) -> mlua::Result<()> {
+        let integer = if number.fract() == 0.0 { i64::try_from(number as i128).ok() } else { None };
+        // Choose the shortest encoding. A small integer is its own marker.
         let (marker, integer, bits) = match integer {
             Some(integer @ -32..=127) => return self.put(integer as u8, 0, 0),
-            Some(integer @ 0..) => (0xcc, integer, 64 - integer.leading_zeros()),
-            Some(integer) => (0xd0, integer, 65 - integer.leading_ones()),
-            None if f64::from(write_number as f32) == write_number => {
-                return self.put(0xca, (write_number as f32).to_bits().into(), 4);
+            Some(integer @ 0..) => (UINT_8, integer, 64 - integer.leading_zeros()),
+            Some(integer) => (INT_8, integer, 65 - integer.leading_ones()),
+            None if f64::from(number as f32) == number => {
+                return self.put(FLOAT_32, (number as f32).to_bits().into(), 4);
             }
-            None => return self.put(0xcb, write_number.to_bits(), 8),
+            None => return self.put(FLOAT_64, number.to_bits(), 8),
         };
 
         // The markers for integers of 1, 2, 4 and 8 bytes are consecutive.
@@ -99,10 +121,10 @@ impl MessagePackEncoder<'_> {
     }
 
     /// Writes a table: as an array if its keys are `1..=n`, or else as a map.
-    fn write_table(&mut self, write_table: &Table, depth: usize) -> mlua::Result<()> {
+    fn write_table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
         let mut count = 0;
         let mut highest_index = 0;
-        for pair in write_table.pairs::<Value, Value>() {
+        for pair in table.pairs::<Value, Value>() {
             self.budget.spend(VALUE_STEPS)?;
             let index = pair?.0.as_usize().filter(|index| *index > 0);
             count += 1;
@@ -111,17 +133,20 @@ impl MessagePackEncoder<'_> {
             highest_index = highest_index.max(index.unwrap_or(usize::MAX));
         }
 
-        // The markers 0x90 and 0xdc begin arrays, and 0x80 and 0xde begin maps.
         if count == highest_index {
-            self.write_length(count, (0x90, 16), 0xdc)?;
-            return (1..=count)
-                .try_for_each(|index| self.write_value(&write_table.raw_get(index)?, depth));
+            self.write_length(count, (FIXARRAY, 16), ARRAY_16)?;
+            for index in 1..=count {
+                self.write_value(&table.raw_get(index)?, depth)?;
+            }
+        } else {
+            self.write_length(count, (FIXMAP, 16), MAP_16)?;
+            for pair in table.pairs::<Value, Value>() {
+                let (key, value) = pair?;
+                self.write_value(&key, depth)?;
+                self.write_value(&value, depth)?;
+            }
         }
-
-        self.write_length(count, (0x80, 16), 0xde)?;
-        write_table.pairs::<Value, Value>().try_for_each(|pair| {
-            <[_; 2]>::from(pair?).iter().try_for_each(|part| self.write_value(part, depth))
-        })
+        Ok(())
     }
 }
 
@@ -169,40 +194,41 @@ impl<'a> MessagePackDecoder<'a> {
 
     fn read_value(&mut self, depth: usize) -> mlua::Result<Value> {
         self.call.budget.spend(VALUE_STEPS)?;
-        let marker = self.read_uint(1)?;
+        let marker = self.take(1)?[0];
 
         // Read the number that belongs to the marker: a length, or the bits of a numeric value.
-        // Short maps, arrays and strings (the first two arms) have their length in the marker's low
-        // bits. For numbers, longer strings, and longer arrays and maps (the next three arms), the
-        // marker determines how many bytes to read.
+        // Within one type, each marker's number is twice as wide as that of the previous marker.
         let number = match marker {
-            0x80..=0x9f => marker & 15,
-            0xa0..=0xbf => marker & 31,
-            0xca..=0xd3 => self.read_uint(1 << (marker & 3))?,
-            0xd9..=0xdb => self.read_uint(1 << (marker - 0xd9))?,
-            0xdc..=0xdf => self.read_uint(2 << (marker & 1))?,
+            FIXMAP..=FIXMAP_LAST => u64::from(marker - FIXMAP),
+            FIXARRAY..=FIXARRAY_LAST => u64::from(marker - FIXARRAY),
+            FIXSTR..=FIXSTR_LAST => u64::from(marker - FIXSTR),
+            UINT_8..=UINT_64 => self.read_uint(1 << (marker - UINT_8))?,
+            INT_8..=INT_64 => self.read_uint(1 << (marker - INT_8))?,
+            STR_8 => self.read_uint(1)?,
+            STR_16 | ARRAY_16 | MAP_16 => self.read_uint(2)?,
+            STR_32 | ARRAY_32 | MAP_32 | FLOAT_32 => self.read_uint(4)?,
+            FLOAT_64 => self.read_uint(8)?,
             _ => 0,
         };
 
         Ok(match marker {
+            // An integer from -32 to 127 is its own marker.
             ..=0x7f | 0xe0.. => Value::Number((marker as i8).into()),
-            0xc0 => Value::Nil,
-            0xc2 | 0xc3 => Value::Boolean(marker == 0xc3),
-            0xca => Value::Number(f32::from_bits(number as u32).into()),
-            0xcb => Value::Number(f64::from_bits(number)),
-            0xcc..=0xcf => Value::Number(number as f64),
-            0xd0..=0xd3 => {
-                // A signed integer: shift left and back to extend its sign.
-                let unused_bits = 64 - (8 << (marker & 3));
+            NIL => Value::Nil,
+            FALSE | TRUE => Value::Boolean(marker == TRUE),
+            FLOAT_32 => Value::Number(f32::from_bits(number as u32).into()),
+            FLOAT_64 => Value::Number(f64::from_bits(number)),
+            UINT_8..=UINT_64 => Value::Number(number as f64),
+            INT_8..=INT_64 => {
+                // Shift left and back to extend the sign.
+                let unused_bits = 64 - (8 << (marker - INT_8));
                 Value::Number((number.cast_signed() << unused_bits >> unused_bits) as f64)
             }
-            0xa0..=0xbf | 0xd9..=0xdb => self.call.new_text(self.take(number)?)?,
+            FIXSTR..=FIXSTR_LAST | STR_8..=STR_32 => self.call.new_text(self.take(number)?)?,
             // A map or an array with `number` elements.
-            0x80..=0x9f | 0xdc..=0xdf if depth < READ_DEPTH_MAX => {
+            FIXMAP..=FIXARRAY_LAST | ARRAY_16..=MAP_32 if depth < READ_DEPTH_MAX => {
                 let table = self.call.lua.create_table()?;
-                // Both groups of array markers (0x90 to 0x9f, 0xdc and 0xdd) lie in this range, and
-                // the map markers lie outside it.
-                let is_map = !(0x90..0xde).contains(&marker);
+                let is_map = matches!(marker, FIXMAP..=FIXMAP_LAST | MAP_16 | MAP_32);
                 for index in 1..=number {
                     let key = if is_map {
                         self.read_value(depth + 1)?

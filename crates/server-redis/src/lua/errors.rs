@@ -83,8 +83,10 @@ pub(super) fn catch(
 
 /// Raises again a value that [`catch`] has caught.
 pub(super) fn rethrow(lua: &Lua, raised: Value) -> mlua::Error {
-    let store_result = lua.set_named_registry_value(RETHROWN_REGISTRY_KEY, raised);
-    store_result.err().unwrap_or_else(|| mlua::Error::external(RethrownScriptError))
+    match lua.set_named_registry_value(RETHROWN_REGISTRY_KEY, raised) {
+        Ok(()) => mlua::Error::external(RethrownScriptError),
+        Err(error) => error,
+    }
 }
 
 /// Creates an error that names the calling line of the script, as Lua's own errors do.

@@ -315,8 +315,7 @@ impl<'a> Matcher<'a> {
     /// Matches a frontier, `%f[set]`. The text is treated as surrounded by zero bytes.
     fn match_frontier(&mut self, offset: usize, set: &[u8]) -> MatchResult {
         self.add_steps(set.len() / 2)?;
-        let previous_byte =
-            offset.checked_sub(1).map_or(0, |previous_byte| self.text[previous_byte]);
+        let previous_byte = if offset == 0 { 0 } else { self.text[offset - 1] };
         let current_byte = self.text.get(offset).copied().unwrap_or(0);
         Ok((!is_in_class(previous_byte, set) && is_in_class(current_byte, set)).then_some(offset))
     }

@@ -64,18 +64,12 @@ impl Patterns {
         // Lua's positions start at 1, and negative positions count from the end.
         let lua_start_index = args.integer(3)?.unwrap_or(1);
         let len = text.len() as i64;
-        let from = if lua_start_index < 0 { lua_start_index + len } else { lua_start_index - 1 }
-            .clamp(0, len) as usize;
+        let from = if lua_start_index < 0 { lua_start_index + len } else { lua_start_index - 1 };
+        let from = from.clamp(0, len) as usize;
 
         // The fourth argument, `plain`, forces a literal search.
-        let is_literal_search = || {
-            args.values.get(3).is_some_and(is_truthy)
-                || !pattern
-                    .iter()
-                    .take_while(|byte| **byte != 0)
-                    .any(|byte| SPECIAL_CHARACTERS.contains(byte))
-        };
-        if is_find && is_literal_search() {
+        let is_plain = args.values.get(3).is_some_and(is_truthy);
+        if is_find && (is_plain || !has_special_characters(pattern)) {
             let match_offset = memchr::memmem::find(&text[from..], pattern);
             let searched_bytes = match_offset.unwrap_or(text.len() - from);
             self.budget.spend(pattern.len() + searched_bytes / BYTES_PER_STEP)?;
@@ -308,8 +302,17 @@ impl PatternArguments<'_> {
     }
 }
 
+fn has_special_characters(pattern: &[u8]) -> bool {
+    // In Lua 5.1, a zero byte ends the pattern.
+    pattern.iter().take_while(|byte| **byte != 0).any(|byte| SPECIAL_CHARACTERS.contains(byte))
+}
+
+/// Returns the pattern without its leading `^`, and whether it had one.
 fn without_anchor(pattern: &[u8]) -> (&[u8], bool) {
-    pattern.strip_prefix(b"^").map_or((pattern, false), |rest| (rest, true))
+    match pattern.strip_prefix(b"^") {
+        Some(rest) => (rest, true),
+        None => (pattern, false),
+    }
 }
 
 fn is_truthy(value: &Value) -> bool {

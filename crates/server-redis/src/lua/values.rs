@@ -146,10 +146,12 @@ fn typed_reply(
         (Value::Number(number), ..) => RedisAnswer::Float(number),
         (Value::Integer(number), ..) => RedisAnswer::Float(number as f64),
         (_, Value::Table(map), _) => {
-            let pairs = map
-                .pairs()
-                .map(|pair| pair.and_then(|(key, value)| Ok((convert(key)?, convert(value)?))));
-            RedisAnswer::Map(pairs.collect::<mlua::Result<_>>()?)
+            let mut pairs = Vec::new();
+            for pair in map.pairs::<Value, Value>() {
+                let (key, value) = pair?;
+                pairs.push((convert(key)?, convert(value)?));
+            }
+            RedisAnswer::Map(pairs)
         }
         (.., Value::Table(set)) => {
             let members = set.pairs::<Value, Value>().map(|pair| convert(pair?.0));

@@ -207,22 +207,16 @@ fn run_job(
 
 impl BatchState {
     fn new(draft: Draft<'static>) -> Self {
-        let steps = Vec::new();
-        let cached_time = None;
-        let size_limit_error = None;
-        let is_full = false;
-        let read_only = false;
-        let caught_refusals = Vec::new();
         Self {
             draft,
-            steps,
+            steps: Vec::new(),
             written_bytes: 0,
             reply_bytes: 0,
-            is_full,
-            read_only,
-            cached_time,
-            size_limit_error,
-            caught_refusals,
+            is_full: false,
+            read_only: false,
+            cached_time: None,
+            size_limit_error: None,
+            caught_refusals: Vec::new(),
         }
     }
 

@@ -39,9 +39,11 @@ struct TenantScripts {
 
 impl TenantScripts {
     fn evict_oldest(&mut self) {
-        let evicted_script =
-            self.by_use.pop_first().and_then(|(_, digest)| self.by_digest.remove(&digest));
-        self.bytes -= evicted_script.map_or(0, |(_, text)| text.len() + ENTRY_OVERHEAD_BYTES);
+        if let Some((_, digest)) = self.by_use.pop_first()
+            && let Some((_, text)) = self.by_digest.remove(&digest)
+        {
+            self.bytes -= text.len() + ENTRY_OVERHEAD_BYTES;
+        }
     }
 }
 
@@ -89,13 +91,13 @@ impl ScriptCache {
     fn update_tenant_scripts(
         &mut self,
         tenant: &TenantId,
-        update_tenant_scripts: impl FnOnce(&mut TenantScripts),
+        change: impl FnOnce(&mut TenantScripts),
     ) {
         let mut scripts = self.tenants.remove(tenant).unwrap_or_default();
         self.by_bytes.remove(&(scripts.bytes, tenant.clone()));
         self.bytes -= scripts.bytes;
 
-        update_tenant_scripts(&mut scripts);
+        change(&mut scripts);
 
         if scripts.bytes > 0 {
             self.bytes += scripts.bytes;

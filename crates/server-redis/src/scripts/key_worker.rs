@@ -62,8 +62,11 @@ impl KeySource for LocalKeySource {
         let page = self
             .node
             .view(|rows, _| redis::find_page(rows, &self.tenant, self.db, origin, number))?;
-        self.is_torn.fetch_or(page.is_none(), Ordering::Relaxed);
-        page.map(Some).ok_or_else(|| TablesError(Box::new(not_run_error())))
+        if page.is_none() {
+            self.is_torn.store(true, Ordering::Relaxed);
+            return Err(TablesError(Box::new(not_run_error())));
+        }
+        Ok(page)
     }
 
     fn count_receivers(&self, message: &ChannelMessage) -> usize {
@@ -78,10 +81,24 @@ pub(super) struct KeyWorker {
     pub(super) queue_key: QueueKey,
 }
 
+/// The jobs at the front of a key's queue.
+struct NextBatch {
+    jobs: Arc<[Arc<ScriptJob>]>,
+    /// Whether the jobs may be forwarded to the leader.
+    may_relay: bool,
+}
+
+/// The outcome of writing a batch's changes.
+enum WriteOutcome {
+    Done,
+    /// Nothing was written, because a key that the scripts read has changed since.
+    Conflict,
+}
+
 impl KeyWorker {
     /// Runs batches until the key's queue is empty, and sends the results to the connections.
     pub(super) async fn drain_queue(self) {
-        while let Some((jobs, may_relay)) = self.next_jobs() {
+        while let Some(NextBatch { jobs, may_relay }) = self.next_jobs() {
             let results = self.run_batch(&jobs, may_relay).await;
             let mut results =
                 results.unwrap_or_else(|error| vec![Err(error); jobs.len()]).into_iter();
@@ -100,9 +117,8 @@ impl KeyWorker {
         }
     }
 
-    /// Returns the jobs for the next batch, and whether they may be forwarded to the leader. The
-    /// jobs stay in the queue until they have results.
-    fn next_jobs(&self) -> Option<(Arc<[Arc<ScriptJob>]>, bool)> {
+    /// Returns the jobs for the next batch. They stay in the queue until they have results.
+    fn next_jobs(&self) -> Option<NextBatch> {
         let mut queues = self.scripts.queues.lock();
         let queue = queues.get_mut(&self.queue_key)?;
         let now = Instant::now();
@@ -119,7 +135,8 @@ impl KeyWorker {
         // A batch is proposed on behalf of its first job's caller. So a job that must appear in the
         // audit log runs alone, to be recorded with its own caller.
         let batch_size = next_batch_jobs().take_while(|job| !job.permit.is_audited()).count();
-        Some((next_batch_jobs().take(batch_size.max(1)).cloned().collect(), first.may_relay))
+        let jobs = next_batch_jobs().take(batch_size.max(1)).cloned().collect();
+        Some(NextBatch { jobs, may_relay: first.may_relay })
     }
 
     /// Runs `jobs` against one uncommitted copy of the keys, and writes their changes as one log
@@ -137,7 +154,7 @@ impl KeyWorker {
         jobs: &Arc<[Arc<ScriptJob>]>,
         may_relay: bool,
     ) -> Result<Vec<GuardedResult>, RedisError> {
-        let tenant = &self.queue_key.0;
+        let tenant = &self.queue_key.tenant;
         let first_job = &jobs[0];
         let mut jobs = Arc::clone(jobs);
 
@@ -179,36 +196,35 @@ impl KeyWorker {
 
             let mut memory = self.scripts.pinned_memory.new_reservation(Some(tenant));
             let write_result = match memory.add(reply_bytes) {
-                Ok(()) if is_torn => Ok(false),
+                Ok(()) if is_torn => Ok(WriteOutcome::Conflict),
                 Ok(()) => self.write(&first_job.permit, now, guards, steps).await,
                 Err(error) => Err(error),
             };
 
-            // `Ok(false)` means that nothing was written, because a key that the scripts read has
-            // changed since.
             let error = match write_result {
-                Ok(true) => {
-                    let metrics = &self.services.metrics;
-                    caught_refusals
-                        .iter()
-                        .for_each(|error| count_refusal(metrics, Some(tenant), error));
+                Ok(WriteOutcome::Done) => {
+                    for error in &caught_refusals {
+                        count_refusal(&self.services.metrics, Some(tenant), error);
+                    }
                     return Ok(replies);
                 }
-                Ok(false) if Instant::now() >= first_job.deadline => {
+                Ok(WriteOutcome::Conflict) if Instant::now() >= first_job.deadline => {
                     let message = "TRYAGAIN other clients keep changing the keys of this script";
                     return Ok(vec![Err(RedisError::new(message))]);
                 }
                 // The batch mixes first keys. Reschedule it, so that each job waits for its own
                 // key.
-                Ok(false) if jobs.iter().any(|job| job.first_key() != self.queue_key.2) => {
+                Ok(WriteOutcome::Conflict)
+                    if jobs.iter().any(|job| job.first_key() != self.queue_key.first_key) =>
+                {
                     return Ok(Vec::new());
                 }
                 // Mark the key as contended, so that the rescheduled jobs go to the leader.
-                Ok(false) if may_relay => {
+                Ok(WriteOutcome::Conflict) if may_relay => {
                     self.scripts.contended_keys.record(&self.queue_key);
                     return Ok(Vec::new());
                 }
-                Ok(false) => continue,
+                Ok(WriteOutcome::Conflict) => continue,
                 // One job caused this error, but the whole batch failed. Retry with half of the
                 // jobs, until the error reaches only the job that caused it.
                 Err(
@@ -229,7 +245,10 @@ impl KeyWorker {
     /// Returns this node's estimate of the cluster's time, to save a long round trip. Returns
     /// `None` if round trips are short anyway, or if the node has not been up to date recently.
     async fn estimated_time(&self) -> Option<UnixMs> {
-        let node = Some(&self.services.node).filter(|node| node.is_far())?;
+        let node = &self.services.node;
+        if !node.is_far() {
+            return None;
+        }
         let local_read = Consistency::AtLeast(Position::default());
         let read_point = node.read_point(local_read, Instant::now()).await.ok()?;
         read_point.age.is_some_and(|age| age <= TIME_STALENESS_MAX).then_some(read_point.now)
@@ -241,7 +260,7 @@ impl KeyWorker {
         now: UnixMs,
         jobs: Arc<[Arc<ScriptJob>]>,
     ) -> Result<BatchOutcome, RedisError> {
-        let (tenant, db, _) = self.queue_key.clone();
+        let QueueKey { tenant, db, .. } = self.queue_key.clone();
         let node = self.services.node.clone();
         let channels = Arc::clone(&self.scripts.channels);
         let level = cluster_level(&node);
@@ -278,30 +297,31 @@ impl KeyWorker {
 
     /// Proposes the write commands in `steps`, on the condition that the keys in `guards` are
     /// unchanged. If there is nothing to write, only checks those keys in this node's state.
-    /// Returns `false` if one of them has changed.
     async fn write(
         &self,
         permit: &Permit,
         now: UnixMs,
         guards: Vec<RedisKeyGuard>,
         steps: Vec<RedisCommand>,
-    ) -> Result<bool, RedisError> {
+    ) -> Result<WriteOutcome, RedisError> {
         let node = &self.services.node;
-        let (tenant, db, _) = &self.queue_key;
+        let QueueKey { tenant, db, .. } = &self.queue_key;
         if steps.is_empty() {
             let guards_hold = node.query(|rows, meta| {
                 redis::guards_hold(rows, now.max(meta.clock), tenant, *db, &guards)
             });
             let guards_hold =
                 guards_hold.map_err(|error| failure_to_error(state_unreadable(&error)))?;
-            return guards_hold.map_err(|refusal| refusal_to_error(tenant, &refusal));
+            let guards_hold = guards_hold.map_err(|refusal| refusal_to_error(tenant, &refusal))?;
+            return Ok(if guards_hold { WriteOutcome::Done } else { WriteOutcome::Conflict });
         }
 
         let count = steps.len();
         let run = RunKeys { db: *db, guards, steps, whole: true, ..RunKeys::default() };
         match propose(permit, &self.services, &self.scripts.subjects, tenant, run).await? {
             Some(results) if results.len() < count => Err(RedisError::TooMuch),
-            results => Ok(results.is_some()),
+            Some(_) => Ok(WriteOutcome::Done),
+            None => Ok(WriteOutcome::Conflict),
         }
     }
 }

@@ -50,7 +50,7 @@ struct Call {
 pub(super) async fn send_to_leader(
     scripts: &Scripts,
     services: &Services,
-    (tenant, db, _): &QueueKey,
+    QueueKey { tenant, db, .. }: &QueueKey,
     jobs: &[Arc<ScriptJob>],
 ) -> Option<Vec<GuardedResult>> {
     let call = Call {
@@ -59,20 +59,27 @@ pub(super) async fn send_to_leader(
         subjects: scripts.subjects.subjects_reply(tenant),
         jobs: jobs.iter().map(|job| (job.items.clone(), job.guards.clone())).collect(),
     };
-    let call = Some(codec::encode(&call)).filter(|call| call.len() <= CALL_BYTES_MAX)?;
+    let call = codec::encode(&call);
+    if call.len() > CALL_BYTES_MAX {
+        return None;
+    }
 
     let deadline = Instant::now() + SCRIPT_WAIT_MAX + COMMAND_TIMEOUT;
     let response =
         services.node.run_at_leader([CALL_HEADER, &call].concat().into(), deadline).await;
 
-    let results = response.transpose()?.and_then(|response| {
-        let results = codec::decode::<Vec<GuardedResult>>(&response, MESSAGE_BYTES_MAX).ok();
-        let results = results.filter(|results| (1..=jobs.len()).contains(&results.len()));
-        results.ok_or(ProposeError::Unknown { why: "the leader's response can't be decoded" })
-    });
-    let fail_all_jobs =
-        |error| vec![Err(failure_to_error(failures::from_propose_error(&error, None))); jobs.len()];
-    Some(results.unwrap_or_else(fail_all_jobs))
+    let error = match response {
+        Ok(None) => return None,
+        Ok(Some(response)) => {
+            match codec::decode::<Vec<GuardedResult>>(&response, MESSAGE_BYTES_MAX) {
+                Ok(results) if (1..=jobs.len()).contains(&results.len()) => return Some(results),
+                _ => ProposeError::Unknown { why: "the leader's response can't be decoded" },
+            }
+        }
+        Err(error) => error,
+    };
+    let error = failure_to_error(failures::from_propose_error(&error, None));
+    Some(vec![Err(error); jobs.len()])
 }
 
 /// Returns whether a relayed call is meant for [`handle_call`].
@@ -113,6 +120,10 @@ pub(crate) async fn handle_call(
         ..ScriptJob::new(items, guards, DisconnectFlag::default(), permit.clone())
     };
     let jobs = jobs.into_iter().map(make_job).collect();
-    let results = scripts.run_or_relay(services, (&tenant, db), jobs, false).await;
-    (!results.is_empty()).then(|| codec::encode(&results).into())
+    let may_relay = false;
+    let results = scripts.run_or_relay(services, &tenant, db, jobs, may_relay).await;
+    if results.is_empty() {
+        return None;
+    }
+    Some(codec::encode(&results).into())
 }

@@ -348,7 +348,8 @@ pub fn dashboard() -> String {
             "id": id, "type": "row", "title": title, "collapsed": true, "panels": row_panels,
             "gridPos": { "h": 1, "w": 24, "x": 0, "y": top },
         }));
-        (id, top) = (next_id, top + 1);
+        id = next_id;
+        top += 1;
     }
 
     // These dashboard variables let the user choose the data source and the cluster.
@@ -411,7 +412,7 @@ pub fn alerts() -> String {
 pub fn unknown_metric_names() -> Vec<String> {
     let identifiers =
         |text: &'static str| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    let names = ALERTS.iter().flat_map(|alert| identifiers(alert.1));
+    let names = ALERTS.iter().flat_map(|&(_name, expr, ..)| identifiers(expr));
     let names = names.filter(|word| word.starts_with("jeton_"));
 
     let unknown_metrics = names.filter(|word| {

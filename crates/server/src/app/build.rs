@@ -91,13 +91,14 @@ impl App {
         metrics.events.register(&["integrity", "reuse"]);
         let log = EventLog(metrics.events.clone());
         // The login history needs a thread, which simulations don't have.
-        let history_days = Some(config.login_history_days)
-            .filter(|history_days| *history_days > 0 && simulated.is_none());
-        let history = history_days.map(|days| {
+        let days = config.login_history_days;
+        let history = if days > 0 && simulated.is_none() {
             let clock = Arc::clone(&clock);
             let lost_events_counter = Arc::clone(&metrics.login_events_lost);
-            Arc::new(History::new(&config.data_dir, days, clock, lost_events_counter))
-        });
+            Some(Arc::new(History::new(&config.data_dir, days, clock, lost_events_counter)))
+        } else {
+            None
+        };
         let events = Arc::new(EventFanout { log, history, ..EventFanout::default() });
 
         let seams = Seams {
@@ -123,30 +124,16 @@ impl App {
         let operators = config.access_control.then(|| config.access_operators.clone());
         let access = Access::new(operators, Arc::clone(&clock), audit);
 
-        let incoming = match (simulated, socket) {
-            (Some(connections), _) => accept::Incoming::Simulated(connections),
-            (None, socket) => {
+        let incoming = match simulated {
+            Some(connections) => accept::Incoming::Simulated(connections),
+            None => {
                 let socket = socket.expect("the socket is bound unless this is a simulation");
                 accept::Incoming::Tcp(accept::listen(socket).map_err(client_error)?)
             }
         };
 
         info!(client = %client_addr, peer = %peer_addr, "starting");
-        for warning in config.short_timer_warnings() {
-            warn!("{warning}");
-        }
-        let missing_protections = config::missing_protections::find_missing_protections(&config);
-        for (what, message) in &missing_protections {
-            warn!(what, "not protected: {message}");
-        }
-
-        let monitored_certificates = certificates.clone();
-        let served_certificates = Box::new(move || monitored_certificates.in_use().collect());
-        // No other code sets these two values, so neither `set` can fail.
-        let _ = metrics
-            .protection
-            .set(SecurityStatus { missing: missing_protections, served_certificates });
-        let _ = metrics.settings.set(config.without_secrets());
+        report_settings(&config, &certificates, &metrics);
 
         let limited_counter = Arc::clone(&metrics.limited);
         let near_limit_counter = Arc::clone(&metrics.near_limit);
@@ -170,6 +157,23 @@ impl App {
     }
 }
 
+/// Logs warnings about risky settings, and publishes the settings in the node's metrics.
+fn report_settings(config: &Config, certificates: &Certificates, metrics: &Metrics) {
+    for warning in config.short_timer_warnings() {
+        warn!("{warning}");
+    }
+    let missing = config::missing_protections::find_missing_protections(config);
+    for (what, message) in &missing {
+        warn!(what, "not protected: {message}");
+    }
+
+    let certificates = certificates.clone();
+    let served_certificates = Box::new(move || certificates.in_use().collect());
+    // No other code sets these two values, so neither `set` can fail.
+    let _ = metrics.protection.set(SecurityStatus { missing, served_certificates });
+    let _ = metrics.settings.set(config.without_secrets());
+}
+
 /// Reads the certificates, and the public keys of access tokens and of OAuth clients.
 fn read_keys(config: &Config) -> Result<(Certificates, TokenVerifier, TokenVerifier), StartError> {
     let certificates = Certificates::open(config.tls_settings())
@@ -186,7 +190,13 @@ fn trace_collector(config: &Config) -> Option<Collector> {
     let url = &config.trace_collector;
     let authorities = &config.outgoing_tls_authorities;
     let collector = Collector::from_settings(url, authorities, &|name| std::env::var(name).ok());
-    collector.inspect_err(|reason| warn!("this node exports no traces: {reason}")).ok().flatten()
+    match collector {
+        Ok(collector) => collector,
+        Err(reason) => {
+            warn!("this node exports no traces: {reason}");
+            None
+        }
+    }
 }
 
 fn open_audit_log(

@@ -69,8 +69,9 @@ impl App {
 
         let progress = starting_node.progress();
         let disk = Arc::clone(starting_node.disk());
+        let (_name, health_checks) = LocalService::named(health_service.clone());
         let gate = Gate {
-            health: LocalService::named(health_service.clone()).1,
+            health: health_checks,
             startup_service: grpc::before_start::service(starting_node.progress(), metrics.started),
             progress: starting_node.progress(),
             access: Arc::clone(access),

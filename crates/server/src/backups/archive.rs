@@ -47,6 +47,8 @@ const SCRATCH_DIR: &str = "backup-scratch.tmp";
 /// Disk space for a trial restore, as a multiple of the backup size. It covers a base file and a
 /// checkpoint.
 const TRIAL_SPACE_FACTOR: u64 = 3;
+/// The transfer size of a short step, in bytes. A larger size extends the step's timeout.
+const NO_TRANSFER: u64 = 0;
 
 /// The chunks of a file, in order. An error ends the stream.
 type ChunkReceiver = mpsc::Receiver<io::Result<Bytes>>;
@@ -71,10 +73,10 @@ impl BackupStorage {
 
     pub(super) async fn list(&self, cluster: ClusterId) -> Result<BackupVersions, BackupError> {
         let files = match &self.destination {
-            // Here and below, the number passed to `step_runner` is the size of the transfer in
-            // bytes, which extends the step's timeout. Short operations pass 0.
             Destination::Bucket(bucket) => {
-                self.step_runner.run_bucket_io(0, bucket.list(&BackupName::prefix(cluster))).await?
+                self.step_runner
+                    .run_bucket_io(NO_TRANSFER, bucket.list(&BackupName::prefix(cluster)))
+                    .await?
             }
             Destination::Folder(folder) => self.run_on_path(folder, list_folder).await?,
         };
@@ -89,7 +91,7 @@ impl BackupStorage {
         let name = name.to_string();
         match &self.destination {
             Destination::Bucket(bucket) => {
-                self.step_runner.run_bucket_io(0, bucket.remove(&name)).await
+                self.step_runner.run_bucket_io(NO_TRANSFER, bucket.remove(&name)).await
             }
             Destination::Folder(folder) => {
                 self.run_on_path(&folder.join(name), |file| remove_if_exists(&RealDisk, file)).await
@@ -109,13 +111,11 @@ impl BackupStorage {
                 // `create_backup` verifies the file in its final location, so no second read is
                 // needed.
                 let created_backup = self.create_backup(node, folder, name, keys).await?;
-                (
-                    created_backup,
-                    BackupCheckResult::Intact {
-                        checked_at: Instant::now(),
-                        with_current_key: true,
-                    },
-                )
+                let finding = BackupCheckResult::Intact {
+                    checked_at: Instant::now(),
+                    with_current_key: true,
+                };
+                (created_backup, finding)
             }
             Destination::Bucket(bucket) => {
                 let upload = async {
@@ -132,11 +132,8 @@ impl BackupStorage {
 
                 // Download the backup again, to check that the bucket returns what was uploaded.
                 let made_at = created_backup.header.made_at;
-                (
-                    created_backup,
-                    self.verify(node, name, keys, move |backup| backup.header.made_at == made_at)
-                        .await?,
-                )
+                let is_uploaded = move |backup: &VerifiedBackup| backup.header.made_at == made_at;
+                (created_backup, self.verify(node, name, keys, is_uploaded).await?)
             }
         };
 
@@ -172,15 +169,20 @@ impl BackupStorage {
         let keys = keys.clone();
         let header = match &self.destination {
             Destination::Bucket(bucket) => {
-                self.step_runner.run_bucket_io(0, bucket.read_prefix(&name, HEADER_BYTES)).await?
+                self.step_runner
+                    .run_bucket_io(NO_TRANSFER, bucket.read_prefix(&name, HEADER_BYTES))
+                    .await?
             }
             Destination::Folder(folder) => {
                 self.run_on_path(&folder.join(&name), read_header).await?
             }
         };
 
-        let check = move || keys.find_key(&header).err().unwrap_or(BackupCheckResult::HasKey);
-        self.step_runner.run_file_io(Path::new(&name), 0, check).await
+        let check = move || match keys.find_key(&header) {
+            Ok(_) => BackupCheckResult::HasKey,
+            Err(finding) => finding,
+        };
+        self.step_runner.run_file_io(Path::new(&name), NO_TRANSFER, check).await
     }
 
     /// Restores a backup into the scratch directory as an operator would, then deletes the restored
@@ -248,11 +250,13 @@ impl BackupStorage {
         let target = file.clone();
         let keys = keys.clone();
         let write = move || {
-            // Delete the incomplete backup file. No retry would overwrite it, because each attempt
-            // uses a new name.
-            let remove_partial_file =
-                |_: &_| drop(RealDisk.remove(&target.with_added_extension("partial")));
-            write_backup_file(chunks, &target, keys).inspect_err(remove_partial_file)
+            let result = write_backup_file(chunks, &target, keys);
+            if result.is_err() {
+                // Delete the incomplete backup file. No retry would overwrite it, because each
+                // attempt uses a new name.
+                let _ = RealDisk.remove(&target.with_added_extension("partial"));
+            }
+            result
         };
         self.step_runner.run_file_io(&file, bytes, write).await?
     }
@@ -290,7 +294,8 @@ impl BackupStorage {
             }
         };
 
-        let (bytes, mut download) = self.step_runner.run_bucket_io(0, bucket.get(&name)).await?;
+        let (bytes, mut download) =
+            self.step_runner.run_bucket_io(NO_TRANSFER, bucket.get(&name)).await?;
         self.check_free_space(node, &self.scratch_dir, bytes).await?;
 
         // This task receives the chunks, and a separate thread writes them to the file.
@@ -305,7 +310,11 @@ impl BackupStorage {
         let save = run_detached(BACKUP_THREAD_NAME, move || save_download(chunks, &target, bytes));
         // Run both together. The result of `save` also reports download errors, which reach it
         // through the channel.
-        self.step_runner.run_bucket_io(bytes, async { tokio::join!(receive, save).1? }).await?;
+        let transfer = async {
+            let ((), saved) = tokio::join!(receive, save);
+            saved?
+        };
+        self.step_runner.run_bucket_io(bytes, transfer).await?;
         Ok((file, bytes))
     }
 
@@ -342,7 +351,8 @@ impl BackupStorage {
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, BackupError> {
         let owned_path = path.to_owned();
-        let result = self.step_runner.run_file_io(path, 0, move || work(&owned_path)).await?;
+        let result =
+            self.step_runner.run_file_io(path, NO_TRANSFER, move || work(&owned_path)).await?;
         result.map_err(|error| format!("{}: {}", path.display(), to_backup_error(error)))
     }
 }
@@ -400,9 +410,10 @@ fn prepare_dir(dir: &Path, new: BackupName) -> io::Result<()> {
     for partial in RealDisk.list(dir)? {
         let name = partial.strip_suffix(".partial").and_then(BackupName::parse);
         // Keep partial files for a day, because a former leader may still be writing one.
-        if name.is_some_and(|old| {
-            old.cluster == new.cluster && new.started_at.since(old.started_at) > day
-        }) {
+        if let Some(old) = name
+            && old.cluster == new.cluster
+            && new.started_at.since(old.started_at) > day
+        {
             RealDisk.remove(&dir.join(partial))?;
         }
     }
@@ -445,7 +456,8 @@ fn save_download(mut chunks: ChunkReceiver, target: &Path, expected_bytes: u64) 
 fn read_header(file: &Path) -> io::Result<Vec<u8>> {
     let file = RealDisk.open_to_read(file)?;
     let mut header = vec![0; file.len()?.min(HEADER_BYTES as u64) as usize];
-    file.read_exact_at(&mut header, 0).map(|()| header)
+    file.read_exact_at(&mut header, 0)?;
+    Ok(header)
 }
 
 #[cfg(test)]

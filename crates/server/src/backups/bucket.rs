@@ -191,5 +191,8 @@ async fn next_part(
         collected_bytes += chunk.len() as u64;
         part.push(chunk);
     }
-    Ok((collected_bytes > 0).then(|| part.into_iter().collect()))
+    if collected_bytes == 0 {
+        return Ok(None);
+    }
+    Ok(Some(part.into_iter().collect()))
 }

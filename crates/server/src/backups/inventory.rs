@@ -77,34 +77,33 @@ impl Inventory {
     /// Replaces the set of known backups with `listing`. Backups whose version is unchanged keep
     /// their verification results.
     pub(super) fn update(&mut self, listing: BackupVersions) {
-        let carry_over = |(name, version): (&BackupName, &String)| {
+        let mut previous_results = std::mem::take(&mut self.check_results);
+        for (name, version) in &listing {
             let is_same_version = self.listing.get(name) == Some(version);
-            (
-                *name,
-                self.check_results
-                    .remove(name)
-                    .filter(|_| is_same_version)
-                    .unwrap_or(BackupCheckResult::Unread(None)),
-            )
-        };
-        self.check_results = listing.iter().map(carry_over).collect();
+            let result = match previous_results.remove(name) {
+                Some(result) if is_same_version => result,
+                _ => BackupCheckResult::Unread(None),
+            };
+            self.check_results.insert(*name, result);
+        }
         self.listing = listing;
     }
 
     pub(super) fn forget_findings(&mut self) {
-        self.check_results
-            .values_mut()
-            .for_each(|finding| *finding = BackupCheckResult::Unread(None));
+        for finding in self.check_results.values_mut() {
+            *finding = BackupCheckResult::Unread(None);
+        }
     }
 
     pub(super) fn record(&mut self, name: BackupName, finding: BackupCheckResult) {
         if matches!(finding, BackupCheckResult::Damaged { .. }) {
             // Whatever damaged this backup may also have damaged older backups, so discard their
             // verification results.
-            let older_findings = self.check_results.range_mut(..name).map(|(_, older)| older);
-            older_findings
-                .filter(|status| matches!(status, BackupCheckResult::Intact { .. }))
-                .for_each(|status| *status = BackupCheckResult::HasKey);
+            for (_, older) in self.check_results.range_mut(..name) {
+                if matches!(older, BackupCheckResult::Intact { .. }) {
+                    *older = BackupCheckResult::HasKey;
+                }
+            }
         }
         self.check_results.insert(name, finding);
     }
@@ -148,16 +147,15 @@ impl Inventory {
     /// Corrupt backups don't count towards `keep`. They are not deleted early either, because the
     /// stored copy may be intact, and only the download corrupt.
     pub(super) fn superseded_backups(&self, verified: BackupName, keep: usize) -> Vec<BackupName> {
+        if keep == 0 {
+            return Vec::new();
+        }
+
         let older_backups = self.check_results.range(..=verified).rev();
         let mut undamaged_backups = older_backups
             .filter(|(_, finding)| !matches!(finding, BackupCheckResult::Damaged { .. }));
-        let oldest_kept = keep.checked_sub(1).and_then(|nth| undamaged_backups.nth(nth));
-
-        oldest_kept
-            .iter()
-            .flat_map(|(oldest, _)| self.check_results.range(..**oldest))
-            .map(|(name, _)| *name)
-            .collect()
+        let Some((oldest_kept, _)) = undamaged_backups.nth(keep - 1) else { return Vec::new() };
+        self.check_results.range(..*oldest_kept).map(|(name, _)| *name).collect()
     }
 
     /// Returns a problem description if there are backups that this node has no key for.

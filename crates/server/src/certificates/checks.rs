@@ -25,16 +25,16 @@ pub(crate) fn find_problems(
     let local_member = status.members.iter().find(|member| member.id == status.node);
     let address = local_member.map_or("", |local| local.member.client_addr.as_str());
 
-    let expiry_problems = served_certificates
-        .iter()
-        .filter_map(|(port, certificate, _)| check_expiry(port, certificate, now));
-    let client_certificates = served_certificates.iter().filter(|(port, ..)| *port == "client_tls");
-    expiry_problems
-        .chain(
-            client_certificates
-                .filter_map(|(_, certificate, _)| check_host_name(certificate, address)),
-        )
-        .collect()
+    let mut problems = Vec::new();
+    for (port, certificate, _) in served_certificates {
+        problems.extend(check_expiry(port, certificate, now));
+    }
+    for (port, certificate, _) in served_certificates {
+        if *port == "client_tls" {
+            problems.extend(check_host_name(certificate, address));
+        }
+    }
+    problems
 }
 
 fn check_expiry(port: &str, certificate: &Certificate, now: UnixMs) -> Option<Trouble> {
@@ -47,24 +47,24 @@ fn check_expiry(port: &str, certificate: &Certificate, now: UnixMs) -> Option<Tr
     }
 
     let lifetime = Duration::from_secs(not_after.saturating_sub(not_before));
-    (time_until_expiry < EXPIRY_WARNING_WINDOW.min(lifetime / EXPIRY_WARNING_DIVISOR)).then(|| {
-        let message = format!(
-            "its certificate for {port} expires in {}",
-            rounded_duration(time_until_expiry)
-        );
-        Trouble::new(TroubleKind::CertificateEnds, message, RENEWAL_ADVICE)
-    })
+    if time_until_expiry >= EXPIRY_WARNING_WINDOW.min(lifetime / EXPIRY_WARNING_DIVISOR) {
+        return None;
+    }
+    let message =
+        format!("its certificate for {port} expires in {}", rounded_duration(time_until_expiry));
+    Some(Trouble::new(TroubleKind::CertificateEnds, message, RENEWAL_ADVICE))
 }
 
 fn check_host_name(certificate: &Certificate, address: &str) -> Option<Trouble> {
     let host = address.rsplit_once(':')?.0.trim_matches(['[', ']']);
-    (!certificate.names.covers(host)).then(|| {
-        let names = certificate.names.to_list_text();
-        let message = format!("clients are directed to {host}, but its certificate is for {names}");
-        let advice = "give it a certificate that names this address, or set client_advertise to a \
-                      name in it";
-        Trouble::new(TroubleKind::CertificateAddress, message, advice)
-    })
+    if certificate.names.covers(host) {
+        return None;
+    }
+    let names = certificate.names.to_list_text();
+    let message = format!("clients are directed to {host}, but its certificate is for {names}");
+    let advice = "give it a certificate that names this address, or set client_advertise to a \
+                  name in it";
+    Some(Trouble::new(TroubleKind::CertificateAddress, message, advice))
 }
 
 #[cfg(test)]

@@ -38,7 +38,9 @@ impl ValidationErrors {
     }
 
     fn add_all(&mut self, key: &'static str, problems: impl IntoIterator<Item = String>) {
-        problems.into_iter().for_each(|problem| self.add(key, problem));
+        for problem in problems {
+            self.add(key, problem);
+        }
     }
 
     pub(super) fn check_range(&mut self, key: &'static str, value: u64, min: u64, max: u64) {
@@ -278,12 +280,13 @@ impl Config {
 fn join_entry_error(entry: &str) -> Option<String> {
     let Some(name) = entry.strip_prefix(SRV_PREFIX) else { return address_problem(entry) };
     let is_invalid = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '/' | ':');
-    (name.is_empty() || name.contains(is_invalid)).then(|| {
-        format!(
+    if name.is_empty() || name.contains(is_invalid) {
+        return Some(format!(
             "is not the name of a service: write it without a port, as in \
              \"{SRV_PREFIX}_peer._tcp.example.com\""
-        )
-    })
+        ));
+    }
+    None
 }
 
 /// Parses a hexadecimal cluster id.

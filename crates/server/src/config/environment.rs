@@ -40,24 +40,31 @@ pub fn misspelled_variable_errors<'n>(
     let known_variables: Vec<&str> =
         settings.iter().map(String::as_str).chain(other_variables.iter().copied()).collect();
 
-    let problems = names.into_iter().filter_map(|name| {
-        // A byte-order mark at the head of an env file becomes part of the first name.
-        let normalized_name =
-            name.trim_start_matches('\u{feff}').trim().replace('-', "_").to_ascii_uppercase();
-        let key =
-            normalized_name.strip_prefix(PREFIX).filter(|_| !known_variables.contains(&name))?;
-        let key = key.to_ascii_lowercase();
+    let known_keys: Vec<String> = known_variables
+        .iter()
+        .filter_map(|known| known.strip_prefix(PREFIX))
+        .map(str::to_ascii_lowercase)
+        .collect();
 
-        let unprefixed_names =
-            known_variables.iter().filter_map(|known| known.strip_prefix(PREFIX));
-        let unprefixed_names: Vec<String> = unprefixed_names.map(str::to_ascii_lowercase).collect();
-        let suggestion = most_similar_name(&key, unprefixed_names.iter().map(String::as_str))?;
+    names
+        .into_iter()
+        .filter(|name| !known_variables.contains(name))
+        .filter_map(|name| misspelling_error(name, &known_keys))
+        .collect()
+}
 
-        let name = name.escape_debug();
-        let suggestion = Config::env_name(suggestion);
-        Some(format!("the environment variable {name} is not known: did you mean {suggestion}?"))
-    });
-    problems.collect()
+/// Returns an error message if the variable `name` resembles one of `known_keys`, which are
+/// lowercase and have no prefix.
+fn misspelling_error(name: &str, known_keys: &[String]) -> Option<String> {
+    // A byte-order mark at the head of an env file becomes part of the first name.
+    let normalized_name =
+        name.trim_start_matches('\u{feff}').trim().replace('-', "_").to_ascii_uppercase();
+    let key = normalized_name.strip_prefix(PREFIX)?.to_ascii_lowercase();
+    let suggestion = most_similar_name(&key, known_keys.iter().map(String::as_str))?;
+
+    let name = name.escape_debug();
+    let suggestion = Config::env_name(suggestion);
+    Some(format!("the environment variable {name} is not known: did you mean {suggestion}?"))
 }
 
 #[cfg(test)]

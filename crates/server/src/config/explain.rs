@@ -50,8 +50,9 @@ impl ConfigReport {
             None => self.faults.push(ConfigError::UnknownKey { key, origin }),
             Some(Err(source)) => self.faults.push(ConfigError::Value { key, origin, source }),
             Some(Ok(())) => {
-                let known_key = KEYS.iter().find(|known_key| known_key.name == key);
-                self.assignments.extend(known_key.map(|known| (known.name, origin)));
+                if let Some(known) = KEYS.iter().find(|known| known.name == key) {
+                    self.assignments.push((known.name, origin));
+                }
             }
         }
     }

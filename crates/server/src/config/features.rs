@@ -1,7 +1,6 @@
 //! Extracts each feature's settings, so that no feature depends on the whole [`Config`].
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use jeton_raft::NodeConfig;
@@ -32,21 +31,20 @@ impl Config {
     }
 
     pub(crate) fn tls_settings(&self) -> TlsSettings {
-        let to_tls_files = |paths: [&PathBuf; 3]| {
-            let [certificate, key, authorities] = paths.map(PathBuf::clone);
-            Files { certificate, key, authorities }
-        };
-        let client_tls_paths =
-            [&self.client_tls_certificate, &self.client_tls_key, &self.client_tls_authorities];
-        let peer_tls_paths =
-            [&self.peer_tls_certificate, &self.peer_tls_key, &self.peer_tls_authorities];
-
         TlsSettings {
             min_version: self.tls_oldest,
             client_mode: self.client_tls,
-            client_files: to_tls_files(client_tls_paths),
+            client_files: Files {
+                certificate: self.client_tls_certificate.clone(),
+                key: self.client_tls_key.clone(),
+                authorities: self.client_tls_authorities.clone(),
+            },
             peer_mode: self.peer_tls,
-            peer_files: to_tls_files(peer_tls_paths),
+            peer_files: Files {
+                certificate: self.peer_tls_certificate.clone(),
+                key: self.peer_tls_key.clone(),
+                authorities: self.peer_tls_authorities.clone(),
+            },
         }
     }
 

@@ -70,22 +70,19 @@ impl Entry for GatewayClient {
         let has_other_credentials = keys.is_some() || certificate.is_some();
 
         // A public client must have no credentials. Any other client needs at least one kind.
-        let secret_sha256 = match (hash.transpose()?, &kind) {
-            (_, ClientKind::Public) if has_other_credentials => {
+        let secret_sha256 = hash.transpose()?;
+        if kind == ClientKind::Public {
+            if has_other_credentials {
                 return Err("is public and has keys or a certificate: leave them out".into());
             }
-            (None, ClientKind::Public) => None,
-            (None, _) if has_other_credentials => None,
-            (Some(_), ClientKind::Public) => {
+            if secret_sha256.is_some() {
                 return Err("is public and has a secret_sha256: leave one of them out".into());
             }
-            (None, _) => {
-                let problem = "has no secret_sha256 of 64 hexadecimal digits, no keys and no \
-                               certificate";
-                return Err(problem.into());
-            }
-            (hash, _) => hash,
-        };
+        } else if secret_sha256.is_none() && !has_other_credentials {
+            let problem =
+                "has no secret_sha256 of 64 hexadecimal digits, no keys and no certificate";
+            return Err(problem.into());
+        }
 
         let (default_revoke, default_introspect) = match &kind {
             ClientKind::Confidential => (Reach::None, Reach::None),

@@ -61,7 +61,7 @@ impl Entry for Limit {
         if matches!(target, LimitTarget::Tenant(_)) && connections.is_some() {
             return Err("limits the connections of a tenant: that works for identities only".into());
         }
-        if per_second.or(in_flight).or(connections).is_none() {
+        if per_second.is_none() && in_flight.is_none() && connections.is_none() {
             return Err("sets no limit".into());
         }
         Ok(Self { target, per_second, in_flight, connections })

@@ -75,6 +75,8 @@ pub(super) fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
+/// Implements [`Setting`] for numbers and booleans. Each row has the type, its description for
+/// error messages, and a function that reads it from a TOML value.
 macro_rules! scalar_settings {
     ($($type:ty, $want:literal, $read:expr;)*) => {$(
         impl Setting for $type {
@@ -125,6 +127,8 @@ fn quote_input(text: &str) -> String {
     }
 }
 
+/// Implements [`Setting`] for types that are written as TOML strings. Each row has the type, its
+/// description for error messages, and a function that formats it.
 macro_rules! string_settings {
     ($($type:ty, $want:literal, $show:expr;)*) => {$(
         impl Setting for $type {

@@ -102,17 +102,18 @@ impl Config {
             ("election_max_ms", self.election_max_ms, preset.election_max_ms),
         ];
 
-        let too_short = timers.into_iter().filter_map(|(key, configured, preset)| {
-            let configured = configured?;
-            let preset = preset?;
-            (configured < preset).then(|| {
-                format!(
+        let mut warnings = Vec::new();
+        for (key, configured, preset) in timers {
+            if let (Some(configured), Some(preset)) = (configured, preset)
+                && configured < preset
+            {
+                warnings.push(format!(
                     "{key} is set to {configured} and wins over timing = \"{}\", which has \
                      {preset}: remove {key} unless round trips are short",
                     self.timing
-                )
-            })
-        });
-        too_short.collect()
+                ));
+            }
+        }
+        warnings
     }
 }

@@ -120,8 +120,12 @@ impl Gate {
     /// proxy may forward several callers' requests on one connection.
     fn remote(&self, slot: &ConnectionSlot, headers: &HeaderMap) -> Arc<RemoteEndpoint> {
         let remote = &slot.remote;
-        let caller = remote.is_trusted_proxy.then(|| self.proxies.caller(headers)).flatten();
-        caller.map_or_else(|| Arc::clone(remote), |caller| Arc::new(remote.forwarded_for(caller)))
+        if remote.is_trusted_proxy
+            && let Some(caller) = self.proxies.caller(headers)
+        {
+            return Arc::new(remote.forwarded_for(caller));
+        }
+        Arc::clone(remote)
     }
 
     fn handle_before_start(&self, request: Request<Body>) -> ResponseFuture {
@@ -216,11 +220,10 @@ async fn handle_listing(
     request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
     let deadline = port::deadline(&request);
-    match unread_responses.acquire_page(deadline).await {
-        Some(reservation) => Ok(port
-            .handle(request)
-            .await?
-            .map(|body| unread_responses.count_until_read(body, Some(reservation)))),
-        None => Ok(port::refuse(&request, failures::slow_consumer("pages of listings"))),
-    }
+    let Some(reservation) = unread_responses.acquire_page(deadline).await else {
+        return Ok(port::refuse(&request, failures::slow_consumer("pages of listings")));
+    };
+
+    let response = port.handle(request).await?;
+    Ok(response.map(|body| unread_responses.count_until_read(body, Some(reservation))))
 }

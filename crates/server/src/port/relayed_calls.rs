@@ -38,16 +38,15 @@ pub(crate) struct RelayedCalls {
 
 impl RelayHandler for RelayedCalls {
     fn report(&self, status: &Status) -> Bytes {
-        let components = self.dispatcher.upgrade().zip(self.transmitter.upgrade());
-        let report = components.map(|(dispatcher, transmitter)| {
-            let mut report = cluster::report(dispatcher.services(), status).encode_to_vec();
-            // Append the other components' reports. Concatenated protobuf messages parse as one
-            // message, from which each component on the receiving node decodes only its own fields.
-            report.extend(local_checks::report(status).encode_to_vec());
-            report.extend(transmitter.report());
-            report
-        });
-        report.unwrap_or_default().into()
+        let Some(dispatcher) = self.dispatcher.upgrade() else { return Bytes::new() };
+        let Some(transmitter) = self.transmitter.upgrade() else { return Bytes::new() };
+
+        let mut report = cluster::report(dispatcher.services(), status).encode_to_vec();
+        // Append the other components' reports. Concatenated protobuf messages parse as one
+        // message, from which each component on the receiving node decodes only its own fields.
+        report.extend(local_checks::report(status).encode_to_vec());
+        report.extend(transmitter.report());
+        report.into()
     }
 
     fn handle_read(&self, request: Bytes, deadline: Instant) -> BoxFuture<'static, Option<Bytes>> {

@@ -89,7 +89,9 @@ impl http_body::Body for ReclaimableBody {
 
 impl Drop for ReclaimableBody {
     fn drop(&mut self) {
-        if let Some(owner) = self.return_sender.take().filter(|_| !self.body.is_end_stream()) {
+        if let Some(owner) = self.return_sender.take()
+            && !self.body.is_end_stream()
+        {
             // Handing the body back fails if the response has already been sent. The body then no
             // longer needs to be drained.
             let _ = owner.send(std::mem::take(&mut self.body));

@@ -72,9 +72,9 @@ impl OriginPolicy {
         // counts as same-origin if the browser reports that in `Sec-Fetch-Site`.
         let is_same_origin = headers.get(FETCH_SITE).is_some_and(|site| site == "same-origin");
         let is_own_page = |page: Authority| {
-            self.is_trusted_host(page.host())
-                && (is_same_origin
-                    || [host, self.advertised_address.as_ref()].contains(&Some(&page)))
+            let has_own_address =
+                host == Some(&page) || self.advertised_address.as_ref() == Some(&page);
+            self.is_trusted_host(page.host()) && (is_same_origin || has_own_address)
         };
         self.origins.contains(&normalize_origin(origin))
             || authority(origin).is_some_and(is_own_page)
@@ -102,11 +102,12 @@ pub(crate) fn origin_error(origin: &str) -> Option<String> {
     let is_origin = authority(&normalize_origin(origin)).is_some_and(|address| {
         !address.host().is_empty() && !address.as_str().contains(['@', '*'])
     });
-    (!is_origin).then(|| {
-        format!(
-            "names \"{origin}\", which is not an origin: write https://HOST or http://HOST:PORT"
-        )
-    })
+    if is_origin {
+        return None;
+    }
+    Some(format!(
+        "names \"{origin}\", which is not an origin: write https://HOST or http://HOST:PORT"
+    ))
 }
 
 /// Normalizes an origin to the form that browsers send.

@@ -129,7 +129,9 @@ impl FilterHandle {
     pub fn silence_for_shutdown(&self) {
         let shutdown_filter = parse_filter(&self.filter.lock(), OPENRAFT_SHUTDOWN_FILTER);
         // Ignore errors: at worst, openraft's messages still appear in the log.
-        let _ = shutdown_filter.map(|filter| (self.replace_filter)(filter));
+        if let Ok(filter) = shutdown_filter {
+            let _ = (self.replace_filter)(filter);
+        }
     }
 }
 
@@ -137,17 +139,23 @@ impl FilterHandle {
 const RECENT_WARNINGS_BYTES_MAX: usize = 256 << 10;
 
 /// Recent warnings and errors, and their total size in bytes.
-static RECENT_WARNINGS: Mutex<(VecDeque<String>, usize)> = Mutex::new((VecDeque::new(), 0));
+struct RecentWarnings {
+    lines: VecDeque<String>,
+    bytes: usize,
+}
+
+static RECENT_WARNINGS: Mutex<RecentWarnings> =
+    Mutex::new(RecentWarnings { lines: VecDeque::new(), bytes: 0 });
 
 /// Returns this process's recent warnings and errors. Security events are excluded, because they
 /// identify users.
 pub(crate) fn recent_warnings() -> String {
-    RECENT_WARNINGS.lock().0.iter().map(String::as_str).collect()
+    RECENT_WARNINGS.lock().lines.iter().map(String::as_str).collect()
 }
 
 fn record_warning(line: &[u8]) {
     let line = String::from_utf8_lossy(line).into_owned();
-    let (lines, bytes) = &mut *RECENT_WARNINGS.lock();
+    let RecentWarnings { lines, bytes } = &mut *RECENT_WARNINGS.lock();
     *bytes += line.len();
     lines.push_back(line);
 

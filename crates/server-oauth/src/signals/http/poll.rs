@@ -1,9 +1,11 @@
-//! Poll-based event delivery (RFC 8936).
+//! Poll-based event delivery (RFC 8936). In one request, a receiver acknowledges earlier events and
+//! fetches the next ones from its stream's [`Outbox`].
 
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jeton_core::ids::UnixMs;
 use jeton_core::stream::{Delivery, EventPosition};
 use jeton_server_api::http::problem::Problem;
 use jeton_server_base::access::CATCH_UP_TIMEOUT;
@@ -37,7 +39,7 @@ struct PollRequest {
     set_errs: Option<Map<String, Value>>,
     /// Sent only by caep.dev's receiver, which can't parse responses with `moreAvailable`.
     #[serde(rename = "stream_id")]
-    named: Option<IgnoredAny>,
+    stream_id: Option<IgnoredAny>,
 }
 
 /// Handles `POST …/ssf/poll/{stream}`: records the receiver's acknowledgements and errors, waits
@@ -73,15 +75,7 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
     };
     let mut outbox = read_outbox(None).await?;
 
-    // Collect the events that need not be sent again: those that the receiver acknowledges, and
-    // older events that an acknowledged event makes obsolete.
-    let accepted_positions: HashSet<EventPosition> =
-        acknowledged_jtis.iter().filter_map(|jti| outbox.parse_jti(jti)).collect();
-    let accepted_events = accepted_positions.iter().filter_map(|event| outbox.find(*event));
-    let superseded_events: Vec<EventPosition> =
-        accepted_events.flat_map(|item| outbox.superseded_by(item)).collect();
-    let mut settled_events: HashSet<EventPosition> =
-        accepted_positions.into_iter().chain(superseded_events).collect();
+    let mut settled_events = settled_by(&outbox, &acknowledged_jtis);
 
     // Schedule a retry for each event that the receiver has refused. If the event has had its last
     // attempt, treat it like an acknowledged event instead, so that it isn't sent again.
@@ -100,13 +94,9 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
         refused.retain(|event| !settled_events.contains(&event))
     });
     if !settled_events.is_empty() || outbox.needs_renewal() {
+        let progress = outbox.progress_after(&settled_events);
         outbox
-            .store_progress(
-                &receiver.permit,
-                &services.node,
-                outbox.progress_after(&settled_events),
-                receiver.deadline,
-            )
+            .store_progress(&receiver.permit, &services.node, progress, receiver.deadline)
             .await?;
     }
 
@@ -147,24 +137,51 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
         .filter(|item| is_deliverable(&outbox, item))
         .map(|item| item.position)
         .collect();
-    let signing_task = services.threads.run(&receiver.tenant, {
-        let now = receiver.now;
-        move || {
-            let mut events_to_sign =
-                outbox.due_events().filter(|item| deliverable_events.contains(&item.position));
-            let mut signed_events = Map::new();
-            for item in events_to_sign.by_ref().take(max_events) {
-                let token = outbox.sign_token(item, now).map_err(|error| not_created(&error))?;
-                signed_events.insert(outbox.jti(item.position), token.into());
-            }
-            Ok::<_, Failure>((signed_events, events_to_sign.next().is_some()))
-        }
-    });
-    let (sets, has_more) = signing_task.await??;
+    let now = receiver.now;
+    let sign = move || sign_events(&outbox, &deliverable_events, max_events, now);
+    let SignedEvents { sets, has_more } = services.threads.run(&receiver.tenant, sign).await??;
 
     let mut response = json!({ "sets": sets });
-    if has_more && request.named.is_none() {
+    if has_more && request.stream_id.is_none() {
         response["moreAvailable"] = true.into();
     }
     Ok(json_response(&response))
+}
+
+/// Returns the events that need not be sent again: those that the receiver acknowledges, and older
+/// events that an acknowledged event makes obsolete.
+fn settled_by(outbox: &Outbox, acknowledged_jtis: &[String]) -> HashSet<EventPosition> {
+    let accepted: HashSet<EventPosition> =
+        acknowledged_jtis.iter().filter_map(|jti| outbox.parse_jti(jti)).collect();
+    let mut settled = HashSet::new();
+    for position in accepted {
+        settled.insert(position);
+        if let Some(event) = outbox.find(position) {
+            settled.extend(outbox.superseded_by(event));
+        }
+    }
+    settled
+}
+
+/// The events of one poll response.
+struct SignedEvents {
+    /// The security event tokens (SETs), by their `jti`.
+    sets: Map<String, Value>,
+    has_more: bool,
+}
+
+/// Signs the first `max_events` of the `deliverable` events.
+fn sign_events(
+    outbox: &Outbox,
+    deliverable: &HashSet<EventPosition>,
+    max_events: usize,
+    now: UnixMs,
+) -> Result<SignedEvents, Failure> {
+    let mut events = outbox.due_events().filter(|item| deliverable.contains(&item.position));
+    let mut sets = Map::new();
+    for item in events.by_ref().take(max_events) {
+        let token = outbox.sign_token(item, now).map_err(|error| not_created(&error))?;
+        sets.insert(outbox.jti(item.position), token.into());
+    }
+    Ok(SignedEvents { sets, has_more: events.next().is_some() })
 }

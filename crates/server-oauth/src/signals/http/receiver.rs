@@ -67,7 +67,7 @@ impl ReceiverRequest {
         let received_at = Instant::now();
         let timeout = json::request_timeout(&parts.headers)?;
         let deadline = received_at + timeout;
-        let poll_timeout = parts.headers.contains_key(json::DEADLINE_HEADER).then_some(timeout);
+        let has_deadline = parts.headers.contains_key(json::DEADLINE_HEADER);
         let tenant = check::tenant(path.get("tenant").map_or("", String::as_str))?;
 
         let services = &transmitter.services;
@@ -116,7 +116,7 @@ impl ReceiverRequest {
         let issuer = stored_issuer.ok_or_else(|| not_found("this tenant has no issuer"))?.issuer;
 
         let body = body.to_vec();
-        let poll_deadline = received_at + poll_timeout.unwrap_or(LONG_POLL_TIMEOUT);
+        let poll_deadline = if has_deadline { deadline } else { received_at + LONG_POLL_TIMEOUT };
         Ok(Self {
             transmitter,
             credentials,
@@ -143,9 +143,10 @@ impl ReceiverRequest {
         let id = StreamId::new(id).map_err(|_| no_such_stream())?;
         let node = &self.transmitter.services.node;
         let stored_stream = read_state(node, |rows, _| stream::load(rows, &self.tenant, &id))?;
-        let owned_stream =
-            stored_stream.map(|(stored, _)| stored).filter(|stored| self.owns(&stored.stream));
-        Ok((id, owned_stream.ok_or_else(no_such_stream)?))
+        match stored_stream {
+            Some((stored, _)) if self.owns(&stored.stream) => Ok((id, stored)),
+            _ => Err(no_such_stream()),
+        }
     }
 
     /// Returns whether the receiver may use this stream. Back-channel logout streams are never

@@ -67,11 +67,10 @@ impl ReceiverRequest {
     /// receivers' audiences. Otherwise the caller could forward the signed events that it gets to
     /// another receiver, which would accept them.
     fn validate_audience(&self, desired: &Value) -> Result<Arc<str>, Problem> {
-        let Some(requested_audience) =
-            single_audience(desired).filter(|requested_audience| !requested_audience.is_empty())
-        else {
+        let requested_audience = single_audience(desired).unwrap_or_default();
+        if requested_audience.is_empty() {
             return Err(Violation::new("aud", "must be a string").into());
-        };
+        }
 
         let node = &self.transmitter.services.node;
         let (streams, identities) = read_state(node, |rows, _| {
@@ -82,11 +81,9 @@ impl ReceiverRequest {
         let mut existing_streams = streams.iter().map(|(_, stored)| &stored.stream);
         let is_audience_in_use = existing_streams
             .any(|stream| *stream.audience == *requested_audience && is_other_owner(&stream.owner));
-        if is_audience_in_use
-            || identities.iter().any(|(name, _)| {
-                name.as_str() == requested_audience && is_other_owner(requested_audience)
-            })
-        {
+        let names_other_identity = is_other_owner(requested_audience)
+            && identities.iter().any(|(name, _)| name.as_str() == requested_audience);
+        if is_audience_in_use || names_other_identity {
             return Err(Violation::new("aud", "belongs to another receiver").into());
         }
         Ok(requested_audience.into())
@@ -106,13 +103,13 @@ impl ReceiverRequest {
             Some(PUSH_METHOD | LEGACY_PUSH_METHOD) => {
                 let url = endpoint_url.unwrap_or_default();
                 let is_url_unchanged = before.and_then(Delivery::url) == Some(&*url);
-                let reason = self.transmitter.http_client.refusal_reason(&url);
+                if let Some(reason) = self.transmitter.http_client.refusal_reason(&url) {
+                    return Err(Violation::new("delivery.endpoint_url", reason).into());
+                }
                 // A receiver may only set a push URL that uses TLS (RFC 8935 §5.3). If an operator
                 // has set an insecure URL, the receiver may leave that URL unchanged.
-                let is_plaintext = is_insecure_url(&url) && !is_url_unchanged;
-                let reason = reason
-                    .or(is_plaintext.then(|| "would get events without TLS: use https".into()));
-                if let Some(reason) = reason {
+                if is_insecure_url(&url) && !is_url_unchanged {
+                    let reason = "would get events without TLS: use https";
                     return Err(Violation::new("delivery.endpoint_url", reason).into());
                 }
 

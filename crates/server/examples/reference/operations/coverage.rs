@@ -166,7 +166,7 @@ struct DocumentedReply<'a> {
 fn rows(operation: &Operation) -> Vec<DocumentedReply<'_>> {
     let Some(entry) = &operation.entry else { return Vec::new() };
     let shared_rows = first::rows(&entry.first).unwrap_or_default().iter();
-    let shared_rows = shared_rows.map(|row| (row.0, row.3));
+    let shared_rows = shared_rows.map(|&(reply, _when, _effect, labels)| (reply, labels));
     let operation_rows = entry.replies.iter().map(|row| (row.0.as_str(), row.3.as_str()));
 
     // Without explicit labels, use the uppercase words between backticks in the reply's text.

@@ -103,8 +103,7 @@ pub(super) fn validate(operation: &Operation) -> Vec<String> {
     let file = format!("{FOLDER}/{service}.toml");
 
     let Some(entry) = &operation.entry else {
-        let is_known_service =
-            FILES.iter().any(|(is_known_service, _)| is_known_service == &service);
+        let is_known_service = FILES.iter().any(|(known, _)| known == &service);
         let hint = if is_known_service {
             String::new()
         } else {

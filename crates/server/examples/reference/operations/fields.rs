@@ -76,7 +76,7 @@ fn write_rows(
 ) {
     let comments = Comments::from_file(&message.parent_file());
     for field in message.fields() {
-        let nested_message = inline_message(&field, operations).filter(|_| expand_nested);
+        let nested_message = if expand_nested { inline_message(&field, operations) } else { None };
         let type_name = match &nested_message {
             // The nested fields follow directly, so the type needs no link.
             Some(inner) => format!("`{}`", inner.name()),

@@ -166,9 +166,8 @@ impl Environment {
         }
 
         // An access key in the environment takes precedence over the credentials file.
-        if let Some(path) =
-            self.get("AWS_SHARED_CREDENTIALS_FILE").filter(|_| !self.has_all(AMAZON_CREDENTIALS[0]))
-        {
+        let has_access_key = self.has_all(&["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]);
+        if !has_access_key && let Some(path) = self.get("AWS_SHARED_CREDENTIALS_FILE") {
             let profile = self.get("AWS_PROFILE").unwrap_or("default").to_owned();
             amazon =
                 amazon.with_credentials(Arc::new(CredentialsFile { path: path.into(), profile }));
@@ -200,15 +199,22 @@ impl Environment {
         prefix: &str,
         set: fn(B, K, String) -> B,
     ) -> B {
-        let prefixed_variables = self.0.iter().filter(|(name, _)| name.starts_with(prefix));
-        let known_options = prefixed_variables
-            .filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value)));
-        known_options.fold(B::default(), |builder, (key, value)| set(builder, key, value.clone()))
+        let mut builder = B::default();
+        for (name, value) in &self.0 {
+            if name.starts_with(prefix)
+                && let Ok(key) = name.to_ascii_lowercase().parse::<K>()
+            {
+                builder = set(builder, key, value.clone());
+            }
+        }
+        builder
     }
 
     fn setting_or_variable<'a>(&'a self, setting: &'a str, variables: &[&str]) -> Option<&'a str> {
-        let setting = Some(setting.trim()).filter(|setting| !setting.is_empty());
-        setting.or_else(|| variables.iter().find_map(|name| self.get(name)))
+        match setting.trim() {
+            "" => variables.iter().find_map(|name| self.get(name)),
+            setting => Some(setting),
+        }
     }
 
     fn has_all(&self, names: &[&str]) -> bool {

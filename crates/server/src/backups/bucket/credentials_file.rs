@@ -42,7 +42,7 @@ impl CredentialsFile {
         Ok(AwsCredential {
             key_id: value("aws_access_key_id")?,
             secret_key: value("aws_secret_access_key")?,
-            token: has_token.then(|| value("aws_session_token")).transpose()?,
+            token: if has_token { Some(value("aws_session_token")?) } else { None },
         })
     }
 }

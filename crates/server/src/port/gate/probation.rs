@@ -142,7 +142,12 @@ impl http_body::Body for BodyWithEndCallback {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if frame.as_ref().is_none_or(|frame| frame.is_ok() && self.body.is_end_stream()) {
+        let has_ended = match &frame {
+            None => true,
+            Some(Ok(_)) => self.body.is_end_stream(),
+            Some(Err(_)) => false,
+        };
+        if has_ended {
             (self.on_end)();
         }
         Poll::Ready(frame)
