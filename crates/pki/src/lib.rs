@@ -42,6 +42,9 @@ const BACKDATE_MARGIN: Duration = Duration::from_secs(5 * 60);
 /// years of X.509.
 const LIFETIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
 
+const DNS_NAME_BYTES_MAX: usize = 253;
+const DNS_LABEL_BYTES_MAX: usize = 63;
+
 /// Why a certificate can't be issued, read or written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -223,8 +226,8 @@ impl Authority {
         set_validity(&mut params, lifetime);
         // A certificate must not outlive its authority.
         if params.not_after.unix_timestamp() > self.expires_at_unix_s {
-            let excess_seconds = self.expires_at_unix_s - params.not_after.unix_timestamp();
-            params.not_after -= Duration::from_secs(excess_seconds.unsigned_abs());
+            let excess_seconds = params.not_after.unix_timestamp().abs_diff(self.expires_at_unix_s);
+            params.not_after -= Duration::from_secs(excess_seconds);
         }
 
         let key = KeyPair::generate()?;
@@ -309,7 +312,8 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
         key_identifier_method: KeyIdMethod::Sha256,
     };
     let crl_pem = crl_params.signed_by(&authority.issuer)?.pem()?;
-    write(&ca_path, &format!("{}\n{crl_pem}", other_pem.trim()), true, "")?;
+    let replace_existing = true;
+    write(&ca_path, &format!("{}\n{crl_pem}", other_pem.trim()), replace_existing, "")?;
     Ok(ca_path)
 }
 
@@ -324,18 +328,22 @@ pub fn read_names(path: &Path) -> Result<Vec<String>, PkiError> {
         .map_err(|_| invalid_file(path, "contains no certificate"))?;
     let parsed = pem.parse_x509().map_err(|_| invalid_file(path, "contains no certificate"))?;
 
-    let names = parsed.subject_alternative_name().ok().flatten();
-    let names = names.iter().flat_map(|names| &names.value.general_names);
-    let names = names.filter_map(|name| match name {
-        GeneralName::DNSName(name) | GeneralName::URI(name) => Some((*name).to_owned()),
-        GeneralName::IPAddress(bytes) => {
-            let ipv4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-            let ip = ipv4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
-            ip.ok().map(|ip| ip.to_string())
+    let Ok(Some(extension)) = parsed.subject_alternative_name() else { return Ok(Vec::new()) };
+    let mut names = Vec::new();
+    for name in &extension.value.general_names {
+        match name {
+            GeneralName::DNSName(name) | GeneralName::URI(name) => names.push((*name).to_owned()),
+            GeneralName::IPAddress(bytes) => {
+                if let Ok(ipv4) = <[u8; 4]>::try_from(*bytes) {
+                    names.push(IpAddr::from(ipv4).to_string());
+                } else if let Ok(ipv6) = <[u8; 16]>::try_from(*bytes) {
+                    names.push(IpAddr::from(ipv6).to_string());
+                }
+            }
+            _ => {}
         }
-        _ => None,
-    });
-    Ok(names.collect())
+    }
+    Ok(names)
 }
 
 /// Writes a file that only its owner may read. Replaces an existing file only if `replace` is true.
@@ -393,18 +401,16 @@ fn parse_san(name: &str) -> Result<SanType, PkiError> {
         return Ok(SanType::URI(text));
     }
 
-    // DNS allows 63 bytes per label, and 253 for the whole name.
-    let is_valid_label = |is_valid_label: &str| {
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-        !is_valid_label.is_empty()
-            && is_valid_label.len() < 64
-            && is_valid_label.chars().all(is_allowed)
-    };
     let without_wildcard = name.strip_prefix("*.").unwrap_or(name);
-    if name.len() > 253 || !without_wildcard.split('.').all(is_valid_label) {
+    if name.len() > DNS_NAME_BYTES_MAX || !without_wildcard.split('.').all(is_valid_dns_label) {
         return Err(invalid_name());
     }
     Ok(SanType::DnsName(text))
+}
+
+fn is_valid_dns_label(label: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    !label.is_empty() && label.len() <= DNS_LABEL_BYTES_MAX && label.chars().all(is_allowed)
 }
 
 fn set_validity(params: &mut CertificateParams, lifetime: Duration) {

@@ -87,14 +87,17 @@ impl Sealer {
         lengths: impl RangeBounds<usize>,
         seal: &[u8],
     ) -> Result<Zeroizing<Vec<u8>>, SealError> {
-        let message_len = seal.len().checked_sub(OVERHEAD_BYTES);
-        match seal.split_first() {
-            Some((&other, _)) if other != version => Err(SealError::Version { version: other }),
-            Some((_, sealed)) if message_len.is_some_and(|len| lengths.contains(&len)) => {
-                self.open(sealed).ok_or(SealError::Authentication)
-            }
-            _ => Err(SealError::Length { len: seal.len() }),
+        let length_error = SealError::Length { len: seal.len() };
+        let (&found_version, sealed) = seal.split_first().ok_or(length_error)?;
+        if found_version != version {
+            return Err(SealError::Version { version: found_version });
         }
+
+        let message_len = seal.len().checked_sub(OVERHEAD_BYTES).ok_or(length_error)?;
+        if !lengths.contains(&message_len) {
+            return Err(length_error);
+        }
+        self.open(sealed).ok_or(SealError::Authentication)
     }
 
     /// Decrypts a seal made by [`Self::seal`]. Returns `None` if the seal was altered, or was made

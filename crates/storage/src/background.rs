@@ -101,8 +101,10 @@ pub fn lower_priority() {
 /// Otherwise the operating system could let that thread occupy a core for milliseconds. On threads
 /// with normal priority, this function never sleeps.
 pub(crate) fn maybe_yield() {
-    STEPS_SINCE_YIELD.set(STEPS_SINCE_YIELD.get().map(|steps| (steps + 1) % STEPS_PER_YIELD));
-    if STEPS_SINCE_YIELD.get() == Some(0) {
+    let Some(previous_steps) = STEPS_SINCE_YIELD.get() else { return };
+    let steps = (previous_steps + 1) % STEPS_PER_YIELD;
+    STEPS_SINCE_YIELD.set(Some(steps));
+    if steps == 0 {
         std::thread::sleep(YIELD_DELAY);
     }
 }

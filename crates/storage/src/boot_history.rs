@@ -65,8 +65,9 @@ impl BootHistory {
 
         // A full disk must not prevent the start, so keep the previous boot id in that case.
         match history.write(dir) {
+            Ok(()) => Ok(history),
             Err(error) if disk::is_full(&error) => Ok(previous_history.unwrap_or(history)),
-            result => result.map(|()| history),
+            Err(error) => Err(error),
         }
     }
 
@@ -79,7 +80,9 @@ impl BootHistory {
         bytes.extend_from_slice(&MAGIC);
         bytes.extend_from_slice(&FORMAT.to_le_bytes());
         bytes.extend_from_slice(&(self.boot_ids.len() as u64).to_le_bytes());
-        self.boot_ids.iter().for_each(|boot_id| bytes.extend_from_slice(&boot_id.to_le_bytes()));
+        for boot_id in &self.boot_ids {
+            bytes.extend_from_slice(&boot_id.to_le_bytes());
+        }
         for (node, peer) in &self.peers {
             bytes.extend_from_slice(&node.to_le_bytes());
             bytes.extend_from_slice(&peer.incarnation.0);
@@ -120,23 +123,23 @@ fn decode(bytes: &[u8]) -> Option<BootHistory> {
     let (count, rest) = rest.split_first_chunk::<8>()?;
     let count = usize::try_from(u64::from_le_bytes(*count)).ok()?;
     let (boot_ids, rest) = rest.split_at_checked(count.checked_mul(8)?)?;
-    let boot_ids = boot_ids.as_chunks::<8>().0;
+    let (boot_ids, _) = boot_ids.as_chunks::<8>();
+    let boot_ids = boot_ids.iter().map(|boot_id| u64::from_le_bytes(*boot_id)).collect();
 
     // The rest of the file must consist of whole peer entries.
-    let peers = rest.as_chunks::<PEER_BYTES>();
-    let (peers, []) = peers else { return None };
-    let peers = peers.iter().map(|bytes| {
-        let (node, rest) = bytes.split_first_chunk::<8>()?;
+    let (peer_entries, remainder) = rest.as_chunks::<PEER_BYTES>();
+    if !remainder.is_empty() {
+        return None;
+    }
+    let mut peers = BTreeMap::new();
+    for entry in peer_entries {
+        let (node, rest) = entry.split_first_chunk::<8>()?;
         let (incarnation, boot_id) = rest.split_first_chunk::<16>()?;
         let boot_id = u64::from_le_bytes(boot_id.try_into().ok()?);
-        Some((
-            u64::from_le_bytes(*node),
-            PeerBoot { incarnation: Incarnation(*incarnation), boot_id },
-        ))
-    });
-
-    let boot_ids = boot_ids.iter().map(|boot_id| u64::from_le_bytes(*boot_id)).collect();
-    Some(BootHistory { boot_ids, peers: peers.collect::<Option<_>>()? })
+        let peer = PeerBoot { incarnation: Incarnation(*incarnation), boot_id };
+        peers.insert(u64::from_le_bytes(*node), peer);
+    }
+    Some(BootHistory { boot_ids, peers })
 }
 
 #[cfg(test)]

@@ -406,12 +406,14 @@ impl DataDir {
 
         // If the `STAMP` file exists, rewrite it with the new format version. If that fails,
         // restore the previous value of `is_encrypted`.
-        match *stamp {
-            Some(stamp) if was_encrypted != is_encrypted => self
-                .write_stamp(stamp)
-                .inspect_err(|_| self.is_encrypted.store(was_encrypted, Ordering::Release)),
-            _ => Ok(()),
+        if let Some(stamp) = *stamp
+            && was_encrypted != is_encrypted
+            && let Err(error) = self.write_stamp(stamp)
+        {
+            self.is_encrypted.store(was_encrypted, Ordering::Release);
+            return Err(error);
         }
+        Ok(())
     }
 
     /// Durably records that a restore has started. The directory must not belong to a node yet, and
@@ -550,15 +552,17 @@ fn check_owner(
     expected_owner: ExpectedOwner,
 ) -> Result<(), DataDirError> {
     let dir = dir.to_owned();
-    match expected_owner {
-        ExpectedOwner { cluster: Some(expected), .. } if expected != stamp.cluster => {
-            Err(DataDirError::OtherCluster { dir, found: stamp.cluster, expected })
-        }
-        ExpectedOwner { node: Some(expected), .. } if expected != stamp.node => {
-            Err(DataDirError::OtherNode { dir, found: stamp.node, expected })
-        }
-        _ => Ok(()),
+    if let Some(expected) = expected_owner.cluster
+        && expected != stamp.cluster
+    {
+        return Err(DataDirError::OtherCluster { dir, found: stamp.cluster, expected });
     }
+    if let Some(expected) = expected_owner.node
+        && expected != stamp.node
+    {
+        return Err(DataDirError::OtherNode { dir, found: stamp.node, expected });
+    }
+    Ok(())
 }
 
 /// Fails if `dir` holds an unfinished restore. Also fails if it contains unknown files, but not the
@@ -578,6 +582,7 @@ fn reject_foreign_files(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError>
     }
 }
 
+/// Returns the stamp and its format version, or `None` if the directory has no `STAMP` file.
 fn read_stamp(disk: &dyn Disk, dir: &Path) -> Result<Option<(Stamp, u32)>, DataDirError> {
     let file = dir.join(STAMP);
     if !disk.exists(&file).map_err(io_error("look for", &file))? {
@@ -636,7 +641,7 @@ fn decode(bytes: &[u8], dir: &Path) -> Result<(Stamp, u32), DataDirError> {
         .ok_or_else(|| corruption_error("the stamp has no node id"))?;
     let incarnation: [u8; 16] =
         rest.try_into().map_err(|_| corruption_error("the stamp has no incarnation"))?;
-    let incarnation = (incarnation != [0; 16]).then_some(Incarnation(incarnation));
+    let incarnation = if incarnation == [0; 16] { None } else { Some(Incarnation(incarnation)) };
     let node = u64::from_le_bytes(*node);
     Ok((Stamp { cluster: ClusterId(*cluster), node, incarnation }, format))
 }

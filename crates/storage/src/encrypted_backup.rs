@@ -40,6 +40,10 @@ pub use key_id::KeyId;
 
 const MAGIC: [u8; 8] = *b"jetonenc";
 const VERSION: u16 = 1;
+/// Offset of the scrypt cost in the header.
+const COST_OFFSET: usize = 10;
+/// Offset of the salt in the header.
+const SALT_OFFSET: usize = 11;
 /// Size of the header fields that are input to the key derivation: magic, version, cost and salt.
 const KDF_HEADER_BYTES: usize = 8 + 2 + 1 + 32;
 /// Size of the whole header: the key derivation's input, the key commitment and a checksum.
@@ -155,10 +159,10 @@ impl StreamCipher {
             return Err(EncryptedFileError::Newer { version });
         }
 
-        // Byte 10 is the scrypt cost. Check it first, or a forged header could exhaust the memory.
+        // Check the scrypt cost first, or a forged header could exhaust the memory.
         let mut kdf_header = [0; KDF_HEADER_BYTES];
         kdf_header.copy_from_slice(&body[..KDF_HEADER_BYTES]);
-        let scrypt_cost = kdf_header[10];
+        let scrypt_cost = kdf_header[COST_OFFSET];
         if scrypt_cost == 0 || scrypt_cost > COST_MAX {
             return Err(EncryptedFileError::TooCostly { cost: scrypt_cost });
         }
@@ -173,8 +177,8 @@ impl StreamCipher {
     /// Derives a file's cipher from the passphrase and `kdf_header`, which holds the magic,
     /// version, cost and salt.
     fn derive(passphrase: &Passphrase, kdf_header: &[u8; KDF_HEADER_BYTES]) -> io::Result<Self> {
-        let scrypt_cost = kdf_header[10];
-        let salt = &kdf_header[11..];
+        let scrypt_cost = kdf_header[COST_OFFSET];
+        let salt = &kdf_header[SALT_OFFSET..];
         let params = scrypt::Params::new(scrypt_cost, 8, 1, 32).map_err(cipher_error)?;
         let mut secret = Zeroizing::new([0; 32]);
         scrypt::scrypt(&passphrase.0, salt, &params, &mut *secret).map_err(cipher_error)?;
@@ -229,8 +233,8 @@ impl EncryptingWriter {
         let mut kdf_header = [0; KDF_HEADER_BYTES];
         kdf_header[..8].copy_from_slice(&MAGIC);
         kdf_header[8..10].copy_from_slice(&VERSION.to_be_bytes());
-        kdf_header[10] = cost.0;
-        kdf_header[11..].copy_from_slice(&salt);
+        kdf_header[COST_OFFSET] = cost.0;
+        kdf_header[SALT_OFFSET..].copy_from_slice(&salt);
 
         let stream_cipher = StreamCipher::derive(passphrase, &kdf_header)?;
         let mut header = [&kdf_header[..], &stream_cipher.commitment].concat();
@@ -328,8 +332,13 @@ pub struct DecryptingReader {
     /// Length of the encrypted file.
     bytes: u64,
     frame_count: u32,
-    /// The index and plaintext of the most recently decrypted frame.
-    cached_frame: Mutex<Option<(u32, Zeroizing<Vec<u8>>)>>,
+    /// The most recently decrypted frame.
+    cached_frame: Mutex<Option<DecryptedFrame>>,
+}
+
+struct DecryptedFrame {
+    index: u32,
+    plaintext: Zeroizing<Vec<u8>>,
 }
 
 impl fmt::Debug for DecryptingReader {
@@ -379,16 +388,16 @@ impl DecryptingReader {
     }
 
     /// Reads and decrypts a frame.
-    fn read_frame(&self, read_frame: u32) -> Result<Zeroizing<Vec<u8>>, EncryptedFileError> {
-        let from = HEADER_BYTES as u64 + u64::from(read_frame) * SEALED_FRAME_BYTES;
+    fn read_frame(&self, frame_index: u32) -> Result<Zeroizing<Vec<u8>>, EncryptedFileError> {
+        let from = HEADER_BYTES as u64 + u64::from(frame_index) * SEALED_FRAME_BYTES;
         let end_offset = self.bytes.min(from + SEALED_FRAME_BYTES);
         let mut sealed_bytes =
             vec![0; usize::try_from(end_offset - from).map_err(io::Error::other)?];
         self.file.read_exact_at(&mut sealed_bytes, from)?;
 
-        let is_last = read_frame + 1 == self.frame_count;
+        let is_last = frame_index + 1 == self.frame_count;
         let plaintext =
-            self.stream_cipher.frame_cipher.decrypt(read_frame, is_last, sealed_bytes.as_slice());
+            self.stream_cipher.frame_cipher.decrypt(frame_index, is_last, sealed_bytes.as_slice());
         plaintext.map(Zeroizing::new).map_err(|_| EncryptedFileError::Frame {
             from,
             to: end_offset,
@@ -400,27 +409,26 @@ impl DecryptingReader {
 /// Reading a corrupt frame fails with an `InvalidData` error that wraps a [`EncryptedFileError`].
 impl DiskFile for DecryptingReader {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let frame = offset / FRAME_BYTES as u64;
-        let Some(frame) = u32::try_from(frame).ok().filter(|frame| *frame < self.frame_count)
-        else {
+        let Ok(index) = u32::try_from(offset / FRAME_BYTES as u64) else { return Ok(0) };
+        if index >= self.frame_count {
             return Ok(0);
-        };
+        }
 
         let mut cached_frame = self.cached_frame.lock();
-        let plaintext = match &mut *cached_frame {
-            Some((number, plaintext)) if *number == frame => plaintext,
+        let frame = match &mut *cached_frame {
+            Some(frame) if frame.index == index => frame,
             // The cache is empty or holds another frame. Decrypt this frame, and cache it.
             stale => {
-                let plaintext = self.read_frame(frame).map_err(|error| match error {
+                let plaintext = self.read_frame(index).map_err(|error| match error {
                     EncryptedFileError::Io(error) => error,
                     damage => io::Error::new(io::ErrorKind::InvalidData, damage),
                 })?;
-                &mut stale.insert((frame, plaintext)).1
+                stale.insert(DecryptedFrame { index, plaintext })
             }
         };
 
         let from = (offset % FRAME_BYTES as u64) as usize;
-        let rest = plaintext.get(from..).unwrap_or_default();
+        let rest = frame.plaintext.get(from..).unwrap_or_default();
         let count = rest.len().min(buffer.len());
         buffer[..count].copy_from_slice(&rest[..count]);
         Ok(count)

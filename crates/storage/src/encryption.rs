@@ -114,22 +114,19 @@ pub fn open(
     operator_keys: &OperatorKeys,
     seed: SeedSource<'_>,
 ) -> Result<Arc<dyn Disk>, EncryptionError> {
-    let stored_keys_file = KeysFile::read(dir, operator_keys)?;
-    let was_fully_encrypted =
-        stored_keys_file.as_ref().is_some_and(|(file, _)| file.is_fully_encrypted);
+    let (stored_keys_file, decrypting_key) = KeysFile::read(dir, operator_keys)?.unzip();
+    let was_fully_encrypted = stored_keys_file.as_ref().is_some_and(|file| file.is_fully_encrypted);
     let plaintext_file = check_plaintext_files(dir, operator_keys, was_fully_encrypted)?;
 
     // Choose the operator key that encrypts the `KEYS` file, which is normally the current key.
     // While encryption is being turned off, there is no current key, so use the key that has just
     // decrypted the file. If there is neither, the directory stays unencrypted.
-    let Some(wrapping_key) =
-        operator_keys.current.as_ref().or(stored_keys_file.as_ref().map(|(_, key)| *key))
-    else {
+    let Some(wrapping_key) = operator_keys.current.as_ref().or(decrypting_key) else {
         return Ok(Arc::clone(dir.disk()));
     };
 
     let encrypts = operator_keys.current.is_some();
-    if let Some(file) = plaintext_file.as_ref().filter(|_| encrypts) {
+    if encrypts && let Some(file) = &plaintext_file {
         tracing::warn!(
             file = %file.display(),
             "files that are not encrypted are read, which is right only while encryption is being \
@@ -143,9 +140,8 @@ pub fn open(
         && plaintext_file.is_none()
         && files::data_subdirs(dir)?.is_empty();
     // The operator's key has changed if one of the earlier keys decrypted `KEYS`.
-    let needs_new_key =
-        stored_keys_file.as_ref().is_none_or(|(_, key)| !Arc::ptr_eq(key, wrapping_key));
-    let keys = stored_keys_file.map_or_else(Vec::new, |(file, _)| file.keys);
+    let needs_new_key = decrypting_key.is_none_or(|key| !Arc::ptr_eq(key, wrapping_key));
+    let keys = stored_keys_file.map_or_else(Vec::new, |file| file.keys);
     let mut keys_file =
         KeysFile { keys, is_fully_encrypted: encrypts && (was_fully_encrypted || is_empty) };
     let random = seeded_random(seed)?;
@@ -194,15 +190,14 @@ fn check_plaintext_files(
     operator_keys: &OperatorKeys,
     is_fully_encrypted: bool,
 ) -> Result<Option<PathBuf>, EncryptionError> {
-    match find_plaintext_file(dir)? {
-        Some(file) if refuses_plaintext(operator_keys, is_fully_encrypted) => {
-            Err(if is_fully_encrypted {
-                EncryptionError::Clear { file }
-            } else {
-                EncryptionError::Required { file }
-            })
-        }
-        plaintext => Ok(plaintext),
+    let Some(file) = find_plaintext_file(dir)? else { return Ok(None) };
+    if !refuses_plaintext(operator_keys, is_fully_encrypted) {
+        return Ok(Some(file));
+    }
+    if is_fully_encrypted {
+        Err(EncryptionError::Clear { file })
+    } else {
+        Err(EncryptionError::Required { file })
     }
 }
 
@@ -235,12 +230,9 @@ pub fn open_copies(
         return Ok(inner);
     }
 
-    // `true` makes the returned disk encrypt the files that it writes.
-    let keyring = Keyring::new(
-        stored_keys_file.map_or_else(Vec::new, |file| file.keys),
-        true,
-        seeded_random(seed)?,
-    );
+    let keys = stored_keys_file.map_or_else(Vec::new, |file| file.keys);
+    let encrypts_new_files = true;
+    let keyring = Keyring::new(keys, encrypts_new_files, seeded_random(seed)?);
     if refuses_plaintext(operator_keys, is_fully_encrypted) {
         keyring.refuse_plaintext();
     }

@@ -132,8 +132,13 @@ impl History {
     /// The operating system's error.
     pub fn span(&self, now: UnixMs) -> io::Result<(u64, u64)> {
         let today = now.0 / DAY.0;
-        let days = self.list_days()?.into_iter().map(|day_id| day_id.0);
-        Ok(days.fold((today, today), |(first, last), day| (first.min(day), last.max(day))))
+        let mut first = today;
+        let mut last = today;
+        for (day, _) in self.list_days()? {
+            first = first.min(day);
+            last = last.max(day);
+        }
+        Ok((first, last))
     }
 
     /// Opens the current day's database. Once a minute, also removes expired days.
@@ -146,11 +151,14 @@ impl History {
         }
 
         let day = now.0 / DAY.0;
-        let result = match self.today.filter(|today| today.0 == day && now < self.next_maintenance)
+        if let Some(today) = self.today
+            && day_number(today) == day
+            && now < self.next_maintenance
         {
-            Some(today) => return Ok(today),
-            None => self.roll_over(day, now),
-        };
+            return Ok(today);
+        }
+
+        let result = self.roll_over(day, now);
         self.next_maintenance = now.plus(MAINTENANCE_INTERVAL);
         result.inspect_err(|_| self.back_off(now))
     }
@@ -171,7 +179,9 @@ impl History {
     fn roll_over(&mut self, day: u64, now: UnixMs) -> io::Result<DayId> {
         // Clear `self.today` if the date has changed. Also clear it if entries were lost, so that
         // the code below stores a new time from which the history is complete.
-        self.today = self.today.filter(|today| today.0 == day && !self.has_gap);
+        if self.has_gap || self.today.is_some_and(|today| day_number(today) != day) {
+            self.today = None;
+        }
         self.close_old();
         RealDisk.create_dir_all(&self.dir)?;
 
@@ -184,23 +194,16 @@ impl History {
             return Ok(today);
         }
 
-        // Use the day's existing database if there is one. Otherwise choose an id whose attempt
-        // number is higher than that of every database that has failed on this day.
-        let failed_attempts = self.failed_databases.iter().filter(|failed| failed.0 == day);
-        let next_attempt = failed_attempts.map(|failed| failed.1 + 1).max().unwrap_or(0);
-        let today = retained_days
-            .iter()
-            .copied()
-            .find(|day_id| day_id.0 == day)
-            .unwrap_or((day, next_attempt));
+        let existing_id = retained_days.iter().copied().find(|id| day_number(*id) == day);
+        let today = existing_id.unwrap_or_else(|| self.unused_id(day));
 
         // Today's database stores the id of the previous day's database, to show that no events are
         // missing between them. Omit that id if events were lost.
         let has_gap = self.has_gap;
-        let previous_day = retained_days.iter().rfind(|other| other.0 < day).filter(|_| !has_gap);
-        let encoded_previous_day = previous_day
-            .map(|encoded_previous_day| encode_day_id(*encoded_previous_day))
-            .unwrap_or_default();
+        let encoded_previous_day = match retained_days.iter().rfind(|id| day_number(**id) < day) {
+            Some(previous_day) if !has_gap => encode_day_id(*previous_day),
+            _ => Vec::new(),
+        };
 
         if !retained_days.contains(&today) {
             self.create_day(today)?;
@@ -219,11 +222,24 @@ impl History {
         Ok(today)
     }
 
+    /// Returns an id for a new database of `day`, with a higher attempt number than all databases
+    /// of that day that have failed.
+    fn unused_id(&self, day: u64) -> DayId {
+        let mut attempt = 0;
+        for &(failed_day, failed_attempt) in &self.failed_databases {
+            if failed_day == day && failed_attempt >= attempt {
+                attempt = failed_attempt + 1;
+            }
+        }
+        (day, attempt)
+    }
+
     /// Removes the databases of expired days. If disk space is short, also removes the oldest
     /// remaining databases until enough is free. Returns the ids of the remaining databases.
     fn prune(&self, day: u64) -> io::Result<Vec<DayId>> {
         let is_old = |day_id: &DayId| {
-            self.failed_databases.contains(day_id) || day_id.0 + self.retention_days <= day
+            self.failed_databases.contains(day_id)
+                || day_number(*day_id) + self.retention_days <= day
         };
         let (old, mut retained): (Vec<_>, Vec<_>) = self.list_days()?.into_iter().partition(is_old);
         for day_id in old {
@@ -231,7 +247,8 @@ impl History {
         }
 
         let mut bytes_to_free = (self.bytes_to_free)();
-        while bytes_to_free > 0 && retained.first().is_some_and(|oldest| oldest.0 < day) {
+        while bytes_to_free > 0 && retained.first().is_some_and(|oldest| day_number(*oldest) < day)
+        {
             let oldest_day_path = self.path(retained.remove(0));
             let bytes =
                 RealDisk.open_to_read(&oldest_day_path.join("db")).and_then(|file| file.len());
@@ -273,13 +290,15 @@ impl History {
             });
             self.close_old();
             let Ok((entries, day_start)) = day else { continue };
-            wants_more = wants_more && read(entries);
+            if wants_more {
+                wants_more = read(entries);
+            }
 
             // Each day's database stores the id of the previous day's database, unless events were
             // lost between them. The history is complete as far back as this chain is unbroken.
             let day_start = day_start.as_deref().and_then(|value| value.split_first_chunk::<8>());
-            if let Some((started_at, previous)) =
-                day_start.filter(|_| expected_day == Some(encode_day_id(day_id)))
+            if let Some((started_at, previous)) = day_start
+                && expected_day == Some(encode_day_id(day_id))
             {
                 complete_since = Some(UnixMs(u64::from_be_bytes(*started_at)));
                 expected_day = Some(previous.to_vec());
@@ -324,12 +343,13 @@ impl History {
             let batch_prefixes = batch.to_vec();
             let entries =
                 self.with_database(day_id, move |db| scan_prefixes(db, &batch_prefixes))?;
-            // Pair each new value with its key. The value comes first at this step, because
-            // `change` must borrow the entry before the key is moved out of it.
-            let changed_entries =
-                entries.into_iter().filter_map(|entry| Some((change(&entry)?, entry.0)));
-            let changed_entries: Vec<_> =
-                changed_entries.map(|(value, key)| (key, value)).collect();
+            let mut changed_entries = Vec::new();
+            for entry in entries {
+                if let Some(new_value) = change(&entry) {
+                    let (key, _) = entry;
+                    changed_entries.push((key, new_value));
+                }
+            }
             if !changed_entries.is_empty() {
                 self.mark_for_compaction(day_id)?;
                 self.write(day_id, changed_entries, Vec::new())?;
@@ -350,10 +370,14 @@ impl History {
         self.has_gap = true;
 
         // Try to remove every day, and return the first error.
-        let day_ids = self.list_days()?.into_iter();
-        day_ids
-            .map(|day_id| RealDisk.remove_dir_all(&self.path(day_id)))
-            .fold(Ok(()), io::Result::and)
+        let mut result = Ok(());
+        for day_id in self.list_days()? {
+            let removal = RealDisk.remove_dir_all(&self.path(day_id));
+            if result.is_ok() {
+                result = removal;
+            }
+        }
+        result
     }
 
     /// Closes all databases, except for today's database and any database that is being compacted.
@@ -377,8 +401,10 @@ impl History {
     fn discard_failed(&mut self, day_id: DayId) {
         self.open_databases.remove(&day_id);
         self.failed_databases.push(day_id);
-        self.has_gap |= self.today == Some(day_id);
-        self.today = self.today.filter(|today| *today != day_id);
+        if self.today == Some(day_id) {
+            self.has_gap = true;
+            self.today = None;
+        }
         // Ignore a failure: the next pruning of old days removes the directory.
         let _ = RealDisk.remove_dir_all(&self.path(day_id));
         self.abandon_orphaned_copy();
@@ -439,6 +465,11 @@ impl Drop for History {
     }
 }
 
+/// Returns the day that a database holds, in days since 1970.
+fn day_number((day, _attempt): DayId) -> u64 {
+    day
+}
+
 /// Encodes a day's id for the [`DAY_START_KEY`] entry.
 fn encode_day_id(day_id: DayId) -> Vec<u8> {
     let (day, attempt) = day_id;
@@ -453,6 +484,11 @@ fn scan_prefixes(db: &sled::Db, prefixes: &[Vec<u8>]) -> sled::Result<Vec<Entry>
 
 /// Inserts entries, then removes keys.
 fn apply(db: &sled::Db, entries: Vec<Entry>, removed: Vec<Vec<u8>>) -> sled::Result<()> {
-    entries.into_iter().try_for_each(|(key, value)| db.insert(key, value).map(drop))?;
-    removed.into_iter().try_for_each(|key| db.remove(key).map(drop))
+    for (key, value) in entries {
+        db.insert(key, value)?;
+    }
+    for key in removed {
+        db.remove(key)?;
+    }
+    Ok(())
 }

@@ -53,7 +53,7 @@ impl InitPlan {
             let message = format!("{} is damaged: empty the data directory", file.display());
             io::Error::new(io::ErrorKind::InvalidData, message)
         })?;
-        Ok(Some(plan).filter(|plan| plan.cluster == stamp.cluster))
+        if plan.cluster == stamp.cluster { Ok(Some(plan)) } else { Ok(None) }
     }
 
     fn encode(&self) -> Vec<u8> {

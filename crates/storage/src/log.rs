@@ -86,6 +86,7 @@ pub use error::LogError;
 use flusher::Shared;
 use index::EntryRun;
 pub use recovery::{LogReport, TornBatch};
+use segment::SegmentFile;
 use writer::WriteOperation;
 
 /// Receives the result of a write, on the flusher thread. It must be quick, and must not wait for
@@ -403,17 +404,23 @@ fn read_run(dir: &Path, run: &EntryRun) -> Result<Vec<Bytes>, LogError> {
 
     let mut entries = Vec::with_capacity(run.offsets.len());
     for (index, offset) in (run.first..).zip(&run.offsets) {
-        let rest = &bytes[(offset - start) as usize..];
-        let entry = record::decode_header(rest)
-            .filter(|header| header.kind == record::Kind::Entry && header.index == index)
-            .and_then(|header| {
-                run.file.decrypt_payload(&header, bytes.slice_ref(header.payload(rest)?))
-            })
-            .ok_or_else(|| {
-                let reason = format!("entry {index} has an invalid header or checksum");
-                LogError::damaged(&path, *offset as usize, reason)
-            })?;
+        let Some(entry) = decode_entry(&run.file, &bytes, (offset - start) as usize, index) else {
+            let reason = format!("entry {index} has an invalid header or checksum");
+            return Err(LogError::damaged(&path, *offset as usize, reason));
+        };
         entries.push(entry);
     }
     Ok(entries)
+}
+
+/// Decodes and decrypts the record at `offset` in `bytes`. Returns `None` if the record is corrupt,
+/// or is not the entry `index`.
+fn decode_entry(file: &SegmentFile, bytes: &Bytes, offset: usize, index: u64) -> Option<Bytes> {
+    let record_bytes = &bytes[offset..];
+    let header = record::decode_header(record_bytes)?;
+    if header.kind != record::Kind::Entry || header.index != index {
+        return None;
+    }
+    let payload = header.payload(record_bytes)?;
+    file.decrypt_payload(&header, bytes.slice_ref(payload))
 }

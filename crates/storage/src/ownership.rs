@@ -153,13 +153,15 @@ impl NodeDirs<'_> {
     pub fn check(&self, log: &RaftLog, state_has_data: bool) -> Result<(), OwnershipError> {
         let log_state = log.state();
         let stamp = self.dir.current_stamp();
-        let Some((stamp, incarnation)) = stamp.and_then(|s| Some((s, s.incarnation?))) else {
+        let Some(stamp @ Stamp { incarnation: Some(incarnation), .. }) = stamp else {
             // The node has never taken part in consensus, so its log and state must be unused.
-            return match (log_state.in_use(), state_has_data) {
-                (true, _) => Err(self.old_stamp_error(self.log)),
-                (_, true) => Err(self.old_stamp_error(self.state)),
-                _ => Ok(()),
-            };
+            if log_state.in_use() {
+                return Err(self.old_stamp_error(self.log));
+            }
+            if state_has_data {
+                return Err(self.old_stamp_error(self.state));
+            }
+            return Ok(());
         };
 
         let expected_owner = encode(stamp, incarnation);

@@ -141,7 +141,11 @@ impl std::str::FromStr for StateEngine {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        [Self::Native, Self::Sled].into_iter().find(|engine| engine.to_string() == text).ok_or(())
+        match text {
+            "native" => Ok(Self::Native),
+            "sled" => Ok(Self::Sled),
+            _ => Err(()),
+        }
     }
 }
 
@@ -319,7 +323,8 @@ impl State {
     pub fn begin(&self) -> Result<Changes, StateError> {
         self.run_inline_checkpoint()?;
         self.inner.backpressure_gate.wait_below(self.inner.options.overlay_bytes_max)?;
-        Ok(self.start_writing(true))
+        let may_block = true;
+        Ok(self.start_writing(may_block))
     }
 
     /// Starts applying a log entry on a thread that must not block. Returns `None` if the writer
@@ -330,10 +335,11 @@ impl State {
     /// If another entry is being applied.
     #[must_use]
     pub fn try_begin(&self) -> Option<Changes> {
-        self.inner
-            .backpressure_gate
-            .is_open(self.inner.options.overlay_bytes_max)
-            .then(|| self.start_writing(false))
+        if !self.inner.backpressure_gate.is_open(self.inner.options.overlay_bytes_max) {
+            return None;
+        }
+        let may_block = false;
+        Some(self.start_writing(may_block))
     }
 
     /// Registers the single writer, and returns its buffer. Its reads may wait for locks and for
@@ -408,9 +414,9 @@ impl State {
     /// Makes the writes of one log entry visible to readers. `marker` identifies the resulting
     /// state.
     fn merge(&self, mut layers: RwLockWriteGuard<'_, Layers>, writes: Writes, marker: Marker) {
-        let previous_index = layers.marker().map(|marker| marker.index);
-        // `None`, the value before the first entry, is less than every `Some`.
-        assert!(previous_index < Some(marker.index), "entry {} is applied twice", marker.index);
+        if let Some(previous) = layers.marker() {
+            assert!(previous.index < marker.index, "entry {} is applied twice", marker.index);
+        }
         layers.merge(writes, marker);
 
         // Report the size of the buffered writes while still holding the lock. Otherwise a

@@ -17,6 +17,7 @@ use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_rustls::server::TlsStream;
 use tokio_rustls::{FallibleAccept, TlsAcceptor};
 use tonic::transport::server::Connected;
 
@@ -148,11 +149,8 @@ impl IncomingConnection {
     /// Fails if the connection timed out or was evicted before its caller identified itself. While
     /// that is still undecided, registers the task to be woken when it is decided.
     fn check_probation(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        let Some(Poll::Ready(failed)) =
-            self.probation_outcome.as_mut().map(|outcome| outcome.as_mut().poll(cx))
-        else {
-            return Ok(());
-        };
+        let Some(outcome) = &mut self.probation_outcome else { return Ok(()) };
+        let Poll::Ready(failed) = outcome.as_mut().poll(cx) else { return Ok(()) };
 
         self.probation_outcome = None;
         if failed {
@@ -171,10 +169,8 @@ impl IncomingConnection {
 
         // Check for revocation on writes as well as reads, so that a caller that only receives data
         // is disconnected, too.
-        if self
-            .handshake
-            .certificate()
-            .is_some_and(|peer| self.revoked_certificates.load().contains(peer))
+        if let Some(peer) = self.handshake.certificate()
+            && self.revoked_certificates.load().contains(peer)
         {
             self.state = ConnectionState::Closed;
             let message = "its certificate was revoked";
@@ -200,29 +196,7 @@ impl IncomingConnection {
                         error
                     })?;
 
-                    let chain = stream.get_ref().1.peer_certificates();
-                    let certificate = chain.and_then(parse_peer_chain);
-                    // The same CA may issue the certificates of clients and nodes. Only a node's
-                    // certificate allows server authentication.
-                    if self.callers == Callers::Members
-                        && certificate.as_ref().is_none_or(|peer| !peer.allows_server_auth)
-                    {
-                        self.state = ConnectionState::Closed;
-                        let message = "a client's certificate, but only nodes may connect";
-                        let permission_error =
-                            io::Error::new(io::ErrorKind::PermissionDenied, message);
-                        return Poll::Ready(Err(permission_error));
-                    }
-
-                    // This can't fail: the cell is set only here.
-                    let _ = self.handshake.0.set(certificate);
-                    if let (Callers::Members, Some(probation)) = (self.callers, &self.probation) {
-                        // The certificate has identified the caller as a node, and connections of
-                        // nodes don't count towards the port's limit.
-                        probation.release();
-                    }
-
-                    self.state = ConnectionState::Open(Box::new(stream));
+                    self.complete_handshake(stream)?;
                 }
                 ConnectionState::Undecided { stream, .. } => {
                     let mut prefix = [0; HTTP2_PREFIX.len()];
@@ -232,6 +206,35 @@ impl IncomingConnection {
                 }
             }
         }
+    }
+
+    /// Records the caller's certificate, and opens the connection for data. A port for members
+    /// refuses every caller without a node's certificate.
+    fn complete_handshake(&mut self, stream: TlsStream<TcpStream>) -> io::Result<()> {
+        let (_, tls) = stream.get_ref();
+        let certificate = tls.peer_certificates().and_then(parse_peer_chain);
+
+        // The same CA may issue the certificates of clients and nodes. Only a node's certificate
+        // allows server authentication.
+        let is_node = certificate.as_ref().is_some_and(|peer| peer.allows_server_auth);
+        if self.callers == Callers::Members && !is_node {
+            self.state = ConnectionState::Closed;
+            let message = "a client's certificate, but only nodes may connect";
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+        }
+
+        // This can't fail: the cell is set only here.
+        let _ = self.handshake.0.set(certificate);
+        if self.callers == Callers::Members
+            && let Some(probation) = &self.probation
+        {
+            // The certificate has identified the caller as a node, and connections of nodes don't
+            // count towards the port's limit.
+            probation.release();
+        }
+
+        self.state = ConnectionState::Open(Box::new(stream));
+        Ok(())
     }
 
     fn refuse(&mut self, stream: TcpStream, refusal: Vec<u8>) {
@@ -248,7 +251,9 @@ impl IncomingConnection {
             Some(&TLS_HANDSHAKE_BYTE) => {
                 let accept = TlsAcceptor::from(server).accept(stream).into_fallible();
                 self.state = ConnectionState::Handshaking(Box::new(accept));
-                self.probation.iter().for_each(|probation| probation.begin_tls());
+                if let Some(probation) = &self.probation {
+                    probation.begin_tls();
+                }
             }
             Some(_) if required => {
                 self.refuse(stream, encode_refusal(prefix));
@@ -275,7 +280,10 @@ async fn send_refusal(mut stream: TcpStream, refusal: Vec<u8>, probation: Option
     let respond = timeout(REFUSAL_TIMEOUT, respond);
 
     // Ignore any error from sending the response, because the caller may already have disconnected.
-    let Some(probation) = probation else { return drop(respond.await) };
+    let Some(probation) = probation else {
+        let _ = respond.await;
+        return;
+    };
     tokio::select! {
         biased;
         _ = respond => {}
@@ -316,7 +324,9 @@ fn encode_refusal(prefix: &[u8]) -> Vec<u8> {
 
 impl Drop for IncomingConnection {
     fn drop(&mut self) {
-        self.probation.iter().for_each(|probation| probation.release());
+        if let Some(probation) = &self.probation {
+            probation.release();
+        }
     }
 }
 
@@ -354,8 +364,10 @@ impl AsyncRead for IncomingConnection {
 
         // Until the caller has identified itself, the bytes that it sends count towards the port's
         // memory limit.
-        if let (Some(_), Some(probation)) = (&self.probation_outcome, &self.probation)
+        let is_unidentified = self.probation_outcome.is_some();
+        if is_unidentified
             && result.is_ready()
+            && let Some(probation) = &self.probation
         {
             probation.record_received(buf.filled().len() - filled_before);
         }

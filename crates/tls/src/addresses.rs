@@ -86,19 +86,19 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
 /// works. Keeps the resolver's order within each family.
 fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let first_is_v6 = addresses.first().is_some_and(SocketAddr::is_ipv6);
-    let (mut preferred, mut fallback): (Vec<_>, Vec<_>) =
+    let (preferred, fallback): (Vec<_>, Vec<_>) =
         addresses.into_iter().partition(|address| address.is_ipv6() == first_is_v6);
-    let mut preferred = preferred.drain(..);
-    let mut fallback = fallback.drain(..);
 
-    let mut ordered_addresses = Vec::new();
-    loop {
-        let pair = [preferred.next(), fallback.next()];
-        if pair == [None, None] {
-            return ordered_addresses;
+    let mut ordered_addresses: Vec<SocketAddr> = Vec::new();
+    let mut fallback = fallback.into_iter();
+    for address in preferred {
+        ordered_addresses.push(address);
+        if let Some(other_address) = fallback.next() {
+            ordered_addresses.push(other_address);
         }
-        ordered_addresses.extend(pair.into_iter().flatten());
     }
+    ordered_addresses.extend(fallback);
+    ordered_addresses
 }
 
 #[cfg(test)]

@@ -152,8 +152,9 @@ pub(crate) fn parse_certificate(der: &CertificateDer<'_>) -> Option<Certificate>
 pub(crate) fn parse_peer_chain(chain: &[CertificateDer<'_>]) -> Option<Certificate> {
     let (leaf, intermediates) = chain.split_first()?;
     let mut peer = parse_certificate(leaf)?;
-    peer.ids
-        .extend(intermediates.iter().filter_map(parse_certificate).flat_map(|parsed| parsed.ids));
+    for intermediate in intermediates.iter().filter_map(parse_certificate) {
+        peer.ids.extend(intermediate.ids);
+    }
     Some(peer)
 }
 
@@ -256,9 +257,10 @@ fn validity_problem(der: &CertificateDer<'_>) -> Option<String> {
     if not_after.timestamp() < now {
         return Some(format!("expired on {not_after}: renew it"));
     }
-    let is_not_yet_valid = not_before.timestamp() > now;
-    is_not_yet_valid
-        .then(|| format!("is valid from {not_before} on: is this machine's clock right?"))
+    if not_before.timestamp() > now {
+        return Some(format!("is valid from {not_before} on: is this machine's clock right?"));
+    }
+    None
 }
 
 fn parse_roots(path: &Path, text: &[u8]) -> Result<RootCertStore, TlsError> {

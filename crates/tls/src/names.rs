@@ -55,11 +55,9 @@ impl Names {
             return true;
         }
 
-        let parent = name.split_once('.').map(|(_, parent)| parent);
-        let wildcards = self.dns.iter().filter_map(|dns_name| dns_name.strip_prefix("*."));
-        wildcards.into_iter().any(|wildcard_domain| {
-            parent.is_some_and(|domain| domain.eq_ignore_ascii_case(wildcard_domain))
-        })
+        let Some((_, parent_domain)) = name.split_once('.') else { return false };
+        let mut wildcard_domains = self.dns.iter().filter_map(|name| name.strip_prefix("*."));
+        wildcard_domains.any(|domain| domain.eq_ignore_ascii_case(parent_domain))
     }
 
     /// Returns all names as a comma-separated list, for use in messages.

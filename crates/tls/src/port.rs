@@ -113,11 +113,10 @@ impl Port {
 
     fn check_name_in(&self, certificate: &Certificate) -> Result<(), TlsError> {
         let expected_name = self.expected_name.load();
-        let Some(expected_name) =
-            expected_name.as_ref().filter(|expected_name| !certificate.names.covers(expected_name))
-        else {
+        let Some(expected_name) = expected_name.as_ref() else { return Ok(()) };
+        if certificate.names.covers(expected_name) {
             return Ok(());
-        };
+        }
 
         let problem = format!(
             "is for {}, but this node is registered as {expected_name}: issue one with that name, \

@@ -139,9 +139,12 @@ impl ConnectionCounts {
         let connection = self.unidentified_connections.remove(&number)?;
         self.bytes -= connection.counted_bytes();
         // Decrement the address's count, or remove the count if this was its last connection.
-        match self.counts_by_address.get_mut(&connection.address) {
-            Some(count @ 2..) => *count -= 1,
-            _ => drop(self.counts_by_address.remove(&connection.address)),
+        if let Some(count) = self.counts_by_address.get_mut(&connection.address)
+            && *count > 1
+        {
+            *count -= 1;
+        } else {
+            self.counts_by_address.remove(&connection.address);
         }
         Some(connection)
     }
@@ -162,9 +165,8 @@ impl ConnectionCounts {
             .unidentified_connections
             .range(..number)
             .find(|(_, connection)| is_candidate(connection));
-        if let Some(oldest) =
-            oldest_connection.map(|(number, _)| *number).and_then(|id| self.remove(id))
-        {
+        let Some((&oldest_number, _)) = oldest_connection else { return };
+        if let Some(oldest) = self.remove(oldest_number) {
             oldest.probation.eviction_signal.notify_one();
         }
     }
@@ -360,9 +362,8 @@ impl Probation {
     /// released.
     fn advance(&self, to: Stage) -> bool {
         self.stage.send_if_modified(|stage| {
-            // Stages compare in the order of their declaration. Only `Waiting` and `Leaving` come
-            // before `Passed`.
-            let advances = *stage < to.min(Stage::Passed);
+            // Stages compare in the order of their declaration.
+            let advances = matches!(*stage, Stage::Waiting | Stage::Leaving) && *stage < to;
             if advances {
                 *stage = to;
             }
@@ -373,10 +374,10 @@ impl Probation {
     /// Applies `change` to the port's record of this connection. Then, while unidentified
     /// connections exceed their shared memory limit, evicts the oldest one that uses more than
     /// [`EXEMPT_BYTES`].
-    fn update_connection(&self, update_connection: impl FnOnce(&mut PendingConnection)) {
+    fn update_connection(&self, change: impl FnOnce(&mut PendingConnection)) {
         let mut counts = self.open_connections.counts.lock();
         let Some(mut connection) = counts.remove(self.connection_number) else { return };
-        update_connection(&mut connection);
+        change(&mut connection);
         counts.insert(connection);
 
         while counts.bytes > self.open_connections.bytes_max {
@@ -384,9 +385,10 @@ impl Probation {
                 .unidentified_connections
                 .iter()
                 .find(|(_, connection)| connection.counted_bytes() > 0);
-            let oldest_connection =
-                oldest_connection.map(|(number, _)| *number).and_then(|id| counts.remove(id));
-            let Some(PendingConnection { probation, .. }) = oldest_connection else { return };
+            let Some((&oldest_number, _)) = oldest_connection else { return };
+            let Some(PendingConnection { probation, .. }) = counts.remove(oldest_number) else {
+                return;
+            };
             probation.is_too_large.store(true, Ordering::Relaxed);
             probation.eviction_signal.notify_one();
         }
@@ -413,11 +415,11 @@ impl Probation {
             // that have sent nothing are closed at once, so that a flood of them can't delay other
             // callers.
             if has_tls || self.received() > 0 {
-                let handshake_permit = has_tls
-                    .then(|| self.open_connections.handshake_permits.try_acquire().ok())
-                    .flatten();
-                let deadline = self.opened_at
-                    + handshake_permit.as_ref().map_or(REQUEST_GRACE, |_| HANDSHAKE_GRACE);
+                let permits = &self.open_connections.handshake_permits;
+                let handshake_permit = if has_tls { permits.try_acquire().ok() } else { None };
+                let grace =
+                    if handshake_permit.is_some() { HANDSHAKE_GRACE } else { REQUEST_GRACE };
+                let deadline = self.opened_at + grace;
 
                 // An evicted connection no longer counts towards the port's memory limit. So check
                 // its memory here, and close it before the deadline if it uses too much.

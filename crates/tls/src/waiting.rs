@@ -36,9 +36,15 @@ pub struct Wait(u64);
 
 struct WaitRegistry {
     last_id: u64,
-    /// The description, advice and elapsed seconds of each active wait.
-    active_waits: BTreeMap<u64, (String, &'static str, u64)>,
+    active_waits: BTreeMap<u64, ActiveWait>,
     has_thread: bool,
+}
+
+struct ActiveWait {
+    description: String,
+    advice: &'static str,
+    /// The time since the wait began.
+    seconds: u64,
 }
 
 impl Wait {
@@ -76,7 +82,7 @@ impl WaitRegistry {
 
     fn begin(&mut self, description: String, advice: &'static str) -> u64 {
         self.last_id += 1;
-        self.active_waits.insert(self.last_id, (description, advice, 0));
+        self.active_waits.insert(self.last_id, ActiveWait { description, advice, seconds: 0 });
         self.last_id
     }
 
@@ -86,7 +92,7 @@ impl WaitRegistry {
     fn tick(&mut self) -> Vec<String> {
         let mut seen = BTreeSet::new();
         let mut lines = Vec::new();
-        for (description, advice, seconds) in self.active_waits.values_mut() {
+        for ActiveWait { description, advice, seconds } in self.active_waits.values_mut() {
             *seconds += 1;
             // The remainder matches after `FIRST_LOG_DELAY_S`, and then once per `LOG_INTERVAL_S`.
             if seen.insert(description.clone()) && *seconds % LOG_INTERVAL_S == FIRST_LOG_DELAY_S {
@@ -120,9 +126,9 @@ fn log_waits() {
         drop(waits);
 
         for line in lines {
-            match FALLBACK_PRINTER.get().filter(|_| !tracing::dispatcher::has_been_set()) {
-                Some(print) => print(&line),
-                None => tracing::warn!("{line}"),
+            match FALLBACK_PRINTER.get() {
+                Some(print) if !tracing::dispatcher::has_been_set() => print(&line),
+                _ => tracing::warn!("{line}"),
             }
         }
     }
@@ -157,12 +163,14 @@ async fn start(kind: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
 
 fn thread_permits(kind: &str) -> Arc<Semaphore> {
     let mut by_kind = THREAD_PERMITS.lock();
-    by_kind.get(kind).and_then(Weak::upgrade).unwrap_or_else(|| {
-        by_kind.retain(|_, threads| threads.strong_count() > 0);
-        let threads = Arc::new(Semaphore::new(THREADS_PER_KIND_MAX));
-        by_kind.insert(kind.to_owned(), Arc::downgrade(&threads));
-        threads
-    })
+    if let Some(threads) = by_kind.get(kind).and_then(Weak::upgrade) {
+        return threads;
+    }
+
+    by_kind.retain(|_, threads| threads.strong_count() > 0);
+    let threads = Arc::new(Semaphore::new(THREADS_PER_KIND_MAX));
+    by_kind.insert(kind.to_owned(), Arc::downgrade(&threads));
+    threads
 }
 
 #[cfg(test)]

@@ -244,7 +244,10 @@ pub fn check_claims<F: RevocationFacts>(
     let issued_at = claims.issued_at.unwrap_or(UnixMs(0));
     let token_predates = |cutoff: &Mark| issued_at <= cutoff.at.plus(limits::ACCESS_SKEW);
     let earliest_cutoff = first_cutoff(facts, claims, token_predates)?;
-    Ok(earliest_cutoff.map_or(Access::Active, |revocation| revocation.into_denial(Basis::IssuedAt)))
+    match earliest_cutoff {
+        Some(revocation) => Ok(revocation.into_denial(Basis::IssuedAt)),
+        None => Ok(Access::Active),
+    }
 }
 
 /// Returns the earliest cutoff that matches the claims, and for which `applies` is true. A

@@ -1,5 +1,8 @@
 //! The commands of the state machine. Every write of the system is a [`Command`] in an [`Entry`].
 //!
+//! A *family* is the chain of refresh tokens of one login. Each *rotation* spends the newest token
+//! and issues its successor. A *position* is a command's place in the order of all commands.
+//!
 //! Add new enum variants only at the end. bincode encodes a variant by its index, so an insertion
 //! would change stored bytes, which golden files check.
 
@@ -315,6 +318,8 @@ impl Operation {
     }
 }
 
+/// Implements `From<T> for Operation` for each listed type. The types after the semicolon are
+/// stored in a `Box`.
 macro_rules! operations {
     ($($command:ident),* $(,)?; $($boxed:ident),* $(,)?) => {
         $(impl From<$command> for Operation {
@@ -381,6 +386,8 @@ pub struct KeyMaterial(pub [u8; 32]);
 
 impl_redacted!(KeyMaterial);
 
+/// Defines [`TenantSettings`], its defaults and [`SettingsChange`] from one list of
+/// `name: Type = default;` entries.
 macro_rules! settings {
     ($($(#[$attribute:meta])* $setting:ident: $type:ty = $default:expr;)*) => {
         /// Limits and defaults of one tenant.

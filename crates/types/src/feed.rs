@@ -1,4 +1,8 @@
 //! The entries of the revocation feed, which nodes store and watchers receive.
+//!
+//! A *watcher* is a resource server that follows the feed to keep a local *view* of revocations. A
+//! *family* is the chain of refresh tokens of one login. A *cutoff* revokes all earlier logins that
+//! match its subject, client, device or session.
 
 use serde::{Deserialize, Serialize};
 

@@ -63,6 +63,7 @@ macro_rules! debug_as_display {
     )*};
 }
 
+/// Defines a validated string type for each `TypeName "name in error messages"` entry.
 macro_rules! text_ids {
     ($($(#[$doc:meta])* $name:ident $what:literal)*) => {$(
         $(#[$doc])*
@@ -215,6 +216,7 @@ impl<const N: usize> de::Visitor<'_> for FixedBytes<N> {
     }
 }
 
+/// Defines a 16-byte id type for each `TypeName "name in error messages"` entry.
 macro_rules! byte_ids {
     ($($(#[$doc:meta])* $name:ident $what:literal)*) => {$(
         $(#[$doc])*
@@ -291,6 +293,7 @@ pub struct SecretDigest(pub [u8; 16]);
 #[derive(Clone, Copy, Eq)]
 pub struct Mac(pub [u8; 16]);
 
+/// Implements constant-time equality, hashing, serde and a redacted `Debug` for 16-byte secrets.
 macro_rules! secret_bytes {
     ($($name:ident),*) => {$(
         impl PartialEq for $name {
@@ -461,6 +464,7 @@ pub fn millis(duration: std::time::Duration) -> u64 {
 )]
 pub struct LeaseMs(pub u64);
 
+/// Implements saturating arithmetic for instants in milliseconds.
 macro_rules! instants {
     ($($name:ident),*) => {$(
         impl $name {

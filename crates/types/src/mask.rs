@@ -1,4 +1,7 @@
 //! Bit masks that record which fields a cutoff matches on: subject, client, device and session.
+//!
+//! A *cutoff* revokes all earlier logins that match it. For example, logging a user out on one
+//! device writes a cutoff with the mask `SUBJECT | DEVICE`.
 
 /// The bit that is set in a cutoff's mask if the cutoff applies to a specific subject.
 pub const SUBJECT: u8 = 1;

@@ -1,4 +1,5 @@
-//! Query and result types for reading families.
+//! Query and result types for reading families. A *family* is the chain of refresh tokens of one
+//! login, and a *position* is a command's place in the order of all commands.
 
 use std::sync::Arc;
 

@@ -146,7 +146,7 @@ impl MemDisk {
     /// Makes every fsync fail from now on, and drop the writes that it should have made durable.
     pub fn fail_syncs(&self, fail: bool) {
         // `Some(0)` means that no further fsync may succeed.
-        self.state.lock().syncs_left = fail.then_some(0);
+        self.state.lock().syncs_left = if fail { Some(0) } else { None };
     }
 
     /// Lets `syncs` more fsyncs succeed, then fails them like [`MemDisk::fail_syncs`].
@@ -297,7 +297,8 @@ impl Disk for MemDisk {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let state = &mut *self.state.lock();
         state.check_dir(dir)?;
-        if !state.count_call()? {
+        let succeeds = state.count_call()?;
+        if !succeeds {
             return Err(stopped_error());
         }
 
@@ -311,9 +312,8 @@ impl Disk for MemDisk {
 
     fn free_bytes(&self, _dir: &Path) -> io::Result<u64> {
         let state = self.state.lock();
-        Ok(state
-            .bytes_max
-            .map_or(u64::MAX, |bytes_max| bytes_max.saturating_sub(state.used_bytes())))
+        let Some(bytes_max) = state.bytes_max else { return Ok(u64::MAX) };
+        Ok(bytes_max.saturating_sub(state.used_bytes()))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<Lock>> {
@@ -485,7 +485,8 @@ impl DiskFile for MemFile {
 
     fn sync(&self) -> io::Result<()> {
         let state = &mut *self.state()?;
-        if !state.count_call()? {
+        let succeeds = state.count_call()?;
+        if !succeeds {
             return Err(stopped_error());
         }
 

@@ -35,7 +35,8 @@ fn open_with_retry<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     loop {
         match open() {
             Err(error) if is_out_of_files(&error) => {
-                if !std::mem::replace(&mut has_warned, true) {
+                if !has_warned {
+                    has_warned = true;
                     tracing::warn!(%error, "this process may not open more files: waiting");
                 }
                 std::thread::sleep(OPEN_RETRY_INTERVAL);

@@ -11,7 +11,7 @@ use std::{fmt, io};
 
 use jeton_core::text::hex;
 
-use super::{KDF_HEADER_BYTES, Passphrase, cipher_error, has_encryption_magic};
+use super::{Passphrase, SALT_OFFSET, cipher_error, has_encryption_magic};
 
 const SALT_PREFIX: &[u8] = b"key:";
 /// The scrypt cost of deriving a key's id. With this cost, the id gives an attacker no shortcut:
@@ -37,8 +37,10 @@ impl KeyId {
     /// Extracts the key id from an encrypted file's header, if it has one.
     #[must_use]
     pub fn from_header(header: &[u8]) -> Option<Self> {
-        // The salt is the last 32 bytes of the key derivation's input.
-        let salt = header.get(KDF_HEADER_BYTES - 32..).filter(|_| has_encryption_magic(header))?;
+        if !has_encryption_magic(header) {
+            return None;
+        }
+        let salt = header.get(SALT_OFFSET..)?;
         salt.strip_prefix(SALT_PREFIX)?.first_chunk().copied().map(Self)
     }
 

@@ -200,8 +200,10 @@ impl Encoding {
 
         // Treat a file with an unknown or corrupt header as plaintext. The code that parses the
         // file then detects any corruption.
-        let id = parse_file_id(&header).filter(|_| header.starts_with(&MAGIC));
-        let Some(id) = id else { return Ok(Self::Plaintext) };
+        if !header.starts_with(&MAGIC) {
+            return Ok(Self::Plaintext);
+        }
+        let Some(id) = parse_file_id(&header) else { return Ok(Self::Plaintext) };
         if header[8..12] != VERSION.to_le_bytes() {
             let message = "a newer release has encrypted the file in an unknown format";
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
@@ -393,12 +395,12 @@ impl DiskFile for EncryptedFile {
     /// Sets the file's length. Encrypted files can only be truncated to zero.
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut encoding = self.encoding.write();
+        if len == 0 {
+            self.inner.set_len(0)?;
+            *encoding = Encoding::Empty;
+            return Ok(());
+        }
         match *encoding {
-            _ if len == 0 => {
-                self.inner.set_len(0)?;
-                *encoding = Encoding::Empty;
-                Ok(())
-            }
             Encoding::Plaintext => self.inner.set_len(len),
             _ => Err(unsupported_error("an encrypted file can only be emptied")),
         }

@@ -33,22 +33,7 @@ pub fn find_plaintext_file(dir: &DataDir) -> Result<Option<PathBuf>, EncryptionE
     for subdir in data_subdirs(dir)? {
         for name in disk.list(&subdir).map_err(io_error("list", &subdir))? {
             let path = subdir.join(&name);
-            let read_file_header = || read_header(disk, &path).map_err(io_error("read", &path));
-            // Skip file names with an extension, such as the names of temporary files.
-            let is_plaintext = match name.split_once('-').filter(|_| !name.contains('.')) {
-                // Early releases stored rows in a `rows-` directory, always unencrypted.
-                Some(("rows", _)) => true,
-                // A plaintext segment has no file id in its header, and a valid checksum.
-                Some(("log", _)) => read_file_header()?.is_some_and(|head| {
-                    let mut plaintext_header = head;
-                    finish_header(&mut plaintext_header, None);
-                    plaintext_header == head
-                }),
-                Some(("base" | "redo", _)) => read_file_header()?
-                    .is_some_and(|head| PLAINTEXT_STATE_MAGICS.contains(&&head[..8])),
-                _ => false,
-            };
-            if is_plaintext {
+            if is_plaintext(disk, &path, &name).map_err(io_error("read", &path))? {
                 return Ok(Some(path));
             }
         }
@@ -57,7 +42,36 @@ pub fn find_plaintext_file(dir: &DataDir) -> Result<Option<PathBuf>, EncryptionE
     // An unencrypted audit key is stored as ASCII text.
     let audit_path = dir.path().join(AUDIT);
     let head = read_header(disk, &audit_path).map_err(io_error("read", &audit_path))?;
-    Ok(head.is_some_and(|head| head.is_ascii()).then_some(audit_path))
+    match head {
+        Some(head) if head.is_ascii() => Ok(Some(audit_path)),
+        _ => Ok(None),
+    }
+}
+
+/// Returns whether the file at `path`, which is called `name`, is an unencrypted log or state file.
+fn is_plaintext(raw_disk: &dyn Disk, path: &Path, name: &str) -> io::Result<bool> {
+    // Skip file names with an extension, such as the names of temporary files.
+    if name.contains('.') {
+        return Ok(false);
+    }
+
+    let Some((kind, _)) = name.split_once('-') else { return Ok(false) };
+    match kind {
+        // Early releases stored rows in a `rows-` directory, always unencrypted.
+        "rows" => Ok(true),
+        // A plaintext segment has no file id in its header, and a valid checksum.
+        "log" => {
+            let Some(header) = read_header(raw_disk, path)? else { return Ok(false) };
+            let mut plaintext_header = header;
+            finish_header(&mut plaintext_header, None);
+            Ok(header == plaintext_header)
+        }
+        "base" | "redo" => {
+            let Some(header) = read_header(raw_disk, path)? else { return Ok(false) };
+            Ok(PLAINTEXT_STATE_MAGICS.iter().any(|magic| header.starts_with(magic)))
+        }
+        _ => Ok(false),
+    }
 }
 
 /// Returns the data files in `subdir` that don't use the current encryption.
@@ -87,8 +101,8 @@ pub(super) fn is_outdated(raw_disk: &dyn Disk, path: &Path, keyring: &Keyring) -
     }
 
     // A file shorter than a header has no id, and counts as plaintext.
-    Ok(read_header(raw_disk, path)?
-        .is_some_and(|head| keyring.is_outdated(parse_file_id(&head).as_ref())))
+    let Some(header) = read_header(raw_disk, path)? else { return Ok(false) };
+    Ok(keyring.is_outdated(parse_file_id(&header).as_ref()))
 }
 
 /// Reads a file's header, padded with zeros. Returns `None` if the file is missing or empty.
@@ -98,5 +112,6 @@ fn read_header(raw_disk: &dyn Disk, path: &Path) -> io::Result<Option<[u8; FILE_
         other => other?,
     };
     let mut head = [0; FILE_HEADER_BYTES];
-    Ok((file.read_at(&mut head, 0)? > 0).then_some(head))
+    let bytes_read = file.read_at(&mut head, 0)?;
+    if bytes_read == 0 { Ok(None) } else { Ok(Some(head)) }
 }

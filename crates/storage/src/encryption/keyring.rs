@@ -31,8 +31,11 @@ pub(crate) type FileId = [u8; 28];
 /// Returns the [`FileId`] in a header, or `None` if the file is plaintext or the header is corrupt.
 pub(crate) fn parse_file_id(header: &[u8]) -> Option<FileId> {
     let (body, crc) = header.first_chunk::<FILE_HEADER_BYTES>()?.split_last_chunk::<4>()?;
-    let id = *body[ID_OFFSET..].first_chunk()?;
-    (crc32fast::hash(body).to_le_bytes() == *crc && id != FileId::default()).then_some(id)
+    if crc32fast::hash(body).to_le_bytes() != *crc {
+        return None;
+    }
+    let id: FileId = *body[ID_OFFSET..].first_chunk()?;
+    if id == FileId::default() { None } else { Some(id) }
 }
 
 /// Writes the optional file id and the checksum into a header.
@@ -145,7 +148,12 @@ impl Keyring {
 
     /// Generates the id and cipher for a new file. Returns `None` if encryption is off.
     pub(crate) fn new_file(&self) -> Option<(FileId, FileCipher)> {
-        let (key, id) = self.keys.first().zip(self.ids.first()).filter(|_| self.encrypts)?;
+        if !self.encrypts {
+            return None;
+        }
+
+        let key = self.keys.first()?;
+        let id = self.ids.first()?;
         let mut file_id = FileId::default();
         file_id[..8].copy_from_slice(id);
         file_id[8..].copy_from_slice(&self.random.next_bytes::<20>());
@@ -157,12 +165,13 @@ impl Keyring {
     /// # Errors
     /// `InvalidData` if the file was encrypted with a data key that is not in the ring.
     pub(crate) fn cipher(&self, file_id: &FileId) -> io::Result<FileCipher> {
-        let key = self.ids.iter().zip(&self.keys).find(|(id, _)| file_id.starts_with(&id[..]));
-        let (_, key) = key.ok_or_else(|| {
-            let message = "it is encrypted with a key that this directory doesn't have";
-            io::Error::new(io::ErrorKind::InvalidData, message)
-        })?;
-        Ok(self.derive_cipher(key, file_id))
+        for (id, key) in self.ids.iter().zip(&self.keys) {
+            if file_id.starts_with(id) {
+                return Ok(self.derive_cipher(key, file_id));
+            }
+        }
+        let message = "it is encrypted with a key that this directory doesn't have";
+        Err(io::Error::new(io::ErrorKind::InvalidData, message))
     }
 
     fn derive_cipher(&self, key: &DataKey, file_id: &FileId) -> FileCipher {
@@ -178,9 +187,14 @@ impl Keyring {
     /// Returns whether a file is encrypted differently from new files, for example with an older
     /// data key. Pass `None` as the `file_id` of a plaintext file.
     pub(crate) fn is_outdated(&self, file_id: Option<&FileId>) -> bool {
-        // Compare the ids of the data keys. On both sides, `None` stands for plaintext.
-        let current_key_id = self.ids.first().filter(|_| self.encrypts);
-        current_key_id.map(|id| &id[..]) != file_id.map(|file_id| &file_id[..8])
+        if self.encrypts
+            && let Some(current_key_id) = self.ids.first()
+        {
+            let uses_current_key = file_id.is_some_and(|id| id.starts_with(current_key_id));
+            return !uses_current_key;
+        }
+        // New files are plaintext, so every encrypted file is outdated.
+        file_id.is_some()
     }
 }
 

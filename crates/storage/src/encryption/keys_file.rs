@@ -79,8 +79,10 @@ impl KeysFile {
     fn decode(content: &[u8]) -> Option<Self> {
         let (version, keys) = content.split_first()?;
         let (keys, rest) = keys.as_chunks::<KEY_BYTES>();
-        let (last_entry, earlier_entries) =
-            keys.split_last().filter(|_| *version == VERSION && rest.is_empty())?;
+        if *version != VERSION || !rest.is_empty() {
+            return None;
+        }
+        let (last_entry, earlier_entries) = keys.split_last()?;
 
         // The last entry is either the oldest data key, or the marker of a fully encrypted
         // directory. The marker is normally derived from the newest key. Try all keys anyway,
@@ -101,12 +103,14 @@ impl KeysFile {
         salt: [u8; 32],
     ) -> Result<(), EncryptionError> {
         let mut content = Zeroizing::new(vec![VERSION]);
-        let proof = self
-            .keys
-            .first()
-            .filter(|_| self.is_fully_encrypted)
-            .map(DataKey::fully_encrypted_marker);
-        self.keys.iter().chain(&proof).for_each(|key| content.extend_from_slice(key.secret()));
+        for key in &self.keys {
+            content.extend_from_slice(key.secret());
+        }
+        if self.is_fully_encrypted
+            && let Some(newest_key) = self.keys.first()
+        {
+            content.extend_from_slice(newest_key.fully_encrypted_marker().secret());
+        }
 
         let path = dir.path().join(KEYS);
         let disk = dir.disk();

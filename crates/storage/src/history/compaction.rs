@@ -33,6 +33,12 @@ pub(super) struct CompactionCopy {
     is_compact: bool,
 }
 
+/// Whether a day's compaction needs another batch.
+enum CopyProgress {
+    InProgress,
+    Finished,
+}
+
 impl History {
     /// Finishes or undoes a compaction that was interrupted. Call it before anything else.
     ///
@@ -90,8 +96,10 @@ impl History {
     pub fn compact(&mut self, recode: impl Fn(Entry) -> Option<Entry>) -> io::Result<bool> {
         let Some(&day_id) = self.compaction_queue.front() else { return Ok(false) };
         match self.copy_batch(day_id, recode) {
-            Ok(true) => {}
-            Ok(false) => self.compaction_queue.retain(|planned| *planned != day_id),
+            Ok(CopyProgress::InProgress) => {}
+            Ok(CopyProgress::Finished) => {
+                self.compaction_queue.retain(|planned| *planned != day_id)
+            }
             Err(error) => {
                 self.abandon_compaction();
                 if disk::is_full(&error) {
@@ -103,16 +111,15 @@ impl History {
         Ok(!self.compaction_queue.is_empty())
     }
 
-    /// Copies one batch of entries from a day's database to its compacted copy. Returns whether
-    /// more entries may remain.
+    /// Copies one batch of entries from a day's database to its compacted copy.
     fn copy_batch(
         &mut self,
         day_id: DayId,
         recode: impl Fn(Entry) -> Option<Entry>,
-    ) -> io::Result<bool> {
+    ) -> io::Result<CopyProgress> {
         if self.failed_databases.contains(&day_id) || !RealDisk.exists(&self.path(day_id))? {
             self.abandon_copy();
-            return Ok(false);
+            return Ok(CopyProgress::Finished);
         }
         if (self.bytes_to_free)() > 0 {
             let message = "the disk is too full to compact a day, so the day is removed";
@@ -130,15 +137,16 @@ impl History {
             Some(copy) => copy,
             None => {
                 remove_dir(&self.copy_path(day_id))?;
-                // `true` configures the database for frequent writes.
-                let db = Database::new(self.copy_path(day_id), true, self.timeout);
+                let is_write_heavy = true;
+                let db = Database::new(self.copy_path(day_id), is_write_heavy, self.timeout);
                 CompactionCopy { source: day_id, db, cursor: Vec::new(), is_compact: true }
             }
         };
 
         // An empty batch means that the copy is complete.
         let Some((last_key, _)) = batch.last() else {
-            return self.install_copy(copy).map(|()| false);
+            self.install_copy(copy)?;
+            return Ok(CopyProgress::Finished);
         };
         // Appending a zero byte gives the smallest key after `last_key`.
         copy.cursor = [&last_key[..], &[0]].concat();
@@ -148,7 +156,7 @@ impl History {
         let entries = batch.into_iter().filter_map(recode).collect();
         let write_result = copy.db.call(self.timeout, move |db| apply(db, entries, Vec::new()));
         self.compaction_copy = Some(copy);
-        write_result.map(|()| true)
+        write_result.map(|()| CopyProgress::InProgress)
     }
 
     /// Replaces a day's database with its finished copy.

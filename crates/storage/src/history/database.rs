@@ -94,7 +94,9 @@ impl Database {
         let Some(db) = self.db.take() else { return };
         // Closing a corrupt database may panic or hang. In that case the database can't be
         // reopened, so mark it as failed.
-        self.has_failed |= matches!(run_with_timeout(self.timeout, move || drop(db)), Ok(Err(_)));
+        if let Ok(Err(_panic_or_timeout)) = run_with_timeout(self.timeout, move || drop(db)) {
+            self.has_failed = true;
+        }
     }
 
     fn fail(&mut self) {
@@ -143,12 +145,11 @@ fn is_corruption(error: &sled::Error) -> bool {
 fn open_at(path: &Path, is_write_heavy: bool) -> sled::Result<sled::Db> {
     // Disable periodic flushes for databases that are only read. Otherwise sled would fsync their
     // files even though nothing has changed.
-    let (cache_bytes, flush_every_ms) = if is_write_heavy {
-        (CACHE_BYTES, Some(FLUSH_INTERVAL_MS))
+    if is_write_heavy {
+        open_sled(path, CACHE_BYTES, Some(FLUSH_INTERVAL_MS))
     } else {
-        (OLD_CACHE_BYTES, None)
-    };
-    open_sled(path, cache_bytes, flush_every_ms)
+        open_sled(path, OLD_CACHE_BYTES, None)
+    }
 }
 
 /// Opens or creates a sled database that only its owner can read. Waits briefly for its file lock.

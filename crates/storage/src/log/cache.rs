@@ -56,14 +56,20 @@ impl Cache {
 
     /// Drops the entries up to and including `index`.
     pub fn purge(&mut self, index: u64) {
-        while self.first_index <= index && self.pop_front_if(|_| true) {}
+        while self.first_index <= index && !self.entries.is_empty() {
+            self.drop_oldest();
+        }
         self.first_index = self.first_index.max(index + 1);
     }
 
     /// Evicts the oldest entries until the cache fits into `bytes_max`. `synced_ticket` is the
     /// sequence number of the last durable write; entries of later writes are never evicted.
     pub fn evict(&mut self, synced_ticket: u64, bytes_max: usize) {
-        while self.bytes > bytes_max && self.pop_front_if(|ticket| ticket <= synced_ticket) {}
+        while self.bytes > bytes_max
+            && self.entries.front().is_some_and(|(ticket, _)| *ticket <= synced_ticket)
+        {
+            self.drop_oldest();
+        }
     }
 
     /// Returns the sequence number of the write that appended entry `index`, or `None` if the entry
@@ -79,12 +85,9 @@ impl Cache {
         self.entries.range(skip_count.min(self.entries.len())..).map(|(_, entry)| entry)
     }
 
-    fn pop_front_if(&mut self, can_evict: impl Fn(u64) -> bool) -> bool {
-        let Some((_, entry)) = self.entries.pop_front_if(|(ticket, _)| can_evict(*ticket)) else {
-            return false;
-        };
+    fn drop_oldest(&mut self) {
+        let Some((_, entry)) = self.entries.pop_front() else { return };
         self.bytes -= entry.len() + OVERHEAD_BYTES;
         self.first_index += 1;
-        true
     }
 }

@@ -307,9 +307,8 @@ impl Shared {
         loop {
             let queue_state = self.queue_state.lock();
             // Remember the truncation count in the first iteration, and compare it in later ones.
-            if *truncations_at_start.get_or_insert(queue_state.truncation_count)
-                != queue_state.truncation_count
-            {
+            let expected_count = *truncations_at_start.get_or_insert(queue_state.truncation_count);
+            if expected_count != queue_state.truncation_count {
                 // A truncation replaced entries while a file was being read. Start again, so that
                 // the result is the log's content at one moment.
                 truncations_at_start = None;
@@ -353,7 +352,8 @@ impl Shared {
     pub fn close(&self) {
         self.spare.close();
         let mut queue_state = self.queue_state.lock();
-        let was_open = !std::mem::replace(&mut queue_state.is_closing, true);
+        let was_open = !queue_state.is_closing;
+        queue_state.is_closing = true;
         queue_state.is_flusher_idle = false;
         drop(queue_state);
 
@@ -375,11 +375,10 @@ impl Shared {
                 queue_state.is_flusher_idle = true;
                 if has_sync_marker {
                     self.write_queued.wait(&mut queue_state);
-                } else if self
-                    .write_queued
-                    .wait_for(&mut queue_state, SYNC_MARKER_DELAY)
-                    .timed_out()
-                {
+                    continue;
+                }
+                let wait = self.write_queued.wait_for(&mut queue_state, SYNC_MARKER_DELAY);
+                if wait.timed_out() {
                     drop(queue_state);
                     self.write_sync_marker();
                     has_sync_marker = true;
@@ -406,17 +405,7 @@ impl Shared {
         let mut writer = self.writer.lock();
         let (batch, committed) = self.queue_state.lock().next_batch(self.options.batch_bytes_max);
 
-        // Group commit: buffer all writes, then fsync once. The first error skips the remaining
-        // steps, and fails the whole batch.
-        let mut outcome = self.failure().map_or(Ok(()), Err);
-        for item in &batch {
-            outcome = outcome.and_then(|()| writer.write(&item.op));
-        }
-        if let Some(committed) = committed {
-            outcome = outcome.and_then(|()| writer.write(&WriteOperation::Committed(committed)));
-        }
-        outcome = outcome.and_then(|()| writer.sync());
-
+        let outcome = self.write_batch(&mut writer, &batch, committed);
         let has_more = self.complete_batch(&writer, &batch, outcome.as_ref().err());
         drop(writer);
 
@@ -425,6 +414,27 @@ impl Shared {
             done(outcome.clone());
         }
         has_more
+    }
+
+    /// Performs a group commit: buffers all writes, then fsyncs once. Any error fails the whole
+    /// batch.
+    fn write_batch(
+        &self,
+        writer: &mut Writer,
+        batch: &[PendingWrite],
+        committed: Option<Bytes>,
+    ) -> Result<(), LogError> {
+        if let Some(error) = self.failure() {
+            return Err(error);
+        }
+
+        for item in batch {
+            writer.write(&item.op)?;
+        }
+        if let Some(committed) = committed {
+            writer.write(&WriteOperation::Committed(committed))?;
+        }
+        writer.sync()
     }
 
     /// Records the result of a batch and wakes its waiters. Returns whether more writes are queued.
@@ -436,15 +446,16 @@ impl Shared {
     ) -> bool {
         let mut queue_state = self.queue_state.lock();
         if let Some(error) = failure {
-            queue_state.failure.get_or_insert_with(|| {
+            if queue_state.failure.is_none() {
                 tracing::error!(%error, "the log has failed: it accepts no more writes");
-                error.clone()
-            });
+                queue_state.failure = Some(error.clone());
+            }
         } else {
             queue_state.unwritten_bytes -=
                 batch.iter().map(|item| item.op.record_bytes()).sum::<usize>();
-            queue_state.ticket_synced =
-                batch.last().map_or(queue_state.ticket_synced, |item| item.write_sequence);
+            if let Some(last_write) = batch.last() {
+                queue_state.ticket_synced = last_write.write_sequence;
+            }
             let synced_ticket = queue_state.ticket_synced;
             queue_state.cache.evict(synced_ticket, self.options.cache_bytes);
             let entries = batch.iter().map(|item| item.op.entry_count() as u64);
@@ -496,10 +507,9 @@ impl Drop for FailWritesOnExit<'_> {
         drop(queue_state);
 
         self.0.batch_synced.notify_all();
-        queue
-            .into_iter()
-            .filter_map(|item| item.on_complete)
-            .for_each(|done| done(Err(LogError::Closed)));
+        for done in queue.into_iter().filter_map(|item| item.on_complete) {
+            done(Err(LogError::Closed));
+        }
     }
 }
 
@@ -569,10 +579,11 @@ impl WriteQueueState {
             batch.push(item);
         }
 
-        let include_committed =
-            self.queue.is_empty() && std::mem::take(&mut self.committed_is_dirty);
-        let committed = if include_committed { self.metadata.committed.clone() } else { None };
-        (batch, committed)
+        if self.queue.is_empty() && self.committed_is_dirty {
+            self.committed_is_dirty = false;
+            return (batch, self.metadata.committed.clone());
+        }
+        (batch, None)
     }
 }
 

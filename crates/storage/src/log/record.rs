@@ -127,8 +127,10 @@ impl Header {
     /// incomplete or corrupt.
     pub fn payload<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
         let padded_payload = bytes.get(HEADER_BYTES..size(self.payload_bytes))?;
-        (crc32fast::hash(padded_payload) == self.payload_crc)
-            .then(|| &padded_payload[..self.payload_bytes])
+        if crc32fast::hash(padded_payload) != self.payload_crc {
+            return None;
+        }
+        Some(&padded_payload[..self.payload_bytes])
     }
 }
 

@@ -113,8 +113,8 @@ struct SegmentReplay {
     metadata: LogMetadata,
     /// Header crc of the last record; `None` before the first.
     last_crc: Option<u32>,
-    /// The sequence number of the last segment read, and whether it ends with a `Seal` record.
-    last_segment: Option<(u64, bool)>,
+    /// The sequence number of the last segment read.
+    last_segment: Option<u64>,
     /// The last records read, which may not have been fsynced.
     unsynced_tail: Option<UnsyncedTail>,
     /// The offset and segment at which the log ends; `None` until recovery has reached it.
@@ -149,7 +149,7 @@ impl SegmentReplay {
         file: SegmentFile,
         content: &[u8],
     ) -> Result<(), LogError> {
-        if let Some((last, _)) = self.last_segment
+        if let Some(last) = self.last_segment
             && sequence != last + 1
         {
             return Err(self.missing_segment_error(last + 1, "there are newer segments"));
@@ -164,7 +164,7 @@ impl SegmentReplay {
                 return Err(LogError::damaged(&path, tail.offset, reason));
             }
             self.blank_segment.get_or_insert((sequence, file));
-            self.last_segment = Some((sequence, false));
+            self.last_segment = Some(sequence);
             return Ok(());
         }
 
@@ -176,7 +176,7 @@ impl SegmentReplay {
 
         self.index.add_segment(sequence, file.clone(), self.metadata.next);
         let end = self.replay_records(sequence, &file, content)?;
-        self.last_segment = Some((sequence, matches!(end, SegmentEnd::Sealed)));
+        self.last_segment = Some(sequence);
         if let SegmentEnd::At(offset) = end {
             self.torn_batch = self.classify_tail(sequence, content, offset)?;
             let crc = self.last_crc.unwrap_or(0);
@@ -264,7 +264,7 @@ impl SegmentReplay {
                 if self.last_crc.is_none() {
                     metadata.first = first;
                     metadata.next = index;
-                } else if (metadata.first, metadata.next) != (first, index) {
+                } else if metadata.first != first || metadata.next != index {
                     return Err(format!(
                         "the segment continues with entry {index}, not {}",
                         metadata.next
@@ -307,31 +307,27 @@ impl SegmentReplay {
         // Look for a later record that reports the unreadable bytes as fsynced. Records are aligned
         // to 8 bytes.
         let path = segment::path(&self.dir, sequence);
-        let later_record_offset = (records_end..used_bytes).step_by(8).find(|&offset| {
-            record::decode_header(&content[offset..]).is_some_and(|header| {
-                // The synced part must extend past `records_end`. It can't extend past this
-                // record's own offset, so a header that claims more is ignored.
-                (records_end + 1..=offset).contains(&(header.synced_to as usize))
-            })
-        });
-        match later_record_offset {
-            Some(offset) => Err(LogError::damaged(
-                &path,
-                records_end,
-                format!("the record can't be read, and the one at {offset} proves it was synced"),
-            )),
-            None => Ok(Some(TornBatch {
-                file: path,
-                offset: records_end as u64,
-                bytes: (used_bytes - records_end) as u64,
-            })),
+        for offset in (records_end..used_bytes).step_by(8) {
+            let Some(header) = record::decode_header(&content[offset..]) else { continue };
+            // The synced part can't extend past this record's own offset, so a header that claims
+            // more is ignored.
+            let synced_to = header.synced_to as usize;
+            if records_end < synced_to && synced_to <= offset {
+                let reason = format!(
+                    "the record can't be read, and the one at {offset} proves it was synced"
+                );
+                return Err(LogError::damaged(&path, records_end, reason));
+            }
         }
+
+        let bytes = (used_bytes - records_end) as u64;
+        Ok(Some(TornBatch { file: path, offset: records_end as u64, bytes }))
     }
 
     /// Checks that no segment is missing, and makes the recovered log durable.
     fn finish(mut self) -> Result<RecoveredLog, LogError> {
         let Some(tail) = self.tail.take() else {
-            let next_sequence = self.last_segment.map_or(1, |(sequence, _)| sequence + 1);
+            let next_sequence = self.last_segment.map_or(1, |sequence| sequence + 1);
             return Err(
                 self.missing_segment_error(next_sequence, "the one before it ends with a seal")
             );

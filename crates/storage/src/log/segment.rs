@@ -29,7 +29,7 @@ use super::error::LogError;
 use super::record::{Header, Kind};
 use crate::disk::{Disk, DiskFile};
 use crate::encryption::{
-    FILE_HEADER_BYTES, FileCipher, FileId, SEAL_BYTES, finish_header, parse_file_id,
+    FILE_HEADER_BYTES, FileCipher, FileId, Keyring, SEAL_BYTES, finish_header, parse_file_id,
 };
 
 /// Offset of a segment's first record.
@@ -81,7 +81,7 @@ fn associated_data(kind: Kind, index: u64, previous_crc: u32) -> [u8; 13] {
 impl SegmentFile {
     /// Returns the stored length of `payload`, including any encryption overhead.
     pub fn stored_bytes(&self, payload: &[u8]) -> usize {
-        let is_encrypted = self.cipher.is_some() && !payload.is_empty();
+        let is_encrypted = self.cipher_for(payload).is_some();
         payload.len() + if is_encrypted { SEAL_BYTES } else { 0 }
     }
 
@@ -93,7 +93,7 @@ impl SegmentFile {
         payload: &'p [u8],
         previous_crc: u32,
     ) -> Cow<'p, [u8]> {
-        let Some(cipher) = self.cipher.as_ref().filter(|_| !payload.is_empty()) else {
+        let Some(cipher) = self.cipher_for(payload) else {
             return Cow::Borrowed(payload);
         };
         let mut sealed_bytes = Vec::with_capacity(payload.len() + SEAL_BYTES);
@@ -104,13 +104,19 @@ impl SegmentFile {
     /// Decrypts the payload of a record, if this segment is encrypted. Returns `None` if the record
     /// was altered.
     pub fn decrypt_payload(&self, header: &Header, payload: Bytes) -> Option<Bytes> {
-        let Some(cipher) = self.cipher.as_ref().filter(|_| !payload.is_empty()) else {
+        let Some(cipher) = self.cipher_for(&payload) else {
             return Some(payload);
         };
         let mut sealed_bytes = payload.to_vec();
         let aad = associated_data(header.kind, header.index, header.previous_crc);
         let plaintext_range = cipher.open(&aad, &mut sealed_bytes)?;
         Some(Bytes::from(sealed_bytes).slice(plaintext_range))
+    }
+
+    /// Returns the cipher for `payload`, or `None` if it is stored as it is. Empty payloads are
+    /// never encrypted.
+    fn cipher_for(&self, payload: &[u8]) -> Option<&FileCipher> {
+        if payload.is_empty() { None } else { self.cipher.as_deref() }
     }
 }
 
@@ -121,8 +127,11 @@ pub fn path(dir: &Path, sequence: u64) -> PathBuf {
 
 /// Parses the sequence number from a file name. Returns `None` if the file is not a segment.
 pub fn parse_sequence(name: &str) -> Option<u64> {
-    let digits = name.strip_prefix("log-").filter(|digits| digits.len() == 16)?;
-    digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
+    let digits = name.strip_prefix("log-")?;
+    if digits.len() != 16 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    digits.parse().ok()
 }
 
 /// Creates a blank segment of this size, durably.
@@ -174,19 +183,25 @@ pub fn open(
 
     let id = parse_file_id(&content);
     let keyring = disk.encryption().map(|encrypted| encrypted.keyring());
-    let cipher = match (&id, keyring) {
-        (None, None) => None,
-        // A plaintext segment needs no cipher. But fail if the keyring requires all files to be
-        // encrypted.
-        (None, Some(keyring)) => keyring.check_plaintext_allowed().err().map(Err),
-        (Some(id), Some(keyring)) => Some(keyring.cipher(id)),
-        (Some(_), None) => Some(Err(io::Error::other("it is encrypted, and there is no key"))),
-    };
-    let cipher = cipher.transpose();
-    let cipher = cipher.map_err(|error| LogError::damaged(path, 0, error.to_string()))?;
+    let cipher = find_cipher(id.as_ref(), keyring)
+        .map_err(|error| LogError::damaged(path, 0, error.to_string()))?;
 
     let outdated = keyring.is_some_and(|keyring| keyring.is_outdated(id.as_ref()));
     Ok((SegmentFile { file, cipher: cipher.map(Arc::new), outdated }, content))
+}
+
+/// Returns the cipher of the segment with this `id`, or `None` for a plaintext segment, which has
+/// no id. Fails if the key is missing, or if the keyring refuses plaintext.
+fn find_cipher(id: Option<&FileId>, keyring: Option<&Keyring>) -> io::Result<Option<FileCipher>> {
+    let Some(id) = id else {
+        if let Some(keyring) = keyring {
+            keyring.check_plaintext_allowed()?;
+        }
+        return Ok(None);
+    };
+    let keyring =
+        keyring.ok_or_else(|| io::Error::other("it is encrypted, and there is no key"))?;
+    Ok(Some(keyring.cipher(id)?))
 }
 
 fn encode_header(sequence: u64, bytes: u64, id: Option<&FileId>) -> [u8; FIRST_RECORD_OFFSET] {
@@ -208,28 +223,29 @@ fn check_header(file: &Path, content: &[u8], expected_sequence: u64) -> Result<(
         return Err(corruption_error("the file is shorter than a segment's header"));
     };
 
-    // The CRC in bytes 60..64 is the upper half of the little-endian `u64` at offset 56.
-    let u64_at = |offset: usize| (&header[offset..]).get_u64_le();
-    if crc32fast::hash(&header[..60]) != (u64_at(56) >> 32) as u32 {
+    let format = (&header[8..12]).get_u32_le();
+    let sequence = (&header[16..24]).get_u64_le();
+    let file_bytes = (&header[24..32]).get_u64_le();
+    let crc = (&header[60..]).get_u32_le();
+
+    if crc32fast::hash(&header[..60]) != crc {
         return Err(corruption_error("the checksum of the segment's header does not match"));
     }
     if header[..8] != MAGIC {
         return Err(corruption_error("the segment's magic bytes are invalid"));
     }
 
-    let format = u64_at(8) as u32;
     if ![FORMAT, ENCRYPTED_FORMAT].contains(&format) {
         let file = file.into();
         let newest_known_format = ENCRYPTED_FORMAT;
         return Err(LogError::NewerFormat { file, found: format, known: newest_known_format });
     }
 
-    // The sequence number is at offset 16, and the file length at offset 24.
-    if u64_at(16) != expected_sequence {
+    if sequence != expected_sequence {
         return Err(corruption_error("its header names another segment: the file was renamed"));
     }
-    if u64_at(24) != content.len() as u64 {
-        let reason = format!("its header names {} bytes, it has {}", u64_at(24), content.len());
+    if file_bytes != content.len() as u64 {
+        let reason = format!("its header names {file_bytes} bytes, it has {}", content.len());
         return Err(corruption_error(&reason));
     }
     Ok(())

@@ -88,14 +88,15 @@ impl SegmentAllocator {
 
     /// Registers `callback`, and calls it with whether the disk is full, now and after each change.
     pub fn on_full_change(&self, callback: Box<dyn Fn(bool) + Send + Sync>) {
-        self.on_disk_full_change.get_or_init(|| callback)(self.full());
+        let callback = self.on_disk_full_change.get_or_init(|| callback);
+        callback(self.full());
     }
 
     /// Records whether the disk is full, and reports a change to the callback. Returns whether the
     /// value changed.
     fn set_full(&self, full: bool) -> bool {
         let has_changed = self.is_disk_full.swap(full, Ordering::AcqRel) != full;
-        if let Some(callback) = self.on_disk_full_change.get().filter(|_| has_changed) {
+        if has_changed && let Some(callback) = self.on_disk_full_change.get() {
             callback(full);
         }
         has_changed
@@ -117,6 +118,11 @@ impl SegmentAllocator {
         }
     }
 
+    /// Returns whether a background thread creates and removes the segments.
+    fn has_thread(&self) -> bool {
+        !self.inline && !self.is_simulated
+    }
+
     fn wake(self: &Arc<Self>) {
         if !self.is_simulated {
             self.state_changed.notify_all();
@@ -131,15 +137,15 @@ impl SegmentAllocator {
     /// [`Self::run`] on a thread.
     fn run_once(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        let Some(sequence) =
-            state.requested_sequence.take().filter(|_| !state.should_stop && !state.is_closing)
-        else {
+        let Some(sequence) = state.requested_sequence.take() else { return };
+        if state.should_stop || state.is_closing {
             return;
-        };
+        }
         drop(state);
 
         let result = self.create(sequence);
-        if self.record_result(&mut self.state.lock(), sequence, result) {
+        let should_retry = self.record_result(&mut self.state.lock(), sequence, result);
+        if should_retry {
             self.wake();
         }
     }
@@ -160,7 +166,7 @@ impl SegmentAllocator {
             }
 
             // There is no thread to wait for, so create the segment here.
-            if self.inline || self.is_simulated {
+            if !self.has_thread() {
                 state.requested_sequence = None;
                 return self.create(sequence).map_err(|error| self.map_full_error(error));
             }
@@ -181,10 +187,10 @@ impl SegmentAllocator {
     pub fn wait_for_space(&self) -> Result<(), LogError> {
         let mut state = self.state.lock();
         self.set_full(true);
-        if !self.inline && !self.is_simulated && !state.is_closing {
+        if self.has_thread() && !state.is_closing {
             self.state_changed.wait_for(&mut state, DISK_FULL_RETRY_INTERVAL);
         }
-        if self.inline || self.is_simulated || state.is_closing {
+        if !self.has_thread() || state.is_closing {
             return Err(LogError::Full { dir: self.dir.clone() });
         }
         Ok(())
@@ -210,7 +216,7 @@ impl SegmentAllocator {
 
         let mut state = self.state.lock();
         // After a failure, ask the background thread to retry. Otherwise `take` would wait forever.
-        state.requested_sequence = result.is_err().then_some(sequence);
+        state.requested_sequence = if result.is_err() { Some(sequence) } else { None };
         state.preallocated_segment = result.ok().map(|file| (sequence, file));
         state.preallocated_segment.is_some()
     }
@@ -218,7 +224,7 @@ impl SegmentAllocator {
     /// Removes the segments with these sequence numbers, oldest first. If a removal fails, the
     /// remaining files stay on disk until the log is opened again.
     pub fn remove(&self, sequences: Vec<u64>) {
-        if self.inline || self.is_simulated {
+        if !self.has_thread() {
             sequences.into_iter().for_each(|sequence| self.remove_one(sequence));
             return;
         }
@@ -254,7 +260,7 @@ impl SegmentAllocator {
                 && !state.should_stop
                 && self.check_free_space().is_ok()
                 && !self.full();
-            if let Some(sequence) = state.obsolete_segments.pop_front_if(|_| !creates_first) {
+            if !creates_first && let Some(sequence) = state.obsolete_segments.pop_front() {
                 drop(state);
                 self.remove_one(sequence);
                 state = self.state.lock();

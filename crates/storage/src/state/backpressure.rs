@@ -25,8 +25,10 @@ struct GateState {
 
 impl GateState {
     fn check(&self) -> Result<(), StateError> {
-        let stop_reason = self.stop_reason.clone();
-        stop_reason.map_or(Ok(()), |reason| Err(StateError::Stopped(reason)))
+        match &self.stop_reason {
+            Some(reason) => Err(StateError::Stopped(reason.clone())),
+            None => Ok(()),
+        }
     }
 }
 
@@ -78,8 +80,9 @@ impl Gate {
     /// Records whether the last checkpoint found the disk full. Returns whether that changed.
     pub(super) fn set_disk_full(&self, full: bool) -> bool {
         let mut state = self.state.lock();
-        let changed = std::mem::replace(&mut state.disk_full, full) != full;
+        let changed = state.disk_full != full;
         if changed {
+            state.disk_full = full;
             self.state_changed.notify_all();
         }
         changed
@@ -94,12 +97,14 @@ impl Gate {
     /// full disk.
     pub(super) fn wait_below(&self, bytes_max: usize) -> Result<(), StateError> {
         let mut state = self.state.lock();
-        // The shift doubles the limit if `disk_full` is set.
-        while state.bytes >= bytes_max << u32::from(state.disk_full) && state.stop_reason.is_none()
-        {
+        loop {
+            state.check()?;
+            let limit = if state.disk_full { bytes_max.saturating_mul(2) } else { bytes_max };
+            if state.bytes < limit {
+                return Ok(());
+            }
             self.state_changed.wait(&mut state);
         }
-        state.check()
     }
 
     /// Blocks until a checkpoint is due, [`Gate::wake`] is called, the store stops, or `timeout`

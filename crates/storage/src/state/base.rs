@@ -131,8 +131,11 @@ pub(super) fn write_pages(
 ) -> Result<(), StateError> {
     let path = base_path(dir, marker.index);
     let mut builder = BaseBuilder::new(disk, &path, marker)?;
-    // The pattern matches any page that is not empty.
-    while let page @ [_, ..] = &next_page()?[..] {
+    loop {
+        let page = next_page()?;
+        if page.is_empty() {
+            break;
+        }
         builder.merge(page.iter().map(|(key, value)| (&key[..], &value[..])), &mut changes)?;
     }
 
@@ -224,7 +227,8 @@ impl<'d> BaseBuilder<'d> {
     ) -> Result<(), StateError> {
         for (key, value) in old_rows {
             // Skip an old row if a change replaces or deletes it.
-            if !self.push_changes(changes, Some(key))? {
+            let is_changed = self.push_changes(changes, Some(key))?;
+            if !is_changed {
                 self.push(key, value)?;
             }
         }
@@ -239,11 +243,15 @@ impl<'d> BaseBuilder<'d> {
     ) -> Result<bool, StateError> {
         while let Some((key, value)) = changes.peek() {
             // Stop at the first change at or after `end`. Without an `end`, write all changes.
-            if let Some(order) = end.map(|end| key.cmp(end)).filter(|order| order.is_ge()) {
-                return Ok(order.is_eq());
+            if let Some(end) = end
+                && key >= end
+            {
+                return Ok(key == end);
             }
             // A change without a value is a deletion, which writes nothing.
-            value.map_or(Ok(()), |value| self.push(key, value))?;
+            if let Some(value) = value {
+                self.push(key, value)?;
+            }
             changes.advance()?;
         }
         Ok(false)
@@ -256,10 +264,8 @@ impl<'d> BaseBuilder<'d> {
     }
 
     fn close_frame(&mut self) -> Result<(), StateError> {
-        let closed_frame = self.writer.close_frame()?;
-        if let Some((first_key, summary)) =
-            closed_frame.and_then(|location| self.open_frame.finish(location))
-        {
+        let Some(location) = self.writer.close_frame()? else { return Ok(()) };
+        if let Some((first_key, summary)) = self.open_frame.finish(location) {
             self.frames.insert(first_key, Frame::new(summary));
         }
         Ok(())

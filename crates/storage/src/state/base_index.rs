@@ -74,8 +74,9 @@ impl State {
     }
 
     fn lacks_index(&self, base: &Frames) -> bool {
-        let sizes = base.info().zip(self.inner.options.indexed_bytes_min);
-        sizes.is_some_and(|(info, bytes_min)| info.bytes >= bytes_min) && base.can_write_index()
+        let Some(info) = base.info() else { return false };
+        let Some(bytes_min) = self.inner.options.indexed_bytes_min else { return false };
+        info.bytes >= bytes_min && base.can_write_index()
     }
 }
 
@@ -102,7 +103,8 @@ fn write(location: &Location, base: &Frames, info: &BaseInfo) -> Result<(), Stat
     for slot in frames.iter_from(b"") {
         let value = encode(&frames[slot].summary);
         if let Err(error) = writer.push((frames.lower_bound(slot), Some(&value))) {
-            return writer.abandon().and(Err(error));
+            writer.abandon()?;
+            return Err(error);
         }
     }
     writer.finish()?;
@@ -141,13 +143,18 @@ fn encode(FrameSummary { location, rows, digest, key_filter }: &FrameSummary) ->
     value.put_u32(location.uncompressed_len as u32);
     value.put_u64(*rows);
     value.put_u128(*digest);
-    key_filter.words().iter().for_each(|word| value.put_u64(*word));
+    for word in key_filter.words() {
+        value.put_u64(*word);
+    }
     value
 }
 
 fn decode(mut value: Bytes) -> Option<FrameSummary> {
     // The filter must consist of one or more whole 64-bit words.
-    let (words @ [_, ..], []) = value.get(FIXED_BYTES..)?.as_chunks() else { return None };
+    let (words, remainder) = value.get(FIXED_BYTES..)?.as_chunks::<8>();
+    if words.is_empty() || !remainder.is_empty() {
+        return None;
+    }
     let key_filter =
         BloomFilter::from_words(words.iter().map(|word| u64::from_be_bytes(*word)).collect());
 

@@ -1,4 +1,7 @@
 //! Counts the bytes of the changes: the rows and removals that the base file doesn't have yet.
+//!
+//! The base file is the state's latest full snapshot, and a checkpoint stores only the writes since
+//! the previous checkpoint. The state uses these sizes to decide when a new base file is due.
 
 use std::collections::VecDeque;
 
@@ -23,9 +26,14 @@ impl ChangeSize {
         Self { bytes, cold_bytes: if value_bytes.is_none() || is_cold(key) { bytes } else { 0 } }
     }
 
-    fn combine(self, other: Self, operation: fn(usize, usize) -> usize) -> Self {
-        let cold_bytes = operation(self.cold_bytes, other.cold_bytes);
-        Self { bytes: operation(self.bytes, other.bytes), cold_bytes }
+    fn increase(&mut self, other: Self) {
+        self.bytes += other.bytes;
+        self.cold_bytes += other.cold_bytes;
+    }
+
+    fn decrease(&mut self, other: Self) {
+        self.bytes -= other.bytes;
+        self.cold_bytes -= other.cold_bytes;
     }
 }
 
@@ -59,29 +67,28 @@ impl ChangeSizeTracker {
     /// Adds the size of a write to the total. If the write replaces a row that is newer than the
     /// base file, subtracts the old row's size from the checkpoint that wrote it.
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>, replaced: Option<ReplacedRow>) {
-        self.size_since_checkpoint = self
-            .size_since_checkpoint
-            .combine(ChangeSize::from_row(key, value.map(<[u8]>::len)), |a, b| a + b);
+        self.size_since_checkpoint.increase(ChangeSize::from_row(key, value.map(<[u8]>::len)));
 
-        if let Some(old) = replaced.filter(|old| old.write_number > self.last_base_write) {
+        if let Some(old) = replaced
+            && old.write_number > self.last_base_write
+        {
             let index = self
                 .checkpoint_sizes
                 .partition_point(|checkpoint| checkpoint.last_write < old.write_number);
-            let affected_size = self
-                .checkpoint_sizes
-                .get_mut(index)
-                .map_or(&mut self.size_since_checkpoint, |checkpoint| &mut checkpoint.now);
-            *affected_size =
-                affected_size.combine(ChangeSize::from_row(key, old.value_bytes), |a, b| a - b);
+            let old_size = ChangeSize::from_row(key, old.value_bytes);
+            match self.checkpoint_sizes.get_mut(index) {
+                Some(checkpoint) => checkpoint.now.decrease(old_size),
+                None => self.size_since_checkpoint.decrease(old_size),
+            }
         }
     }
 
     /// Records that a checkpoint has begun, which contains the writes up to the sequence number
-    /// `last`.
+    /// `last_write`.
     pub(super) fn record_freeze(&mut self, last_write: WriteNumber) {
-        self.checkpoint_sizes
-            .iter_mut()
-            .for_each(|checkpoint| checkpoint.size_at_checkpoint_start = checkpoint.now);
+        for checkpoint in &mut self.checkpoint_sizes {
+            checkpoint.size_at_checkpoint_start = checkpoint.now;
+        }
         let now = std::mem::take(&mut self.size_since_checkpoint);
         self.checkpoint_sizes.push_back(CheckpointSize {
             last_write,
@@ -92,9 +99,9 @@ impl ChangeSizeTracker {
     }
 
     pub(super) fn record_checkpoint(&mut self) {
-        self.checkpoint_sizes
-            .iter_mut()
-            .for_each(|checkpoint| checkpoint.size_on_disk = checkpoint.size_at_checkpoint_start);
+        for checkpoint in &mut self.checkpoint_sizes {
+            checkpoint.size_on_disk = checkpoint.size_at_checkpoint_start;
+        }
     }
 
     /// Records that a base contains all writes up to `last_base_write`.
@@ -106,9 +113,11 @@ impl ChangeSizeTracker {
     /// Returns the size of the rows that were written or removed between the base file and the last
     /// checkpoint.
     pub(super) fn checkpointed_size(&self) -> ChangeSize {
-        self.checkpoint_sizes.iter().fold(ChangeSize::default(), |sum, checkpoint| {
-            sum.combine(checkpoint.size_on_disk, |a, b| a + b)
-        })
+        let mut total = ChangeSize::default();
+        for checkpoint in &self.checkpoint_sizes {
+            total.increase(checkpoint.size_on_disk);
+        }
+        total
     }
 
     /// Returns the number of checkpoints since the base. All checkpoints from before startup count

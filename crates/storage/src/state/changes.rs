@@ -45,7 +45,7 @@ pub struct Changes {
 
 impl Changes {
     pub(super) fn new(state: State, may_block: bool) -> Self {
-        let rows_left = (!may_block).then(|| Cell::new(NONBLOCKING_ROWS_MAX));
+        let rows_left = if may_block { None } else { Some(Cell::new(NONBLOCKING_ROWS_MAX)) };
         Self { state, writes: Writes::new(), rows_left }
     }
 
@@ -71,9 +71,10 @@ impl Changes {
         // `take` leaves 0 in `rows_left`. If the read fails, the 0 remains, which makes
         // `would_block` return `true`.
         let budget = rows_left.take();
-        let layers = self.state.inner.layers.try_read().ok_or(RowsError::WouldBlock);
-        let result =
-            layers.and_then(|layers| read(&layers, rows_max.min(budget), ReadMode::Memory));
+        let result = match self.state.inner.layers.try_read() {
+            Some(layers) => read(&layers, rows_max.min(budget), ReadMode::Memory),
+            None => Err(RowsError::WouldBlock),
+        };
         let rows = result.map_err(tables_error)?;
 
         // Looking up an absent row costs as much as reading one.
@@ -99,8 +100,11 @@ impl Changes {
     #[must_use]
     pub fn try_commit(mut self, marker: Marker) -> bool {
         let writes = std::mem::take(&mut self.writes);
-        let layers = self.state.inner.layers.try_write_for(COMMIT_LOCK_TIMEOUT);
-        layers.map(|layers| self.state.merge(layers, writes, marker)).is_some()
+        let Some(layers) = self.state.inner.layers.try_write_for(COMMIT_LOCK_TIMEOUT) else {
+            return false;
+        };
+        self.state.merge(layers, writes, marker);
+        true
     }
 }
 

@@ -31,16 +31,18 @@ const COLD_BYTES_MIN: usize = 48 << 20;
 /// The lower and upper bound for the total size of redo files at which a new base file is due.
 /// Within these bounds, the threshold is the current base file's uncompressed size. The upper bound
 /// keeps startup fast.
-const REDO_BYTES_RANGE: (usize, usize) = (256 << 20, 768 << 20);
+const REDO_BYTES_MIN: usize = 256 << 20;
+const REDO_BYTES_MAX: usize = 768 << 20;
 /// The redo files may always grow to the base file's uncompressed size divided by this number
 /// before their size makes a new base file due. For a very large state, that is more than
-/// [`REDO_BYTES_RANGE`] allows. With a fixed limit, write amplification would grow with the size of
+/// [`REDO_BYTES_MAX`] allows. With a fixed limit, write amplification would grow with the size of
 /// the state.
 const REDO_BYTES_DIVISOR: usize = 8;
 /// The memory that is budgeted for each redo file, because building a base file keeps one frame of
 /// every redo file in memory. The state's memory limit divided by this size is the number of redo
-/// files at which a new base file is due, with a minimum of 32 files.
+/// files at which a new base file is due, with a minimum of [`REDO_FILES_MIN`].
 const MEMORY_PER_REDO_FILE: usize = 1 << 20;
+const REDO_FILES_MIN: usize = 32;
 
 impl State {
     /// Writes the changes since the last checkpoint to a redo file, and frees their overlay.
@@ -97,9 +99,10 @@ impl State {
         }
 
         let layers = self.layers();
-        let base_index = layers.base().info().map(|info| info.marker.index);
-        // No log entry has been applied since the current base. `None` is less than any index.
-        if layers.marker().map(|marker| marker.index) <= base_index {
+        let Some(applied) = layers.marker() else { return false };
+        let base_is_current =
+            layers.base().info().is_some_and(|info| info.marker.index >= applied.index);
+        if base_is_current {
             return false;
         }
         drop(layers);
@@ -115,19 +118,19 @@ impl State {
         let redo_bytes = self.inner.redo_bytes.load(Ordering::Acquire) as usize;
         let memory_bytes = self.inner.options.memory_bytes;
 
-        // Compare four quantities with their thresholds, and return the highest percentage. They
-        // are the memory of tombstones and changed rows that are rarely read, the memory of all
-        // changed rows, the number of redo files, and the total size of the redo files.
-        let percent = |bytes: usize, limit: usize| bytes * 100 / limit.max(1);
-        percent(changes.cold_bytes, (base_raw_bytes / COLD_BYTES_DIVISOR).max(COLD_BYTES_MIN))
-            .max(percent(changes.bytes, memory_bytes / 4))
-            .max(percent(layers.checkpoint_count(), (memory_bytes / MEMORY_PER_REDO_FILE).max(32)))
-            .max(percent(
-                redo_bytes,
-                base_raw_bytes
-                    .clamp(REDO_BYTES_RANGE.0, REDO_BYTES_RANGE.1)
-                    .max(base_raw_bytes / REDO_BYTES_DIVISOR),
-            ))
+        let cold_bytes_limit = (base_raw_bytes / COLD_BYTES_DIVISOR).max(COLD_BYTES_MIN);
+        let changed_bytes_limit = memory_bytes / 4;
+        let redo_files_limit = (memory_bytes / MEMORY_PER_REDO_FILE).max(REDO_FILES_MIN);
+        let redo_bytes_limit = base_raw_bytes
+            .clamp(REDO_BYTES_MIN, REDO_BYTES_MAX)
+            .max(base_raw_bytes / REDO_BYTES_DIVISOR);
+
+        // A base file is due as soon as any of the four limits is reached.
+        let percent = |amount: usize, limit: usize| amount * 100 / limit.max(1);
+        percent(changes.cold_bytes, cold_bytes_limit)
+            .max(percent(changes.bytes, changed_bytes_limit))
+            .max(percent(layers.checkpoint_count(), redo_files_limit))
+            .max(percent(redo_bytes, redo_bytes_limit))
     }
 
     /// Returns whether changes accumulate faster than checkpoints and base builds flush them. Large
@@ -161,9 +164,13 @@ impl State {
         let Some(target_marker) = self.inner.durable_marker.lock().clone() else { return Ok(None) };
         let is_current = self.base().is_some_and(|base| base.marker.index >= target_marker.index)
             && !self.inner.has_outdated_encryption.load(Ordering::Acquire);
-        let is_built = is_current
-            || self.build_base_from_redo_files().map_err(|error| self.stop_on_error(error))?;
-        Ok(self.base().filter(|_| is_built))
+        if is_current {
+            return Ok(self.base());
+        }
+
+        let is_built =
+            self.build_base_from_redo_files().map_err(|error| self.stop_on_error(error))?;
+        if is_built { Ok(self.base()) } else { Ok(None) }
     }
 
     /// Checks that the next base file fits on the disk. If it doesn't fit, deletes the previous
@@ -252,12 +259,13 @@ impl State {
     fn build_base_from_redo_files(&self) -> Result<bool, StateError> {
         self.ensure_free_space()?;
         // Hold `durable_marker`, so that no checkpoint completes while these values are read.
-        let (marker, checkpointed, rows) = {
-            let durable_marker = self.inner.durable_marker.lock();
-            let Some(marker) = durable_marker.clone() else { return Ok(false) };
-            let layers = self.layers();
-            (marker, layers.last_checkpointed_write(), Arc::clone(layers.rows()))
-        };
+        let durable_marker = self.inner.durable_marker.lock();
+        let Some(marker) = durable_marker.clone() else { return Ok(false) };
+        let layers = self.layers();
+        let checkpointed = layers.last_checkpointed_write();
+        let rows = Arc::clone(layers.rows());
+        drop(layers);
+        drop(durable_marker);
 
         let disk = self.inner.location.disk.as_ref();
         let dir = self.inner.location.dir.as_path();
@@ -270,11 +278,8 @@ impl State {
         };
 
         let old_base_index = self.base().map(|base| base.marker.index);
-        let changes = RedoFiles::open(
-            disk,
-            dir,
-            &redo::find_chain(disk, dir, old_base_index, marker.index)?,
-        )?;
+        let redo_chain = redo::find_chain(disk, dir, old_base_index, marker.index)?;
+        let changes = RedoFiles::open(disk, dir, &redo_chain)?;
         let new_base = base::write(disk, dir, &marker, &rows.base(), changes, &should_continue)?;
         let Some(new_base) = new_base else { return Ok(false) };
 

@@ -85,17 +85,13 @@ impl State {
             return Ok(());
         }
 
-        match self.checkpoint(sync_log.as_ref()) {
-            // Ignore a disk-full error as long as the buffered writes are below their memory limit.
-            // Disk space may become free before that limit is reached.
-            Err(error)
-                if error.is_disk_full()
-                    && self.overlay_bytes() < self.inner.options.overlay_bytes_max =>
-            {
-                Ok(())
-            }
-            other => other.map(drop),
+        let Err(error) = self.checkpoint(sync_log.as_ref()) else { return Ok(()) };
+        // Ignore a disk-full error as long as the buffered writes are below their memory limit.
+        // Disk space may become free before that limit is reached.
+        if error.is_disk_full() && self.overlay_bytes() < self.inner.options.overlay_bytes_max {
+            return Ok(());
         }
+        Err(error)
     }
 }
 

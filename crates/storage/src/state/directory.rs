@@ -67,7 +67,7 @@ fn find_floor_index<H: Ord>(hints: &[H], hint: &H, is_before: impl Fn(usize) -> 
     while from < to {
         let middle = from.midpoint(to);
         let order = hints[middle].cmp(hint);
-        if order.is_lt() || order.is_eq() && is_before(middle) {
+        if order.is_lt() || (order.is_eq() && is_before(middle)) {
             from = middle + 1;
         } else {
             to = middle;
@@ -100,7 +100,10 @@ impl<T> Directory<T> {
         if index + 1 < self.groups[group].parts.len() {
             return Some(Slot { group, index: index + 1 });
         }
-        (group + 1 < self.groups.len()).then_some(Slot { group: group + 1, index: 0 })
+        if group + 1 < self.groups.len() {
+            return Some(Slot { group: group + 1, index: 0 });
+        }
+        None
     }
 
     pub(super) fn parts(&self) -> impl Iterator<Item = &T> {
@@ -194,8 +197,8 @@ impl<T> Directory<T> {
 
         let group = &mut self.groups[group_index];
         // Recompute the hints only if the shared prefix or the number of parts has changed.
-        if (group.prefix_len, group.abbreviated_keys.len())
-            != (prefix_len, group.lower_bounds.len())
+        if group.prefix_len != prefix_len
+            || group.abbreviated_keys.len() != group.lower_bounds.len()
         {
             group.prefix_len = prefix_len;
             group.abbreviated_keys = group

@@ -37,6 +37,24 @@ pub(super) struct StateFiles {
     pub(super) unfinished_files: Vec<String>,
 }
 
+impl StateFiles {
+    /// Returns the paths of the base and redo files that the base at `base_index` supersedes.
+    fn superseded_by(&self, dir: &Path, base_index: u64) -> Vec<PathBuf> {
+        let mut paths = Vec::new();
+        for &index in &self.base_indexes {
+            if index < base_index {
+                paths.push(base_path(dir, index));
+            }
+        }
+        for &index in &self.redo_indexes {
+            if index <= base_index {
+                paths.push(redo_path(dir, index));
+            }
+        }
+        paths
+    }
+}
+
 pub(super) fn redo_path(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("redo-{index:020}"))
 }
@@ -95,24 +113,14 @@ pub(super) fn list_state_files(disk: &dyn Disk, dir: &Path) -> Result<StateFiles
 /// already includes.
 pub(super) fn remove_obsolete(disk: &dyn Disk, dir: &Path) -> Result<(), StateError> {
     let files = list_state_files(disk, dir)?;
-    files.indexes.iter().try_for_each(|index| remove(disk, &index_path(dir, *index)))?;
+    for index in &files.indexes {
+        remove(disk, &index_path(dir, *index))?;
+    }
 
-    let Some(previous_base) =
-        files.base_indexes.len().checked_sub(2).map(|index| files.base_indexes[index])
-    else {
-        return Ok(());
-    };
-    let bases = files
-        .base_indexes
-        .iter()
-        .filter(|base| **base < previous_base)
-        .map(|base| base_path(dir, *base));
-    let redos = files
-        .redo_indexes
-        .iter()
-        .filter(|redo| **redo <= previous_base)
-        .map(|redo| redo_path(dir, *redo));
-    bases.chain(redos).for_each(|path| remove_best_effort(disk, &path));
+    let [.., previous_base, _newest_base] = files.base_indexes[..] else { return Ok(()) };
+    for path in files.superseded_by(dir, previous_base) {
+        remove_best_effort(disk, &path);
+    }
     Ok(())
 }
 
@@ -124,14 +132,12 @@ pub(super) fn fallback_files(
     newest_base: u64,
 ) -> Result<Vec<(PathBuf, u64)>, StateError> {
     let files = list_state_files(disk, dir)?;
-    let bases = files
-        .base_indexes
-        .iter()
-        .filter(|base| **base < newest_base)
-        .map(|base| base_path(dir, *base));
-    let redos = files.redo_indexes.iter().filter(|redo| **redo <= newest_base);
-    let paths = bases.chain(redos.map(|redo| redo_path(dir, *redo)));
-    paths.map(|path| file_len(disk, &path).map(|bytes| (path, bytes))).collect()
+    let mut fallback = Vec::new();
+    for path in files.superseded_by(dir, newest_base) {
+        let bytes = file_len(disk, &path)?;
+        fallback.push((path, bytes));
+    }
+    Ok(fallback)
 }
 
 /// Returns the total size of the redo files after `base`.
@@ -140,9 +146,13 @@ pub(super) fn redo_bytes(
     dir: &Path,
     base: Option<u64>,
 ) -> Result<u64, StateError> {
-    let later_redo_files =
-        list_state_files(disk, dir)?.redo_indexes.into_iter().filter(|redo| Some(*redo) > base);
-    later_redo_files.map(|redo| file_len(disk, &redo_path(dir, redo))).sum()
+    let mut bytes = 0;
+    for redo in list_state_files(disk, dir)?.redo_indexes {
+        if base.is_none_or(|base| redo > base) {
+            bytes += file_len(disk, &redo_path(dir, redo))?;
+        }
+    }
+    Ok(bytes)
 }
 
 fn file_len(disk: &dyn Disk, path: &Path) -> Result<u64, StateError> {

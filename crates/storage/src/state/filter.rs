@@ -53,7 +53,11 @@ fn word_and_mask(hash: u64, words: usize) -> (usize, u64) {
     // Multiplying and shifting maps the hash to `0..words` without a division.
     let word = ((hash >> 32) as usize * words) >> 32;
     // Each of four 6-bit groups selects one bit of the word.
-    let bits = (0..4).fold(0, |bits, nth| bits | 1 << (hash >> (6 * nth) & 63));
+    let mut bits = 0_u64;
+    for group in 0..4 {
+        let bit = (hash >> (6 * group)) & 63;
+        bits |= 1 << bit;
+    }
     (word, bits)
 }
 

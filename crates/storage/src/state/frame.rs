@@ -1,4 +1,7 @@
 //! The in-memory metadata of one frame of a base file.
+//!
+//! A base file is a snapshot of all rows, divided into compressed blocks called *frames*. Reads use
+//! this metadata to decide whether they must load a frame from disk.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 

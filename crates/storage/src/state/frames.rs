@@ -64,14 +64,15 @@ impl Frames {
         let mut frames = Directory::default();
         let mut summary_builder = FrameSummaryBuilder::default();
 
-        // Each iteration reads one frame. `add` records a row in the frame's summary, and returns
-        // the row's digest.
-        while reader
-            .visit_rows(|_, key, value| {
-                visitor(key, summary_builder.add(key, value.unwrap_or(&[])))
-            })?
-            .is_some()
-        {
+        // Each iteration reads one frame.
+        loop {
+            let payload = reader.visit_rows(|_, key, value| {
+                let row_digest = summary_builder.add(key, value.unwrap_or(&[]));
+                visitor(key, row_digest);
+            })?;
+            if payload.is_none() {
+                break;
+            }
             if let Some((first_key, summary)) = summary_builder.finish(reader.location()) {
                 frames.insert(first_key, Frame::new(summary));
             }
@@ -169,26 +170,33 @@ impl Frames {
     /// Reads and decompresses a frame's rows. If the read fails, schedules the frame for
     /// verification by [`Frames::check_next`], unless another verification is already pending.
     pub(super) fn payload(&self, slot: Slot) -> Result<Bytes, RowsError> {
-        self.read_and_decode(&self.frames[slot], |stored| rows_in_frame(&stored)).inspect_err(
-            |_| {
-                self.verification_cursor.lock().get_or_insert(slot);
-            },
-        )
+        let result = self.read_and_decode(&self.frames[slot], |stored| rows_in_frame(&stored));
+        if result.is_err() {
+            self.verification_cursor.lock().get_or_insert(slot);
+        }
+        result
     }
 
     /// Returns the key range of a frame. The frames' ranges cover the whole key space.
     pub(super) fn span(&self, slot: Slot) -> Span<'_> {
         // The default slot is the first frame. Its range starts at the empty key, so that it also
         // covers the keys before its first row.
-        (
-            if slot == Slot::default() { &[] } else { self.frames.lower_bound(slot) },
-            self.frames.end(slot),
-        )
+        let start: &[u8] =
+            if slot == Slot::default() { &[] } else { self.frames.lower_bound(slot) };
+        (start, self.frames.end(slot))
     }
 
     /// Returns whether all frames that overlap the key range `from..end` are loaded.
     pub(super) fn is_loaded(&self, (from, end): Span<'_>) -> bool {
-        let is_inside = |slot: &Slot| end.is_none_or(|end| self.span(*slot).0 < end);
-        self.frames.iter_from(from).take_while(is_inside).all(|slot| self.frames[slot].is_loaded())
+        for slot in self.frames.iter_from(from) {
+            let (frame_start, _) = self.span(slot);
+            if end.is_some_and(|end| frame_start >= end) {
+                break;
+            }
+            if !self.frames[slot].is_loaded() {
+                return false;
+            }
+        }
+        true
     }
 }

@@ -150,10 +150,10 @@ fn import_rows(
 
     // The rows in the early release's sled database are obsolete if a base file has a higher log
     // index.
-    if newest_base > index {
-        let base = newest_base.unwrap_or(0);
-        let rows = index;
-        findings.push(Finding::BaseAhead { base, rows });
+    if let Some(base) = newest_base
+        && base > marker.index
+    {
+        findings.push(Finding::BaseAhead { base, rows: index });
         return Ok(());
     }
 

@@ -158,13 +158,22 @@ impl State {
         let StateFiles { redo_indexes, base_indexes, indexes, incoming_base_indexes, .. } =
             list_state_files(disk, dir)?;
 
-        let indexes = indexes.into_iter().map(|older| index_path(dir, older));
-        let redos = redo_indexes.into_iter().map(|redo| redo_path(dir, redo));
-        let incoming = incoming_base_indexes.into_iter().filter(|older| *older <= index);
-        let incoming = incoming.map(|older| incoming_path(dir, older));
-        let bases = base_indexes.into_iter().filter(|older| *older < index);
-        let bases = bases.map(|older| base_path(dir, older));
-
-        indexes.chain(redos).chain(incoming).chain(bases).try_for_each(|path| remove(disk, &path))
+        for base in indexes {
+            remove(disk, &index_path(dir, base))?;
+        }
+        for redo in redo_indexes {
+            remove(disk, &redo_path(dir, redo))?;
+        }
+        for incoming in incoming_base_indexes {
+            if incoming <= index {
+                remove(disk, &incoming_path(dir, incoming))?;
+            }
+        }
+        for base in base_indexes {
+            if base < index {
+                remove(disk, &base_path(dir, base))?;
+            }
+        }
+        Ok(())
     }
 }

@@ -183,8 +183,9 @@ impl Layers {
         // Update the map of the rows that always stay in memory (pinned rows). Their keys sort
         // first, so stop at the first other key.
         for (key, value) in writes.into_iter().take_while(|(key, _)| is_pinned(key)) {
-            let old = self.pinned_rows.remove(&key[..]);
-            self.pinned_bytes -= old.map_or(0, |old| pinned_bytes(&key, &old));
+            if let Some(old) = self.pinned_rows.remove(&key[..]) {
+                self.pinned_bytes -= pinned_bytes(&key, &old);
+            }
             if let Some(value) = value {
                 self.pinned_bytes += pinned_bytes(&key, &value);
                 self.pinned_rows.insert(key.into(), value);
@@ -258,20 +259,19 @@ impl Layers {
 
         self.visit(from, to, mode, |key, value| {
             // First add the uncommitted rows that sort before this committed row.
-            let preceding_rows = std::iter::from_fn(|| {
+            while let Some(write) =
                 uncommitted_rows.next_if(|(pending_key, _)| pending_key[..] < key[..])
-            });
-            results.extend(
-                preceding_rows.filter_map(copy_unless_removed).take(rows_max - results.len()),
-            );
+            {
+                results.extend(copy_unless_removed(write));
+                if results.len() == rows_max {
+                    return ControlFlow::Break(());
+                }
+            }
 
             // Then add the committed row, unless an uncommitted write replaces or removes it.
-            if results.len() < rows_max {
-                results.extend(
-                    uncommitted_rows
-                        .next_if(|(pending_key, _)| **pending_key == key)
-                        .map_or(Some((key, value)), copy_unless_removed),
-                );
+            match uncommitted_rows.next_if(|(pending_key, _)| **pending_key == key) {
+                Some(write) => results.extend(copy_unless_removed(write)),
+                None => results.push((key, value)),
             }
 
             if results.len() < rows_max {
@@ -297,13 +297,16 @@ impl Layers {
         mut visitor: impl FnMut(Bytes, Bytes) -> ControlFlow<()>,
     ) -> Result<(), RowsError> {
         // Pinned rows sort first, and come from their own map.
-        let mut pinned_rows = self.pinned_rows.range::<[u8], _>(key_range(from, to));
+        for (key, value) in self.pinned_rows.range::<[u8], _>(key_range(from, to)) {
+            if visitor(key.clone(), value.clone()).is_break() {
+                return Ok(());
+            }
+        }
+
         // `[PINNED_END]` is the smallest key that is not pinned. The rest of the scan starts no
         // earlier than that key.
         let from = from.max(&[PINNED_END]);
-        if pinned_rows.try_for_each(|(key, value)| visitor(key.clone(), value.clone())).is_break()
-            || from >= to
-        {
+        if from >= to {
             return Ok(());
         }
 
@@ -315,12 +318,16 @@ impl Layers {
         let mut first_key = None;
         let each_row = |row: Row<'_>| {
             let Some(value) = row.value else {
-                tombstone_count += usize::from(first_key.is_none());
+                if first_key.is_none() {
+                    tombstone_count += 1;
+                }
                 return ControlFlow::Continue(());
             };
 
             let key = Bytes::from(row.key());
-            first_key.get_or_insert_with(|| key.clone());
+            if first_key.is_none() {
+                first_key = Some(key.clone());
+            }
             visitor(key, Bytes::copy_from_slice(value))
         };
 

@@ -13,6 +13,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// The maximum number of memory chunks that are kept after a checkpoint, for buffering later
 /// writes. Newly allocated memory would cause a page fault every few writes.
 const SPARE_CHUNKS_MAX: usize = 256;
+/// How many of the newest chunks a write searches for free space.
+const SEARCHED_CHUNKS_MAX: usize = 16;
 
 /// A buffer of the writes between two checkpoints. The writes are numbered consecutively.
 #[derive(Default)]
@@ -65,12 +67,9 @@ impl Overlay {
     /// any.
     pub(super) fn push(&mut self, row: StoredRow<'_>, replaced: Option<WriteNumber>) {
         // If the previous write of this key is in this buffer, discard that write. Reuse its space
-        // if the new row fits there. The subtraction converts a sequence number to an index into
-        // `slots`, and gives `None` for a write from before this buffer.
-        let earlier_index = replaced.and_then(|number| number.checked_sub(self.previous_write + 1));
+        // if the new row fits there.
         let bytes = row_bytes(row);
-        let slot = match earlier_index.map(|index| std::mem::take(&mut self.slots[index as usize]))
-        {
+        let slot = match replaced.and_then(|write| self.take_slot(write)) {
             Some(slot) if bytes <= slot.bytes as usize => slot,
             // The row has grown and will probably grow again, so allocate 25 % extra.
             Some(_) => self.allocate_slot(bytes + bytes / 4),
@@ -81,20 +80,34 @@ impl Overlay {
         self.slots.push(slot);
     }
 
-    fn allocate_slot(&mut self, bytes: usize) -> RowLocation {
-        // Use one of the last 16 chunks if it has enough capacity. Otherwise add a chunk: a
-        // dedicated one for a large row, or a shared one for a small row.
-        let has_capacity =
-            |index: &usize| self.chunks[*index].len() + bytes <= self.chunks[*index].capacity();
-        let chunk = (0..self.chunks.len()).rev().take(16).find(has_capacity).unwrap_or_else(|| {
-            self.chunks.push(if bytes > CHUNK_BYTES / 4 {
-                Vec::with_capacity(bytes)
-            } else {
-                self.spare_chunks.pop().unwrap_or_else(|| Vec::with_capacity(CHUNK_BYTES))
-            });
-            self.chunks.len() - 1
-        });
+    /// Discards a write, and returns the space that its row occupied. Returns `None` for a write
+    /// from before this buffer.
+    fn take_slot(&mut self, write: WriteNumber) -> Option<RowLocation> {
+        let first_write = self.previous_write + 1;
+        let index = write.checked_sub(first_write)?;
+        Some(std::mem::take(&mut self.slots[index as usize]))
+    }
 
+    /// Returns the index of a chunk with `bytes` of free capacity, and adds a chunk if necessary.
+    fn find_or_add_chunk(&mut self, bytes: usize) -> usize {
+        for (index, chunk) in self.chunks.iter().enumerate().rev().take(SEARCHED_CHUNKS_MAX) {
+            if chunk.len() + bytes <= chunk.capacity() {
+                return index;
+            }
+        }
+
+        // A large row gets a dedicated chunk, and small rows share one.
+        let chunk = if bytes > CHUNK_BYTES / 4 {
+            Vec::with_capacity(bytes)
+        } else {
+            self.spare_chunks.pop().unwrap_or_else(|| Vec::with_capacity(CHUNK_BYTES))
+        };
+        self.chunks.push(chunk);
+        self.chunks.len() - 1
+    }
+
+    fn allocate_slot(&mut self, bytes: usize) -> RowLocation {
+        let chunk = self.find_or_add_chunk(bytes);
         let offset = self.chunks[chunk].len();
         self.chunks[chunk].resize(offset + bytes, 0);
         self.bytes += bytes;
@@ -121,18 +134,24 @@ impl Overlay {
 
     /// Returns the latest write of each key, in key order.
     pub(super) fn sorted_rows(&self) -> impl Iterator<Item = StoredRow<'_>> {
-        let row = |slot: &RowLocation| {
-            let mut encoded_row = &self.chunks[slot.chunk as usize][slot.offset as usize..];
-            take_row(&mut encoded_row).expect("every non-empty slot holds an encoded row")
-        };
-
         // Skip replaced writes. Sort by the keys' leading bytes, and compare whole keys only on a
         // tie.
         let slots = self.slots.iter().filter(|slot| slot.bytes > 0);
-        let mut slots: Vec<_> = slots.map(|slot| (key_start(row(slot).0), slot)).collect();
-        // `a` and `b` are pairs of leading bytes and slot, so `row(a.1).0` is the whole key of `a`.
-        slots.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| row(a.1).0.cmp(row(b.1).0)));
-        slots.into_iter().map(move |(_, slot)| row(slot))
+        let mut slots: Vec<_> = slots.map(|slot| (key_start(self.key(slot)), slot)).collect();
+        slots.sort_unstable_by(|(left_start, left), (right_start, right)| {
+            left_start.cmp(right_start).then_with(|| self.key(left).cmp(self.key(right)))
+        });
+        slots.into_iter().map(move |(_, slot)| self.row(slot))
+    }
+
+    fn row(&self, slot: &RowLocation) -> StoredRow<'_> {
+        let mut encoded_row = &self.chunks[slot.chunk as usize][slot.offset as usize..];
+        take_row(&mut encoded_row).expect("every non-empty slot holds an encoded row")
+    }
+
+    fn key(&self, slot: &RowLocation) -> &[u8] {
+        let (key, _) = self.row(slot);
+        key
     }
 }
 

@@ -185,25 +185,25 @@ impl PackedRows {
         key: &[u8],
         row: &Row<'_>,
     ) -> Result<Option<ReplacedRow>, DoesNotFit> {
-        let search_result =
-            self.find_suffix(key.strip_prefix(&self.bytes[..self.prefix_len]).ok_or(DoesNotFit)?);
-        // A row with an existing key is overwritten at its offset. A new row is appended.
-        let (offset, old_bytes, replaced) = match search_result.map(|index| self.slots[index]) {
-            Ok(slot) => {
-                let old_row = self.row(slot);
-                (
-                    slot.offset as usize,
-                    old_row.encoded_len() - self.prefix_len,
-                    Some(old_row.as_replaced_row()),
-                )
-            }
-            Err(_) => (self.bytes.len(), 0, None),
-        };
+        let suffix = key.strip_prefix(&self.bytes[..self.prefix_len]).ok_or(DoesNotFit)?;
+        let search_result = self.find_suffix(suffix);
+
+        // A new row is appended. A row with an existing key is overwritten at its offset.
+        let mut offset = self.bytes.len();
+        let mut old_bytes = 0;
+        let mut replaced = None;
+        if let Ok(index) = search_result {
+            let slot = self.slots[index];
+            let old_row = self.row(slot);
+            offset = slot.offset as usize;
+            old_bytes = old_row.encoded_len() - self.prefix_len;
+            replaced = Some(old_row.as_replaced_row());
+        }
 
         // The packed rows may exceed `PIECE_BYTES_MAX` only if they consist of a single row.
         let new_bytes = row.encoded_len() - self.prefix_len;
-        let has_other_rows = self.len() > usize::from(search_result.is_ok());
-        if has_other_rows && self.bytes.len() - old_bytes + new_bytes > PIECE_BYTES_MAX {
+        let other_rows = if replaced.is_some() { self.len() - 1 } else { self.len() };
+        if other_rows > 0 && self.bytes.len() - old_bytes + new_bytes > PIECE_BYTES_MAX {
             return Err(DoesNotFit);
         }
 

@@ -258,51 +258,56 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Removes the files that the opened state has no use for, and completes the report.
+    /// Removes the files that the opened state has no use for.
+    fn remove_unused_files(&self, loaded_base: &LoadedBase) -> Result<(), StateError> {
+        let applied_index = loaded_base.marker.as_ref().map(|marker| marker.index);
+        let opened_base = loaded_base.base.info().map(|info| info.marker.index);
+        let is_applied = |index: u64| applied_index.is_some_and(|applied| index <= applied);
+
+        // Remove the redo files that are ahead of the opened state: they are corrupt or follow a
+        // gap. The log still contains their writes, and the next checkpoints store them again.
+        for &redo in &self.state_files.redo_indexes {
+            if !is_applied(redo) {
+                remove(self.disk, &files::redo_path(self.dir, redo))?;
+            }
+        }
+
+        // Any base file that is newer than the opened one is corrupt. Remove it if the redo files
+        // have brought the state up to at least that base file's log index.
+        for &base in &self.state_files.base_indexes {
+            let is_corrupt = opened_base.is_none_or(|opened| base > opened);
+            if is_corrupt && is_applied(base) {
+                remove(self.disk, &base_path(self.dir, base))?;
+            }
+        }
+
+        // Remove snapshot downloads that are not ahead of the state.
+        for &incoming in &self.state_files.incoming_base_indexes {
+            if is_applied(incoming) {
+                remove(self.disk, &incoming_path(self.dir, incoming))?;
+            }
+        }
+
+        // Remove all index files, except the one that was used to open the base file.
+        let was_opened_with_index = loaded_base.count_and_digest.is_none();
+        for &base in &self.state_files.indexes {
+            let is_in_use = was_opened_with_index && opened_base == Some(base);
+            if !is_in_use {
+                remove(self.disk, &index_path(self.dir, base))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes unused files, and completes the report.
     fn finish(
         mut self,
         loaded_base: LoadedBase,
         changes: ReplayedChanges,
     ) -> Result<RecoveredState, StateError> {
-        let applied_index = loaded_base.marker.as_ref().map(|marker| marker.index);
+        self.remove_unused_files(&loaded_base)?;
+
         let opened_base = loaded_base.base.info().map(|info| info.marker.index);
-
-        // Remove the redo files that are ahead of the opened state: they are corrupt or follow a
-        // gap. The log still contains their writes, and the next checkpoints store them again.
-        for redo in self.state_files.redo_indexes.iter().filter(|redo| Some(**redo) > applied_index)
-        {
-            remove(self.disk, &files::redo_path(self.dir, *redo))?;
-        }
-
-        // Any base file that is newer than the opened one is corrupt. Remove it if the redo files
-        // have brought the state up to at least that base file's log index.
-        for damaged in
-            self.state_files.base_indexes.iter().filter(|base| Some(**base) > opened_base)
-        {
-            if Some(*damaged) <= applied_index {
-                remove(self.disk, &base_path(self.dir, *damaged))?;
-            }
-        }
-
-        // Remove snapshot downloads that are not ahead of the state.
-        for incoming in self
-            .state_files
-            .incoming_base_indexes
-            .iter()
-            .filter(|index| Some(**index) <= applied_index)
-        {
-            remove(self.disk, &incoming_path(self.dir, *incoming))?;
-        }
-
-        // Remove all index files, except the one that was used to open the base file. An index file
-        // was used if and only if `count_and_digest` is `None`.
-        let used_index_file = opened_base.filter(|_| loaded_base.count_and_digest.is_none());
-        for index in
-            self.state_files.indexes.iter().filter(|index| Some(**index) != used_index_file)
-        {
-            remove(self.disk, &index_path(self.dir, *index))?;
-        }
-
         let base_is_only_copy = opened_base.is_some_and(|base| !self.can_rebuild_without(base));
         self.report.rebuilt = self.report.findings.iter().any(|finding| {
             matches!(finding, Finding::BaseDamaged { .. } | Finding::RowsDamaged { .. })

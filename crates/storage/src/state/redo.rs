@@ -75,21 +75,22 @@ pub(super) fn find_chain(
     to: u64,
 ) -> Result<Vec<u64>, StateError> {
     let mut redos = list_state_files(disk, dir)?.redo_indexes;
-    redos.retain(|redo| from < Some(*redo) && *redo <= to);
+    redos.retain(|redo| from.is_none_or(|from| from < *redo) && *redo <= to);
 
     let missing_file_error =
         |index| StateError::Damaged { path: redo_path(dir, index), reason: "it is missing".into() };
     // Check for gaps: each file must start at or before the index where the previous file ends.
     for &redo in &redos {
-        if let Some(previous) =
-            read_head(disk, dir, redo)?.previous_index.filter(|index| Some(*index) > from)
+        if let Some(previous) = read_head(disk, dir, redo)?.previous_index
+            && from.is_none_or(|from| previous > from)
         {
             return Err(missing_file_error(previous));
         }
         from = Some(redo);
     }
 
-    if from < Some(to) { Err(missing_file_error(to)) } else { Ok(redos) }
+    let is_complete = from.is_some_and(|reached| reached >= to);
+    if is_complete { Ok(redos) } else { Err(missing_file_error(to)) }
 }
 
 /// A redo file that can't be read.
@@ -177,10 +178,10 @@ impl<'d> RedoFiles<'d> {
     /// Skips the next write and all older writes of the same key.
     pub(super) fn advance(&mut self) -> Result<(), UnreadableRedo> {
         let Some(first) = self.files.peek() else { return Ok(()) };
-        first.row().0.clone_into(&mut self.skipped_key);
+        first.key().clone_into(&mut self.skipped_key);
 
         while let Some(mut file) =
-            self.files.peek_mut().filter(|next| next.row().0 == self.skipped_key)
+            self.files.peek_mut().filter(|next| next.key() == self.skipped_key)
         {
             let bytes = row_bytes(file.row());
             file.unread_bytes.advance(bytes);
@@ -213,6 +214,11 @@ impl RedoFile {
         take_row(&mut &self.unread_bytes[..]).expect("the reader has checked the frame")
     }
 
+    fn key(&self) -> &[u8] {
+        let (key, _) = self.row();
+        key
+    }
+
     /// Loads the next frame if the current frame is exhausted. Returns `false` at the end of the
     /// file.
     fn load_next_row(&mut self, disk: &dyn Disk) -> Result<bool, UnreadableRedo> {
@@ -224,7 +230,7 @@ impl RedoFile {
             }
         }
 
-        self.start = key_start(self.row().0);
+        self.start = key_start(self.key());
         Ok(true)
     }
 }
@@ -232,7 +238,7 @@ impl RedoFile {
 impl Ord for RedoFile {
     fn cmp(&self, other: &Self) -> Ordering {
         // Keys are compared in reverse, because `BinaryHeap` puts its greatest element on top.
-        let key_order = other.start.cmp(&self.start).then_with(|| other.row().0.cmp(self.row().0));
+        let key_order = other.start.cmp(&self.start).then_with(|| other.key().cmp(self.key()));
         key_order.then(self.index.cmp(&other.index))
     }
 }
@@ -255,5 +261,7 @@ impl Eq for RedoFile {}
 /// file must start at or before `index`, and end after it. A file that starts earlier repeats some
 /// changes. That is harmless, because it contains only the latest change of each key.
 pub(super) fn continues_from(head: &FileHeader, index: Option<u64>) -> bool {
-    head.previous_index <= index && index < Some(head.marker.index)
+    // `None` stands for the empty state.
+    let Some(index) = index else { return head.previous_index.is_none() };
+    head.previous_index.is_none_or(|previous| previous <= index) && index < head.marker.index
 }

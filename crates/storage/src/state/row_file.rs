@@ -385,9 +385,10 @@ impl Reader {
 
         reader.check_magic_and_version()?;
         let (frame_kind, payload) = reader.next_frame()?;
-        let file_header = FileHeader::decode(&payload).filter(|_| frame_kind == HEAD_FRAME);
-        reader.file_header = file_header
-            .ok_or_else(|| reader.corruption_error("its header is missing or invalid"))?;
+        reader.file_header = match FileHeader::decode(&payload) {
+            Some(file_header) if frame_kind == HEAD_FRAME => file_header,
+            _ => return Err(reader.corruption_error("its header is missing or invalid")),
+        };
         Ok(reader)
     }
 
@@ -422,9 +423,8 @@ impl Reader {
             stored_len: END_BYTES,
             uncompressed_len: 0,
         };
-        Ok([&read_frame(self.file().as_ref(), location)?[..], &self.len.to_be_bytes()]
-            .concat()
-            .into())
+        let frame = read_frame(self.file().as_ref(), location)?;
+        Ok([&frame[..], &self.len.to_be_bytes()].concat().into())
     }
 
     /// Returns the next frame of rows and closes the file, because the caller may merge more files
@@ -477,7 +477,9 @@ impl Reader {
     pub(super) fn next_page(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, StateError> {
         let mut rows = Vec::new();
         let payload = self.visit_rows(|frame, key, value| {
-            rows.extend(value.map(|value| (frame.slice_ref(key), frame.slice_ref(value))));
+            if let Some(value) = value {
+                rows.push((frame.slice_ref(key), frame.slice_ref(value)));
+            }
         })?;
         Ok(payload.map(|_| rows))
     }
@@ -497,7 +499,7 @@ impl Reader {
             if key.len() > KEY_BYTES_MAX {
                 return Err(self.corruption_error("a key exceeds the maximum length"));
             }
-            if previous_key >= Some(key) {
+            if previous_key.is_some_and(|previous| previous >= key) {
                 return Err(self.corruption_error("its rows are out of order"));
             }
             if self.kind != Kind::Redo && value.is_none() {

@@ -164,7 +164,8 @@ impl Rows {
 
     /// Takes the write lock. Returns `None` if `base` is no longer the current base.
     fn lock_if_current(&self, base: &Arc<Frames>) -> Option<RwLockWriteGuard<'_, Inner>> {
-        Some(self.0.write()).filter(|inner| Arc::ptr_eq(&inner.base, base))
+        let inner = self.0.write();
+        if Arc::ptr_eq(&inner.base, base) { Some(inner) } else { None }
     }
 
     pub(super) fn get(&self, key: &[u8], mode: ReadMode) -> Result<Option<Bytes>, RowsError> {
@@ -175,12 +176,10 @@ impl Rows {
 
         // The table lacks the key, so the row can only be in a frame that is not loaded. The
         // frame's key filter rules out most absent keys without a disk read.
-        let may_contain_key = |frame_index: &Slot| {
-            inner.base.frames()[*frame_index].summary.key_filter.may_contain(hash(key))
-        };
-        let Some(frame_index) = inner.missing_frame(key).filter(may_contain_key) else {
+        let Some(frame_index) = inner.missing_frame(key) else { return Ok(None) };
+        if !inner.base.frames()[frame_index].summary.key_filter.may_contain(hash(key)) {
             return Ok(None);
-        };
+        }
 
         let can_cache_cold = inner.cold_bytes < COLD_BYTES_MAX;
         let (base, payload) = unlock_and_read_frame(inner, frame_index, mode)?;
@@ -190,7 +189,7 @@ impl Rows {
         // Cache the frame. A frame of rarely read (cold) rows is cached only if it contains the
         // key, and `COLD_BYTES_MAX` has not been reached. `drop` releases the lock that `load`
         // returns.
-        if row_index.is_some() && can_cache_cold || should_cache(&base, frame_index) {
+        if (row_index.is_some() && can_cache_cold) || should_cache(&base, frame_index) {
             drop(self.load(&base, frame_index, &rows));
         }
         Ok(row_index.map(|index| Bytes::copy_from_slice(rows[index].1)))
@@ -313,11 +312,10 @@ impl Rows {
         // Find the frames of the new base file whose whole key range was already loaded from the
         // old base file. Their rows are in memory, so they can be marked as loaded without a disk
         // read.
-        for frame_index in base
-            .frames()
-            .iter_from(b"")
-            .filter(|frame_index| old_base.is_loaded(base.span(*frame_index)))
-        {
+        for frame_index in base.frames().iter_from(b"") {
+            if !old_base.is_loaded(base.span(frame_index)) {
+                continue;
+            }
             let mut inner = self.0.write();
             // Only mark a frame as loaded if it is still `New`. Otherwise another thread may have
             // loaded and evicted it since the base file was replaced, so its rows may no longer be
@@ -334,7 +332,10 @@ impl Rows {
 
         // Finish loading the frames that are mostly cached, and drop the rows that the table no
         // longer needs.
-        for frame_index in base.frames().iter_from(b"").take_while(|_| should_continue()) {
+        for frame_index in base.frames().iter_from(b"") {
+            if !should_continue() {
+                break;
+            }
             if !base.frames()[frame_index].is_loaded() && should_cache(&base, frame_index) {
                 self.load_if_half_cached(frame_index)?;
             }

@@ -18,9 +18,10 @@ const REBALANCED_PARTS: usize = 3;
 /// The target size of leaf pages when rows are redistributed. It is below the maximum, which leaves
 /// space for a few more writes in each page.
 const TARGET_FILL_BYTES: usize = PIECE_BYTES_MAX / 12 * 11;
-/// Limits the work of one call of [`SortedTable::trim`]. The first number is how many leaf pages it
-/// may scan, and the second is how many it may rewrite.
-const TRIM_STEP_LIMITS: (usize, usize) = if cfg!(test) { (3, 2) } else { (256, 8) };
+/// How many leaf pages one call of [`SortedTable::trim`] may scan.
+const SCANNED_PARTS_MAX: usize = if cfg!(test) { 3 } else { 256 };
+/// How many leaf pages one call of [`SortedTable::trim`] may rewrite.
+const REWRITTEN_PARTS_MAX: usize = if cfg!(test) { 2 } else { 8 };
 
 /// A key range: the inclusive start, and the exclusive end if it is bounded.
 pub(super) type Span<'k> = (&'k [u8], Option<&'k [u8]>);
@@ -118,22 +119,24 @@ impl SortedTable {
 
     /// Returns the rows and tombstones in a key range, in key order.
     pub(super) fn range<'s>(&'s self, span: Span<'s>) -> impl Iterator<Item = Row<'s>> {
+        let (start_key, end_key) = span;
         let rows =
             self.overlapping_parts(span).enumerate().flat_map(move |(ordinal, part_index)| {
                 let part = &self.parts[part_index];
                 part.mark_used();
-                part.rows.rows_from(if ordinal == 0 { part.seek(span.0) } else { 0 })
+                part.rows.rows_from(if ordinal == 0 { part.seek(start_key) } else { 0 })
             });
-        rows.take_while(move |row| row.is_before(span.1))
+        rows.take_while(move |row| row.is_before(end_key))
     }
 
     /// Returns whether a leaf page in the key range `span` was read recently, and clears the
     /// `was_recently_read` flags of the pages that it checks.
     pub(super) fn take_used_flag(&self, span: Span<'_>) -> bool {
-        let is_used =
-            |index: &Slot| self.parts[*index].was_recently_read.swap(false, Ordering::Relaxed);
-        // Use `count` instead of `any`, which would stop early and leave the other flags set.
-        self.overlapping_parts(span).take(TRIM_STEP_LIMITS.0).filter(is_used).count() > 0
+        let mut was_read = false;
+        for index in self.overlapping_parts(span).take(SCANNED_PARTS_MAX) {
+            was_read |= self.parts[index].was_recently_read.swap(false, Ordering::Relaxed);
+        }
+        was_read
     }
 
     /// Writes a row, or a tombstone if `value` is `None`, and returns the metadata of the replaced
@@ -196,24 +199,24 @@ impl SortedTable {
             let part = &self.parts[part_index];
             let is_affected =
                 part.oldest_write <= filter.up_to && (filter.rows || part.may_have_removals);
-            // Stop at the limit of scanned pages, at the limit of pages to rewrite, or at the end
-            // of the sequence of affected pages.
-            if ordinal == TRIM_STEP_LIMITS.0
-                || run.len() == TRIM_STEP_LIMITS.1
-                || !is_affected && !run.is_empty()
-            {
+            let is_at_limit = ordinal == SCANNED_PARTS_MAX || run.len() == REWRITTEN_PARTS_MAX;
+            let run_has_ended = !is_affected && !run.is_empty();
+            if is_at_limit || run_has_ended {
                 resume_key = Some(self.parts.lower_bound(part_index).to_vec());
                 break;
             }
-            run.extend(is_affected.then_some(part_index));
+            if is_affected {
+                run.push(part_index);
+            }
         }
 
         // Rewrite the selected pages without the dropped rows. The first and last page may also
         // contain rows outside `span`, which must be kept.
         let mut rows = self.collect_rows(&run);
         // Convert the bounds of `span` to indexes into `rows`.
-        let [from, end] =
-            [Some(span.0), span.1].map(|key| rows.partition_point(|row| row.is_before(key)));
+        let (start_key, end_key) = span;
+        let from = rows.partition_point(|row| row.is_before(Some(start_key)));
+        let end = rows.partition_point(|row| row.is_before(end_key));
         let should_drop = |row: &mut Row<'_>| {
             row.write_number <= filter.up_to && (filter.rows || row.value.is_none())
         };
@@ -228,7 +231,9 @@ impl SortedTable {
     fn collect_rows(&self, run: &[Slot]) -> Vec<Row<'_>> {
         let mut rows =
             Vec::with_capacity(run.iter().map(|index| self.parts[*index].rows.len()).sum());
-        run.iter().for_each(|index| rows.extend(self.parts[*index].rows.rows_from(0)));
+        for index in run {
+            rows.extend(self.parts[*index].rows.rows_from(0));
+        }
         rows
     }
 
@@ -242,15 +247,18 @@ impl SortedTable {
 
         // Remove the old leaf pages in reverse order, so that the remaining indexes stay valid. If
         // there are new pages, keep the first old page: the loop below overwrites it.
-        for part_index in run[usize::from(!new_parts.is_empty())..].iter().rev() {
+        let removed_parts = if new_parts.is_empty() { run } else { &run[1..] };
+        for part_index in removed_parts.iter().rev() {
             self.bytes -= self.parts.remove(*part_index).bytes();
         }
 
         for (ordinal, (start_key, part)) in new_parts.into_iter().enumerate() {
             self.bytes += part.bytes();
-            match ordinal {
-                0 => self.bytes -= std::mem::replace(&mut self.parts[run[0]], part).bytes(),
-                _ => self.parts.insert(start_key[..].into(), part),
+            if ordinal == 0 {
+                self.bytes -= self.parts[run[0]].bytes();
+                self.parts[run[0]] = part;
+            } else {
+                self.parts.insert(start_key[..].into(), part);
             }
         }
     }
@@ -269,17 +277,19 @@ fn merge_rows<'r>(mut existing: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> 
             Err(0)
         };
 
-        let index = search_result.unwrap_or_else(|index| index);
-        merged_rows.extend_from_slice(&existing[..index]);
-        merged_rows.push(
-            if search_result.is_ok() && existing[index].write_number > other.write_number {
-                existing[index]
-            } else {
-                *other
-            },
-        );
-        // Continue after the copied rows. Also skip the existing row with this key, if any.
-        existing = &existing[index + usize::from(search_result.is_ok())..];
+        match search_result {
+            Ok(index) => {
+                merged_rows.extend_from_slice(&existing[..index]);
+                let existing_is_newer = existing[index].write_number > other.write_number;
+                merged_rows.push(if existing_is_newer { existing[index] } else { *other });
+                existing = &existing[index + 1..];
+            }
+            Err(index) => {
+                merged_rows.extend_from_slice(&existing[..index]);
+                merged_rows.push(*other);
+                existing = &existing[index..];
+            }
+        }
     }
 
     merged_rows.extend_from_slice(existing);

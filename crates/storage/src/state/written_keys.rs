@@ -67,8 +67,10 @@ pub(super) struct TouchedKeyCollector {
 
 impl TouchedKeyCollector {
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let filter = self.filter.filter(|_| self.keys.complete);
-        if let Some(tag) = filter.and_then(|filter| filter(key, value)) {
+        if self.keys.complete
+            && let Some(filter) = self.filter
+            && let Some(tag) = filter(key, value)
+        {
             self.keys.add(key, tag);
         }
     }

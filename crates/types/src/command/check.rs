@@ -42,15 +42,14 @@ impl Violation {
     pub fn is_too_large(&self) -> bool {
         // Recognize a size violation by the wording of its description, such as "has 300 bytes: the
         // limit is 256".
-        let units = ["bytes", "entries", "keys"];
-        self.description.split_once(": ").is_some_and(|(actual, advice)| {
-            let mentions_limit = ["the limit is ", "give 1 to ", "send 1 to "]
-                .iter()
-                .any(|prefix| advice.starts_with(prefix));
-            mentions_limit
-                && !actual.starts_with("has 0 ")
-                && actual.split(' ').any(|word| units.contains(&word))
-        })
+        const UNITS: [&str; 3] = ["bytes", "entries", "keys"];
+        const LIMIT_PHRASES: [&str; 3] = ["the limit is ", "give 1 to ", "send 1 to "];
+
+        let Some((actual, advice)) = self.description.split_once(": ") else { return false };
+        let mentions_size = actual.split(' ').any(|word| UNITS.contains(&word));
+        let mentions_limit = LIMIT_PHRASES.iter().any(|phrase| advice.starts_with(phrase));
+        let is_empty = actual.starts_with("has 0 ");
+        mentions_size && mentions_limit && !is_empty
     }
 }
 
@@ -206,7 +205,10 @@ impl CreateFamily {
             return Err(Violation::new("cap.max", problem));
         }
 
-        self.code.as_ref().map_or(Ok(()), |code| code.check("code.preconditions"))
+        if let Some(code) = &self.code {
+            code.check("code.preconditions")?;
+        }
+        Ok(())
     }
 }
 
@@ -333,7 +335,10 @@ impl CreateSession {
         check_bytes("payload", &self.payload, limits::PAYLOAD_BYTES_MAX)?;
         check_positive("lifetime_ms", self.lifetime, limits::FAMILY_LIFETIME_MAX)?;
         check_positive("idle_ms", self.idle, limits::FAMILY_LIFETIME_MAX)?;
-        self.proof.as_ref().map_or(Ok(()), Proof::check)
+        if let Some(proof) = &self.proof {
+            proof.check()?;
+        }
+        Ok(())
     }
 }
 
@@ -369,7 +374,10 @@ impl TouchSession {
             return Err(Violation::new("version", problem));
         }
 
-        self.proof.as_ref().map_or(Ok(()), Proof::check)
+        if let Some(proof) = &self.proof {
+            proof.check()?;
+        }
+        Ok(())
     }
 }
 
@@ -379,7 +387,10 @@ impl SetRecordKind {
     /// # Errors
     /// The [`Violation`] of the first invalid field.
     pub fn check(&self) -> CheckResult {
-        self.settings.attempts.as_ref().map_or(Ok(()), AttemptLimits::check)
+        if let Some(attempts) = &self.settings.attempts {
+            attempts.check()?;
+        }
+        Ok(())
     }
 }
 
@@ -532,6 +543,7 @@ pub fn attributes(field: &str, entries: &[(Arc<str>, Arc<str>)]) -> CheckResult 
     Ok(())
 }
 
+/// Implements `check` for commands in which only the field `reason` needs validation.
 macro_rules! impl_reason_check {
     ($($command:ident),*) => {$(
         impl $command {
@@ -553,7 +565,8 @@ fn check_reason(reason: Option<&Arc<str>>) -> CheckResult {
 }
 
 fn check_text(field: &str, value: Option<&Arc<str>>, max: usize) -> CheckResult {
-    check_bytes(field, value.map_or("", |value| value).as_bytes(), max)
+    let Some(value) = value else { return Ok(()) };
+    check_bytes(field, value.as_bytes(), max)
 }
 
 pub(super) fn check_bytes(field: &str, value: &[u8], max: usize) -> CheckResult {

@@ -56,7 +56,8 @@ impl Operation {
     /// Returns the way in which the operation can invalidate a login, a credential or a permission.
     #[must_use]
     pub fn ending(&self) -> Ending {
-        self.classify().0
+        let (ending, _) = self.classify();
+        ending
     }
 
     /// Returns whether [`Self::ending`] is [`Ending::Revocation`]. For a transaction, that is never
@@ -100,10 +101,11 @@ impl Operation {
             | Self::SetRecordKind(_)
             | Self::SetIssuer(_)
             | Self::SetLocalChecks(_) => (Overwrite, Always),
-            Self::TouchSession(touch) => match (&touch.attributes, &touch.payload, &touch.proof) {
-                (None, None, None) => (Nothing, Never),
-                _ => (Overwrite, Always),
-            },
+            Self::TouchSession(touch) => {
+                let has_changes =
+                    touch.attributes.is_some() || touch.payload.is_some() || touch.proof.is_some();
+                if has_changes { (Overwrite, Always) } else { (Nothing, Never) }
+            }
             Self::PutRecord(put) => (Overwrite, Records(&put.kind)),
             Self::UpdateRecord(update) if update.has_changes() => {
                 (Overwrite, Records(&update.kind))

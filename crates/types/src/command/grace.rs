@@ -1,4 +1,7 @@
 //! How long a spent token can still be exchanged for its successor.
+//!
+//! A refresh spends the presented token. If the response is lost, the client presents that token
+//! again. Within the *grace window* this counts as a retry, and afterwards as reuse.
 
 use serde::{Deserialize, Serialize};
 
@@ -36,14 +39,14 @@ impl Grace {
     /// Returns the tenant's default grace window.
     #[inline]
     pub fn tenant_default(settings: &TenantSettings) -> Self {
-        Self { until_used: settings.grace_until_used, ..settings.grace_default.into() }
+        Self { until_used: settings.grace_until_used, ..Self::from(settings.grace_default) }
     }
 
     /// Creates a window that lasts for `time`, and then until the successor is first used.
     #[inline]
     #[must_use]
     pub fn until_used(time: DurationMs) -> Self {
-        Self { until_used: true, ..time.into() }
+        Self { until_used: true, ..Self::from(time) }
     }
 
     /// Returns the window's duration, counted from the rotation.

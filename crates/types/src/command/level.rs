@@ -1,5 +1,9 @@
 //! Defines the cluster levels, and the lowest level that each operation needs.
 //!
+//! A *level* is a cluster-wide feature version. It rises only when every member supports the new
+//! level, so during a rolling upgrade, old and new releases apply the log in the same way. A
+//! constant `OF_X` is the level that introduced the feature X.
+//!
 //! The `match` expressions here have no wildcard arm, so a new operation doesn't compile until it
 //! is assigned a level.
 

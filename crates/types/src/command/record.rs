@@ -1,4 +1,8 @@
 //! Commands that store, look up, consume and delete records.
+//!
+//! A *record* is a value that an application stores under a kind and a key, such as an
+//! authorization code or a web session. Its *roots* are the subject, session and other owners whose
+//! revocation also revokes it. A *position* is a command's place in the order of all commands.
 
 use std::sync::Arc;
 
@@ -149,10 +153,16 @@ impl UpdateRecord {
     #[inline]
     #[must_use]
     pub fn touch(kind: RecordKind, key: KeyDigest) -> Self {
-        let version = None;
-        let value = None;
-        let lifetime = None;
-        Self { kind, key, version, value, lifetime, ends_at: None, index: None, created: None }
+        Self {
+            kind,
+            key,
+            version: None,
+            value: None,
+            lifetime: None,
+            ends_at: None,
+            index: None,
+            created: None,
+        }
     }
 
     /// Returns whether the update does more than restart the idle lifetime.

@@ -166,6 +166,7 @@ impl RedisCommand {
     }
 }
 
+/// Implements `From<Type> for RedisCommand` for each `Variant Type` pair.
 macro_rules! command_from {
     ($($variant:ident $command:ident),*) => {
         $(impl From<$command> for RedisCommand {
@@ -290,7 +291,10 @@ impl RedisCommandSpec {
 
         let mut args = Args::new(self.name, arguments, seed);
         let command = (self.parse)(&mut args)?;
-        args.is_empty().then_some(command).ok_or(RedisError::Syntax)
+        if !args.is_empty() {
+            return Err(RedisError::Syntax);
+        }
+        Ok(command)
     }
 }
 

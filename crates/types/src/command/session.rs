@@ -1,4 +1,8 @@
 //! Commands about sessions and suspensions.
+//!
+//! A *session* is a user's single sign-on at the authorization server. A *suspension* is a
+//! revocation that can be lifted again. Its target is a *root*: a subject, client, refresh token
+//! family or tenant on which tokens depend.
 
 use std::sync::Arc;
 

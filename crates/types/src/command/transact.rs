@@ -147,11 +147,16 @@ const THEN: &str = "then";
 /// Name of the branch that runs if a comparison fails.
 const OTHERWISE: &str = "otherwise";
 
+/// How an operation of a transaction uses a record index key.
+enum IndexKeyUse {
+    Put,
+    Delete,
+}
+
 fn check_branch(branch: &str, parts: &[Part]) -> Result<(), Violation> {
     let mut rotated_families = BTreeSet::new();
-    // The record index keys that earlier operations of this branch have used. The value is `true`
-    // if a record was written with the index key, and `false` if records were deleted by it.
-    let mut used_index_keys: BTreeMap<(&RecordKind, KeyDigest), bool> = BTreeMap::new();
+    // The record index keys that earlier operations of this branch have used.
+    let mut used_index_keys: BTreeMap<(&RecordKind, KeyDigest), IndexKeyUse> = BTreeMap::new();
 
     for (part_index, part) in parts.iter().enumerate() {
         match part {
@@ -163,18 +168,24 @@ fn check_branch(branch: &str, parts: &[Part]) -> Result<(), Violation> {
                 }
             }
             Part::PutRecord(command) => {
-                used_index_keys
-                    .extend(command.index.iter().map(|key| ((&command.kind, *key), true)));
+                for key in &command.index {
+                    used_index_keys.insert((&command.kind, *key), IndexKeyUse::Put);
+                }
             }
             Part::UpdateRecord(command) => {
-                let index = command.index.iter().flatten();
-                used_index_keys.extend(index.map(|key| ((&command.kind, *key), true)));
+                for key in command.index.iter().flatten() {
+                    used_index_keys.insert((&command.kind, *key), IndexKeyUse::Put);
+                }
             }
             Part::DeleteRecords(command) => {
-                let problem = match used_index_keys.insert((&command.kind, command.index), false) {
+                let earlier_use =
+                    used_index_keys.insert((&command.kind, command.index), IndexKeyUse::Delete);
+                let problem = match earlier_use {
                     None => continue,
-                    Some(true) => "is a key of a record that is put before: delete first, then put",
-                    Some(false) => "was named before: name it once",
+                    Some(IndexKeyUse::Put) => {
+                        "is a key of a record that is put before: delete first, then put"
+                    }
+                    Some(IndexKeyUse::Delete) => "was named before: name it once",
                 };
                 return Err(part.branch_violation(branch, part_index, "index_key", problem));
             }
@@ -234,6 +245,7 @@ impl Part {
     }
 }
 
+/// Implements `From<T> for Part` for each listed type, whose variant holds a `Box<T>`.
 macro_rules! impl_from_boxed {
     ($($command:ident),*) => {$(
         impl From<$command> for Part {
@@ -252,6 +264,8 @@ impl_from_boxed!(Consume, CreateFamily, CreateSession, PutRecord, TouchSession);
 #[error("can't be part of a transaction: send it as a command of its own")]
 pub struct NotTransactional;
 
+/// Implements [`Part::name`] and the conversions between [`Part`] and [`Operation`], from a list of
+/// variants with their names in the API.
 macro_rules! parts {
     ($($part:ident $name:literal)*) => {
         impl Part {

@@ -61,8 +61,9 @@ fn left_aligned_bits(address: IpAddr) -> (u8, u128) {
 /// Returns the network address of `address` for this prefix length.
 fn network_address(address: IpAddr, prefix: u8) -> IpAddr {
     // Keep the top `prefix` bits. For a prefix of 0, the shift overflows, and the mask is 0.
-    let bits =
-        left_aligned_bits(address).1 & u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0);
+    let mask = u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0);
+    let (_, address_bits) = left_aligned_bits(address);
+    let bits = address_bits & mask;
     match address {
         IpAddr::V4(_) => std::net::Ipv4Addr::from_bits((bits >> 96) as u32).into(),
         IpAddr::V6(_) => Ipv6Addr::from_bits(bits).into(),
@@ -79,7 +80,7 @@ impl FromStr for IpRange {
         };
         let parsed_address: IpAddr = network.parse().map_err(|_| IpRangeError::Address)?;
 
-        let max_prefix_len = left_aligned_bits(parsed_address).0;
+        let (max_prefix_len, _) = left_aligned_bits(parsed_address);
         let prefix = match prefix {
             // Require the prefix length to consist only of digits, because `str::parse` would also
             // accept a leading `+`.
@@ -96,9 +97,9 @@ impl FromStr for IpRange {
         }
 
         let network = network_address(parsed_address, prefix);
-        let mut meant = Self { network, prefix };
+        let range = Self { network, prefix };
         if network != parsed_address {
-            return Err(IpRangeError::Ambiguous { meant });
+            return Err(IpRangeError::Ambiguous { meant: range });
         }
 
         // Convert an IPv4-mapped range such as `::ffff:10.0.0.0/104` to `10.0.0.0/8`. `contains`
@@ -107,9 +108,9 @@ impl FromStr for IpRange {
             && prefix >= 96
             && let v4 @ IpAddr::V4(_) = network.to_canonical()
         {
-            meant = Self { network: v4, prefix: prefix - 96 };
+            return Ok(Self { network: v4, prefix: prefix - 96 });
         }
-        Ok(meant)
+        Ok(range)
     }
 }
 

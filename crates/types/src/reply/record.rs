@@ -1,4 +1,5 @@
-//! Replies about records.
+//! Replies about records: values that an application stores under a kind and a key, such as
+//! authorization codes and web sessions.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,7 @@
 //! Replies about cutoffs and predicates, which revoke many logins at once.
+//!
+//! A *cutoff* selects logins by subject, client, device or session. A *predicate* also has other
+//! criteria, such as an IP range, so a background *sweep* must find and mark the matching rows.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
 //! Replies that issue a token: for a new family, for a rotation, and for a repeated refresh.
+//!
+//! A *family* is the chain of refresh tokens of one login. Each *rotation* spends the newest token,
+//! and issues a successor whose *generation* is one higher.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

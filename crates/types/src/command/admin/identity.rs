@@ -114,7 +114,8 @@ pub struct SetIdentity {
 impl SetIdentity {
     /// Returns whether the new definition grants `role`.
     pub fn grants(&self, role: Role) -> bool {
-        self.identity.iter().flat_map(|identity| &identity.grants).any(|grant| grant.role == role)
+        let Some(identity) = &self.identity else { return false };
+        identity.grants.iter().any(|grant| grant.role == role)
     }
 
     /// Validates the fields.

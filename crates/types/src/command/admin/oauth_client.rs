@@ -103,14 +103,13 @@ impl SetOauthClient {
 
         // Reject a secret that is listed twice. Otherwise an operator could remove one copy, and
         // the secret would stay valid.
-        let is_duplicate = |(index, secret): (usize, &ApiKey)| {
-            secrets[..index].iter().any(|earlier| earlier.hash == secret.hash)
-        };
-        if secrets.iter().enumerate().any(is_duplicate) {
-            return invalid("secrets", "contain a duplicate: give each secret only once");
+        for (index, secret) in secrets.iter().enumerate() {
+            if secrets[..index].iter().any(|earlier| earlier.hash == secret.hash) {
+                return invalid("secrets", "contain a duplicate: give each secret only once");
+            }
         }
 
-        if (*revoke, *introspect) == (Reach::None, Reach::None) {
+        if *revoke == Reach::None && *introspect == Reach::None {
             return invalid("revoke", "is \"none\", as introspect is: it may do nothing");
         }
 

@@ -69,6 +69,7 @@ pub enum EndWhen {
 }
 
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
+// As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
 commands! {
     "exists" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.take_remaining() }.into());
     "touch" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.take_remaining() }.into());
@@ -119,7 +120,10 @@ fn parse_expire(args: &mut Args<'_>, unit: &str) -> Parsed {
     // There is no minimum: a negative expiry is valid, and deletes the key.
     let end = args.expiry(unit, i64::MIN)?;
 
-    let [mut absent, mut present, mut later, mut earlier] = [false; 4];
+    let mut absent = false;
+    let mut present = false;
+    let mut later = false;
+    let mut earlier = false;
     while let Some(option) = args.next_option() {
         match &*option {
             "NX" => absent = true,
@@ -130,22 +134,27 @@ fn parse_expire(args: &mut Args<'_>, unit: &str) -> Parsed {
         }
     }
 
-    // The flags are, in this order: `NX`, `XX`, `GT` and `LT`.
-    let when = match (absent, present, later, earlier) {
-        (true, false, false, false) => EndWhen::Absent,
-        (true, ..) => {
-            let message = "ERR NX and XX, GT or LT options at the same time are not compatible";
-            return Err(RedisError::new(message));
-        }
-        (_, _, true, true) => {
-            let message = "ERR GT and LT options at the same time are not compatible";
-            return Err(RedisError::new(message));
-        }
-        (_, _, true, _) => EndWhen::Later,
-        (_, true, _, true) => EndWhen::PresentAndEarlier,
-        (_, _, _, true) => EndWhen::Earlier,
-        (_, true, ..) => EndWhen::Present,
-        _ => EndWhen::Always,
+    if absent && (present || later || earlier) {
+        let message = "ERR NX and XX, GT or LT options at the same time are not compatible";
+        return Err(RedisError::new(message));
+    }
+    if later && earlier {
+        let message = "ERR GT and LT options at the same time are not compatible";
+        return Err(RedisError::new(message));
+    }
+
+    let when = if absent {
+        EndWhen::Absent
+    } else if later {
+        EndWhen::Later
+    } else if earlier && present {
+        EndWhen::PresentAndEarlier
+    } else if earlier {
+        EndWhen::Earlier
+    } else if present {
+        EndWhen::Present
+    } else {
+        EndWhen::Always
     };
 
     Ok(AnyCommand::SetEnd { name, end, when }.into())
@@ -174,6 +183,8 @@ fn parse_copy(args: &mut Args<'_>) -> Parsed {
 fn parse_flush(args: &mut Args<'_>, all: bool) -> Parsed {
     // `ASYNC` and `SYNC` are accepted but ignored. The flushed keys always disappear at once, and
     // their memory is freed later.
-    let _ = args.skip_keyword("ASYNC") || args.skip_keyword("SYNC");
+    if !args.skip_keyword("ASYNC") {
+        args.skip_keyword("SYNC");
+    }
     Ok(AnyCommand::Flush { all }.into())
 }

@@ -110,14 +110,21 @@ impl<'a> Args<'a> {
     pub(super) fn skip_keyword(&mut self, word: &str) -> bool {
         let is_match =
             self.rest.first().is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()));
-        self.rest = &self.rest[usize::from(is_match)..];
+        if is_match {
+            self.rest = &self.rest[1..];
+        }
         is_match
     }
 
     /// Consumes the next argument if it is one of the `keywords`, and returns the value that is
     /// paired with that keyword.
     pub(super) fn one_of<T, const N: usize>(&mut self, keywords: [(&str, T); N]) -> Option<T> {
-        keywords.into_iter().find(|(word, _)| self.skip_keyword(word)).map(|(_, meaning)| meaning)
+        for (word, value) in keywords {
+            if self.skip_keyword(word) {
+                return Some(value);
+            }
+        }
+        None
     }
 
     /// Parses `numkeys`, and takes that many key names.
@@ -182,13 +189,19 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let is_canonical =
         text == b"0" || digits.first().is_some_and(|first| (b'1'..=b'9').contains(first));
-    std::str::from_utf8(text).ok()?.parse().ok().filter(|_| is_canonical)
+    if !is_canonical {
+        return None;
+    }
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Parses a floating-point number. Infinity is accepted, but NaN is not.
 #[inline]
 pub fn float(text: &[u8]) -> Option<f64> {
     let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
+    if number.is_nan() {
+        return None;
+    }
     // Adding 0.0 turns negative zero into positive zero.
-    (!number.is_nan()).then_some(number + 0.0)
+    Some(number + 0.0)
 }

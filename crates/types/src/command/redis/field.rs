@@ -1,4 +1,5 @@
-//! Commands on the lifetimes of a hash's fields.
+//! Parses the Redis commands on the lifetimes of a hash's fields. Here, `name` is the name of a
+//! key, and `end` is a field's expiry.
 
 #![allow(missing_docs, reason = "fields are the arguments that Redis documents")]
 
@@ -27,6 +28,7 @@ pub enum FieldCommand {
 }
 
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
+// As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
 // The flags of `parse_ttl` are `is_left` (return a TTL, not a timestamp) and `in_seconds`.
 commands! {
     "httl" -5 reads [1 1 1] |args| parse_ttl(args, true, true);
@@ -78,10 +80,12 @@ fn parse_expiry(
     args: &mut Args<'_>,
     alternative: (&str, EndChange),
 ) -> Result<Option<EndChange>, RedisError> {
-    match ["EX", "PX", "EXAT", "PXAT"].into_iter().find(|unit| args.skip_keyword(unit)) {
-        Some(unit) => Ok(Some(EndChange::Set(args.expiry(unit, 0)?))),
-        None => Ok(args.one_of([alternative])),
+    for unit in ["EX", "PX", "EXAT", "PXAT"] {
+        if args.skip_keyword(unit) {
+            return Ok(Some(EndChange::Set(args.expiry(unit, 0)?)));
+        }
     }
+    Ok(args.one_of([alternative]))
 }
 
 fn parse_ttl(args: &mut Args<'_>, is_left: bool, in_seconds: bool) -> Parsed {
@@ -113,6 +117,8 @@ fn parse_set(args: &mut Args<'_>) -> Parsed {
     let when = when.or_else(|| args.one_of(conditions)).unwrap_or(SetWhen::Always);
 
     // The arguments alternate between fields and values. Group them into pairs.
-    let pairs = parse_fields(args, 2)?.as_chunks::<2>().0.iter().cloned().map(Into::into).collect();
+    let fields_and_values = parse_fields(args, 2)?;
+    let (pairs, _) = fields_and_values.as_chunks::<2>();
+    let pairs = pairs.iter().map(|[field, value]| (field.clone(), value.clone())).collect();
     Ok(FieldCommand::Set { name, pairs, when, end }.into())
 }

@@ -1,4 +1,4 @@
-//! Commands on hashes.
+//! Parses the Redis commands on hashes. Here, `name` is the name of a key.
 
 #![allow(missing_docs, reason = "fields are the arguments that Redis documents")]
 
@@ -47,6 +47,7 @@ pub enum HashCommand {
 }
 
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
+// As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
 commands! {
     "hget" 3 reads [1 1 1] |args| {
         Ok(HashCommand::Get { name: args.text()?, field: args.text()? }.into())

@@ -1,5 +1,8 @@
 //! Defines the lowest cluster level that each Redis command needs.
 //!
+//! A [`Level`] is a cluster-wide feature version, which rises only when every member supports it.
+//! A constant `OF_X` is the level that introduced the feature X.
+//!
 //! The `match` expressions here have no wildcard arm, so a new command doesn't compile until it is
 //! assigned a level.
 

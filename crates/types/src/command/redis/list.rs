@@ -1,4 +1,4 @@
-//! Commands on lists.
+//! Parses the Redis commands on lists. Here, `name` is the name of a key.
 
 #![allow(missing_docs, reason = "fields are the arguments that Redis documents")]
 
@@ -36,6 +36,7 @@ pub enum ListCommand {
 }
 
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
+// As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
 // The flags of `parse_push` are `front` and `only_existing` (don't create a missing list).
 commands! {
     "llen" 2 reads [1 1 1] |args| Ok(ListCommand::Count { name: args.text()? }.into());

@@ -113,13 +113,18 @@ impl OwnerRule {
             reuses_names: names_option == Some("reused"),
             closes_names: names_option == Some("unique"),
         };
-        match path {
-            // Options without a field path are an error. But a completely empty `redis_subjects`
-            // entry is accepted, because earlier releases accepted it.
-            "" if !entry.trim().is_empty() => Err(OwnerRuleError::NoFieldPath),
-            Self::WHOLE_VALUE if prefix.is_empty() => Err(OwnerRuleError::NoPrefix),
-            _ if rule.closes_names && prefix.is_empty() => Err(OwnerRuleError::UniqueWithoutPrefix),
-            _ => Ok((tenant, rule)),
+
+        // Options without a field path are an error. But a completely empty `redis_subjects` entry
+        // is accepted, because earlier releases accepted it.
+        if path.is_empty() && !entry.trim().is_empty() {
+            return Err(OwnerRuleError::NoFieldPath);
         }
+        if path == Self::WHOLE_VALUE && prefix.is_empty() {
+            return Err(OwnerRuleError::NoPrefix);
+        }
+        if rule.closes_names && prefix.is_empty() {
+            return Err(OwnerRuleError::UniqueWithoutPrefix);
+        }
+        Ok((tenant, rule))
     }
 }

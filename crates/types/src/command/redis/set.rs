@@ -1,4 +1,4 @@
-//! Commands on sets.
+//! Parses the Redis commands on sets. Here, `name` is the name of a key.
 
 #![allow(missing_docs, reason = "fields are the arguments that Redis documents")]
 
@@ -50,6 +50,7 @@ pub enum Combination {
 }
 
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
+// As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
 commands! {
     "smembers" 2 reads [1 1 1] |args| Ok(SetCommand::Members { name: args.text()? }.into());
     "sismember" 3 reads [1 1 1] |args| {

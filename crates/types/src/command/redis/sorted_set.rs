@@ -1,4 +1,4 @@
-//! Commands on sorted sets.
+//! Parses the Redis commands on sorted sets. Here, `name` is the name of a key.
 
 #![allow(missing_docs, reason = "fields are the arguments that Redis documents")]
 
@@ -102,6 +102,7 @@ pub struct ScoreWhen {
 }
 
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
+// As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
 // A `true` argument selects the `REV`, `STORE` or `MAX` variant of a command.
 commands! {
     "zcard" 2 reads [1 1 1] |args| Ok(SortedCommand::Count { name: args.text()? }.into());
@@ -219,23 +220,22 @@ fn rank_span(args: &mut Args<'_>) -> Result<SortedSpan, RedisError> {
 
 /// Parses a score range. If `reversed`, the upper bound comes first.
 fn score_span(args: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
-    let mut parse_bound = || {
-        let text = args.text()?;
-        // A leading `(` makes the bound exclusive.
-        let exclusive_score = text.strip_prefix(b"(");
-        let number = float(exclusive_score.unwrap_or(&text));
-        let number = number.ok_or_else(|| RedisError::new("ERR min or max is not a float"))?;
-        let bound = if exclusive_score.is_some() { Bound::Excluded } else { Bound::Included };
-        Ok::<_, RedisError>(bound(number))
-    };
-
-    let first_bound = parse_bound()?;
-    let second_bound = parse_bound()?;
+    let first_bound = score_bound(&args.text()?)?;
+    let second_bound = score_bound(&args.text()?)?;
     Ok(if reversed {
         SortedSpan::Scores(second_bound, first_bound)
     } else {
         SortedSpan::Scores(first_bound, second_bound)
     })
+}
+
+/// Parses one end of a score range. A leading `(` makes the bound exclusive.
+fn score_bound(text: &[u8]) -> Result<Bound<f64>, RedisError> {
+    let bound = match text.strip_prefix(b"(") {
+        Some(score) => float(score).map(Bound::Excluded),
+        None => float(text).map(Bound::Included),
+    };
+    bound.ok_or_else(|| RedisError::new("ERR min or max is not a float"))
 }
 
 /// Parses a lexicographical range. If `reversed`, the upper bound comes first.
@@ -283,12 +283,17 @@ fn parse_range(args: &mut Args<'_>) -> Parsed {
         ));
     }
 
+    if by_score && by_name {
+        return Err(RedisError::Syntax);
+    }
+
     let mut bound_args = Args::new("zrange", &bounds, 0);
-    let span = match (by_score, by_name) {
-        (true, true) => return Err(RedisError::Syntax),
-        (true, _) => score_span(&mut bound_args, reverse)?,
-        (_, true) => lex_span(&mut bound_args, reverse)?,
-        _ => rank_span(&mut bound_args)?,
+    let span = if by_score {
+        score_span(&mut bound_args, reverse)?
+    } else if by_name {
+        lex_span(&mut bound_args, reverse)?
+    } else {
+        rank_span(&mut bound_args)?
     };
 
     // `BYSCORE`, `BYLEX` and `REV` are already handled. Remove them, and parse the remaining
@@ -337,19 +342,20 @@ fn parse_add(args: &mut Args<'_>) -> Parsed {
     // Parse the options of `ZADD`, such as `NX`. They come before the scores and members, in any
     // order.
     loop {
-        let flag = [
-            ("NX", &mut when.absent),
-            ("XX", &mut when.present),
-            ("GT", &mut when.greater),
-            ("LT", &mut when.less),
-            ("CH", &mut changes),
-            ("INCR", &mut increments),
-        ]
-        .into_iter()
-        .find_map(|(word, flag)| args.skip_keyword(word).then_some(flag));
-        match flag {
-            Some(flag) => *flag = true,
-            None => break,
+        if args.skip_keyword("NX") {
+            when.absent = true;
+        } else if args.skip_keyword("XX") {
+            when.present = true;
+        } else if args.skip_keyword("GT") {
+            when.greater = true;
+        } else if args.skip_keyword("LT") {
+            when.less = true;
+        } else if args.skip_keyword("CH") {
+            changes = true;
+        } else if args.skip_keyword("INCR") {
+            increments = true;
+        } else {
+            break;
         }
     }
 
@@ -358,7 +364,8 @@ fn parse_add(args: &mut Args<'_>) -> Parsed {
         let message = "ERR XX and NX options at the same time are not compatible";
         return Err(RedisError::new(message));
     }
-    if when.greater && when.less || when.absent && (when.greater || when.less) {
+    let compares_scores = when.greater || when.less;
+    if (when.greater && when.less) || (when.absent && compares_scores) {
         let message = "ERR GT, LT, and/or NX options at the same time are not compatible";
         return Err(RedisError::new(message));
     }

@@ -76,6 +76,7 @@ pub enum SetAnswer {
 }
 
 // Columns: name, arity, reads or writes, [first key, last key, key step], parser.
+// As in Redis' `COMMAND INFO`, the arity includes the name, and `-n` means at least `n`.
 commands! {
     "get" 2 reads [1 1 1] |args| Ok(TextCommand::Get { name: args.text()? }.into());
     "mget" -2 reads [1 -1 1]

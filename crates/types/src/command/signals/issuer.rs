@@ -99,21 +99,23 @@ impl SetIssuer {
 
 /// Checks that `url` is a usable HTTP or HTTPS URL.
 pub(crate) fn check_url(field: &str, url: &str) -> Result<(), Violation> {
-    let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
-    let problem = match host {
-        None => "must begin with https://",
-        Some(host) if host.is_empty() || host.starts_with(['/', '?']) => "names no host",
-        Some(_) if url.len() > limits::URL_BYTES_MAX => "is longer than 1024 bytes",
-        Some(_) if !url.bytes().all(|byte| byte.is_ascii_graphic()) => {
-            "contains a space, or a character that must be escaped"
-        }
-        Some(host) if host.contains('#') => "has a fragment: leave it out",
-        Some(host)
-            if host.split(['/', '?']).next().is_some_and(|authority| authority.contains('@')) =>
-        {
-            "contains a user name: leave it out"
-        }
-        Some(_) => return Ok(()),
+    let Some(rest) = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")) else {
+        return Err(Violation::new(field, "must begin with https://"));
+    };
+    let authority = rest.split(['/', '?']).next().unwrap_or_default();
+
+    let problem = if authority.is_empty() {
+        "names no host"
+    } else if url.len() > limits::URL_BYTES_MAX {
+        "is longer than 1024 bytes"
+    } else if !url.bytes().all(|byte| byte.is_ascii_graphic()) {
+        "contains a space, or a character that must be escaped"
+    } else if rest.contains('#') {
+        "has a fragment: leave it out"
+    } else if authority.contains('@') {
+        "contains a user name: leave it out"
+    } else {
+        return Ok(());
     };
     Err(Violation::new(field, problem))
 }
@@ -122,12 +124,13 @@ pub(crate) fn check_url(field: &str, url: &str) -> Result<(), Violation> {
 /// nor a trailing slash.
 fn check_base_url(field: &str, url: &str) -> Result<(), Violation> {
     check_url(field, url)?;
-    let problem = match url {
-        _ if url.contains('?') => "has a query: leave it out",
-        _ if url.ends_with('/') => "ends with a slash: leave it out",
-        _ => return Ok(()),
-    };
-    Err(Violation::new(field, problem))
+    if url.contains('?') {
+        return Err(Violation::new(field, "has a query: leave it out"));
+    }
+    if url.ends_with('/') {
+        return Err(Violation::new(field, "ends with a slash: leave it out"));
+    }
+    Ok(())
 }
 
 /// A stored issuer.

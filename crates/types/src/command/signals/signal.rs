@@ -79,11 +79,10 @@ impl Signal {
 
         // Each CAEP event type requires certain fields in its details.
         let event_name = short_name(&self.event);
-        let required =
-            EVENTS.iter().find(|(event, _)| *event == event_name).map(|(_, required)| *required);
-        if let Some(name) =
-            required.unwrap_or_default().iter().find(|field| !details.contains_key(**field))
-        {
+        let Some((_, required)) = EVENTS.iter().find(|(event, _)| *event == event_name) else {
+            return Ok(());
+        };
+        if let Some(name) = required.iter().find(|field| !details.contains_key(**field)) {
             let problem = format!("must contain {name}: see {event_name} in OpenID CAEP");
             return Err(Violation::new("details", problem));
         }

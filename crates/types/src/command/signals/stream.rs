@@ -163,7 +163,11 @@ impl EventPosition {
     /// `self.position` may have further events, so the result is the preceding position.
     #[must_use]
     pub fn last_complete_command(self) -> Position {
-        Position(self.position.0.saturating_sub(u64::from(self.part != u64::MAX)))
+        if self.part == u64::MAX {
+            self.position
+        } else {
+            Position(self.position.0.saturating_sub(1))
+        }
     }
 
     /// Returns the `EventPosition` that directly follows `self`, whether or not an event exists
