@@ -140,7 +140,7 @@ async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Re
     // Check that the tenant exists: the Redis protocol would fall back to "default".
     client.admin().get_tenant(&tenant.tenant, timeout).await?;
     let tenant = client.tenant(&tenant.tenant)?;
-    let clock = ClusterClock(client.admin().status(timeout).await?.clock, Instant::now());
+    let clock = ClusterClock::new(client.admin().status(timeout).await?.clock, Instant::now());
     let db = address.db;
     let source_address = format!("{}:{}", address.host, address.port);
 

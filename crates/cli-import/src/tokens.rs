@@ -138,12 +138,13 @@ fn parse_idle(text: &str) -> Result<Duration, String> {
 }
 
 fn parse_column(text: &str) -> Result<(Field, String), String> {
-    let field_and_column = text.split_once('=').filter(|(_, column)| !column.trim().is_empty());
-    let column_mapping = field_and_column
-        .and_then(|(field, column)| Some((Field::parse(field)?, column.to_owned())));
-    column_mapping.ok_or_else(|| {
-        format!("write FIELD=COLUMN, with one of these fields: {}", Field::list_names())
-    })
+    if let Some((field, column)) = text.split_once('=')
+        && !column.trim().is_empty()
+        && let Some(field) = Field::parse(field)
+    {
+        return Ok((field, column.to_owned()));
+    }
+    Err(format!("write FIELD=COLUMN, with one of these fields: {}", Field::list_names()))
 }
 
 /// Runs the command.
@@ -252,6 +253,15 @@ async fn was_imported(tenant: &Tenant, key: KeyDigest, timeout: Duration) -> any
 enum RowSelection {
     Active,
     Ended,
+}
+
+impl RowSelection {
+    fn includes(self, content: &RowContent) -> bool {
+        match content {
+            RowContent::Active(_) => self == Self::Active,
+            RowContent::Skipped(_, digest) => self == Self::Ended && digest.is_some(),
+        }
+    }
 }
 
 /// The export file, and the flags that control its parsing.
@@ -373,7 +383,11 @@ impl ExportFile<'_> {
         }
 
         let mut text = self.source.read()?;
-        while let bytes @ [_, ..] = text.fill_buf()? {
+        loop {
+            let bytes = text.fill_buf()?;
+            if bytes.is_empty() {
+                break;
+            }
             hash.update(bytes);
             let count = bytes.len();
             text.consume(count);
@@ -401,15 +415,10 @@ impl ExportFile<'_> {
         let progress = Progress::new(u32::try_from(count).unwrap_or(u32::MAX), None);
         // Drop invalid rows, which validation has already counted. Keep errors in reading the file,
         // so that they abort the import.
-        let rows = self
-            .parsed_rows(parser)?
-            .filter_map(|row| row.map(|(line, content)| Some((line, content.ok()?))).transpose());
-        let rows = rows.filter(|row| match row {
-            Ok((_, RowContent::Active(_))) => pass == RowSelection::Active,
-            Ok((_, RowContent::Skipped(_, digest))) => {
-                pass == RowSelection::Ended && digest.is_some()
-            }
-            Err(_) => true,
+        let rows = self.parsed_rows(parser)?.filter_map(|row| match row {
+            Ok((line, Ok(content))) if pass.includes(&content) => Some(Ok((line, content))),
+            Ok(_) => None,
+            Err(error) => Some(Err(error)),
         });
 
         let tasks = rows.map(|row| tokio::spawn(Arc::clone(importer).send_row(row)));

@@ -118,10 +118,17 @@ async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
     let resolve_program = |path: PathBuf| {
         path.canonicalize().with_context(|| format!("can't find the program {}", path.display()))
     };
-    let seed = args.seed.map_or_else(random_seed, Ok)?;
+    let seed = match args.seed {
+        Some(seed) => seed,
+        None => random_seed()?,
+    };
+    let binary = match args.binary {
+        Some(binary) => binary,
+        None => std::env::current_exe()?,
+    };
     let upgrade = args.from.is_some().then_some(Fault::Upgrade);
     let plan = Plan {
-        binary: resolve_program(args.binary.map_or_else(std::env::current_exe, Ok)?)?,
+        binary: resolve_program(binary)?,
         from: args.from.map(resolve_program).transpose()?,
         nodes: usize::from(args.nodes),
         round_trips: args.round_trips,

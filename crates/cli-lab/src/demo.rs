@@ -92,7 +92,10 @@ pub fn run(args: DemoArgs, format: Format) -> CommandFuture<'static> {
 }
 
 async fn demonstrate(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
-    let seed = args.seed.map_or_else(random_seed, Ok)?;
+    let seed = match args.seed {
+        Some(seed) => seed,
+        None => random_seed()?,
+    };
     let progress_display = Arc::new(Mutex::new(ProgressDisplay::new()));
     let result = unless_interrupted(run_drill(&args, seed, &progress_display)).await;
     progress_display.lock().finish();
@@ -118,6 +121,7 @@ async fn run_drill(
     seed: u64,
     progress_display: &Arc<Mutex<ProgressDisplay>>,
 ) -> anyhow::Result<Drill> {
+    let print_event = |message: &str| progress_display.lock().print_event(message);
     let binary = std::env::current_exe().context("can't find this program")?;
     let settings = args.settings.clone();
     let spec = ClusterSpec { tls: args.tls, settings, ..ClusterSpec::new(binary, 3) };
@@ -127,18 +131,12 @@ async fn run_drill(
     }
 
     if cfg!(debug_assertions) {
-        progress_display
-            .lock()
-            .print_event("this build is not optimized; for speed: cargo run --release -- demo");
+        print_event("this build is not optimized; for speed: cargo run --release -- demo");
     }
-    progress_display
-        .lock()
-        .print_event(&format!("three nodes start, data in {}", cluster.dir().display()));
+    print_event(&format!("three nodes start, data in {}", cluster.dir().display()));
     cluster.wait_ready(READY_TIMEOUT).await?;
     let leader = cluster.leader(READY_TIMEOUT).await?;
-    progress_display
-        .lock()
-        .print_event(&format!("the cluster is formed, {} leads", cluster.name(leader)));
+    print_event(&format!("the cluster is formed, {} leads", cluster.name(leader)));
 
     let recorder = Recorder::default();
     let node_names = (0..cluster.len()).map(|node| cluster.name(node).to_owned()).collect();
@@ -158,10 +156,8 @@ async fn run_drill(
         callers: args.callers as usize,
         ..Plan::default()
     };
-    let drill = Drill::run(plan, &mut cluster, recorder, |event| {
-        progress_display.lock().print_event(&describe(&event))
-    })
-    .await;
+    let drill =
+        Drill::run(plan, &mut cluster, recorder, |event| print_event(&describe(&event))).await;
 
     view_task.abort();
     progress_display.lock().finish();
@@ -169,7 +165,7 @@ async fn run_drill(
     let drill = drill?;
     cluster.stop_all(Duration::from_secs(20)).await?;
     if args.keep {
-        progress_display.lock().print_event(&format!("kept: {}", cluster.dir().display()));
+        print_event(&format!("kept: {}", cluster.dir().display()));
     }
     Ok(drill)
 }

@@ -153,7 +153,9 @@ async fn revocation_warning(args: &RevokeArgs) -> Result<Option<String>> {
          undone.",
         criteria.describe()
     ));
-    sentences.extend(criteria.tenant_wide.then(|| revoke::TENANT_WIDE_WARNING.to_owned()));
+    if criteria.tenant_wide {
+        sentences.push(revoke::TENANT_WIDE_WARNING.to_owned());
+    }
     Ok(Some(sentences.join(" ")))
 }
 
@@ -205,17 +207,19 @@ fn templated_warning(mut matches: &ArgMatches) -> Option<String> {
     }
     let (_, warning) = WARNINGS.iter().find(|(command, _)| *command == path.join(" "))?;
 
-    let value = |id| {
-        let values = matches.try_get_raw(id).ok()??.map(|value| value.to_string_lossy());
-        Some(values.collect::<Vec<_>>().join(", "))
-    };
-
     // Splitting the warning at its braces yields literal text at the even indexes, and the names of
     // arguments at the odd indexes.
-    let template_segments = warning.split(['{', '}']).enumerate();
-    let parts = template_segments
-        .map(|(index, part)| if index % 2 == 0 { Some(part.to_owned()) } else { value(part) });
-    Some(parts.collect::<Option<String>>()? + " It can't be undone.")
+    let mut text = String::new();
+    for (index, part) in warning.split(['{', '}']).enumerate() {
+        if index % 2 == 0 {
+            text.push_str(part);
+        } else {
+            let Ok(Some(values)) = matches.try_get_raw(part) else { return None };
+            let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
+            text.push_str(&values.join(", "));
+        }
+    }
+    Some(text + " It can't be undone.")
 }
 
 #[cfg(test)]

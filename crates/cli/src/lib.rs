@@ -137,9 +137,9 @@ async fn confirm_and_run(
     // Show no spinner if an argument is read from standard input, because it would overwrite what
     // the user types.
     let reads_input = std::env::args_os().any(|arg| arg == "-");
-    let label = cli.command.spinner_label();
+    let label = if reads_input { None } else { cli.command.spinner_label() };
     let command_future = Box::pin(run(cli, warnings));
-    match label.filter(|_| !reads_input) {
+    match label {
         Some(label) => progress::with_spinner(label, command_future).await,
         None => command_future.await,
     }

@@ -30,14 +30,17 @@ impl Address {
         // Reject `#`: it is probably part of a password, but the parser would drop it as a
         // fragment.
         let syntax_error = "can't be read, perhaps since its password is not percent-encoded";
-        let uri: Uri = url.parse().ok().filter(|_| !url.contains('#')).ok_or(syntax_error)?;
+        if url.contains('#') {
+            return Err(syntax_error);
+        }
+        let uri: Uri = url.parse().map_err(|_| syntax_error)?;
         let authority = uri.authority().ok_or("has no host")?.as_str();
         let (credentials, host_port) = authority.rsplit_once('@').unwrap_or(("", authority));
         let (mut user, mut password) = credentials.split_once(':').unwrap_or((credentials, ""));
 
         // The database number may be in the path or in a query parameter.
         let path = uri.path().trim_matches('/');
-        let mut databases: Vec<&str> = [path].into_iter().filter(|db| !db.is_empty()).collect();
+        let mut databases = if path.is_empty() { Vec::new() } else { vec![path] };
         for pair in uri.query().unwrap_or_default().split('&') {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             match &*name.to_ascii_lowercase() {

@@ -118,8 +118,10 @@ pub struct Copier<'a> {
     recreates_copies: bool,
     /// The number of the current pass, counted from 1.
     pass_number: u64,
-    /// The shards' statistics and the cluster's time at the start of the previous pass.
-    previous_pass: (Vec<ShardCounters>, UnixMs),
+    /// The shards' statistics from which the next pass counts evictions and flushes.
+    baseline_counters: Vec<ShardCounters>,
+    /// The cluster's time at the start of the previous pass. Initially `--issued-at`, or 0.
+    previous_pass_start: UnixMs,
     /// The number of consecutive passes in which `SCAN` returned over 10 % fewer keys than `DBSIZE`
     /// reported.
     incomplete_passes: u32,
@@ -147,7 +149,8 @@ impl<'a> Copier<'a> {
             recreates_copies: args.again,
             known_keys: HashMap::new(),
             pass_number: 0,
-            previous_pass: (Vec::new(), args.issued_at.unwrap_or_default()),
+            baseline_counters: Vec::new(),
+            previous_pass_start: args.issued_at.unwrap_or_default(),
             incomplete_passes: 0,
             has_expired_copies: false,
         }
@@ -202,16 +205,17 @@ impl<'a> Copier<'a> {
 
         // Evictions and flushes are counted from the start of the previous pass. The first pass
         // counts them from its own start.
-        let (baseline, _) =
-            std::mem::replace(&mut self.previous_pass, (counters_before.clone(), now));
+        let baseline = std::mem::replace(&mut self.baseline_counters, counters_before.clone());
         let baseline_counters = if is_first_pass { counters_before } else { baseline };
+        self.previous_pass_start = now;
+
         // Delete copies only after a complete scan of Redis, because keys that the scan missed
         // would look like logouts. After an incomplete scan, keep the earlier Redis statistics, so
         // that the next pass still detects evictions and flushes since then.
         if self.was_scan_complete() {
             self.propagate_deletions(&baseline_counters, &counters_after, &mut counts).await?;
         } else {
-            self.previous_pass.0 = baseline_counters;
+            self.baseline_counters = baseline_counters;
         }
 
         self.save().await?;
@@ -234,8 +238,9 @@ impl<'a> Copier<'a> {
         let mut expiry_changes = Vec::new();
         for key in &page.keys {
             let Some(previous) = self.mark_seen(key, page.shard) else { continue };
-            expiry_changes
-                .extend(expiry_condition(key, &previous).map(|condition| (key, condition)));
+            if let Some(condition) = expiry_condition(key, &previous) {
+                expiry_changes.push((key, condition));
+            }
 
             let value = match &key.value {
                 Ok(value) => value,
@@ -276,15 +281,15 @@ impl<'a> Copier<'a> {
     /// its old value would reappear when the user is resumed, even if the change in Redis was a
     /// logout.
     async fn drop_hidden_copies(&mut self, page: &Page) -> Result<()> {
-        let is_outdated = |key: &&Key| {
-            self.known_keys.get(&key.name).filter(|old| old.subject_hash.is_some()).is_some_and(
-                |old| {
-                    expiry_condition(key, old).is_some()
-                        || key.value.as_ref().is_ok_and(|value| value_hash(key, value) != old.value)
-                },
-            )
-        };
-        let names: Vec<_> = page.keys.iter().filter(is_outdated).map(|key| &key.name).collect();
+        let mut names = Vec::new();
+        for key in &page.keys {
+            if let Some(old) = self.known_keys.get(&key.name)
+                && old.subject_hash.is_some()
+                && has_changed(key, old)
+            {
+                names.push(&key.name);
+            }
+        }
 
         let queries: Vec<_> = names.iter().map(|name| command("JETON.OWNER", name)).collect();
         let mut deletions = Vec::new();
@@ -297,7 +302,8 @@ impl<'a> Copier<'a> {
             {
                 // Treat the key as created since the previous pass began, so that it is copied
                 // again.
-                (known.state, known.earliest_creation) = (CopyState::Missing, self.previous_pass.1);
+                known.state = CopyState::Missing;
+                known.earliest_creation = self.previous_pass_start;
                 deletions.push(command("DEL", name));
             }
         }
@@ -308,7 +314,7 @@ impl<'a> Copier<'a> {
     fn initial_state(&self, key: &Key, shard: usize) -> TrackedRedisKey {
         TrackedRedisKey {
             state: CopyState::Missing,
-            earliest_creation: self.previous_pass.1,
+            earliest_creation: self.previous_pass_start,
             value: 0,
             subject_hash: None,
             expiry: key.expiry,
@@ -324,15 +330,14 @@ impl<'a> Copier<'a> {
     /// Records that the current pass has seen a key. Returns the key's previous state, or `None` if
     /// `SCAN` has already returned the key in this pass.
     fn mark_seen(&mut self, key: &Key, shard: usize) -> Option<TrackedRedisKey> {
-        let last_seen_pass = self.pass_number;
-        let expiry = key.expiry;
         let initial_entry = self.initial_state(key, shard);
         let tracked_key = self.known_keys.entry(key.name.clone()).or_insert(initial_entry);
-        let old = std::mem::replace(
-            tracked_key,
-            TrackedRedisKey { expiry, last_seen_pass, is_retained: false, ..*tracked_key },
-        );
-        (old.last_seen_pass < last_seen_pass).then_some(old)
+        let old = *tracked_key;
+
+        tracked_key.expiry = key.expiry;
+        tracked_key.last_seen_pass = self.pass_number;
+        tracked_key.is_retained = false;
+        if old.last_seen_pass < self.pass_number { Some(old) } else { None }
     }
 
     /// Sets the expiry of each key's copy to the key's expiry in Redis. Each key is paired with the
@@ -352,12 +357,12 @@ impl<'a> Copier<'a> {
         let commands = expiry_changes
             .iter()
             .map(expire_command)
-            .chain(expiry_changes.iter().map(|change| command("EXISTS", &change.0.name)));
+            .chain(expiry_changes.iter().map(|(key, _)| command("EXISTS", &key.name)));
         let replies = self.target.query_integers(&commands.collect::<Vec<_>>()).await?;
 
-        for (((key, _), updated_count), exists) in
-            expiry_changes.iter().zip(&replies).zip(&replies[expiry_changes.len()..])
-        {
+        let (expire_replies, exists_replies) = replies.split_at(expiry_changes.len());
+        let replies_by_key = expire_replies.iter().zip(exists_replies);
+        for ((key, _), (updated_count, exists)) in expiry_changes.iter().zip(replies_by_key) {
             let Some(previous) = self.known_keys.get(&key.name).copied() else { continue };
             let state = if *exists == 0 {
                 self.handle_missing_copy(&previous, counts)
@@ -374,11 +379,8 @@ impl<'a> Copier<'a> {
     }
 
     fn count_refusal(&self, key: &Key, reason: &str, counts: &mut CopyPassCounts) {
-        *counts
-            .refused
-            .entry(&key.name, &self.owner_resolver.rules)
-            .entry(reason.to_owned())
-            .or_default() += 1;
+        let counts_by_reason = counts.refused.entry(&key.name, &self.owner_resolver.rules);
+        *counts_by_reason.entry(reason.to_owned()).or_default() += 1;
     }
 
     /// Records that `change` has been handled, so that the next pass doesn't repeat it. `exists` is
@@ -387,24 +389,22 @@ impl<'a> Copier<'a> {
         let subject_hash =
             change.subject.as_ref().map(|user| user_hash(&change.key.name, user.as_str()));
         if let Some(known) = self.known_keys.get_mut(&change.key.name) {
-            let value = change.value;
-            let copy_expiry = change.key.expiry;
-            let existed_in_cluster = known.existed_in_cluster || exists;
-            *known = TrackedRedisKey {
-                state,
-                value,
-                subject_hash,
-                copy_expiry,
-                existed_in_cluster,
-                ..*known
-            };
+            known.state = state;
+            known.value = change.value;
+            known.subject_hash = subject_hash;
+            known.copy_expiry = change.key.expiry;
+            known.existed_in_cluster |= exists;
         }
     }
 
     /// Returns the earliest time at which the user may have logged in to the session in a key.
     /// Applies to a key that is new, or that now names another user.
     fn login_time(&self, old: &TrackedRedisKey) -> UnixMs {
-        if old.state == CopyState::Missing { old.earliest_creation } else { self.previous_pass.1 }
+        if old.state == CopyState::Missing {
+            old.earliest_creation
+        } else {
+            self.previous_pass_start
+        }
     }
 
     /// Removes from `changes` each write that would undo a logout or a login that has happened in
@@ -424,9 +424,9 @@ impl<'a> Copier<'a> {
         // copy's current owner.
         for (index, ChangedKey { key, subject, previous, .. }) in changes.iter().enumerate() {
             let is_new = previous.state == CopyState::Missing;
-            if let Some(subject) = subject.as_ref().filter(|user| {
-                is_new || previous.subject_hash != Some(user_hash(&key.name, user.as_str()))
-            }) {
+            if let Some(subject) = subject
+                && (is_new || previous.subject_hash != Some(user_hash(&key.name, subject.as_str())))
+            {
                 login_indexes.push(index);
                 logins.push((subject, self.login_time(previous)));
             }
@@ -439,10 +439,13 @@ impl<'a> Copier<'a> {
 
         // Don't copy a new session if its user has logged out in the cluster after the session's
         // earliest possible login time.
-        let logout_results =
-            login_indexes.into_iter().zip(self.owner_resolver.are_logged_out(&logins).await?);
-        let mut conflicting_indexes: BTreeSet<usize> =
-            logout_results.filter(|pair| pair.1).map(|pair| pair.0).collect();
+        let logout_results = self.owner_resolver.are_logged_out(&logins).await?;
+        let mut conflicting_indexes = BTreeSet::new();
+        for (index, is_logged_out) in login_indexes.into_iter().zip(logout_results) {
+            if is_logged_out {
+                conflicting_indexes.insert(index);
+            }
+        }
         counts.logged_out += conflicting_indexes.len() as u64;
 
         // Don't overwrite a copy that an app has meanwhile assigned to another user in the cluster.
@@ -458,8 +461,9 @@ impl<'a> Copier<'a> {
                 _ => continue,
             };
             let new_owner = subject.as_ref().map(|user| user_hash(&key.name, user.as_str()));
-            conflicting_indexes
-                .extend((owner != previous.subject_hash && owner != new_owner).then_some(index));
+            if owner != previous.subject_hash && owner != new_owner {
+                conflicting_indexes.insert(index);
+            }
         }
 
         // Remove from the back, so that the remaining indexes stay valid.
@@ -575,7 +579,9 @@ impl<'a> Copier<'a> {
                 reply if *reply == RedisAnswer::Nil || *reply == owner_revoked_reply => {
                     counts.existing += 1;
                     self.record_outcome(change, CopyState::Foreign, true);
-                    extensions.extend(key.expiry.map(|_| (key, "GT")));
+                    if key.expiry.is_some() {
+                        extensions.push((key, "GT"));
+                    }
                 }
                 // Only count the error. The key's state is unchanged, so the next pass retries it.
                 RedisAnswer::Error(error) => self.count_refusal(key, &error.to_string(), counts),
@@ -612,22 +618,7 @@ impl<'a> Copier<'a> {
         // Stop the import if a Redis shard was emptied. Redis counts flushes of all its databases
         // together, so also check how many keys are gone from the imported database.
         for (shard, (current, earlier)) in current.iter().zip(earlier).enumerate() {
-            let shard_keys =
-                || self.known_keys.values().filter(|key| key.shard == shard && !key.is_retained);
-            let vanished_count =
-                shard_keys().filter(|key| key.last_seen_pass < pass_number).count();
-            // After a reported flush, the shard counts as emptied if it has lost more than half of
-            // its keys, or all keys that earlier passes saw. Without one, all keys must have
-            // vanished, and there must have been at least `FLUSHED_KEYS_MIN`.
-            let was_shard_emptied = if current.has_flushed(earlier) {
-                current.keys < earlier.keys.div_ceil(2)
-                    || vanished_count > 0
-                        && shard_keys().all(|key| {
-                            key.last_seen_pass < pass_number || key.first_pass == pass_number
-                        })
-            } else {
-                vanished_count >= FLUSHED_KEYS_MIN && vanished_count == shard_keys().count()
-            };
+            let was_shard_emptied = self.was_shard_emptied(shard, earlier, current);
             ensure!(!was_shard_emptied, "Redis was emptied, which is not a logout");
         }
 
@@ -646,11 +637,36 @@ impl<'a> Copier<'a> {
             counts.retained += u64::from(key.is_retained && key.state != CopyState::Missing);
 
             let is_logout = !key.is_retained && name.len() <= KEY_NAME_BYTES_MAX;
-            deletions.extend(is_logout.then(|| name.clone()));
+            if is_logout {
+                deletions.push(name.clone());
+            }
             key.is_retained
         });
 
         self.delete_copies(&deletions, counts).await
+    }
+
+    /// Returns whether a shard was emptied between its `earlier` and `current` statistics.
+    fn was_shard_emptied(
+        &self,
+        shard: usize,
+        earlier: &ShardCounters,
+        current: &ShardCounters,
+    ) -> bool {
+        let shard_keys =
+            || self.known_keys.values().filter(|key| key.shard == shard && !key.is_retained);
+        let has_vanished = |key: &TrackedRedisKey| key.last_seen_pass < self.pass_number;
+        let vanished_count = shard_keys().filter(|key| has_vanished(key)).count();
+
+        // If Redis reports no flush, only the loss of all keys counts.
+        if !current.has_flushed(earlier) {
+            return vanished_count >= FLUSHED_KEYS_MIN && vanished_count == shard_keys().count();
+        }
+
+        let has_lost_most_keys = current.keys < earlier.keys.div_ceil(2);
+        let has_lost_all_older_keys = vanished_count > 0
+            && shard_keys().all(|key| has_vanished(key) || key.first_pass == self.pass_number);
+        has_lost_most_keys || has_lost_all_older_keys
     }
 
     async fn delete_copies(&mut self, names: &[Bytes], counts: &mut CopyPassCounts) -> Result<()> {
@@ -687,6 +703,12 @@ impl<'a> Copier<'a> {
     }
 }
 
+/// Returns whether a key's expiry or value has changed in Redis since the state `old`.
+fn has_changed(key: &Key, old: &TrackedRedisKey) -> bool {
+    expiry_condition(key, old).is_some()
+        || key.value.as_ref().is_ok_and(|value| value_hash(key, value) != old.value)
+}
+
 /// Hashes a key's type and value, and whether it has an expiry, to detect changes.
 fn value_hash(key: &Key, value: &KeyValue) -> u64 {
     let (command, mut words) = encode_value(value);
@@ -712,14 +734,17 @@ fn owner_fields(reply: &RedisAnswer) -> Result<&[RedisAnswer]> {
 fn expiry_condition(key: &Key, old: &TrackedRedisKey) -> Option<&'static str> {
     let expiry = key.expiry?;
     let copy_expiry = old.copy_expiry?;
-    match old.state {
-        CopyState::Missing => None,
-        _ if old.expiry.is_some_and(|previous_expiry| {
-            expiry + key.expiry_uncertainty + SHORTEN_TOLERANCE < previous_expiry
-        }) =>
-        {
-            Some("LT")
-        }
-        _ => (expiry > copy_expiry + EXTEND_TOLERANCE).then_some("GT"),
+    if old.state == CopyState::Missing {
+        return None;
     }
+
+    if let Some(previous_expiry) = old.expiry
+        && expiry + key.expiry_uncertainty + SHORTEN_TOLERANCE < previous_expiry
+    {
+        return Some("LT");
+    }
+    if expiry > copy_expiry + EXTEND_TOLERANCE {
+        return Some("GT");
+    }
+    None
 }

@@ -105,15 +105,13 @@ impl Entry {
 
     fn encode(&self, name: u64) -> StoredEntry {
         let CopyRecord { stage, value, subject, expiry, incarnation } = self.copy;
-        let [subject, expiry, incarnation] =
-            [subject, expiry.map(|field| field.0), incarnation].map(|field| field.unwrap_or(0));
         [
             name,
             stage as u64,
             value,
-            subject,
-            expiry,
-            incarnation,
+            subject.unwrap_or(0),
+            expiry.map_or(0, |time| time.0),
+            incarnation.unwrap_or(0),
             self.source_address_hash,
             self.recorded_at.0,
         ]
@@ -167,14 +165,7 @@ impl Journal {
             let page = page.await.context("the journal of earlier imports can't be read")?.value;
 
             for record in page.records {
-                // Split the value into 8-byte numbers, and those into entries of eight numbers. A
-                // valid record leaves no remainder.
-                let (numbers, extra_bytes) = record.value.as_chunks();
-                let (stored, extra_numbers) = numbers.as_chunks();
-                let decoded_entries: Option<Vec<_>> = stored.iter().map(Entry::decode).collect();
-                let Some(decoded_entries) =
-                    decoded_entries.filter(|_| extra_bytes.is_empty() && extra_numbers.is_empty())
-                else {
+                let Some(decoded_entries) = decode_record(&record.value) else {
                     bail!("a record of the kind {RECORD_KIND} is not from this release: delete it");
                 };
 
@@ -189,21 +180,21 @@ impl Journal {
 
             page_token = page.next;
             if page_token.is_none() {
-                let source_alias_hashes = [source_address_hash].into();
-                let unsaved_entries = Vec::new();
-                return Ok(Self {
-                    clock,
-                    tenant,
-                    timeout,
-                    index,
-                    source_address_hash,
-                    source_alias_hashes,
-                    entries,
-                    unsaved_entries,
-                    record_keys,
-                });
+                break;
             }
         }
+
+        Ok(Self {
+            clock,
+            tenant,
+            timeout,
+            index,
+            source_address_hash,
+            source_alias_hashes: [source_address_hash].into(),
+            entries,
+            unsaved_entries: Vec::new(),
+            record_keys,
+        })
     }
 
     /// Deletes all entries of earlier runs, in memory and in the cluster.
@@ -219,7 +210,7 @@ impl Journal {
         let entry = self.entries.get_mut(&name_hash(name)).filter(|entry| !entry.is_seen)?;
         entry.is_seen = true;
         self.source_alias_hashes.insert(entry.source_address_hash);
-        Some(entry.copy).filter(|copy| copy.stage != KeyImportStage::Refused)
+        if entry.copy.stage == KeyImportStage::Refused { None } else { Some(entry.copy) }
     }
 
     /// Returns the hash that identifies the Redis process from which a key was most recently copied
@@ -261,8 +252,10 @@ impl Journal {
         if previous_entry.is_none_or(|old| old.copy != copy) {
             // Give the new entry a later timestamp than the key's previous entry, because `load`
             // keeps only the latest entry of each key.
-            let recorded_at =
-                previous_entry.map_or(now, |old| now.max(UnixMs(old.recorded_at.0 + 1)));
+            let recorded_at = match previous_entry {
+                Some(old) => now.max(UnixMs(old.recorded_at.0 + 1)),
+                None => now,
+            };
             let entry = Entry {
                 copy,
                 source_address_hash: self.source_address_hash,
@@ -333,6 +326,18 @@ impl Journal {
         self.record_keys.drain(..count);
         Ok(())
     }
+}
+
+/// Decodes the entries of a record, each with the hash of its key's name. Returns `None` if the
+/// record is malformed.
+fn decode_record(value: &[u8]) -> Option<Vec<(u64, Entry)>> {
+    // Split the value into 8-byte numbers, and those into entries of eight numbers.
+    let (numbers, extra_bytes) = value.as_chunks::<8>();
+    let (stored, extra_numbers) = numbers.as_chunks::<8>();
+    if !extra_bytes.is_empty() || !extra_numbers.is_empty() {
+        return None;
+    }
+    stored.iter().map(Entry::decode).collect()
 }
 
 fn name_hash(name: &[u8]) -> u64 {

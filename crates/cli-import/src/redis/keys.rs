@@ -11,6 +11,8 @@ use super::server::RedisServer;
 
 /// The `COUNT` argument of each `SCAN`.
 const SCAN_COUNT: &str = "200";
+/// How often to read a key whose type keeps changing, before the import fails.
+const READ_ATTEMPTS: usize = 5;
 const SUPPORTED_TYPES: [KeyType; 5] =
     [KeyType::Text, KeyType::Hash, KeyType::List, KeyType::Set, KeyType::Sorted];
 
@@ -56,7 +58,7 @@ pub async fn scan_names(
 pub async fn read(server: &mut RedisServer, mut names: Vec<Bytes>) -> Result<Vec<Key>> {
     let mut keys = Vec::new();
     // Retry the keys whose type changed while they were being read.
-    for _ in 0..5 {
+    for _ in 0..READ_ATTEMPTS {
         names = read_once(server, names, &mut keys).await?;
         if names.is_empty() {
             reject_hashes_with_expiring_fields(server, &mut keys).await?;
@@ -72,60 +74,92 @@ async fn read_once(
     names: Vec<Bytes>,
     keys: &mut Vec<Key>,
 ) -> Result<Vec<Bytes>> {
-    // Determine each key's type. Redis reports "none" for a key that no longer exists. Pair each
-    // name with its `plan`: the type to read, or the reason why the key can't be imported.
+    let mut typed_keys = read_types(server, names).await?;
+    reject_oversized_keys(server, &mut typed_keys).await?;
+    read_values(server, typed_keys, keys).await
+}
+
+/// A key whose type is known, and whose value has not been read yet.
+struct TypedKey {
+    name: Bytes,
+    /// The type to read, or the reason why the key can't be imported.
+    kind: Result<KeyType, UnsupportedKey>,
+}
+
+/// Determines each key's type, omitting the keys that no longer exist.
+async fn read_types(server: &mut RedisServer, names: Vec<Bytes>) -> Result<Vec<TypedKey>> {
     let types = query_keys(server, names.iter().map(|name| command("TYPE", name))).await?;
     let mut typed_keys = Vec::new();
     for (name, reply) in names.into_iter().zip(types) {
         let Some(RedisAnswer::Word(type_name)) = reply else {
             bail!("Redis sent an unexpected reply to TYPE")
         };
-        let kind = SUPPORTED_TYPES.into_iter().find(|kind| kind.name() == &*type_name);
-        let kind = kind.ok_or_else(|| UnsupportedKey::Type(type_name.to_string()));
-        let name_fits = name.len() <= KEY_NAME_BYTES_MAX;
-        if &*type_name != "none" {
-            typed_keys
-                .push((name, if name_fits { kind } else { Err(UnsupportedKey::NameTooLong) }));
+        if &*type_name == "none" {
+            continue;
         }
-    }
 
-    // Check the lengths first, and exclude oversized keys: reading a huge value would block Redis.
-    let length_commands = commands_for(&typed_keys, |kind| read_commands(kind).0);
+        let kind = if name.len() > KEY_NAME_BYTES_MAX {
+            Err(UnsupportedKey::NameTooLong)
+        } else {
+            let supported = SUPPORTED_TYPES.into_iter().find(|kind| kind.name() == &*type_name);
+            supported.ok_or_else(|| UnsupportedKey::Type(type_name.to_string()))
+        };
+        typed_keys.push(TypedKey { name, kind });
+    }
+    Ok(typed_keys)
+}
+
+/// Marks oversized keys as unsupported, because reading a huge value would block Redis.
+async fn reject_oversized_keys(
+    server: &mut RedisServer,
+    typed_keys: &mut [TypedKey],
+) -> Result<()> {
+    let length_commands = commands_for(typed_keys, |kind| read_commands(kind).0);
     let lengths = query_keys(server, length_commands).await?;
-    for (plan, length) in
-        typed_keys.iter_mut().map(|plan| &mut plan.1).filter(|plan| plan.is_ok()).zip(lengths)
-    {
-        let element_bytes = if *plan == Ok(KeyType::Text) { 1 } else { KEY_ELEMENT_BYTES };
+    let supported_keys = typed_keys.iter_mut().filter(|key| key.kind.is_ok());
+    for (key, length) in supported_keys.zip(lengths) {
+        let element_bytes = if key.kind == Ok(KeyType::Text) { 1 } else { KEY_ELEMENT_BYTES };
         let len_max = (KEY_VALUE_BYTES_MAX / element_bytes) as i64;
         if matches!(length, Some(RedisAnswer::Int(len)) if len > len_max) {
-            *plan = Err(UnsupportedKey::TooLarge);
+            key.kind = Err(UnsupportedKey::TooLarge);
         }
     }
+    Ok(())
+}
 
+/// Reads the values and TTLs, and appends the keys to `keys`. Returns the names of keys whose type
+/// has changed in the meantime.
+async fn read_values(
+    server: &mut RedisServer,
+    typed_keys: Vec<TypedKey>,
+    keys: &mut Vec<Key>,
+) -> Result<Vec<Bytes>> {
     // Read all values, followed by all TTLs, in one pipeline.
     let sent_at = Instant::now();
     let reads = commands_for(&typed_keys, |kind| read_commands(kind).1);
-    let reads = reads.chain(typed_keys.iter().map(|(name, _)| command("PTTL", name)));
+    let reads = reads.chain(typed_keys.iter().map(|key| command("PTTL", &key.name)));
     let mut values = query_keys(server, reads).await?;
     let expiry_uncertainty = sent_at.elapsed();
 
     let mut names_to_retry = Vec::new();
     let lifetimes = values.split_off(values.len() - typed_keys.len());
     let mut values = values.into_iter();
-    for ((name, plan), lifetime) in typed_keys.into_iter().zip(lifetimes) {
-        let value = match plan.map(|kind| (kind, values.next().flatten())) {
-            // Redis replied with `WRONGTYPE`, so the key's type has changed since the `TYPE`
-            // command read it.
-            Ok((_, None)) => {
-                names_to_retry.push(name);
-                continue;
-            }
-            // The key was deleted in the meantime.
-            Ok((_, Some(RedisAnswer::Nil))) => continue,
-            Ok((_, Some(RedisAnswer::List(parts)))) if parts.is_empty() => continue,
-            Ok((kind, Some(reply))) => {
-                Ok(parse_value(kind, reply).context("Redis sent a malformed value")?)
-            }
+    for (TypedKey { name, kind }, lifetime) in typed_keys.into_iter().zip(lifetimes) {
+        let value = match kind {
+            Ok(kind) => match values.next().flatten() {
+                // Redis replied with `WRONGTYPE`, so the key's type has changed since the `TYPE`
+                // command read it.
+                None => {
+                    names_to_retry.push(name);
+                    continue;
+                }
+                // The key was deleted in the meantime.
+                Some(RedisAnswer::Nil) => continue,
+                Some(RedisAnswer::List(parts)) if parts.is_empty() => continue,
+                Some(reply) => {
+                    Ok(parse_value(kind, reply).context("Redis sent a malformed value")?)
+                }
+            },
             Err(reason) => Err(reason),
         };
 
@@ -195,12 +229,13 @@ pub fn read_commands(kind: KeyType) -> (&'static str, &'static str) {
 /// Builds one command for each supported key, and skips the other keys. `words` returns the command
 /// for a key type.
 fn commands_for(
-    typed_keys: &[(Bytes, Result<KeyType, UnsupportedKey>)],
+    typed_keys: &[TypedKey],
     words: fn(KeyType) -> &'static str,
 ) -> impl Iterator<Item = Vec<Bytes>> {
-    typed_keys
-        .iter()
-        .filter_map(move |(name, plan)| Some(command(words(*plan.as_ref().ok()?), name)))
+    typed_keys.iter().filter_map(move |key| {
+        let kind = key.kind.as_ref().ok()?;
+        Some(command(words(*kind), &key.name))
+    })
 }
 
 /// Splits `words` at spaces, and inserts the key's `name` after the first word. For example,

@@ -1,4 +1,6 @@
-//! Groups keys by prefix. The rest of a key's name may be a secret, and is never printed.
+//! The overview that `jeton redis import --dry-run` prints.
+//!
+//! Keys are grouped by prefix. The rest of a key's name may be a secret, and is never printed.
 
 use std::collections::BTreeMap;
 
@@ -24,16 +26,25 @@ impl<T: Default> KeyPrefixMap<T> {
     /// Returns the map's value for the prefix of the key `name`. The prefix comes from a matching
     /// rule in `rules`. If no rule matches, the prefix is guessed from the name.
     pub fn entry(&mut self, name: &[u8], rules: &[OwnerRule]) -> &mut T {
-        let matches_rule =
-            |rule: &&OwnerRule| !rule.prefix.is_empty() && name.starts_with(rule.prefix.as_bytes());
-        let rule_prefix = rules.iter().find(matches_rule).map(|rule| rule.prefix.to_string());
+        let group = self.choose_group(name, rules);
+        self.0.entry(group).or_default()
+    }
 
-        let has_capacity =
-            |(prefix, max): &(String, usize)| self.0.len() < *max || self.0.contains_key(prefix);
-        let candidates = [(key_prefix(name, 2), GROUPS_MAX), (key_prefix(name, 1), 2 * GROUPS_MAX)];
-        let group = rule_prefix
-            .or_else(|| candidates.into_iter().find(has_capacity).map(|(prefix, _)| prefix));
-        self.0.entry(group.unwrap_or_else(|| OTHER_GROUP.to_owned())).or_default()
+    fn choose_group(&self, name: &[u8], rules: &[OwnerRule]) -> String {
+        for rule in rules {
+            if !rule.prefix.is_empty() && name.starts_with(rule.prefix.as_bytes()) {
+                return rule.prefix.to_string();
+            }
+        }
+
+        // The more groups the map has, the coarser a new group is.
+        for (words, groups_max) in [(2, GROUPS_MAX), (1, 2 * GROUPS_MAX)] {
+            let prefix = key_prefix(name, words);
+            if self.0.len() < groups_max || self.0.contains_key(&prefix) {
+                return prefix;
+            }
+        }
+        OTHER_GROUP.to_owned()
     }
 }
 
@@ -92,8 +103,11 @@ impl DryRunSummary {
             Err(reason) => {
                 let is_too_large =
                     matches!(reason, UnsupportedKey::TooLarge | UnsupportedKey::NameTooLong);
-                *if is_too_large { &mut stats.too_large } else { &mut stats.unsupported_count } +=
-                    1;
+                if is_too_large {
+                    stats.too_large += 1;
+                } else {
+                    stats.unsupported_count += 1;
+                }
                 *self.unsupported_reasons.entry(reason.to_string()).or_default() += 1;
                 return;
             }

@@ -147,7 +147,10 @@ impl CopyPassCounts {
             ),
         ];
 
-        notes.into_iter().filter(|note| note.0 > 0).map(|(count, text)| format!("{count} {text}"))
+        notes
+            .into_iter()
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, text)| format!("{count} {text}"))
     }
 
     /// Returns the final report, with `notes` before its summary line, and whether the run
@@ -161,6 +164,12 @@ impl CopyPassCounts {
         let refused_keys = self.refused_keys();
         let summary = format!("Jeton has {in_jeton} of the {in_redis} keys that Redis had");
 
+        let missed = self.retained + self.vanished + self.after_restart;
+        let lost = self.expired + self.uncertain;
+        // Two signs that the cluster has lost the copies.
+        let has_few_copies = in_jeton + self.logged_out < in_redis / 10;
+        let are_earlier_copies_gone = self.ended > 1 && self.existing == 0;
+
         let (result, last_line) = if refused_keys > 0 {
             (
                 "INCOMPLETE",
@@ -169,18 +178,15 @@ impl CopyPassCounts {
                      {summary}."
                 ),
             )
-        } else if let missed @ 1.. = self.retained + self.vanished + self.after_restart {
+        } else if missed > 0 {
             ("UNCERTAIN", format!("{summary}, but may have missed up to {missed} logouts."))
-        } else if let lost @ 1.. = self.expired + self.uncertain {
+        } else if lost > 0 {
             ("UNCERTAIN", format!("{summary}, and may have lost up to {lost} sessions or changes."))
         } else if *in_redis + self.copied + self.existing == 0 {
             ("EMPTY", "Nothing was imported: Redis has no such keys in this database.".to_owned())
         } else if *in_jeton == 0 && self.copied == 0 {
             ("NONE_ACTIVE", format!("Nothing was imported: {summary}."))
-        } else if in_jeton + self.logged_out < in_redis / 10 || self.ended > 1 && self.existing == 0
-        {
-            // The cluster may have lost the copies. Either it has less than a tenth of the keys in
-            // Redis, or several copies of an earlier run are gone and no existing key was counted.
+        } else if has_few_copies || are_earlier_copies_gone {
             ("UNCERTAIN", format!("{summary}. Has the cluster lost its data, or was it flushed?"))
         } else if in_jeton < in_redis {
             ("IMPORTED", format!("{summary}. The others have ended in Jeton."))

@@ -50,7 +50,9 @@ impl<'a> Scan<'a> {
         let (next, mut names) =
             keys::scan_names(server, self.cursor.as_deref().unwrap_or("0")).await?;
         // After a shard's last page, continue with the next shard.
-        self.shard += usize::from(next.is_none());
+        if next.is_none() {
+            self.shard += 1;
+        }
         self.cursor = next;
 
         let listed_key_count = names.len() as u64;

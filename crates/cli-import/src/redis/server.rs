@@ -10,7 +10,6 @@ use jeton_core::reply::RedisAnswer;
 use tokio::time::timeout;
 
 use super::address::Address;
-use jeton_cli_base::with;
 
 /// Options for connecting to Redis servers.
 #[derive(Clone)]
@@ -55,19 +54,28 @@ impl RedisServer {
     pub async fn connect(address: Address, options: &ConnectOptions) -> Result<Self> {
         let endpoint = address.host_port();
         let authorities = options.authorities.clone();
-        let tls = address.tls.then(|| with!(Tls::new().or_1_2(), authorities = authorities));
+        let tls = address.tls.then(|| {
+            let tls = Tls::new().or_1_2();
+            match authorities {
+                Some(file) => tls.authorities(file),
+                None => tls,
+            }
+        });
         let connection = timeout(options.timeout, RedisConnection::connect(&endpoint, tls)).await;
         let connection = connection.map_err(std::io::Error::from).flatten();
         let connection = connection.with_context(|| format!("can't reach Redis at {endpoint}"))?;
 
-        let auth_command = [&["AUTH".to_owned()], &address.credentials[..]].concat();
-        let handshake = [
-            (!address.credentials.is_empty()).then_some(auth_command),
-            (address.db > 0).then(|| vec!["SELECT".to_owned(), address.db.to_string()]),
-        ];
+        let mut handshake = Vec::new();
+        if !address.credentials.is_empty() {
+            handshake.push([&["AUTH".to_owned()], &address.credentials[..]].concat());
+        }
+        if address.db > 0 {
+            handshake.push(vec!["SELECT".to_owned(), address.db.to_string()]);
+        }
+
         let mut server =
             Self { address, connection, options: options.clone(), run_id: String::new() };
-        for reply in server.send(&handshake.into_iter().flatten().collect::<Vec<_>>()).await? {
+        for reply in server.send(&handshake).await? {
             if let RedisAnswer::Error(error) = reply {
                 bail!("Redis at {endpoint} refuses the connection: {error}");
             }

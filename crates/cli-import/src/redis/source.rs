@@ -16,8 +16,16 @@ const SLOT_COUNT: i64 = 16_384;
 /// Timeout for a replica to catch up with its primary.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Ranges of slots, each with the host and port of its primary.
-type SlotMap = Vec<((i64, i64), String, u16)>;
+/// A range of hash slots, with the address of the primary that serves it.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SlotRange {
+    first: i64,
+    last: i64,
+    host: String,
+    port: u16,
+}
+
+type SlotMap = Vec<SlotRange>;
 
 /// A snapshot of a shard's statistics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -43,11 +51,13 @@ impl ShardCounters {
             !has_expiry && self.evicts_only_expiring && earlier.evicts_only_expiring;
         // If Redis' statistics were reset in between, an unchanged eviction counter doesn't rule
         // out evictions.
-        self.command_count < earlier.command_count
-            || self.was_reset != earlier.was_reset
-            || !is_exempt_from_eviction
-                && (self.evicted_key_count.is_none()
-                    || self.evicted_key_count != earlier.evicted_key_count)
+        if self.command_count < earlier.command_count || self.was_reset != earlier.was_reset {
+            return true;
+        }
+        if is_exempt_from_eviction {
+            return false;
+        }
+        self.evicted_key_count.is_none() || self.evicted_key_count != earlier.evicted_key_count
     }
 
     /// Returns whether any database of the shard was flushed or swapped since the snapshot
@@ -105,7 +115,7 @@ impl RedisSource {
         // This is a Redis Cluster: connect to the primary of each slot range.
         source.slots = fetch_slot_map(&mut seed_server).await?;
         let mut endpoints: Vec<_> =
-            source.slots.iter().map(|range| (range.1.clone(), range.2)).collect();
+            source.slots.iter().map(|range| (range.host.clone(), range.port)).collect();
         endpoints.sort();
         endpoints.dedup();
         for (host, port) in endpoints {
@@ -253,21 +263,22 @@ fn server_identity(info: &InfoReply) -> String {
     format!("{} {primary} {:?}", info.text("run_id"), info.number("cmdstat_migrate"))
 }
 
-async fn fetch_slot_map(server: &mut RedisServer) -> Result<SlotMap> {
+/// Parses one element of the reply to `CLUSTER SLOTS`.
+fn parse_slot_range(range: &RedisAnswer) -> Option<SlotRange> {
     use RedisAnswer::{Int, List, Nil, Text};
-    let parse_range = |range: &RedisAnswer| {
-        let List(range) = range else { return None };
-        let [Int(first), Int(last), List(primary), ..] = &range[..] else { return None };
-        let (host, port) = match &primary[..] {
-            [Text(host), Int(port), ..] => (String::from_utf8_lossy(host).into_owned(), port),
-            [Nil, Int(port), ..] => (String::new(), port),
-            _ => return None,
-        };
-        Some(((*first, *last), host, u16::try_from(*port).ok()?))
+    let List(range) = range else { return None };
+    let [Int(first), Int(last), List(primary), ..] = &range[..] else { return None };
+    let (host, port) = match &primary[..] {
+        [Text(host), Int(port), ..] => (String::from_utf8_lossy(host).into_owned(), port),
+        [Nil, Int(port), ..] => (String::new(), port),
+        _ => return None,
     };
+    Some(SlotRange { first: *first, last: *last, host, port: u16::try_from(*port).ok()? })
+}
 
+async fn fetch_slot_map(server: &mut RedisServer) -> Result<SlotMap> {
     let slots: Option<SlotMap> = match server.query(&["CLUSTER", "SLOTS"]).await? {
-        List(ranges) => ranges.iter().map(parse_range).collect(),
+        RedisAnswer::List(ranges) => ranges.iter().map(parse_slot_range).collect(),
         _ => None,
     };
     let mut slots = slots.context("Redis sent an unexpected reply to CLUSTER SLOTS")?;
@@ -276,7 +287,7 @@ async fn fetch_slot_map(server: &mut RedisServer) -> Result<SlotMap> {
     // Check that every hash slot is assigned to a shard. The import would miss the keys in an
     // unassigned slot.
     let slot_range_sizes =
-        slots.iter().map(|((first, last), ..)| i128::from(*last) - i128::from(*first) + 1);
+        slots.iter().map(|range| i128::from(range.last) - i128::from(range.first) + 1);
     let served_slot_count: i128 = slot_range_sizes.sum();
     ensure!(
         served_slot_count == SLOT_COUNT.into(),

@@ -77,9 +77,10 @@ impl ClusterTarget {
         let parse_number = |text| str::from_utf8(text).ok()?.parse::<u64>().ok();
         if let [RedisAnswer::List(time)] = &replies[..]
             && let [RedisAnswer::Text(seconds), RedisAnswer::Text(micros)] = &time[..]
-            && let Some((seconds, micros)) = parse_number(seconds).zip(parse_number(micros))
+            && let Some(seconds) = parse_number(seconds)
+            && let Some(micros) = parse_number(micros)
         {
-            return Ok(ClusterClock(UnixMs(seconds * 1_000 + micros / 1_000), Instant::now()));
+            return Ok(ClusterClock::new(UnixMs(seconds * 1_000 + micros / 1_000), Instant::now()));
         }
         bail!("the node sent an unexpected reply to TIME: {replies:?}")
     }

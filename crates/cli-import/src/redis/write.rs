@@ -97,9 +97,13 @@ pub fn write_commands(
     // arguments.
     let element_count = match value {
         KeyValue::Text(_) => {
-            let ttl = ttl.into_iter().flat_map(|ttl| ["PX".into(), ttl]);
-            let set_command = command(add_command, name).into_iter().chain(arguments).chain(ttl);
-            return vec![set_command.chain([if is_update { "XX" } else { "NX" }.into()]).collect()];
+            let mut set_command = command(add_command, name);
+            set_command.extend(arguments);
+            if let Some(ttl) = ttl {
+                set_command.extend([Bytes::from("PX"), ttl]);
+            }
+            set_command.push(Bytes::from(if is_update { "XX" } else { "NX" }));
+            return vec![set_command];
         }
         KeyValue::List(_) | KeyValue::Set(_) => arguments.len(),
         KeyValue::Hash(_) | KeyValue::Sorted(_) => arguments.len() / 2,
@@ -108,15 +112,22 @@ pub fn write_commands(
     // Build the collection in chunks under the temporary key `DRAFT_KEY`. The script adds the last
     // chunk, and renames the temporary key.
     let mut argument_chunks: Vec<&[Bytes]> = arguments.chunks(ARGUMENTS_MAX).collect();
-    let mut script: Vec<Bytes> =
-        vec!["EVAL".into(), REPLACE_SCRIPT.into(), "2".into(), name.clone()];
-    script.extend([
+    let (length_command, _) = read_commands(value.kind());
+    let mut script: Vec<Bytes> = vec![
+        "EVAL".into(),
+        REPLACE_SCRIPT.into(),
+        // The two keys.
+        "2".into(),
+        name.clone(),
         DRAFT_KEY.into(),
+        // The arguments, as listed at `REPLACE_SCRIPT`.
         u8::from(is_update).to_string().into(),
         ttl.unwrap_or_default(),
-    ]);
-    script.extend([read_commands(value.kind()).0.into(), element_count.to_string().into()]);
-    script.extend([login_time.0.to_string().into(), add_command.into()]);
+        length_command.into(),
+        element_count.to_string().into(),
+        login_time.0.to_string().into(),
+        add_command.into(),
+    ];
     script.extend_from_slice(argument_chunks.pop().unwrap_or_default());
     if argument_chunks.is_empty() {
         return vec![script];
@@ -124,8 +135,13 @@ pub fn write_commands(
 
     // If the collection has several chunks, add all but the last chunk with plain commands. They
     // run before the script, in the same transaction.
-    let parts = argument_chunks
-        .into_iter()
-        .map(|part| [&command(add_command, &DRAFT_KEY.into()), part].concat());
-    [vec!["MULTI".into()]].into_iter().chain(parts).chain([script, vec!["EXEC".into()]]).collect()
+    let mut commands = vec![vec![Bytes::from("MULTI")]];
+    for chunk in argument_chunks {
+        let mut add_chunk = command(add_command, &DRAFT_KEY.into());
+        add_chunk.extend_from_slice(chunk);
+        commands.push(add_chunk);
+    }
+    commands.push(script);
+    commands.push(vec![Bytes::from("EXEC")]);
+    commands
 }

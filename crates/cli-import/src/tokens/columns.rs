@@ -10,7 +10,7 @@ use super::dates::{self, DateOrder};
 use super::frameworks::{self, Framework, FrameworkQuirk};
 use super::names::{self, ColumnKind, ColumnMatchRank, Field, normalize};
 use super::rows::Row;
-use super::values;
+use super::values::{self, TokenState};
 
 /// The maximum number of distinct columns in a file. A file that exceeds it probably uses data,
 /// such as tokens, as the names of JSON members.
@@ -150,8 +150,9 @@ impl ColumnSurvey {
             |column: &str| !names.iter().any(|name| normalize(name) == normalize(column));
         if self.rows == 0 {
             return Ok(Columns::default());
-        } else if let Some((field, column)) =
-            overrides.columns.iter().find(|mapping| is_absent(&mapping.1))
+        }
+        if let Some((field, column)) =
+            overrides.columns.iter().find(|(_, column)| is_absent(column))
         {
             return Err(format!("it has no column \"{column}\", which --column {field} names"));
         }
@@ -163,7 +164,11 @@ impl ColumnSurvey {
                 .any(|name| ["accesstoken", "accesstokenvalue"].contains(&&*normalize(name))),
             // Use the inferred order of day and month only if no two dates in the file imply
             // different orders.
-            date_order: self.date_orders.first().copied().filter(|_| self.date_orders.len() == 1),
+            date_order: if self.date_orders.len() == 1 {
+                self.date_orders.first().copied()
+            } else {
+                None
+            },
             ..Columns::default()
         };
 
@@ -173,9 +178,9 @@ impl ColumnSurvey {
                 ColumnKind::Field(field, _) if !column.is_outranked => {
                     let marks_refresh_tokens =
                         field == Field::Type && column.refresh_type_count > 0;
-                    columns
-                        .type_columns
-                        .extend(marks_refresh_tokens.then(|| Arc::clone(&column.name)));
+                    if marks_refresh_tokens {
+                        columns.type_columns.insert(Arc::clone(&column.name));
+                    }
                     columns.fields.insert(Arc::clone(&column.name), field);
                 }
                 meaning => {
@@ -183,9 +188,9 @@ impl ColumnSurvey {
                     // `token` column holds access tokens.
                     columns.has_access_tokens |=
                         matches!(meaning, ColumnKind::Field(Field::Token, _));
-                    columns
-                        .unused
-                        .extend((!column.name.is_empty()).then(|| column.name.to_string()));
+                    if !column.name.is_empty() {
+                        columns.unused.insert(column.name.to_string());
+                    }
                     unused_columns.push((column, meaning));
                 }
             }
@@ -224,42 +229,51 @@ impl ColumnSurvey {
             return Ok(());
         }
 
-        match (columns.framework, token_column) {
-            (Some(Framework { name, unsupported_reason: Some(obstacle), .. }), _) => {
-                Err(format!("it is a table of {name}. {obstacle}"))
-            }
-            (
-                Some(Framework {
-                    name, quirk: Some(FrameworkQuirk::NonExpiringMaybeHashed), ..
-                }),
-                Some(ColumnStats {
-                    name: column,
-                    has_non_hash_value: false,
-                    non_empty_count: 1..,
-                    ..
-                }),
-            ) => Err(format!(
+        if let Some(framework) = columns.framework {
+            self.check_framework(framework, token_column)?;
+        }
+        if token_column.is_none() {
+            return Err("it has no column \"token\" or \"digest\": add --column token=NAME".into());
+        }
+        Ok(())
+    }
+
+    /// Checks that the table of a known framework can be imported without further flags.
+    fn check_framework(
+        &self,
+        framework: &Framework,
+        token_column: Option<&ColumnStats>,
+    ) -> Result<(), String> {
+        let name = framework.name;
+        if let Some(obstacle) = framework.unsupported_reason {
+            return Err(format!("it is a table of {name}. {obstacle}"));
+        }
+
+        if framework.quirk == Some(FrameworkQuirk::NonExpiringMaybeHashed)
+            && let Some(stats) = token_column
+            && stats.non_empty_count > 0
+            && !stats.has_non_hash_value
+        {
+            let column = &stats.name;
+            return Err(format!(
                 "it is a table of {name}, whose tokens look like SHA-256 hashes. If \
                  hash_token_secrets is on, add --column digest={column}. If not, add --column \
                  token={column}"
-            )),
-            // The framework's token table has six columns. If the export has exactly six, its query
-            // didn't join the second table, which holds the revocations.
-            (
-                Some(Framework {
-                    name, quirk: Some(FrameworkQuirk::SeparateRevocationTable), ..
-                }),
-                _,
-            ) if self.columns.len() == 6 => Err(format!(
+            ));
+        }
+
+        // The framework's token table has six columns. If the export has exactly six, its query
+        // didn't join the second table, which holds the revocations.
+        if framework.quirk == Some(FrameworkQuirk::SeparateRevocationTable)
+            && self.columns.len() == 6
+        {
+            return Err(format!(
                 "it looks like a table of {name}, which keeps revocations in a second table. \
                  Export both with the query in docs/reference/import.md. If no token was revoked, \
                  add --column token=token"
-            )),
-            (_, None) => {
-                Err("it has no column \"token\" or \"digest\": add --column token=NAME".into())
-            }
-            _ => Ok(()),
+            ));
         }
+        Ok(())
     }
 }
 
@@ -299,8 +313,8 @@ impl ColumnStats {
                 let mentions_expiry = value.starts_with('{') && value.contains("\"exp");
                 self.has_dates |= mentions_expiry || dates::is_date(value);
 
-                let is_status_value =
-                    value.len() < 16 && values::parse_status(value).flatten().is_some();
+                let is_status_value = value.len() < 16
+                    && matches!(values::parse_status(value), Some(TokenState::Ended(_)));
                 let mentions_state = |name| value.to_ascii_lowercase().contains(name);
                 self.has_states |= is_status_value
                     || value.starts_with(['{', '['])
@@ -322,17 +336,15 @@ impl ColumnStats {
             || matches!(self.meaning, ColumnKind::Field(_, ColumnMatchRank::Explicit));
         let is_access_token_link = name == "accesstokenid" && self.non_empty_count > 0;
 
-        match framework.filter(|_| !is_set_by_flag) {
-            Some(framework) if framework.ignored_columns.contains(&&*name) => {
-                ColumnKind::Irrelevant
+        if !is_set_by_flag && let Some(framework) = framework {
+            if framework.ignored_columns.contains(&&*name) {
+                return ColumnKind::Irrelevant;
             }
-            Some(Framework { quirk: Some(FrameworkQuirk::NeedsAccessToken), .. })
-                if is_access_token_link =>
-            {
-                ColumnKind::Field(Field::Required, ColumnMatchRank::Common)
+            if is_access_token_link && framework.quirk == Some(FrameworkQuirk::NeedsAccessToken) {
+                return ColumnKind::Field(Field::Required, ColumnMatchRank::Common);
             }
-            _ => self.meaning.clone(),
         }
+        self.meaning.clone()
     }
 
     /// Returns whether this unused column may mark tokens as revoked or expired.

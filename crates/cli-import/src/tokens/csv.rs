@@ -99,20 +99,20 @@ impl RowBuilder {
     fn push_line(&mut self, line: &str, separator: char) {
         let mut characters = line.chars().peekable();
         while let Some(character) = characters.next() {
-            match (self.is_inside_quotes, character) {
-                // A doubled quotation mark stands for a literal one.
-                (true, '"') if characters.next_if_eq(&'"').is_some() => self.cell.push('"'),
-                (true, '"') => self.is_inside_quotes = false,
-                (true, other) => self.cell.push(other),
-                (false, '"') if self.cell.trim_end().is_empty() => {
-                    self.cell.clear();
-                    self.is_inside_quotes = true;
+            if self.is_inside_quotes {
+                match character {
+                    // A doubled quotation mark stands for a literal one.
+                    '"' if characters.next_if_eq(&'"').is_some() => self.cell.push('"'),
+                    '"' => self.is_inside_quotes = false,
+                    other => self.cell.push(other),
                 }
-                (false, '\n') => {}
-                (false, other) if other == separator => {
-                    self.cells.push(std::mem::take(&mut self.cell));
-                }
-                (false, other) => self.cell.push(other),
+            } else if character == '"' && self.cell.trim_end().is_empty() {
+                self.cell.clear();
+                self.is_inside_quotes = true;
+            } else if character == separator {
+                self.cells.push(std::mem::take(&mut self.cell));
+            } else if character != '\n' {
+                self.cell.push(character);
             }
         }
     }

@@ -85,10 +85,10 @@ pub fn parse(text: &str, order: Option<DateOrder>) -> Result<ParsedTimestamp, &'
 }
 
 fn parse_unix_time(digits: &str) -> Result<i64, &'static str> {
-    let plausible_timestamp =
-        time::parse(digits).ok().filter(|timestamp| timestamp.0 < UNIX_MS_MAX);
-    let too_late_error = "is after 2200: write Unix seconds or milliseconds, not a finer unit";
-    plausible_timestamp.map(|timestamp| timestamp.0.cast_signed()).ok_or(too_late_error)
+    match time::parse(digits) {
+        Ok(UnixMs(unix_ms)) if unix_ms < UNIX_MS_MAX => Ok(unix_ms.cast_signed()),
+        _ => Err("is after 2200: write Unix seconds or milliseconds, not a finer unit"),
+    }
 }
 
 /// Parses a date with an optional time. Returns the Unix milliseconds, and whether they are
@@ -139,7 +139,7 @@ fn parse_date(text: &str, order: Option<DateOrder>) -> Result<NaiveDate, &'stati
 
     let year = if third < 100 { 2_000 + third } else { third };
     // The first number is the year if it has at least four digits.
-    let has_year_first = text.find(['-', '/', '.']) >= Some(4);
+    let has_year_first = text.find(['-', '/', '.']).is_some_and(|digit_count| digit_count >= 4);
     let (year, month, day) = match order {
         _ if has_year_first => (first, second, third),
         // Every locale that uses dots puts the day first.
@@ -149,9 +149,10 @@ fn parse_date(text: &str, order: Option<DateOrder>) -> Result<NaiveDate, &'stati
         None => return Err("may begin with the day or the month: add --date-order dmy or mdy"),
     };
 
-    NaiveDate::from_ymd_opt(year.cast_signed(), month, day)
-        .filter(|_| year <= 9_999)
-        .ok_or(FORMAT_ERROR)
+    if year > 9_999 {
+        return Err(FORMAT_ERROR);
+    }
+    NaiveDate::from_ymd_opt(year.cast_signed(), month, day).ok_or(FORMAT_ERROR)
 }
 
 /// Splits a text into its date and the rest.
@@ -170,9 +171,12 @@ fn split_date(text: &str) -> (&str, &str) {
 
 /// Parses exactly three numbers that are divided by any of `separators`.
 fn parse_date_numbers(date: &str, separators: &[char]) -> Option<[u32; 3]> {
-    let mut date_components = date.split(separators).map(|part| part.parse().ok());
-    let numbers = [date_components.next()??, date_components.next()??, date_components.next()??];
-    date_components.next().is_none().then_some(numbers)
+    let mut parts = date.split(separators);
+    let mut numbers = [0; 3];
+    for number in &mut numbers {
+        *number = parts.next()?.parse().ok()?;
+    }
+    if parts.next().is_some() { None } else { Some(numbers) }
 }
 
 pub fn is_digits(text: &str) -> bool {

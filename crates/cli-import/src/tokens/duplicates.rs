@@ -82,7 +82,8 @@ impl DuplicateFinder {
 
             // View the bytes as sort keys. Sorting groups the rows by digest (the first two numbers
             // of a key), with each token's earliest expiry first.
-            let keys: &mut [SortKey] = bytes.as_chunks_mut().0.as_chunks_mut().0;
+            let (numbers, _) = bytes.as_chunks_mut::<8>();
+            let (keys, _): (&mut [SortKey], _) = numbers.as_chunks_mut();
             keys.sort_unstable();
             keys.chunk_by(|previous, next| previous[..2] == next[..2])
                 .for_each(|rows| duplicates.resolve(rows));
@@ -119,15 +120,16 @@ impl Duplicates {
     /// Returns the content of the row at `index`, changed to skipped if the row is a duplicate.
     /// Fails if another row has the same token with different owners.
     pub fn apply(&self, index: usize, content: RowContent) -> Result<RowContent, String> {
-        match (self.0.get(index).copied().flatten(), content) {
-            (None, content) => Ok(content),
+        let Some(kind) = self.0.get(index).copied().flatten() else { return Ok(content) };
+        if let RowContent::Skipped(reason, _) = content {
             // Drop the digest, so that only the first of the token's ended rows revokes it.
-            (_, RowContent::Skipped(reason, _)) => Ok(RowContent::Skipped(reason, None)),
-            (Some(DuplicateKind::Ended), _) => Ok(RowContent::Skipped(SkipReason::Revoked, None)),
-            (Some(DuplicateKind::Repeated), _) => {
-                Ok(RowContent::Skipped(SkipReason::Repeated, None))
-            }
-            (Some(DuplicateKind::OtherOwner), _) => Err("another row has its token with another \
+            return Ok(RowContent::Skipped(reason, None));
+        }
+
+        match kind {
+            DuplicateKind::Ended => Ok(RowContent::Skipped(SkipReason::Revoked, None)),
+            DuplicateKind::Repeated => Ok(RowContent::Skipped(SkipReason::Repeated, None)),
+            DuplicateKind::OtherOwner => Err("another row has its token with another \
                 subject, client or device: keep only the right row"
                 .to_owned()),
         }

@@ -10,7 +10,7 @@ use super::dates::{self, DateOrder, NEVER, ParsedTimestamp};
 use super::frameworks::FrameworkQuirk;
 use super::names::{Field, normalize};
 use super::rows::Row;
-use super::values::{self, SkipReason};
+use super::values::{self, SkipReason, TokenState};
 
 /// The largest offset of any time zone from UTC.
 const UTC_OFFSET_MAX: DurationMs = DurationMs::from_secs(14 * 60 * 60);
@@ -19,6 +19,10 @@ const CLOCK_SKEW_MAX: DurationMs = DurationMs::from_secs(5 * 60);
 
 /// The length of a complete SHA-256 hash in unpadded base64. A shorter digest is truncated.
 const SHA256_CHARS_MIN: usize = 43;
+
+const ACTIVE: TokenState = TokenState::ValidUntil(NEVER);
+const REVOKED: TokenState = TokenState::Ended(SkipReason::Revoked);
+const EXPIRED: TokenState = TokenState::Ended(SkipReason::Expired);
 
 /// Parses the rows of one file.
 pub struct RowParser {
@@ -74,6 +78,16 @@ struct Cell<'a> {
     value: &'a str,
 }
 
+impl Cell<'_> {
+    fn unknown_value_error(self, hint: &str) -> String {
+        let Self { column, value, .. } = self;
+        // Quote the value only if it is too short to be a token, so that no token is printed.
+        let value =
+            if value.len() < OPAQUE_BYTES_MIN { format!("\"{value}\"") } else { "a text".into() };
+        format!("\"{column}\" contains {value}, which is not understood: {hint}")
+    }
+}
+
 impl RowParser {
     /// Fails if the file has issue times, but neither the file nor `--lifetime` tells when tokens
     /// expire.
@@ -109,15 +123,19 @@ impl RowParser {
 
         // Skip rows that don't describe a refresh token.
         let digest = self.digest(&cells);
-        if cells.iter().any(|cell| *cell.field == Field::Type && values::is_other_type(cell.value))
-            || self.columns.has_access_tokens && matches!(digest, Ok(None))
-        {
+        let has_other_type = cells
+            .iter()
+            .any(|cell| *cell.field == Field::Type && values::is_other_type(cell.value));
+        let has_only_access_token = self.columns.has_access_tokens && matches!(digest, Ok(None));
+        if has_other_type || has_only_access_token {
             return Ok(RowContent::Skipped(SkipReason::NoRefreshToken, None));
         }
 
         let state_expiry = match self.evaluate_states(&cells)? {
-            Err(reason) => return Ok(RowContent::Skipped(reason, digest.ok().flatten())),
-            Ok(end) => end,
+            TokenState::Ended(reason) => {
+                return Ok(RowContent::Skipped(reason, digest.ok().flatten()));
+            }
+            TokenState::ValidUntil(end) => end,
         };
 
         let issued_at = self.issued_at(&cells)?;
@@ -144,7 +162,7 @@ impl RowParser {
         // in the file does. Without `--idle`, the family expires with the token.
         let family_expiry =
             if self.is_sliding { self.scheduled_revocation(cells)? } else { token_expiry };
-        entry.expires_at = Some(family_expiry).filter(|end| *end != NEVER);
+        entry.expires_at = if family_expiry == NEVER { None } else { Some(family_expiry) };
         entry.issued_at = issued_at.map(|(_, timestamp)| self.earliest_utc(timestamp));
         Ok(RowContent::Active(Box::new(entry)))
     }
@@ -182,10 +200,10 @@ impl RowParser {
         let device = unique_value(cells, &Field::Device)?.map(DeviceId::new).transpose();
         let mut attributes = Vec::new();
         for Cell { field, .. } in cells {
-            if let Field::Attribute(name) = field {
-                attributes.extend(
-                    unique_value(cells, field)?.map(|value| (name.clone(), value.to_owned())),
-                );
+            if let Field::Attribute(name) = field
+                && let Some(value) = unique_value(cells, field)?
+            {
+                attributes.push((name.clone(), value.to_owned()));
             }
         }
 
@@ -203,10 +221,9 @@ impl RowParser {
         })
     }
 
-    /// Evaluates all state columns of a row, such as `revoked` or `status`. Returns `Ok(Ok(time))`
-    /// if the token is valid until `time`, `Ok(Err(reason))` if the row must be skipped, and `Err`
-    /// if a value is not understood.
-    fn evaluate_states(&self, cells: &[Cell<'_>]) -> Result<Result<UnixMs, SkipReason>, String> {
+    /// Evaluates all state columns of a row, such as `revoked` or `status`. Fails if a value is not
+    /// understood.
+    fn evaluate_states(&self, cells: &[Cell<'_>]) -> Result<TokenState, String> {
         let states = cells
             .iter()
             .filter(|cell| cell.field.is_state())
@@ -215,91 +232,97 @@ impl RowParser {
 
         // If any column marks the token as revoked or expired, ignore errors in the other columns.
         for reason in [SkipReason::Revoked, SkipReason::Expired] {
-            if states.contains(&Ok(Err(reason))) {
-                return Ok(Err(reason));
+            if states.contains(&Ok(TokenState::Ended(reason))) {
+                return Ok(TokenState::Ended(reason));
             }
         }
 
-        let end_times = states.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok(Ok(end_times.into_iter().flatten().min().unwrap_or(NEVER)))
+        let mut earliest_end = NEVER;
+        for state in states {
+            if let TokenState::ValidUntil(end) = state? {
+                earliest_end = earliest_end.min(end);
+            }
+        }
+        Ok(TokenState::ValidUntil(earliest_end))
     }
 
     /// Returns the time of an active token's scheduled revocation, or [`NEVER`].
     fn scheduled_revocation(&self, mut cells: Vec<Cell<'_>>) -> Result<UnixMs, String> {
         cells.retain(|cell| *cell.field != Field::Expired);
-        Ok(self.evaluate_states(&cells)?.unwrap_or(self.now))
+        match self.evaluate_states(&cells)? {
+            TokenState::ValidUntil(end) => Ok(end),
+            TokenState::Ended(_) => Ok(self.now),
+        }
     }
 
-    /// Evaluates one state cell. See [`Self::evaluate_states`] for the meaning of the result.
-    fn evaluate_state(&self, cell: Cell<'_>) -> Result<Result<UnixMs, SkipReason>, String> {
+    /// Evaluates one state cell. Fails if its value is not understood.
+    fn evaluate_state(&self, cell: Cell<'_>) -> Result<TokenState, String> {
         let Cell { column, field, value } = cell;
-        let skip_reason =
-            if *field == Field::Expired { SkipReason::Expired } else { SkipReason::Revoked };
-        let unknown_value_error = |hint: &str| {
-            // Quote the value in the error message only if it is too short to be a token, so that
-            // no token is printed.
-            let value = if value.len() < OPAQUE_BYTES_MIN {
-                format!("\"{value}\"")
-            } else {
-                "a text".into()
-            };
-            format!("\"{column}\" contains {value}, which is not understood: {hint}")
-        };
-
-        let has_ended = match (field, values::parse_bool(value)) {
-            (Field::Active, flag) => {
-                !flag.ok_or_else(|| unknown_value_error("write true or false"))?
-            }
-            (Field::Status, _) => {
+        match field {
+            Field::Active => match values::parse_bool(value) {
+                Some(true) => Ok(ACTIVE),
+                Some(false) => Ok(REVOKED),
+                None => Err(cell.unknown_value_error("write true or false")),
+            },
+            Field::Status => {
                 let hint = format!(
                     "write active or revoked. If 1 means active, add --column active={column}. If \
                      the column is about something else, add --ignore {column}"
                 );
-                let status =
-                    values::parse_status(value).ok_or_else(|| unknown_value_error(&hint))?;
-                // `status` is `None` for an active token, and otherwise the reason to skip the row.
-                return Ok(status.map_or(Ok(NEVER), Err));
+                values::parse_status(value).ok_or_else(|| cell.unknown_value_error(&hint))
             }
-            // Keycloak's offline tokens are refresh tokens, too.
-            (Field::Type, _)
-                if self.columns.type_columns.contains(column)
-                    && !["refresh", "offline"]
-                        .iter()
-                        .any(|keyword| normalize(value).contains(keyword)) =>
-            {
+            Field::Type if self.columns.type_columns.contains(column) => {
+                // Keycloak's offline tokens are refresh tokens, too.
+                let token_type = normalize(value);
+                if token_type.contains("refresh") || token_type.contains("offline") {
+                    return Ok(ACTIVE);
+                }
                 let hint = format!("export only refresh tokens, or add --ignore {column}");
-                return Err(unknown_value_error(&hint));
+                Err(cell.unknown_value_error(&hint))
             }
-            (Field::Type, _) => false,
-            (Field::Required, _) => value.is_empty(),
-            // Only the fields `Revoked`, `Expired` and `ReplacedBy` reach the arms below. For each
-            // of them, `true` means that the token is no longer valid.
-            (_, Some(flag)) => flag,
-            _ if values::is_null_time(value) => false,
-            (Field::ReplacedBy, _) if values::is_placeholder(value) => {
-                return Err(unknown_value_error("leave it empty if the token has no successor"));
-            }
-            (Field::ReplacedBy, _) => true,
-            (Field::Expired, _) => return self.parse_time(cell).map(Ok),
-            _ => match dates::parse(value, self.effective_date_order()) {
-                // A time in the future is a scheduled revocation. Accept it as such only if it is
-                // further ahead than the largest time zone offset. A nearer time could be a past
-                // revocation that was written in local time.
-                Ok(ParsedTimestamp::Exact(timestamp) | ParsedTimestamp::Local(timestamp))
-                    if timestamp > self.now.plus(UTC_OFFSET_MAX) =>
-                {
-                    return self.parse_time(cell).map(Ok);
-                }
-                parsed if parsed.is_ok() || dates::is_date(value) => true,
-                _ => {
-                    return Err(unknown_value_error(
-                        "write true, false or a time from 2001 on, or leave it empty",
-                    ));
-                }
-            },
-        };
+            Field::Required if value.is_empty() => Ok(REVOKED),
+            Field::Required | Field::Type => Ok(ACTIVE),
+            _ => self.evaluate_end_marker(cell),
+        }
+    }
 
-        Ok(if has_ended { Err(skip_reason) } else { Ok(NEVER) })
+    /// Evaluates a cell of the field `Revoked`, `Expired` or `ReplacedBy`. The cell may contain a
+    /// boolean, a time or a successor.
+    fn evaluate_end_marker(&self, cell: Cell<'_>) -> Result<TokenState, String> {
+        let Cell { field, value, .. } = cell;
+        if let Some(has_ended) = values::parse_bool(value) {
+            let ended_state = if *field == Field::Expired { EXPIRED } else { REVOKED };
+            return Ok(if has_ended { ended_state } else { ACTIVE });
+        }
+        if values::is_null_time(value) {
+            return Ok(ACTIVE);
+        }
+
+        match field {
+            Field::ReplacedBy if values::is_placeholder(value) => {
+                Err(cell.unknown_value_error("leave it empty if the token has no successor"))
+            }
+            Field::ReplacedBy => Ok(REVOKED),
+            Field::Expired => self.parse_time(cell).map(TokenState::ValidUntil),
+            _ => self.evaluate_revocation_time(cell),
+        }
+    }
+
+    fn evaluate_revocation_time(&self, cell: Cell<'_>) -> Result<TokenState, String> {
+        let parsed = dates::parse(cell.value, self.effective_date_order());
+
+        // A time in the future is a scheduled revocation. Accept it as such only if it is further
+        // ahead than the largest time zone offset. A nearer time could be a past revocation that
+        // was written in local time.
+        if let Ok(ParsedTimestamp::Exact(timestamp) | ParsedTimestamp::Local(timestamp)) = parsed
+            && timestamp > self.now.plus(UTC_OFFSET_MAX)
+        {
+            return self.parse_time(cell).map(TokenState::ValidUntil);
+        }
+        if parsed.is_ok() || dates::is_date(cell.value) {
+            return Ok(REVOKED);
+        }
+        Err(cell.unknown_value_error("write true, false or a time from 2001 on, or leave it empty"))
     }
 
     /// Returns the row's earliest issue time, and its column.
@@ -336,12 +359,13 @@ impl RowParser {
 
         // If the row has no expiry time, compute one: the issue time plus the row's lifetime or
         // `--lifetime`. A lifetime of `Duration::MAX` means unlimited.
-        let row_lifetime =
-            unique_value(cells, &Field::Lifetime)?.map(|seconds| match seconds.parse() {
-                Ok(seconds @ 1..=u32::MAX) => Ok(Duration::from_secs(seconds.into())),
-                _ => Err("its lifetime is not a number of seconds above 0"),
-            });
-        let row_lifetime = row_lifetime.transpose()?;
+        let row_lifetime = match unique_value(cells, &Field::Lifetime)? {
+            Some(text) => match text.parse::<u32>() {
+                Ok(seconds) if seconds > 0 => Some(Duration::from_secs(seconds.into())),
+                _ => return Err("its lifetime is not a number of seconds above 0".to_owned()),
+            },
+            None => None,
+        };
         let lifetime = row_lifetime.or(self.lifetime).filter(|lifetime| *lifetime != Duration::MAX);
         let Some(lifetime) = lifetime else { return Ok(NEVER) };
 

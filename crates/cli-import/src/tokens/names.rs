@@ -128,12 +128,15 @@ pub enum ColumnKind {
 impl Field {
     /// Finds a field by the name that `--column` gives.
     pub fn parse(name: &str) -> Option<Self> {
-        let matching_field =
-            FIELDS.into_iter().find(|(_, field_name, _)| normalize(field_name) == normalize(name));
-        matching_field.map(|(field, ..)| field).or_else(|| match classify(name) {
+        for (field, field_name, _) in FIELDS {
+            if normalize(field_name) == normalize(name) {
+                return Some(field);
+            }
+        }
+        match classify(name) {
             ColumnKind::Field(field, _) => Some(field),
             _ => None,
-        })
+        }
     }
 
     /// Lists the field names that `--column` accepts.
@@ -158,9 +161,12 @@ impl Field {
 
 impl fmt::Display for Field {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self, FIELDS.iter().find(|(field, ..)| field == self)) {
-            (Self::Attribute(name), _) => write!(f, "attribute.{name}"),
-            (_, listed) => f.write_str(listed.map_or("", |(_, name, _)| name)),
+        if let Self::Attribute(name) = self {
+            return write!(f, "attribute.{name}");
+        }
+        match FIELDS.iter().find(|(field, ..)| field == self) {
+            Some((_, name, _)) => f.write_str(name),
+            None => Ok(()),
         }
     }
 }
@@ -188,20 +194,19 @@ pub fn classify(name: &str) -> ColumnKind {
     let has_prefix = |list: &[&str]| list.iter().any(|prefix| normalized_name.starts_with(prefix));
     let is_exact = after_refresh.is_some()
         || ["subject", "sub", "client", "clientid"].contains(&&*normalized_name);
-    match matched_field {
-        Some(field) => ColumnKind::Field(
-            field,
-            if is_exact { ColumnMatchRank::Exact } else { ColumnMatchRank::Common },
-        ),
-        None if has_prefix(&OTHER_TOKEN_PREFIXES) => ColumnKind::Irrelevant,
-        None if has_prefix(&USAGE_PREFIXES) && !has_state_substring(&normalized_name) => {
-            ColumnKind::Irrelevant
-        }
-        None if has_state_substring(&normalized_name) || has_state_word(name) => {
-            ColumnKind::PossibleState
-        }
-        None if STATE_NAMES.contains(&&*normalized_name) => ColumnKind::PossibleState,
-        None => ColumnKind::Unknown,
+    if let Some(field) = matched_field {
+        let rank = if is_exact { ColumnMatchRank::Exact } else { ColumnMatchRank::Common };
+        return ColumnKind::Field(field, rank);
+    }
+
+    let mentions_state = has_state_substring(&normalized_name);
+    let records_usage = has_prefix(&USAGE_PREFIXES) && !mentions_state;
+    if records_usage || has_prefix(&OTHER_TOKEN_PREFIXES) {
+        ColumnKind::Irrelevant
+    } else if mentions_state || has_state_word(name) || STATE_NAMES.contains(&&*normalized_name) {
+        ColumnKind::PossibleState
+    } else {
+        ColumnKind::Unknown
     }
 }
 

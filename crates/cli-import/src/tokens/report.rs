@@ -74,8 +74,9 @@ impl ImportReport {
     /// Counts a parsed row.
     pub fn add_row(&mut self, line: usize, content: Result<&RowContent, String>) {
         self.rows += 1;
-        self.revocation_candidates +=
-            usize::from(matches!(content, Ok(RowContent::Skipped(_, Some(_)))));
+        if matches!(content, Ok(RowContent::Skipped(_, Some(_)))) {
+            self.revocation_candidates += 1;
+        }
         if self.first_rows.len() < PREVIEW_ROWS {
             self.first_rows.push(preview_row(line, content.as_ref().ok().copied()));
         }
@@ -148,7 +149,8 @@ impl ImportReport {
             for RowError { line, reason } in self.problems.iter().take(TABLE_ERRORS_MAX) {
                 print_stderr(&escape::line(&format!("line {line}: {reason}")));
             }
-            if let Some(more @ 1..) = self.invalid.checked_sub(TABLE_ERRORS_MAX) {
+            if self.invalid > TABLE_ERRORS_MAX {
+                let more = self.invalid - TABLE_ERRORS_MAX;
                 print_stderr(&format!("… and {more} more: -o json lists up to {JSON_ERRORS_MAX}"));
             }
         }
@@ -226,7 +228,8 @@ impl ImportReport {
         ];
 
         let (result, mut last_line) = self.summarize(outcome);
-        if let ended @ 1.. = self.newly_revoked {
+        let ended = self.newly_revoked;
+        if ended > 0 {
             let verb = if is_dry_run { "would be" } else { "are now" };
             last_line += &format!(
                 " {ended} imported tokens {verb} revoked, since the file shows them as ended."
@@ -259,7 +262,11 @@ impl ImportReport {
 
     fn notes(&self, is_dry_run: bool, columns: &Columns) -> Vec<String> {
         let mut notes = Vec::new();
-        let mut add_note_if = |applies: bool, text: String| notes.extend(applies.then_some(text));
+        let mut add_note_if = |applies: bool, text: String| {
+            if applies {
+                notes.push(text);
+            }
+        };
 
         let mappings = columns.fields.iter().map(|(name, field)| format!("{name} as {field}"));
         add_note_if(

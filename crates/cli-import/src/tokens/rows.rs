@@ -90,10 +90,11 @@ impl<R: BufRead> Rows<R> {
             FileFormat::JsonObjects if lines.skip(b",")?.is_none() => Ok(None),
             FileFormat::JsonObjects => next_object(lines, lines.number, "JSON"),
             FileFormat::JsonArray { index, is_closed } => loop {
-                match (lines.skip(b",")?, *is_closed) {
-                    (None, true) => return Ok(None),
+                match lines.skip(b",")? {
+                    None if *is_closed => return Ok(None),
                     // Enter or leave an array. A file may contain several arrays.
-                    (Some(b'['), true) | (Some(b']'), false) => *is_closed = !*is_closed,
+                    Some(b'[') if *is_closed => *is_closed = false,
+                    Some(b']') if !*is_closed => *is_closed = true,
                     _ => {
                         *index += 1;
                         return next_object(lines, *index, "a JSON array of objects");
@@ -208,12 +209,12 @@ fn flatten(name: &str, value: Value, cells: &mut Vec<(Arc<str>, String)>) {
     match value {
         Value::Object(members) => {
             for (inner, value) in members {
-                match (name, inner.starts_with('$')) {
+                match name {
                     // MongoDB wraps dates and ids: {"$date": …}.
-                    (_, true) => flatten(name, value, cells),
+                    _ if inner.starts_with('$') => flatten(name, value, cells),
                     // Django's `dumpdata` nests a row's columns under `fields`.
-                    ("fields", _) => flatten(&inner, value, cells),
-                    ("attributes", _) => flatten(&format!("attribute.{inner}"), value, cells),
+                    "fields" => flatten(&inner, value, cells),
+                    "attributes" => flatten(&format!("attribute.{inner}"), value, cells),
                     _ => flatten(&format!("{name}.{inner}"), value, cells),
                 }
             }

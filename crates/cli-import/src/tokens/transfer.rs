@@ -194,7 +194,8 @@ impl TokenImporter {
     ) -> Result<Option<TokenOutcome>, Error> {
         let Some(family) = self.fetch_family(entry.digest).await? else { return Ok(None) };
         let has_ended = has_ended(&family);
-        if !has_ended && (&family.subject, &family.client) != (&entry.subject, &entry.client) {
+        let has_other_owner = family.subject != entry.subject || family.client != entry.client;
+        if !has_ended && has_other_owner {
             let message = "it was imported before with another subject or client, which can't be \
                            changed: import into a new tenant";
             return Ok(Some(TokenOutcome::Refused(message.to_owned())));

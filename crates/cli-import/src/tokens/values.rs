@@ -8,7 +8,7 @@ use jeton_client::{OpaqueDigest, OpaqueToken, UnixMs};
 use jeton_core::text::hex;
 use serde_json::Value;
 
-use super::dates::is_digits;
+use super::dates::{NEVER, is_digits};
 use super::names::normalize;
 use jeton_cli_base::input::secret_args::bare_token;
 
@@ -36,14 +36,25 @@ pub enum SkipReason {
     Repeated,
 }
 
+/// A token's state according to a column such as `revoked` or `status`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TokenState {
+    /// The token is valid until this time, which may be [`NEVER`].
+    ValidUntil(UnixMs),
+    Ended(SkipReason),
+}
+
 fn contains_word(list: &str, word: &str) -> bool {
     list.split_whitespace().any(|listed| listed.eq_ignore_ascii_case(word))
 }
 
 /// Parses a boolean, or the invalidation flag in Spring's token metadata.
 pub fn parse_bool(text: &str) -> Option<bool> {
-    if contains_word(TRUE_WORDS, text) || contains_word(FALSE_WORDS, text) {
-        return Some(contains_word(TRUE_WORDS, text));
+    if contains_word(TRUE_WORDS, text) {
+        return Some(true);
+    }
+    if contains_word(FALSE_WORDS, text) {
+        return Some(false);
     }
 
     // Spring stores its metadata as a blob, which may be exported as hex without a prefix.
@@ -57,13 +68,13 @@ pub fn is_null_time(text: &str) -> bool {
     text.is_empty() || is_zero_date || contains_word("none nil nan nat", text)
 }
 
-/// Parses a status word. Returns `Some(None)` for an active token, `Some(Some(reason))` for a
-/// revoked or expired token, and `None` for an unknown word.
-pub fn parse_status(text: &str) -> Option<Option<SkipReason>> {
+/// Parses a status word, such as `active` or `revoked`. Returns `None` for an unknown word.
+pub fn parse_status(text: &str) -> Option<TokenState> {
     match &*normalize(text) {
-        "expired" => Some(Some(SkipReason::Expired)),
-        word if contains_word(ENDED_WORDS, word) => Some(Some(SkipReason::Revoked)),
-        word => contains_word(ACTIVE_WORDS, word).then_some(None),
+        "expired" => Some(TokenState::Ended(SkipReason::Expired)),
+        word if contains_word(ENDED_WORDS, word) => Some(TokenState::Ended(SkipReason::Revoked)),
+        word if contains_word(ACTIVE_WORDS, word) => Some(TokenState::ValidUntil(NEVER)),
+        _ => None,
     }
 }
 
@@ -99,15 +110,25 @@ pub fn is_other_type(text: &str) -> bool {
 pub fn decode_blob(text: &str, allows_bare_hex: bool) -> Cow<'_, str> {
     let digits_after_prefix =
         ["\\x", "\\\\x", "0x"].into_iter().find_map(|prefix| text.strip_prefix(prefix));
-    let digits = digits_after_prefix.or(allows_bare_hex.then_some(text));
+
     let base64 = text.strip_prefix("base64:type").and_then(|rest| rest.split_once(':'));
-    let bytes = match base64 {
-        Some((_, encoded)) => decode_base64(encoded),
-        None => digits.and_then(hex::decode),
+    let bytes = if let Some((_, encoded)) = base64 {
+        decode_base64(encoded)
+    } else if let Some(digits) = digits_after_prefix {
+        hex::decode(digits)
+    } else if allows_bare_hex {
+        hex::decode(text)
+    } else {
+        None
     };
 
-    let decoded_text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
-    decoded_text.filter(|value| !value.contains(char::is_control)).map_or(text.into(), Cow::Owned)
+    if let Some(bytes) = bytes
+        && let Ok(decoded) = String::from_utf8(bytes)
+        && !decoded.contains(char::is_control)
+    {
+        return Cow::Owned(decoded);
+    }
+    Cow::Borrowed(text)
 }
 
 /// Hashes a token. An error never contains the token.

@@ -73,8 +73,10 @@ pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
 
     let entry_count = view.len();
     ensure!(entry_count == u64::from(args.entries) + 1, "the view holds {entry_count} entries");
-    let memory_growth =
-        resident_bytes().zip(resident_before).map(|(now, before)| now.saturating_sub(before));
+    let memory_growth = match (resident_before, resident_bytes()) {
+        (Some(before), Some(after)) => Some(after.saturating_sub(before)),
+        _ => None,
+    };
 
     let bench = Bench {
         view,
@@ -119,7 +121,7 @@ fn printout(
     let per_entry = |bytes: u64| one_decimal(ratio(u128::from(bytes), u128::from(entries)));
     let snapshot_s = rounded(load_time.as_secs_f64());
 
-    let printout = Printout::default()
+    let mut printout = Printout::default()
         .field("entries", entries)
         .json("snapshot_s", snapshot_s)
         .row("snapshot", format!("{snapshot_s:.2} s"))
@@ -134,13 +136,11 @@ fn printout(
         ("one_look_ns", "revoked token, one lookup", times.single_lookup_ns),
         ("hash_map_ns", "plain hash map, one lookup", times.hash_map_ns),
     ];
-    figures
-        .into_iter()
-        .fold(printout, |printout, (name, label, ns)| {
-            let ns = one_decimal(ns);
-            printout.json(name, ns).row(label, format!("{ns:.1} ns"))
-        })
-        .json("one_look_per_hash_map", rounded(times.single_lookup_ns / times.hash_map_ns))
+    for (name, label, ns) in figures {
+        let ns = one_decimal(ns);
+        printout = printout.json(name, ns).row(label, format!("{ns:.1} ns"));
+    }
+    printout.json("one_look_per_hash_map", rounded(times.single_lookup_ns / times.hash_map_ns))
 }
 
 async fn revoke(tenant: &Tenant, entries: usize) -> Result<()> {

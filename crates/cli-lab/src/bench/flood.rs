@@ -123,10 +123,7 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     let mut families = Family::from_fill(fill_result);
     let mut baseline_latencies = Histogram::new(3)?;
     let mut flood_latencies = Histogram::new(3)?;
-    // How many of the flooding caller's operations the cluster has served, and how many it has
-    // refused.
-    let mut totals = (0, 0);
-    let mut flood_duration = Duration::ZERO;
+    let mut flood_totals = FloodTotals::default();
 
     // Alternate between measuring with and without the flood, so that other load on the machine
     // affects both results equally.
@@ -143,9 +140,7 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
             match flood {
                 None => baseline_latencies.add(measurement.latencies)?,
                 Some(flood) => {
-                    let (served, refused, elapsed) = flood.stop()?;
-                    totals = (totals.0 + served, totals.1 + refused);
-                    flood_duration += elapsed;
+                    flood.stop(&mut flood_totals)?;
                     flood_latencies.add(measurement.latencies)?;
                 }
             }
@@ -156,9 +151,9 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     let durability = args.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
 
-    let per_second = |count| rounded_ratio(as_f64(count), flood_duration.as_secs_f64());
-    let served_per_s = per_second(totals.0);
-    let refused_per_s = per_second(totals.1);
+    let per_second = |count| rounded_ratio(as_f64(count), flood_totals.duration.as_secs_f64());
+    let served_per_s = per_second(flood_totals.served);
+    let refused_per_s = per_second(flood_totals.refused);
     // The main result: by which factor the flood raises the 99th percentile.
     let p99 = |latencies: &Histogram<u64>| as_f64(latencies.value_at_quantile(0.99));
     let p99_ratio = rounded_ratio(p99(&flood_latencies), p99(&baseline_latencies));
@@ -193,6 +188,14 @@ struct FloodState {
     next_key: AtomicU64,
 }
 
+/// The number of operations that the cluster served and refused in all floods, and their duration.
+#[derive(Default)]
+struct FloodTotals {
+    served: u64,
+    refused: u64,
+    duration: Duration,
+}
+
 impl Flood {
     /// Starts a thread that floods the current leader with requests.
     async fn start(args: &FloodArgs, cluster: &Cluster) -> Result<Self> {
@@ -213,17 +216,15 @@ impl Flood {
         Ok(Self { state: flood_state, started_at: Instant::now(), thread: Some(thread) })
     }
 
-    /// Stops the flood. Returns the numbers of served and refused operations, and its duration.
-    fn stop(mut self) -> Result<(u64, u64, Duration)> {
-        let served_count = &self.state.served_count;
-        let refused_count = &self.state.refused_count;
-        let counts = (served_count.load(Ordering::Relaxed), refused_count.load(Ordering::Relaxed));
-        let elapsed = self.started_at.elapsed();
+    /// Stops the flood, and adds its results to `totals`.
+    fn stop(mut self, totals: &mut FloodTotals) -> Result<()> {
+        totals.served += self.state.served_count.load(Ordering::Relaxed);
+        totals.refused += self.state.refused_count.load(Ordering::Relaxed);
+        totals.duration += self.started_at.elapsed();
 
         self.state.is_stopped.store(true, Ordering::Relaxed);
         let thread = self.thread.take().context("it has already stopped")?;
-        thread.join().map_err(|_| anyhow!("the flood panicked"))??;
-        Ok((counts.0, counts.1, elapsed))
+        thread.join().map_err(|_| anyhow!("the flood panicked"))?
     }
 }
 
@@ -239,10 +240,10 @@ async fn flood_connection(endpoint: &Endpoint, args: &FloodArgs, state: &FloodSt
 
     let (mut sender, requests) = mpsc::channel(4);
     let mut unsent_count = args.in_flight as usize;
-    let mut send_operations = async |count: &mut usize| {
-        while *count > 0 {
-            let batch_size = (*count).min(OPERATIONS_PER_MESSAGE);
-            *count -= batch_size;
+    let mut send_operations = async |mut count: usize| {
+        while count > 0 {
+            let batch_size = count.min(OPERATIONS_PER_MESSAGE);
+            count -= batch_size;
             let operations = (0..batch_size).map(|_| next_operation(state, args.reads)).collect();
             sender.send(v1::PipelineRequest { operations }).await?;
         }
@@ -252,9 +253,9 @@ async fn flood_connection(endpoint: &Endpoint, args: &FloodArgs, state: &FloodSt
     let mut client = PipelineServiceClient::new(channel);
     // Queue only one message for now. Nothing reads from the channel until the gRPC call has
     // started, so queueing more could block.
-    let mut first_batch_size = unsent_count.min(OPERATIONS_PER_MESSAGE);
+    let first_batch_size = unsent_count.min(OPERATIONS_PER_MESSAGE);
     unsent_count -= first_batch_size;
-    send_operations(&mut first_batch_size).await?;
+    send_operations(first_batch_size).await?;
     let mut responses = client.pipeline(requests).await?.into_inner();
 
     // The remaining operations are sent while the first responses arrive.
@@ -270,9 +271,9 @@ async fn flood_connection(endpoint: &Endpoint, args: &FloodArgs, state: &FloodSt
         unsent_count += message.results.len();
         // Send at most two new operations for each received result, so that sending doesn't keep
         // this task from receiving.
-        let mut to_send = unsent_count.min(2 * message.results.len());
+        let to_send = unsent_count.min(2 * message.results.len());
         unsent_count -= to_send;
-        send_operations(&mut to_send).await?;
+        send_operations(to_send).await?;
     }
     Ok(())
 }

@@ -66,26 +66,24 @@ impl Footprint {
     pub fn printout(&self) -> Printout {
         let per_family = self.memory_bytes_per_family;
         let disk: Vec<_> = self.disk_bytes.iter().copied().map(Some).collect();
-        let add_row = |printout: Printout, name, label, bytes: &[Option<u64>]| {
-            printout.json(name, bytes).row(label, format_mebibytes(bytes))
-        };
+        let memory_rows = [
+            ("memory_empty_bytes", "nodes' memory, empty", &self.memory_empty_bytes),
+            ("memory_filled_bytes", "nodes' memory, filled", &self.memory_filled_bytes),
+            ("memory_end_bytes", "nodes' memory, at the end", &self.memory_end_bytes),
+        ];
 
-        let printout = Printout::default();
-        let memory_when_empty = &self.memory_empty_bytes;
-        let memory_when_filled = &self.memory_filled_bytes;
-        let printout =
-            add_row(printout, "memory_empty_bytes", "nodes' memory, empty", memory_when_empty);
-        let printout =
-            add_row(printout, "memory_filled_bytes", "nodes' memory, filled", memory_when_filled);
-        let memory_at_end = &self.memory_end_bytes;
-        let printout =
-            add_row(printout, "memory_end_bytes", "nodes' memory, at the end", memory_at_end)
-                .json("memory_bytes_per_family", per_family)
-                .row(
-                    "of this, a family and node",
-                    or_dash(per_family.map(|bytes| format!("{bytes:.0} B"))),
-                );
-        add_row(printout, "disk_bytes", "nodes' disk", &disk)
+        let mut printout = Printout::default();
+        for (name, label, bytes) in memory_rows {
+            printout = printout.json(name, bytes.as_slice()).row(label, format_mebibytes(bytes));
+        }
+        printout
+            .json("memory_bytes_per_family", per_family)
+            .row(
+                "of this, a family and node",
+                or_dash(per_family.map(|bytes| format!("{bytes:.0} B"))),
+            )
+            .json("disk_bytes", disk.as_slice())
+            .row("nodes' disk", format_mebibytes(&disk))
             .json("disk_bytes_per_family", self.disk_bytes_per_family)
     }
 }

@@ -1,5 +1,5 @@
 //! `jeton bench local-checks`: compares the latency of calls at every node with local checks on and
-//! off.
+//! off. With local checks, a node serves checks from its own state without contacting the leader.
 
 mod calls;
 
@@ -60,9 +60,9 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
     // results equally.
     for is_local in [false, true].repeat(args.turns.into()) {
         if is_local {
-            drop(admin.enable_local_checks(&[], &[], STEP_TIMEOUT).await?)
+            admin.enable_local_checks(&[], &[], STEP_TIMEOUT).await?;
         } else {
-            admin.disable_local_checks(STEP_TIMEOUT).await?
+            admin.disable_local_checks(STEP_TIMEOUT).await?;
         }
         print_stderr(if is_local {
             "a turn with local checks"
@@ -76,8 +76,9 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
         let logins = calls::time_logins(&tenants).await?;
         for (node, (checks, logins)) in checks.into_iter().zip(logins).enumerate() {
             for (call, latency) in checks.into_iter().chain(logins) {
-                latencies.entry((call, is_local)).or_insert(vec![Vec::new(); tenants.len()])[node]
-                    .push(latency);
+                let per_node =
+                    latencies.entry((call, is_local)).or_insert(vec![Vec::new(); tenants.len()]);
+                per_node[node].push(latency);
             }
         }
     }
@@ -104,7 +105,9 @@ async fn start(args: &LocalChecksArgs) -> Result<(Cluster, usize)> {
     let mut cluster = args.nodes.start_with_latency(args.round_trips.clone()).await?;
     let leader =
         args.round_trips.as_ref().map_or(0, |trips| best_leader_index(trips, cluster.len()));
-    calls::log_in(&nodes::connect_tenants(&cluster, 1, |config| config).await?[0]).await?;
+    let tenants = nodes::connect_tenants(&cluster, 1, |config| config).await?;
+    calls::log_in(&tenants[0]).await?;
+    drop(tenants);
     make_leader(&cluster, leader).await?;
 
     // Add a learner for each region that has no voter.
@@ -148,8 +151,11 @@ async fn measure_follower_partitions(
         let other_voters = [&voters[..follower], &voters[follower + 1..]].concat();
         let (last_success, logins) = try_join(checks, calls::time_logins(&other_voters)).await?;
         longest_serving = longest_serving.max(last_success);
-        let logouts = logins.concat().into_iter().filter(|(call, _)| *call == Call::LogOut);
-        slowest_logout = logouts.fold(slowest_logout, |longest, (_, latency)| longest.max(latency));
+        for (call, latency) in logins.concat() {
+            if call == Call::LogOut {
+                slowest_logout = slowest_logout.max(latency);
+            }
+        }
 
         // Heal the partition, and wait until the follower serves again.
         cluster.cut_off(None)?;

@@ -116,8 +116,10 @@ impl UsageMeter {
 
         // Read the CPU time last, so that the status requests above are not part of the
         // measurement.
-        let initial_cpu_time =
-            nodes.cpu_time().map_or_else(|| reported_cpu_time(&initial_statuses), Ok)?;
+        let initial_cpu_time = match nodes.cpu_time() {
+            Some(cpu_time) => cpu_time,
+            None => reported_cpu_time(&initial_statuses)?,
+        };
         Ok(Self {
             clients,
             initial_statuses,
@@ -139,9 +141,11 @@ impl UsageMeter {
         let file_counts = self.file_counts.lock().clone();
 
         let final_statuses = fetch_statuses(&self.clients).await?;
-        let cpu = cpu
-            .map_or_else(|| reported_cpu_time(&final_statuses), Ok)?
-            .saturating_sub(self.initial_cpu_time);
+        let final_cpu_time = match cpu {
+            Some(cpu_time) => cpu_time,
+            None => reported_cpu_time(&final_statuses)?,
+        };
+        let cpu = final_cpu_time.saturating_sub(self.initial_cpu_time);
 
         let status_pairs = || self.initial_statuses.iter().zip(&final_statuses);
         let counter_deltas = |counter: fn(&ClusterStatus) -> u64| {
@@ -191,16 +195,19 @@ async fn count_files(
     node: usize,
     counts: Arc<Mutex<Vec<FileCounts>>>,
 ) {
-    let mut previous_indexes = (initial_status.checkpoint_index, initial_status.base_index);
+    let mut previous = initial_status;
     loop {
         sleep(STATUS_POLL_INTERVAL).await;
         // If the node is too busy to respond, retry at the next poll.
         let Ok(status) = fetch_status(&client).await else { continue };
 
-        let current_indexes = (status.checkpoint_index, status.base_index);
         let count = &mut counts.lock()[node];
-        count.checkpoints += u32::from(current_indexes.0 != previous_indexes.0);
-        count.bases += u32::from(current_indexes.1 != previous_indexes.1);
-        previous_indexes = current_indexes;
+        if status.checkpoint_index != previous.checkpoint_index {
+            count.checkpoints += 1;
+        }
+        if status.base_index != previous.base_index {
+            count.bases += 1;
+        }
+        previous = status;
     }
 }

@@ -144,20 +144,15 @@ impl Plot {
 
 impl Panel {
     fn draw(&self, svg: &mut String, top: f64) {
-        let all_points = || self.lines.iter().flat_map(|line| &line.points);
-        let x_axis = Axis::new(
-            all_points().map(|point| point.0),
-            self.x_log,
-            LEFT_MARGIN,
-            WIDTH - RIGHT_MARGIN,
-        );
-        let x_axis = x_axis.with_ticks(all_points().map(|point| point.0).collect());
-        let y_axis =
-            Axis::new(all_points().map(|point| point.1), self.y_log, top + PANEL_HEIGHT, top);
-
         let left = LEFT_MARGIN;
         let right = WIDTH - RIGHT_MARGIN;
         let bottom = top + PANEL_HEIGHT;
+
+        let points = self.lines.iter().flat_map(|line| &line.points);
+        let (x_values, y_values): (Vec<f64>, Vec<f64>) = points.copied().unzip();
+        let x_axis = Axis::new(x_values.iter().copied(), self.x_log, left, right);
+        let x_axis = x_axis.with_ticks(x_values);
+        let y_axis = Axis::new(y_values.into_iter(), self.y_log, bottom, top);
 
         let title = escape_xml(&self.title);
         let _ = writeln!(svg, "<text class=\"name\" x=\"20\" y=\"{}\">{title}</text>", top - 14.0);
@@ -197,15 +192,18 @@ impl Panel {
              text-anchor=\"middle\">{axis_label}</text>"
         );
 
-        // Each series, as a line with a dot at every point.
-        for (colour, line) in
-            self.lines.iter().enumerate().filter(|entry| !entry.1.points.is_empty())
-        {
+        self.draw_series(svg, &x_axis, &y_axis);
+        self.draw_labels(svg, &x_axis, &y_axis, bottom);
+    }
+
+    /// Draws each series as a line with a dot at every point.
+    fn draw_series(&self, svg: &mut String, x_axis: &Axis, y_axis: &Axis) {
+        for (colour, line) in self.lines.iter().enumerate() {
+            if line.points.is_empty() {
+                continue;
+            }
             let colour = colour % COLOURS;
-            let pixels = line
-                .points
-                .iter()
-                .map(|point| (x_axis.to_pixel(point.0), y_axis.to_pixel(point.1)));
+            let pixels = line.points.iter().map(|&(x, y)| (x_axis.to_pixel(x), y_axis.to_pixel(y)));
             let pixels: Vec<(f64, f64)> = pixels.collect();
             let coordinates: Vec<_> =
                 pixels.iter().map(|(x, y)| format!("{x:.1} {y:.1}")).collect();
@@ -218,21 +216,26 @@ impl Panel {
                 );
             }
         }
-
-        self.draw_labels(svg, &x_axis, &y_axis, bottom);
     }
 
     /// Draws each line's label next to its last point, shifted as needed to avoid overlaps.
     fn draw_labels(&self, svg: &mut String, x: &Axis, y: &Axis, bottom: f64) {
         let line_ends = self.lines.iter().enumerate().filter_map(|(colour, line)| {
             let (end_x, end_y) = line.points.last()?;
-            Some((y.to_pixel(*end_y), x.to_pixel(*end_x), colour % COLOURS, line.name))
+            Some(LineEnd {
+                x: x.to_pixel(*end_x),
+                y: y.to_pixel(*end_y),
+                colour: colour % COLOURS,
+                name: line.name,
+            })
         });
         let mut line_ends: Vec<_> = line_ends.collect();
-        line_ends.sort_by(|a, b| a.0.total_cmp(&b.0));
+        line_ends.sort_by(|a, b| a.y.total_cmp(&b.y));
 
-        let label_heights = spread_labels(line_ends.iter().map(|end| end.0).collect(), bottom);
-        for ((_, end_x, colour, name), height) in line_ends.into_iter().zip(label_heights) {
+        let label_heights = spread_labels(line_ends.iter().map(|end| end.y).collect(), bottom);
+        for (LineEnd { x: end_x, colour, name, .. }, height) in
+            line_ends.into_iter().zip(label_heights)
+        {
             let _ = writeln!(
                 svg,
                 "<text class=\"dot{colour}\" x=\"{:.1}\" y=\"{:.1}\">{}</text>",
@@ -242,6 +245,14 @@ impl Panel {
             );
         }
     }
+}
+
+/// The last point of a line, in pixels, and the label to draw next to it.
+struct LineEnd {
+    x: f64,
+    y: f64,
+    colour: usize,
+    name: &'static str,
 }
 
 /// Takes the sorted y coordinates of labels, and moves labels down until none overlap. If that

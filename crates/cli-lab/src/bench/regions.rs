@@ -59,24 +59,11 @@ pub struct RegionsArgs {
 pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
     let round_trips = &args.round_trips;
     let count = usize::from(args.nodes.nodes);
-    let leader = args
-        .leader
-        .map_or_else(|| best_leader_index(round_trips, count), |region| usize::from(region) - 1);
-
-    let problem = if count < round_trips.regions() {
-        Some(format!("--nodes must be at least {}: one for each region", round_trips.regions()))
-    } else if leader >= round_trips.regions() {
-        Some(format!("--leader must be a region from 1 to {}", round_trips.regions()))
-    } else if args.outages > 0
-        && outage::leader_region_nodes(round_trips, count, leader).len() * 2 >= count
-    {
-        Some("--outages needs a majority of the nodes outside the leader's region".to_owned())
-    } else {
-        None
+    let leader = match args.leader {
+        Some(region) => usize::from(region) - 1,
+        None => best_leader_index(round_trips, count),
     };
-    if let Some(problem) = problem {
-        return Err(UsageError::error(&problem));
-    }
+    validate_args(&args, leader)?;
 
     let mut cluster = args.nodes.start_with_latency(Some(round_trips.clone())).await?;
     // Create the tenant, and discard the returned connection: each region connects with its own
@@ -106,6 +93,26 @@ pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
     nodes::stop(&mut cluster).await?;
     format.print(&printout)?;
     Ok(Exit::Ok)
+}
+
+/// Checks that the nodes, the regions and the index of the leader fit together.
+fn validate_args(args: &RegionsArgs, leader: usize) -> Result<()> {
+    let node_count = usize::from(args.nodes.nodes);
+    let regions = args.round_trips.regions();
+    if node_count < regions {
+        let problem = format!("--nodes must be at least {regions}: one for each region");
+        return Err(UsageError::error(problem));
+    }
+    if leader >= regions {
+        return Err(UsageError::error(format!("--leader must be a region from 1 to {regions}")));
+    }
+
+    let frozen_nodes = outage::leader_region_nodes(&args.round_trips, node_count, leader);
+    if args.outages > 0 && frozen_nodes.len() * 2 >= node_count {
+        let problem = "--outages needs a majority of the nodes outside the leader's region";
+        return Err(UsageError::error(problem));
+    }
+    Ok(())
 }
 
 /// Returns the index of the node that, as leader, minimizes the total latency of calls at all
@@ -181,15 +188,15 @@ fn latency_table(regions: &[Vec<Vec<Duration>>]) -> Printout {
 
     let mut calls = Vec::new();
     for (call, name) in CALLS.into_iter().enumerate() {
-        let figures =
-            regions.iter().map(|region| [50, 99].map(|percent| percentile(&region[call], percent)));
-        let cell =
-            |[p50, p99]: [Duration; 2]| format!("{} ms ({})", p50.as_millis(), p99.as_millis());
-        printout = printout.cells([name.to_owned()].into_iter().chain(figures.clone().map(cell)));
-        calls.extend((1_usize..).zip(figures).map(|(region, [p50, p99])| {
-            let row = Printout::default().json("call", name).json("region", region);
-            row.json("p50_us", micros(p50)).json("p99_us", micros(p99))
-        }));
+        let mut cells = vec![name.to_owned()];
+        for (index, region) in regions.iter().enumerate() {
+            let p50 = percentile(&region[call], 50);
+            let p99 = percentile(&region[call], 99);
+            cells.push(format!("{} ms ({})", p50.as_millis(), p99.as_millis()));
+            let row = Printout::default().json("call", name).json("region", index + 1);
+            calls.push(row.json("p50_us", micros(p50)).json("p99_us", micros(p99)));
+        }
+        printout = printout.cells(cells);
     }
 
     printout.json("calls", calls.into_iter().collect::<Json>())

@@ -57,22 +57,24 @@ impl LoadSummary {
 
     /// Formats the summary. `operation_name` labels the throughput row.
     pub fn printout(&self, operation_name: &str) -> Printout {
-        let add_latency = |printout: Printout, name, label, us: u64| {
-            printout.json(name, us).row(label, format_latency(us))
-        };
+        let mut latencies = vec![
+            ("p50_us", "p50", self.p50_us),
+            ("p99_us", "p99", self.p99_us),
+            ("p999_us", "p99.9", self.p999_us),
+            ("longest_us", "longest wait", self.max_us),
+        ];
+        if let Some(us) = self.disk_stall_us {
+            latencies.push(("disk_standstill_us", "disk's longest pause", us));
+        }
+        latencies.push(("standstill_us", "machine's longest pause", self.stall_us));
 
-        let printout = Printout::default()
+        let mut printout = Printout::default()
             .json("ops_per_s", self.ops_per_s)
             .row(&format!("{operation_name}/s"), format!("{:.0}", self.ops_per_s));
-        let printout = add_latency(printout, "p50_us", "p50", self.p50_us);
-        let printout = add_latency(printout, "p99_us", "p99", self.p99_us);
-        let printout = add_latency(printout, "p999_us", "p99.9", self.p999_us);
-        let printout = add_latency(printout, "longest_us", "longest wait", self.max_us);
-        let printout = match self.disk_stall_us {
-            Some(us) => add_latency(printout, "disk_standstill_us", "disk's longest pause", us),
-            None => printout,
-        };
-        add_latency(printout, "standstill_us", "machine's longest pause", self.stall_us)
+        for (name, label, us) in latencies {
+            printout = printout.json(name, us).row(label, format_latency(us));
+        }
+        printout
             .json("server_cpu_s_per_1k", self.server_cpu_s_per_1k)
             .row("nodes' CPU per 1,000", format!("{:.4} s", self.server_cpu_s_per_1k))
             .labelled("log_syncs", "log syncs, all nodes", self.log_syncs)

@@ -173,11 +173,10 @@ async fn wait_until_idle(clusters: &[SizedCluster]) {
     while started_at.elapsed() < IDLE_TIMEOUT {
         sleep(IDLE_SAMPLE_INTERVAL).await;
         let now = all_cpu_times();
-        if now
-            .iter()
-            .zip(previous_cpu_times)
-            .all(|(now, before)| *now < before + IDLE_SAMPLE_INTERVAL / 5)
-        {
+        let idle_cpu_max = IDLE_SAMPLE_INTERVAL / 5;
+        let are_all_idle =
+            now.iter().zip(previous_cpu_times).all(|(now, before)| *now < before + idle_cpu_max);
+        if are_all_idle {
             return;
         }
         previous_cpu_times = now;

@@ -94,38 +94,7 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
     let (initial_bytes, _) = list.fetch().await?;
     let first_fetch_s = started_at.elapsed().as_secs_f64();
 
-    // Measure how long each kind of revocation takes to appear in the list.
-    let mut delays = Vec::new();
-    for (scope, token) in
-        [("one token", tracked_tokens[tokens / 2]), ("one user", tracked_tokens[tokens / 3])]
-    {
-        let names = TokenNames::new(token.number);
-        let started_at = Instant::now();
-        match scope {
-            "one token" => {
-                let jti = &*names.jti;
-                let client = &*names.client;
-                tenant.revoke_access_token(jti, client, None, STEP_TIMEOUT).await.map(drop)?;
-            }
-            _ => drop(tenant.revoke_where(Cut::of_subject(&*names.user), STEP_TIMEOUT).await?),
-        }
-        delays.push((scope, list.wait_for(token, started_at).await?));
-    }
-
-    // Each OAuth client has a tenth of the tokens. Revoke one client, and suspend another.
-    let token_for_client = |client: usize| {
-        let token = tracked_tokens.iter().find(|token| token.number % CLIENTS == client);
-        token.copied().context("each client has tokens")
-    };
-    let started_at = Instant::now();
-    tenant.revoke_where(Cut::of_client("client-3"), STEP_TIMEOUT).await?;
-    delays.push(("a tenth of all", list.wait_for(token_for_client(3)?, started_at).await?));
-
-    let started_at = Instant::now();
-    let client = jeton_client::ClientId::new("client-4").context("invalid client id")?;
-    tenant.suspend(Suspendable::Client(client), None, STEP_TIMEOUT).await?;
-    delays
-        .push(("another tenth suspended", list.wait_for(token_for_client(4)?, started_at).await?));
+    let delays = measure_delays(&tenant, &list, &tracked_tokens).await?;
 
     let (last_bytes, bits) = list.fetch().await?;
     let mismatches = count_mismatches(&tenant, &tracked_tokens, &bits).await?;
@@ -166,6 +135,43 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
         "{mismatches} bits of {tokens} differ from the answers of CheckAccess"
     );
     Ok(Exit::Ok)
+}
+
+/// Measures how many seconds each kind of revocation takes to appear in the list.
+async fn measure_delays(
+    tenant: &Tenant,
+    list: &ListEndpoint,
+    tokens: &[TrackedToken],
+) -> Result<Vec<(&'static str, f64)>> {
+    let mut delays = Vec::new();
+
+    let token = tokens[tokens.len() / 2];
+    let names = TokenNames::new(token.number);
+    let started_at = Instant::now();
+    tenant.revoke_access_token(&*names.jti, &*names.client, None, STEP_TIMEOUT).await?;
+    delays.push(("one token", list.wait_for(token, started_at).await?));
+
+    let token = tokens[tokens.len() / 3];
+    let names = TokenNames::new(token.number);
+    let started_at = Instant::now();
+    tenant.revoke_where(Cut::of_subject(&*names.user), STEP_TIMEOUT).await?;
+    delays.push(("one user", list.wait_for(token, started_at).await?));
+
+    // Each OAuth client has a tenth of the tokens. Revoke one client, and suspend another.
+    let token_for_client = |client: usize| {
+        let token = tokens.iter().find(|token| token.number % CLIENTS == client);
+        token.copied().context("each client has tokens")
+    };
+    let started_at = Instant::now();
+    tenant.revoke_where(Cut::of_client("client-3"), STEP_TIMEOUT).await?;
+    delays.push(("a tenth of all", list.wait_for(token_for_client(3)?, started_at).await?));
+
+    let started_at = Instant::now();
+    let client = jeton_client::ClientId::new("client-4").context("invalid client id")?;
+    tenant.suspend(Suspendable::Client(client), None, STEP_TIMEOUT).await?;
+    let delay = list.wait_for(token_for_client(4)?, started_at).await?;
+    delays.push(("another tenth suspended", delay));
+    Ok(delays)
 }
 
 /// A token with its index in the status list.

@@ -88,52 +88,75 @@ pub async fn run(args: ClusterScoped<AuditCommand>, format: Format) -> anyhow::R
                 files.into_iter().map(LogSource::File).collect()
             };
 
-            let filters = [
+            let fields = [
                 ("user.name", who),
                 ("event.action", action),
                 ("jeton.tenant", tenant),
                 ("event.outcome", outcome),
             ];
-            let is_match = |line: &Value| {
-                let field_matches = |(name, expected): &(&str, Option<String>)| {
-                    expected.as_ref().is_none_or(|expected| line[name].as_str() == Some(expected))
-                };
-                let timestamp =
-                    line["@timestamp"].as_str().and_then(|timestamp| time::parse(timestamp).ok());
-                let is_after_start =
-                    since.is_none_or(|since| timestamp.is_some_and(|timestamp| timestamp >= since));
-                let is_past_end =
-                    until.is_some_and(|until| timestamp.is_none_or(|timestamp| timestamp >= until));
-                filters.iter().all(field_matches) && is_after_start && !is_past_end
-            };
-
-            // Becomes false once the program that reads standard output, such as `head`, has closed
-            // it.
-            let mut has_reader = true;
-            let mut exit = Exit::Ok;
-            for source in sources {
-                let read_future = source.for_each_line(&args.connection, |_, line| {
-                    if let Ok(value) = serde_json::from_slice::<Value>(line)
-                        && has_reader
-                        && is_match(&value)
-                    {
-                        has_reader = print_line(&value, line, format)?;
-                    }
-                    Ok(())
-                });
-
-                // Continue after an unreachable member, but fail on an unreadable file.
-                match (read_future.await, &source) {
-                    (Err(error), LogSource::Member(..)) => {
-                        print_stderr(&format!("not checked: {source}: {error:#}"));
-                        exit = Exit::Failed;
-                    }
-                    (read, _) => read?,
-                }
-            }
-            Ok(exit)
+            search(&args.connection, sources, &LineFilter { fields, since, until }, format).await
         }
     }
+}
+
+/// The conditions of `jeton audit search`.
+struct LineFilter {
+    /// The names of JSON fields, each with its required value, if any.
+    fields: [(&'static str, Option<String>); 4],
+    since: Option<UnixMs>,
+    until: Option<UnixMs>,
+}
+
+impl LineFilter {
+    fn matches(&self, line: &Value) -> bool {
+        for (name, expected) in &self.fields {
+            if let Some(expected) = expected
+                && line[*name].as_str() != Some(expected.as_str())
+            {
+                return false;
+            }
+        }
+
+        let timestamp = line["@timestamp"].as_str().and_then(|text| time::parse(text).ok());
+        let Some(timestamp) = timestamp else {
+            return self.since.is_none() && self.until.is_none();
+        };
+        self.since.is_none_or(|since| timestamp >= since)
+            && self.until.is_none_or(|until| timestamp < until)
+    }
+}
+
+/// Prints the lines of `sources` that match `filter`.
+async fn search(
+    connection: &Connection,
+    sources: Vec<LogSource>,
+    filter: &LineFilter,
+    format: Format,
+) -> anyhow::Result<Exit> {
+    // Becomes false once the program that reads standard output, such as `head`, has closed it.
+    let mut has_reader = true;
+    let mut exit = Exit::Ok;
+    for source in sources {
+        let read_future = source.for_each_line(connection, |_, line| {
+            if let Ok(value) = serde_json::from_slice::<Value>(line)
+                && has_reader
+                && filter.matches(&value)
+            {
+                has_reader = print_line(&value, line, format)?;
+            }
+            Ok(())
+        });
+
+        // Continue after an unreachable member, but fail on an unreadable file.
+        if let Err(error) = read_future.await {
+            if matches!(source, LogSource::File(_)) {
+                return Err(error);
+            }
+            print_stderr(&format!("not checked: {source}: {error:#}"));
+            exit = Exit::Failed;
+        }
+    }
+    Ok(exit)
 }
 
 /// Prints an audit line. Returns `false` if the reader has closed standard output.
@@ -168,14 +191,14 @@ async fn verify(
     // Fetch the number of lines that the cluster has recorded for each audit log, and only then
     // read the logs. In the opposite order, a line that is written between the two steps would seem
     // to be missing from its log.
-    let mut chains = admin.check_audit_lines(&[], connection.timeout).await?.1;
+    let mut chains = fetch_chains(&admin, connection).await?;
 
     let mut source_names = Vec::new();
     let mut lines = Vec::new();
     // The well-formed lines, each with its index in `lines`.
     let mut parsed_lines = Vec::new();
     // One error message for each member whose log can't be read.
-    let mut unchecked_lines = Vec::new();
+    let mut unchecked_logs = Vec::new();
     let mut members = Vec::new();
 
     for source in sources {
@@ -194,7 +217,9 @@ async fn verify(
                 removed_up_to: parsed_line.as_ref().and_then(|parsed| parsed.removed_through),
                 genuine: false,
             });
-            parsed_lines.extend(parsed_line.map(|parsed| (lines.len() - 1, parsed.line)));
+            if let Some(parsed) = parsed_line {
+                parsed_lines.push((lines.len() - 1, parsed.line));
+            }
             Ok(())
         });
 
@@ -205,7 +230,7 @@ async fn verify(
                 // reported as removed.
                 lines.truncate(first_index);
                 parsed_lines.retain(|(index, _)| *index < first_index);
-                unchecked_lines.push(format!("{}: {error:#}", source_names[file]));
+                unchecked_logs.push(format!("{}: {error:#}", source_names[file]));
             }
             (read, LogSource::File(_)) => read?,
         }
@@ -215,11 +240,10 @@ async fn verify(
     wait_for_chains(&parsed_lines, &mut chains, &admin, connection).await?;
     for batch in parsed_lines.chunks(Admin::AUDIT_LINES_MAX) {
         let request: Vec<AuditLine> = batch.iter().map(|(_, line)| *line).collect();
-        let mac_results = admin.check_audit_lines(&request, connection.timeout).await?.0;
-        batch
-            .iter()
-            .zip(mac_results)
-            .for_each(|((index, _), genuine)| lines[*index].genuine = genuine);
+        let (mac_results, _) = admin.check_audit_lines(&request, connection.timeout).await?;
+        for ((index, _), genuine) in batch.iter().zip(mac_results) {
+            lines[*index].genuine = genuine;
+        }
     }
 
     // Check a node's MAC chain if the log was read from that node, or if any line that was read
@@ -231,10 +255,12 @@ async fn verify(
     let checked_chains: Vec<AuditChain> = chains.into_iter().filter(was_read).collect();
 
     let faults = find_faults(&lines, &checked_chains, older_are_gone);
-    let (result, exit) = match (faults.is_empty(), unchecked_lines.is_empty()) {
-        (false, _) => ("BROKEN", Exit::Refused),
-        (true, false) => ("INCOMPLETE", Exit::Failed),
-        (true, true) => ("INTACT", Exit::Ok),
+    let (result, exit) = if !faults.is_empty() {
+        ("BROKEN", Exit::Refused)
+    } else if !unchecked_logs.is_empty() {
+        ("INCOMPLETE", Exit::Failed)
+    } else {
+        ("INTACT", Exit::Ok)
     };
 
     let log = |log: &AuditChain| {
@@ -250,9 +276,15 @@ async fn verify(
         .field("lines", lines.len())
         .parts("logs", checked_chains.iter().map(log))
         .parts("faults", faults.iter().map(|fault| fault_printout(fault, &source_names)))
-        .notes(unchecked_lines.iter().map(|log| format!("not checked: {log}")))
-        .json("unseen", unchecked_lines);
+        .notes(unchecked_logs.iter().map(|log| format!("not checked: {log}")))
+        .json("unseen", unchecked_logs);
     Ok((printout, exit))
+}
+
+/// Fetches what the cluster has recorded about each audit log, by checking an empty list of lines.
+async fn fetch_chains(admin: &Admin, connection: &Connection) -> anyhow::Result<Vec<AuditChain>> {
+    let (_, chains) = admin.check_audit_lines(&[], connection.timeout).await?;
+    Ok(chains)
 }
 
 /// Formats a tampering fault, with its location, if any, and the affected sequence numbers.
@@ -287,9 +319,7 @@ async fn wait_for_chains(
         && Instant::now() < deadline
     {
         sleep(POLL_INTERVAL).await;
-        // The call returns one result per line, and the known chains. Without lines, it only
-        // fetches the chains.
-        for chain in admin.check_audit_lines(&[], connection.timeout).await?.1 {
+        for chain in fetch_chains(admin, connection).await? {
             if chains.iter().all(|known| known.chain != chain.chain) {
                 // The cluster learned of this log's MAC chain only after the verification began, so
                 // its line count may include lines written after the log was read. Use a count of

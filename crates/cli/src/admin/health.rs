@@ -51,10 +51,12 @@ pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
         not_ready_reason = status.not_ready;
     }
 
-    let message = match (is_ready, &not_ready_reason) {
-        (true, _) => "the node serves".to_owned(),
-        (false, Some(reason)) => format!("the node is not ready: {reason}"),
-        (false, None) => "the node does not serve".to_owned(),
+    let message = if is_ready {
+        "the node serves".to_owned()
+    } else if let Some(reason) = &not_ready_reason {
+        format!("the node is not ready: {reason}")
+    } else {
+        "the node does not serve".to_owned()
     };
     format.print(
         &Printout::default()

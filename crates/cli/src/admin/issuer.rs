@@ -113,14 +113,17 @@ fn with_key(change: IssuerChange, key_args: KeyArgs) -> anyhow::Result<IssuerCha
 
 fn printout(issuer: Issuer) -> Printout {
     let now = time::now().0;
-    let key_descriptions = issuer.keys.iter().map(|key| match (key.signs_from.0, key.ends_at) {
-        (from, _) if from > now => {
+    let key_descriptions = issuer.keys.iter().map(|key| {
+        let from = key.signs_from.0;
+        if from > now {
             format!("{} (signs in {})", key.id, duration::format_rounded(from - now))
-        }
-        (_, Some(ends_at)) if ends_at.0 > now => {
+        } else if let Some(ends_at) = key.ends_at
+            && ends_at.0 > now
+        {
             format!("{} (ends in {})", key.id, duration::format_rounded(ends_at.0 - now))
+        } else {
+            key.id.clone()
         }
-        _ => key.id.clone(),
     });
     let key_descriptions = key_descriptions.collect::<Vec<_>>().join(", ");
 

@@ -33,8 +33,9 @@ impl KeyOptions {
         if let Some(others_end_in) = self.others_end_in {
             let latest_expiry = add_duration(now, others_end_in);
             for key in &mut *keys {
-                key.ends_at =
-                    Some(key.ends_at.map_or(latest_expiry, |ends_at| ends_at.min(latest_expiry)));
+                if key.ends_at.is_none_or(|ends_at| ends_at > latest_expiry) {
+                    key.ends_at = Some(latest_expiry);
+                }
             }
         }
 
@@ -58,8 +59,8 @@ where
 {
     if let Some(path) = file {
         let advice = "choose another file, or remove it";
-        // `false` forbids replacing an existing file.
-        jeton_pki::write(path, &format!("{text}\n"), false, advice)?;
+        let may_overwrite = false;
+        jeton_pki::write(path, &format!("{text}\n"), may_overwrite, advice)?;
     }
 
     let result = registration.await;

@@ -94,9 +94,9 @@ pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
             let advice = "an authority exists there; to create another, name another directory";
             let certificate = dir.join(CA_CERTIFICATE_FILE);
             let key = dir.join(CA_KEY_FILE);
-            // `false` forbids replacing an existing file.
-            jeton_pki::write(&key, &issued.key, false, advice)?;
-            jeton_pki::write(&certificate, &issued.certificate, false, advice)?;
+            let may_overwrite = false;
+            jeton_pki::write(&key, &issued.key, may_overwrite, advice)?;
+            jeton_pki::write(&certificate, &issued.certificate, may_overwrite, advice)?;
             printout(vec![name.clone()], &certificate, &key, None, issued.ends_at_unix_ms)
         }
         PkiCommand::Node(certificate_args) => {
@@ -143,7 +143,8 @@ impl CertificateArgs {
         let existing_bundle = std::fs::read_to_string(&ca_bundle_path).unwrap_or_default();
         if !existing_bundle.contains(authority.certificate().trim()) {
             let bundle = format!("{}{existing_bundle}", authority.certificate());
-            jeton_pki::write(&ca_bundle_path, &bundle, true, advice)?;
+            let may_overwrite = true;
+            jeton_pki::write(&ca_bundle_path, &bundle, may_overwrite, advice)?;
         }
 
         let certificate = output_path(CERTIFICATE_FILE);

@@ -121,19 +121,27 @@ pub fn run(command: ProfileCommand, format: Format) -> Result<Exit> {
         }
         ProfileCommand::Use { name, .. } => {
             // Fail if the profile doesn't exist.
-            name.as_deref().map(|name| store.get(name)).transpose()?;
+            if let Some(name) = &name {
+                store.get(name)?;
+            }
             store.default.clone_from(&name);
-            Printout::result("SAVED").field("default", name).notes(
-                std::env::var(PROFILE_VAR).ok().filter(|value| !value.is_empty()).map(|value| {
-                    format!("In this shell, {PROFILE_VAR}={value} wins over the default.")
-                }),
-            )
+
+            let mut printout = Printout::result("SAVED").field("default", name);
+            if let Ok(value) = std::env::var(PROFILE_VAR)
+                && !value.is_empty()
+            {
+                let hint = format!("In this shell, {PROFILE_VAR}={value} wins over the default.");
+                printout = printout.note(hint);
+            }
+            printout
         }
         ProfileCommand::Delete { name } => {
             // Fail if the profile doesn't exist.
             store.get(&name)?;
             store.profiles.remove(&name);
-            store.default.take_if(|default| *default == name);
+            if store.default.as_ref() == Some(&name) {
+                store.default = None;
+            }
             Printout::result("DELETED").field("profile", name)
         }
     };

@@ -53,7 +53,9 @@ pub async fn run(args: StatusArgs, format: Format) -> Result<Exit> {
 
         let text = format.render_for(&report, Screen::detect(io::stdout()))?;
         // The escape sequences move the cursor to the top and clear the screen.
-        if !output::write(&if should_redraw { format!("\x1b[H\x1b[J{text}") } else { text })? {
+        let text = if should_redraw { format!("\x1b[H\x1b[J{text}") } else { text };
+        let has_reader = output::write(&text)?;
+        if !has_reader {
             return Ok(Exit::Ok);
         }
 
@@ -78,38 +80,39 @@ async fn fetch_report(admin: &Admin, timeout: Duration) -> Result<Printout> {
     })
 }
 
-fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
-    let table = Printout::with_headings(["NODE", "ROLE", "STATE", "ADDRESS", "UP", "VERSION"]);
-    let table = status.members.iter().fold(table, |table, member| {
+fn member_table(status: &ClusterStatus, overview: &Overview) -> Printout {
+    let mut table = Printout::with_headings(["NODE", "ROLE", "STATE", "ADDRESS", "UP", "VERSION"]);
+    for member in &status.members {
         let summary = overview.members.iter().find(|entry| entry.node_id == member.node_id);
         let is_unresponsive =
             summary.is_some_and(|entry| UNRESPONSIVE_STATES.contains(&&*entry.state));
-        let uptime_ms =
-            member.report.up_ms.filter(|_| member.reachable != Some(false) && !is_unresponsive);
-        table.cells([
+        let is_unreachable = member.reachable == Some(false);
+        let uptime_ms = if is_unreachable || is_unresponsive { None } else { member.report.up_ms };
+        let role_name = if member.leader && is_unreachable { "ex-leader" } else { role(member) };
+        let state = match summary {
+            Some(entry) => entry.state.clone(),
+            None => member_state(status, member),
+        };
+
+        table = table.cells([
             member.node_id.to_string(),
-            if member.leader && member.reachable == Some(false) {
-                "ex-leader"
-            } else {
-                role(member)
-            }
-            .to_owned(),
-            summary.map_or_else(|| member_state(status, member), |entry| entry.state.clone()),
+            role_name.to_owned(),
+            state,
             member.client_address.clone(),
             or_dash(uptime_ms.map(|ms| rounded_duration(Duration::from_millis(ms)))),
             or_dash(member.version.as_ref()),
-        ])
-    });
+        ]);
+    }
+    table
+}
 
-    let active_logins_note =
-        overview.active_logins.zip(overview.active_sessions).map(|(logins, sessions)| {
-            format!(
-                "The latest count found {} and {}.",
-                format_count(logins, "active login"),
-                format_count(sessions, "session")
-            )
-        });
+fn active_logins_note(overview: &Overview) -> Option<String> {
+    let logins = format_count(overview.active_logins?, "active login");
+    let sessions = format_count(overview.active_sessions?, "session");
+    Some(format!("The latest count found {logins} and {sessions}."))
+}
 
+fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
     let sample = overview.samples.last();
     let traffic = sample.filter(|sample| sample.calls > 0).map(|sample| {
         let calls = format_count(sample.calls, "call");
@@ -135,19 +138,21 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
     let unreported_notes = unreported_members
         .map(|member| format!("Node {} has not answered. Check whether it runs.", member.node_id));
 
-    let election_note = (status.problems.is_empty()
-        && !status.members.iter().any(|member| member.leader))
-    .then_some("The nodes are electing a leader, and calls wait for that. Ask again in a moment.");
+    let has_leader = status.members.iter().any(|member| member.leader);
+    let is_electing = !has_leader && status.problems.is_empty();
+    let election_note = is_electing.then_some(
+        "The nodes are electing a leader, and calls wait for that. Ask again in a moment.",
+    );
     let addresses_note = status.members.iter().any(|member| member.silent.is_some()).then_some(
         "A node has two addresses: the table shows the one for clients, and a report the peer \
          address, which other nodes use.",
     );
 
-    table
+    member_table(status, overview)
         .note(format!("\n{}", overview.summary))
         .notes(unreported_notes)
         .notes(election_note)
-        .notes(active_logins_note)
+        .notes(active_logins_note(overview))
         .notes(traffic)
         .notes(problems.map(|message| format!("\nNode {} reports: {message}", status.node_id)))
         .notes(addresses_note)

@@ -96,6 +96,18 @@ pub struct DeliveryArgs {
     logout: Option<String>,
 }
 
+impl DeliveryArgs {
+    fn into_delivery(self) -> Option<Delivery> {
+        if self.poll {
+            Some(Delivery::Poll)
+        } else if let Some(url) = self.push {
+            Some(Delivery::Push(url))
+        } else {
+            self.logout.map(Delivery::Logout)
+        }
+    }
+}
+
 /// Whether a stream delivers events.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum DeliveryStatus {
@@ -132,12 +144,7 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
             opaque_subjects,
             authorization_from,
         } => {
-            let delivery = match (how.poll, how.push, how.logout) {
-                (true, ..) => Some(Delivery::Poll),
-                (_, Some(url), _) => Some(Delivery::Push(url)),
-                (.., Some(url)) => Some(Delivery::Logout(url)),
-                _ => None,
-            };
+            let delivery = how.into_delivery();
 
             let streams = admin.streams(&tenant, timeout).await?;
             let existing_stream = streams.into_iter().find(|stream| stream.id == id);
@@ -170,15 +177,10 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
                 None => stream.status,
             };
 
-            let authorization = authorization_from.map(|name| {
-                let unset_error = |_| {
-                    UsageError::error(format!(
-                        "the environment variable {name} is not set, or not text"
-                    ))
-                };
-                std::env::var(&name).map_err(unset_error)
-            });
-            let authorization = authorization.transpose()?.unwrap_or_default();
+            let authorization = match authorization_from {
+                Some(name) => read_variable(&name)?,
+                None => String::new(),
+            };
             format.print(&printout(admin.set_stream(&stream, &authorization, timeout).await?))?;
         }
         StreamCommand::Retry { id } => {
@@ -202,6 +204,12 @@ pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::R
     Ok(Exit::Ok)
 }
 
+fn read_variable(name: &str) -> anyhow::Result<String> {
+    std::env::var(name).map_err(|_| {
+        UsageError::error(format!("the environment variable {name} is not set, or not text"))
+    })
+}
+
 fn printout(stream: Stream) -> Printout {
     let (delivery, url) = match stream.delivery {
         Delivery::Push(url) => ("push", Some(url)),
@@ -220,12 +228,14 @@ fn printout(stream: Stream) -> Printout {
         }
     };
 
-    let owner = Some(&stream.owner).filter(|owner| !owner.is_empty());
+    let owner = if stream.owner.is_empty() { None } else { Some(&stream.owner) };
     let problem = stream.problem.as_ref().map(|problem| {
-        let refusal_note = match (problem.all_wait, problem.refused) {
-            (true, _) => "gets no events".to_owned(),
-            (false, 1) => "refuses an event".to_owned(),
-            (false, count) => format!("refuses {count} events"),
+        let refusal_note = if problem.all_wait {
+            "gets no events".to_owned()
+        } else if problem.refused == 1 {
+            "refuses an event".to_owned()
+        } else {
+            format!("refuses {} events", problem.refused)
         };
         let elapsed_text = duration::format_rounded(time::now().0.saturating_sub(problem.at.0));
         format!("{refusal_note}; {} {elapsed_text} ago: {}", problem.event, problem.reason)

@@ -118,6 +118,7 @@ pub struct SettingsFlags {
 
 impl SettingsFlags {
     fn to_change(&self) -> SettingsChange {
+        // `with!` calls each named builder method whose value is `Some`.
         with!(
             SettingsChange::new(),
             grace_default = self.grace,
@@ -182,20 +183,21 @@ async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<Printout> {
         cursor = page.next;
 
         if cursor.is_none() {
-            // The cluster orders names by length first, so sort them alphabetically here.
-            tenants.sort_by(|left, right| left.tenant.as_str().cmp(right.tenant.as_str()));
-            let tenants: Vec<_> = tenants.into_iter().map(printout).collect();
-            let headings =
-                ["TENANT", "LOGINS", "SESSIONS", "KEY", "GRACE", "IDLE", "ROTATIONS", "SHADOW"];
-            return Ok(Printout::listing("tenants", headings, tenants).legend(&[
-                ("KEY", "is the id of the key for new tokens"),
-                ("GRACE", "is how long a refresh may be repeated, unless a login has its own"),
-                ("IDLE", "is how long a login may stay unused, unless it has its own"),
-                ("ROTATIONS", "limits the refreshes of one login"),
-                ("SHADOW", "means that thefts are reported, but end no login"),
-            ]));
+            break;
         }
     }
+
+    // The cluster orders names by length first, so sort them alphabetically here.
+    tenants.sort_by(|left, right| left.tenant.as_str().cmp(right.tenant.as_str()));
+    let tenants: Vec<_> = tenants.into_iter().map(printout).collect();
+    let headings = ["TENANT", "LOGINS", "SESSIONS", "KEY", "GRACE", "IDLE", "ROTATIONS", "SHADOW"];
+    Ok(Printout::listing("tenants", headings, tenants).legend(&[
+        ("KEY", "is the id of the key for new tokens"),
+        ("GRACE", "is how long a refresh may be repeated, unless a login has its own"),
+        ("IDLE", "is how long a login may stay unused, unless it has its own"),
+        ("ROTATIONS", "limits the refreshes of one login"),
+        ("SHADOW", "means that thefts are reported, but end no login"),
+    ]))
 }
 
 fn key_printout(result: &'static str, tenant: String, kid: Kid) -> Printout {
@@ -244,8 +246,8 @@ fn printout(view: TenantView) -> Printout {
 }
 
 /// Formats a tenant's counts of active logins and sessions.
-fn logins_printout(logins_printout: ActiveLogins) -> Printout {
-    let clients = logins_printout.clients.iter();
+fn logins_printout(logins: ActiveLogins) -> Printout {
+    let clients = logins.clients.iter();
     let top_clients = clients.clone().take(TOP_CLIENTS_MAX);
     let top_clients: Vec<_> =
         top_clients.map(|(client, count)| format!("{client} {count}")).collect();
@@ -254,10 +256,10 @@ fn logins_printout(logins_printout: ActiveLogins) -> Printout {
     });
 
     Printout::default()
-        .labelled("families", "logins", logins_printout.families)
-        .field("sessions", logins_printout.sessions)
+        .labelled("families", "logins", logins.families)
+        .field("sessions", logins.sessions)
         .json("clients", clients.collect::<Json>())
         .rows((!top_clients.is_empty()).then(|| ("logins of clients", top_clients.join(", "))))
-        .json("position", logins_printout.position.to_string())
-        .json("at_unix_ms", logins_printout.at.0)
+        .json("position", logins.position.to_string())
+        .json("at_unix_ms", logins.at.0)
 }

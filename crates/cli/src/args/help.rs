@@ -93,11 +93,11 @@ fn find_examples(path: &str) -> impl Iterator<Item = &'static str> + use<> {
 }
 
 fn render_examples<'a>(examples: impl Iterator<Item = &'a str>) -> String {
-    let format_line = |format_line: &str| {
-        if format_line.starts_with('#') {
-            format!("\n  {FAINT}{format_line}{FAINT:#}")
+    let format_line = |line: &str| {
+        if line.starts_with('#') {
+            format!("\n  {FAINT}{line}{FAINT:#}")
         } else {
-            format!("\n  {format_line}")
+            format!("\n  {line}")
         }
     };
     let lines: String = examples.flat_map(str::lines).map(format_line).collect();
@@ -115,7 +115,10 @@ fn with_examples(command: Command, parent: &str) -> Command {
         render_examples(find_examples(&path))
     };
 
-    text.extend(command.get_after_help().map(|note| format!("\n\n{}", reflow(&note.to_string()))));
+    if let Some(note) = command.get_after_help() {
+        text.push_str("\n\n");
+        text.push_str(&reflow(&note.to_string()));
+    }
     command.after_help(text).mut_subcommands(|sub| with_examples(sub, &format!("{path} ")))
 }
 

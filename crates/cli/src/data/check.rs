@@ -140,8 +140,8 @@ fn explain_denial(basis: Basis) -> &'static str {
 
 /// Returns the API's name for the rule by which an access token was denied. For example, `JTI`
 /// means that this one token was revoked by its id.
-fn basis_name(basis_name: Basis) -> &'static str {
-    match basis_name {
+fn basis_name(basis: Basis) -> &'static str {
+    match basis {
         Basis::Jti => "JTI",
         Basis::Suspension => "SUSPENSION",
         Basis::Session => "SESSION",

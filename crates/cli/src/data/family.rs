@@ -1,5 +1,7 @@
 //! `jeton family`, which lists and shows families, and the flags with which `jeton token create`
 //! creates a family. Never prints a secret, digest or seal.
+//!
+//! A family is one login: its first refresh token, and all successors of that token.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -130,6 +132,7 @@ pub enum CapPolicyFlag {
 impl CreateArgs {
     /// Builds the creation request from the flags.
     pub fn to_new_family(&self) -> anyhow::Result<NewFamily> {
+        // `with!` calls each named builder method whose value is `Some`.
         let mut request = with!(
             NewFamily::new(&self.subject, &self.client),
             device = &self.device,
@@ -150,10 +153,10 @@ impl CreateArgs {
         if let Some(region) = &self.region {
             request = request.attribute("region", region);
         }
-        Ok(self
-            .attributes
-            .iter()
-            .fold(request, |request, (name, value)| request.attribute(name, value)))
+        for (name, value) in &self.attributes {
+            request = request.attribute(name, value);
+        }
+        Ok(request)
     }
 
     /// Builds the request to consume the authorization code, if `--code` is given.
@@ -184,7 +187,7 @@ pub async fn run(args: TenantScoped<FamilyCommand>, format: Format) -> anyhow::R
     let connect_tenant = async || connect::tenant(&args.connection, &args.tenant).await;
     let timeout = args.connection.timeout;
 
-    format.print(&match &args.command {
+    let report = match &args.command {
         FamilyCommand::List(filter) => list::list(filter, connect_tenant, timeout).await?,
         FamilyCommand::Count(filter) => list::count(filter, connect_tenant, timeout).await?,
         FamilyCommand::Show { family } => {
@@ -194,7 +197,8 @@ pub async fn run(args: TenantScoped<FamilyCommand>, format: Format) -> anyhow::R
                 .await?;
             printout(read.value)
         }
-    })?;
+    };
+    format.print(&report)?;
     Ok(Exit::Ok)
 }
 

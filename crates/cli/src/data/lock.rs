@@ -25,7 +25,6 @@ use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::refusal::refused;
 use jeton_cli_base::output::{Format, Printout, duration, or_dash, print_stderr};
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
-use jeton_cli_base::with;
 
 const NOTES: &str = "\
 A lock is a lease: it ends when it is not renewed for its ttl. Every grant has a larger fence than
@@ -170,8 +169,11 @@ pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit
 }
 
 async fn acquire(tenant: &Tenant, options: &AcquireArgs, timeout: Duration) -> Result<Acquisition> {
-    let request = NewLease::new(&options.lock).ttl(options.ttl).wait(options.wait);
-    Ok(tenant.acquire(with!(request, holder = &options.holder), timeout).await?)
+    let mut request = NewLease::new(&options.lock).ttl(options.ttl).wait(options.wait);
+    if let Some(holder) = &options.holder {
+        request = request.holder(holder);
+    }
+    Ok(tenant.acquire(request, timeout).await?)
 }
 
 fn held_refusal(holder: HolderId, remaining: Duration) -> Refusal {

@@ -394,6 +394,7 @@ fn read_value(text: &str, key: &KeyArg, index: &[KeyArg]) -> Result<Vec<u8>> {
 fn build_update(args: &UpdateArgs) -> Result<RecordUpdate> {
     let RecordKeyArgs { kind, key } = &args.one;
     let value = args.value.as_ref().map(|text| read_value(text, key, &args.index)).transpose()?;
+    // `with!` calls each named builder method whose value is `Some`.
     let mut change = with!(
         RecordUpdate::new(kind, key.digest()?),
         value = value,
@@ -437,10 +438,10 @@ fn new_record(args: &PutArgs) -> Result<NewRecord> {
     for key in &args.index {
         record = record.index_key(key.digest()?);
     }
-    Ok(args
-        .preconditions
-        .iter()
-        .fold(record, |record, (name, value)| record.precondition(name, value)))
+    for (name, value) in &args.preconditions {
+        record = record.precondition(name, value);
+    }
+    Ok(record)
 }
 
 async fn run_delete(tenant: &Tenant, args: DeleteArgs, timeout: Duration) -> Result<Printout> {

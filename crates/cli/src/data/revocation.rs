@@ -1,4 +1,7 @@
 //! `jeton revocation`: lists revocations, and shows one with the progress of its sweep.
+//!
+//! A revocation takes effect at once. The sweep is the background scan that afterwards marks the
+//! matching rows as revoked.
 
 mod list;
 
@@ -32,12 +35,13 @@ pub enum RevocationCommand {
 /// Runs a `jeton revocation` subcommand and prints its result.
 pub async fn run(args: TenantScoped<RevocationCommand>, format: Format) -> anyhow::Result<Exit> {
     let TenantScoped { connection, tenant, command } = args;
-    format.print(&match command {
+    let report = match command {
         RevocationCommand::List(list_args) => list::list(&list_args, &connection, &tenant).await?,
         RevocationCommand::Show { revocation } => {
             show(Position(revocation), &connection, &tenant).await?
         }
-    })?;
+    };
+    format.print(&report)?;
     Ok(Exit::Ok)
 }
 
@@ -112,11 +116,12 @@ fn printout(view: RevocationProgress) -> Printout {
         .note("All that matched ended at that time. jeton why USER shows a user's logins.")
 }
 
-fn sweep_printout(sweep_printout: SweepProgress) -> Printout {
-    let SweepProgress { looked, rows_estimate, families, sessions, done_at } = sweep_printout;
-    let estimate_suffix = match rows_estimate {
-        rows if rows <= looked || done_at.is_some() => String::new(),
-        rows => format!(" of about {rows}"),
+fn sweep_printout(sweep: SweepProgress) -> Printout {
+    let SweepProgress { looked, rows_estimate, families, sessions, done_at } = sweep;
+    let estimate_suffix = if done_at.is_none() && looked < rows_estimate {
+        format!(" of about {rows_estimate}")
+    } else {
+        String::new()
     };
 
     let progress = Printout::default()

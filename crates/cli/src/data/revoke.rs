@@ -157,16 +157,20 @@ impl RevokeCriteria {
             ("last seen at", &self.ip),
             ("created before", &created_before),
         ];
-        let clauses = clauses
-            .iter()
-            .filter_map(|(phrase, value)| Some(format!("{phrase} {}", value.as_ref()?)));
-        let attributes = self.attribute.iter().map(|(name, value)| format!("with {name}={value}"));
-        let all_users_clause = (!self.is_narrow()).then(|| "for all users".to_owned());
 
-        format!(
-            "everything {}",
-            clauses.chain(attributes).chain(all_users_clause).collect::<Vec<_>>().join(", ")
-        )
+        let mut parts = Vec::new();
+        for (phrase, value) in clauses {
+            if let Some(value) = value {
+                parts.push(format!("{phrase} {value}"));
+            }
+        }
+        for (name, value) in &self.attribute {
+            parts.push(format!("with {name}={value}"));
+        }
+        if !self.is_narrow() {
+            parts.push("for all users".to_owned());
+        }
+        format!("everything {}", parts.join(", "))
     }
 }
 
@@ -271,9 +275,16 @@ fn scope_printout(args: &RevokeArgs) -> Printout {
 /// the reason of a revocation.
 pub fn build_revocation(args: &RevokeArgs) -> Cut {
     let criteria = &args.what;
-    let base_scope = if criteria.all_users { Cut::of_all_users() } else { Cut::of_whole_tenant() };
+    let base_scope = if let Some(grant) = &criteria.grant {
+        Cut::of_grant(grant)
+    } else if criteria.all_users {
+        Cut::of_all_users()
+    } else {
+        Cut::of_whole_tenant()
+    };
+    // `with!` calls each named builder method whose value is `Some`.
     let mut revocation = with!(
-        criteria.grant.as_ref().map_or(base_scope, Cut::of_grant),
+        base_scope,
         subject = &criteria.subject,
         client = &criteria.client,
         device = &criteria.device,
@@ -343,17 +354,14 @@ pub fn matches_nothing(count: &FullMatchCount) -> bool {
 
 /// Describes the match counts, omitting those that are zero.
 pub fn describe_matches(count: &FullMatchCount) -> String {
-    join_with_and(
-        &format_counts(count)
-            .into_iter()
-            .filter(|message| !message.starts_with("0 "))
-            .collect::<Vec<_>>(),
-    )
+    let mut parts = Vec::from(format_counts(count));
+    parts.retain(|part| !part.starts_with("0 "));
+    join_with_and(&parts)
 }
 
 fn format_counts(count: &FullMatchCount) -> [String; 4] {
-    let (families_prefix, sessions_prefix) =
-        if count.exact { ("", "") } else { ("about ", "at least ") };
+    let families_prefix = if count.exact { "" } else { "about " };
+    let sessions_prefix = if count.exact { "" } else { "at least " };
     let others_prefix = if count.others_exact { "" } else { "at least " };
     let examples = if count.records > 0 { " (such as a web session or a code)" } else { "" };
     [

@@ -165,6 +165,7 @@ pub async fn run(args: TenantScoped<SessionCommand>, format: Format) -> Result<E
                     change.attributes(pairs.map(|(name, value)| (name.as_str(), value.as_str())));
             }
             let client = args.client.as_deref().map(ClientId::new).transpose()?;
+            // `with!` calls each named builder method whose value is `Some`.
             change = with!(change, client = client, proof = args.proof.authentication_proof());
 
             let response = tenant.touch_session(&args.session, change, timeout).await?;
@@ -202,7 +203,10 @@ fn new_session(args: &CreateArgs) -> NewSession {
             request = request.attribute(name, value);
         }
     }
-    args.attributes.iter().fold(request, |request, (name, value)| request.attribute(name, value))
+    for (name, value) in &args.attributes {
+        request = request.attribute(name, value);
+    }
+    request
 }
 
 /// Formats the result of `jeton session end`, including all OAuth clients that should be notified
@@ -241,7 +245,7 @@ async fn ended_printout(
 async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Format) -> Result<()> {
     let mut rows = Vec::new();
     let mut page_token = args.page.clone();
-    loop {
+    let position = loop {
         let remaining_rows = args.limit - u32::try_from(rows.len()).unwrap_or(args.limit);
         let mut query = Sessions::of_subject(&args.subject).page_size(remaining_rows);
         if args.ended {
@@ -253,17 +257,18 @@ async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Forma
         page_token = read.value.next;
 
         if page_token.is_none() || rows.len() >= args.limit as usize {
-            let headings = ["SESSION", "DEVICE", "STATE", "CLIENTS", "VERSION"];
-            let hint = (rows.is_empty() && !args.ended).then_some(
-                "This list has only active sessions: --ended adds ended and suspended ones.",
-            );
-            let page = Printout::listing("sessions", headings, rows).notes(hint).legend(&[
-                ("CLIENTS", "counts the apps that were used in it"),
-                ("VERSION", "grows when its data changes"),
-            ]);
-            return format.print(&page.next_page(page_token, read.position));
+            break read.position;
         }
-    }
+    };
+
+    let headings = ["SESSION", "DEVICE", "STATE", "CLIENTS", "VERSION"];
+    let hint = (rows.is_empty() && !args.ended)
+        .then_some("This list has only active sessions: --ended adds ended and suspended ones.");
+    let page = Printout::listing("sessions", headings, rows).notes(hint).legend(&[
+        ("CLIENTS", "counts the apps that were used in it"),
+        ("VERSION", "grows when its data changes"),
+    ]);
+    format.print(&page.next_page(page_token, position))
 }
 
 /// Formats a session.

@@ -13,6 +13,8 @@ use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Printout, duration, print_stderr, time, write};
 
+const HOUR_MS: u64 = 3_600_000;
+
 const NOTES: &str = "\
 Payloads and values are in the field payload_base64, as the authorization server sent them.
 What remains after `erase`, and for how long: docs/reference/personal-data.md.";
@@ -73,7 +75,8 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
                     if !row.payload.is_empty() {
                         line["payload_base64"] = STANDARD.encode(&row.payload).into();
                     }
-                    if !write(&format!("{line}\n"))? {
+                    let has_reader = write(&format!("{line}\n"))?;
+                    if !has_reader {
                         return Ok(Exit::Ok);
                     }
                 }
@@ -92,7 +95,7 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
             let gone_at = erasure.gone_at.0;
             // The erasure leaves a revocation of the subject, which the cluster deletes at
             // `gone_at`. Compute the hours until then, rounded up.
-            let hours = gone_at.saturating_sub(time::now().0).div_ceil(3_600_000);
+            let hours = gone_at.saturating_sub(time::now().0).div_ceil(HOUR_MS);
             let suspension_note = erasure.still_suspended.then(|| {
                 format!(
                     "{subject} stays suspended, and the store keeps the name for that. To lift the \
@@ -109,7 +112,7 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
                 .note(format!(
                     "\nThe revocation itself is kept for another {}, so that access tokens issued \
                      before it are refused.",
-                    duration::format(hours * 3_600_000)
+                    duration::format(hours * HOUR_MS)
                 ));
             format.print(&printout.notes(suspension_note))?;
         }

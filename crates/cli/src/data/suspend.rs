@@ -231,18 +231,16 @@ fn printout(result: &'static str, response: &Held) -> Printout {
         .row("result", label)
         .json("already", response.already)
         .field("position", response.position.to_string())
-        .note(match (result, response.already) {
-            ("REQUIRED", _) => {
+        .note(match result {
+            "REQUIRED" => {
                 "The user's sign-on sessions have ended, with the logins that belong to them."
             }
-            ("RESUMED", true) => {
+            "RESUMED" if response.already => {
                 "There was no such suspension, so nothing has changed. To see those in force, run \
                  jeton revocation list --suspensions"
             }
-            ("RESUMED", false) => {
-                "This suspension has ended on every node. Any others stay in force."
-            }
-            (_, true) => "That was already the case: nothing has changed.",
-            (_, false) => "In force on every node, from this position on.",
+            "RESUMED" => "This suspension has ended on every node. Any others stay in force.",
+            _ if response.already => "That was already the case: nothing has changed.",
+            _ => "In force on every node, from this position on.",
         })
 }

@@ -112,6 +112,7 @@ pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Re
         }
         TokenCommand::Rotate(rotate) => {
             let context = RotateContext::new(&rotate.presented.client);
+            // `with!` calls each named builder method whose value is `Some`.
             let mut context = with!(context, ip = &rotate.ip, device = &rotate.device);
             if rotate.adopt {
                 context = context.adopt();

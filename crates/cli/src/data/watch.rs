@@ -66,8 +66,11 @@ pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
             if remaining_events == 0 {
                 break;
             }
-            // `print_next` returns false once standard output is closed.
-            remaining_events = if format.print_next(&line)? { remaining_events - 1 } else { 0 };
+            let has_reader = format.print_next(&line)?;
+            if !has_reader {
+                return Ok(Exit::Ok);
+            }
+            remaining_events -= 1;
         }
     }
     Ok(Exit::Ok)
@@ -115,13 +118,14 @@ fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
         fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
     details.extend(exceptions.iter().map(|name| format!("except={name}")));
     let position = entry.position.to_string();
-    let printout = Printout::default()
+    let mut printout = Printout::default()
         .cells([position.clone(), event.to_owned(), details.join(" ")])
         .json("position", position)
         .json("at_unix_ms", entry.at.0)
         .json("event", event);
-    let printout =
-        fields.into_iter().fold(printout, |printout, (name, value)| printout.json(name, value));
+    for (name, value) in fields {
+        printout = printout.json(name, value);
+    }
     printout.json_if("except", (!exceptions.is_empty()).then_some(exceptions))
 }
 

@@ -90,18 +90,22 @@ impl LoginSelector {
             // The argument is neither a known token nor a known family id. Treat it as a subject if
             // it looks like an email address or names a user who has logins, and otherwise as an
             // unknown token.
-            if !argument.contains('@')
-                && (SubjectId::new(&argument).is_err()
-                    || list_all_families(tenant, Families::of_subject(&argument), timeout)
-                        .await?
-                        .is_empty())
-            {
+            if !argument.contains('@') && !has_logins(tenant, &argument, timeout).await? {
                 return Ok(self);
             }
         }
 
         Ok(Self { token: None, subject: Some(argument), ..self })
     }
+}
+
+/// Returns whether `name` is a valid subject that has active or ended logins.
+async fn has_logins(tenant: &Tenant, name: &str, timeout: Duration) -> Result<bool> {
+    if SubjectId::new(name).is_err() {
+        return Ok(false);
+    }
+    let logins = list_all_families(tenant, Families::of_subject(name), timeout).await?;
+    Ok(!logins.is_empty())
 }
 
 /// Returns `None` if the cluster refused the read or denied permission, and passes other errors on.
@@ -216,14 +220,20 @@ async fn find_logins(
         return Ok((lookup.map(|login| vec![login.value]), WhoseLogins::Family(family)));
     }
 
-    let (families, query) = match (selector.subject, selector.session) {
-        (Some(subject), _) => (Families::of_subject(&subject), WhoseLogins::Subject(subject)),
-        (None, session) => {
-            let session = session.unwrap_or_default();
-            (Families::of_session(&session), WhoseLogins::Session(session))
-        }
+    let (families, query) = if let Some(subject) = selector.subject {
+        (Families::of_subject(&subject), WhoseLogins::Subject(subject))
+    } else {
+        let session = selector.session.unwrap_or_default();
+        (Families::of_session(&session), WhoseLogins::Session(session))
     };
     Ok((Ok(list_all_families(tenant, families, timeout).await?), query))
+}
+
+/// One login's part of the report.
+struct LoginReport<'a> {
+    json_fields: Printout,
+    description: String,
+    events: Vec<&'a LoginEvent>,
 }
 
 /// Builds the report by joining the logins' current state with their history.
@@ -248,14 +258,14 @@ fn build_report(
     let mut entries = Vec::new();
     for login in &logins {
         let events = events_by_family.remove(&login.family).unwrap_or_default();
-        let refusal_printout =
-            login.dead.clone().map(|refusal_printout| refused(refusal_printout).json_only());
+        let refusal_printout = login.dead.clone().map(|refusal| refused(refusal).json_only());
         let json_fields = Printout::default()
             .json("family", login.family.to_string())
             .json("client", login.client.to_string())
             .json("active", login.dead.is_none())
             .part("dead", refusal_printout);
-        entries.push((json_fields, describe_login(login, &events, criteria), events));
+        let description = describe_login(login, &events, criteria);
+        entries.push(LoginReport { json_fields, description, events });
     }
 
     // The remaining events belong to families that the cluster did not return. Describe those
@@ -265,7 +275,8 @@ fn build_report(
             .json("family", family.to_string())
             .json("client", events[0].client.to_string())
             .json("active", false);
-        entries.push((json_fields, describe_from_history(&events), events));
+        let description = describe_from_history(&events);
+        entries.push(LoginReport { json_fields, description, events });
     }
 
     // Warn that events may be missing, unless at least one node has recorded every event since the
@@ -279,14 +290,14 @@ fn build_report(
     let empty_note = entries.is_empty().then_some("No login was found, active or ended.");
 
     let mut printout = Printout::default();
-    for (index, (_, description, events)) in entries.iter().enumerate() {
+    for (index, LoginReport { description, events, .. }) in entries.iter().enumerate() {
         let description = if index == 0 { description.clone() } else { format!("\n{description}") };
         printout =
             printout.note(description).notes(events.iter().filter_map(|event| format_event(event)));
     }
 
-    let logins = entries.into_iter().map(|(facts, description, events)| {
-        facts.json("why", description).parts("history", events.into_iter().map(event_to_json))
+    let logins = entries.into_iter().map(|LoginReport { json_fields, description, events }| {
+        json_fields.json("why", description).parts("history", events.into_iter().map(event_to_json))
     });
     let members = history.members.iter().map(|member| {
         Printout::default()
@@ -343,18 +354,19 @@ fn describe_login(
         Some(Refusal::Revoked(by) | Refusal::Suspended(by)) => {
             let (reason, advice) =
                 describe_cause(by, events, criteria.get(&by.position).and_then(Option::as_ref));
-            let reason = match (by.cause, login.parent) {
-                (RevocationCause::Family, Some(_)) if by.position.0 > 0 => {
-                    "this login, or the one that it was exchanged from, was revoked"
-                }
-                _ => &reason,
+            let may_be_inherited =
+                by.cause == RevocationCause::Family && login.parent.is_some() && by.position.0 > 0;
+            let reason = if may_be_inherited {
+                "this login, or the one that it was exchanged from, was revoked"
+            } else {
+                reason.as_str()
             };
-            let grace = match (by.cause, login.grace.0) {
-                (RevocationCause::Reuse, 0) => {
-                    " This login's grace, the time for repeating a refresh, was 0.".to_owned()
-                }
-                (RevocationCause::Reuse, ms) => format!(" Its grace was {}.", duration::format(ms)),
-                _ => String::new(),
+            let grace = if by.cause != RevocationCause::Reuse {
+                String::new()
+            } else if login.grace.0 == 0 {
+                " This login's grace, the time for repeating a refresh, was 0.".to_owned()
+            } else {
+                format!(" Its grace was {}.", duration::format(login.grace.0))
             };
             format!("{intro} {}{grace}{advice}", refusal::describe_revocation(by, reason))
         }
@@ -377,18 +389,19 @@ fn describe_login(
 /// longer available.
 fn describe_from_history(events: &[&LoginEvent]) -> String {
     let intro = format!("A login at {} has ended", events[0].client);
-    let end = events.iter().rev().find_map(|event| match &event.kind {
-        LoginEventKind::Revoked(by) => Some(format!(
-            " at {}, because {}",
-            time::format(by.at.0),
-            describe_cause(by, events, None).0
-        )),
-        LoginEventKind::SignedIn(expires_at) => {
-            Some(format!(" at {} at the latest", time::format(expires_at.0)))
+    for event in events.iter().rev() {
+        match &event.kind {
+            LoginEventKind::Revoked(by) => {
+                let (reason, _advice) = describe_cause(by, events, None);
+                return format!("{intro} at {}, because {reason}.", time::format(by.at.0));
+            }
+            LoginEventKind::SignedIn(expires_at) => {
+                return format!("{intro} at {} at the latest.", time::format(expires_at.0));
+            }
+            _ => {}
         }
-        _ => None,
-    });
-    format!("{intro}{}.", end.unwrap_or_default())
+    }
+    format!("{intro}.")
 }
 
 /// Formats an event as a line of text. Skips revocations, which the login's description covers.
@@ -453,16 +466,13 @@ fn describe_cause(
         return (reason, advice.to_owned());
     }
 
-    let advice = revocation.filter(|progress| !progress.matching.is_exact()).map(|_| {
+    let advice = if revocation.is_some_and(|progress| !progress.matching.is_exact()) {
         format!(" See, with the same --tenant: jeton revocation show {}", revoked_by.position)
-    });
-    (
-        causes::describe_revocation(
-            revoked_by,
-            revocation.map(|progress| (&progress.matching, &progress.kept)),
-        ),
-        advice.unwrap_or_default(),
-    )
+    } else {
+        String::new()
+    };
+    let criteria = revocation.map(|progress| (&progress.matching, &progress.kept));
+    (causes::describe_revocation(revoked_by, criteria), advice)
 }
 
 fn event_to_json(event: &LoginEvent) -> Printout {

@@ -194,7 +194,7 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
         } => {
             let proof_lifetime_ms = jeton_core::ids::millis(proofs_live);
             let owner = DataOwner::from_dir(&data_dir);
-            let restore_options = RestoreOptions {
+            let options = RestoreOptions {
                 data_dir,
                 peer_addr: peer_address,
                 client_addr: client_address,
@@ -207,31 +207,26 @@ pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::
             let source = BackupSource::open(&file, &under)?;
             let passphrase = under.read()?;
             progress(&format!("reading all of {}", file.display()));
-            let restore_result = passphrase
-                .open(&restore_options.encryption_keys, |candidate| {
-                    offline::restore(source.path(), candidate, &restore_options)
-                })?;
-            if restore_options.encryption_keys.current.is_some() && !restore_result.backup.encrypted
-            {
+            let restored = passphrase.open(&options.encryption_keys, |candidate| {
+                offline::restore(source.path(), candidate, &options)
+            })?;
+            if options.encryption_keys.current.is_some() && !restored.backup.encrypted {
                 let message = "the backup is not encrypted: anyone could have made or changed it";
                 jeton_cli_base::output::errors::warn(message, format);
             }
-            owner.apply_to(&restore_options.data_dir)?;
+            owner.apply_to(&options.data_dir)?;
 
-            printout("RESTORED", &restore_result.backup)
-                .field("new_cluster", restore_result.cluster.to_string())
-                .json("new_node_id", restore_result.node)
-                .json("restored_at_position", restore_result.position.to_string())
-                .and(
-                    credentials.printout(&restore_result.backup.survey, restore_result.restored_at),
-                )
-                .and(still_valid_printout(&restore_result.backup, &restore_options.keep))
-                .notes(
-                    // Omit this note if `--keep` names every tenant of the backup.
-                    (restore_result.backup.survey.tenants != restore_options.keep).then(|| {
-                        restore_report::refused_proofs_note(restore_options.proof_lifetime)
-                    }),
-                )
+            let mut report = printout("RESTORED", &restored.backup)
+                .field("new_cluster", restored.cluster.to_string())
+                .json("new_node_id", restored.node)
+                .json("restored_at_position", restored.position.to_string())
+                .and(credentials.printout(&restored.backup.survey, restored.restored_at))
+                .and(still_valid_printout(&restored.backup, &options.keep));
+            let keeps_all_tenants = restored.backup.survey.tenants == options.keep;
+            if !keeps_all_tenants {
+                report = report.note(restore_report::refused_proofs_note(options.proof_lifetime));
+            }
+            report
                 .note("\nStart this node, then add others with jeton cluster add ADDRESS --voter.")
         }
         BackupCommand::RestoreTenant { file, tenant, selection, under, keys } => {

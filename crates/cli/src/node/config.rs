@@ -100,13 +100,14 @@ fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> ConfigCheckOutput 
 
     // A syntax error's message has several lines, because it quotes the configuration file. Mark
     // only the first line as an error, and indent the other lines.
-    let error_lines = problems.iter().flat_map(|(_, message)| {
-        let prefixes = std::iter::once("Wrong: ").chain(std::iter::repeat("  "));
-        prefixes.zip(message.lines()).map(|(prefix, line)| format!("{prefix}{line}"))
-    });
-    let diagnostics = Printout::default()
-        .notes(error_lines)
-        .notes(warnings.iter().map(|warning| format!("Note: {warning}")));
+    let mut diagnostics = Printout::default();
+    for (_, message) in &problems {
+        for (index, line) in message.lines().enumerate() {
+            let prefix = if index == 0 { "Wrong: " } else { "  " };
+            diagnostics = diagnostics.note(format!("{prefix}{line}"));
+        }
+    }
+    diagnostics = diagnostics.notes(warnings.iter().map(|warning| format!("Note: {warning}")));
 
     let problem_printout =
         |(key, message)| Printout::default().json("key", key).json("message", message);

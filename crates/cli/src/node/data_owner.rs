@@ -17,8 +17,10 @@ pub struct DataOwner(Option<(u32, u32)>);
 impl DataOwner {
     /// Reads the owner of an existing directory.
     pub fn from_dir(dir: &Path) -> Self {
-        let dir_metadata = fs::metadata(dir).ok().filter(|_| geteuid().is_root());
-        Self(dir_metadata.map(|metadata| (metadata.uid(), metadata.gid())))
+        match fs::metadata(dir) {
+            Ok(metadata) if geteuid().is_root() => Self(Some((metadata.uid(), metadata.gid()))),
+            _ => Self(None),
+        }
     }
 
     /// Changes the owner of `dir` and its contents recursively.

@@ -148,12 +148,13 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
         UsageError::error(format!("{listen_address}: {error}: choose another --listen"))
     })?;
 
-    let flags =
-        flags.into_iter().chain(args.settings).map(|(key, value)| (key.replace('_', "-"), value));
     // The map keeps the last value of each key, so `--set` overrides the defaults.
-    let flags = flags.collect::<BTreeMap<_, _>>().into_iter();
+    let mut settings = BTreeMap::new();
+    for (key, value) in flags.into_iter().chain(args.settings) {
+        settings.insert(key.replace('_', "-"), value);
+    }
     let mut cluster = Cluster::start(ClusterSpec {
-        flags: flags.map(|(key, value)| format!("--{key}={value}").into()).collect(),
+        flags: settings.iter().map(|(key, value)| format!("--{key}={value}").into()).collect(),
         tls: args.tls,
         first_client_address: Some(first_address),
         ..ClusterSpec::small(std::env::current_exe()?, args.nodes.into())
@@ -197,7 +198,7 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
 
 /// Runs a single node inside this process.
 async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<Exit> {
-    let DevSetup { args, format, listen_address, secret, flags } = setup;
+    let DevSetup { args, format, listen_address, secret, mut flags } = setup;
     // `_temporary` deletes the temporary directory when this function returns.
     let (data_dir, _temporary) = match &args.data_dir {
         Some(dir) => (dir.clone(), None),
@@ -211,10 +212,12 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
         ("peer-listen", jeton_harness::ports::free_address()?.to_string()),
         ("bootstrap-expect", "1".to_owned()),
     ];
-    let flags = flags.into_iter().chain(node_flags.map(|(key, value)| (key.to_owned(), value)));
+    flags.extend(node_flags.map(|(key, value)| (key.to_owned(), value)));
     let tls_setup = if args.tls { Some(TlsSetup::new()?) } else { None };
-    let tls_flags = tls_setup.iter().flat_map(|tls_setup| tls_setup.flags.iter().cloned());
-    let flags = flags.chain(tls_flags).chain(args.settings).collect();
+    if let Some(tls_setup) = &tls_setup {
+        flags.extend_from_slice(&tls_setup.flags);
+    }
+    flags.extend(args.settings);
 
     let config = Layers { flags, ..Layers::default() }.load().map_err(StartError::from)?;
     let logging = jeton_server::logging::init(&config.log_filter, config.log_format)

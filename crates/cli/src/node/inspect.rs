@@ -123,7 +123,11 @@ impl LineWriter {
     }
 
     fn finish(mut self) -> anyhow::Result<()> {
-        match self.error.take().map_or_else(|| self.out.flush(), Err) {
+        let result = match self.error.take() {
+            Some(error) => Err(error),
+            None => self.out.flush(),
+        };
+        match result {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
             _ => Ok(()),
         }

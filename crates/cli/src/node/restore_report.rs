@@ -86,14 +86,11 @@ pub fn records_printout(
     heading: &str,
     kinds: impl IntoIterator<Item = (String, String, u64)>,
 ) -> Printout {
-    let kind_printout = |(tenant, kind_printout, records): (String, String, u64)| {
-        Printout::default()
-            .note(format!("  {records} of the kind {kind_printout} in {tenant}"))
-            .json("tenant", tenant)
-            .json("kind", kind_printout)
-            .json("records", records)
-    };
-    let items: Vec<Printout> = kinds.into_iter().map(kind_printout).collect();
+    let mut items = Vec::new();
+    for (tenant, kind, records) in kinds {
+        let item = Printout::default().note(format!("  {records} of the kind {kind} in {tenant}"));
+        items.push(item.json("tenant", tenant).json("kind", kind).json("records", records));
+    }
 
     Printout::default()
         .notes((!items.is_empty()).then(|| format!("\n{heading}")))

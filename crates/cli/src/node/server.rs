@@ -135,11 +135,13 @@ pub async fn serve(
     // The callback that applies a reloaded configuration to the node. It is unset until the node
     // has been built, because SIGHUP must already be handled during startup.
     let apply_config = Arc::new(OnceLock::<Box<dyn Fn(Option<&Config>) + Send + Sync>>::new());
-    let shared_handles = (Arc::clone(&manager), Arc::clone(&apply_config), Arc::new(reload));
+    let reload = Arc::new(reload);
     let reload_loop = async {
         loop {
             reload_signals.next().await;
-            let (manager, apply_config, reload) = shared_handles.clone();
+            let manager = Arc::clone(&manager);
+            let apply_config = Arc::clone(&apply_config);
+            let reload = Arc::clone(&reload);
             // Reload on another thread, so that a blocked file read can't stall requests or
             // shutdown.
             let reload_task = run_detached("reloading", move || {

@@ -14,8 +14,8 @@ pub struct SettingFlags(pub Vec<(String, String)>);
 
 impl Args for SettingFlags {
     fn augment_args(command: Command) -> Command {
-        let command = command.next_help_heading("Settings (also in the file and as JETON_…)");
-        KEYS.iter().fold(command, |command, key| {
+        let mut command = command.next_help_heading("Settings (also in the file and as JETON_…)");
+        for key in KEYS.iter() {
             let help = key.doc.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
             let flag = key.name.replace('_', "-");
 
@@ -30,8 +30,9 @@ impl Args for SettingFlags {
             if let Some((_, alias)) = ALIASES.iter().find(|(name, _)| *name == key.name) {
                 arg = arg.visible_alias(*alias);
             }
-            command.arg(arg)
-        })
+            command = command.arg(arg);
+        }
+        command
     }
 
     fn augment_args_for_update(command: Command) -> Command {

@@ -109,7 +109,7 @@ impl Copier<'_> {
     async fn adopt_copies(&mut self, journaled: &mut [(&Key, CopyRecord)]) -> Result<()> {
         // The argument is the login time in Unix milliseconds: the start of the previous pass. In
         // the first pass it is `--issued-at`, or 0.
-        let adopt_command = format!("JETON.ADOPT {}", self.previous_pass.1.0);
+        let adopt_command = format!("JETON.ADOPT {}", self.previous_pass_start.0);
         let mut commands = Vec::new();
         let mut updates = Vec::new();
         for (key, old) in journaled {
@@ -145,10 +145,13 @@ impl Copier<'_> {
         has_copy: bool,
         counts: &mut CopyPassCounts,
     ) -> Option<TrackedRedisKey> {
-        let (value, subject_hash) = key.value.as_ref().map_or((old.value, old.subject), |value| {
-            let subject = self.owner_resolver.subject(&key.name, value);
-            (value_hash(key, value), subject.map(|user| user_hash(&key.name, user.as_str())))
-        });
+        let mut value = old.value;
+        let mut subject_hash = old.subject;
+        if let Ok(current) = &key.value {
+            let subject = self.owner_resolver.subject(&key.name, current);
+            value = value_hash(key, current);
+            subject_hash = subject.map(|user| user_hash(&key.name, user.as_str()));
+        }
         let clock = self.journal.clock;
         let has_same_value = value == old.value;
 
@@ -159,17 +162,19 @@ impl Copier<'_> {
 
         // Expiry times are measured over the network, so two runs of the import never get exactly
         // the same time. Treat a small difference as no change.
-        let expiry = old.expiry.map(|time| clock.to_instant(time)).map(|old| {
-            key.expiry
-                .filter(|new| old.max(*new) - old.min(*new) < SHORTEN_TOLERANCE)
-                .unwrap_or(old)
-        });
+        let mut expiry = old.expiry.map(|time| clock.to_instant(time));
+        if let Some(recorded) = expiry
+            && let Some(current) = key.expiry
+            && recorded.max(current) - recorded.min(current) < SHORTEN_TOLERANCE
+        {
+            expiry = Some(current);
+        }
 
         let restored_entry = TrackedRedisKey {
             state: if has_copy { CopyState::Copied } else { CopyState::Foreign },
             value: old.value,
             subject_hash: old.subject,
-            expiry: expiry.filter(|_| is_source_trusted),
+            expiry: if is_source_trusted { expiry } else { None },
             copy_expiry: expiry,
             existed_in_cluster: true,
             ..self.initial_state(key, shard)
@@ -223,10 +228,11 @@ impl Copier<'_> {
 
         // It is unknown whether the copy has expired or was deleted by a logout. So that no logout
         // is undone, copy the key again only if it can't be a session.
-        self.may_be_session(subject_hash.or(old.subject)).then(|| {
-            counts.uncertain += 1;
-            TrackedRedisKey { existed_in_cluster: false, ..restored_entry }
-        })
+        if !self.may_be_session(subject_hash.or(old.subject)) {
+            return None;
+        }
+        counts.uncertain += 1;
+        Some(TrackedRedisKey { existed_in_cluster: false, ..restored_entry })
     }
 
     /// Finds the copies of keys that vanished from Redis between two runs. Deletes them if

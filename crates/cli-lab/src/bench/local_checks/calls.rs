@@ -1,4 +1,4 @@
-//! The calls that the benchmark times. Each response is verified.
+//! The calls that `jeton bench local-checks` times. Each response is verified.
 
 use std::time::Duration;
 
@@ -49,7 +49,8 @@ type Sample = (Call, Duration);
 
 /// Creates the session that [`check`] reads.
 pub async fn log_in(tenant: &Tenant) -> Result<()> {
-    Ok(tenant.create_session(NewSession::new(USER, USER), STEP_TIMEOUT).await.map(drop)?)
+    tenant.create_session(NewSession::new(USER, USER), STEP_TIMEOUT).await?;
+    Ok(())
 }
 
 /// Times one check: of the access token if `nth` is even, and of the session otherwise. Fails
@@ -103,11 +104,9 @@ pub async fn time_checks(
     // With a rate, check at all nodes concurrently, and stagger their calls evenly.
     let node_runs = (0..).zip(nodes).map(|(index, node)| {
         let calls = (0..duration.as_secs() as u32 * rate).map(move |nth| async move {
-            sleep_until(
-                started_at
-                    + Duration::from_secs(1) * (nth * node_count + index) / (rate * node_count),
-            )
-            .await;
+            let slot = nth * node_count + index;
+            let slots_per_s = rate * node_count;
+            sleep_until(started_at + Duration::from_secs(1) * slot / slots_per_s).await;
             check(node, nth, STEP_TIMEOUT).await
         });
         calls.collect::<FuturesUnordered<_>>().try_collect()
@@ -137,7 +136,8 @@ async fn log_in_and_rotate(tenant: &Tenant) -> Result<(Vec<String>, Vec<Sample>)
     let mut call_started_at = started_at;
     // Each sample is the time since the previous sample, or since the start.
     let mut record_latency = |call| {
-        samples.push((call, std::mem::replace(&mut call_started_at, Instant::now()).elapsed()))
+        samples.push((call, call_started_at.elapsed()));
+        call_started_at = Instant::now();
     };
 
     while users.len() < LOGINS_PER_ROUND || started_at.elapsed() < LOGIN_PHASE_MIN {

@@ -45,9 +45,9 @@ impl LoadReport {
     /// Prints the results, and draws them if requested.
     pub fn print(self, format: Format, plot: Option<PlotFile>) -> Result<Exit> {
         let footprint = self.footprint.as_ref().map(Footprint::printout).unwrap_or_default();
-        let metadata = Printout::default()
-            .json("durability", &*self.durability)
-            .json(self.item_count.0, self.item_count.1);
+        let (item_kind, item_count) = self.item_count;
+        let metadata =
+            Printout::default().json("durability", &*self.durability).json(item_kind, item_count);
         let printout = match &self.steps[..] {
             [step] => {
                 let printout = step.printout(self.operation_name).and(metadata).and(footprint);
@@ -66,9 +66,9 @@ impl LoadReport {
     fn steps_printout(&self) -> Printout {
         let headings = ["IN FLIGHT", "ASKED/S", "DONE/S", "P50", "P99", "P99.9", "CPU/1,000"];
         let format_latency = |micros: u64| format!("{:.1} ms", as_f64(micros) / 1_000.0);
-        let table = self.steps.iter().fold(Printout::with_headings(headings), |table, step| {
-            let LoadStepResult { in_flight, rate, figures } = step;
-            table.cells([
+        let mut table = Printout::with_headings(headings);
+        for LoadStepResult { in_flight, rate, figures } in &self.steps {
+            table = table.cells([
                 in_flight.to_string(),
                 or_dash(*rate),
                 format!("{:.0}", figures.ops_per_s),
@@ -76,8 +76,8 @@ impl LoadReport {
                 format_latency(figures.p99_us),
                 format_latency(figures.p999_us),
                 format!("{:.4} s", figures.server_cpu_s_per_1k),
-            ])
-        });
+            ]);
+        }
 
         let steps: Json =
             self.steps.iter().map(|step| step.printout(self.operation_name)).collect();

@@ -75,8 +75,12 @@ pub async fn measure(
         let results =
             join_all(calls.into_iter().map(async |call| call.await.then(|| started_at.elapsed())))
                 .await;
-        outages.failed_count += results.iter().filter(|result| result.is_none()).count();
-        outages.latencies.extend(results.into_iter().flatten());
+        for result in results {
+            match result {
+                Some(latency) => outages.latencies.push(latency),
+                None => outages.failed_count += 1,
+            }
+        }
 
         // Let the cluster recover before the next outage.
         nodes_to_freeze.iter().try_for_each(|node| cluster.process(*node).thaw())?;

@@ -1,4 +1,5 @@
-//! Makes one call of every kind in sequence, and verifies each response.
+//! One simulated user of `jeton bench regions`. The user makes one call of every kind in sequence,
+//! and each response is verified.
 
 use std::time::Duration;
 
@@ -59,8 +60,10 @@ impl RegionClients {
         let mut latencies = Vec::new();
         let mut call_started_at = Instant::now();
         // Each latency is the time since the previous one was recorded, or since the start.
-        let mut record_latency =
-            || latencies.push(std::mem::replace(&mut call_started_at, Instant::now()).elapsed());
+        let mut record_latency = || {
+            latencies.push(call_started_at.elapsed());
+            call_started_at = Instant::now();
+        };
 
         let first_token =
             tenant.create_family(NewFamily::new(name, CLIENT), STEP_TIMEOUT).await?.token;

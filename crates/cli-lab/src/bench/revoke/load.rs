@@ -247,6 +247,8 @@ pub async fn verify_active(tenant: &Tenant, family: &Family) -> Result<Option<St
     }
 
     let rotations = family.rotations;
-    let is_consistent = generation.0 == rotations;
-    Ok((!is_consistent).then(|| format!("{id} is at {generation:?} after {rotations} rotations")))
+    if generation.0 != rotations {
+        return Ok(Some(format!("{id} is at {generation:?} after {rotations} rotations")));
+    }
+    Ok(None)
 }

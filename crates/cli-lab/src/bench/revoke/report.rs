@@ -49,25 +49,29 @@ pub struct VerificationResults {
 impl VerificationResults {
     /// Records the result for a family that must be revoked.
     pub fn record_inside(&mut self, error: Option<String>) {
-        self.wrongly_active += u64::from(error.is_some());
-        self.push_error(error);
+        if let Some(error) = error {
+            self.wrongly_active += 1;
+            self.push_error(error);
+        }
     }
 
     /// Records the result for a family that must be active.
     pub fn record_outside(&mut self, error: Option<String>) {
-        self.wrongly_revoked += u64::from(error.is_some());
-        self.push_error(error);
+        if let Some(error) = error {
+            self.wrongly_revoked += 1;
+            self.push_error(error);
+        }
     }
 
     /// Records an error that concerns no single family.
     pub fn record_error(&mut self, error: String) {
         self.other_errors += 1;
-        self.push_error(Some(error));
+        self.push_error(error);
     }
 
-    fn push_error(&mut self, error: Option<String>) {
+    fn push_error(&mut self, error: String) {
         if self.errors.len() < PRINTED_ERRORS_MAX {
-            self.errors.extend(error);
+            self.errors.push(error);
         }
     }
 

@@ -59,13 +59,10 @@ impl SizeReport {
     /// Describes the latencies at the steady rate, if they were measured.
     fn steady_note(&self) -> Option<String> {
         let slowest_round = self.steady_rounds.iter().max_by_key(|round| round.max_us)?;
-        let p99 = median(&self.steady_rounds, |round| round.p99_us);
-        let [p99, longest, stall] = [
-            p99,
-            slowest_round.max_us,
-            slowest_round.stall_us.max(slowest_round.disk_stall_us.unwrap_or(0)),
-        ]
-        .map(|us| as_f64(us) / 1_000.0);
+        let to_millis = |us: u64| as_f64(us) / 1_000.0;
+        let p99 = to_millis(median(&self.steady_rounds, |round| round.p99_us));
+        let longest = to_millis(slowest_round.max_us);
+        let stall = to_millis(slowest_round.stall_us.max(slowest_round.disk_stall_us.unwrap_or(0)));
         Some(format!(
             "At the steady rate, {} families had a p99 of {p99:.1} ms. The longest wait was \
              {longest:.0} ms, in a turn in which machine or disk paused for {stall:.0} ms.",
@@ -130,9 +127,10 @@ impl SizesReport {
             |bytes: Option<u64>| or_dash(bytes.map(|bytes| format!("{:.0} MiB", mebibytes(bytes))));
         let format_seconds = |time: Option<f64>| or_dash(time.map(|time| format!("{time:.1} s")));
 
-        let table = self.sizes.iter().fold(Printout::with_headings(headings), |table, size| {
+        let mut table = Printout::with_headings(headings);
+        for size in &self.sizes {
             let memory = size.footprint.memory_bytes_per_family;
-            table.cells([
+            table = table.cells([
                 format_number(size.families),
                 format!("{:.0}", size.created.ops_per_s),
                 format!("{:.0}", size.rotations_per_s()),
@@ -144,8 +142,8 @@ impl SizesReport {
                 format_seconds(size.restart_s),
                 format_seconds(size.join_s),
                 format_mib(size.join_peak_bytes),
-            ])
-        });
+            ]);
+        }
 
         let comparison = match &self.sizes[..] {
             [first, .., last] => Some(format!(

@@ -180,8 +180,15 @@ impl ParsedLine {
             && fields.outcome.as_deref() == Some("success");
         // In a removal line, `count` is the sequence number of the last deleted line, which must
         // precede this line.
-        let removed_through =
-            fields.count.filter(|last| is_removal && Some(*last) < fields.sequence);
+        let removed_through = if is_removal
+            && let Some(last) = fields.count
+            && let Some(sequence) = fields.sequence
+            && last < sequence
+        {
+            Some(last)
+        } else {
+            None
+        };
         Some(Self { line, sequence: fields.sequence, previous_mac, removed_through })
     }
 }

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::ops::Range;
 
 use jeton_client::admin::AuditChain;
 use jeton_core::audit::ChainId;
@@ -30,6 +31,17 @@ pub struct LogLine {
     /// Whether the line's MAC is valid, which proves that a node wrote the line and nobody has
     /// changed it.
     pub genuine: bool,
+}
+
+impl LogLine {
+    fn location(&self) -> Location {
+        (self.file, self.line_number)
+    }
+
+    /// Returns the sequence number if the line is genuine.
+    fn trusted_sequence(&self) -> Option<u64> {
+        if self.genuine { self.sequence } else { None }
+    }
 }
 
 /// The file index and line number of a line.
@@ -149,7 +161,7 @@ impl<'l> LineRun<'l> {
         let mut run = Vec::new();
         let mut last_sequence = 0;
         for line in lines {
-            if let Some(sequence) = line.sequence.filter(|_| line.genuine) {
+            if let Some(sequence) = line.trusted_sequence() {
                 if sequence < last_sequence {
                     runs.push(Self::new(std::mem::take(&mut run)));
                 }
@@ -182,10 +194,12 @@ pub fn find_faults(
             first_genuine_chain.or_else(|| file.iter().find_map(|line| line.chain));
         let mut lines_by_chain: BTreeMap<ChainId, Vec<&LogLine>> = BTreeMap::new();
         for line in file {
-            current_chain = if line.genuine { line.chain } else { current_chain };
+            if line.genuine {
+                current_chain = line.chain;
+            }
             match current_chain {
                 Some(chain) => lines_by_chain.entry(chain).or_default().push(line),
-                None => faults.push(Fault::Inserted { location: (line.file, line.line_number) }),
+                None => faults.push(Fault::Inserted { location: line.location() }),
             }
         }
 
@@ -227,16 +241,23 @@ pub fn find_faults(
 
         // If the cluster has recorded more lines than this log contains, report the lines that are
         // missing at the end.
-        checker.report_gaps((chain.sequence + 1).max(checker.next_sequence), true);
+        checker.report_gaps((chain.sequence + 1).max(checker.next_sequence), GapPlace::AtEnd);
     }
 
     // The remaining lines claim to belong to audit logs that the cluster has never recorded, so
     // report them as inserted.
     for line in runs_by_chain.into_values().flatten().flat_map(|run| run.lines) {
-        faults.push(Fault::Inserted { location: (line.file, line.line_number) });
+        faults.push(Fault::Inserted { location: line.location() });
     }
 
     faults
+}
+
+/// Where in a log lines are missing. Lines that are missing at its end count as a truncation.
+#[derive(Clone, Copy)]
+enum GapPlace {
+    BeforeGenuineLine,
+    AtEnd,
 }
 
 /// Checks the lines of one node's log in order, and collects the faults.
@@ -254,16 +275,16 @@ struct ChainCheck<'f> {
 
 impl ChainCheck<'_> {
     fn check_line(&mut self, line: &LogLine) {
-        let Some(sequence) = line.sequence.filter(|_| line.genuine) else {
+        let Some(sequence) = line.trusted_sequence() else {
             self.forged_lines.push_back(*line);
             return;
         };
         if sequence < self.next_sequence {
-            self.faults.push(Fault::Repeated { location: (line.file, line.line_number), sequence });
+            self.faults.push(Fault::Repeated { location: line.location(), sequence });
             return;
         }
 
-        self.report_gaps(sequence, false);
+        self.report_gaps(sequence, GapPlace::BeforeGenuineLine);
         self.next_sequence = sequence + 1;
 
         // Each line records the MAC of the preceding line. If both lines are genuine and that MAC
@@ -285,7 +306,7 @@ impl ChainCheck<'_> {
     }
 
     fn report_rewritten(&mut self, line: &LogLine) {
-        let location = (line.file, line.line_number);
+        let location = line.location();
         let sequence = line.sequence.unwrap_or_default();
         self.faults.push(Fault::Rewritten { location, sequence });
     }
@@ -293,59 +314,52 @@ impl ChainCheck<'_> {
     /// Reports a fault for each sequence number in `next_sequence..end`, for which the log has no
     /// genuine line. The line counts as changed if a forged line takes its place, and otherwise as
     /// missing. Leftover forged lines count as inserted.
-    ///
-    /// `at_end` means that no genuine line follows. Missing lines are then reported as a
-    /// truncation.
-    fn report_gaps(&mut self, end: u64, at_end: bool) {
-        // The first and last number of the consecutive missing lines that are not yet reported.
-        let mut gap: Option<(u64, u64)> = None;
-        let node = self.chain.node;
-        let report_gap = |faults: &mut Vec<Fault>, gap: Option<(u64, u64)>| {
-            faults.extend(gap.map(|(first, last)| {
-                if at_end {
-                    Fault::CutOff { node, first, last }
-                } else {
-                    Fault::Missing { node, first, last }
-                }
-            }));
-        };
-
+    fn report_gaps(&mut self, end: u64, place: GapPlace) {
+        let mut first_unreported = self.next_sequence;
         while self.next_sequence < end && !self.forged_lines.is_empty() {
-            // Find the forged line that replaces the expected line. A changed line usually keeps
-            // its sequence number, so prefer a line with the expected number. Otherwise take a line
-            // that doesn't claim another of the missing numbers.
-            let matching =
-                self.forged_lines.iter().position(|line| line.sequence == Some(self.next_sequence));
-            let unnumbered_line_index = self.forged_lines.iter().position(|line| {
-                line.sequence.is_none_or(|claimed| !(self.next_sequence..end).contains(&claimed))
-            });
-
             let sequence = self.next_sequence;
-            self.next_sequence += 1;
-            match matching
-                .or(unnumbered_line_index)
-                .and_then(|index| self.forged_lines.remove(index))
-            {
-                Some(line) => {
-                    report_gap(self.faults, gap.take());
-                    let location = (line.file, line.line_number);
-                    self.faults.push(Fault::Changed { location, sequence });
-                }
-                None => gap = Some((gap.map_or(sequence, |(first, _)| first), sequence)),
+            if let Some(line) = self.take_changed_line(sequence..end) {
+                self.report_missing(first_unreported..sequence, place);
+                self.faults.push(Fault::Changed { location: line.location(), sequence });
+                first_unreported = sequence + 1;
             }
+            self.next_sequence += 1;
         }
 
-        // No forged lines are left that could be changed versions of the remaining lines, so those
-        // lines are missing.
-        if self.next_sequence < end {
-            gap = Some((gap.map_or(self.next_sequence, |(first, _)| first), end - 1));
-            self.next_sequence = end;
-        }
-        report_gap(self.faults, gap);
+        // No forged line can be a changed version of the remaining lines, so they are missing.
+        self.report_missing(first_unreported..end, place);
+        self.next_sequence = self.next_sequence.max(end);
 
         for line in self.forged_lines.drain(..) {
-            self.faults.push(Fault::Inserted { location: (line.file, line.line_number) });
+            self.faults.push(Fault::Inserted { location: line.location() });
         }
+    }
+
+    /// Removes and returns the forged line that replaces the first line of `gap`.
+    fn take_changed_line(&mut self, gap: Range<u64>) -> Option<LogLine> {
+        // A changed line usually keeps its sequence number, so prefer a line with the expected
+        // number. Otherwise take a line that doesn't claim another of the missing numbers.
+        let matching = self.forged_lines.iter().position(|line| line.sequence == Some(gap.start));
+        let fallback = self
+            .forged_lines
+            .iter()
+            .position(|line| line.sequence.is_none_or(|claimed| !gap.contains(&claimed)));
+        let index = matching.or(fallback)?;
+        self.forged_lines.remove(index)
+    }
+
+    fn report_missing(&mut self, gap: Range<u64>, place: GapPlace) {
+        if gap.is_empty() {
+            return;
+        }
+
+        let node = self.chain.node;
+        let first = gap.start;
+        let last = gap.end - 1;
+        self.faults.push(match place {
+            GapPlace::BeforeGenuineLine => Fault::Missing { node, first, last },
+            GapPlace::AtEnd => Fault::CutOff { node, first, last },
+        });
     }
 }
 

@@ -171,16 +171,37 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
         format_count(best_status.members.len() as u64, "member")
     );
 
-    // List first the problem that prevents the selected node from serving, if there is one.
+    let mut problems = list_problems(&endpoint, best_status, &unreachable_endpoints);
+    problems.extend(other_endpoint_problems);
+
+    let check_status = if problems.iter().any(|problem| problem.severity == "CRITICAL") {
+        CheckStatus::Critical
+    } else if problems.is_empty() {
+        CheckStatus::Ok
+    } else {
+        CheckStatus::Warning
+    };
+    (check_status, problems, healthy_summary)
+}
+
+/// Lists the problems in the most authoritative status. If a problem prevents its node from
+/// serving, that problem comes first.
+fn list_problems(
+    endpoint: &str,
+    best_status: ClusterStatus,
+    unreachable_endpoints: &[String],
+) -> Vec<ProblemReport> {
     let mut problems = Vec::new();
     let mut node_problems: Vec<_> =
         best_status.problems.into_iter().map(ProblemReport::from).collect();
     let is_leaderless = |problem: &ProblemReport| LEADERLESS_KINDS.contains(&&*problem.kind);
-    let leaderless_problem =
-        node_problems.first().filter(|problem| !is_ready && is_leaderless(problem));
-    if let Some(lost_majority) = leaderless_problem.and_then(|_| {
-        lost_majority_problem(&endpoint, &best_status.members, &unreachable_endpoints)
-    }) {
+    let lacks_leader =
+        best_status.not_ready.is_some() && node_problems.first().is_some_and(is_leaderless);
+
+    if lacks_leader
+        && let Some(lost_majority) =
+            lost_majority_problem(endpoint, &best_status.members, unreachable_endpoints)
+    {
         // Omit the problems that are only symptoms of the lost majority. The advice for them can't
         // be followed without a majority.
         node_problems.retain(|problem| !is_leaderless(problem) && problem.kind != "member_silent");
@@ -191,20 +212,12 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
         } else {
             node_problems.remove(0)
         };
-        problems.push(not_ready_problem("CRITICAL", &endpoint, worst));
+        problems.push(not_ready_problem("CRITICAL", endpoint, worst));
     } else if best_status.leader_id.is_none() {
         problems.push(no_leader_problem());
     }
-    problems.extend(node_problems.into_iter().chain(other_endpoint_problems));
-
-    let check_status = if problems.iter().any(|problem| problem.severity == "CRITICAL") {
-        CheckStatus::Critical
-    } else if problems.is_empty() {
-        CheckStatus::Ok
-    } else {
-        CheckStatus::Warning
-    };
-    (check_status, problems, healthy_summary)
+    problems.extend(node_problems);
+    problems
 }
 
 /// Builds the report for a node that hasn't started yet. Such a node is waiting for its cluster or
@@ -243,10 +256,10 @@ fn lost_majority_problem(
         return None;
     }
 
-    let advice = if unresponsive_voters
+    let are_all_unreachable = unresponsive_voters
         .iter()
-        .all(|member| unreachable_endpoints.contains(&member.client_address))
-    {
+        .all(|member| unreachable_endpoints.contains(&member.client_address));
+    let advice = if are_all_unreachable {
         "start them, and check the network between the nodes; if the disks of a majority are \
              lost for good, use jeton recover"
     } else {

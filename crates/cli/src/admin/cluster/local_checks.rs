@@ -1,4 +1,7 @@
 //! `jeton cluster local-checks`, and the notes on local checks in the cluster's status.
+//!
+//! With local checks, a node checks tokens and sessions without asking a quorum. In return, each
+//! revocation waits for all members.
 
 use std::time::Duration;
 
@@ -58,24 +61,32 @@ pub fn notes(status: &ClusterStatus) -> Vec<String> {
         format!("Checks answered locally: {}", local_check_shares.join(", "))
     };
 
+    let mut notes = vec![share_note];
+    notes.extend(delay_note(status));
+    notes
+}
+
+/// Returns a note on the members that revocations wait for.
+fn delay_note(status: &ClusterStatus) -> Option<String> {
+    let leader = status.members.iter().find(|member| member.leader)?;
     let unreachable_members = status.members.iter().filter(|member| member.silent.is_some());
     let unreachable: Vec<String> =
         unreachable_members.map(|member| format!("node {}", member.node_id)).collect();
-    let delay_note = status.members.iter().find(|member| member.leader).and_then(|leader| {
-        if !unreachable.is_empty() {
-            return Some(format!("Each revocation waits 1.1 s for {}", unreachable.join(" and ")));
-        }
-        let (node, ms) = leader.checks.awaited_node_id.zip(leader.checks.awaited_ms)?;
-        Some(format!("The latest revocation waited {ms} ms for node {node}"))
-    });
 
-    [share_note].into_iter().chain(delay_note).collect()
+    if !unreachable.is_empty() {
+        return Some(format!("Each revocation waits 1.1 s for {}", unreachable.join(" and ")));
+    }
+
+    let node = leader.checks.awaited_node_id?;
+    let ms = leader.checks.awaited_ms?;
+    Some(format!("The latest revocation waited {ms} ms for node {node}"))
 }
 
 /// Formats the percentage of checks that a member served without asking a quorum. Returns `None` if
 /// it has reported no checks.
 fn format_local_share(member: &Member) -> Option<String> {
-    let (local, by_quorum) = member.checks.checks_local.zip(member.checks.checks_by_round)?;
+    let local = member.checks.checks_local?;
+    let by_quorum = member.checks.checks_by_round?;
     let percent = (local * 100).checked_div(local + by_quorum)?;
     Some(format!("{percent} % at node {}", member.node_id))
 }

@@ -134,10 +134,12 @@ pub fn printout(status: ClusterStatus) -> Printout {
 }
 
 pub fn role(member: &Member) -> &'static str {
-    match (member.leader, member.voter) {
-        (true, _) => "leader",
-        (false, true) => "voter",
-        (false, false) => "learner",
+    if member.leader {
+        "leader"
+    } else if member.voter {
+        "voter"
+    } else {
+        "learner"
     }
 }
 
@@ -175,9 +177,10 @@ fn priorities_note(members: &[Member]) -> Option<String> {
     let descriptions: Vec<String> =
         known_priorities().map(|(node, priority)| format!("node {node} has {priority}")).collect();
 
-    known_priorities()
-        .any(|(_, priority)| priority != first)
-        .then(|| format!("Leader priorities: {}", descriptions.join(", ")))
+    if known_priorities().all(|(_, priority)| priority == first) {
+        return None;
+    }
+    Some(format!("Leader priorities: {}", descriptions.join(", ")))
 }
 
 /// Returns the names in the members' certificates, if any member has presented one.
@@ -203,9 +206,11 @@ fn pending_level_note(status: &ClusterStatus) -> Option<String> {
         return None;
     }
 
-    // `None` sorts before `Some`, so a member whose level is unknown counts as outdated.
-    let outdated_members =
-        status.members.iter().filter(|member| member.level < Some(highest_level));
+    // A member whose level is unknown counts as outdated.
+    let outdated_members = status
+        .members
+        .iter()
+        .filter(|member| member.level.is_none_or(|level| level < highest_level));
     let outdated_node_ids: Vec<_> =
         outdated_members.map(|member| member.node_id.to_string()).collect();
     Some(if outdated_node_ids.is_empty() {
@@ -232,11 +237,13 @@ pub fn member_state(status: &ClusterStatus, member: &Member) -> String {
         node => node == Some(member.node_id),
     });
 
-    match (member_problem, member.reachable) {
-        (Some(problem), _) => problem.kind.replace('_', " "),
-        (None, Some(true)) => "ok".to_owned(),
-        (None, Some(false)) => "unreachable".to_owned(),
-        (None, None) => "–".to_owned(),
+    if let Some(problem) = member_problem {
+        return problem.kind.replace('_', " ");
+    }
+    match member.reachable {
+        Some(true) => "ok".to_owned(),
+        Some(false) => "unreachable".to_owned(),
+        None => "–".to_owned(),
     }
 }
 
@@ -271,23 +278,23 @@ fn member_table(status: &ClusterStatus) -> Printout {
         "UP",
         "ENCRYPTED",
     ];
-    let printout =
-        status.members.iter().fold(Printout::with_headings(headings), |printout, member| {
-            let marker = if member.node_id == status.node_id { "*" } else { "" };
-            printout.cells([
-                format!("{}{marker}", member.node_id),
-                role(member).to_owned(),
-                member_state(status, member),
-                member.client_address.clone(),
-                member.peer_address.clone(),
-                or_dash(member.lag_entries),
-                or_dash(member.clock_skew_ms.map(|ms| format!("{ms:+} ms"))),
-                or_dash(member.level),
-                or_dash(member.version.as_ref()),
-                or_dash(member.report.up_ms.map(|ms| rounded_duration(Duration::from_millis(ms)))),
-                or_dash(describe_encryption(&member.report)),
-            ])
-        });
+    let mut printout = Printout::with_headings(headings);
+    for member in &status.members {
+        let marker = if member.node_id == status.node_id { "*" } else { "" };
+        printout = printout.cells([
+            format!("{}{marker}", member.node_id),
+            role(member).to_owned(),
+            member_state(status, member),
+            member.client_address.clone(),
+            member.peer_address.clone(),
+            or_dash(member.lag_entries),
+            or_dash(member.clock_skew_ms.map(|ms| format!("{ms:+} ms"))),
+            or_dash(member.level),
+            or_dash(member.version.as_ref()),
+            or_dash(member.report.up_ms.map(|ms| rounded_duration(Duration::from_millis(ms)))),
+            or_dash(describe_encryption(&member.report)),
+        ]);
+    }
 
     // Separate the problem that keeps the node from being ready. It is printed in a note of its
     // own, and must not appear again among the other problems.

@@ -111,10 +111,10 @@ impl GuardedCommand {
         self.send_signal(Signal::USR1);
     }
 
-    fn send_signal(&self, send_signal: Signal) {
+    fn send_signal(&self, signal: Signal) {
         // Errors are ignored, because the guard may have just exited.
         if let Some(pid) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            let _ = kill_process(pid, send_signal);
+            let _ = kill_process(pid, signal);
         }
     }
 }
@@ -159,7 +159,10 @@ pub fn run_if_requested() -> Option<ExitCode> {
     if role == GUARD_MARKER {
         return Some(run_guard(&args));
     }
-    (role == EXEC_MARKER).then(|| exec_command(&args))
+    if role == EXEC_MARKER {
+        return Some(exec_command(&args));
+    }
+    None
 }
 
 fn parse_arg<T: std::str::FromStr>(args: &[OsString], index: usize) -> Option<T> {
@@ -188,13 +191,13 @@ fn exec_command(args: &[OsString]) -> ExitCode {
 /// Runs this process as the guard. `args` holds the lock holder's pid, the two `KillDelays` in
 /// milliseconds, the output format, and then the command line.
 fn run_guard(args: &[OsString]) -> ExitCode {
-    let delays =
-        parse_arg(args, 1).zip(parse_arg(args, 2)).map(|(kill_after, remaining)| KillDelays {
-            kill_after: Duration::from_millis(kill_after),
-            without_holder: Duration::from_millis(remaining),
-        });
     let Some(holder_pid) = parse_arg(args, 0) else { return Exit::Usage.into() };
-    let Some(delays) = delays else { return Exit::Usage.into() };
+    let Some(kill_after_ms) = parse_arg(args, 1) else { return Exit::Usage.into() };
+    let Some(without_holder_ms) = parse_arg(args, 2) else { return Exit::Usage.into() };
+    let delays = KillDelays {
+        kill_after: Duration::from_millis(kill_after_ms),
+        without_holder: Duration::from_millis(without_holder_ms),
+    };
 
     // Use a single-threaded runtime, so that the main thread spawns the user's command. The kernel
     // sends the parent-death signal when the spawning thread exits, and a worker thread could exit
@@ -239,7 +242,7 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
         .context("can't start the command")?;
 
     let mut has_sent_sigterm = false;
-    let mut kill_deadline = None;
+    let mut kill_deadline: Option<Instant> = None;
     let status = loop {
         let kill_timer = async {
             match kill_deadline {
@@ -262,7 +265,9 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
                 };
                 has_sent_sigterm = true;
                 process_tree::signal_descendants(guard_pid, Signal::TERM);
-                kill_deadline = delay.map(|delay| Instant::now() + delay).or(kill_deadline);
+                if let Some(delay) = delay {
+                    kill_deadline = Some(Instant::now() + delay);
+                }
             }
             () = kill_timer => {
                 kill_deadline = None;
@@ -275,9 +280,10 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
     if has_sent_sigterm {
         // The user's command has exited, but processes that it started may still run. Stop them
         // before the lock is released.
-        let remaining_time = kill_deadline.map_or(delays.kill_after, |deadline| {
-            deadline.saturating_duration_since(Instant::now())
-        });
+        let remaining_time = match kill_deadline {
+            Some(deadline) => deadline.saturating_duration_since(Instant::now()),
+            None => delays.kill_after,
+        };
         let all_exited = async {
             while process_tree::signal_descendants(guard_pid, Signal::TERM) > 0 {
                 sleep_until(Instant::now() + KILL_POLL_INTERVAL * 10).await;

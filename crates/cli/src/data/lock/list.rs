@@ -14,7 +14,7 @@ pub(super) async fn list(connection: &Connection, flag: &TenantFlag) -> anyhow::
         locks.extend(page.locks.into_iter().map(|lock| {
             Printout::default()
                 .field("lock", lock.lock)
-                .field("holder", Some(lock.holder).filter(|holder| !holder.is_empty()))
+                .field("holder", if lock.holder.is_empty() { None } else { Some(lock.holder) })
                 .field("fence", lock.fence.to_string())
                 .json("remaining_ms", lock.remaining_ms)
                 .row("ends in", duration::format_rounded(lock.remaining_ms))
@@ -23,9 +23,11 @@ pub(super) async fn list(connection: &Connection, flag: &TenantFlag) -> anyhow::
 
         page_token = page.next_page_token;
         if page_token.is_empty() {
-            let headings = ["LOCK", "HOLDER", "ENDS IN", "WAITERS", "FENCE"];
-            return Ok(Printout::listing("locks", headings, locks)
-                .legend(&[("FENCE", "is a number that grows with each new holder")]));
+            break;
         }
     }
+
+    let headings = ["LOCK", "HOLDER", "ENDS IN", "WAITERS", "FENCE"];
+    Ok(Printout::listing("locks", headings, locks)
+        .legend(&[("FENCE", "is a number that grows with each new holder")]))
 }

@@ -17,11 +17,10 @@ pub fn signal_descendants(root: u32, signal: Signal) -> usize {
 /// Reaps this process's zombie children, except `awaited_child`, which the caller waits for.
 pub fn reap_orphans(awaited_child: Option<u32>) {
     let current_pid = std::process::id();
-    let children = read_process_table()
-        .into_iter()
-        .filter(|(pid, info)| info.parent_pid == current_pid && Some(*pid) != awaited_child);
-    for (pid, _) in children.filter(|(_, info)| info.is_zombie) {
-        let _ = waitpid(Pid::from_raw(pid.cast_signed()), WaitOptions::NOHANG);
+    for (pid, process) in read_process_table() {
+        if process.is_zombie && process.parent_pid == current_pid && Some(pid) != awaited_child {
+            let _ = waitpid(Pid::from_raw(pid.cast_signed()), WaitOptions::NOHANG);
+        }
     }
 }
 
@@ -34,10 +33,12 @@ struct Process {
 }
 
 fn read_process_table() -> BTreeMap<u32, Process> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let processes = entries.filter_map(|entry| {
+    let Ok(entries) = std::fs::read_dir("/proc") else { return BTreeMap::new() };
+    // Skip entries that are not processes, and processes that have just exited.
+    let processes = entries.flatten().filter_map(|entry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
-        Some((pid, parse_stat(&std::fs::read_to_string(entry.path().join("stat")).ok()?)?))
+        let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
+        Some((pid, parse_stat(&stat)?))
     });
     processes.collect()
 }
@@ -46,7 +47,8 @@ fn read_process_table() -> BTreeMap<u32, Process> {
 /// the program's name in parentheses and may contain any character, so parsing starts after the
 /// last `)`.
 fn parse_stat(stat: &str) -> Option<Process> {
-    let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_ascii_whitespace();
     let state = fields.next()?;
     Some(Process {
         parent_pid: fields.next()?.parse().ok()?,

@@ -52,12 +52,17 @@ pub async fn run(
 ) -> anyhow::Result<Exit> {
     if let KindCommand::Set(set) = command {
         let window = jeton_core::ids::millis(set.window);
-        let limits = set.misses.zip(set.misses_per_tenant);
-        let attempt_limits = limits.map(|(misses_per_guesser, misses_per_tenant)| AttemptLimits {
-            misses_per_guesser,
-            misses_per_tenant,
-            window: jeton_core::ids::DurationMs(window),
-        });
+        let attempt_limits = if let Some(misses_per_guesser) = set.misses
+            && let Some(misses_per_tenant) = set.misses_per_tenant
+        {
+            Some(AttemptLimits {
+                misses_per_guesser,
+                misses_per_tenant,
+                window: jeton_core::ids::DurationMs(window),
+            })
+        } else {
+            None
+        };
         let on_expiry = if set.keep_expired { OnExpiry::Keep } else { OnExpiry::Hide };
         let settings = RecordKindSettings { on_expiry, attempts: attempt_limits };
         admin.set_record_kind_with_logins(tenant, &set.kind, settings, set.logins, timeout).await?;
@@ -73,6 +78,11 @@ pub async fn run(
 fn printout(kind: &RecordKind, settings: &RecordKindSettings, logins: Option<bool>) -> Printout {
     let keep_expired = settings.on_expiry == OnExpiry::Keep;
     let attempt_limits = settings.attempts.as_ref();
+    let logins_label = match logins {
+        Some(true) => "yes",
+        Some(false) => "no",
+        None => "default",
+    };
 
     Printout::default()
         .field("kind", kind.as_str())
@@ -90,5 +100,5 @@ fn printout(kind: &RecordKind, settings: &RecordKindSettings, logins: Option<boo
         )
         .duration("window_ms", "window", attempt_limits.map(|limits| limits.window.0))
         .json_if("logins", logins)
-        .row("logins", logins.map_or("default", |logins| if logins { "yes" } else { "no" }))
+        .row("logins", logins_label)
 }

@@ -1,4 +1,4 @@
-//! Formats records.
+//! Formats the records that `jeton record` prints.
 
 use jeton_client::{RecordPage, RecordView};
 use jeton_core::text::hex;
@@ -15,10 +15,12 @@ pub fn format_value(value: &[u8]) -> String {
 
 /// Formats a record, with its digests as hexadecimal digits.
 pub fn format_record(view: RecordView) -> Printout {
-    let state = match (view.consumed_at, view.expired) {
-        (Some(_), _) => "consumed",
-        (None, true) => "expired",
-        (None, false) => "live",
+    let state = if view.consumed_at.is_some() {
+        "consumed"
+    } else if view.expired {
+        "expired"
+    } else {
+        "live"
     };
 
     Printout::default()

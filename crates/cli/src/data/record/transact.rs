@@ -268,6 +268,7 @@ impl Condition {
         match self {
             Self::RecordExists { kind, key } => When::record_exists(kind, key.0),
             Self::RecordAbsent { kind, key } => When::record_absent(kind, key.0),
+            // `with!` calls each named builder method whose value is `Some`.
             Self::RecordVersion { kind, key, version, created } => with!(
                 When::record_version(kind, key.0, version),
                 created_at = created.map(|position| Position(position.0))
@@ -295,22 +296,7 @@ impl Operation {
                 }
             },
             Self::DeleteRecords { kind, index_key } => Step::delete_records(kind, index_key.0),
-            Self::Consume(consume) => {
-                let consumption = Consumption::new(consume.kind, consume.key.0);
-                let family = consume.family.map(|family| family.0);
-                let consumption = with!(consumption, family = family, guesser = consume.guesser);
-                let consumption = if consume.revoke_on_replay {
-                    consumption.revoke_on_replay()
-                } else {
-                    consumption
-                };
-                let consumption =
-                    if consume.keep_value { consumption.keep_value() } else { consumption };
-                let preconditions = consume.preconditions.iter();
-                Step::consume(preconditions.fold(consumption, |consumption, (name, value)| {
-                    consumption.precondition(name, value)
-                }))
-            }
+            Self::Consume(consume) => Step::consume(consume.into_consumption()),
             Self::SeenOnce(proof) => {
                 let issued_at = UnixMs(proof.issued_at_unix_ms.unwrap_or_default());
                 let expires_at = UnixMs(proof.expires_at_unix_ms);
@@ -356,20 +342,39 @@ fn string_pairs(texts: &StringMap) -> impl Iterator<Item = (&str, &str)> {
     texts.iter().map(|(name, value)| (name.as_str(), value.as_str()))
 }
 
+impl Consume {
+    fn into_consumption(self) -> Consumption {
+        let mut consumption = with!(
+            Consumption::new(self.kind, self.key.0),
+            family = self.family.map(|family| family.0),
+            guesser = self.guesser
+        );
+        if self.revoke_on_replay {
+            consumption = consumption.revoke_on_replay();
+        }
+        if self.keep_value {
+            consumption = consumption.keep_value();
+        }
+        for (name, value) in &self.preconditions {
+            consumption = consumption.precondition(name, value);
+        }
+        consumption
+    }
+}
+
 impl Put {
     fn into_record(self) -> anyhow::Result<NewRecord> {
         let mut record = NewRecord::new(self.kind, self.key.0).value(self.value);
-        record = match (self.absent, self.version) {
-            (true, None) => record.create_only(),
-            (false, Some(version)) => record.at_version(version),
-            (false, None) => record,
-            (true, Some(_)) => {
+        if self.absent {
+            if self.version.is_some() {
                 return Err(UsageError::error("put_record: set absent or version, not both"));
             }
-        };
+            record = record.create_only();
+        }
 
         record = with!(
             record,
+            at_version = self.version,
             created_at = self.created.map(|position| Position(position.0)),
             lifetime = self.lifetime.map(|lifetime| lifetime.0),
             subject = self.subject,
@@ -380,9 +385,13 @@ impl Put {
             family = self.family.map(|family| family.0)
         );
 
-        record = self.index.iter().fold(record, |record, key| record.index_key(key.0));
-        let preconditions = self.preconditions.iter();
-        Ok(preconditions.fold(record, |record, (name, value)| record.precondition(name, value)))
+        for key in &self.index {
+            record = record.index_key(key.0);
+        }
+        for (name, value) in &self.preconditions {
+            record = record.precondition(name, value);
+        }
+        Ok(record)
     }
 }
 
@@ -401,7 +410,7 @@ impl Update {
 
 impl Create {
     fn into_step(self) -> anyhow::Result<Step> {
-        let request = with!(
+        let mut request = with!(
             NewFamily::new(self.subject, self.client),
             family = self.family.map(|family| family.0),
             device = self.device,
@@ -412,10 +421,12 @@ impl Create {
             idle = self.idle.map(|duration| duration.0),
             grace = self.grace.map(|duration| duration.0)
         );
-        let request = if self.grace_until_used { request.grace_until_used() } else { request };
-        let attributes = string_pairs(&self.attributes);
-        let request =
-            attributes.fold(request, |request, (name, value)| request.attribute(name, value));
+        if self.grace_until_used {
+            request = request.grace_until_used();
+        }
+        for (name, value) in string_pairs(&self.attributes) {
+            request = request.attribute(name, value);
+        }
 
         Ok(if self.opaque {
             Step::create_opaque_family(request, &mint()?)
@@ -444,7 +455,7 @@ fn build_transaction(tenant: &Tenant, document: Document) -> anyhow::Result<Tran
 /// aborted the transaction.
 fn printout(response: Transacted) -> anyhow::Result<Printout> {
     let position = response.position.to_string();
-    let table = Printout::with_headings(["OPERATION", "RESULT", "MORE"])
+    let mut table = Printout::with_headings(["OPERATION", "RESULT", "MORE"])
         .notes(response.unmet.map(|unmet| format!("Condition {unmet} was not met.")));
     let with_result = |printout: Printout, result: &str| {
         printout.json("result", result).json("position", &*position).json("unmet", response.unmet)
@@ -454,9 +465,9 @@ fn printout(response: Transacted) -> anyhow::Result<Printout> {
         Ok(performed) => {
             let operation_results: Vec<Value> =
                 performed.into_iter().map(performed_to_json).collect();
-            let rows = operation_results.iter().enumerate();
-            let table =
-                rows.fold(table, |table, (index, outcome)| table.cells(format_row(index, outcome)));
+            for (index, outcome) in operation_results.iter().enumerate() {
+                table = table.cells(format_row(index, outcome));
+            }
             with_result(table, "DONE")
                 .json_if("performed", (!operation_results.is_empty()).then_some(operation_results))
                 .note(format!("Done at position {position}."))
@@ -484,21 +495,20 @@ fn format_row(index: usize, outcome: &Value) -> [String; 3] {
         Some(reason) => format!("REFUSED ({reason})"),
         None => string_field("result").unwrap_or_default(),
     };
-    let format_version =
-        || outcome["version"].as_u64().map(|format_version| format!("version {format_version}"));
+    let format_version = || outcome["version"].as_u64().map(|version| format!("version {version}"));
     let details =
         string_field("token").or_else(|| string_field("value")).or_else(|| string_field("message"));
     [index.to_string(), result, details.or_else(format_version).unwrap_or_default()]
 }
 
-fn issued_token_json<T>(result: &str, token: &str, issued_token_json: &Issued<T>) -> Value {
+fn issued_token_json<T>(result: &str, token: &str, issuance: &Issued<T>) -> Value {
     json!({
         "result": result,
         "token": token,
-        "family": issued_token_json.family.to_string(),
-        "generation": issued_token_json.generation.0,
-        "expires_at_unix_ms": issued_token_json.expires_at.0,
-        "idle_expires_at_unix_ms": issued_token_json.idle_expires_at.0,
+        "family": issuance.family.to_string(),
+        "generation": issuance.generation.0,
+        "expires_at_unix_ms": issuance.expires_at.0,
+        "idle_expires_at_unix_ms": issuance.idle_expires_at.0,
     })
 }
 

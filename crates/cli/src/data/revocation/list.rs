@@ -31,10 +31,12 @@ pub(super) async fn list(
     connection: &Connection,
     TenantFlag { tenant }: &TenantFlag,
 ) -> anyhow::Result<Printout> {
-    let kind = match (args.thefts, args.suspensions) {
-        (true, _) => EventKind::Theft,
-        (_, true) => EventKind::Suspension,
-        _ => EventKind::Revocation,
+    let kind = if args.thefts {
+        EventKind::Theft
+    } else if args.suspensions {
+        EventKind::Suspension
+    } else {
+        EventKind::Revocation
     };
 
     // Try to fetch more events than `--limit` allows. An extra event shows that the printed list is
@@ -53,22 +55,26 @@ pub(super) async fn list(
     };
 
     let has_more = events.len() > limit;
-    let unmatched_note = (kind == EventKind::Revocation && !events.is_empty())
-        .then_some("A logout is listed even if it found no login to end.");
-    let other_lists_note = (kind == EventKind::Revocation)
-        .then_some("--suspensions and --thefts show the other lists.");
-    let addresses_note = (kind == EventKind::Theft && !events.is_empty())
-        .then_some("jeton why SUBJECT shows the addresses.");
+    let mut notes = Vec::new();
+    if kind == EventKind::Revocation {
+        if !events.is_empty() {
+            notes.push("A logout is listed even if it found no login to end.");
+        }
+        notes.push("--suspensions and --thefts show the other lists.");
+    }
+    if kind == EventKind::Theft && !events.is_empty() {
+        notes.push("jeton why SUBJECT shows the addresses.");
+    }
+    if has_more {
+        notes.push("There are more: raise --limit.");
+    }
 
     let events = events.into_iter().take(limit).map(printout);
     Ok(Printout::listing("events", ["TIME", "SUBJECT", "POSITION", "WHAT"], events)
         .legend(&[("POSITION", "is its place in the order of all writes")])
         .json("more", has_more)
         .json("gap", gap.clone())
-        .notes(unmatched_note)
-        .notes(other_lists_note)
-        .notes(addresses_note)
-        .notes(has_more.then_some("There are more: raise --limit."))
+        .notes(notes)
         .notes(gap))
 }
 
@@ -94,14 +100,17 @@ pub(super) async fn find(
                 return Ok(Some(printout(event).ordered(["position"])));
             }
 
-            page_token = non_empty(page.next_page_token).filter(|_| !has_older_event);
+            if has_older_event {
+                break;
+            }
+            page_token = non_empty(page.next_page_token);
         }
     }
     Ok(None)
 }
 
 fn non_empty(text: String) -> Option<String> {
-    Some(text).filter(|text| !text.is_empty())
+    if text.is_empty() { None } else { Some(text) }
 }
 
 fn printout(event: EventSummary) -> Printout {
@@ -114,11 +123,11 @@ fn printout(event: EventSummary) -> Printout {
     let details = event.details.iter().map(|(name, value)| (name.as_str(), value));
     let details = details.chain(fields.iter().map(|(name, value)| (*name, value)));
     let details = details
-        .filter(|detail| !detail.1.is_empty())
-        .map(|detail| format!("{}: {}", detail.0, detail.1));
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(name, value)| format!("{name}: {value}"));
     let details = non_empty(details.collect::<Vec<_>>().join(", ")).map(|all| format!(" ({all})"));
 
-    let printout = Printout::default()
+    let mut printout = Printout::default()
         .time("at_unix_ms", "time", event.at_unix_ms)
         .field("position", event.position.to_string())
         .row("subject", or_dash(non_empty(event.subject.clone())))
@@ -127,7 +136,8 @@ fn printout(event: EventSummary) -> Printout {
         .json("subject", non_empty(event.subject))
         .json("family", non_empty(event.family))
         .json("details", serde_json::json!(event.details));
-    fields
-        .into_iter()
-        .fold(printout, |printout, (name, value)| printout.json(name, non_empty(value)))
+    for (name, value) in fields {
+        printout = printout.json(name, non_empty(value));
+    }
+    printout
 }

@@ -13,23 +13,23 @@ pub async fn collect_warnings(tenant: &Tenant, args: &RevokeArgs) -> Vec<String>
 
     for session in &args.except_session {
         let label = format!("session {session}");
-        warnings.extend(
-            match tenant.get_session(session, consistency, timeout).await.map(|read| read.value) {
-                Ok(view) => state_warning(args, &label, &view.subject, view.dead.as_ref()),
-                Err(error) => matches!(error, Error::Refused(_)).then(|| missing_warning(&label)),
-            },
-        );
+        let warning = match tenant.get_session(session, consistency, timeout).await {
+            Ok(read) => state_warning(args, &label, &read.value.subject, read.value.dead.as_ref()),
+            Err(Error::Refused(_)) => Some(missing_warning(&label)),
+            Err(_) => None,
+        };
+        warnings.extend(warning);
     }
 
     for family in &args.except_family {
         let label = format!("login {family}");
-        warnings.extend(
-            match tenant.get_family(*family, consistency, timeout).await.map(|read| read.value) {
-                Ok(view) => state_warning(args, &label, &view.subject, view.dead.as_ref())
-                    .or_else(|| root_warning(args, &view)),
-                Err(error) => matches!(error, Error::Refused(_)).then(|| missing_warning(&label)),
-            },
-        );
+        let warning = match tenant.get_family(*family, consistency, timeout).await {
+            Ok(read) => state_warning(args, &label, &read.value.subject, read.value.dead.as_ref())
+                .or_else(|| root_warning(args, &read.value)),
+            Err(Error::Refused(_)) => Some(missing_warning(&label)),
+            Err(_) => None,
+        };
+        warnings.extend(warning);
     }
 
     warnings
@@ -61,12 +61,16 @@ fn state_warning(
 /// is not. Revoking that session or parent would still revoke the family.
 fn root_warning(args: &RevokeArgs, view: &FamilyView) -> Option<String> {
     let is_session_exempt = |id: &str| args.except_session.iter().any(|session| session == id);
-    let session = view.session.as_ref().filter(|session| !is_session_exempt(session.as_str()));
-    let parent = view.parent.filter(|parent| !args.except_family.contains(parent));
-
-    let (root, flag) = match session {
-        Some(session) => ("session", format!("--except-session {session}")),
-        None => ("parent", format!("--except-family {}", parent?)),
+    let (root, flag) = if let Some(session) = &view.session
+        && !is_session_exempt(session.as_str())
+    {
+        ("session", format!("--except-session {session}"))
+    } else if let Some(parent) = view.parent
+        && !args.except_family.contains(&parent)
+    {
+        ("parent", format!("--except-family {parent}"))
+    } else {
+        return None;
     };
     Some(format!("The login {} ends if its {root} does: to keep that, add {flag}.", view.family))
 }

@@ -60,20 +60,22 @@ impl FilterArgs {
         let subject = self.subject.as_ref().or(self.user.as_ref());
         // Each constructor of `Families` takes one criterion, so start with the first criterion
         // that the user gave. The other criteria are added below.
-        let mut query = match (subject, &self.client, &self.device, &self.session) {
-            (Some(subject), ..) => Families::of_subject(subject),
-            (None, Some(client), ..) => Families::of_client(client),
-            (None, None, Some(device), _) => Families::on_device(device),
-            (None, None, None, Some(session)) => Families::of_session(session),
-            (None, None, None, None) => match &self.grant {
-                Some(grant) => Families::of_grant(grant),
-                None => {
-                    let problem = "name a user, or give --client, --device, --session or --grant";
-                    return Err(UsageError::error(problem));
-                }
-            },
+        let mut query = if let Some(subject) = subject {
+            Families::of_subject(subject)
+        } else if let Some(client) = &self.client {
+            Families::of_client(client)
+        } else if let Some(device) = &self.device {
+            Families::on_device(device)
+        } else if let Some(session) = &self.session {
+            Families::of_session(session)
+        } else if let Some(grant) = &self.grant {
+            Families::of_grant(grant)
+        } else {
+            let problem = "name a user, or give --client, --device, --session or --grant";
+            return Err(UsageError::error(problem));
         };
 
+        // `with!` calls each named builder method whose value is `Some`.
         query = with!(
             query,
             grant = &self.grant,
@@ -84,8 +86,10 @@ impl FilterArgs {
         if self.ended {
             query = query.include_dead();
         }
-        let pairs = self.attributes.iter();
-        Ok(pairs.fold(query, |families, (name, value)| families.attribute(name, value)))
+        for (name, value) in &self.attributes {
+            query = query.attribute(name, value);
+        }
+        Ok(query)
     }
 }
 
@@ -102,7 +106,7 @@ pub async fn list(
 
     let mut rows = Vec::new();
     let mut page_token = args.page.clone();
-    loop {
+    let position = loop {
         let remaining_rows = limit - u32::try_from(rows.len()).unwrap_or(limit);
         let query = base_query.clone().page_size(remaining_rows);
         let read = tenant.list_families(&query, page_token.as_deref(), timeout).await?;
@@ -111,17 +115,18 @@ pub async fn list(
         page_token = cursor;
 
         if page_token.is_none() || rows.len() >= limit as usize {
-            let headings = ["FAMILY", "SUBJECT", "CLIENT", "DEVICE", "STATE", "GENERATION", "IDLE"];
-            let hint = (rows.is_empty() && !args.filter.ended).then_some(
-                "This list has only active logins: --ended adds ended and suspended ones.",
-            );
-            let page = Printout::listing("families", headings, rows).notes(hint).legend(&[
-                ("GENERATION", "counts the refreshes"),
-                ("IDLE", "is how long the login may stay unused"),
-            ]);
-            return Ok(page.next_page(page_token, position));
+            break position;
         }
-    }
+    };
+
+    let headings = ["FAMILY", "SUBJECT", "CLIENT", "DEVICE", "STATE", "GENERATION", "IDLE"];
+    let hint = (rows.is_empty() && !args.filter.ended)
+        .then_some("This list has only active logins: --ended adds ended and suspended ones.");
+    let page = Printout::listing("families", headings, rows).notes(hint).legend(&[
+        ("GENERATION", "counts the refreshes"),
+        ("IDLE", "is how long the login may stay unused"),
+    ]);
+    Ok(page.next_page(page_token, position))
 }
 
 /// Formats a family with its idle lifetime.

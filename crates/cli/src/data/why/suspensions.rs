@@ -27,7 +27,8 @@ pub async fn notes(
     };
 
     let subject = subject.or(logins.first().map(|login| login.subject.as_str()));
-    let root_notes = suspensions.iter().filter_map(|suspension| {
+    let mut notes = Vec::new();
+    for suspension in &suspensions {
         // An empty string means that the suspension doesn't name a subject, or a client.
         let (description, flag) = match (&*suspension.subject, &*suspension.client) {
             ("", "") => ("the whole tenant".to_owned(), "--tenant-wide".to_owned()),
@@ -37,7 +38,7 @@ pub async fn notes(
             (user, _) if subject == Some(user) => {
                 (format!("the user {user}"), format!("--subject{}", quote_flag_value(user)))
             }
-            _ => return None,
+            _ => continue,
         };
 
         let suspended_since = time::format(suspension.at_unix_ms);
@@ -46,26 +47,28 @@ pub async fn notes(
         let description = format!(
             "Logins of {description} have been suspended since {suspended_since}. Reason: {reason}"
         );
-        Some((description, flag))
-    });
+        notes.extend(note_lines(&description, tenant, &flag));
+    }
 
     // The cluster's list of suspensions omits suspensions of single families, so detect those from
     // the state of each login.
-    let login_notes = logins.iter().filter_map(|login| {
-        let Some(Refusal::Revoked(by) | Refusal::Suspended(by)) = &login.dead else { return None };
+    for login in logins {
+        let Some(Refusal::Revoked(by) | Refusal::Suspended(by)) = &login.dead else { continue };
         let is_family_suspension = by.cause == RevocationCause::Suspension
             && login.parent.is_none()
             && suspensions.iter().all(|suspension| suspension.position != by.position.0);
-        is_family_suspension.then(|| {
-            ("A single login is suspended".to_owned(), format!("--family {}", login.family))
-        })
-    });
+        if is_family_suspension {
+            let flag = format!("--family {}", login.family);
+            notes.extend(note_lines("A single login is suspended", tenant, &flag));
+        }
+    }
+    notes
+}
 
-    let format_lines = |(description, flag)| {
-        let command = format!("  jeton resume --tenant{} {flag}", quote_flag_value(tenant));
-        [format!("{description}. To lift that, run:"), command, String::new()]
-    };
-    root_notes.chain(login_notes).flat_map(format_lines).collect()
+/// Formats a suspension's description, the command that lifts it, and an empty line.
+fn note_lines(description: &str, tenant: &str, flag: &str) -> [String; 3] {
+    let command = format!("  jeton resume --tenant{} {flag}", quote_flag_value(tenant));
+    [format!("{description}. To lift that, run:"), command, String::new()]
 }
 
 async fn list_suspensions(

@@ -77,8 +77,10 @@ pub async fn restore(
         )));
     }
 
-    // The number of records with each outcome, indexed by `RecordRestoreOutcome`.
-    let mut counts = [0_u64; 4];
+    let mut restored = 0_u64;
+    let mut replaced = 0_u64;
+    let mut existing = 0_u64;
+    let mut ended = 0_u64;
     let mut restored_by_kind = BTreeMap::<String, u64>::new();
     while let Some(mut page) = records.next_records()? {
         page.retain(|record| {
@@ -91,9 +93,14 @@ pub async fn restore(
         });
         let mut puts = puts.buffer_unordered(RESTORE_CONCURRENCY);
         while let Some((kind, outcome)) = puts.try_next().await.map_err(with_advice)? {
-            counts[outcome as usize] += 1;
-            if outcome == RecordRestoreOutcome::Restored {
-                *restored_by_kind.entry(kind).or_default() += 1;
+            match outcome {
+                RecordRestoreOutcome::Restored => {
+                    restored += 1;
+                    *restored_by_kind.entry(kind).or_default() += 1;
+                }
+                RecordRestoreOutcome::Replaced => replaced += 1,
+                RecordRestoreOutcome::AlreadyExists => existing += 1,
+                RecordRestoreOutcome::Ended => ended += 1,
             }
         }
     }
@@ -107,7 +114,6 @@ pub async fn restore(
     let kinds = restored_by_kind
         .into_iter()
         .map(|(kind, records)| (tenant.id().to_string(), kind, records));
-    let [restored, replaced, existing, ended] = counts;
 
     Ok(Printout::result(result)
         .field("restored", restored)
@@ -177,12 +183,17 @@ impl RecordSelection {
             };
         }
 
-        let request = NewRecord::new(kind.clone(), key).value(value.clone());
+        let mut request = NewRecord::new(kind.clone(), key).value(value.clone());
         // Normally the record keeps its origin position, so that revocations since then still apply
         // to it. `--revoked` omits the origin, so the cluster treats the record as new and not
         // revoked.
-        let request = if self.revoked { request } else { request.authenticated_at(origin) };
-        let request = index.iter().copied().fold(request.create_only(), NewRecord::index_key);
+        if !self.revoked {
+            request = request.authenticated_at(origin);
+        }
+        request = request.create_only();
+        for index_key in index.iter() {
+            request = request.index_key(*index_key);
+        }
 
         let mut outcome =
             tenant.put_record(request, timeout).await.map(|_| RecordRestoreOutcome::Restored);

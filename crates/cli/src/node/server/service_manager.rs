@@ -42,13 +42,15 @@ pub struct ServiceManager {
 impl ServiceManager {
     /// Connects to the socket in `NOTIFY_SOCKET`, if that variable is set.
     pub fn from_env() -> Self {
-        let socket =
-            std::env::var_os(SOCKET_ENV_VAR).filter(|name| !name.is_empty()).and_then(|name| {
-                let connect_result = connect(&name);
-                connect_result
-                    .inspect_err(|error| warn!(%error, ?name, "can't use {SOCKET_ENV_VAR}"))
-                    .ok()
-            });
+        let mut socket = None;
+        if let Some(name) = std::env::var_os(SOCKET_ENV_VAR)
+            && !name.is_empty()
+        {
+            match connect(&name) {
+                Ok(connected) => socket = Some(connected),
+                Err(error) => warn!(%error, ?name, "can't use {SOCKET_ENV_VAR}"),
+            }
+        }
         Self { socket, ready_sent: AtomicBool::new(false) }
     }
 
