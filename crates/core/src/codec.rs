@@ -281,10 +281,12 @@ pub(crate) fn encode_plain<T: Plain, L: Plain + Serialize + Default + PartialEq>
         if *added_fields == L::default() { Vec::new() } else { encode(added_fields) };
     // The first byte of the encoded additions is the form that they need. A row with additions
     // needs at least form 2.
-    let form = match encoded_additions.first() {
-        _ if is_compact => COMPACT_FORM,
-        None => Form::First as u8,
-        Some(form) => (Form::Extended as u8).max(*form),
+    let form = if is_compact {
+        COMPACT_FORM
+    } else if let Some(additions_form) = encoded_additions.first() {
+        (Form::Extended as u8).max(*additions_form)
+    } else {
+        Form::First as u8
     };
 
     // Most rows fit into 512 bytes, so the buffer rarely has to grow.

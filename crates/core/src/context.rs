@@ -60,9 +60,7 @@ impl Context<'_> {
     pub(crate) fn tenant_rows<'a>(&'a self, tenant: &'a Tenant) -> TenantRows<'a> {
         tenant.rows(self.tables, self.now)
     }
-}
 
-impl Context<'_> {
     /// Writes a row. `old` is its current value, which the caller has already read.
     pub(crate) fn put(&mut self, key: Vec<u8>, old: Option<&Bytes>, value: Vec<u8>) {
         self.debug_assert_old_value(&key, old);
@@ -136,8 +134,9 @@ impl Context<'_> {
         let at = self.now;
         let is_erasure = self.is_erasure;
 
-        self.changes
-            .extend(Change::from_event(family, &kind).map(|change| (tenant.clone(), change)));
+        if let Some(change) = Change::from_event(family, &kind) {
+            self.changes.push((tenant.clone(), change));
+        }
         self.replies.event(Event {
             position,
             at,

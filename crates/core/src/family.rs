@@ -106,10 +106,10 @@ pub(crate) fn find_revocation(
     family: FamilyId,
 ) -> RowsResult<Option<RevokedBy>> {
     let mut revoked = None;
-    // Follow the chain of parents. Each parent comes with the position at which its child was
-    // created.
-    let mut next = Some((family, None));
-    while let Some((family, bound_at)) = next.take() {
+    // Follow the chain of parents, beginning with the family itself.
+    let mut next = Some(family);
+    let mut child_created = None;
+    while let Some(family) = next {
         let Some(bytes) = rows.tables.get(&keys::family(rows.id(), family))? else {
             // The family's row has been removed, but a denylist entry may still record that the
             // family was revoked.
@@ -125,7 +125,7 @@ pub(crate) fn find_revocation(
         let row = read(rows.tenant, family, &bytes)?;
         // If this family was created after its supposed child, it is not the parent. It has only
         // reused the parent's id.
-        if bound_at.is_some_and(|bound_at| row.created > bound_at) {
+        if child_created.is_some_and(|child_created| row.created > child_created) {
             break;
         }
 
@@ -138,7 +138,8 @@ pub(crate) fn find_revocation(
             );
         }
 
-        next = row.links.parent.map(|parent| (parent, Some(row.created)));
+        next = row.links.parent;
+        child_created = Some(row.created);
     }
     Ok(revoked)
 }

@@ -275,31 +275,35 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
     }
 
     let operation = &command.operation;
-    match (operation, &tenant) {
-        // `Rotate` and `Touch` don't use the reply cache, because the family's row contains enough
-        // information to recognize a retry.
-        (Operation::Rotate(command), Some(tenant)) => {
-            if request::is_rotation_before_jump(ctx, tenant, request_name, command)? {
-                return Ok(ctx.reply(Err(Refusal::StaleRequest)));
+    if let Some(tenant) = &tenant {
+        match operation {
+            // `Rotate` and `Touch` don't use the reply cache, because the family's row contains
+            // enough information to recognize a retry.
+            Operation::Rotate(command) => {
+                if request::is_rotation_before_jump(ctx, tenant, request_name, command)? {
+                    return Ok(ctx.reply(Err(Refusal::StaleRequest)));
+                }
+                return rotate::rotate(ctx, tenant, request_name, command);
             }
-            return rotate::rotate(ctx, tenant, request_name, command);
+            Operation::Touch(command) => {
+                let outcome = touch::touch(ctx, tenant, request_name, command);
+                return ctx.reply_from_outcome(outcome);
+            }
+            // An acquire manages its cached reply itself, because the reply changes when the wait
+            // ends.
+            Operation::Acquire(command) => {
+                return acquire::acquire(ctx, id, request_name, operation, command);
+            }
+            // Every renewal is evaluated again, because a cached reply wouldn't reflect the lease's
+            // current state.
+            Operation::Renew(command) => {
+                let outcome = hold::renew(ctx, id, command);
+                return ctx.reply_from_outcome(outcome);
+            }
+            _ => {}
         }
-        (Operation::Touch(command), Some(tenant)) => {
-            let outcome = touch::touch(ctx, tenant, request_name, command);
-            return ctx.reply_from_outcome(outcome);
-        }
-        // An acquire manages its cached reply itself, because the reply changes when the wait ends.
-        (Operation::Acquire(command), Some(_)) => {
-            return acquire::acquire(ctx, id, request_name, operation, command);
-        }
-        // Every renewal is evaluated again, because a cached reply wouldn't reflect the lease's
-        // current state.
-        (Operation::Renew(command), Some(_)) => {
-            let outcome = hold::renew(ctx, id, command);
-            return ctx.reply_from_outcome(outcome);
-        }
-        (Operation::CreateTenant(_), None) | (_, Some(_)) => {}
-        (_, None) => return Ok(ctx.reply(Err(Refusal::TenantUnknown))),
+    } else if !matches!(operation, Operation::CreateTenant(_)) {
+        return Ok(ctx.reply(Err(Refusal::TenantUnknown)));
     }
 
     let request_digest = request::digest(operation);
@@ -318,19 +322,7 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
     };
     let reply = ctx.reply_from_outcome(outcome)?;
 
-    // Don't cache the following replies. Their commands changed nothing, so a retry should be
-    // evaluated again:
-    // - Redis commands whose precondition failed,
-    // - a lookup that found its record,
-    // - a refusal because of a rate limit or pending sweeps.
-    let skips_cache = match &reply.outcome {
-        Ok(Done::KeysRan(ran)) => ran.answers.is_none(),
-        Ok(Done::RecordFound(_)) => true,
-        other => {
-            matches!(other, Err(Refusal::RateLimited { .. } | Refusal::SweepsPending { .. }))
-        }
-    };
-    if !skips_cache {
+    if is_cacheable(&reply) {
         request::store_reply(
             ctx,
             id,
@@ -342,6 +334,21 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
         )?;
     }
     Ok(reply)
+}
+
+/// Returns whether a retry must get this same reply. The following commands changed nothing, so
+/// their retries are evaluated again:
+///
+/// - Redis commands whose precondition failed,
+/// - a lookup that found its record,
+/// - a command that was refused because of a rate limit or pending sweeps.
+fn is_cacheable(reply: &Reply) -> bool {
+    match &reply.outcome {
+        Ok(Done::KeysRan(ran)) => ran.answers.is_some(),
+        Ok(Done::RecordFound(_))
+        | Err(Refusal::RateLimited { .. } | Refusal::SweepsPending { .. }) => false,
+        _ => true,
+    }
 }
 
 /// Dispatches an operation that uses the reply cache to its rule.

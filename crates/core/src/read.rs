@@ -136,20 +136,17 @@ pub fn past_family(
     let idle_expiry = loaded.row.idle_expires_at;
     let revocation_before_expiry =
         loaded.revoked.clone().filter(|by| by.is_permanent() && by.at <= idle_expiry);
-    let view = family::view(family, loaded, now);
+    let mut view = family::view(family, loaded, now);
 
     // `view.dead` is the reason why the family is inactive. After the family's retention period,
     // that reason is `NotFound`. Report the revocation or expiry that ended the family instead.
-    let actual_cause = || {
-        revocation_before_expiry.map_or(
-            Refusal::Expired { absolute: absolute_expiry, idle: idle_expiry },
-            Refusal::Revoked,
-        )
-    };
-    let refusal = view
-        .dead
-        .map(|refusal| if refusal == Refusal::NotFound { actual_cause() } else { refusal });
-    Ok(FamilyView { dead: refusal, ..view })
+    if view.dead == Some(Refusal::NotFound) {
+        view.dead = Some(match revocation_before_expiry {
+            Some(revocation) => Refusal::Revoked(revocation),
+            None => Refusal::Expired { absolute: absolute_expiry, idle: idle_expiry },
+        });
+    }
+    Ok(view)
 }
 
 /// Returns the subject of a session, as long as its row exists.
@@ -197,7 +194,8 @@ pub fn client_by_token(
     // Look the token up as if the time were zero. No family's retention period has passed at that
     // time, so the lookup finds every family that is still stored.
     let token_lookup = opaque::resolve(loaded_tenant.rows(tables, UnixMs(0)), token)?;
-    Ok(token_lookup.ok_or(Refusal::NotFound)?.1.row.client)
+    let (_, loaded) = token_lookup.ok_or(Refusal::NotFound)?;
+    Ok(loaded.row.client)
 }
 
 /// Returns whether an opaque token with this digest may exist. There are no false negatives. A

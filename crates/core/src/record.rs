@@ -63,18 +63,22 @@ impl LoadedRecord {
     /// Returns the row if it is a tombstone: the record was consumed, and its retention has not
     /// ended.
     pub(crate) fn tombstone(&self) -> Option<&RecordRow> {
-        Some(&self.row).filter(|row| row.consumed_at.is_some() && !self.is_past_retention)
+        let is_tombstone = self.row.consumed_at.is_some() && !self.is_past_retention;
+        if is_tombstone { Some(&self.row) } else { None }
     }
 
     /// Returns the row if the record exists, even if a suspension hides it.
     pub(crate) fn existing_row(&self, now: UnixMs) -> Option<&RecordRow> {
         let is_hidden_by_expiry = self.row.is_expired(now) && !self.row.keep;
-        Some(&self.row).filter(|_| !self.is_gone && !self.is_past_retention && !is_hidden_by_expiry)
+        if self.is_gone || self.is_past_retention || is_hidden_by_expiry {
+            return None;
+        }
+        Some(&self.row)
     }
 
     /// Returns the row if it is visible to reads.
     pub(crate) fn visible_row(&self, now: UnixMs) -> Option<&RecordRow> {
-        self.existing_row(now).filter(|_| self.suspension.is_none())
+        if self.suspension.is_some() { None } else { self.existing_row(now) }
     }
 
     /// Returns whether the record is neither deleted nor expired. This does not check whether one
@@ -99,7 +103,7 @@ impl LoadedRecord {
     pub(crate) fn unspent_row(&self) -> Option<&RecordRow> {
         let is_available = !self.is_gone && !self.is_past_retention && !self.may_be_consumed;
         let is_present = is_available && self.suspension.is_none();
-        Some(&self.row).filter(|row| is_present && row.consumed_at.is_none())
+        if is_present && self.row.consumed_at.is_none() { Some(&self.row) } else { None }
     }
 }
 
@@ -119,7 +123,8 @@ pub(crate) fn load(
     // expire early, because the row prevents a second consumption.
     let is_past_retention = match row.reclaimable_at() {
         Some(at) if row.consumed_at.is_some() => !clock::is_in_force(tables, now, at)?,
-        at => at.is_some_and(|at| now >= at),
+        Some(at) => now >= at,
+        None => false,
     };
 
     let root_revocation = roots::revoked_by(rows, &logins::stored_roots(rows, kind, &row)?)?;
@@ -136,7 +141,7 @@ pub(crate) fn load(
     let is_bulk_deleted = delete::is_bulk_deleted(tables, id, kind, &row.index)?;
     let is_gone = is_revoked || ended_by_restore || row.deleted || is_bulk_deleted;
     let may_be_consumed = last_restore.is_some_and(|restored| restored.revokes(row.rooted));
-    let suspension = root_revocation.filter(|_| !is_revoked);
+    let suspension = if is_revoked { None } else { root_revocation };
     Ok(Some(LoadedRecord {
         bytes,
         row,
@@ -155,7 +160,8 @@ pub(crate) fn blocked_by(
     key: &KeyDigest,
 ) -> RowsResult<Option<RevokedBy>> {
     let row: Option<RecordRow> = read_row(rows.tables, &keys::record(rows.id(), kind, key))?;
-    row.map_or(Ok(None), |row| roots::revoked_by(rows, &logins::stored_roots(rows, kind, &row)?))
+    let Some(row) = row else { return Ok(None) };
+    roots::revoked_by(rows, &logins::stored_roots(rows, kind, &row)?)
 }
 
 /// The full key of a record.
@@ -174,7 +180,9 @@ pub(crate) fn write(
     new: Option<&RecordRow>,
 ) -> RowsResult<()> {
     let RecordPath { id, kind, key } = path;
-    new.inspect(|row| row.check());
+    if let Some(row) = new {
+        row.check();
+    }
 
     // Write only the index entries that differ between the old and the new row.
     let old_entries = old.map_or_else(Vec::new, |(_, row)| row.entries(id, kind, key));
@@ -198,10 +206,10 @@ pub(crate) fn write(
         subject_index::update(ctx, &row_key, &old_index_names, &new_index_names)?;
     }
 
-    match (old, new) {
-        (old, Some(row)) => ctx.put(row_key, old.map(|(bytes, _)| bytes), encode(row)),
-        (Some((bytes, _)), None) => ctx.delete(&row_key, bytes),
-        (None, None) => {}
+    if let Some(row) = new {
+        ctx.put(row_key, old.map(|(bytes, _)| bytes), encode(row));
+    } else if let Some((bytes, _)) = old {
+        ctx.delete(&row_key, bytes);
     }
     Ok(())
 }

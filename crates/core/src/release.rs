@@ -18,8 +18,10 @@ pub fn name() -> &'static str {
     static NAME: OnceLock<String> = OnceLock::new();
     NAME.get_or_init(|| {
         let version = env!("CARGO_PKG_VERSION");
-        let commit = BUILD_COMMIT.get().filter(|commit| !commit.is_empty());
-        commit.map_or_else(|| version.to_owned(), |commit| format!("{version}+{commit}"))
+        match BUILD_COMMIT.get() {
+            Some(commit) if !commit.is_empty() => format!("{version}+{commit}"),
+            _ => version.to_owned(),
+        }
     })
 }
 

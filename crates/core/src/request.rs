@@ -186,7 +186,7 @@ pub(crate) fn find_reply(
     }
 
     // A retry must not report success for a login that has been revoked since the first attempt.
-    if let (false, Some(tenant)) = (stored_reply.alive.is_empty(), ctx.tenant(id)?) {
+    if let Some(tenant) = ctx.tenant(id)? {
         for alive in &stored_reply.alive {
             if let Some(by) = alive.revoked_by(ctx.tenant_rows(&tenant))? {
                 return Ok(ReplyLookup::Reply(ctx.reply(Err(Refusal::Revoked(by)))));
@@ -211,20 +211,16 @@ pub(crate) fn is_rotation_before_jump(
         return Ok(false);
     }
 
-    let clock_jump =
-        Jump::last(ctx.tables)?.filter(|clock_jump| clock_jump.span() >= limits::REQUEST_TTL);
-    if clock_jump
-        .and_then(|jump| jump.reply_retention_deadline(ctx.now.minus(request.age)))
-        .is_none()
-    {
+    let Some(jump) = Jump::last(ctx.tables)? else { return Ok(false) };
+    let first_sent_at = ctx.now.minus(request.age);
+    let was_sent_before_jump = jump.reply_retention_deadline(first_sent_at).is_some();
+    if jump.span() < limits::REQUEST_TTL || !was_sent_before_jump {
         return Ok(false);
     }
 
     let rotation_request = RotationRequest { command, request, now: ctx.now };
-    Ok(matches!(
-        rotate::decide(ctx.tenant_rows(tenant), &rotation_request)?.1,
-        RotationDecision::Reuse(_)
-    ))
+    let (_, decision) = rotate::decide(ctx.tenant_rows(tenant), &rotation_request)?;
+    Ok(matches!(decision, RotationDecision::Reuse(_)))
 }
 
 /// Stores the reply to a request, so that a retry gets the same reply. `old_row` is the expired row
@@ -255,18 +251,15 @@ fn reported_alive(
     let (Operation::Transact(command), Done::Transacted(transaction)) = (operation, done) else {
         return Ok(Alive::reported_by(operation, reply).into_iter().collect());
     };
+    let Some(tenant) = ctx.tenant(id)? else { return Ok(Vec::new()) };
     // `Through` means that all operations of the transaction's chosen branch ran.
-    let (TransactionRun::Through(replies), Some(tenant)) = (&transaction.ran, ctx.tenant(id)?)
-    else {
-        return Ok(Vec::new());
-    };
+    let TransactionRun::Through(replies) = &transaction.ran else { return Ok(Vec::new()) };
 
     // Which branch ran depends on whether all the transaction's conditions were met.
     let operations_with_replies = command.branch(transaction.unmet.is_none()).iter().zip(replies);
     let mut still_active_items = Vec::new();
-    for alive in
-        operations_with_replies.filter_map(|(part, reply)| Alive::reported_by_part(part, reply))
-    {
+    for (part, reply) in operations_with_replies {
+        let Some(alive) = Alive::reported_by_part(part, reply) else { continue };
         // Omit a login or record that a later operation of the same transaction revoked.
         if alive.revoked_by(ctx.tenant_rows(&tenant))?.is_none() {
             still_active_items.push(alive);

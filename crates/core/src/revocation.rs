@@ -60,7 +60,7 @@ use crate::reply::{Done, EventKind, Refusal, RevocationCause, RevokedBy, Revoked
 use crate::revocation::access::{Claims, Mark};
 use crate::revocation::roots::Roots;
 use crate::rows::keys;
-use crate::tables::{ReadTables, RowsResult, TablesError};
+use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{self, Restored, Tenant, TenantRow, TenantRows};
 
 use spared::Spared;
@@ -128,7 +128,10 @@ fn put(
         "cutoffs only move forward"
     );
 
-    let series = old_cutoff.map_or(Ok(None), |old| replaced::save(ctx, tenant, old))?;
+    let series = match old_cutoff {
+        Some(old) => replaced::save(ctx, tenant, old)?,
+        None => None,
+    };
     let cutoff = Cutoff { position, at, reason, spared, series };
     expiry::write(ctx, key, &cutoff, cutoff.ends_at())
 }
@@ -190,36 +193,49 @@ pub(crate) fn names_session_or_subject(
     Ok(false)
 }
 
+/// Returns the earliest cutoff under the row key `key` that revokes the login with these roots.
+/// `login_position` is the login's origin, or the position of its authentication.
+fn revoking_cutoff(
+    rows: TenantRows<'_>,
+    key: &[u8],
+    login_position: Position,
+    roots: &Roots<'_>,
+) -> RowsResult<Option<Cutoff>> {
+    let Some(cutoff) = read_row::<Cutoff>(rows.tables, key)? else { return Ok(None) };
+
+    // Tests can enable a deliberate bug here, to prove that they detect it: the cutoff then
+    // misses the logins from the 8 log entries before it.
+    let fault_margin =
+        if Fault::LenientCutoff.is_planted() { 8 << Position::PLACE_BITS } else { 0 };
+    let is_login_older = login_position.0 + fault_margin < cutoff.position.0;
+    if !is_login_older || !cutoff.is_in_force(rows)? || cutoff.spared.spares(roots) {
+        return Ok(None);
+    }
+
+    let first = replaced::first_to_revoke(rows.tables, rows.id(), cutoff, login_position, roots)?;
+    Ok(Some(first))
+}
+
 /// Returns the earliest cutoff that revokes the login or record with these roots, if any. The
 /// restore of a backup also counts as a cutoff.
 pub(crate) fn find_cutoff(
     rows: TenantRows<'_>,
     roots: &Roots<'_>,
 ) -> RowsResult<Option<RevokedBy>> {
-    let TenantRows { tables, tenant, .. } = rows;
+    let tenant = rows.tenant;
     let id = &tenant.id;
 
     // `check_cutoff` tests one cutoff row, and keeps the earliest cutoff that revokes the login.
-    let mut earliest_cutoff: Option<(RevocationCause, Cutoff)> = None;
-    let mut check_cutoff = |key: &[u8], login_position: Position, cause| {
-        let Some(cutoff) = read_row::<Cutoff>(tables, key)? else { return Ok(()) };
-        // Tests can enable a deliberate bug here, to prove that they detect it: the cutoff then
-        // misses the logins from the 8 log entries before it.
-        let fault_margin =
-            if Fault::LenientCutoff.is_planted() { 8 << Position::PLACE_BITS } else { 0 };
-        let revokes_login = login_position.0 + fault_margin < cutoff.position.0
-            && cutoff.is_in_force(rows)?
-            && !cutoff.spared.spares(roots);
-        if !revokes_login {
+    let mut earliest_cutoff: Option<RevokedBy> = None;
+    let mut check_cutoff = |key: &[u8], login_position: Position, cause| -> RowsResult<()> {
+        let Some(cutoff) = revoking_cutoff(rows, key, login_position, roots)? else {
             return Ok(());
+        };
+        let Cutoff { position, at, reason, .. } = cutoff;
+        if earliest_cutoff.as_ref().is_none_or(|earliest| position < earliest.position) {
+            earliest_cutoff = Some(RevokedBy { cause, position, at, reason });
         }
-
-        let cutoff = replaced::first_to_revoke(tables, id, cutoff, login_position, roots)?;
-        if earliest_cutoff.as_ref().is_none_or(|(_, earliest)| cutoff.position < earliest.position)
-        {
-            earliest_cutoff = Some((cause, cutoff));
-        }
-        Ok::<_, TablesError>(())
+        Ok(())
     };
 
     // Check each combination of names for which the tenant has ever had a cutoff. `cutoff_masks` is
@@ -243,16 +259,13 @@ pub(crate) fn find_cutoff(
         check_cutoff(&key, authenticated_at, RevocationCause::Reauthentication)?;
     }
 
-    let cutoff_revocation = earliest_cutoff.map(|(cause, Cutoff { position, at, reason, .. })| {
-        RevokedBy { cause, position, at, reason }
-    });
-    let last_restore = tenant.restored.as_ref().filter(|_| roots.is_revoked_by_restore);
-    let revoking_restore =
-        last_restore.filter(|revoking_restore| revoking_restore.revokes(roots.origin));
-    Ok(crate::revocation::roots::earliest(
-        cutoff_revocation,
-        revoking_restore.map(Restored::to_revocation),
-    ))
+    if roots.is_revoked_by_restore
+        && let Some(restore) = &tenant.restored
+        && restore.revokes(roots.origin)
+    {
+        return Ok(roots::earliest(earliest_cutoff, Some(restore.to_revocation())));
+    }
+    Ok(earliest_cutoff)
 }
 
 /// Returns a cutoff, or the restore of a backup, that revokes a login which is being imported from
@@ -266,18 +279,21 @@ pub(crate) fn find_cutoff_since(
     let id = rows.id();
     let tenant = rows.tenant;
     let root_names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
-    let masks = (0..MASK_COUNT).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0);
-    let cutoff_keys =
-        masks.filter_map(|mask| Some(keys::cutoff(id, mask, masked(root_names, mask)?)));
-    let cutoff_keys = cutoff_keys.chain(roots.grant.map(|grant| keys::grant_cut(id, grant)));
-    let reauthentication_key =
-        roots.subject.map(|subject| keys::reauthentication(id, subject.as_str()));
-    let reauthentication_key_and_cause =
-        reauthentication_key.map(|key| (key, RevocationCause::Reauthentication));
 
-    for (key, cause) in
-        cutoff_keys.map(|key| (key, RevocationCause::Cutoff)).chain(reauthentication_key_and_cause)
-    {
+    let mut candidates = Vec::new();
+    for mask in (0..MASK_COUNT).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0) {
+        let Some(masked_names) = masked(root_names, mask) else { continue };
+        candidates.push((keys::cutoff(id, mask, masked_names), RevocationCause::Cutoff));
+    }
+    if let Some(grant) = roots.grant {
+        candidates.push((keys::grant_cut(id, grant), RevocationCause::Cutoff));
+    }
+    if let Some(subject) = roots.subject {
+        let key = keys::reauthentication(id, subject.as_str());
+        candidates.push((key, RevocationCause::Reauthentication));
+    }
+
+    for (key, cause) in candidates {
         if let Some(Cutoff { position, at, reason, .. }) = read_row(rows.tables, &key)?
             && issued_at <= at
         {
@@ -393,7 +409,8 @@ pub(crate) fn require_reauthentication(
 
     let key = keys::reauthentication(id, command.subject.as_str());
     let matching = Criteria { subject: Some(command.subject.clone()), ..Criteria::default() };
-    let listing = ended::prepare_listing(ctx, tenant, &matching, false)?;
+    let has_exceptions = false;
+    let listing = ended::prepare_listing(ctx, tenant, &matching, has_exceptions)?;
     put(ctx, tenant, key, command.reason.as_ref(), Spared::default())?;
 
     if !tenant.reauthentications {

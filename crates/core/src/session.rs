@@ -121,8 +121,8 @@ pub(crate) fn permanent_revocation(
 /// period after it ended, and has its row removed once no token can depend on it.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let mut row: SessionRow = decode_row(bytes)?;
-    let tenant_and_session = keys::parse_tenant(key).zip(keys::parse_session(key));
-    let (id, session) = tenant_and_session.expect("the key is a session's row key");
+    let id = keys::parse_tenant(key).expect("a session's row key contains its tenant");
+    let session = keys::parse_session(key).expect("a session's row key contains its id");
 
     if let Some(until) = outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())? {
         index::extend_retention(ctx, index::subject_entry_key(&id, &row.subject, &session), until)?;

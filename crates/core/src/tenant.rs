@@ -159,10 +159,11 @@ pub fn was_deleted(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<bool> {
 /// Returns whether the row under `key` belongs to a deleted tenant. The only valid operation on
 /// such a row is to remove it.
 pub(crate) fn is_leftover(ctx: &mut Context<'_>, key: &[u8]) -> RowsResult<bool> {
-    match keys::parse_tenant(key).filter(|_| key[0] != kind::DELETED_TENANT) {
-        Some(id) if ctx.tenant(&id)?.is_none() => was_deleted(ctx.tables, &id),
-        _ => Ok(false),
+    let Some(id) = keys::parse_tenant(key) else { return Ok(false) };
+    if key[0] == kind::DELETED_TENANT || ctx.tenant(&id)?.is_some() {
+        return Ok(false);
     }
+    was_deleted(ctx.tables, &id)
 }
 
 /// The row with the MAC keys for a tenant's tokens, oldest first.

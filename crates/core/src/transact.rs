@@ -32,6 +32,10 @@ use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 use crate::{limits, record, session};
 
+/// The size limit of a transaction's replies in the releases before [`Level::OF_GRANTS`].
+const LEGACY_REPLY_BYTES_MAX: usize = 192 * 1024;
+
+/// Applies a `Transact` command: selects a branch, runs it, and commits or discards its changes.
 pub(crate) fn transact(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -51,8 +55,7 @@ pub(crate) fn transact(
             let reply_bytes_max = if ctx.level >= Level::OF_GRANTS {
                 limits::TRANSACTION_REPLY_BYTES_MAX
             } else {
-                // Below that level, enforce the same reply size limit as earlier releases.
-                192 * 1024
+                LEGACY_REPLY_BYTES_MAX
             };
             if encode(replies).len() > reply_bytes_max {
                 return Err(Refusal::limit("TRANSACTION_REPLY_BYTES_MAX", reply_bytes_max).into());
@@ -110,18 +113,18 @@ fn run_operations(
         };
         // A transaction may rotate each family only once. Validation can't check that for an opaque
         // token, whose family is only known after the lookup above.
-        let reply = match presented_token {
-            Some((token, _)) if !rotated_families.insert(token.family) => {
-                ctx.reply(Err(Refusal::invalid("token", ROTATED_TWICE)))
-            }
-            _ if ignores_suspensions => {
-                // Bypass suspensions by using a copy of the tenant that appears never to have had
-                // any.
-                let mut unsuspended_tenant = tenant.clone();
-                unsuspended_tenant.row.suspensions = 0;
-                apply_operation(ctx, &unsuspended_tenant, request_name, part)?
-            }
-            _ => apply_operation(ctx, tenant, request_name, part)?,
+        let reply = if let Some((token, _)) = presented_token
+            && !rotated_families.insert(token.family)
+        {
+            ctx.reply(Err(Refusal::invalid("token", ROTATED_TWICE)))
+        } else if ignores_suspensions {
+            // Bypass suspensions by using a copy of the tenant that appears never to have had
+            // any.
+            let mut unsuspended_tenant = tenant.clone();
+            unsuspended_tenant.row.suspensions = 0;
+            apply_operation(ctx, &unsuspended_tenant, request_name, part)?
+        } else {
+            apply_operation(ctx, tenant, request_name, part)?
         };
 
         if matches!(reply.outcome, Err(_) | Ok(Done::Superseded { .. })) {

@@ -68,26 +68,28 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
     Refusal::check_version(Some(command.version), version)?;
 
     // A command without an identity deletes the stored identity.
-    match (&command.identity, stored_identity) {
-        (None, None) => return Err(Refusal::NotFound.into()),
-        (None, Some(_)) => ctx.remove(&key)?,
-        (Some(identity), _) => {
-            check_conflicts(ctx, &command.name, identity)?;
-            let updated_identity =
-                KeptIdentity { identity: identity.clone(), version: version + 1 };
-            ctx.write(key, &updated_identity)?;
+    let Some(identity) = &command.identity else {
+        if stored_identity.is_none() {
+            return Err(Refusal::NotFound.into());
         }
-    }
+        ctx.remove(&key)?;
+        increment_change_count(ctx)?;
+        return Ok(Done::IdentitySet { version: 0 });
+    };
 
+    check_conflicts(ctx, &command.name, identity)?;
+    let updated_identity = KeptIdentity { identity: identity.clone(), version: version + 1 };
+    ctx.write(key, &updated_identity)?;
     increment_change_count(ctx)?;
-    Ok(Done::IdentitySet { version: command.identity.as_ref().map_or(0, |_| version + 1) })
+    Ok(Done::IdentitySet { version: updated_identity.version })
 }
 
 /// Removes from every identity the roles that it has in the tenant `id`.
 pub(crate) fn withdraw_grants_in(ctx: &mut Context<'_>, id: &TenantId) -> Result<(), TablesError> {
     for (name, KeptIdentity { mut identity, version }) in identities(ctx.tables)? {
-        // Remove the tenant's grants, and rewrite the identity only if it had any.
-        if identity.grants.extract_if(.., |grant| grant.tenant.as_ref() == Some(id)).count() > 0 {
+        let old_grant_count = identity.grants.len();
+        identity.grants.retain(|grant| grant.tenant.as_ref() != Some(id));
+        if identity.grants.len() < old_grant_count {
             ctx.write(keys::identity(&name), &KeptIdentity { identity, version: version + 1 })?;
             increment_change_count(ctx)?;
         }

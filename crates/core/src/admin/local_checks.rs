@@ -72,7 +72,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetLocalChecks) -> Outcome {
     kinds.sort_unstable();
     kinds.dedup();
 
-    let is_unchanged = (is_on, &kinds) == (old.is_on, &old.kinds);
+    let is_unchanged = is_on == old.is_on && kinds == old.kinds;
     if !is_unchanged {
         let new = LocalCheckSetting { is_on, kinds, changed: ctx.position };
         ctx.write(keys::local_checks().to_vec(), &new)?;

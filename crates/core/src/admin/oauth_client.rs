@@ -74,25 +74,24 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
     Refusal::check_version(Some(*version), stored_version)?;
 
     // A command without a client deletes the stored client.
-    match (client, &stored_client) {
-        (None, None) => return Err(Refusal::NotFound.into()),
-        (None, Some(_)) => {
-            ctx.remove(&key)?;
-            decrement_count(ctx)?;
+    let Some(client) = client else {
+        if stored_client.is_none() {
+            return Err(Refusal::NotFound.into());
         }
-        (Some(client), _) => {
-            ctx.tenant(tenant)?.ok_or(Refusal::TenantUnknown)?;
-            check_secret_conflicts(ctx, command, client)?;
-            if stored_client.is_none() {
-                increment_count(ctx)?;
-            }
+        ctx.remove(&key)?;
+        decrement_count(ctx)?;
+        return Ok(Done::OauthClientSet { version: 0 });
+    };
 
-            let updated_client = KeptOauthClient { client: client.clone(), version: version + 1 };
-            ctx.write(key, &updated_client)?;
-        }
+    ctx.tenant(tenant)?.ok_or(Refusal::TenantUnknown)?;
+    check_secret_conflicts(ctx, command, client)?;
+    if stored_client.is_none() {
+        increment_count(ctx)?;
     }
 
-    Ok(Done::OauthClientSet { version: client.as_ref().map_or(0, |_| version + 1) })
+    let updated_client = KeptOauthClient { client: client.clone(), version: version + 1 };
+    ctx.write(key, &updated_client)?;
+    Ok(Done::OauthClientSet { version: updated_client.version })
 }
 
 pub(crate) fn decrement_count(ctx: &mut Context<'_>) -> Result<(), TablesError> {

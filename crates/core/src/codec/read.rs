@@ -118,6 +118,8 @@ impl<'de> Reader<'de> {
     }
 }
 
+/// Implements each listed `deserialize_*` method: it decodes a number, and passes it to the
+/// visitor's method that is named next to it.
 macro_rules! numbers {
     ($($method:ident $visit:ident),*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, CodecError> {
@@ -290,8 +292,11 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
 
         // Read the field in place if the structure has always had it, or if the encoding with field
         // counts (form 3) has stored it.
-        let added_field = self.added_fields.iter().find(|(field, _)| field == name);
-        let added_field = added_field.filter(|_| !reader.has_field_counts);
+        let added_field = if reader.has_field_counts {
+            None
+        } else {
+            self.added_fields.iter().find(|(field, _)| field == name)
+        };
         if added_field.is_none() && index < self.count {
             let input_before = reader.input;
             let value = seed.deserialize(&mut *reader)?;
@@ -314,8 +319,8 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
         // because it has its default value. Read it from the trailer after the value if it is
         // there, and otherwise use its default value.
         let trailer = reader.trailer.take();
-        let trailer_input = trailer
-            .filter(|_| added_field.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX));
+        let fits_trailer = added_field.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX);
+        let trailer_input = if fits_trailer { trailer } else { None };
         let main_input = std::mem::replace(&mut reader.input, trailer_input.unwrap_or(&ZEROS));
         let value = seed.deserialize(&mut *reader)?;
         let rest = std::mem::replace(&mut reader.input, main_input);

@@ -93,6 +93,7 @@ impl<O: Output> Writer<O> {
     }
 }
 
+/// Implements each listed `serialize_*` method, which encodes a number of the type next to it.
 macro_rules! numbers {
     ($($method:ident $type:ty),*) => {$(
         fn $method(self, value: $type) -> Result<(), CodecError> {
@@ -177,8 +178,10 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
         let tags = old::alternate_tags(enumeration);
         let start = self.bytes.end();
         self.number(tags.tag(index))?;
-        let Some(alternate_tag) = tags.alternate_tag(variant).filter(|_| !self.has_field_counts)
-        else {
+        if self.has_field_counts {
+            return value.serialize(self);
+        }
+        let Some(alternate_tag) = tags.alternate_tag(variant) else {
             return value.serialize(self);
         };
 
@@ -244,6 +247,7 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
     }
 }
 
+/// Implements serde's traits for lists and tuples, which all write their elements in order.
 macro_rules! elements {
     ($($list:ident $method:ident),*) => {$(
         impl<O: Output> ser::$list for &mut Writer<O> {
@@ -334,6 +338,7 @@ impl<O: Output> Fields<'_, O> {
     }
 }
 
+/// Implements serde's two traits for structures, which both delegate to [`Fields`].
 macro_rules! structures {
     ($($structure:ident),*) => {$(
         impl<O: Output> ser::$structure for Fields<'_, O> {

@@ -103,8 +103,10 @@ impl Jump {
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
 pub fn certain_time(tables: &dyn ReadTables, now: UnixMs) -> Result<UnixMs, TablesError> {
-    let jump = Jump::last(tables)?.filter(|jump| jump.is_doubted(now));
-    Ok(jump.map_or(now, |jump| jump.time_without_jump(now)))
+    match Jump::last(tables)? {
+        Some(jump) if jump.is_doubted(now) => Ok(jump.time_without_jump(now)),
+        _ => Ok(now),
+    }
 }
 
 /// If the clock has jumped within the last [`JUMP_DOUBT_PERIOD`], returns the time that it would
@@ -115,8 +117,10 @@ pub(crate) fn without_doubted_jump(
     now: UnixMs,
 ) -> RowsResult<Option<UnixMs>> {
     let certain_now = certain_time(tables, now)?;
-    Ok((certain_now < now && level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS)
-        .then_some(certain_now))
+    if certain_now < now && level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS {
+        return Ok(Some(certain_now));
+    }
+    Ok(None)
 }
 
 /// Returns the time that the clock would show without the last jump, or `None` if there was no
@@ -147,8 +151,10 @@ pub(crate) fn must_outlast_jump(level: Level, key: &[u8]) -> bool {
 /// Returns whether a denylist entry that expires at `end` still applies. Ignores a clock jump
 /// within the last [`JUMP_DOUBT_PERIOD`], so that a faulty clock can't expire the entry early.
 pub(crate) fn is_in_force(tables: &dyn ReadTables, now: UnixMs, end: UnixMs) -> RowsResult<bool> {
-    Ok(now < end
-        || level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS && certain_time(tables, now)? < end)
+    if now < end {
+        return Ok(true);
+    }
+    Ok(level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS && certain_time(tables, now)? < end)
 }
 
 /// Returns the earliest time to which the clock can be set back. Rows that had not expired by then
@@ -158,8 +164,10 @@ pub(crate) fn earliest_time(ctx: &Context<'_>) -> RowsResult<UnixMs> {
         return Ok(ctx.now);
     }
 
-    let jump = Jump::last(ctx.tables)?.filter(|jump| jump.span() > DurationMs(0));
-    Ok(jump.map_or(ctx.now, |jump| jump.time_without_jump(ctx.now)))
+    match Jump::last(ctx.tables)? {
+        Some(jump) if jump.span() > DurationMs(0) => Ok(jump.time_without_jump(ctx.now)),
+        _ => Ok(ctx.now),
+    }
 }
 
 /// Advances the clock to an entry's timestamp, and records a jump if the gap is large. `ctx` must
@@ -175,9 +183,13 @@ pub(crate) fn advance(ctx: &mut Context<'_>, timestamp: UnixMs) -> RowsResult<()
         // Only one clock jump is stored. If a larger jump happened within `JUMP_DOUBT_PERIOD`, keep
         // the larger jump, and only extend its `doubted_until`. It can then still be undone after a
         // restart of all nodes has caused a second, smaller jump.
-        let larger_jump = Jump::last(ctx.tables)?
-            .filter(|last| last.is_doubted(from) && last.span() >= jump.span());
-        record_jump(ctx, larger_jump.map_or(jump, |last| Jump { doubted_until, ..last }))?;
+        let jump = match Jump::last(ctx.tables)? {
+            Some(last) if last.is_doubted(from) && last.span() >= jump.span() => {
+                Jump { doubted_until, ..last }
+            }
+            _ => jump,
+        };
+        record_jump(ctx, jump)?;
     }
     Ok(())
 }
@@ -190,10 +202,10 @@ pub(crate) fn advance(ctx: &mut Context<'_>, timestamp: UnixMs) -> RowsResult<()
 pub(crate) fn start_tracking(ctx: &mut Context<'_>) -> RowsResult<()> {
     let tenants: Vec<(_, TenantRow)> =
         read_rows(ctx.tables, keys::all(kind::TENANT), limits::TENANTS_MAX, keys::parse_tenant)?;
-    let creation_times = tenants.iter().map(|(_, tenant)| tenant.created_at);
-    let earliest_creation_time = creation_times
-        .min()
-        .map_or(ctx.now, |earliest_creation_time| earliest_creation_time.min(ctx.now));
+    let mut earliest_creation_time = ctx.now;
+    for (_, tenant) in &tenants {
+        earliest_creation_time = earliest_creation_time.min(tenant.created_at);
+    }
     if earliest_creation_time.passed(JUMP_DOUBT_PERIOD, ctx.now) {
         return Ok(());
     }

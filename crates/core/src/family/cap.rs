@@ -31,6 +31,9 @@ use crate::rows::keys::{self, index};
 use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 
+/// The number of index entries per scan when a roster is built.
+const INDEX_PAGE_ROWS: usize = 1_000;
+
 /// The families that may count towards a cap, oldest first. Some of them may have ended.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Roster {
@@ -69,19 +72,30 @@ pub(crate) struct EvictionPlan {
     recently_expired: Vec<(FamilyId, LoadedFamily)>,
 }
 
-/// Returns the parts from which the row keys of a cap with this `scope` are built:
-///
-/// 1. the number of the index that holds the cap's list of families,
-/// 2. the number of the family index from which that list is built,
-/// 3. the subject, followed by the client if the cap is per client.
-fn index_key_parts(command: &CreateFamily, scope: CapScope) -> (u8, u8, Vec<&str>) {
+/// The parts from which the row keys of a cap are built.
+struct CapKeyParts<'a> {
+    /// The number of the index that holds the cap's roster.
+    roster_index: u8,
+    /// The number of the family index from which the roster is built.
+    family_index: u8,
+    /// The subject, followed by the client if the cap is per client.
+    names: Vec<&'a str>,
+}
+
+fn index_key_parts(command: &CreateFamily, scope: CapScope) -> CapKeyParts<'_> {
     let subject = command.subject.as_str();
     let client = command.client.as_str();
     match scope {
-        CapScope::Subject => (index::ROSTER, index::SUBJECT, vec![subject]),
-        CapScope::SubjectClient => {
-            (index::ROSTER_CLIENT, index::SUBJECT_CLIENT, vec![subject, client])
-        }
+        CapScope::Subject => CapKeyParts {
+            roster_index: index::ROSTER,
+            family_index: index::SUBJECT,
+            names: vec![subject],
+        },
+        CapScope::SubjectClient => CapKeyParts {
+            roster_index: index::ROSTER_CLIENT,
+            family_index: index::SUBJECT_CLIENT,
+            names: vec![subject, client],
+        },
     }
 }
 
@@ -95,7 +109,7 @@ pub(crate) fn plan_evictions(
     // exists must include the new family, whichever scope its own cap has.
     for scope in [CapScope::Subject, CapScope::SubjectClient] {
         let cap = command.cap.filter(|cap| cap.scope == scope);
-        let (roster_index, index, names) = index_key_parts(command, scope);
+        let CapKeyParts { roster_index, family_index, names } = index_key_parts(command, scope);
         let key = keys::family_index(rows.id(), roster_index, &names);
         let old_row_bytes = rows.tables.get(&key)?;
         let stored_roster: Option<Roster> =
@@ -103,10 +117,14 @@ pub(crate) fn plan_evictions(
 
         // Use the stored roster if there is a valid one. Otherwise build a roster, but only if the
         // new family has a cap of this scope.
-        let roster = match (stored_roster.filter(|roster| !roster.given_up), cap) {
-            (Some(roster), _) => roster,
-            (None, None) => continue,
-            (None, Some(_)) => build_roster(rows, &keys::family_index(rows.id(), index, &names))?,
+        let roster = if let Some(roster) = stored_roster
+            && !roster.given_up
+        {
+            roster
+        } else if cap.is_some() {
+            build_roster(rows, &keys::family_index(rows.id(), family_index, &names))?
+        } else {
+            continue;
         };
 
         let mut loaded_roster = LoadedRoster { key, old_row_bytes, roster };
@@ -130,7 +148,7 @@ fn build_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
     let mut scanned_count = 0;
     let mut scan_cursor = None;
     loop {
-        let page = scan(rows.tables, index, scan_cursor, 1_000)?;
+        let page = scan(rows.tables, index, scan_cursor, INDEX_PAGE_ROWS)?;
         let Some(last) = page.last().copied() else { return Ok(roster) };
         scanned_count += page.len();
         if scanned_count > limits::ROSTER_SEARCH_MAX {
@@ -218,8 +236,8 @@ fn enforce_cap(
     let mut write_cost = Work::written(already_planned.map(|(_, loaded)| loaded.bytes.len()).sum());
 
     for entry in std::mem::take(&mut loaded_roster.roster.members).into_iter().rev() {
-        // Each entry is a family's creation position and its id.
-        match member_state(rows, entry.0, entry.1)? {
+        let (created, family) = entry;
+        match member_state(rows, created, family)? {
             // Keep at most `max - 1` existing families, because the new family counts towards the
             // cap, too.
             CappedFamilyState::Active(_) if active_count + 1 < max => {
@@ -232,11 +250,11 @@ fn enforce_cap(
             }
             CappedFamilyState::Active(loaded) => {
                 write_cost += Work::written(loaded.bytes.len());
-                evicted_families.push((entry.1, loaded));
+                evicted_families.push((family, loaded));
             }
             CappedFamilyState::RecentlyExpired(loaded) => {
                 write_cost += Work::written(loaded.bytes.len());
-                recently_expired.push((entry.1, loaded));
+                recently_expired.push((family, loaded));
             }
             CappedFamilyState::Ended => {}
         }
@@ -265,11 +283,11 @@ fn check_budget(rows: TenantRows<'_>, work: Work) -> Result<(), Error> {
 /// cap.
 fn prune_roster(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
     let mut surviving_families = Vec::new();
-    for entry in &roster.members {
+    for &(created, family) in &roster.members {
         if rows.tables.is_spent()
-            || !matches!(member_state(rows, entry.0, entry.1)?, CappedFamilyState::Ended)
+            || !matches!(member_state(rows, created, family)?, CappedFamilyState::Ended)
         {
-            surviving_families.push(*entry);
+            surviving_families.push((created, family));
         }
     }
     roster.members = surviving_families;

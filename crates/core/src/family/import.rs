@@ -105,8 +105,8 @@ pub(super) fn revoked_since(
 ) -> Result<Option<RevokedBy>, Error> {
     let key = UnknownTokens::key(rows.id(), row.head.digest);
     let unknown_tokens: Option<UnknownTokens> = read_row(rows.tables, &key)?;
-    if let Some(UnknownTokens { at, .. }) =
-        unknown_tokens.filter(|tokens| tokens.digests.contains(&row.head.digest))
+    if let Some(UnknownTokens { at, digests }) = unknown_tokens
+        && digests.contains(&row.head.digest)
     {
         let cause = RevocationCause::Token;
         let position = Position::default();

@@ -44,15 +44,21 @@ pub(crate) fn most_selective(
     id: &TenantId,
     [subject, client, device, session]: [Option<&str>; 4],
 ) -> Option<Vec<u8>> {
-    let (index_kind, names) = match (subject, client, device, session) {
-        (.., Some(session)) => (index::SESSION, vec![session]),
-        (Some(subject), Some(client), ..) => (index::SUBJECT_CLIENT, vec![subject, client]),
-        (.., Some(device), None) => (index::DEVICE, vec![device]),
-        (Some(subject), ..) => (index::SUBJECT, vec![subject]),
-        (None, Some(client), ..) => (index::CLIENT, vec![client]),
-        (None, None, None, None) => return None,
-    };
-    Some(keys::family_index(id, index_kind, &names))
+    if let Some(session) = session {
+        return Some(keys::family_index(id, index::SESSION, &[session]));
+    }
+    if let Some(subject) = subject
+        && let Some(client) = client
+    {
+        return Some(keys::family_index(id, index::SUBJECT_CLIENT, &[subject, client]));
+    }
+    if let Some(device) = device {
+        return Some(keys::family_index(id, index::DEVICE, &[device]));
+    }
+    if let Some(subject) = subject {
+        return Some(keys::family_index(id, index::SUBJECT, &[subject]));
+    }
+    client.map(|client| keys::family_index(id, index::CLIENT, &[client]))
 }
 
 /// Adds a new family to its indexes.
@@ -107,7 +113,7 @@ pub(crate) fn retired_name(
 
     let index = keys::family_index(&id, index::SUBJECT, &[row.subject.as_str()]);
     let is_retired = tables.get(&keys::index_entry(index, row.created, family))?.is_none();
-    Ok(subject_digest(&row).filter(|_| is_retired))
+    Ok(if is_retired { subject_digest(&row) } else { None })
 }
 
 fn subject_digest(row: &FamilyRow) -> Option<NameDigest> {
@@ -146,7 +152,11 @@ fn update_count(
 ) -> RowsResult<u64> {
     let key = keys::family_index(id, index::COUNT, &[]);
     let old = ctx.tables.get(&key)?;
-    let total = change(old.as_ref().map_or(Ok(0), |row| decode_row(row))?);
+    let old_total = match &old {
+        Some(row) => decode_row(row)?,
+        None => 0,
+    };
+    let total = change(old_total);
     ctx.put(key, old.as_ref(), encode(&total));
     Ok(total)
 }

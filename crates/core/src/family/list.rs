@@ -22,6 +22,10 @@ use super::{FamilyRow, FamilyView};
 
 pub use jeton_types::read::{FamilyCursor, FamilyQuery};
 
+/// The most index pages that [`open_families`] reads: one page of results, and ten more to skip
+/// ended families.
+const OPEN_SCAN_PAGES_MAX: usize = 11;
+
 /// Returns the key prefix of the most selective family index that can serve `query`. Returns `None`
 /// if the query specifies no grant, subject, client, device or session.
 fn smallest_index(query: &FamilyQuery, id: &TenantId) -> Option<Vec<u8>> {
@@ -65,7 +69,7 @@ pub(crate) fn open_families(
 
     let mut open_ids = Vec::new();
     let mut scan_cursor = None;
-    for _ in 0..=10 {
+    for _ in 0..OPEN_SCAN_PAGES_MAX {
         let entries = index::scan(rows.tables, &index, scan_cursor, limit)?;
         let is_last_page = entries.len() < limit;
         scan_cursor = entries.last().copied();
@@ -111,7 +115,7 @@ pub fn families(
     let after = cursor.map(|FamilyCursor { created, family }| IndexedFamily { created, family });
     let entries = index::scan(tables, &index, after, rows_max)?;
     let has_more = entries.len() == rows_max;
-    let last = entries.last().filter(|_| has_more);
+    let last = if has_more { entries.last() } else { None };
     let next_cursor =
         last.map(|&IndexedFamily { created, family }| FamilyCursor { created, family });
 

@@ -57,8 +57,9 @@ impl Ancestor {
     /// Returns whether this token belongs to the newest generation of `family`, either as its
     /// original token or as an alias.
     pub(crate) fn is_head_of(&self, family: FamilyId, row: &FamilyRow) -> bool {
-        let head = (family, row.created, row.head.generation);
-        (self.family, self.created, self.generation) == head
+        self.family == family
+            && self.created == row.created
+            && self.generation == row.head.generation
     }
 }
 
@@ -100,17 +101,19 @@ pub(crate) fn resolve(
 ) -> RowsResult<Option<(PresentedToken, LoadedFamily)>> {
     match *presented {
         Presented::Native(token) => {
-            let loaded = super::load(rows, token.family)?;
+            let Some(loaded) = super::load(rows, token.family)? else { return Ok(None) };
             // A native token can't belong to a family of opaque tokens, so treat such a token as
             // unknown.
-            let loaded = loaded.filter(|loaded| loaded.row.opaque.is_none());
-            Ok(loaded.map(|loaded| (token, loaded)))
+            if loaded.row.opaque.is_some() {
+                return Ok(None);
+            }
+            Ok(Some((token, loaded)))
         }
         Presented::Opaque(digest) => {
-            let token_lookup = find(rows, digest)?;
-            Ok(token_lookup.map(|(Ancestor { family, generation, .. }, loaded)| {
-                (PresentedToken { kid: NO_KEY, family, generation, digest }, loaded)
-            }))
+            let Some((ancestor, loaded)) = find(rows, digest)? else { return Ok(None) };
+            let Ancestor { family, generation, .. } = ancestor;
+            let token = PresentedToken { kid: NO_KEY, family, generation, digest };
+            Ok(Some((token, loaded)))
         }
     }
 }
@@ -221,7 +224,7 @@ fn remove_link(
     let key = keys::ancestor(id, digest);
     if let Some(row) = ctx.tables.get(&key)? {
         let ancestor: Ancestor = decode_row(&row)?;
-        if (ancestor.family, ancestor.created) == (family, creation_position) {
+        if ancestor.family == family && ancestor.created == creation_position {
             ctx.delete(&key, &row);
         }
     }

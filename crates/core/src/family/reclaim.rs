@@ -22,7 +22,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     if let Some(retained_until) =
         outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())?
     {
-        let new_value = row.head.seal.take().map(|_| row.encode());
+        let had_seal = row.head.seal.take().is_some();
+        let new_value = if had_seal { Some(row.encode()) } else { None };
         return Ok(VisitResult::Later(retained_until, new_value));
     }
 
@@ -67,11 +68,9 @@ pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
         // Visit the family when its seal normally expires. If the seal still exists after that
         // time, an outage or a suspension may have extended its lifetime, so visit periodically.
         let nominal_end = row.seal_ends_at(row.head.made_at);
-        next_sweep_at = next_sweep_at.min(if now < nominal_end {
-            nominal_end
-        } else {
-            now.plus(limits::SEAL_SWEEP_INTERVAL)
-        });
+        let seal_visit_at =
+            if now < nominal_end { nominal_end } else { now.plus(limits::SEAL_SWEEP_INTERVAL) };
+        next_sweep_at = next_sweep_at.min(seal_visit_at);
     }
 
     if !has_ended && (row.head.seal.is_none() || row.grace.is_until_used()) {

@@ -49,9 +49,7 @@ pub(crate) fn notify_views(
     }
 
     if ended::has_streams(ctx, id)? {
-        // Record that receivers already know that this family has ended. `true` extends that to
-        // clients with back-channel logout.
-        ended::record_already_ended(ctx, id, true);
+        ended::record_already_notified(ctx, id);
     }
 
     ctx.changes.push((id.clone(), Change::FamilyRevoked { family, cause: revocation.cause }));

@@ -160,84 +160,112 @@ pub(crate) fn apply_table(
         return RotationDecision::Refused(Refusal::NameReused);
     }
 
-    // The ring is the family's list of recently spent tokens, newest first.
-    let ring_entry = match location {
-        ChainLocation::Ring(index) => Some((index, &row.ring[index])),
+    match location {
         // Row 6 of the rotation table: the token is the family's newest. Rotate it, unless the
         // request exceeds the rate limit, in which case nothing changes.
-        ChainLocation::Head => {
-            return match check_rate_limit(row.arrival, tenant, rotation_request.now) {
-                Ok(_) if inputs.existing_successor.is_some() => {
-                    RotationDecision::Refused(Refusal::DigestInUse)
-                }
-                Ok(_) => RotationDecision::Rotate,
-                Err(retry_after) => RotationDecision::RateLimited { retry_after },
-            };
+        ChainLocation::Head => match check_rate_limit(row.arrival, tenant, rotation_request.now) {
+            Ok(_) if inputs.existing_successor.is_some() => {
+                RotationDecision::Refused(Refusal::DigestInUse)
+            }
+            Ok(_) => RotationDecision::Rotate,
+            Err(retry_after) => RotationDecision::RateLimited { retry_after },
+        },
+        ChainLocation::Ring(index) => {
+            decide_for_recent_token(inputs, tenant, rotation_request, index)
         }
-        ChainLocation::Older | ChainLocation::Foreign => None,
+        ChainLocation::Older | ChainLocation::Foreign => {
+            decide_for_older_token(inputs, tenant, rotation_request)
+        }
+    }
+}
+
+/// Applies rows 7 to 10 of the rotation table to the token at `index` in the ring, which is the
+/// family's list of recently spent tokens, newest first.
+fn decide_for_recent_token(
+    inputs: &RotationInputs,
+    tenant: &Tenant,
+    rotation_request: &RotationRequest<'_>,
+    index: usize,
+) -> RotationDecision {
+    let row = &inputs.loaded.row;
+    let spent = &row.ring[index];
+    let presented_at = rotation_request.presented_at();
+    let is_predecessor = index == 0;
+
+    // A replay returns the sealed successor, and the family stores a seal only for its newest
+    // token. So only that token's direct predecessor can be replayed.
+    let seal = if is_predecessor {
+        row.replayable_seal(inputs.grace_start, rotation_request.now)
+    } else {
+        None
     };
 
-    if let Some((index, spent)) = ring_entry {
-        // A replay returns the sealed successor, and the family stores a seal only for its newest
-        // token. So only the most recently spent token (index 0) can be replayed.
-        let seal =
-            row.replayable_seal(inputs.grace_start, rotation_request.now).filter(|_| index == 0);
+    // Row 7 of the rotation table: the request that spent the token is retried. A retry doesn't
+    // count as reuse, even after the grace.
+    if is_retry(spent, rotation_request) {
+        return match seal {
+            Some(seal) => {
+                RotationDecision::Replay(seal.clone(), inputs.origin_match(rotation_request))
+            }
+            None => RotationDecision::Superseded { older_than_ring: false },
+        };
+    }
 
-        // Row 7 of the rotation table: the request that spent the token is retried. A retry doesn't
-        // count as reuse, even after the grace.
-        if is_retry(spent, rotation_request) {
-            return match seal {
-                Some(seal) => {
-                    RotationDecision::Replay(seal.clone(), inputs.origin_match(rotation_request))
-                }
-                None => RotationDecision::Superseded { older_than_ring: false },
-            };
-        }
+    // Check whether the successor was first used more than `SUCCESSOR_SETTLE_TIME` ago. From
+    // then on, its predecessor can't be replayed, and any extension of the predecessor's grace
+    // is over.
+    let is_successor_settled = row
+        .head
+        .confirmed_at
+        .is_some_and(|used_at| used_at.passed(limits::SUCCESSOR_SETTLE_TIME, presented_at));
+    let has_extended_grace = is_predecessor
+        && !is_successor_settled
+        && (row.grace.is_until_used()
+            || !inputs.grace_start.passed(row.grace.time(), presented_at));
+    // `Fault`s are deliberate bugs that tests plant to verify their checks. Without one, the
+    // grace begins at the presented token's own rotation.
+    let grace_began =
+        if Fault::SlidingGrace.is_planted() { row.head.made_at } else { spent.rotated_at };
+    let within_grace = has_extended_grace || !grace_began.passed(row.grace.time(), presented_at);
+    if Fault::SecondSuccessor.is_planted() && within_grace && is_predecessor {
+        return RotationDecision::Rotate;
+    }
 
-        // Check whether the successor was first used more than `SUCCESSOR_SETTLE_TIME` ago. From
-        // then on, its predecessor can't be replayed, and any extension of the predecessor's grace
-        // is over.
-        let is_successor_settled = row
-            .head
-            .confirmed_at
-            .is_some_and(|used_at| used_at.passed(limits::SUCCESSOR_SETTLE_TIME, presented_at));
-        let has_extended_grace = index == 0
-            && !is_successor_settled
-            && (row.grace.is_until_used()
-                || !inputs.grace_start.passed(row.grace.time(), presented_at));
-        // `Fault`s are deliberate bugs that tests plant to verify their checks. Without one, the
-        // grace begins at the presented token's own rotation.
-        let grace_began =
-            if Fault::SlidingGrace.is_planted() { row.head.made_at } else { spent.rotated_at };
-        let within_grace =
-            has_extended_grace || !grace_began.passed(row.grace.time(), presented_at);
-        if Fault::SecondSuccessor.is_planted() && within_grace && index == 0 {
-            return RotationDecision::Rotate;
-        }
+    // Row 8 of the rotation table: another process of the same client presents the spent token,
+    // and gets the same successor.
+    if let Some(seal) = seal
+        && within_grace
+        && !is_successor_settled
+        && let Some(decision) = decide_for_sibling(inputs, rotation_request, spent, seal)
+    {
+        return decision;
+    }
 
-        // Row 8 of the rotation table: another process of the same client presents the spent token,
-        // and gets the same successor.
-        if let Some(seal) = seal
-            && within_grace
-            && !is_successor_settled
-            && let Some(decision) = decide_for_sibling(inputs, rotation_request, spent, seal)
-        {
-            return decision;
-        }
+    // Row 9 of the rotation table: the token is within its grace, but its successor can't be
+    // returned any more.
+    if within_grace {
+        return RotationDecision::Superseded { older_than_ring: false };
+    }
 
-        // Row 9 of the rotation table: the token is within its grace, but its successor can't be
-        // returned any more.
-        if within_grace {
-            return RotationDecision::Superseded { older_than_ring: false };
-        }
-    } else if inputs.is_late_retry {
+    // Row 10 of the rotation table: after its grace, presenting a spent token counts as reuse.
+    RotationDecision::Reuse(classify_reuse(inputs, tenant, rotation_request, Some((index, spent))))
+}
+
+/// Applies rows 7, 9 and 10 of the rotation table to a spent token that has left the ring.
+fn decide_for_older_token(
+    inputs: &RotationInputs,
+    tenant: &Tenant,
+    rotation_request: &RotationRequest<'_>,
+) -> RotationDecision {
+    if inputs.is_late_retry {
         // Row 7 of the rotation table: the request is a retry, but so many rotations have followed
         // that its token is no longer among the recently spent tokens.
         return RotationDecision::Superseded { older_than_ring: false };
-    } else if row
-        .ring
-        .last()
-        .is_some_and(|oldest| !oldest.rotated_at.passed(row.grace.time(), presented_at))
+    }
+
+    let row = &inputs.loaded.row;
+    if let Some(oldest) = row.ring.last()
+        && !oldest.rotated_at.passed(row.grace.time(), rotation_request.presented_at())
     {
         // Row 9 of the rotation table: the presented token is older than all spent tokens that the
         // family stores, so its rotation time is unknown. The oldest stored token is still within
@@ -247,6 +275,7 @@ pub(crate) fn apply_table(
 
     // Row 10 of the rotation table: in all remaining cases, presenting a spent token counts as
     // reuse.
+    let ring_entry = None;
     RotationDecision::Reuse(classify_reuse(inputs, tenant, rotation_request, ring_entry))
 }
 
@@ -264,7 +293,9 @@ fn decide_for_sibling(
     let row = &inputs.loaded.row;
     let origin_match = inputs.origin_match(rotation_request);
 
-    if let (Losers::Adopt, Some(chain)) = (rotation_request.command.losers, &row.opaque) {
+    if matches!(rotation_request.command.losers, Losers::Adopt)
+        && let Some(chain) = &row.opaque
+    {
         // If the request's successor is already in the newest generation, this request is a retry.
         // A new successor is adopted, unless the generation has too many aliases. In that case,
         // fall back to a replay.
@@ -284,8 +315,10 @@ fn decide_for_sibling(
         }
     }
 
-    (inputs.matches_spent(spent_token) && !seal.is_empty())
-        .then(|| RotationDecision::Replay(seal.clone(), origin_match))
+    if !inputs.matches_spent(spent_token) || seal.is_empty() {
+        return None;
+    }
+    Some(RotationDecision::Replay(seal.clone(), origin_match))
 }
 
 /// Returns whether the caller proved possession of every key (DPoP or mTLS) that the family is
@@ -374,25 +407,24 @@ pub(crate) fn decide(
         return Ok((None, RotationDecision::Refused(violation.into())));
     }
 
-    let evaluation = decide_at(rows, rotation_request)?;
+    let (inputs, decision) = decide_at(rows, rotation_request)?;
 
     // If the family has expired only because the clock jumped, setting the clock back would make it
     // active again. So also check for token reuse as if the clock had not jumped.
-    let has_expired = match &evaluation.1 {
+    let has_expired = match &decision {
         RotationDecision::Refused(Refusal::Expired { .. } | Refusal::NotFound) => true,
         RotationDecision::Refused(Refusal::Revoked(by)) => by.is_expiry(),
         _ => false,
     };
-    if has_expired
-        && let Some(now) = clock::without_recent_jump(rows.tables, rows.now)?
-        && let theft @ (_, RotationDecision::Reuse(_)) = decide_at(
-            rows.tenant.rows(rows.tables, now),
-            &RotationRequest { now, ..*rotation_request },
-        )?
-    {
-        return Ok(theft);
+    if has_expired && let Some(now) = clock::without_recent_jump(rows.tables, rows.now)? {
+        let rows_without_jump = rows.tenant.rows(rows.tables, now);
+        let request_without_jump = RotationRequest { now, ..*rotation_request };
+        let (inputs, decision) = decide_at(rows_without_jump, &request_without_jump)?;
+        if matches!(decision, RotationDecision::Reuse(_)) {
+            return Ok((inputs, decision));
+        }
     }
-    Ok(evaluation)
+    Ok((inputs, decision))
 }
 
 fn decide_at(
@@ -437,7 +469,7 @@ pub(crate) fn build_reply(
     decision: RotationDecision,
     new_reply: impl FnOnce(Result<Done, Refusal>) -> Reply,
 ) -> Reply {
-    let row = inputs.map(|case| &case.loaded.row);
+    let row = inputs.map(|inputs| &inputs.loaded.row);
     let newest_generation = row.map_or(Generation(0), |row| row.head.generation);
 
     let outcome = match decision {
@@ -486,11 +518,11 @@ pub(crate) fn rotate(
     command: &Rotate,
 ) -> RowsResult<Reply> {
     let rotation_request = RotationRequest { command, request, now: ctx.now };
-    let (mut case, decision) = decide(ctx.tenant_rows(tenant), &rotation_request)?;
-    if let Some(case) = &mut case {
-        apply_decision(ctx, tenant, &rotation_request, case, &decision)?;
+    let (mut inputs, decision) = decide(ctx.tenant_rows(tenant), &rotation_request)?;
+    if let Some(inputs) = &mut inputs {
+        apply_decision(ctx, tenant, &rotation_request, inputs, &decision)?;
     }
-    Ok(build_reply(case.as_ref(), decision, |outcome| ctx.reply(outcome)))
+    Ok(build_reply(inputs.as_ref(), decision, |outcome| ctx.reply(outcome)))
 }
 
 /// Writes the changes of a decision and emits its events.

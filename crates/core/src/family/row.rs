@@ -145,6 +145,8 @@ pub(crate) struct Spent {
     pub(crate) rotated_at: UnixMs,
 }
 
+// `plain!` generates a type's encoder and decoder, which store the listed fields in this order. The
+// fields after `later` are not part of that layout. `rare!` encodes a type through serde instead.
 plain!(FamilyRow {
     head,
     ring,
@@ -305,22 +307,16 @@ impl FamilyRow {
             return if is_authentic { ChainLocation::Head } else { ChainLocation::Foreign };
         };
 
-        match usize::try_from(ring_offset)
-            .ok()
-            .and_then(|index| Some((index, self.ring.get(index)?)))
-        {
-            None => ChainLocation::Older,
-            Some((index, spent)) if is_verified || spent.digest == token.digest => {
-                ChainLocation::Ring(index)
-            }
-            Some(_) => ChainLocation::Foreign,
-        }
+        let index = usize::try_from(ring_offset).unwrap_or(usize::MAX);
+        let Some(spent) = self.ring.get(index) else { return ChainLocation::Older };
+        let is_authentic = is_verified || spent.digest == token.digest;
+        if is_authentic { ChainLocation::Ring(index) } else { ChainLocation::Foreign }
     }
 
     /// Returns the seal of the family's newest token, if the rotation that issued the token can
     /// still be replayed at `now`. `grace_start` is when that rotation's grace began.
     pub(crate) fn replayable_seal(&self, grace_start: UnixMs, now: UnixMs) -> Option<&Bytes> {
-        self.head.seal.as_ref().filter(|_| now < self.seal_ends_at(grace_start))
+        if now < self.seal_ends_at(grace_start) { self.head.seal.as_ref() } else { None }
     }
 
     /// Returns when the seal of the family's newest token expires. A replay that arrives later gets
@@ -390,7 +386,10 @@ impl FamilyRow {
     /// earlier. Ignores cutoffs, because their times are not stable: a newer cutoff can replace an
     /// older cutoff.
     pub(crate) fn ends_at(&self) -> UnixMs {
-        self.dead.as_ref().map_or(self.idle_expires_at, |by| by.at.min(self.idle_expires_at))
+        match &self.dead {
+            Some(revocation) => revocation.at.min(self.idle_expires_at),
+            None => self.idle_expires_at,
+        }
     }
 }
 
@@ -406,18 +405,22 @@ pub(super) fn new(
 
     // The lifetime defaults to the tenant's maximum. It needs no clamping, because a command with a
     // longer lifetime has already been refused.
-    let expires_at = now.plus(command.lifetime.unwrap_or(settings.family_lifetime_max));
-    // A family must not outlive its session. This guarantees that the session's row exists for as
-    // long as the family does.
-    let expires_at = session.map_or(expires_at, |session| expires_at.min(session.expires_at));
+    let mut expires_at = now.plus(command.lifetime.unwrap_or(settings.family_lifetime_max));
+    let mut authenticated_at = command.authenticated_at;
+    if let Some(session) = session {
+        // A family must not outlive its session. This guarantees that the session's row exists for
+        // as long as the family does.
+        expires_at = expires_at.min(session.expires_at);
+        if authenticated_at.is_none_or(|position| session.authenticated_at < position) {
+            authenticated_at = Some(session.authenticated_at);
+        }
+    }
 
-    let authenticated_at = match (command.authenticated_at, session) {
-        (Some(checked_at), Some(session)) => Some(checked_at.min(session.authenticated_at)),
-        (checked_at, session) => checked_at.or(session.map(|session| session.authenticated_at)),
-    };
     // For an imported token without a known authentication, use the position of the import. The
     // user must have authenticated before then.
-    let authenticated_at = authenticated_at.or(command.issued_at.map(|_| ctx.position));
+    if authenticated_at.is_none() && command.issued_at.is_some() {
+        authenticated_at = Some(ctx.position);
+    }
 
     let idle_lifetime = command.idle.unwrap_or(settings.idle_default);
     FamilyRow {

@@ -57,15 +57,19 @@ impl TrailPage {
     /// Returns the request hash and the time of one rotation. `offset` counts backwards, so 0 is
     /// the newest rotation in the page.
     fn rotation(&self, offset: usize) -> Option<([u8; 4], UnixMs)> {
-        let entries_newest_first = self.marks.as_chunks::<TRAIL_ENTRY_BYTES>().0.iter().rev();
+        let (entries, _) = self.marks.as_chunks::<TRAIL_ENTRY_BYTES>();
         // An entry is four bytes of hash, followed by the interval to the next rotation.
         // Subtracting the intervals one by one gives the time of each rotation.
-        let mut rotations =
-            entries_newest_first.scan(self.followed_at, |at, &[a, b, c, d, interval @ ..]| {
-                *at = at.minus(DurationMs(u32::from_le_bytes(interval).into()));
-                Some(([a, b, c, d], *at))
-            });
-        rotations.nth(offset)
+        let mut rotated_at = self.followed_at;
+        for (index, entry) in entries.iter().rev().enumerate() {
+            let interval_ms = u32::from_le_bytes(*entry.last_chunk()?);
+            rotated_at = rotated_at.minus(DurationMs(u64::from(interval_ms)));
+            if index == offset {
+                let request_hash = *entry.first_chunk::<4>()?;
+                return Some((request_hash, rotated_at));
+            }
+        }
+        None
     }
 }
 
@@ -92,9 +96,8 @@ pub(super) fn extend(
     evicted_token: &Spent,
 ) -> RowsResult<()> {
     let earlier_marks = std::mem::take(&mut row.links.trail);
-    let (Some(generation), Some(oldest_in_ring)) = (newest_evicted(row), row.ring.last()) else {
-        return Ok(());
-    };
+    let Some(generation) = newest_evicted(row) else { return Ok(()) };
+    let Some(oldest_in_ring) = row.ring.last() else { return Ok(()) };
     if ctx.level < Level::OF_ROTATION_TRAILS
         || evicted_token.rotated_at.passed(REPLY_RETENTION, ctx.now)
     {
@@ -130,9 +133,8 @@ pub(super) fn contains(
     Generation(generation): Generation,
     request: RequestId,
 ) -> RowsResult<bool> {
-    let (Some(newest), Some(oldest_in_ring)) = (newest_evicted(row), row.ring.last()) else {
-        return Ok(false);
-    };
+    let Some(newest) = newest_evicted(row) else { return Ok(false) };
+    let Some(oldest_in_ring) = row.ring.last() else { return Ok(false) };
     if generation > newest || Fault::ForgottenRotation.is_planted() {
         return Ok(false);
     }
@@ -147,11 +149,10 @@ pub(super) fn contains(
         read_row(rows.tables, &keys::trail_page(rows.id(), family, page_number))?
     };
 
-    let rotation =
-        page.and_then(|page| page.rotation((last_in_page.min(newest) - generation) as usize));
-    Ok(rotation.is_some_and(|(request_hash, at)| {
-        request_hash == hash_request_id(request) && !at.passed(REPLY_RETENTION, rows.now)
-    }))
+    let Some(page) = page else { return Ok(false) };
+    let offset = (last_in_page.min(newest) - generation) as usize;
+    let Some((request_hash, rotated_at)) = page.rotation(offset) else { return Ok(false) };
+    Ok(request_hash == hash_request_id(request) && !rotated_at.passed(REPLY_RETENTION, rows.now))
 }
 
 /// Clears the request hashes of older rotations (the trail) from a family's row, once all those
@@ -161,5 +162,9 @@ pub(super) fn erase_old(row: &mut FamilyRow, now: UnixMs) -> bool {
         .ring
         .last()
         .is_some_and(|oldest_in_ring| oldest_in_ring.rotated_at.passed(REPLY_RETENTION, now));
-    is_old && !std::mem::take(&mut row.links.trail).is_empty()
+    if !is_old || row.links.trail.is_empty() {
+        return false;
+    }
+    row.links.trail = Bytes::new();
+    true
 }

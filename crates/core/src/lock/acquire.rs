@@ -129,8 +129,10 @@ fn grant_or_queue(
     let waiter =
         Waiter { holder, ttl, request: request_name.id, asked: request_position, deadline };
 
-    // Grant a free lock at once. `false` means that the caller has not waited in the queue.
-    let Some(current_lease) = &lock.row.held else { return lock.grant(ctx, waiter, false) };
+    let Some(current_lease) = &lock.row.held else {
+        let waited = false;
+        return lock.grant(ctx, waiter, waited);
+    };
     if remaining_wait.0 == 0 {
         let refusal = current_lease.refusal(ctx.lease_now);
         return ctx.reply(Err(refusal));

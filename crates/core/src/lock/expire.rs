@@ -46,10 +46,11 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             continue;
         }
 
-        let parsed_entry = keys::due_target(entry);
-        let target =
-            parsed_entry.and_then(|(due, key)| Some((LeaseMs(due), key, keys::parse_lock(key)?)));
-        let Some((due_at, key, (id, lock, _))) = target else {
+        let Some((due_ms, key)) = keys::due_target(entry) else {
+            ctx.delete(entry, value);
+            continue;
+        };
+        let Some((id, lock, _)) = keys::parse_lock(key) else {
             ctx.delete(entry, value);
             continue;
         };
@@ -59,6 +60,7 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             continue;
         }
 
+        let due_at = LeaseMs(due_ms);
         let has_expired = match key[0] {
             kind::LOCK => visit_lock(ctx, &id, &lock, due_at, key)?,
             kind::LOCK_WAITER => visit_waiter(ctx, &id, &lock, key)?,

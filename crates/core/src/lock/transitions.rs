@@ -40,8 +40,10 @@ impl<'a> LoadedLock<'a> {
     ) -> RowsResult<Self> {
         let key = keys::lock(id, name);
         let stored_bytes = ctx.tables.get(&key)?;
-        let row: LockRow =
-            stored_bytes.as_ref().map_or_else(|| Ok(LockRow::default()), |row| decode_row(row))?;
+        let row: LockRow = match &stored_bytes {
+            Some(bytes) => decode_row(bytes)?,
+            None => LockRow::default(),
+        };
         Ok(Self { id, name, key, stored_bytes, stored_row: row.clone(), row, granted_at: None })
     }
 
@@ -129,7 +131,8 @@ impl<'a> LoadedLock<'a> {
     ) -> RowsResult<()> {
         let request = waiter.request;
         self.remove_waiter(ctx, key, bytes, &waiter);
-        let reply = self.grant(ctx, waiter, true);
+        let waited = true;
+        let reply = self.grant(ctx, waiter, waited);
         request::replace_reply(ctx, self.id, request, &reply)?;
         self.send_reply(ctx, key, reply);
         Ok(())
@@ -173,10 +176,10 @@ impl<'a> LoadedLock<'a> {
             return;
         }
 
-        match (&self.stored_bytes, self.row == LockRow::default()) {
-            (Some(old), true) => ctx.delete(&self.key, old),
-            (None, true) => {}
-            (old, false) => ctx.put(self.key, old.as_ref(), encode(&self.row)),
+        if self.row != LockRow::default() {
+            ctx.put(self.key, self.stored_bytes.as_ref(), encode(&self.row));
+        } else if let Some(old) = &self.stored_bytes {
+            ctx.delete(&self.key, old);
         }
     }
 }

@@ -84,15 +84,17 @@ pub fn acquire_result(
 
     // The request has left the queue. It has succeeded only if it was granted the lock and still
     // holds it.
-    let outcome = match (cached_reply, current_lease) {
-        (Some(reply @ Reply { outcome: Ok(Done::Granted(granted)), .. }), held) => {
-            if held.is_some_and(|held| held.fence == granted.fence) {
-                return Ok(Some(reply));
-            }
-            Err(Refusal::Lost)
+    let refusal = if let Some(reply) = cached_reply
+        && let Ok(Done::Granted(granted)) = &reply.outcome
+    {
+        if current_lease.is_some_and(|lease| lease.fence == granted.fence) {
+            return Ok(Some(reply));
         }
-        (_, Some(held)) => Err(held.refusal(meta.lease_clock)),
-        (_, None) => Err(Refusal::Lost),
+        Refusal::Lost
+    } else if let Some(lease) = current_lease {
+        lease.refusal(meta.lease_clock)
+    } else {
+        Refusal::Lost
     };
-    Ok(Some(Reply { position, at, outcome }))
+    Ok(Some(Reply { position, at, outcome: Err(refusal) }))
 }

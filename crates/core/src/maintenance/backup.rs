@@ -61,6 +61,7 @@ use crate::tables::{PagedScan, Tables, TablesError};
 use crate::tenant::{self, Restored, TenantRow};
 
 pub use credentials::{Credential, CredentialKind};
+use restorable_records::OneTimeKinds;
 pub use restorable_records::RestorableRecord;
 
 /// The longest lifetime that a restore assumes for client assertions and DPoP proofs (`SeenOnce`),
@@ -148,9 +149,8 @@ pub struct BackupSummary {
     pub level: Level,
     /// API keys, certificate names, client secrets and streams, in the order of their rows.
     pub credentials: Vec<Credential>,
-    /// For each tenant, the kinds whose records can be used only once. `None` means that there are
-    /// too many to list, so all of the tenant's kinds are treated that way.
-    one_time_kinds: BTreeMap<TenantId, Option<BTreeSet<RecordKind>>>,
+    /// For each tenant, the kinds whose records can be used only once.
+    one_time_kinds: BTreeMap<TenantId, OneTimeKinds>,
     /// The number of records without an expiry, roots or a family, by tenant and kind.
     permanent_counts: BTreeMap<(TenantId, RecordKind), u64>,
 }
@@ -175,9 +175,8 @@ impl BackupSummary {
         }
 
         self.credentials.extend(credentials::from_row(key, value)?);
-        let Some((row_kind, (tenant, _))) = key.first().zip(keys::split_tenant(key)) else {
-            return inspect::check(key, value);
-        };
+        let Some(row_kind) = key.first() else { return inspect::check(key, value) };
+        let Some((tenant, _)) = keys::split_tenant(key) else { return inspect::check(key, value) };
         match *row_kind {
             kind::TENANT => self.add_tenant(tenant, decode_row(value)?),
             kind::RECORD_KIND => self.add_kind(&tenant, key, &decode_row(value)?),
@@ -265,7 +264,10 @@ pub fn check_restorable(
     }
 
     let missing_tenant = plan.keep.iter().find(|tenant| !backup_summary.tenants.contains(*tenant));
-    missing_tenant.map_or(Ok(()), |tenant| Err(RestoreError::NoTenant(tenant.clone())))
+    match missing_tenant {
+        Some(tenant) => Err(RestoreError::NoTenant(tenant.clone())),
+        None => Ok(()),
+    }
 }
 
 /// Discards the replies and events of a restore. Watchers learn of the restore from the feed.
@@ -344,15 +346,16 @@ fn mark_restored(
     plan: &Plan,
 ) -> Result<(), TablesError> {
     let keeps_logins = plan.keep.contains(id);
-    // The tenant's single-use record kinds. `None` means all kinds, so a tenant without an entry
-    // gets the empty set.
-    let one_time = backup_summary.one_time_kinds.get(id).cloned().unwrap_or(Some(BTreeSet::new()));
+    let one_time = match backup_summary.one_time_kinds.get(id) {
+        Some(kinds) => kinds.clone().map(Vec::from_iter),
+        None => Some(Vec::new()),
+    };
     let new_restore = Restored {
         position: ctx.position,
         at: ctx.now,
         kept: keeps_logins,
         proofs_until: plan.proofs_until,
-        one_time: one_time.map(Vec::from_iter),
+        one_time,
         ends_records: !keeps_logins,
     };
     let tokens_expire_at = tenant.tokens_expired_at(ctx.now);
@@ -360,11 +363,12 @@ fn mark_restored(
     // If the tenant is exempt from this restore's revocation, keep what an earlier restore has
     // stored in `restored`. Otherwise the logins that the earlier restore revoked would become
     // active again.
-    let effective_restore =
-        match tenant.restored.clone().filter(|earlier| keeps_logins && !earlier.kept) {
-            Some(earlier) => Restored { at: ctx.now, ..earlier },
-            None => new_restore,
-        };
+    let effective_restore = match &tenant.restored {
+        Some(earlier) if keeps_logins && !earlier.kept => {
+            Restored { at: ctx.now, ..earlier.clone() }
+        }
+        _ => new_restore,
+    };
     tenant::store(ctx, id, &TenantRow { restored: Some(effective_restore), ..tenant })?;
 
     if keeps_logins {

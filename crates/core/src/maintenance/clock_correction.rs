@@ -103,7 +103,9 @@ impl ClockCorrection {
                     dispatch::correct(self, ctx.tables, key, bytes, &mut moves_expiry_entry)?
                 {
                     ctx.put(key.to_vec(), Some(bytes), row);
-                    rescheduled_keys.extend(moves_expiry_entry.then(|| key.clone()));
+                    if moves_expiry_entry {
+                        rescheduled_keys.insert(key.clone());
+                    }
                 }
                 Ok(())
             })?;
@@ -112,13 +114,12 @@ impl ClockCorrection {
         // With the rows corrected, reschedule their entries in the expiry index.
         let due_after_jump = (keys::expiry_from(self.jump.to), vec![kind::EXPIRY + 1]);
         for_each_row(ctx, due_after_jump, |ctx, entry, value| {
-            if let Some((mut due, target)) =
-                keys::due_target(entry).map(|(at, key)| (UnixMs(at), key))
-                && (rescheduled_keys.contains(target)
-                    || self.is_new_untimed_row(target)
-                    || clock::must_outlast_jump(self.level, target))
-                && self.shift(&mut due)
-            {
+            let Some((due_ms, target)) = keys::due_target(entry) else { return Ok(()) };
+            let mut due = UnixMs(due_ms);
+            let needs_rescheduling = rescheduled_keys.contains(target)
+                || self.is_new_untimed_row(target)
+                || clock::must_outlast_jump(self.level, target);
+            if needs_rescheduling && self.shift(&mut due) {
                 expiry::remove(ctx, entry, value)?;
                 expiry::schedule(ctx, target, due)?;
             }
@@ -150,7 +151,11 @@ impl ClockCorrection {
     /// shifted only if it has already passed, so that setting the clock back doesn't revive expired
     /// data.
     fn shift_expiry(&self, at: &mut UnixMs, is_absolute: bool) -> bool {
-        (!is_absolute || *at <= self.correct_now.plus(self.offset)) && self.shift(at)
+        let has_passed = *at <= self.correct_now.plus(self.offset);
+        if is_absolute && !has_passed {
+            return false;
+        }
+        self.shift(at)
     }
 
     /// Returns whether the command at `position` was applied at or after the clock jump.
@@ -166,14 +171,14 @@ impl ClockCorrection {
         // `Level::OF_EXACT_CLOCK_CORRECTION`, so that all replicas agree.
         let may_be_chain =
             key[0] == kind::ANCESTOR || self.level < Level::OF_EXACT_CLOCK_CORRECTION;
-        matches!(
-            key[0],
+        match key[0] {
             kind::RECORD_CUT
-                | kind::REDIS_FLUSH
-                | kind::REDIS_DROPPED
-                | kind::SUBJECT_BACKFILL
-                | kind::DELETED_TENANT
-        ) || may_be_chain && keys::parse_chain(key).is_some_and(|(.., at)| self.is_new(at))
+            | kind::REDIS_FLUSH
+            | kind::REDIS_DROPPED
+            | kind::SUBJECT_BACKFILL
+            | kind::DELETED_TENANT => true,
+            _ => may_be_chain && keys::parse_chain(key).is_some_and(|(.., at)| self.is_new(at)),
+        }
     }
 
     pub(crate) fn correct_family(
@@ -253,14 +258,16 @@ impl ClockCorrection {
         // is an absolute time from the client's clock.
         let is_absolute =
             self.level >= Level::OF_EXACT_CLOCK_CORRECTION && end.set == Position::default();
-        self.is_new(if is_absolute { changed } else { end.set })
-            && self.shift_expiry(&mut end.at, is_absolute)
+        let set_at = if is_absolute { changed } else { end.set };
+        self.is_new(set_at) && self.shift_expiry(&mut end.at, is_absolute)
     }
 
     pub(crate) fn correct_ended_key(&self, row: &mut EndedKey) -> bool {
-        row.sessions
-            .iter_mut()
-            .fold(false, |has_changed, session| self.shift(&mut session.at) | has_changed)
+        let mut has_changed = false;
+        for session in &mut row.sessions {
+            has_changed |= self.shift(&mut session.at);
+        }
+        has_changed
     }
 
     /// Corrects the time of a cached reply after a clock jump, and returns whether the row changed.
@@ -269,16 +276,19 @@ impl ClockCorrection {
     /// the stored jump. The correction overwrites the stored jump, so this function copies that
     /// deadline into the reply's row.
     pub(crate) fn correct_reply(&self, row: &mut Remembered) -> bool {
-        let retention = self
-            .jump
-            .reply_retention_deadline(row.reply.at)
-            .filter(|_| self.level >= Level::OF_EXACT_CLOCK_CORRECTION);
-        let has_changed = self.shift(&mut row.reply.at);
-        let retention = retention
-            .map(|until| until.minus(self.offset))
-            .filter(|deadline| *deadline > row.expires_at());
-        row.kept_until = retention.unwrap_or(row.kept_until);
-        has_changed || retention.is_some()
+        let deadline = self.jump.reply_retention_deadline(row.reply.at);
+        let mut has_changed = self.shift(&mut row.reply.at);
+
+        if self.level >= Level::OF_EXACT_CLOCK_CORRECTION
+            && let Some(deadline) = deadline
+        {
+            let corrected_deadline = deadline.minus(self.offset);
+            if corrected_deadline > row.expires_at() {
+                row.kept_until = corrected_deadline;
+                has_changed = true;
+            }
+        }
+        has_changed
     }
 
     pub(crate) fn correct_tenant(&self, row: &mut TenantRow) -> bool {
@@ -322,17 +332,18 @@ impl ClockCorrection {
             && let Some(parent) = tables.get(&keys::family(&id, parent))?
         {
             let parent = FamilyRow::decode(&parent)?;
-            // Even a parent family that was created after the clock jump may have inherited its
-            // expiry from a session or family from before the jump.
-            let inherits_expiry = |parent: &FamilyRow| -> RowsResult<bool> {
+            if parent.expires_at == row.expires_at {
+                if !self.is_new(parent.created) {
+                    return Ok(true);
+                }
+
+                // Even a parent family that was created after the clock jump may have inherited its
+                // expiry from a session or family from before the jump.
                 let should_recurse =
                     self.level >= Level::OF_EXACT_CLOCK_CORRECTION && parent.created < row.created;
-                Ok(should_recurse && self.ends_with_older_root(tables, key, parent)?)
-            };
-            if parent.expires_at == row.expires_at
-                && (!self.is_new(parent.created) || inherits_expiry(&parent)?)
-            {
-                return Ok(true);
+                if should_recurse && self.ends_with_older_root(tables, key, &parent)? {
+                    return Ok(true);
+                }
             }
         }
 

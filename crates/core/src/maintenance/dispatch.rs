@@ -34,7 +34,10 @@ pub(crate) trait RowVisitor {
 struct UnknownKind;
 
 // Each of the following macros turns one column of the table of row kinds into the body of a match
-// arm.
+// arm. The first argument is the table's cell, in brackets. The names after it are variables of the
+// generated function, which macro hygiene would otherwise hide.
+
+// Parses a key. `[tenant, text name]` becomes `reader.tenant()?; reader.text("name")?;`.
 macro_rules! key {
     ([$($what:ident $($name:ident)?),*] $reader:ident) => {{
         $($reader.$what($(stringify!($name))?)?;)*
@@ -42,6 +45,7 @@ macro_rules! key {
     }};
 }
 
+// Selects a row's decoder: depending on its key (`by`), the type's `own`, or the generic one.
 macro_rules! value {
     ([by $which:ident] $key:ident $visitor:ident) => {
         which::$which($key, $visitor)
@@ -54,6 +58,7 @@ macro_rules! value {
     };
 }
 
+// Corrects a row after a clock jump: not at all (`stays`), by a method, or by a closure (`moves`).
 macro_rules! clock {
     ([stays $reason:literal] $value:tt $correction:ident $row:tt) => {
         Ok(None)
@@ -70,6 +75,8 @@ macro_rules! clock {
     };
 }
 
+// Tests whether a row is about the subject: never (`nobody`), always because its key contains the
+// subject (`named`), or by calling a handler.
 macro_rules! is_personal {
     ([nobody] ($($argument:ident)*)) => { Ok(false) };
     ([named $($position:tt)*] ($($argument:ident)*)) => { Ok(true) };
@@ -77,6 +84,7 @@ macro_rules! is_personal {
     ([by $found:ident $left:ident] ($($argument:ident)*)) => { personal::$found($($argument),*) };
 }
 
+// Decides what an erasure leaves of a row. A `shown` row is exported, but not erased.
 macro_rules! remainder {
     ([nobody] $value:tt ($($argument:ident)*)) => { Ok(RowErasureAction::Unchanged) };
     ([shown $found:ident] $value:tt ($($argument:ident)*)) => { Ok(RowErasureAction::Unchanged) };
@@ -89,6 +97,7 @@ macro_rules! remainder {
     };
 }
 
+// Returns what a backup stores of a row: all of it (`kept`), nothing (`out`), or a part.
 macro_rules! backup_value {
     ([kept] $key:ident $value:ident) => {
         Ok(Some($value.clone()))
@@ -110,6 +119,7 @@ macro_rules! is_out {
     };
 }
 
+// Handles a row that is due in the sweep: by calling a handler, or by checking when it `ends`.
 macro_rules! visit_due {
     ([by $visit:path] $value:tt ($ctx:ident $key:ident $bytes:ident $rows_max:ident)) => {
         $visit($ctx, $key, $bytes)

@@ -124,13 +124,16 @@ struct RowDump<'a> {
 
 impl Serialize for RowDump<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        struct ValueSerializer<'a, M>(&'a Bytes, &'a mut M);
+        struct ValueSerializer<'a, M> {
+            value: &'a Bytes,
+            map: &'a mut M,
+        }
         impl<M: serde::ser::SerializeMap> RowVisitor for ValueSerializer<'_, M> {
             type Output = Result<(), M::Error>;
             fn visit<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output {
-                match read(self.0) {
-                    Ok(row) => self.1.serialize_entry("row", &row),
-                    Err(error) => self.1.serialize_entry("damaged", &error.to_string()),
+                match read(self.value) {
+                    Ok(row) => self.map.serialize_entry("row", &row),
+                    Err(error) => self.map.serialize_entry("damaged", &error.to_string()),
                 }
             }
         }
@@ -140,7 +143,7 @@ impl Serialize for RowDump<'_> {
             map.serialize_entry(name, &field)?;
         }
         map.serialize_entry("bytes", &self.value.len())?;
-        visit_row(self.key, ValueSerializer(self.value, &mut map))?;
+        visit_row(self.key, ValueSerializer { value: self.value, map: &mut map })?;
         map.end()
     }
 }

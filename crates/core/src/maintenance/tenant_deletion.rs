@@ -106,9 +106,11 @@ pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateT
 /// itself is never removed here.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
     let id = keys::parse_tenant(key).expect("a tombstone's key contains its tenant");
-    Ok(match remove_next_batch(ctx, &id, rows_max.max(1))?.filter(|step| step.has_more) {
-        Some(step) => VisitResult::Bulk { rows: step.visited_count, next: Some(ctx.now) },
-        None => VisitResult::Later(ctx.now.plus(revocation::CUTOFF_LIFETIME), None),
+    Ok(match remove_next_batch(ctx, &id, rows_max.max(1))? {
+        Some(step) if step.has_more => {
+            VisitResult::Bulk { rows: step.visited_count, next: Some(ctx.now) }
+        }
+        _ => VisitResult::Later(ctx.now.plus(revocation::CUTOFF_LIFETIME), None),
     })
 }
 
@@ -159,9 +161,11 @@ fn remove_next_batch(
     let mut step = StepResult::default();
     // Always read one page, so that the deletion makes progress. Then continue until the row limit
     // is reached or the command's work budget is used up.
-    while let Some(from) = &tombstone.next
-        && (step.visited_count == 0 || step.visited_count < rows_max && !ctx.tables.is_spent())
-    {
+    while let Some(from) = &tombstone.next {
+        if step.visited_count > 0 && (step.visited_count >= rows_max || ctx.tables.is_spent()) {
+            break;
+        }
+
         let page =
             next_page(ctx, id, from, PAGE_ROWS.min((rows_max - step.visited_count) as usize))?;
         for (key, value) in &page {

@@ -21,7 +21,7 @@ use crate::tenant::Tenant;
 
 pub use crate::revocation::last_logout;
 pub use names::{NameSearch, clients};
-use newest::ReverseScan;
+use newest::{ReverseScan, ScannedRow};
 pub use revocations::{
     AffectedLogins, RevocationListing, RevocationOrSuspension, subject_suspension, suspensions,
 };
@@ -59,7 +59,7 @@ impl NewestLogins {
         id: &TenantId,
     ) -> Result<(Vec<FamilyView>, Option<Position>), Error> {
         let mut logins = Vec::new();
-        for (created, key, _) in self.0.step(tables)? {
+        for ScannedRow { position: created, key, .. } in self.0.step(tables)? {
             let Some((_, family)) = keys::index_target(&key) else { continue };
             let view = ignore_not_found(super::past_family(tables, now, id, family))?;
             // Skip a newer family that has reused the id.
@@ -98,8 +98,9 @@ pub fn locks(
 /// # Errors
 /// Passes on every other error.
 pub fn ignore_not_found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
-    result.map(Some).or_else(|error| match error.refusal()? {
-        Refusal::NotFound => Ok(None),
-        refusal => Err(refusal.into()),
-    })
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(Error::Refused(Refusal::NotFound)) => Ok(None),
+        Err(error) => Err(error),
+    }
 }

@@ -30,7 +30,7 @@ use crate::revocation::sweep::{CandidateSource, can_match_sessions};
 use crate::rows::keys::{self, index, kind};
 use crate::tables::digest::bytes_digest;
 use crate::tables::{ReadTables, RowsResult, TablesError};
-use crate::tenant::TenantRows;
+use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 use active_rows::{ActiveRow, ActiveRows};
 
@@ -88,7 +88,8 @@ impl LoginCounter {
     /// the row must be read again.
     #[must_use]
     pub fn write_hint(key: &[u8], value: Option<&[u8]>) -> Option<u32> {
-        if let ([kind::FAMILY, ..], Some(row)) = (key, value)
+        if key.first() == Some(&kind::FAMILY)
+            && let Some(row) = value
             && let Ok(Some(expiry)) = FamilyRow::peek_idle_expiry(row)
         {
             return Some(ceil_seconds(expiry));
@@ -166,8 +167,8 @@ impl LoginCounter {
                 self.recount_row(tables, now, key)?;
                 remaining -= 1;
             } else if let Some(scan) = self.scans.pop_front() {
-                remaining =
-                    remaining.saturating_sub(self.run_scan(tables, now, scan, remaining)?.max(1));
+                let scanned_count = self.run_scan(tables, now, scan, remaining)?;
+                remaining = remaining.saturating_sub(scanned_count.max(1));
             } else {
                 break;
             }
@@ -258,23 +259,7 @@ impl LoginCounter {
         match key[0] {
             kind::FAMILY => return self.recount_family(rows, key),
             kind::SESSION => return self.recount_session(rows, &key),
-            kind::TENANT => {
-                // Scan all logins of a tenant that is new to this counter, or has been restored.
-                let restore_position =
-                    tenant.restored.as_ref().map(|restore_position| restore_position.position);
-                if self.restore_positions.get(&id) != Some(&restore_position) {
-                    if self.restore_positions.insert(id.clone(), restore_position).is_none() {
-                        // The tenant is new. Register it, so that it is reported even without
-                        // logins. The full scan below also covers its existing predicates.
-                        self.owner_index(&id, None);
-                        let predicates = tenant.active_predicates.iter();
-                        let predicates =
-                            predicates.map(|predicate| keys::predicate(&id, predicate.position));
-                        self.predicates.extend(predicates);
-                    }
-                    self.queue_scans(&id, &Criteria::default());
-                }
-            }
+            kind::TENANT => self.recount_tenant(&tenant),
             kind::PREDICATE => match read_row::<Predicate>(tables, &key)? {
                 // A scan was already queued for this predicate. Its row has only changed because
                 // the sweep saved its progress.
@@ -290,11 +275,10 @@ impl LoginCounter {
                 }
             },
             kind::GRANT_CUT => {
-                let grant = keys::parse_name(&key).map(|(_, grant)| grant);
-                let index = grant.map(|name| keys::family_index(&id, index::GRANT, &[name]));
-                self.scans.extend(
-                    index.map(|index| PendingScan::new(&id, CandidateSource::Index(index))),
-                );
+                if let Some((_, grant)) = keys::parse_name(&key) {
+                    let index = keys::family_index(&id, index::GRANT, &[grant]);
+                    self.scans.push_back(PendingScan::new(&id, CandidateSource::Index(index)));
+                }
             }
             _ => {
                 // The row is a cutoff, a required reauthentication or a suspension.
@@ -304,6 +288,26 @@ impl LoginCounter {
             }
         }
         Ok(())
+    }
+
+    /// Queues scans of all logins of a tenant that is new to this counter, or has been restored.
+    fn recount_tenant(&mut self, tenant: &Tenant) {
+        let id = &tenant.id;
+        let restore_position = tenant.restored.as_ref().map(|restore| restore.position);
+        if self.restore_positions.get(id) == Some(&restore_position) {
+            return;
+        }
+
+        let is_new_tenant = self.restore_positions.insert(id.clone(), restore_position).is_none();
+        if is_new_tenant {
+            // Register the tenant, so that it is reported even without logins. The full scan below
+            // also covers its existing predicates.
+            self.owner_index(id, None);
+            for predicate in &tenant.active_predicates {
+                self.predicates.insert(keys::predicate(id, predicate.position));
+            }
+        }
+        self.queue_scans(id, &Criteria::default());
     }
 
     /// Queues scans of all families and sessions with the subject, client, device and session in
@@ -386,13 +390,15 @@ impl LoginCounter {
         let is_bound = |row: &FamilyRow| row.session.is_some() || row.links.parent.is_some();
         let is_independent = loaded.as_ref().is_some_and(|loaded| !is_bound(&loaded.row));
         // A child family ends with its parent, so evaluate the children again if the parent has
-        // changed or was removed. `set` returns the parent's previous entry.
-        if self.active_rows.set(key_hash, active, is_independent) != active || loaded.is_none() {
+        // changed or was removed.
+        let previous = self.active_rows.set(key_hash, active, is_independent);
+        if previous != active || loaded.is_none() {
             for child in self.child_families(key_hash).cloned().collect::<Vec<_>>() {
                 if loaded.is_none() {
                     self.child_families.remove(&child);
                 }
-                self.pending_keys.insert(child.1);
+                let (_, child_key) = child;
+                self.pending_keys.insert(child_key);
             }
         }
         Ok(())
@@ -406,7 +412,8 @@ impl LoginCounter {
         let owner = self.owner_index(rows.id(), None);
         let new = active_session
             .map(|session| ActiveRow { ends_s: ceil_seconds(session.row.idle_expires_at), owner });
-        let old = self.active_rows.set(hash(key), new, true);
+        let is_independent = true;
+        let old = self.active_rows.set(hash(key), new, is_independent);
 
         // If a session that counted as active has changed, recount the families that are bound to
         // it. A session that was suspended until now needs no scan here: the removal of the
@@ -476,7 +483,8 @@ fn ends_at(rows: TenantRows<'_>, row: &FamilyRow) -> RowsResult<UnixMs> {
     if let Some(parent) = row.links.parent {
         let parent = family::load(rows, parent)?;
         let parent = parent.filter(|root| is_valid_root(root.row.created, &root.revoked));
-        ends_at = ends_at.min(parent.map_or(Ok(UnixMs(0)), |root| self::ends_at(rows, &root.row))?);
+        let Some(parent) = parent else { return Ok(UnixMs(0)) };
+        ends_at = ends_at.min(self::ends_at(rows, &parent.row)?);
     }
     Ok(ends_at)
 }

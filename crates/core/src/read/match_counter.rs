@@ -53,10 +53,14 @@ impl MatchCounter {
     pub fn new(criteria: Criteria, scope: MatchScope) -> Self {
         // A predicate matches neither records nor Redis keys. A Redis key has only a subject, so it
         // can't match criteria that name a client, device or session.
-        let kinds = match criteria.keys() {
-            _ if !criteria.is_exact() => Vec::new(),
-            [_, None, None, None] => vec![kind::REDIS_KEY, kind::RECORD],
-            _ => vec![kind::RECORD],
+        let can_match_redis_keys =
+            criteria.client.is_none() && criteria.device.is_none() && criteria.session.is_none();
+        let kinds = if !criteria.is_exact() {
+            Vec::new()
+        } else if can_match_redis_keys {
+            vec![kind::REDIS_KEY, kind::RECORD]
+        } else {
+            vec![kind::RECORD]
         };
 
         let login_counter = LoginMatchCounter::new(criteria.clone(), scope);
@@ -88,7 +92,7 @@ impl MatchCounter {
         let Some(mut count) = self.count else {
             let logins = self.login_counter.count_more(tables, now, tenant, rows_max)?;
             self.count = logins.map(|logins| MatchCount { others_exact: true, ..logins });
-            return Ok(self.count.filter(|_| self.kinds.is_empty()));
+            return Ok(self.final_count());
         };
 
         // Then count the records and Redis keys.
@@ -109,7 +113,12 @@ impl MatchCounter {
         }
 
         self.count = Some(count);
-        Ok(self.count.filter(|_| self.kinds.is_empty()))
+        Ok(self.final_count())
+    }
+
+    /// Returns the count once all row kinds have been counted.
+    fn final_count(&self) -> Option<MatchCount> {
+        if self.kinds.is_empty() { self.count } else { None }
     }
 
     /// Adds the matches in the next page of a row kind to `count`. Returns whether this was the
@@ -144,7 +153,8 @@ impl MatchCounter {
                 // An index entry's key ends with the key of the row that it refers to. `prefix`
                 // already includes the first byte (the kind) of that row key, hence the `- 1`.
                 Some(prefix) => {
-                    (&entry[prefix.len() - 1..], rows.tables.get(&entry[prefix.len() - 1..])?)
+                    let row_key = &entry[prefix.len() - 1..];
+                    (row_key, rows.tables.get(row_key)?)
                 }
                 None => (&entry[..], Some(value.clone())),
             };
@@ -162,13 +172,15 @@ impl MatchCounter {
     fn matches_record(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {
         let row: RecordRow = decode_row(row)?;
         let Some((_, kind, _)) = keys::record::parse_record(key) else { return Ok(false) };
-        Ok(row.consumed_at.is_none()
-            && (!self.all_users || logins::is_login(rows, &kind, &row)?)
-            && self.matches_roots(
-                rows,
-                &logins::stored_roots(rows, &kind, &row)?,
-                row.expires_at,
-            )?
+        if row.consumed_at.is_some() {
+            return Ok(false);
+        }
+        if self.all_users && !logins::is_login(rows, &kind, &row)? {
+            return Ok(false);
+        }
+
+        let roots = logins::stored_roots(rows, &kind, &row)?;
+        Ok(self.matches_roots(rows, &roots, row.expires_at)?
             && !delete::is_bulk_deleted(rows.tables, rows.id(), &kind, &row.index)?)
     }
 

@@ -144,8 +144,10 @@ pub(crate) fn spend(
         row.value = Bytes::new();
     }
     row.value_kept = command.keep_value;
-    // The filter only has an effect in tests that plant this bug on purpose.
-    row.consumed_at = Some(ctx.now).filter(|_| !Fault::ReusableCode.is_planted());
+    // Tests can plant this bug on purpose, to check that it is detected.
+    if !Fault::ReusableCode.is_planted() {
+        row.consumed_at = Some(ctx.now);
+    }
     row.version = row.version.saturating_add(1);
     row.family = family.or(row.family);
 

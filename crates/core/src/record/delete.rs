@@ -47,23 +47,24 @@ pub(crate) fn is_bulk_deleted(
 pub(crate) fn delete(ctx: &mut Context<'_>, tenant: &Tenant, command: &DeleteRecord) -> Outcome {
     let loaded = super::load(ctx.tenant_rows(tenant), &command.kind, &command.key)?;
     let target = loaded.as_ref().filter(|loaded| loaded.matches_creation(command.created));
-    let existing_row = target.and_then(|loaded| loaded.existing_row(ctx.now));
-    let (Some(loaded), Some(row)) = (target, existing_row) else {
-        if target.is_some() {
-            delete_if_hidden_by_jump(ctx, tenant, command)?;
-        }
-
-        // A missing record is an error only for a conditional deletion.
-        return match (command.version, command.created) {
-            (None, None) => Ok(Done::RecordDeleted { existed: false }),
-            _ => Err(Refusal::NotFound.into()),
-        };
+    let Some(loaded) = target else { return missing_record_outcome(command) };
+    let Some(row) = loaded.existing_row(ctx.now) else {
+        delete_if_hidden_by_jump(ctx, tenant, command)?;
+        return missing_record_outcome(command);
     };
 
     Refusal::check_version(command.version, row.version)?;
     let path = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
     super::write(ctx, path, Some((&loaded.bytes, row)), tombstone(row).as_ref())?;
     Ok(Done::RecordDeleted { existed: true })
+}
+
+/// Returns the outcome for a missing record, which is an error only for a conditional deletion.
+fn missing_record_outcome(command: &DeleteRecord) -> Outcome {
+    if command.version.is_some() || command.created.is_some() {
+        return Err(Refusal::NotFound.into());
+    }
+    Ok(Done::RecordDeleted { existed: false })
 }
 
 /// Deletes a record that has expired only because of a clock jump, so that it doesn't reappear if

@@ -99,19 +99,23 @@ impl LoginDeclaration {
     /// or zero if none does. `is_login_by_default` is how the default rules classify that record.
     fn last_logout(&self, tenant: &Tenant, is_login_by_default: bool) -> Position {
         let is_login = self.logins.unwrap_or(is_login_by_default);
-        match tenant.cutoffs {
-            Some(cutoffs) if is_login && cutoffs.all_users > self.since => cutoffs.all_users,
-            _ if is_login_by_default => self.logins_ended,
-            _ => self.others_ended,
+        if is_login
+            && let Some(cutoffs) = tenant.cutoffs
+            && cutoffs.all_users > self.since
+        {
+            return cutoffs.all_users;
         }
+        if is_login_by_default { self.logins_ended } else { self.others_ended }
     }
 
     /// Returns the position of the last restore that invalidated those of the kind's records that
     /// expire and have no roots. Returns zero if there was none.
     fn last_restore(&self, tenant: &Tenant) -> Position {
-        let restore = tenant.restored.as_ref().filter(|_| self.logins != Some(false));
-        let restore = restore.filter(|restore| restore.ends_record(self.since));
-        restore.map_or(self.restored, |restore| restore.position)
+        let may_hold_logins = self.logins != Some(false);
+        match &tenant.restored {
+            Some(restore) if may_hold_logins && restore.ends_record(self.since) => restore.position,
+            _ => self.restored,
+        }
     }
 }
 
@@ -123,9 +127,12 @@ pub(crate) fn record_cutoff(
     tenant: &Tenant,
     command: &RevokeWhere,
 ) -> RowsResult<Option<Tenant>> {
+    // A revocation that names a root, such as a subject, is not tenant-wide.
+    if command.matching.names_any() {
+        return Ok(None);
+    }
+
     let cutoffs = match tenant.cutoffs {
-        // A revocation that names a root, such as a subject, is not tenant-wide.
-        _ if command.matching.names_any() => return Ok(None),
         Some(cutoffs) if command.all_users => TenantCutoffs { all_users: ctx.position, ..cutoffs },
         Some(cutoffs) => {
             TenantCutoffs { whole_tenant: ctx.position, previous: cutoffs.whole_tenant, ..cutoffs }

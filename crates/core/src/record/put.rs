@@ -36,9 +36,9 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     {
         // A record that belongs to a session inherits the session's origin.
         let session_auth = session.row.authenticated_at;
-        row.authenticated_at = Some(
-            row.authenticated_at.map_or(session_auth, |record_auth| record_auth.min(session_auth)),
-        );
+        if row.authenticated_at.is_none_or(|record_auth| session_auth < record_auth) {
+            row.authenticated_at = Some(session_auth);
+        }
         row.origin = row.origin.min(session_auth);
     }
 
@@ -49,8 +49,8 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
 
     // After a restore, also refuse a new record that derives from a code or authentication from
     // before the restore. That code or login may have been revoked after the backup.
-    if let Some(restored) =
-        tenant.restored.as_ref().filter(|restore| restore.ends_record(row.origin))
+    if let Some(restored) = &tenant.restored
+        && restored.ends_record(row.origin)
         && previous_row.is_none()
         && !row.is_permanent()
     {
@@ -84,13 +84,14 @@ fn check_replaceable(
         return Err(Refusal::Suspended(by.clone()));
     }
 
-    match (loaded.and_then(|loaded| loaded.visible_row(ctx.now)), command.when) {
-        (None, _) if command.created.is_some() => Err(Refusal::NotFound),
-        (Some(_), PutWhen::Absent) => Err(Refusal::AlreadyExists),
-        (None, PutWhen::Version(_)) => Err(Refusal::NotFound),
-        (Some(row), PutWhen::Version(version))
-            if row.version != version && !Fault::BlindPut.is_planted() =>
-        {
+    let Some(row) = loaded.and_then(|loaded| loaded.visible_row(ctx.now)) else {
+        let expects_record =
+            command.created.is_some() || matches!(command.when, PutWhen::Version(_));
+        return if expects_record { Err(Refusal::NotFound) } else { Ok(()) };
+    };
+    match command.when {
+        PutWhen::Absent => Err(Refusal::AlreadyExists),
+        PutWhen::Version(version) if row.version != version && !Fault::BlindPut.is_planted() => {
             Err(Refusal::VersionMismatch { version: row.version })
         }
         _ => Ok(()),
@@ -189,7 +190,7 @@ fn new_row(
         deleted: false,
         value_kept: false,
         idle: command.idle,
-        last: ends_at.filter(|_| command.idle.is_some()),
+        last: if command.idle.is_some() { ends_at } else { None },
         end_set: None,
         is_end_absolute: command.ends_at.is_some() && ctx.level >= Level::OF_EXACT_CLOCK_CORRECTION,
         renewed_at: None,

@@ -33,20 +33,23 @@ pub(crate) fn visit(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsR
 fn reclaim_record(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<SweepCounts> {
     let (id, kind, key) =
         keys::record::parse_record(target).expect("the key is a record's row key");
-    let bytes = ctx.tables.get(target)?;
-    let row: Option<RecordRow> = bytes.as_deref().map(decode_row).transpose()?;
+    let Some(bytes) = ctx.tables.get(target)? else {
+        ctx.remove(entry)?;
+        return Ok(SweepCounts::default());
+    };
+    let row: RecordRow = decode_row(&bytes)?;
 
-    let expected_entry =
-        row.as_ref().and_then(RecordRow::reclaimable_at).map(|due| keys::expiry(due, target));
-    let is_expected = expected_entry.as_deref() == Some(entry);
-    let (Some(bytes), Some(row), true) = (bytes, row, is_expected) else {
+    let expected_entry = row.reclaimable_at().map(|due| keys::expiry(due, target));
+    if expected_entry.as_deref() != Some(entry) {
         // The entry in the expiry index doesn't match the record's row, because an older release
         // moved the entry when the clock was set back. Older releases halt on this mismatch; this
         // release repairs the index.
         ctx.remove(entry)?;
-        expected_entry.map_or(Ok(()), |expected_entry| ctx.write(expected_entry, &()))?;
+        if let Some(expected_entry) = expected_entry {
+            ctx.write(expected_entry, &())?;
+        }
         return Ok(SweepCounts::default());
-    };
+    }
 
     let path = RecordPath { id: &id, kind: &kind, key: &key };
     super::write(ctx, path, Some((&bytes, &row)), None)?;
@@ -61,11 +64,9 @@ fn sweep_cut(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsResult<S
         ctx.delete(entry, entry_value);
     }
 
-    let (Some((id, kind, index)), Some(bytes)) =
-        (keys::record::parse_record(target), ctx.tables.get(target)?)
-    else {
-        unreachable!("the expiry index refers to a bulk deletion that has no row");
-    };
+    let bytes = ctx.tables.get(target)?.expect("a bulk deletion in the expiry index has a row");
+    let (id, kind, index) =
+        keys::record::parse_record(target).expect("the key is a bulk deletion's row key");
     let mut bulk_deletion: RecordCut = decode_row(&bytes)?;
 
     // Continue after the last record that an earlier visit processed.

@@ -160,10 +160,17 @@ impl RecordRow {
 
     /// Returns when the idle lifetime was last restarted, if known.
     pub(crate) fn last_renewal(&self) -> Option<UnixMs> {
+        if self.renewed_at.is_some() {
+            return self.renewed_at;
+        }
+
         // Unless the absolute expiry (`last`) has capped it, `expires_at` is one idle span after
         // the last renewal.
-        let idle_end = self.expires_at.filter(|_| self.expires_at != self.last);
-        self.renewed_at.or(idle_end.zip(self.idle_span()).map(|(end, span)| end.minus(span)))
+        let idle_end = self.expires_at?;
+        if self.last == Some(idle_end) {
+            return None;
+        }
+        Some(idle_end.minus(self.idle_span()?))
     }
 
     /// Returns whether a use of the record at `now` must extend the stored expiry. That is the case
@@ -182,7 +189,10 @@ impl RecordRow {
     /// instead.
     pub(crate) fn owning_family(&self) -> Option<FamilyId> {
         let RecordRoots { subject, session, family, .. } = &self.roots;
-        family.or(self.family.filter(|_| subject.is_none() && session.is_none()))
+        if family.is_none() && subject.is_none() && session.is_none() {
+            return self.family;
+        }
+        *family
     }
 
     /// Returns the digests of the record's subject, session and family. The subject index lists the

@@ -34,7 +34,10 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
     let old = &loaded.row;
     Refusal::check_version(command.version, old.version)?;
     let new_expiry = ends_at(ctx, command.lifetime, command.ends_at)?;
-    if let (Some(at), None) = (old.expires_at.filter(|at| ctx.now >= *at), new_expiry) {
+    if new_expiry.is_none()
+        && let Some(at) = old.expires_at
+        && ctx.now >= at
+    {
         // The record has expired, and is only kept until a caller collects it. An update without a
         // new expiry does not make it valid again.
         return Err(Refusal::Expired { absolute: at, idle: at }.into());
@@ -60,14 +63,15 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
     if new_expiry.is_some() {
         row.expires_at = new_expiry;
         // `last` is the absolute expiry, beyond which renewals can't extend the idle lifetime.
-        row.last = new_expiry.filter(|_| row.idle.is_some());
+        row.last = if row.idle.is_some() { new_expiry } else { None };
     }
 
     // Record in `end_set` the position of the command that set the expiry, so that the expiry can
     // be corrected if the clock is set back. `None` means that this position equals `row.rooted`.
     if ctx.level >= Level::OF_EXACT_CLOCK_CORRECTION {
         if new_expiry.is_some() {
-            (row.end_set, row.is_end_absolute) = (None, command.ends_at.is_some());
+            row.end_set = None;
+            row.is_end_absolute = command.ends_at.is_some();
         } else if command.has_changes() && old.expires_at.is_some() {
             row.end_set = old.end_set.or(Some(old.rooted));
         }

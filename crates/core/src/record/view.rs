@@ -1,4 +1,7 @@
-//! Reads of records, one by one and in pages.
+//! Queries for records: by key, the newest with an index key, or a page of those with an index key.
+//!
+//! An *index key* is an additional key, which many records may share. [`crate::read`] calls these
+//! functions for the API's reads. A query stops once its work budget is spent (`is_spent`).
 
 use super::RecordRow;
 use crate::error::Error;
@@ -39,10 +42,8 @@ pub(crate) fn get(
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> RowsResult<Option<RecordView>> {
-    let loaded = super::load(rows, kind, key)?;
-    Ok(loaded.and_then(|loaded| {
-        loaded.visible_row(rows.now).map(|row| build_view(kind, key, row, rows.now))
-    }))
+    let Some(loaded) = super::load(rows, kind, key)? else { return Ok(None) };
+    Ok(loaded.visible_row(rows.now).map(|row| build_view(kind, key, row, rows.now)))
 }
 
 /// Returns the record under `key` if it can be deleted, even if it is suspended.
@@ -51,10 +52,8 @@ pub(crate) fn get_deletable(
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> RowsResult<Option<RecordView>> {
-    let loaded = super::load(rows, kind, key)?;
-    Ok(loaded.and_then(|loaded| {
-        loaded.existing_row(rows.now).map(|row| build_view(kind, key, row, rows.now))
-    }))
+    let Some(loaded) = super::load(rows, kind, key)? else { return Ok(None) };
+    Ok(loaded.existing_row(rows.now).map(|row| build_view(kind, key, row, rows.now)))
 }
 
 /// Returns the most recently created record with the index key `index`, among the records that

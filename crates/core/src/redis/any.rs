@@ -62,9 +62,10 @@ impl RunnableCommand for AnyCommand {
                 let old_expiry = key.end.map(|end| end.at);
                 let change = EndChange::Set(*end);
                 let new_expiry = keys.resolve_expiry(change, None).map_or(UnixMs(0), |end| end.at);
-                (should_replace_expiry(*when, old_expiry, new_expiry)
-                    && keys.set_expiry(name, change)?)
-                .into()
+                if !should_replace_expiry(*when, old_expiry, new_expiry) {
+                    return Ok(false.into());
+                }
+                keys.set_expiry(name, change)?.into()
             }
             Self::Persist { name } => {
                 let has_expiry = keys.get(name)?.is_some_and(|key| key.end.is_some());

@@ -1,7 +1,7 @@
 //! Applies `RunKeys`: runs a batch of Redis commands on an in-memory draft, and then writes the
 //! changed keys to their rows.
 
-use super::draft::{BatchResult, CommandAbort, Draft};
+use super::draft::{BatchResult, CommandAbort, Draft, FlushScope};
 use super::owner::{OwnedChanges, OwnerAssignment};
 use super::read::{DatabaseRows, charge_for_draft};
 use super::{flush, write};
@@ -41,25 +41,19 @@ pub(crate) fn run(
 
     let mut work = Work::NONE;
     let plan_result = plan_changes(ctx, rows, command, &mut work);
-    if let Ok(PlannedBatch { flushed: Some(all_databases), .. }) = plan_result {
-        if all_databases {
-            flush::begin_all(ctx, &tenant.id)?
-        } else {
-            flush::begin(ctx, &tenant.id, command.db)?
-        }
-    }
-
     let outcome = match plan_result {
-        Ok(PlannedBatch {
-            replies,
-            notices,
-            changes: OwnedChanges { keys, unreadable, late },
-            ..
-        }) => {
+        Ok(PlannedBatch { replies, flushed, changes, notices }) => {
+            match flushed {
+                Some(FlushScope::AllDatabases) => flush::begin_all(ctx, &tenant.id)?,
+                Some(FlushScope::Database) => flush::begin(ctx, &tenant.id, command.db)?,
+                None => {}
+            }
+
+            let OwnedChanges { keys, unreadable, late } = changes;
             write::write_changes(ctx, &tenant.id, command.db, &command.owner_rules, keys)?;
-            notices
-                .into_iter()
-                .for_each(|notice| ctx.replies.key_notice(&tenant.id, command.db, notice));
+            for notice in notices {
+                ctx.replies.key_notice(&tenant.id, command.db, notice);
+            }
             KeysRan { answers: Some(replies), unreadable, late, refused: None }
         }
         // An atomic batch (`whole`) is refused entirely. In a pipeline, the error is only the reply
@@ -84,9 +78,8 @@ pub(crate) fn run(
 #[derive(Default)]
 struct PlannedBatch {
     replies: Vec<RedisAnswer>,
-    /// `Some(true)` if the commands included `FLUSHALL`, `Some(false)` if they only included
-    /// `FLUSHDB`, and `None` if they flushed nothing.
-    flushed: Option<bool>,
+    /// The widest flush among the commands, if any.
+    flushed: Option<FlushScope>,
     changes: OwnedChanges,
     notices: Vec<KeyNotice>,
 }
@@ -106,11 +99,9 @@ fn plan_changes(
     // Stop a long pipeline at the soft limit, so that it doesn't starve other requests. Its
     // remaining commands run in a later log entry. An atomic batch (`whole`) can't be split, so it
     // may use the full budget.
-    let (hard_limit, soft_limit) = match (ctx.level >= Level::OF_BUDGETS, command.whole) {
-        (false, _) => (Work::UNLIMITED, Work::UNLIMITED),
-        (true, true) => (Work::COMMAND, Work::COMMAND),
-        (true, false) => (Work::COMMAND, Work::STEP),
-    };
+    let has_budgets = ctx.level >= Level::OF_BUDGETS;
+    let hard_limit = if has_budgets { Work::COMMAND } else { Work::UNLIMITED };
+    let soft_limit = if has_budgets && !command.whole { Work::STEP } else { hard_limit };
     // An owner rule without a prefix may have to search all fields of a hash for a user id.
     let searches_sessions = command.owner_rules.iter().any(|rule| rule.prefix.is_empty());
 
@@ -125,17 +116,18 @@ fn plan_changes(
         *work = budget.spent().max(*work);
 
         steps = &steps[..replies.len()];
-        match (exceeded_limit, command.whole || steps.is_empty(), budget.is_spent()) {
-            // The batch has exhausted the budget. It can't be retried with fewer commands, because
-            // it is atomic or its first command failed.
-            (true, true, true) => return Err(RedisError::TooCostly.into()),
-            // The batch's reads or replies are too large, and it can't be retried with fewer
-            // commands.
-            (true, true, false) => return Ok(PlannedBatch::default()),
-            // The draft contains changes of the Redis command that exceeded the limit. Discard the
-            // draft, and run only the preceding commands again.
-            (true, false, _) => continue,
-            (false, ..) => {}
+        if exceeded_limit {
+            let can_retry_with_fewer = !command.whole && !steps.is_empty();
+            if can_retry_with_fewer {
+                // The draft contains changes of the Redis command that exceeded the limit. Discard
+                // the draft, and run only the preceding commands again.
+                continue;
+            }
+            if budget.is_spent() {
+                return Err(RedisError::TooCostly.into());
+            }
+            // The batch's reads or replies are too large.
+            return Ok(PlannedBatch::default());
         }
 
         let notices = std::mem::take(&mut draft.notices);
@@ -172,18 +164,13 @@ fn plan_changes(
 
         // In a pipeline, a refusal must only affect the Redis command that caused it. To isolate
         // that command, retry with fewer commands until they succeed or only one is left.
-        steps = match assignment_result {
+        match assignment_result {
+            Ok(changes) => return Ok(PlannedBatch { replies, flushed, changes, notices }),
             Err(CommandAbort::Refused(_)) if !command.whole && steps.len() > 1 => {
-                &steps[..if budget.is_spent() { 1 } else { steps.len() / 2 }]
+                let step_count = if budget.is_spent() { 1 } else { steps.len() / 2 };
+                steps = &steps[..step_count];
             }
-            assignment_result => {
-                return assignment_result.map(|changes| PlannedBatch {
-                    replies,
-                    flushed,
-                    changes,
-                    notices,
-                });
-            }
-        };
+            Err(abort) => return Err(abort),
+        }
     }
 }

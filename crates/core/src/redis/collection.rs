@@ -104,8 +104,10 @@ impl Member {
 
     /// Returns the member's entry in the `ordered` tree, if it has a score or an expiry.
     fn ordered_entry(&self) -> Option<Self> {
-        let ordered_entry = || Self { order: self.number, ..Self::from_name(self.name.clone()) };
-        (self.number > 0).then(ordered_entry)
+        if self.number == 0 {
+            return None;
+        }
+        Some(Self { order: self.number, ..Self::from_name(self.name.clone()) })
     }
 }
 
@@ -176,11 +178,16 @@ impl Collection {
     /// Estimates how many bytes are written when the collection is stored. Changes to existing
     /// pages are not included, because they are charged when they are made.
     pub(super) fn written_bytes(&self) -> usize {
-        match (&self.origin, self.fits_inline()) {
-            (Some(_), _) => size_of::<PagesHead>(),
-            (None, true) => self.bytes,
-            (None, false) => self.bytes * if self.ordered.len() > 0 { 3 } else { 2 },
+        if self.origin.is_some() {
+            return size_of::<PagesHead>();
         }
+        if self.fits_inline() {
+            return self.bytes;
+        }
+
+        // The collection moves into pages, which costs more if it needs both trees.
+        let paging_factor = if self.ordered.len() > 0 { 3 } else { 2 };
+        self.bytes * paging_factor
     }
 
     /// Converts a collection without pages to an inline value.

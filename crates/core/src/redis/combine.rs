@@ -112,11 +112,14 @@ fn combine(
             // Look up each member of the result in this set. An intersection retains the members
             // that are present, and a difference retains those that are absent.
             let mut retained_members = Vec::new();
+            let is_intersection = operation == Combination::Intersection;
             for (name, old) in scores {
-                match (set.get(&name)?, operation == Combination::Intersection) {
-                    (Some(member), true) => retained_members
-                        .push((name, aggregate_scores(aggregate, old, operand.score(member)))),
-                    (None, false) => retained_members.push((name, old)),
+                match set.get(&name)? {
+                    Some(member) if is_intersection => {
+                        let score = aggregate_scores(aggregate, old, operand.score(member));
+                        retained_members.push((name, score));
+                    }
+                    None if !is_intersection => retained_members.push((name, old)),
                     _ => {}
                 }
             }

@@ -95,15 +95,23 @@ impl CachedKey {
     }
 }
 
+/// The keys that a flush deletes.
+#[derive(Clone, Copy)]
+pub(super) enum FlushScope {
+    /// `FLUSHDB`: the keys of the selected database.
+    Database,
+    /// `FLUSHALL`: the keys of all the tenant's databases.
+    AllDatabases,
+}
+
 /// The keys that commands have read and changed, before any row is written.
 pub struct Draft<'a> {
     source: Box<dyn KeySource + 'a>,
     pub(super) now: UnixMs,
     pub(super) position: Position,
     cached_keys: BTreeMap<Bytes, CachedKey>,
-    /// `Some(true)` if the commands included `FLUSHALL`, `Some(false)` if they only included
-    /// `FLUSHDB`, and `None` if they flushed nothing.
-    flushed: Option<bool>,
+    /// The widest flush among the commands, if any.
+    flushed: Option<FlushScope>,
     /// Bytes of the values that were read.
     bytes_read: usize,
     budget: Budget,
@@ -172,8 +180,10 @@ impl From<CommandAbort> for Error {
 }
 
 fn check_value_size(bytes: usize) -> Result<(), RedisError> {
-    let fits_size_limit = bytes <= limits::KEY_VALUE_BYTES_MAX;
-    fits_size_limit.then_some(()).ok_or(RedisError::ValueTooLarge { bytes: bytes as u64 })
+    if bytes > limits::KEY_VALUE_BYTES_MAX {
+        return Err(RedisError::ValueTooLarge { bytes: bytes as u64 });
+    }
+    Ok(())
 }
 
 impl<'a> Draft<'a> {
@@ -223,23 +233,7 @@ impl<'a> Draft<'a> {
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
     pub fn run(&mut self, command: &RedisCommand) -> Result<RedisAnswer, TablesError> {
-        let result = match command {
-            _ if command.level() > self.level => Err(RedisError::BeyondLevel.into()),
-            // The command that exhausted the budget may have left a collection half changed, so no
-            // further command may run.
-            _ if self.budget.is_spent() => Err(RedisError::TooCostly.into()),
-            RedisCommand::Field(command) => command.run(self),
-            RedisCommand::Any(command) => command.run(self),
-            RedisCommand::Text(command) => command.run(self),
-            RedisCommand::Hash(command) => command.run(self),
-            RedisCommand::List(command) => command.run(self),
-            RedisCommand::Set(command) => command.run(self),
-            RedisCommand::Sorted(command) => command.run(self),
-        };
-
-        let result =
-            result.and_then(|reply| self.apply_to_suspended(command, &reply).map(|()| reply));
-        let reply = match result {
+        let reply = match self.try_run(command) {
             Ok(reply) => reply,
             Err(CommandAbort::Refused(error)) => error.into(),
             Err(CommandAbort::Failed(error)) => return Err(error),
@@ -252,11 +246,37 @@ impl<'a> Draft<'a> {
         // Charge four times the reply's size, because it is copied several times on its way out.
         self.budget.spend(Work::built(2) + Work::read(if is_too_large { 0 } else { 4 * bytes }));
 
-        Ok(match (self.budget.is_spent(), is_too_large) {
-            (true, _) => RedisError::TooCostly.into(),
-            (false, true) => RedisError::TooMuch.into(),
-            (false, false) => reply,
-        })
+        if self.budget.is_spent() {
+            return Ok(RedisError::TooCostly.into());
+        }
+        if is_too_large {
+            return Ok(RedisError::TooMuch.into());
+        }
+        Ok(reply)
+    }
+
+    /// Runs one Redis command, without charging for its reply.
+    fn try_run(&mut self, command: &RedisCommand) -> CommandResult {
+        if command.level() > self.level {
+            return Err(RedisError::BeyondLevel.into());
+        }
+        // The command that exhausted the budget may have left a collection half changed, so no
+        // further command may run.
+        if self.budget.is_spent() {
+            return Err(RedisError::TooCostly.into());
+        }
+
+        let reply = match command {
+            RedisCommand::Field(command) => command.run(self)?,
+            RedisCommand::Any(command) => command.run(self)?,
+            RedisCommand::Text(command) => command.run(self)?,
+            RedisCommand::Hash(command) => command.run(self)?,
+            RedisCommand::List(command) => command.run(self)?,
+            RedisCommand::Set(command) => command.run(self)?,
+            RedisCommand::Sorted(command) => command.run(self)?,
+        };
+        self.apply_to_suspended(command, &reply)?;
+        Ok(reply)
     }
 
     /// Returns whether a command was refused because the draft exceeded its budget or read limit.
@@ -381,46 +401,54 @@ impl<'a> Draft<'a> {
         self.charge(Work::NONE)?;
 
         if !self.cached_keys.contains_key(name) {
-            let was_read = self.flushed.is_none();
-            let stored_key = if was_read { self.source.find(name)? } else { None };
-            let mut cached = CachedKey { was_read, ..CachedKey::default() };
-            self.budget.spend(Work::rows(1) + Work::read(name.len()));
-
-            if let Some(FoundKey { key, state }) = stored_key {
-                let bytes = key.value.bytes();
-                let elements = key.value.element_count();
-                // If the key belongs to a user, also charge for reading two rows: that user's
-                // cutoff and suspension.
-                let roots_cost = Work::rows(if key.owner.is_some() { 2 } else { 0 });
-                self.budget.spend(roots_cost + Work::read(bytes) + Work::built(elements));
-
-                cached.has_expired = key.ends_at().is_some_and(|end| end <= self.now);
-                cached.owner = key.owner.clone().map(|owner| (owner, state));
-                cached.has_pages = key.pages.is_some();
-                cached.is_protected =
-                    state == KeyState::Suspended && self.level >= Level::OF_HIDDEN_KEY_DELETION;
-                self.has_suspended |= cached.is_protected;
-
-                // Expired, revoked and suspended keys appear missing to commands.
-                if state == KeyState::Exists {
-                    let last_change_position = key.changed;
-                    let mut key = Key::from_row(name, key);
-                    let expired_fields = key.collection.as_mut().map_or(Ok(0), |collection| {
-                        collection.open(&*self.source, &self.budget, self.now).expired_count()
-                    })?;
-
-                    self.search_cost = self.search_cost.map(|before| before + key.search_work());
-                    self.bytes_read += bytes;
-                    cached.bytes = key.written_bytes();
-                    cached.read_version = Some(version(last_change_position, expired_fields));
-                    cached.key = Some(key);
-                }
-            }
-
+            let cached = self.read_key(name)?;
             self.cached_keys.insert(name.clone(), cached);
         }
-
         Ok(self.cached_keys.get_mut(name).expect("the key was cached above"))
+    }
+
+    /// Reads a key from storage, and charges the budget. After a flush, all keys are missing.
+    fn read_key(&mut self, name: &Bytes) -> Result<CachedKey, CommandAbort> {
+        let was_read = self.flushed.is_none();
+        let stored_key = if was_read { self.source.find(name)? } else { None };
+        let mut cached = CachedKey { was_read, ..CachedKey::default() };
+        self.budget.spend(Work::rows(1) + Work::read(name.len()));
+
+        let Some(FoundKey { key, state }) = stored_key else { return Ok(cached) };
+        let bytes = key.value.bytes();
+        let elements = key.value.element_count();
+        // If the key belongs to a user, also charge for reading two rows: that user's
+        // cutoff and suspension.
+        let roots_cost = Work::rows(if key.owner.is_some() { 2 } else { 0 });
+        self.budget.spend(roots_cost + Work::read(bytes) + Work::built(elements));
+
+        cached.has_expired = key.ends_at().is_some_and(|end| end <= self.now);
+        cached.owner = key.owner.clone().map(|owner| (owner, state));
+        cached.has_pages = key.pages.is_some();
+        cached.is_protected =
+            state == KeyState::Suspended && self.level >= Level::OF_HIDDEN_KEY_DELETION;
+        self.has_suspended |= cached.is_protected;
+
+        // Expired, revoked and suspended keys appear missing to commands.
+        if state != KeyState::Exists {
+            return Ok(cached);
+        }
+
+        let last_change_position = key.changed;
+        let mut key = Key::from_row(name, key);
+        let expired_fields = match &mut key.collection {
+            Some(collection) => {
+                collection.open(&*self.source, &self.budget, self.now).expired_count()?
+            }
+            None => 0,
+        };
+
+        self.search_cost = self.search_cost.map(|before| before + key.search_work());
+        self.bytes_read += bytes;
+        cached.bytes = key.written_bytes();
+        cached.read_version = Some(version(last_change_position, expired_fields));
+        cached.key = Some(key);
+        Ok(cached)
     }
 
     /// Returns the key `name`, if it exists.
@@ -446,14 +474,18 @@ impl<'a> Draft<'a> {
         self.check_sizes(name, if may_have_pages { 0 } else { key.bytes() })?;
 
         // Storing a key whose expiry has already passed deletes the key.
-        let key = Some(key).filter(|key| key.end.is_none_or(|end| end.at > self.now));
+        let has_expired = key.end.is_some_and(|end| end.at <= self.now);
+        let key = if has_expired { None } else { Some(key) };
         let cached = self.load_key(name)?;
         cached.bytes = key.as_ref().map_or(0, Key::written_bytes);
         // The write is a deletion if the key existed before, and no longer does.
-        let is_deleted = std::mem::replace(&mut cached.key, key).is_some() && cached.key.is_none();
+        let is_deleted = cached.key.is_some() && key.is_none();
+        cached.key = key;
         let write_cost = cached.mark_changed(name);
 
-        self.notices.extend(is_deleted.then(|| KeyNotice::Deleted(name.clone())));
+        if is_deleted {
+            self.notices.push(KeyNotice::Deleted(name.clone()));
+        }
         self.charge(write_cost)
     }
 
@@ -467,7 +499,9 @@ impl<'a> Draft<'a> {
     /// Deletes a key, and returns whether there was one.
     pub(super) fn delete(&mut self, name: &Bytes) -> Result<bool, CommandAbort> {
         let existed = self.take(name)?.is_some();
-        self.notices.extend(existed.then(|| KeyNotice::Deleted(name.clone())));
+        if existed {
+            self.notices.push(KeyNotice::Deleted(name.clone()));
+        }
         Ok(existed)
     }
 
@@ -560,14 +594,13 @@ impl<'a> Draft<'a> {
         }
 
         let cached = self.cached_keys.get_mut(name).expect("the key was loaded above");
-        match cached.key.as_mut().filter(|_| new_expiry.is_none_or(|end| end.at > self.now)) {
-            Some(key) => key.end = new_expiry,
-            None => {
-                // The new expiry has already passed, which deletes the key.
-                cached.key = None;
-                cached.bytes = 0;
-                self.notices.push(KeyNotice::Deleted(name.clone()));
-            }
+        if new_expiry.is_some_and(|end| end.at <= self.now) {
+            // The new expiry has already passed, which deletes the key.
+            cached.key = None;
+            cached.bytes = 0;
+            self.notices.push(KeyNotice::Deleted(name.clone()));
+        } else if let Some(key) = &mut cached.key {
+            key.end = new_expiry;
         }
 
         self.budget.spend(cached.mark_changed(name));
@@ -590,7 +623,11 @@ impl<'a> Draft<'a> {
 
     /// Deletes all keys of the database, or of all databases.
     pub(super) fn flush(&mut self, all: bool) {
-        self.flushed = Some(all || self.flushed == Some(true));
+        if all {
+            self.flushed = Some(FlushScope::AllDatabases);
+        } else if self.flushed.is_none() {
+            self.flushed = Some(FlushScope::Database);
+        }
         self.budget.spend(Work::visited(self.cached_keys.len()));
         for cached in self.cached_keys.values_mut() {
             cached.is_protected = false;
@@ -599,8 +636,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Returns the pending flush (`Some(true)` for all databases), and the keys to write after it.
-    pub(super) fn into_changes(self) -> (Option<bool>, Vec<(Bytes, Option<Key>)>) {
+    /// Returns the pending flush, and the keys to write after it.
+    pub(super) fn into_changes(self) -> (Option<FlushScope>, Vec<(Bytes, Option<Key>)>) {
         let changed_keys = self.cached_keys.into_iter().filter(|(_, cached)| cached.is_changed);
         let keys =
             changed_keys.map(|(name, cached)| (name, cached.key.map(|key| key.pack(self.level))));
@@ -630,7 +667,10 @@ impl<'a> Draft<'a> {
     pub(super) fn assign_owners(&mut self, owners: &[(Bytes, SubjectId)]) {
         for (name, subject) in owners {
             let Some(cached) = self.cached_keys.get_mut(name) else { continue };
-            let Some(key) = cached.key.as_mut().filter(|_| cached.is_changed) else { continue };
+            if !cached.is_changed {
+                continue;
+            }
+            let Some(key) = &mut cached.key else { continue };
 
             // Keep the position since which the user has owned the key, if the user is unchanged,
             // and the key still exists or was only just revoked. A request that saves a revoked

@@ -1,4 +1,7 @@
-//! Commands on the expiry of hash fields.
+//! Runs the Redis commands on the expiry of hash fields, such as `HEXPIRE`, `HTTL` and `HPERSIST`.
+//!
+//! In the commands, `end` means an expiry. A field stores its expiry in `Member::number`, in Unix
+//! milliseconds, where 0 means that it never expires.
 
 use bytes::Bytes;
 
@@ -53,7 +56,8 @@ impl FieldChange {
     fn apply(
         self,
         keys: &mut Draft<'_>,
-        (name, fields): (&Bytes, &[Bytes]),
+        name: &Bytes,
+        fields: &[Bytes],
         absent: &RedisAnswer,
         decide: impl Fn(&Member) -> (bool, RedisAnswer),
     ) -> CommandResult {
@@ -65,12 +69,17 @@ impl FieldChange {
 
         keys.edit(name, Hash, [], |hash| {
             reply_for_each(fields, |name| {
-                let field = hash.get(name)?.cloned();
-                // Also delete a field that appears missing: it may be expired but still stored.
-                let (should_change, reply) =
-                    field.as_ref().map_or((self == Self::Delete, absent.clone()), &decide);
+                let Some(field) = hash.get(name)?.cloned() else {
+                    // Also delete a field that appears missing: it may be expired but still stored.
+                    if self == Self::Delete {
+                        hash.remove(name)?;
+                    }
+                    return Ok(absent.clone());
+                };
+
+                let (should_change, reply) = decide(&field);
                 if should_change {
-                    self.write(hash, field.unwrap_or_else(|| Member::from_name(name.clone())))?;
+                    self.write(hash, field)?;
                 }
                 Ok(reply)
             })
@@ -96,9 +105,8 @@ impl RunnableCommand for FieldCommand {
 
                 let hash = keys.members(name, Hash)?;
                 reply_for_each(fields, |field| {
-                    Ok(hash.get(field)?.map_or(NO_FIELD_REPLY, |member| {
-                        field_expiry(member).map_or(NO_EXPIRY_REPLY, expiry_reply)
-                    }))
+                    let Some(member) = hash.get(field)? else { return Ok(NO_FIELD_REPLY) };
+                    Ok(field_expiry(member).map_or(NO_EXPIRY_REPLY, expiry_reply))
                 })
             }
             Self::SetEnd { name, fields, end, when } => {
@@ -107,46 +115,44 @@ impl RunnableCommand for FieldCommand {
                     FieldChange::ExpireAt(end, _) => (end.at, true.into()),
                     _ => (keys.now, DELETED_REPLY),
                 };
-                change.apply(keys, (name, fields), &NO_FIELD_REPLY, |field| {
+                change.apply(keys, name, fields, &NO_FIELD_REPLY, |field| {
                     let should_set = should_replace_expiry(*when, field_expiry(field), new_expiry);
                     (should_set, if should_set { success_reply.clone() } else { false.into() })
                 })
             }
             Self::Persist { name, fields } => {
-                FieldChange::Persist.apply(keys, (name, fields), &NO_FIELD_REPLY, |field| {
-                    field_expiry(field).map_or((false, NO_EXPIRY_REPLY), |_| (true, true.into()))
+                FieldChange::Persist.apply(keys, name, fields, &NO_FIELD_REPLY, |field| {
+                    let has_expiry = field_expiry(field).is_some();
+                    let reply = if has_expiry { RedisAnswer::from(true) } else { NO_EXPIRY_REPLY };
+                    (has_expiry, reply)
                 })
             }
-            Self::Get { name, fields, end } => FieldChange::new(keys, *end).apply(
-                keys,
-                (name, fields),
-                &RedisAnswer::Nil,
-                |field| {
+            Self::Get { name, fields, end } => {
+                FieldChange::new(keys, *end).apply(keys, name, fields, &RedisAnswer::Nil, |field| {
                     let is_unchanged = *end == EndChange::Keep
                         || *end == EndChange::Remove && field_expiry(field).is_none();
                     (!is_unchanged, RedisAnswer::Text(field.value.clone()))
-                },
-            ),
+                })
+            }
             Self::Set { name, pairs, when, end } => {
                 keys.delete_hidden_if_expiring(name, *end)?;
                 let change = FieldChange::new(keys, *end);
-                keys.edit(name, Hash, pairs.iter().flat_map(|pair| [&pair.0, &pair.1]), |hash| {
+                let added_strings = pairs.iter().flat_map(|(field, value)| [field, value]);
+                keys.edit(name, Hash, added_strings, |hash| {
                     // A conditional write only happens if every field meets the condition.
-                    for (field, _) in pairs.iter().filter(|_| *when != SetWhen::Always) {
-                        if hash.has(field)? != (*when == SetWhen::Present) {
-                            return Ok(false.into());
+                    if *when != SetWhen::Always {
+                        let must_exist = *when == SetWhen::Present;
+                        for (field, _) in pairs {
+                            if hash.has(field)? != must_exist {
+                                return Ok(false.into());
+                            }
                         }
                     }
 
-                    for pair in pairs {
-                        let field_expiry_ms = hash.get(&pair.0)?.map_or(0, |old| old.number);
-                        change.write(
-                            hash,
-                            Member {
-                                number: field_expiry_ms,
-                                ..Member::from_hash_field(pair.clone())
-                            },
-                        )?;
+                    for (field, value) in pairs {
+                        let field_expiry_ms = hash.get(field)?.map_or(0, |old| old.number);
+                        let member = Member::from_hash_field((field.clone(), value.clone()));
+                        change.write(hash, Member { number: field_expiry_ms, ..member })?;
                     }
                     Ok(true.into())
                 })

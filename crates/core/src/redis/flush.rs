@@ -72,7 +72,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
     let keys_max = (rows_max as usize / 2).clamp(1, limits::FLUSH_ROWS_MAX);
     let mut rows = 0;
     let mut remaining = keys_max;
-    let has_more = loop {
+    loop {
         // Values may be large, so read them in small batches and check the budget after each batch.
         let batch_size = remaining.min(SWEEP_BATCH_ROWS);
         let batch = ctx.tables.scan(&from, &to, batch_size)?;
@@ -85,19 +85,17 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
 
         // A batch with fewer rows than requested means that the scan has reached the end of the
         // database.
-        let Some((last_key, _)) = batch.last().filter(|_| batch.len() == batch_size) else {
-            break false;
-        };
+        if batch.len() < batch_size {
+            return Ok(VisitResult::Bulk { rows, next: None });
+        }
+
+        let (last_key, _) = &batch[batch_size - 1];
         from = keys::successor(last_key);
         flush.swept = Some(last_key.clone());
         remaining -= batch_size;
         if remaining == 0 || ctx.tables.is_spent() {
-            break true;
+            break;
         }
-    };
-
-    if !has_more {
-        return Ok(VisitResult::Bulk { rows, next: None });
     }
 
     ctx.put(key.to_vec(), Some(&bytes), encode(&flush));

@@ -1,4 +1,5 @@
-//! Commands on hashes.
+//! Runs the Redis commands on hashes, such as `HGET`, `HSET` and `HSCAN`, on a [`Draft`]: the
+//! in-memory copy of the keys. `field.rs` has the commands on the expiry of fields.
 
 use bytes::Bytes;
 
@@ -59,8 +60,13 @@ impl RunnableCommand for HashCommand {
             Self::Set { name, pairs, counts } => {
                 let added_strings = pairs.iter().flat_map(|(field, value)| [field, value]);
                 let new_field_count = keys.edit(name, Hash, added_strings, |hash| {
-                    let fields = pairs.iter().cloned().map(Member::from_hash_field);
-                    fields.map(|field| hash.put(field).map(usize::from)).sum()
+                    let mut new_field_count = 0;
+                    for pair in pairs {
+                        if hash.put(Member::from_hash_field(pair.clone()))? {
+                            new_field_count += 1;
+                        }
+                    }
+                    Ok(new_field_count)
                 })?;
                 // `HSET` replies with the number of new fields, and `HMSET` with OK.
                 if *counts { RedisAnswer::count(new_field_count) } else { RedisAnswer::Ok }
@@ -78,8 +84,10 @@ impl RunnableCommand for HashCommand {
                 let old_text = keys.members(name, Hash)?.value(field)?.cloned();
                 keys.charge(Work::read(old_text.as_ref().map_or(0, Bytes::len)))?;
 
-                let old = old_text.map_or(Some(0), |text| integer(&text));
-                let old = old.ok_or(RedisError::FieldNotInteger)?;
+                let old = match old_text {
+                    Some(text) => integer(&text).ok_or(RedisError::FieldNotInteger)?,
+                    None => 0,
+                };
                 let new = old.checked_add(*by).ok_or(RedisError::Overflow)?;
                 set_value(keys, name, field, &new.to_string().into())?;
                 RedisAnswer::Int(new)
@@ -111,8 +119,9 @@ fn set_value(
 }
 
 fn pair_replies(fields: Vec<&Member>) -> Vec<(RedisAnswer, RedisAnswer)> {
-    let pair =
-        |field: &Member| [field.name.clone(), field.value.clone()].map(RedisAnswer::Text).into();
+    let pair = |field: &Member| {
+        (RedisAnswer::Text(field.name.clone()), RedisAnswer::Text(field.value.clone()))
+    };
     fields.into_iter().map(pair).collect()
 }
 

@@ -1,4 +1,8 @@
 //! The in-memory form of a Redis key.
+//!
+//! A small collection is stored *inline*, in the key's own row, and a large one in further rows
+//! called *pages*. A command *unpacks* an inline collection to edit it. The key is *packed* again
+//! before it is written.
 
 use super::collection::Collection;
 use super::row::{KeyEnd, KeyOwner, KeyValue, PagesOrigin, StoredKey};
@@ -34,26 +38,31 @@ impl Key {
 
     /// Returns the size of the key's value in bytes, for the purpose of size limits.
     pub(super) fn bytes(&self) -> usize {
-        self.collection.as_ref().map_or_else(|| self.value.bytes(), |collection| collection.bytes)
+        match &self.collection {
+            Some(collection) => collection.bytes,
+            None => self.value.bytes(),
+        }
     }
 
     /// Estimates how many bytes are written when the key is stored. Changes to existing pages are
     /// not included, because they are charged when they are made.
     pub(super) fn written_bytes(&self) -> usize {
-        self.collection
-            .as_ref()
-            .map_or_else(|| self.value.bytes(), |collection| collection.written_bytes())
+        match &self.collection {
+            Some(collection) => collection.written_bytes(),
+            None => self.value.bytes(),
+        }
     }
 
     /// Estimates the cost of searching all fields of this hash for a user id. Returns zero unless
     /// the hash is stored in pages and is small enough to be a session.
     pub(super) fn search_work(&self) -> Work {
-        match (&self.value, self.origin().map(|origin| origin.bytes)) {
-            (KeyValue::Hash(_), Some(bytes @ ..=limits::KEY_VALUE_BYTES_MAX)) => {
-                Work::visited(2 * bytes)
-            }
-            _ => Work::NONE,
+        if matches!(self.value, KeyValue::Hash(_))
+            && let Some(origin) = self.origin()
+            && origin.bytes <= limits::KEY_VALUE_BYTES_MAX
+        {
+            return Work::visited(2 * origin.bytes);
         }
+        Work::NONE
     }
 
     /// Returns the key's collection, unpacking an inline value if needed. The key must not be a

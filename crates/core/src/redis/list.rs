@@ -1,4 +1,5 @@
-//! Commands on lists.
+//! Runs the Redis commands on lists, such as `LPUSH`, `LRANGE` and `LMOVE`, on a [`Draft`]: the
+//! in-memory copy of the keys.
 
 use std::ops::Range;
 
@@ -20,9 +21,8 @@ pub(super) fn resolve_range(from: i64, to: i64, len: usize) -> Range<usize> {
 }
 
 /// Resolves a Redis index, which counts from the end if negative. Returns `None` if out of range.
-fn resolve_index(resolve_index: i64, len: usize) -> Option<usize> {
-    let offset =
-        if resolve_index < 0 { resolve_index.saturating_add(len as i64) } else { resolve_index };
+fn resolve_index(index: i64, len: usize) -> Option<usize> {
+    let offset = if index < 0 { index.saturating_add(len as i64) } else { index };
     usize::try_from(offset).ok().filter(|offset| *offset < len)
 }
 
@@ -49,20 +49,32 @@ fn element_at(list: &Members<'_>, at: i64) -> Result<Option<Bytes>, CommandAbort
     Ok(elements_at_index.first().map(|element| element.value.clone()))
 }
 
-/// Returns the indexes of the elements that equal `value`. Stops after `max` matches, or after
-/// comparing `compared_max` elements. For both limits, 0 means unlimited.
+/// The direction and limits of a search in a list.
+#[derive(Default)]
+struct ListSearch {
+    reverse: bool,
+    /// The search stops after this many matches. 0 means unlimited.
+    matches_max: u64,
+    /// The search stops after comparing this many elements. 0 means unlimited.
+    compared_max: u64,
+}
+
+/// Returns the indexes of the elements that equal `value`.
 fn find_indexes(
     list: &Members<'_>,
     value: &Bytes,
-    reverse: bool,
-    (max, compared_max): (u64, u64),
+    search: ListSearch,
 ) -> Result<Vec<usize>, CommandAbort> {
+    let ListSearch { reverse, matches_max, compared_max } = search;
     let mut matching_indexes = Vec::new();
     let mut compared_count = 0;
     list.traverse(reverse, &mut |index, element| {
-        matching_indexes.extend((element.value == value).then_some(index));
+        if element.value == value {
+            matching_indexes.push(index);
+        }
         compared_count += 1;
-        compared_count != compared_max && (max == 0 || matching_indexes.len() as u64 != max)
+        let has_enough_matches = matches_max != 0 && matching_indexes.len() as u64 == matches_max;
+        !has_enough_matches && compared_count != compared_max
     })?;
     Ok(matching_indexes)
 }
@@ -88,12 +100,9 @@ impl RunnableCommand for ListCommand {
                 } else {
                     matches_to_skip.saturating_add(wanted_count)
                 };
-                let matching_indexes = find_indexes(
-                    &keys.members(name, List)?,
-                    value,
-                    *rank < 0,
-                    (matches_max, *looks_max),
-                )?;
+                let search =
+                    ListSearch { reverse: *rank < 0, matches_max, compared_max: *looks_max };
+                let matching_indexes = find_indexes(&keys.members(name, List)?, value, search)?;
 
                 let mut index_replies = matching_indexes
                     .into_iter()
@@ -114,7 +123,11 @@ impl RunnableCommand for ListCommand {
             }
             Self::Pop { name, count, front } => {
                 if keys.get(name)?.is_none() {
-                    return Ok(count.map_or(RedisAnswer::Nil, |_| RedisAnswer::NilList));
+                    return Ok(if count.is_some() {
+                        RedisAnswer::NilList
+                    } else {
+                        RedisAnswer::Nil
+                    });
                 }
 
                 let pop_count = count.unwrap_or(1) as usize;
@@ -144,15 +157,20 @@ impl RunnableCommand for ListCommand {
             }
             Self::Set { name, index: at, value } => keys.edit(name, List, [value], |list| {
                 // A length of zero means that the key doesn't exist.
-                let len @ 1.. = list.len()? else { return Err(RedisError::NoSuchKey.into()) };
+                let len = list.len()?;
+                if len == 0 {
+                    return Err(RedisError::NoSuchKey.into());
+                }
                 let element_index = resolve_index(*at, len).ok_or(RedisError::NoSuchIndex)?;
                 list.drain(element_index..element_index + 1)?;
-                list.insert(element_index, value).map(|()| RedisAnswer::Ok)
+                list.insert(element_index, value)?;
+                Ok(RedisAnswer::Ok)
             })?,
             Self::Insert { name, before, pivot, value } => {
                 keys.edit(name, List, [value], |list| {
                     // Search from the front for the first occurrence of the pivot.
-                    let Some(pivot_index) = find_indexes(list, pivot, false, (1, 0))?.pop() else {
+                    let search = ListSearch { matches_max: 1, ..ListSearch::default() };
+                    let Some(pivot_index) = find_indexes(list, pivot, search)?.pop() else {
                         return Ok(RedisAnswer::Int(if list.len()? == 0 { 0 } else { -1 }));
                     };
                     list.insert(if *before { pivot_index } else { pivot_index + 1 }, value)?;
@@ -160,8 +178,12 @@ impl RunnableCommand for ListCommand {
                 })?
             }
             Self::Remove { name, count, value } => keys.edit(name, List, [], |list| {
-                let mut matching_indexes =
-                    find_indexes(list, value, *count < 0, (count.unsigned_abs(), 0))?;
+                let search = ListSearch {
+                    reverse: *count < 0,
+                    matches_max: count.unsigned_abs(),
+                    ..ListSearch::default()
+                };
+                let mut matching_indexes = find_indexes(list, value, search)?;
 
                 // Remove runs of adjacent matches from the back, so that the indexes stay valid.
                 matching_indexes.sort_unstable();

@@ -17,7 +17,10 @@ pub(super) fn add_float(
     parse_error: RedisError,
 ) -> Result<Bytes, CommandAbort> {
     keys.charge(Work::visited(text.map_or(0, Bytes::len)))?;
-    let old = text.map_or(Some(0.0), |text| float(text)).ok_or(parse_error)?;
+    let old = match text {
+        Some(text) => float(text).ok_or(parse_error)?,
+        None => 0.0,
+    };
 
     // Charge for each digit, because formatting a number like 1e-300 is slow.
     keys.charge(Work::built(old.to_string().len() + by.to_string().len()))?;
@@ -27,7 +30,10 @@ pub(super) fn add_float(
 /// Adds two numbers with decimal rounding, so 0.1 + 0.2 is 0.3. Returns `None` if the sum is not
 /// finite.
 fn sum(left: f64, right: f64) -> Option<String> {
-    let sum = Some(left + right).filter(|sum| sum.is_finite())?;
+    let sum = left + right;
+    if !sum.is_finite() {
+        return None;
+    }
 
     let decimal_places =
         |number: f64| number.to_string().split_once('.').map_or(0, |(_, rest)| rest.len());
@@ -60,7 +66,8 @@ impl SeededRandom {
     pub(super) fn indexes(mut self, len: usize, repeats: bool) -> impl Iterator<Item = usize> {
         // A lazy Fisher-Yates shuffle that stores only the swapped indexes.
         let mut swapped_indexes = BTreeMap::new();
-        (0..if repeats { usize::MAX } else { len }).map(move |index| {
+        let pick_count = if repeats { usize::MAX } else { len };
+        (0..pick_count).map(move |index| {
             if repeats {
                 return self.next_below(len);
             }

@@ -34,11 +34,10 @@ pub fn matches(pattern: &[u8], text: &[u8], budget: &Budget) -> bool {
         }
 
         // Backtrack: let the last `*` match one more byte.
-        let Some((after_star, star_text_offset)) =
-            last_star.filter(|(_, star_text_offset)| *star_text_offset < text.len())
-        else {
+        let Some((after_star, star_text_offset)) = last_star else { return false };
+        if star_text_offset >= text.len() {
             return false;
-        };
+        }
         pattern_offset = after_star;
         text_offset = star_text_offset + 1;
         last_star = Some((pattern_offset, text_offset));

@@ -132,7 +132,8 @@ pub(crate) fn unexpired_head(
 ) -> RowsResult<Option<KeyHead>> {
     let Some(row) = rows.tables.get(row_key)? else { return Ok(None) };
     let head = KeyHead::decode(rows.tables, &row)?;
-    Ok((DatabaseRows::open(rows, db)?.head_state(&head)? != KeyState::Expired).then_some(head))
+    let state = DatabaseRows::open(rows, db)?.head_state(&head)?;
+    Ok(if state == KeyState::Expired { None } else { Some(head) })
 }
 
 /// Runs read-only commands in order, and returns the replies of those that ran. The first command
@@ -298,7 +299,8 @@ pub fn page(
     let Some(from) = keys::redis::hash_prefix(tenant, db, cursor) else { return Ok(page) };
 
     let mut scanned_rows = tables.scan(&from, &end, rows_max)?;
-    if let Some((last_key, _)) = scanned_rows.last().filter(|_| scanned_rows.len() >= rows_max)
+    if scanned_rows.len() >= rows_max
+        && let Some((last_key, _)) = scanned_rows.last()
         && let Some(RedisKey { hash, .. }) = RedisKey::parse(last_key)
     {
         // Add all remaining keys whose names have the same hash as the last key. The cursor is a

@@ -213,7 +213,9 @@ pub struct PagesOrigin {
 /// Returns when a key stops existing: at its own expiry, or earlier if it is a hash whose fields
 /// have all expired by then. Returns `None` if the key never expires.
 pub(super) fn ends_at(end: Option<KeyEnd>, pages: Option<&PagesHead>) -> Option<UnixMs> {
-    end.map(|end| end.at).into_iter().chain(pages.and_then(|head| head.field_ends?.last)).min()
+    let key_expiry = end.map(|end| end.at);
+    let last_field_expiry = pages.and_then(|head| head.field_ends?.last);
+    [key_expiry, last_field_expiry].into_iter().flatten().min()
 }
 
 /// Returns a key's version, by which `WATCH` and scripts detect concurrent changes. It is the

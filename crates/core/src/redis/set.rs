@@ -1,4 +1,5 @@
-//! Commands on sets.
+//! Runs the Redis commands on sets, such as `SADD`, `SMEMBERS` and `SUNION`, on a [`Draft`]: the
+//! in-memory copy of the keys.
 
 use bytes::Bytes;
 
@@ -50,11 +51,15 @@ impl RunnableCommand for SetCommand {
                 let count = combine_sets(keys, names, Combination::Intersection)?.len();
                 RedisAnswer::count(if *max == 0 { count } else { count.min(*max as usize) })
             }
-            Self::Add { name, members } => {
-                RedisAnswer::count(keys.edit(name, Set, members, |set| {
-                    members.iter().map(|member| add(set, member).map(usize::from)).sum()
-                })?)
-            }
+            Self::Add { name, members } => keys.edit(name, Set, members, |set| {
+                let mut added_count = 0;
+                for member in members {
+                    if add(set, member)? {
+                        added_count += 1;
+                    }
+                }
+                Ok(RedisAnswer::count(added_count))
+            })?,
             Self::Remove { name, members } => {
                 RedisAnswer::count(keys.edit(name, Set, [], |set| set.remove_all(members))?)
             }

@@ -1,4 +1,7 @@
-//! Commands on sorted sets. Members with the same score are in the order of their names.
+//! Runs the Redis commands on sorted sets, such as `ZADD` and `ZRANGE`, on a [`Draft`]: the
+//! in-memory copy of the keys.
+//!
+//! Members are sorted by score, and then by name. A member's *rank* is its index in that order.
 
 use std::ops::{Bound, Range, RangeBounds as _};
 
@@ -39,7 +42,8 @@ fn members_at_ranks(
 /// Converts two score or name bounds to a range of ranks. `rank(value, inclusive)` must return the
 /// number of members below `value`, plus the members equal to it if `inclusive` is set.
 fn ranks_between<T>(
-    (from, to): (&Bound<T>, &Bound<T>),
+    from: &Bound<T>,
+    to: &Bound<T>,
     len: usize,
     rank: impl Fn(&T, bool) -> Result<usize, CommandAbort>,
 ) -> Result<Range<usize>, CommandAbort> {
@@ -71,7 +75,7 @@ fn select(
         SortedSpan::Ranks(from, to) => {
             mirror_range_if_reversed(resolve_range(*from, *to, len), len, reverse)
         }
-        SortedSpan::Scores(from, to) => ranks_between((from, to), len, |score, inclusive| {
+        SortedSpan::Scores(from, to) => ranks_between(from, to, len, |score, inclusive| {
             // The empty name sorts first, so this counts the members with a lower score. Adding 1
             // to the encoded score also counts those with an equal score.
             sorted_set.rank(encode_score(*score).saturating_add(inclusive.into()), b"")
@@ -85,7 +89,7 @@ fn select(
                 all_members.retain(|(name, _)| (from.as_ref(), to.as_ref()).contains(&name));
                 return Ok(SelectedMembers::Scattered(all_members));
             };
-            ranks_between((from, to), len, |name, inclusive| {
+            ranks_between(from, to, len, |name, inclusive| {
                 Ok(sorted_set.rank(order, name)? + usize::from(inclusive && sorted_set.has(name)?))
             })?
         }
@@ -104,10 +108,12 @@ impl SelectedMembers {
     fn read(
         &self,
         sorted: &Members<'_>,
-        (skip, max): (u64, u64),
+        skip: u64,
+        max: u64,
         reverse: bool,
     ) -> Result<ScoredMembers, CommandAbort> {
-        let [from, to] = [skip, skip.saturating_add(max)].map(|at| self.len().min(at as usize));
+        let from = self.len().min(skip as usize);
+        let to = self.len().min(skip.saturating_add(max) as usize);
         let index_range = mirror_range_if_reversed(from..to, self.len(), reverse);
         let mut selected_members = match self {
             Self::Ranks(ranks) => members_at_ranks(
@@ -139,7 +145,8 @@ impl SelectedMembers {
             return Ok(removed.len());
         }
 
-        let removed_members = self.read(sorted, (0, u64::MAX), false)?;
+        let reverse = false;
+        let removed_members = self.read(sorted, 0, u64::MAX, reverse)?;
         sorted.remove_all(removed_members.iter().map(|(name, _)| name))
     }
 }
@@ -200,15 +207,10 @@ impl RunnableCommand for SortedCommand {
             }
             Self::Range(SortedRange { name, span, reverse, skip, max, with_scores }) => {
                 let sorted_set = keys.members(name, Sorted)?;
-                let offset_and_count = (*skip, max.unwrap_or(u64::MAX));
-                members_reply(
-                    select(span, &sorted_set, *reverse)?.read(
-                        &sorted_set,
-                        offset_and_count,
-                        *reverse,
-                    )?,
-                    *with_scores,
-                )
+                let selected = select(span, &sorted_set, *reverse)?;
+                let members =
+                    selected.read(&sorted_set, *skip, max.unwrap_or(u64::MAX), *reverse)?;
+                members_reply(members, *with_scores)
             }
             Self::Scan { name, pattern } => {
                 Self::ScanFrom(MemberScan::first(name, pattern)).run(keys)?
@@ -281,7 +283,7 @@ impl RunnableCommand for SortedCommand {
             Self::Pop { name, count, max } => keys.edit(name, Sorted, [], |sorted| {
                 let all_members = SelectedMembers::Ranks(0..sorted.len()?);
                 // `max` selects `ZPOPMAX`, which starts at the highest score.
-                let popped_members = all_members.read(sorted, (0, count.unwrap_or(1)), *max)?;
+                let popped_members = all_members.read(sorted, 0, count.unwrap_or(1), *max)?;
                 sorted.remove_all(popped_members.iter().map(|(member, _)| member))?;
                 Ok(match count {
                     Some(_) => members_reply(popped_members, true),

@@ -1,4 +1,5 @@
-//! Commands on strings.
+//! Runs the Redis commands on strings, such as `GET`, `SET` and `INCRBY`, on a [`Draft`]: the
+//! in-memory copy of the keys. In the commands, `end` means the key's expiry.
 
 use bytes::Bytes;
 
@@ -33,9 +34,11 @@ impl RunnableCommand for TextCommand {
             Self::Set(set) => set.run(keys)?,
             Self::SetMany { pairs, only_new } => {
                 // `MSETNX` sets nothing if any of the keys exists.
-                for (name, _) in pairs.iter().filter(|_| *only_new) {
-                    if keys.get(name)?.is_some() {
-                        return Ok(false.into());
+                if *only_new {
+                    for (name, _) in pairs {
+                        if keys.get(name)?.is_some() {
+                            return Ok(false.into());
+                        }
                     }
                 }
 
@@ -104,19 +107,22 @@ impl RunnableCommand for TextCommand {
 /// Returns a string value, and charges the budget for reading all of it.
 fn read_whole(keys: &mut Draft<'_>, name: &Bytes) -> Result<Option<Bytes>, CommandAbort> {
     let text = keys.text(name)?.cloned();
-    keys.charge(Work::read(text.as_ref().map_or(0, Bytes::len))).map(|()| text)
+    keys.charge(Work::read(text.as_ref().map_or(0, Bytes::len)))?;
+    Ok(text)
 }
 
 /// Replaces a string, and replies with its length.
 fn write_whole(keys: &mut Draft<'_>, name: &Bytes, text: Vec<u8>) -> CommandResult {
     let length = RedisAnswer::count(text.len());
-    keys.put_value(name, KeyValue::Text(text.into())).map(|()| length)
+    keys.put_value(name, KeyValue::Text(text.into()))?;
+    Ok(length)
 }
 
 impl RunnableCommand for SetText {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
-        // The outer `Option` is `None` for a missing key, and the inner one for no expiry.
-        let old_expiry = keys.get(&self.name)?.map(|key| key.end);
+        let old_key = keys.get(&self.name)?;
+        let exists = old_key.is_some();
+        let old_expiry = old_key.and_then(|key| key.end);
         let old_value = match self.answer {
             SetAnswer::Old => RedisAnswer::text(keys.text(&self.name)?),
             _ => RedisAnswer::Nil,
@@ -124,11 +130,11 @@ impl RunnableCommand for SetText {
 
         let should_set = match self.when {
             SetWhen::Always => true,
-            SetWhen::Absent => old_expiry.is_none(),
-            SetWhen::Present => old_expiry.is_some(),
+            SetWhen::Absent => !exists,
+            SetWhen::Present => exists,
         };
         if should_set {
-            let expiry = keys.resolve_expiry(self.end, old_expiry.flatten());
+            let expiry = keys.resolve_expiry(self.end, old_expiry);
             keys.put(&self.name, Key::new(self.value.clone().into(), expiry))?;
         }
 

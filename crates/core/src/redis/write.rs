@@ -77,29 +77,19 @@ pub(super) fn write_changes(
             drop_pages(ctx, &row_key, old_head)?;
 
             if let Some(old_owner) = &mut old_head.owner {
-                match key.as_ref().and_then(|key| key.owner.as_ref()) {
-                    // This is a logout. Also check the current rules, because the row may have been
-                    // written before its rule got `names=unique`.
-                    None => old_owner.closes_name |= KeyRules::new(rules, &name).closes_name(),
-                    // The session switches to another user, as in an impersonation. This is not a
-                    // logout, because the session may switch back later.
-                    Some(owner) if owner.subject != old_owner.subject => {
-                        switches_user = true;
-                        old_owner.closes_name = owner.closes_name;
-                    }
-                    // Only the owner's metadata changes, and the user stays the same. Later writes
-                    // to the key name must therefore not be blocked.
-                    Some(owner) if *owner != *old_owner => old_owner.closes_name = false,
-                    Some(_) => {}
-                }
+                let new_owner = key.as_ref().and_then(|key| key.owner.as_ref());
+                switches_user = new_owner.is_some_and(|owner| owner.subject != old_owner.subject);
+                old_owner.closes_name = tombstone_closes_name(old_owner, new_owner, rules, &name);
             }
         }
 
         // If `key` is `None`, the commands have deleted the key, so remove its row.
         let Some(Key { value, collection, end, owner }) = key else {
-            old_row
-                .zip(old_head)
-                .map_or(Ok(()), |(old, old_head)| remove_row(ctx, &row_key, &old, &old_head))?;
+            if let Some(old_row) = &old_row
+                && let Some(old_head) = &old_head
+            {
+                remove_row(ctx, &row_key, old_row, old_head)?;
+            }
             continue;
         };
 
@@ -111,9 +101,10 @@ pub(super) fn write_changes(
             old_head.map(|old_head| (old_head.due, old_head.owner)).unwrap_or_default();
         change_owner(ctx, &row_key, old_owner.as_ref(), owner.as_ref())?;
 
-        let pages = collection
-            .map(|collection| pages::write(ctx, tenant, *collection, index))
-            .transpose()?;
+        let pages = match collection {
+            Some(collection) => Some(pages::write(ctx, tenant, *collection, index)?),
+            None => None,
+        };
         // The row key only contains the digest of a long name, so store the name in the row.
         let long_name = (name.len() > limits::KEY_SHORT_NAME_BYTES).then_some(name);
         let mut row = StoredKey { value, end, changed: ctx.position, owner, due, pages, long_name };
@@ -121,6 +112,33 @@ pub(super) fn write_changes(
         ctx.put(row_key, old_row.as_ref(), encode(&row));
     }
     Ok(())
+}
+
+/// Returns the `closes_name` for the tombstone that a session leaves when its key `name` passes
+/// from `old_owner` to `new_owner`.
+fn tombstone_closes_name(
+    old_owner: &KeyOwner,
+    new_owner: Option<&KeyOwner>,
+    rules: &[OwnerRule],
+    name: &[u8],
+) -> bool {
+    let Some(new_owner) = new_owner else {
+        // This is a logout. Also check the current rules, because the row may have been written
+        // before its rule got `names=unique`.
+        return old_owner.closes_name || KeyRules::new(rules, name).closes_name();
+    };
+
+    // The session switches to another user, as in an impersonation. This is not a logout, because
+    // the session may switch back later.
+    if new_owner.subject != old_owner.subject {
+        return new_owner.closes_name;
+    }
+
+    // Only the owner's metadata changes, so later writes to the key name must not be blocked.
+    if new_owner != old_owner {
+        return false;
+    }
+    old_owner.closes_name
 }
 
 fn parse_key(key: &[u8]) -> RedisKey<'_> {
@@ -139,9 +157,8 @@ fn notify_removal(ctx: &mut Context<'_>, key: &[u8], head: &KeyHead) -> RowsResu
 }
 
 fn drop_pages(ctx: &mut Context<'_>, key: &[u8], head: &KeyHead) -> RowsResult<()> {
-    head.pages
-        .as_ref()
-        .map_or(Ok(()), |pages| pages::drop_later(ctx, &parse_key(key).tenant, pages.id))
+    let Some(pages) = &head.pages else { return Ok(()) };
+    pages::drop_later(ctx, &parse_key(key).tenant, pages.id)
 }
 
 /// Updates the index by subject, which lists a key under its owner.
@@ -174,11 +191,15 @@ fn schedule_sweep_visit(ctx: &mut Context<'_>, key: &[u8], row: &mut StoredKey) 
     // can take several visits, and an earlier due time would put this key ahead of the other rows
     // that wait for the sweep.
     let is_due = row.pages.is_some() && row.due.is_some_and(|due| due <= ctx.now);
-    let needs_earlier_visit =
-        |at: &UnixMs| !is_due && row.due.is_none_or(|due| due > at.plus(slack));
-    let Some(visit_at) = next_visit_at(row, ctx.now).filter(needs_earlier_visit) else {
+    if is_due {
         return Ok(());
-    };
+    }
+
+    let Some(visit_at) = next_visit_at(row, ctx.now) else { return Ok(()) };
+    let is_scheduled_in_time = row.due.is_some_and(|due| due <= visit_at.plus(slack));
+    if is_scheduled_in_time {
+        return Ok(());
+    }
 
     if let Some(due) = row.due.replace(visit_at) {
         ctx.remove(&keys::expiry(due, key))?;
@@ -210,7 +231,8 @@ pub(crate) fn erase(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
 }
 
 fn remove_row(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes, head: &KeyHead) -> RowsResult<()> {
-    write_tombstone_if_ended(ctx, key, head, false)?;
+    let switches_user = false;
+    write_tombstone_if_ended(ctx, key, head, switches_user)?;
     if let Some(due) = head.due {
         ctx.remove(&keys::expiry(due, key))?;
     }
@@ -240,7 +262,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         }
         KeyState::Expired | KeyState::Revoked(_) => {
             let head = KeyHead::decode(ctx.tables, bytes)?;
-            write_tombstone_if_ended(ctx, key, &head, false)?;
+            let switches_user = false;
+            write_tombstone_if_ended(ctx, key, &head, switches_user)?;
             notify_removal(ctx, key, &head)?;
             drop_pages(ctx, key, &head)?;
             return Ok(VisitResult::Remove);
@@ -316,9 +339,8 @@ fn edit_fields<A: Default>(
     edit: impl FnOnce(&mut Members<'_>, &Budget) -> Result<A, CommandAbort>,
 ) -> RowsResult<A> {
     let RedisKey { tenant: id, db, name, .. } = parse_key(key);
-    let Some((tenant, mut hash)) = ctx.tenant(&id)?.zip(row.collection(name)) else {
-        return Ok(A::default());
-    };
+    let Some(tenant) = ctx.tenant(&id)? else { return Ok(A::default()) };
+    let Some(mut hash) = row.collection(name) else { return Ok(A::default()) };
 
     let rows = DatabaseRows::open(ctx.tenant_rows(&tenant), db)?;
     let budget = Budget::new(Work::UNLIMITED);

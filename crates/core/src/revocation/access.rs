@@ -111,11 +111,8 @@ impl RevocationFacts for TenantRows<'_> {
         // The restore of a backup counts as a tenant-wide cutoff, unless the operator chose to keep
         // the logins (`kept`). Such a cutoff has mask 0, so it is represented by bit 0 of the
         // result.
-        let has_revoking_restore = self
-            .tenant
-            .restored
-            .as_ref()
-            .is_some_and(|has_revoking_restore| !has_revoking_restore.kept);
+        let has_revoking_restore =
+            self.tenant.restored.as_ref().is_some_and(|restore| !restore.kept);
         self.tenant.cutoff_masks | u16::from(has_revoking_restore)
     }
 
@@ -131,11 +128,16 @@ impl RevocationFacts for TenantRows<'_> {
 
         // The restore of a backup counts as a tenant-wide cutoff (mask 0). If the tenant has both a
         // restore and such a cutoff, return the newer one, which revokes more tokens.
-        let revoking_restore =
-            self.tenant.restored.as_ref().filter(|restore| mask == 0 && !restore.kept);
-        let restore_revocation = revoking_restore
-            .map(|restore_revocation| Mark::from(&restore_revocation.to_revocation()));
-        Ok(cutoff.into_iter().chain(restore_revocation).max_by_key(|mark| mark.position))
+        if mask == 0
+            && let Some(restore) = &self.tenant.restored
+            && !restore.kept
+        {
+            let restore_mark = Mark::from(&restore.to_revocation());
+            if cutoff.as_ref().is_none_or(|cutoff| cutoff.position <= restore_mark.position) {
+                return Ok(Some(restore_mark));
+            }
+        }
+        Ok(cutoff)
     }
 
     fn reauthentication(&self, subject: &str) -> RowsResult<Option<Mark>> {

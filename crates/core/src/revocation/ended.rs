@@ -14,6 +14,7 @@ use crate::family::list::FamilyQuery;
 use crate::ids::TenantId;
 use crate::revocation::feed::{Change, Ended};
 use crate::rows::keys::{self, kind};
+use crate::session::list::ActiveSessions;
 use crate::tables::RowsResult;
 use crate::tenant::Tenant;
 use crate::{family, limits, session};
@@ -29,6 +30,12 @@ pub(crate) fn has_streams(ctx: &Context<'_>, id: &TenantId) -> RowsResult<bool> 
 /// access tokens. `clients_know` means that the login's OAuth clients need no further logout event.
 pub(crate) fn record_already_ended(ctx: &mut Context<'_>, id: &TenantId, clients_know: bool) {
     ctx.changes.push((id.clone(), Change::WasOver { clients_know }));
+}
+
+/// Marks the next change in the feed as meant for views only. Neither stream receivers nor OAuth
+/// clients get another event for it.
+pub(crate) fn record_already_notified(ctx: &mut Context<'_>, id: &TenantId) {
+    ctx.changes.push((id.clone(), Change::WasOver { clients_know: true }));
 }
 
 /// The method for listing the logins that a cutoff has ended.
@@ -61,24 +68,27 @@ pub(super) fn prepare_listing(
     let rows = ctx.tenant_rows(tenant);
     let max = limits::ENDED_MAX;
     // `more` means that the cutoff may end further logins that the list omits.
-    let (sessions, more) = match matching {
+    let ActiveSessions { sessions, is_truncated: more } = match matching {
         // A cutoff that names an OAuth client ends no session, because sessions don't belong to a
         // client.
-        Criteria { client: Some(_), .. } => (Vec::new(), false),
+        Criteria { client: Some(_), .. } => {
+            ActiveSessions { sessions: Vec::new(), is_truncated: false }
+        }
         Criteria { session: Some(session), .. } => {
             let is_live = session::is_live(rows, session)?;
-            (is_live.then(|| session.clone()).into_iter().collect(), false)
+            let sessions = if is_live { vec![session.clone()] } else { Vec::new() };
+            ActiveSessions { sessions, is_truncated: false }
         }
         Criteria { subject: Some(subject), .. } => session::list::list_active(rows, subject, max)?,
         // Cutoffs of a device or of the whole tenant: there is no index to find their sessions.
-        _ => (Vec::new(), has_exceptions),
+        _ => ActiveSessions { sessions: Vec::new(), is_truncated: has_exceptions },
     };
 
     // If the list of sessions is truncated, add the subject to it, which signals that all the
     // subject's other sessions have ended, too. That is only correct if the cutoff revokes all of
     // them.
     let revokes_all_sessions = !has_exceptions && matching.device.is_none();
-    let subject = matching.subject.clone().filter(|_| more && revokes_all_sessions);
+    let subject = if more && revokes_all_sessions { matching.subject.clone() } else { None };
     let mut ended_logins =
         Ended { sessions, more, subject, but_for_some: has_exceptions, ..Ended::default() };
 

@@ -160,8 +160,8 @@ impl FeedClock {
     /// snapshot.
     #[must_use]
     pub fn was_set_back_after(&self, position: Position, at: UnixMs) -> bool {
-        // `None` sorts first, so the comparison is false if the clock was never set back.
-        Some(position) < self.set_back_at || is_undone(at, self.now)
+        self.set_back_at.is_some_and(|set_back_at| position < set_back_at)
+            || is_undone(at, self.now)
     }
 
     /// Returns whether a reader can resume the feed without a gap after its last `position`, whose
@@ -239,7 +239,9 @@ impl Snapshot {
 
         let mut entry_page = entries(tables, tenant, self.after, rows_max)?;
         let is_last_page = entry_page.len() < rows_max;
-        self.after = entry_page.last().map_or(self.after, |entry| entry.position);
+        if let Some(last_entry) = entry_page.last() {
+            self.after = last_entry.position;
+        }
 
         // Skip expired entries, except resumptions. If the token lifetime was shortened, a
         // resumption's entry may expire before the entry of the suspension that it lifts.
@@ -266,16 +268,13 @@ pub fn suspensions(
     let (first, to) = keys::tenant_range(kind::SUSPENSION, tenant);
     let from = after.map_or(first, keys::successor);
     let rows = tables.scan(&from, &to, rows_max)?;
-    let next_cursor =
-        (rows.len() == rows_max).then(|| rows.last().map(|(key, _)| key.to_vec())).flatten();
+    let is_page_full = rows.len() == rows_max;
+    let next_cursor = if is_page_full { rows.last().map(|(key, _)| key.to_vec()) } else { None };
 
     let mut suspension_entries = Vec::new();
     for (key, row) in rows {
-        let Some(what) = keys::parse_suspension(&key)
-            .and_then(|(kind, name)| suspension::parse_target(kind, name))
-        else {
-            continue;
-        };
+        let Some((kind, name)) = keys::parse_suspension(&key) else { continue };
+        let Some(what) = suspension::parse_target(kind, name) else { continue };
 
         let suspended_by = decode_row::<Suspended>(&row)?.into_revoked_by();
         let changes = vec![Change::Suspended { what }];

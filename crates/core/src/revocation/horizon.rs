@@ -93,9 +93,10 @@ impl HorizonCursor {
         // The horizon must also exclude tokens that are older than the maximum access token
         // lifetime. Revocations write no event for a login whose tokens should all have expired, so
         // a view can't know whether such an old token is revoked.
-        let ttl = Tenant::load(tables, id)?
-            .filter(|tenant| tenant.older_tokens_until <= now)
-            .map_or(limits::ACCESS_TTL_MAX, |tenant| tenant.settings.access_ttl_max);
+        let ttl = match Tenant::load(tables, id)? {
+            Some(tenant) if tenant.older_tokens_until <= now => tenant.settings.access_ttl_max,
+            _ => limits::ACCESS_TTL_MAX,
+        };
         let oldest_issued_at = now.minus(ttl).minus(limits::ACCESS_SKEW);
         Ok(Horizon { issued_at: self.horizon.issued_at.max(oldest_issued_at), ..self.horizon })
     }

@@ -36,7 +36,10 @@ impl Liveness {
 
     /// Fails with this state's refusal unless the login is active.
     pub(crate) fn require_active(self) -> Result<(), Refusal> {
-        self.refusal().map_or(Ok(()), Err)
+        match self.refusal() {
+            Some(refusal) => Err(refusal),
+            None => Ok(()),
+        }
     }
 }
 
@@ -51,7 +54,10 @@ pub(crate) fn liveness(
     at: UnixMs,
 ) -> Liveness {
     let permanent_revocation = revoked_by.filter(|by| by.is_permanent());
-    let ended_at = permanent_revocation.map_or(idle_expires_at, |by| by.at.min(idle_expires_at));
+    let ended_at = match permanent_revocation {
+        Some(revocation) => revocation.at.min(idle_expires_at),
+        None => idle_expires_at,
+    };
 
     if ended_at.passed(limits::RETENTION, now) {
         Liveness::Gone

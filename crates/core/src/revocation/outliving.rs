@@ -53,10 +53,10 @@ pub(crate) fn retained_until(
         return Ok(None);
     }
 
-    let until = ctx
-        .tenant(id)?
-        .map(|tenant| tenant.tokens_expired_at(last_issued_at(last_end(revoked_by, ended_at))));
-    Ok(until.filter(|until| ctx.now < *until))
+    let Some(tenant) = ctx.tenant(id)? else { return Ok(None) };
+    let last_token_issued_at = last_issued_at(last_end(revoked_by, ended_at));
+    let until = tenant.tokens_expired_at(last_token_issued_at);
+    Ok(if ctx.now < until { Some(until) } else { None })
 }
 
 /// Returns a reader of the tenant's rows in which a revocation finds every login whose access
@@ -105,9 +105,11 @@ pub(crate) fn is_id_reserved(
     // Skip the deny-list lookup if access tokens expire sooner than an ended login's row is
     // removed, as is the case in most tenants.
     let may_be_denied = ctx.now < tenant.latest_token_expiry(ctx.now.minus(limits::RETENTION));
-    Ok(may_be_denied
-        && denial::in_force(ctx.tenant_rows(tenant), &keys::denied_root(&tenant.id, root))?
-            .is_some())
+    if !may_be_denied {
+        return Ok(false);
+    }
+    let key = keys::denied_root(&tenant.id, root);
+    Ok(denial::in_force(ctx.tenant_rows(tenant), &key)?.is_some())
 }
 
 /// Computes the deny-list entry for the access tokens of a login that is past its retention.

@@ -102,12 +102,10 @@ pub(crate) fn matches_now(
 
 /// Returns whether all criteria match.
 fn matches(criteria: &Criteria, fields: &MatchedFields<'_>, ignores_ports: bool) -> bool {
-    let field_matches =
-        |expected: &Option<_>, actual| expected.as_ref().is_none_or(|name| actual == Some(name));
     criteria.subject.as_ref().is_none_or(|subject| subject == fields.subject)
         && criteria.client.as_ref().is_none_or(|client| fields.client == Some(client))
         && criteria.device.as_ref().is_none_or(|device| fields.device == Some(device))
-        && field_matches(&criteria.session, fields.session)
+        && criteria.session.as_ref().is_none_or(|session| fields.session == Some(session))
         && criteria.created_before.is_none_or(|before| fields.created_at < before)
         && criteria
             .region
@@ -200,8 +198,8 @@ pub(crate) fn check_code(
     family: FamilyId,
     row: &FamilyRow,
 ) -> Result<(), Error> {
-    // No predicate is newer than the code. This includes `None`, which sorts first.
-    if rows.tenant.last_predicate <= Some(code.created) {
+    let has_newer_predicate = rows.tenant.last_predicate.is_some_and(|last| last > code.created);
+    if !has_newer_predicate {
         return Ok(());
     }
 
@@ -212,7 +210,10 @@ pub(crate) fn check_code(
     };
     let revocation =
         find(rows, code.created, &|predicate| predicate.applies(&fields, &row.roots(family)))?;
-    revocation.map_or(Ok(()), |by| Err(Refusal::Revoked(by).into()))
+    match revocation {
+        Some(revoked_by) => Err(Refusal::Revoked(revoked_by).into()),
+        None => Ok(()),
+    }
 }
 
 /// Returns the revocation of a predicate for which `applies` returns `true`. Searches all active

@@ -14,7 +14,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Cutoff;
-use crate::codec::{read_row, read_rows};
+use crate::codec::{decode_row, read_row};
 use crate::context::level::Level;
 use crate::context::{Context, expiry};
 use crate::ids::{Position, TenantId, UnixMs};
@@ -91,11 +91,17 @@ pub(super) fn first_to_revoke(
     let mut search_from = low;
     while low < high && !tables.is_spent() {
         // Read the first archived cutoff in `search_from..high`.
-        let mut archived_cutoffs =
-            read_rows(tables, (key(search_from), key(high)), 1, |_| Some(()))?;
-        match archived_cutoffs.pop().map(|((), row): ((), ReplacedCutoff)| row.cutoff) {
+        let archived_rows = tables.scan(&key(search_from), &key(high), 1)?;
+        let archived_cutoff = match archived_rows.first() {
+            Some((_, row)) => Some(decode_row::<ReplacedCutoff>(row)?.cutoff),
+            None => None,
+        };
+        match archived_cutoff {
             Some(cutoff) if cutoff.spared.spares(roots) => low = cutoff.position.0 + 1,
-            Some(cutoff) => (first_revoking_cutoff, high) = (cutoff, search_from),
+            Some(cutoff) => {
+                first_revoking_cutoff = cutoff;
+                high = search_from;
+            }
             None => high = search_from,
         }
         search_from = low.midpoint(high);

@@ -176,7 +176,7 @@ fn session_prefix(id: &TenantId, matching: &Criteria) -> Option<Vec<u8>> {
 fn family_prefix(id: &TenantId, matching: &Criteria) -> Vec<u8> {
     let [subject, client, device, session] = matching.keys();
     // Prefer the subject's index to the device's, because many users may share a device name.
-    let device = device.filter(|_| subject.is_none());
+    let device = if subject.is_some() { None } else { device };
     family::index::most_selective(id, [subject, client, device, session])
         .unwrap_or_else(|| keys::tenant_range(kind::FAMILY, id).0)
 }
@@ -213,9 +213,13 @@ pub(super) fn start_for_receivers(
 /// indirectly: through their device, or through an ancestor in a token exchange. A view can't
 /// identify those logins from a token's claims.
 pub(super) fn start_for_views(ctx: &mut Context<'_>) -> RowsResult<()> {
+    if ctx.level < Level::OF_COMPLETE_FEED {
+        return Ok(());
+    }
+
     // All changes of one command belong to the same tenant, so take the tenant from the first
     // change.
-    let Some((id, _)) = ctx.changes.first().filter(|_| ctx.level >= Level::OF_COMPLETE_FEED) else {
+    let Some((id, _)) = ctx.changes.first() else {
         return Ok(());
     };
     let id = id.clone();
@@ -373,7 +377,10 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
     // If the budget ran out, subtract at least 1, so that `visited_count` is smaller than
     // `rows_max`. The leader then waits longer before it proposes the next sweep step, which limits
     // the load that large rows cause.
-    let visited_count = rows_max - (rows_left as u32).max(u32::from(is_step_budget_spent(ctx)));
+    if is_step_budget_spent(ctx) {
+        rows_left = rows_left.max(1);
+    }
+    let visited_count = rows_max - rows_left as u32;
     Ok(Done::Swept {
         visited: visited_count,
         reclaimed: 0,

@@ -39,7 +39,8 @@ pub(super) fn record_resumption(
 
     // Set the bit for this kind of root in the tenant's row. Past suspensions are only looked up
     // for the kinds whose bit is set.
-    let suspensions = tenant.suspensions | kind_and_name(target).0;
+    let (kind, _) = kind_and_name(target);
+    let suspensions = tenant.suspensions | kind;
     if suspensions != tenant.suspensions {
         tenant::store(ctx, id, &TenantRow { suspensions, ..tenant.row.clone() })?;
     }
@@ -59,9 +60,9 @@ pub(crate) fn periods(rows: TenantRows<'_>, target: &Suspendable) -> RowsResult<
     if kind != FAMILY_RESUMED_BIT {
         let (_, key) = suspension::kind_and_key(rows.id(), target);
         let ongoing_suspension: Option<Suspended> = read_row(rows.tables, &key)?;
-        periods.extend(
-            ongoing_suspension.map(|suspended| Interruption { from: suspended.at, to: rows.now }),
-        );
+        if let Some(suspended) = ongoing_suspension {
+            periods.push(Interruption { from: suspended.at, to: rows.now });
+        }
     }
     Ok(periods)
 }

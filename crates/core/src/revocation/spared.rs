@@ -68,18 +68,17 @@ impl Spared {
             }
 
             let authenticated_at = loaded_session.row.authenticated_at;
-            match earlier_cutoff.as_ref().filter(|cutoff| {
-                authenticated_at < cutoff.position && !cutoff.spared.has_session(name)
-            }) {
-                None => exempt_logins.sessions.push((name.clone(), loaded_session.row.created)),
+            if let Some(cutoff) = &earlier_cutoff
+                && authenticated_at < cutoff.position
+                && !cutoff.spared.has_session(name)
+            {
                 // The cutoff that is being replaced revoked part of this session, such as one
                 // client's families. Sparing the whole session would reactivate that part. So spare
                 // only the families that the earlier cutoff spared, too.
-                Some(earlier_cutoff) => {
-                    partly_revoked.push(name);
-                    carried_over =
-                        earlier_cutoff.spared.families.iter().map(|(family, _)| *family).collect();
-                }
+                partly_revoked.push(name);
+                carried_over = cutoff.spared.families.iter().map(|(family, _)| *family).collect();
+            } else {
+                exempt_logins.sessions.push((name.clone(), loaded_session.row.created));
             }
         }
 
@@ -96,7 +95,8 @@ impl Spared {
             // Families beyond `except.families` come from the exceptions of the replaced cutoff.
             // Keep such a family only if it belongs to a partly revoked session, and the limit on
             // exceptions has not been reached.
-            if index >= except.families.len() && (!in_partly_revoked || is_full) {
+            let is_carried_over = index >= except.families.len();
+            if is_carried_over && (!in_partly_revoked || is_full) {
                 continue;
             }
 

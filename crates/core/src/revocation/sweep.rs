@@ -124,8 +124,7 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: &SweepRevocation) -> Outcome
         return Ok(empty_result);
     }
 
-    let (visited, marked, done) = step(ctx, &tenant, command.revocation, rows_max)?;
-    Ok(Done::Swept { visited, reclaimed: marked, more: !done })
+    Ok(step(ctx, &tenant, command.revocation, rows_max)?)
 }
 
 /// A predicate that takes part in a sweep pass, together with its stored row.
@@ -138,7 +137,9 @@ struct SweptPredicate {
 
 /// The predicates that the sweep processes together in one pass over the rows, oldest first. A pass
 /// over all of a tenant's logins includes every predicate that was active when the pass started.
-struct SweepPass(Vec<SweptPredicate>);
+struct SweepPass {
+    members: Vec<SweptPredicate>,
+}
 
 impl SweepPass {
     fn load(rows: TenantRows<'_>, oldest: Position) -> RowsResult<Option<Self>> {
@@ -166,36 +167,40 @@ impl SweepPass {
             shares_pass || predicate.position == oldest
         });
 
-        swept_predicates.iter_mut().for_each(|member| member.predicate.walk = Some(oldest));
-        Ok(Some(Self(swept_predicates)))
+        for member in &mut swept_predicates {
+            member.predicate.walk = Some(oldest);
+        }
+        Ok(Some(Self { members: swept_predicates }))
     }
 
     /// Returns the oldest predicate of this pass. Its criteria determine which rows the pass scans.
     fn oldest_predicate(&mut self) -> &mut Predicate {
-        &mut self.0[0].predicate
+        &mut self.members[0].predicate
     }
 
     /// Returns the predicate with this position.
     fn predicate_at(&mut self, position: Position) -> Option<&mut Predicate> {
-        let mut predicates = self.0.iter_mut().map(|member| &mut member.predicate);
+        let mut predicates = self.members.iter_mut().map(|member| &mut member.predicate);
         predicates.find(|predicate| predicate.position == position)
     }
 
     fn record_scanned(&mut self, rows: usize) {
-        self.0.iter_mut().for_each(|member| member.predicate.progress.looked += rows as u64);
+        for member in &mut self.members {
+            member.predicate.progress.looked += rows as u64;
+        }
     }
 }
 
 /// Continues the sweep of the predicate at the position `revocation` for up to `rows_max` rows.
-/// Returns the number of rows visited, the number marked as revoked, and whether the pass finished.
+/// Returns the command's reply, in which `reclaimed` is the number of rows marked as revoked.
 fn step(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     revocation: Position,
     rows_max: u32,
-) -> RowsResult<(u32, u32, bool)> {
+) -> RowsResult<Done> {
     let Some(mut pass) = SweepPass::load(ctx.tenant_rows(tenant), revocation)? else {
-        return Ok((0, 0, true));
+        return Ok(Done::Swept { visited: 0, reclaimed: 0, more: false });
     };
 
     let mut remaining_rows = rows_max as usize;
@@ -213,7 +218,7 @@ fn step(
         // more rows.
         if scanned < batch_size && !ctx.tables.is_spent() {
             let needs_session_stage =
-                pass.0.iter().any(|member| can_match_sessions(&member.predicate.matching));
+                pass.members.iter().any(|member| can_match_sessions(&member.predicate.matching));
             let oldest_predicate = pass.oldest_predicate();
             oldest_predicate.stage = match oldest_predicate.stage {
                 Stage::Families if needs_session_stage => Stage::Sessions,
@@ -228,18 +233,19 @@ fn step(
     if done {
         finish_pass(ctx, tenant, pass)?;
     } else {
-        for SweptPredicate { key, old_row, predicate } in pass.0 {
+        for SweptPredicate { key, old_row, predicate } in pass.members {
             ctx.put(key, Some(&old_row), encode(&predicate));
         }
     }
-    Ok((rows_max - remaining_rows as u32, revoked_count, done))
+    let visited = rows_max - remaining_rows as u32;
+    Ok(Done::Swept { visited, reclaimed: revoked_count, more: !done })
 }
 
 /// Deactivates the predicates of a finished pass. Their results can be queried for another
 /// [`limits::RETENTION`].
 fn finish_pass(ctx: &mut Context<'_>, tenant: &Tenant, pass: SweepPass) -> RowsResult<()> {
-    let predicates = tenant.predicates.saturating_sub(pass.0.len() as u16);
-    for SweptPredicate { key, old_row, mut predicate } in pass.0 {
+    let predicates = tenant.predicates.saturating_sub(pass.members.len() as u16);
+    for SweptPredicate { key, old_row, mut predicate } in pass.members {
         ctx.delete(&key, &old_row);
         predicate.stage = Stage::Done;
         predicate.progress.done_at = Some(ctx.now);
@@ -277,10 +283,13 @@ fn sweep_rows(
     let mut scanned_count = 0;
     let mut revoked_count = 0;
     for (key, scanned_value) in &rows {
-        revoked_count += u32::from(match kind {
+        let was_revoked = match kind {
             kind::FAMILY => mark_family(ctx, tenant, pass, &source, key, scanned_value)?,
             _ => mark_session(ctx, tenant, pass, &source, key, scanned_value)?,
-        });
+        };
+        if was_revoked {
+            revoked_count += 1;
+        }
         scanned_count += 1;
         if ctx.tables.is_spent() {
             break;
@@ -334,7 +343,7 @@ fn mark_family(
             .filter(|earlier_revocation| earlier_revocation.position < revoked_by.position);
         let tokens_expired = tenant.tokens_expired_at(row.idle_expires_at) <= revoked_by.at;
         if earlier_revocation.is_some() || tokens_expired {
-            ended::record_already_ended(ctx, id, true);
+            ended::record_already_notified(ctx, id);
         }
     }
 
@@ -381,7 +390,7 @@ fn mark_session(
                 || revocation::names_session_or_subject(rows, &row.roots(&session), &earlier)?;
             ended::record_already_ended(ctx, id, clients_know);
         } else if tokens_expired {
-            ended::record_already_ended(ctx, id, true);
+            ended::record_already_notified(ctx, id);
         }
     }
 

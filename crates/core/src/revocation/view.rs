@@ -43,9 +43,10 @@ pub fn revocation(
     let finished_predicate: Option<Predicate> =
         read_row(tables, &keys::revocation(tenant, revocation))?;
     if let Some(finished) = finished_predicate {
-        let view =
-            Some(finished).filter(|finished| now < finished.forgotten_at()).map(Predicate::view);
-        return Ok(view.ok_or(Refusal::NotFound)?);
+        if now >= finished.forgotten_at() {
+            return Err(Refusal::NotFound.into());
+        }
+        return Ok(finished.view());
     }
 
     Ok(cutoff_view(tables, now, tenant, revocation)?.ok_or(Refusal::NotFound)?)
@@ -76,8 +77,10 @@ fn cutoff_view(
         let root_names = matching.keys();
         let newest_cutoff =
             read_row(tables, &keys::cutoff(id, cutoff_mask(root_names), root_names))?;
-        let row = newest_cutoff
-            .map_or(Ok(None), |newest| replaced::find_at(tables, id, newest, revocation))?;
+        let row = match newest_cutoff {
+            Some(newest) => replaced::find_at(tables, id, newest, revocation)?,
+            None => None,
+        };
         return Ok(Some(RevocationView {
             revocation,
             at: entry.at,
@@ -212,7 +215,9 @@ impl LoginMatchCounter {
         let rows = loaded_tenant.rows(tables, now);
 
         // On the first call, validate a proposed revocation and resolve its exceptions.
-        if let (None, MatchScope::Proposed(except)) = (&self.spared, &self.scope) {
+        if self.spared.is_none()
+            && let MatchScope::Proposed(except) = &self.scope
+        {
             self.matching.check()?;
             except.check()?;
             check_created_before(&self.matching, now)?;
@@ -243,7 +248,7 @@ impl LoginMatchCounter {
         self.after = None;
         self.scanned_count = 0;
         self.matched_count = 0;
-        Ok((!needs_session_stage).then_some(self.count))
+        Ok(if needs_session_stage { None } else { Some(self.count) })
     }
 
     /// Stores the result of the family or session stage. If the family scan was not complete, the
@@ -292,11 +297,12 @@ impl LoginMatchCounter {
         by: Option<&RevokedBy>,
         ends_at: UnixMs,
     ) -> bool {
-        match (&self.scope, &self.spared) {
-            (MatchScope::Proposed(_), spared) => {
-                is_live && spared.as_ref().is_none_or(|spared| !spared.spares(roots))
+        match &self.scope {
+            MatchScope::Proposed(_) => {
+                let is_spared = self.spared.as_ref().is_some_and(|spared| spared.spares(roots));
+                is_live && !is_spared
             }
-            (MatchScope::Applied(revocation), _) => {
+            MatchScope::Applied(revocation) => {
                 by.is_some_and(|by| by.position == *revocation && by.at < ends_at)
             }
         }

@@ -17,7 +17,10 @@ pub(crate) fn prefix(id: &TenantId, device: &DeviceId) -> Vec<u8> {
 }
 
 fn key(level: Level, id: &TenantId, session: &SessionId, row: &SessionRow) -> Option<Vec<u8>> {
-    let device = row.device.as_ref().filter(|_| level >= Level::OF_COMPLETE_FEED)?;
+    if level < Level::OF_COMPLETE_FEED {
+        return None;
+    }
+    let device = row.device.as_ref()?;
     Some(keys::device_session(id, device.as_str(), session.as_str()))
 }
 
@@ -28,7 +31,8 @@ pub(crate) fn insert(
     session: &SessionId,
     row: &SessionRow,
 ) -> RowsResult<()> {
-    key(ctx.level, id, session, row).map_or(Ok(()), |key| ctx.write(key, &()))
+    let Some(key) = key(ctx.level, id, session, row) else { return Ok(()) };
+    ctx.write(key, &())
 }
 
 /// Removes a session from the index of sessions by device, if the index contains it.
@@ -38,5 +42,6 @@ pub(crate) fn remove(
     session: &SessionId,
     row: &SessionRow,
 ) -> RowsResult<()> {
-    key(ctx.level, id, session, row).map_or(Ok(()), |key| ctx.remove(&key))
+    let Some(key) = key(ctx.level, id, session, row) else { return Ok(()) };
+    ctx.remove(&key)
 }

@@ -73,7 +73,7 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
 /// Adds an already ended session to the feed for views. Stream receivers are not notified again.
 fn notify_views(ctx: &mut Context<'_>, id: &TenantId, session: SessionId) -> RowsResult<()> {
     if ended::has_streams(ctx, id)? {
-        ended::record_already_ended(ctx, id, true);
+        ended::record_already_notified(ctx, id);
     }
     ctx.changes.push((id.clone(), Change::SessionEnded { session }));
     Ok(())

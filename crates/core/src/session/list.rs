@@ -1,4 +1,7 @@
-//! Reads of sessions, one by one and in pages.
+//! Queries for a session, a subject's sessions, and the OAuth clients of a session.
+//!
+//! The API's read operations call the public functions. An ended session stays visible to them for
+//! [`limits::RETENTION`]. After that it is [`Liveness::Gone`], even if its row still exists.
 
 use bytes::Bytes;
 
@@ -10,6 +13,10 @@ use crate::reply::{Page, Refusal, SessionView};
 use crate::revocation::liveness::Liveness;
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
+
+/// The most index pages that [`list_active`] reads: one page of results, and ten more to skip
+/// ended sessions.
+const ACTIVE_SCAN_PAGES_MAX: usize = 11;
 
 /// Returns a session, including the cause if it has ended.
 ///
@@ -47,16 +54,18 @@ pub fn sessions(
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let limit = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
     let tenant_rows = loaded_tenant.rows(tables, now);
-    let (names, more) = index::sessions(tenant_rows, subject, after, limit)?;
-    let next = names.last().filter(|_| more).cloned();
+    let (session_ids, has_more) = index::sessions(tenant_rows, subject, after, limit)?;
+    let next = if has_more { session_ids.last().cloned() } else { None };
 
     let mut rows = Vec::new();
-    for session in names {
+    for session in session_ids {
         let Some(loaded_session) = super::load(tenant_rows, &session)? else { continue };
         let is_listed = match loaded_session.liveness(now) {
             Liveness::Gone => false,
             Liveness::Active => true,
-            _ => include_ended,
+            Liveness::Revoked(_) | Liveness::Suspended(_) | Liveness::Expired { .. } => {
+                include_ended
+            }
         };
         if is_listed {
             rows.push(SessionView { payload: Bytes::new(), ..view(session, loaded_session, now) });
@@ -66,36 +75,45 @@ pub fn sessions(
     Ok(Page { rows, next })
 }
 
-/// Returns up to `limit` active sessions of a subject, and whether there may be more. Stops after
-/// skipping about ten times `limit` ended sessions, or when the budget is exhausted.
+/// The result of a search for active sessions.
+pub(crate) struct ActiveSessions {
+    pub(crate) sessions: Vec<SessionId>,
+    /// Whether the search stopped early, so that further active sessions may exist.
+    pub(crate) is_truncated: bool,
+}
+
+/// Returns up to `limit` active or suspended sessions of a subject, for a revocation that must list
+/// the sessions it ends. Stops early after [`ACTIVE_SCAN_PAGES_MAX`] pages of the index, or when
+/// the command has spent its work budget.
 pub(crate) fn list_active(
     rows: TenantRows<'_>,
     subject: &SubjectId,
     limit: usize,
-) -> RowsResult<(Vec<SessionId>, bool)> {
-    let mut active_sessions = Vec::new();
+) -> RowsResult<ActiveSessions> {
+    let mut sessions = Vec::new();
     let mut after = None;
-    for _ in 0..=10 {
-        let (names, more) = index::sessions(rows, subject, after.as_ref(), limit)?;
-        after = names.last().cloned();
+    for _ in 0..ACTIVE_SCAN_PAGES_MAX {
+        let (session_ids, has_more) = index::sessions(rows, subject, after.as_ref(), limit)?;
+        after = session_ids.last().cloned();
 
-        for session in names {
+        for session in session_ids {
             if rows.tables.is_spent() {
-                return Ok((active_sessions, true));
+                return Ok(ActiveSessions { sessions, is_truncated: true });
             }
-            if super::is_live(rows, &session)? {
-                if active_sessions.len() == limit {
-                    return Ok((active_sessions, true));
-                }
-                active_sessions.push(session);
+            if !super::is_live(rows, &session)? {
+                continue;
             }
+            if sessions.len() == limit {
+                return Ok(ActiveSessions { sessions, is_truncated: true });
+            }
+            sessions.push(session);
         }
 
-        if !more {
-            return Ok((active_sessions, false));
+        if !has_more {
+            return Ok(ActiveSessions { sessions, is_truncated: false });
         }
     }
-    Ok((active_sessions, true))
+    Ok(ActiveSessions { sessions, is_truncated: true })
 }
 
 /// Returns a page of up to `rows_max` clients of a session. `after` is the cursor from the previous
@@ -116,7 +134,7 @@ pub fn session_clients(
     let limit = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
     let creation_position = loaded_session.row.created;
     let (rows, more) = index::clients(tables, tenant, session, creation_position, after, limit)?;
-    let next = rows.last().filter(|_| more).cloned();
+    let next = if more { rows.last().cloned() } else { None };
     Ok(Page { rows, next })
 }
 
@@ -129,15 +147,16 @@ fn load_retained(
 ) -> Result<LoadedSession, Error> {
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let rows = loaded_tenant.rows(tables, now);
-    let loaded_session = super::load(rows, session)?;
-    let retained_session =
-        loaded_session.filter(|retained_session| retained_session.liveness(now) != Liveness::Gone);
-    Ok(retained_session.ok_or(Refusal::NotFound)?)
+    let loaded_session = super::load(rows, session)?.ok_or(Refusal::NotFound)?;
+    if loaded_session.liveness(now) == Liveness::Gone {
+        return Err(Refusal::NotFound.into());
+    }
+    Ok(loaded_session)
 }
 
+/// Converts a stored session to the form that the API returns.
 fn view(session: SessionId, loaded: LoadedSession, now: UnixMs) -> SessionView {
-    // The reason why the session is inactive, or `None` if it is active.
-    let dead = loaded.liveness(now).refusal();
+    let inactive_reason = loaded.liveness(now).refusal();
     let row = loaded.row;
     SessionView {
         session,
@@ -153,7 +172,7 @@ fn view(session: SessionId, loaded: LoadedSession, now: UnixMs) -> SessionView {
         touched_at: row.touched_at,
         expires_at: row.expires_at,
         idle_expires_at: row.idle_expires_at,
-        dead,
+        dead: inactive_reason,
         proof: row.proof,
     }
 }

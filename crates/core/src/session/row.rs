@@ -98,7 +98,10 @@ impl SessionRow {
     /// Returns the earlier of the session's expiry and the revocation in its own row. Cutoffs are
     /// ignored, because their time changes when a newer cutoff replaces them.
     pub(super) fn ends_at(&self) -> UnixMs {
-        self.dead.as_ref().map_or(self.idle_expires_at, |by| by.at.min(self.idle_expires_at))
+        match &self.dead {
+            Some(revocation) => revocation.at.min(self.idle_expires_at),
+            None => self.idle_expires_at,
+        }
     }
 
     /// Returns the session's state at `now`. Unlike for families, a request's age is not taken into

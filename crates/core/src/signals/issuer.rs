@@ -62,30 +62,26 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> Outcome {
     let version = stored_issuer.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(command.version), version)?;
 
-    match (&command.issuer, stored_issuer) {
-        (None, None) => return Err(Refusal::NotFound.into()),
-        (None, Some(_)) => ctx.remove(&key)?,
-        (Some(issuer), _) => {
-            ctx.tenant(&command.tenant)?.ok_or(Refusal::TenantUnknown)?;
+    let Some(issuer) = &command.issuer else {
+        if stored_issuer.is_none() {
+            return Err(Refusal::NotFound.into());
+        }
+        ctx.remove(&key)?;
+        return Ok(Done::IssuerSet { version: 0 });
+    };
+    ctx.tenant(&command.tenant)?.ok_or(Refusal::TenantUnknown)?;
 
-            let has_same_url = |(tenant, stored): &(TenantId, StoredIssuer)| {
-                let other_url = stored.issuer.url.trim_end_matches('/');
-                *tenant != command.tenant && other_url == issuer.url.trim_end_matches('/')
-            };
-            if let Some((other_tenant, _)) =
-                load_all(ctx.tables)?.iter().find(|entry| has_same_url(entry))
-            {
-                let problem = format!(
-                    "belongs to the tenant {other_tenant} already: \
-                     receivers tell issuers apart by it"
-                );
-                return Err(Refusal::invalid("url", &problem).into());
-            }
-
-            let updated_issuer = StoredIssuer { issuer: issuer.clone(), version: version + 1 };
-            ctx.write(key, &updated_issuer)?;
+    let url = issuer.url.trim_end_matches('/');
+    for (other_tenant, stored) in load_all(ctx.tables)? {
+        if other_tenant != command.tenant && stored.issuer.url.trim_end_matches('/') == url {
+            let problem = format!(
+                "belongs to the tenant {other_tenant} already: receivers tell issuers apart by it"
+            );
+            return Err(Refusal::invalid("url", &problem).into());
         }
     }
 
-    Ok(Done::IssuerSet { version: command.issuer.as_ref().map_or(0, |_| version + 1) })
+    let updated_issuer = StoredIssuer { issuer: issuer.clone(), version: version + 1 };
+    ctx.write(key, &updated_issuer)?;
+    Ok(Done::IssuerSet { version: updated_issuer.version })
 }

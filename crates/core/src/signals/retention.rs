@@ -33,8 +33,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         return Ok(VisitResult::from_expiry(row.ends_at(), ctx.now));
     }
 
-    let tenant_and_position = keys::parse_tenant(key).zip(keys::feed_position(key));
-    let (id, position) = tenant_and_position.expect("the key is a feed entry's row key");
+    let id = keys::parse_tenant(key).expect("a feed entry's key contains its tenant");
+    let position = keys::feed_position(key).expect("a feed entry's key contains its position");
 
     // If the cached progress shows that a stream has not received this entry, reload the progress
     // of all streams, at most once per `PROGRESS_CHECK_INTERVAL`.
@@ -82,9 +82,10 @@ pub(crate) fn names_erased_subject(
     key: &[u8],
     bytes: &Bytes,
 ) -> RowsResult<bool> {
-    let Some(id) = keys::parse_tenant(key).filter(|_| key[0] == keys::kind::FEED) else {
+    let Some(id) = keys::parse_tenant(key) else { return Ok(false) };
+    if key[0] != keys::kind::FEED {
         return Ok(false);
-    };
+    }
 
     let row: FeedRow = decode_row(bytes)?;
     for subject in row.changes.iter().filter_map(Change::subject) {

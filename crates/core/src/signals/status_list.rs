@@ -133,9 +133,11 @@ impl StatusList {
         // clients and other identifiers that its entries affect.
         if let Some(after) = update.after {
             let entries = feed::entries(tables, id, after, rows_max)?;
-            entries.iter().for_each(|entry| update.changed_identifiers.add(entry));
+            for entry in &entries {
+                update.changed_identifiers.add(entry);
+            }
             let last_position = entries.last().map(|entry| entry.position);
-            update.after = last_position.filter(|_| entries.len() == rows_max);
+            update.after = if entries.len() == rows_max { last_position } else { None };
             // If the feed contained no relevant change, skip phase 2, which rechecks the tokens in
             // the list.
             update.next_slot =
@@ -368,12 +370,21 @@ impl ChangedIdentifiers {
                     Suspendable::Subject(id) => TokenIdentifier::Subject(id),
                     Suspendable::Client(id) => TokenIdentifier::Client(id),
                     Suspendable::Family(id) => TokenIdentifier::Family(id),
-                    Suspendable::Tenant => return self.affects_all = true,
+                    Suspendable::Tenant => {
+                        self.affects_all = true;
+                        return;
+                    }
                 },
                 // A cutoff without names revokes the whole tenant.
-                Change::Cutoff { .. } => return self.affects_all = true,
+                Change::Cutoff { .. } => {
+                    self.affects_all = true;
+                    return;
+                }
                 Change::Signal(_) | Change::Ended(_) | Change::WasOver { .. } => continue,
-                _ => return self.affects_all = true,
+                _ => {
+                    self.affects_all = true;
+                    return;
+                }
             };
 
             let (kind, hash) = identifier.kind_and_hash();

@@ -98,31 +98,31 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
     Refusal::check_version(Some(*version), stored_version)?;
 
     let progress_key = keys::heard(tenant, id);
-    match (stream, &stored_stream) {
-        (None, None) => return Err(Refusal::NotFound.into()),
-        (None, Some(_)) => {
-            ctx.remove(&key)?;
-            ctx.remove(&progress_key)?;
+    let Some(stream) = stream else {
+        if stored_stream.is_none() {
+            return Err(Refusal::NotFound.into());
         }
-        (Some(stream), _) => {
-            ctx.tenant(tenant)?.ok_or(Refusal::TenantUnknown)?;
-            if stored_stream.is_none() && is_at_capacity(ctx.tables, tenant)? {
-                evict_abandoned(ctx, tenant)?;
-            }
+        ctx.remove(&key)?;
+        ctx.remove(&progress_key)?;
+        return Ok(Done::StreamSet { version: 0 });
+    };
 
-            let old_status = stored_stream.map_or(Status::Disabled, |stored| stored.stream.status);
-            let updated_stream = StoredStream { stream: stream.clone(), version: version + 1 };
-            ctx.write(key, &updated_stream)?;
-
-            // A new or previously disabled stream only receives the events after this command.
-            if old_status == Status::Disabled {
-                let through = EventPosition::last_in_command(ctx.position);
-                ctx.write(progress_key, &Acknowledged { through, at: ctx.now, ahead: Vec::new() })?;
-            }
-        }
+    ctx.tenant(tenant)?.ok_or(Refusal::TenantUnknown)?;
+    if stored_stream.is_none() && is_at_capacity(ctx.tables, tenant)? {
+        evict_abandoned(ctx, tenant)?;
     }
 
-    Ok(Done::StreamSet { version: stream.as_ref().map_or(0, |_| version + 1) })
+    let old_status = stored_stream.map_or(Status::Disabled, |stored| stored.stream.status);
+    let updated_stream = StoredStream { stream: stream.clone(), version: version + 1 };
+    ctx.write(key, &updated_stream)?;
+
+    // A new or previously disabled stream only receives the events after this command.
+    if old_status == Status::Disabled {
+        let through = EventPosition::last_in_command(ctx.position);
+        ctx.write(progress_key, &Acknowledged { through, at: ctx.now, ahead: Vec::new() })?;
+    }
+
+    Ok(Done::StreamSet { version: updated_stream.version })
 }
 
 /// Frees capacity for a new stream by deleting the one that has gone longest without acknowledging

@@ -67,10 +67,9 @@ impl<R: DerefMut<Target: Tables>> Tables for Metered<'_, R> {
 /// Runs `read` without charging the budget. Use it for reads that not every replica performs,
 /// because all replicas must count the same work for a command.
 pub(crate) fn unmetered<R>(tables: &dyn ReadTables, read: impl FnOnce(&dyn ReadTables) -> R) -> R {
-    let budget_and_prior_spending = tables.budget().map(|budget| (budget, budget.spent()));
+    let Some(budget) = tables.budget() else { return read(tables) };
+    let spent_before = budget.spent();
     let result = read(tables);
-    if let Some((budget, spent)) = budget_and_prior_spending {
-        budget.reset_to(spent);
-    }
+    budget.reset_to(spent_before);
     result
 }

@@ -52,9 +52,10 @@ impl ReadTables for Overlay<'_> {
             self.base.scan(from, to, rows_max.saturating_add(changes_in_range.len()))?;
         let mut rows: BTreeMap<Bytes, Bytes> = base_rows.into_iter().collect();
         for (key, value) in changes_in_range {
-            match value {
-                Some(value) => drop(rows.insert(Bytes::copy_from_slice(key), value.clone())),
-                None => drop(rows.remove(key.as_slice())),
+            if let Some(value) = value {
+                rows.insert(Bytes::copy_from_slice(key), value.clone());
+            } else {
+                rows.remove(key.as_slice());
             }
         }
         Ok(rows.into_iter().take(rows_max).collect())

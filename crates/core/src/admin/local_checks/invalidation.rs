@@ -22,7 +22,8 @@ pub fn invalidation_position(
     reply: &Reply,
     is_local: IsKindCheckedLocally<'_>,
 ) -> Option<Position> {
-    let invalidates_local_checks = match operation.classify().1 {
+    let (_, local_impact) = operation.classify();
+    let invalidates_local_checks = match local_impact {
         LocalImpact::Never => false,
         LocalImpact::Always => true,
         LocalImpact::Records(kind) => {
@@ -86,25 +87,27 @@ fn position_from_transaction(
     is_local: IsKindCheckedLocally<'_>,
 ) -> Option<Position> {
     let Ok(Done::Transacted(done)) = &reply.outcome else { return None };
-    let part_position = |(part, reply): (&Part, &Reply)| {
-        invalidation_position(&part.clone().into(), reply, is_local)
-    };
+    let part_position =
+        |part: &Part, reply: &Reply| invalidation_position(&part.clone().into(), reply, is_local);
 
-    // `unmet` is the first condition that failed, so `None` selects the `then` branch.
-    // `is_complete` means that all steps of that branch ran.
-    let branch = transact.branch(done.unmet.is_none());
-    let (executed_position, is_complete) = match &done.ran {
+    // `unmet` is the first condition that failed. Without one, the `then` branch runs.
+    let conditions_met = done.unmet.is_none();
+    let branch = transact.branch(conditions_met);
+    let executed_position = match &done.ran {
         TransactionRun::Through(replies) => {
-            (branch.iter().zip(replies).filter_map(part_position).max(), done.unmet.is_none())
+            branch.iter().zip(replies).filter_map(|(part, reply)| part_position(part, reply)).max()
         }
         TransactionRun::Stopped { operation, answer } => {
-            (branch.get(*operation as usize).and_then(|part| part_position((part, answer))), false)
+            branch.get(*operation as usize).and_then(|part| part_position(part, answer))
         }
     };
+    if conditions_met && matches!(done.ran, TransactionRun::Through(_)) {
+        return executed_position;
+    }
 
     // Also consider the steps of the `then` branch if they didn't all run. The transaction may have
     // failed because another caller has just invalidated the same token or record, and the reply
     // must then wait for that invalidation.
-    let intended_parts = transact.then.iter().filter(|_| !is_complete);
-    intended_parts.filter_map(|part| part_position((part, reply))).chain(executed_position).max()
+    let intended_positions = transact.then.iter().filter_map(|part| part_position(part, reply));
+    intended_positions.chain(executed_position).max()
 }

@@ -83,7 +83,8 @@ pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>>
             );
         }
     } else if has_kind(kind::STREAM)
-        && let Some(((tenant, _), id)) = keys::split_tenant(key).zip(keys::parse_stream(key))
+        && let Some((tenant, _)) = keys::split_tenant(key)
+        && let Some(id) = keys::parse_stream(key)
         && decode_row::<StoredStream>(value)?.stream.status != Status::Disabled
     {
         add_credential(id.as_str(), Some(&tenant), CredentialKind::Stream, None);

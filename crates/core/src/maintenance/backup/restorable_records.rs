@@ -4,6 +4,10 @@
 //! been a logout, which restoring the record would undo. A record is therefore restorable only if
 //! it is permanent and can't represent a login: it has no expiry, roots or family, and its kind is
 //! never consumed.
+//!
+//! A *one-time kind* is a kind of records that can be used only once, such as authorization codes,
+//! or that hold logins. [`BackupSummary::add`] passes each row to the `add_*` methods here, which
+//! collect those kinds. The `restorable_*` methods are valid once all rows have been added.
 
 use std::collections::BTreeSet;
 
@@ -33,24 +37,36 @@ pub struct RestorableRecord {
     pub origin: Position,
 }
 
+/// A tenant's one-time record kinds: either a list of them, or [`ALL_KINDS`].
+pub(super) type OneTimeKinds = Option<BTreeSet<RecordKind>>;
+
+/// Replaces a list of more than [`ONE_TIME_KINDS_MAX`] kinds. Every kind then counts as one-time.
+const ALL_KINDS: OneTimeKinds = None;
+
 impl BackupSummary {
+    /// Adds a tenant, with the one-time kinds of its earlier restore, if there was one.
+    ///
+    /// That restore only hid their records, so the backup still contains them. They must stay
+    /// hidden, even if no consumed record is left to show that the kind is one-time.
     pub(super) fn add_tenant(&mut self, id: TenantId, tenant: TenantRow) {
-        // If the tenant has been restored before, keep the record kinds that the earlier restore
-        // treated as single-use. That restore only hid their records, so the backup still contains
-        // them. They must stay hidden, even if no consumed record is left to show that the kind is
-        // single-use.
-        match tenant.restored.filter(|restored| !restored.kept).map(|restored| restored.one_time) {
-            Some(Some(kinds)) => kinds.into_iter().for_each(|kind| self.add_one_time(&id, kind)),
-            // The earlier restore treated all kinds as single-use, which is stored as `None`.
-            Some(None) => drop(self.one_time_kinds.insert(id.clone(), None)),
-            // No earlier restore has revoked this tenant's logins.
-            None => {}
+        self.tenants.insert(id.clone());
+
+        let Some(earlier_restore) = tenant.restored else { return };
+        if earlier_restore.kept {
+            // The operator chose to keep the tenant's logins, so that restore hid nothing.
+            return;
         }
 
-        self.tenants.insert(id);
+        if let Some(kinds) = earlier_restore.one_time {
+            for kind in kinds {
+                self.add_one_time(&id, kind);
+            }
+        } else {
+            self.one_time_kinds.insert(id, ALL_KINDS);
+        }
     }
 
-    /// If the record kind is declared to hold logins, adds it to the single-use kinds, whose
+    /// If the record kind is declared to hold logins, adds it to the one-time kinds, whose
     /// records are not restored.
     pub(super) fn add_kind(&mut self, tenant: &TenantId, key: &[u8], row: &KindRow) {
         if row.logins() == Some(true)
@@ -60,6 +76,8 @@ impl BackupSummary {
         }
     }
 
+    /// Counts a permanent record. A record that was consumed, or has preconditions for being
+    /// consumed, instead marks its whole kind as one-time.
     pub(super) fn add_record(&mut self, key: &[u8], row: &RecordRow) {
         let Some((tenant, kind, _)) = keys::record::parse_record(key) else { return };
         if row.consumed_at.is_some() || !row.preconditions.is_empty() {
@@ -73,15 +91,19 @@ impl BackupSummary {
         let kinds = self.one_time_kinds.entry(tenant.clone()).or_insert(Some(BTreeSet::new()));
         if let Some(listed) = kinds {
             listed.insert(kind);
+            if listed.len() > ONE_TIME_KINDS_MAX {
+                *kinds = ALL_KINDS;
+            }
         }
-        // If the tenant has too many single-use record kinds to list, store `None`, which means
-        // that all of its kinds count as single-use.
-        kinds.take_if(|listed| listed.len() > ONE_TIME_KINDS_MAX);
     }
 
     fn is_one_time(&self, tenant: &TenantId, kind: &RecordKind) -> bool {
-        let kinds = self.one_time_kinds.get(tenant);
-        kinds.is_some_and(|kinds| kinds.as_ref().is_none_or(|kinds| kinds.contains(kind)))
+        let Some(kinds) = self.one_time_kinds.get(tenant) else { return false };
+        match kinds {
+            Some(listed) => listed.contains(kind),
+            // The list was replaced by `ALL_KINDS`.
+            None => true,
+        }
     }
 
     /// Returns the restorable kinds of records, each with its tenant and number of records.
@@ -104,18 +126,19 @@ impl BackupSummary {
         if key.first() != Some(&kind::RECORD) {
             return Ok(None);
         }
-        let Some((_, kind, key)) = keys::record::parse_record(key).filter(|path| path.0 == *tenant)
-        else {
+        let Some((record_tenant, kind, key)) = keys::record::parse_record(key) else {
             return Ok(None);
         };
-        if self.is_one_time(tenant, &kind) {
+        if record_tenant != *tenant || self.is_one_time(tenant, &kind) {
             return Ok(None);
         }
 
         let row: RecordRow = decode_row(value)?;
-        let is_permanent = row.is_permanent();
-        let index = row.index.iter().map(|key| key.digest).collect();
-        let origin = row.origin;
-        Ok(is_permanent.then_some(RestorableRecord { kind, key, value: row.value, index, origin }))
+        if !row.is_permanent() {
+            return Ok(None);
+        }
+
+        let index = row.index.iter().map(|index_key| index_key.digest).collect();
+        Ok(Some(RestorableRecord { kind, key, value: row.value, index, origin: row.origin }))
     }
 }

@@ -115,7 +115,13 @@ impl Reader<'_> {
 
     /// Reads the tenant part of a key, which is empty because the row belongs to the whole cluster.
     pub(crate) fn no_tenant(&mut self) -> Option<()> {
-        self.bytes().filter(|name_len| *name_len == [0; 2]).map(|_| ())
+        self.empty_text()
+    }
+
+    /// Reads a length prefix that must be zero.
+    fn empty_text(&mut self) -> Option<()> {
+        let len = u16::from_be_bytes(self.bytes()?);
+        if len == 0 { Some(()) } else { None }
     }
 
     pub(crate) fn tenant(&mut self) -> Option<()> {
@@ -145,7 +151,10 @@ impl Reader<'_> {
     }
 
     pub(crate) fn oauth_client(&mut self) -> Option<()> {
-        self.read_unless_empty(|reader| reader.text("client").and_then(|()| reader.rest("tenant")))
+        self.read_unless_empty(|reader| {
+            reader.text("client")?;
+            reader.rest("tenant")
+        })
     }
 
     pub(crate) fn place(&mut self) -> Option<()> {
@@ -196,7 +205,7 @@ impl Reader<'_> {
             suspension::SUBJECT => self.text("subject"),
             suspension::CLIENT => self.text("client"),
             // The name is empty, because the whole tenant is suspended.
-            suspension::TENANT => self.bytes().filter(|len| *len == [0; 2]).map(|_| ()),
+            suspension::TENANT => self.empty_text(),
             _ => None,
         }
     }
@@ -205,8 +214,14 @@ impl Reader<'_> {
     /// sessions, or 2 for a session's clients.
     pub(crate) fn session_index(&mut self) -> Option<()> {
         match self.byte()? {
-            1 => self.text("subject").and_then(|()| self.text("session")),
-            2 => self.text("session").and_then(|()| self.text("client")),
+            1 => {
+                self.text("subject")?;
+                self.text("session")
+            }
+            2 => {
+                self.text("session")?;
+                self.text("client")
+            }
             _ => None,
         }
     }
@@ -235,7 +250,8 @@ impl Reader<'_> {
         if index_name.starts_with("roster") {
             return Some(());
         }
-        self.number("created").and_then(|()| self.family())
+        self.number("created")?;
+        self.family()
     }
 
     /// Reads the key of a row about opaque tokens. Its first byte is 0 for a row that maps a digest

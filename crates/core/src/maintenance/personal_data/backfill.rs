@@ -78,7 +78,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
     if let Some(progress) = &progress {
         ctx.put(key.to_vec(), Some(&old), encode(progress));
     }
-    Ok(VisitResult::Bulk { rows: 0, next: progress.map(|_| ctx.now) })
+    let next = if progress.is_some() { Some(ctx.now) } else { None };
+    Ok(VisitResult::Bulk { rows: 0, next })
 }
 
 /// Adds the missing index entries for the next batch of rows. Returns the new cursor, or `None` if

@@ -125,11 +125,10 @@ pub(crate) fn erase_session(
         devices::remove(ctx, candidate.id, &session, &row)?;
     }
 
-    let redacted_revocation = row
-        .dead
-        .take()
-        .map(|redacted_revocation| RevokedBy { reason: None, ..redacted_revocation });
-    row.dead = Some(redacted_revocation.unwrap_or_else(|| cutoff_revocation(ctx, cutoff)));
+    match &mut row.dead {
+        Some(revocation) => revocation.reason = None,
+        None => row.dead = Some(cutoff_revocation(ctx, cutoff)),
+    }
     row.subject = erased_subject();
     row.device = None;
     row.proof = None;
@@ -260,14 +259,13 @@ pub(crate) fn erase_changes(
 /// - The entry points to the erasure's own cutoff. That cutoff needs no entry, because the sweep
 ///   removes it together with the row that records the erasure.
 pub(crate) fn is_orphaned_entry(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
-    let target = keys::expiry_target(row.key).filter(|key| SUBJECT_KEYED_KINDS.contains(&key[0]));
-    let is_in_tenant = |target: &&[u8]| keys::parse_tenant(target).as_ref() == Some(row.id);
-    match target.filter(is_in_tenant) {
-        Some(target) => {
-            Ok(target == erasure_cutoff_key(row.id, row.subject) || tables.get(target)?.is_none())
-        }
-        None => Ok(false),
+    let Some(target) = keys::expiry_target(row.key) else { return Ok(false) };
+    if !SUBJECT_KEYED_KINDS.contains(&target[0])
+        || keys::parse_tenant(target).as_ref() != Some(row.id)
+    {
+        return Ok(false);
     }
+    Ok(target == erasure_cutoff_key(row.id, row.subject) || tables.get(target)?.is_none())
 }
 
 pub(crate) fn erase_entry(

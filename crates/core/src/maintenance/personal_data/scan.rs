@@ -55,10 +55,13 @@ impl<'a> SubjectScan<'a> {
         subject: &'a SubjectId,
         progress: Option<&SubjectCursor>,
     ) -> Self {
-        let progress = progress.filter(|progress| progress.source >= FIRST_INDEXED_SOURCE).cloned();
-        let progress = progress.unwrap_or(SubjectCursor::from_source(FIRST_INDEXED_SOURCE));
-        let sources = sources::with_subject_index(id, subject, true);
-        Self { id, subject, is_erasure: true, sources, progress, cursor: None, root: None }
+        let progress = match progress {
+            Some(progress) if progress.source >= FIRST_INDEXED_SOURCE => progress.clone(),
+            _ => SubjectCursor::from_source(FIRST_INDEXED_SOURCE),
+        };
+        let is_erasure = true;
+        let sources = sources::with_subject_index(id, subject, is_erasure);
+        Self { id, subject, is_erasure, sources, progress, cursor: None, root: None }
     }
 
     /// Creates the scan for exporting a subject's data. An export that began without the index by
@@ -69,22 +72,26 @@ impl<'a> SubjectScan<'a> {
         subject: &'a SubjectId,
         progress: Option<&SubjectCursor>,
     ) -> RowsResult<Self> {
-        let first_source = if backfill::is_complete(tables)? { FIRST_INDEXED_SOURCE } else { 0 };
+        let has_index = backfill::is_complete(tables)?;
+        let first_source = if has_index { FIRST_INDEXED_SOURCE } else { 0 };
         // Restart the export if its cursor refers to the index by subject, but that index is not
         // complete in `tables`.
-        let progress = progress.filter(|progress| {
-            progress.source < FIRST_INDEXED_SOURCE || first_source == FIRST_INDEXED_SOURCE
-        });
-        let progress = progress.cloned().unwrap_or(SubjectCursor::from_source(first_source));
+        let progress = match progress {
+            Some(progress) if has_index || progress.source < FIRST_INDEXED_SOURCE => {
+                progress.clone()
+            }
+            _ => SubjectCursor::from_source(first_source),
+        };
 
+        let is_erasure = false;
         let sources = if progress.source >= FIRST_INDEXED_SOURCE {
-            sources::with_subject_index(id, subject, false)
+            sources::with_subject_index(id, subject, is_erasure)
         } else {
             let ranges =
-                sources::without_subject_index(id, subject, false, level::in_force(tables)?);
+                sources::without_subject_index(id, subject, is_erasure, level::in_force(tables)?);
             ranges.into_iter().map(RowSource::Rows).collect()
         };
-        Ok(Self { id, subject, is_erasure: false, sources, progress, cursor: None, root: None })
+        Ok(Self { id, subject, is_erasure, sources, progress, cursor: None, root: None })
     }
 
     /// Returns the subject's next row, or `None` if the scan is complete or `budget` is exhausted.
@@ -146,20 +153,17 @@ impl<'a> SubjectScan<'a> {
 
         // If the row is a family or session that was found through an index, return its records
         // first, and the row itself afterwards.
-        let root = subject_row.as_ref().and_then(|(key, _)| root_name(key));
-        match (subject_row, root.filter(|_| matches!(source, RowSource::Index(_)))) {
-            (Some(row), Some(name)) => {
-                let records_prefix = keys::subject::entries(self.id, name, kind::RECORD);
-                self.visit_record(
-                    tables,
-                    PendingFamilyOrSession { entry: key, row, records_prefix },
-                )
-            }
-            (subject_row, _) => {
-                self.progress.after = Some(key.to_vec());
-                Ok(subject_row)
-            }
+        if matches!(source, RowSource::Index(_))
+            && let Some(name) = subject_row.as_ref().and_then(|(row_key, _)| root_name(row_key))
+            && let Some(row) = subject_row
+        {
+            let records_prefix = keys::subject::entries(self.id, name, kind::RECORD);
+            let root = PendingFamilyOrSession { entry: key, row, records_prefix };
+            return self.visit_record(tables, root);
         }
+
+        self.progress.after = Some(key.to_vec());
+        Ok(subject_row)
     }
 
     /// Scans the next record of a family or session. After the last record, returns the row of the

@@ -32,7 +32,8 @@ impl StepBudget {
         let rows = self.rows.get();
         self.rows.set(rows + 1);
         let is_full = rows >= self.rows_max || self.bytes.get() >= limits::SUBJECT_STEP_BYTES;
-        rows == 0 || !is_full && !tables.is_spent()
+        let is_first_row = rows == 0;
+        is_first_row || (!is_full && !tables.is_spent())
     }
 
     pub(super) fn count_bytes(&self, bytes: usize) {

@@ -24,7 +24,8 @@ pub(super) fn erase(
     cutoff: Position,
 ) -> RowsResult<(u32, Option<SubjectCursor>)> {
     let SubjectCursor { source, after, .. } = place.clone().unwrap_or_default();
-    let sources = sources::without_subject_index(id, subject, true, ctx.level);
+    let is_erasure = true;
+    let sources = sources::without_subject_index(id, subject, is_erasure, ctx.level);
     let Some((begin, to)) = sources.get(usize::from(source)) else { return Ok((0, None)) };
 
     // Resume just after the cursor's key, but never before the start of the range.
@@ -34,7 +35,8 @@ pub(super) fn erase(
 
     let mut subject_rows = Vec::new();
     let mut subject_bytes = 0;
-    let mut resume_after = rows.last().filter(|_| rows.len() == rows_max).map(|(key, _)| key);
+    let is_page_full = rows.len() == rows_max;
+    let mut resume_after = if is_page_full { rows.last().map(|(key, _)| key) } else { None };
     for (key, bytes) in &rows {
         let row = Candidate { id, subject, key, bytes };
         if dispatch::is_about(ctx.tables, row)? {
@@ -53,10 +55,11 @@ pub(super) fn erase(
     }
 
     // Continue in the current key range if it has more rows, and otherwise in the next key range.
+    let has_next_source = usize::from(source) + 1 < sources.len();
     let next = match resume_after {
         Some(key) => Some(SubjectCursor { source, after: Some(key.to_vec()), after_record: None }),
-        None => (usize::from(source) + 1 < sources.len())
-            .then(|| SubjectCursor::from_source(source + 1)),
+        None if has_next_source => Some(SubjectCursor::from_source(source + 1)),
+        None => None,
     };
     Ok((erased_count, next))
 }

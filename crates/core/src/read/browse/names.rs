@@ -50,7 +50,8 @@ impl NameSearch {
 
     fn seek(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<String>> {
         let Some(from) = self.from.take() else { return Ok(None) };
-        let rows = tables.scan(&from, &keys::range(self.index.clone()).1, 1)?;
+        let (_, index_end) = keys::range(self.index.clone());
+        let rows = tables.scan(&from, &index_end, 1)?;
         let name = rows.first().and_then(|(key, _)| keys::take_text(&key[self.index.len()..]));
         let Some((name, _)) = name else { return Ok(None) };
 
@@ -60,14 +61,15 @@ impl NameSearch {
         let prefix = self.prefix.as_slice();
         if text.starts_with(prefix) {
             // Continue after all entries of this name.
-            self.from = Some(keys::range(key(text.len(), text)).1);
+            let (_, name_end) = keys::range(key(text.len(), text));
+            self.from = Some(name_end);
             return Ok(Some(name.to_owned()));
         }
 
         // The name doesn't match. Names are sorted by length first. If this name sorts before the
         // search prefix, seek to the prefix among names of the same length. Otherwise no more names
         // of this length can match, so seek among names that are one byte longer.
-        let len = text.len() + usize::from(text > prefix);
+        let len = if text > prefix { text.len() + 1 } else { text.len() };
         self.from = Some(key(len.max(prefix.len()), prefix));
         Ok(None)
     }

@@ -11,6 +11,19 @@ use crate::tables::{ReadTables, RowsResult};
 /// The maximum number of rows that one step of a reverse scan returns. A step may return more if
 /// all its rows have the same position.
 const STEP_ROWS_MAX: usize = 16;
+/// The width of the first window: the positions of 16 log entries.
+const INITIAL_WINDOW_WIDTH: u64 = 16 << Position::PLACE_BITS;
+/// The factor by which the window grows after a step that found no rows.
+const EMPTY_WINDOW_GROWTH: u64 = 16;
+/// The largest factor by which the window grows after a step that found rows.
+const WINDOW_GROWTH_MAX: usize = 4;
+
+/// A row, with the position that its key contains.
+pub(super) struct ScannedRow {
+    pub(super) position: Position,
+    pub(super) key: Bytes,
+    pub(super) value: Bytes,
+}
 
 /// A reverse scan over the keys that start with one of the prefixes, followed by a position.
 #[derive(Debug)]
@@ -28,7 +41,7 @@ impl ReverseScan {
         Self {
             prefixes,
             before_position: before.0,
-            window_width: 16 << Position::PLACE_BITS,
+            window_width: INITIAL_WINDOW_WIDTH,
             overflow_start: None,
         }
     }
@@ -39,10 +52,7 @@ impl ReverseScan {
     }
 
     /// Returns the next rows, newest first. An empty result doesn't mean that the scan is complete.
-    pub(super) fn step(
-        &mut self,
-        tables: &dyn ReadTables,
-    ) -> RowsResult<Vec<(Position, Bytes, Bytes)>> {
+    pub(super) fn step(&mut self, tables: &dyn ReadTables) -> RowsResult<Vec<ScannedRow>> {
         let from = self.before_position.saturating_sub(self.window_width);
         // Limit the number of rows, unless the scan window covers only a single position. Such a
         // window can't be narrowed, so all its rows must be read at once.
@@ -56,13 +66,11 @@ impl ReverseScan {
                 &key(self.before_position),
                 rows_max - window_rows.len(),
             )?;
-            window_rows.extend(rows.into_iter().filter_map(|(key, value)| {
-                Some((
-                    Position(u64::from_be_bytes(*key[prefix.len()..].first_chunk()?)),
-                    key,
-                    value,
-                ))
-            }));
+            for (key, value) in rows {
+                let Some(position_bytes) = key[prefix.len()..].first_chunk::<8>() else { continue };
+                let position = Position(u64::from_be_bytes(*position_bytes));
+                window_rows.push(ScannedRow { position, key, value });
+            }
 
             // This window of positions contains too many rows for one step. Return nothing, and let
             // the next step scan a window that is half as wide.
@@ -79,15 +87,16 @@ impl ReverseScan {
         // the fewer rows this step found, the more.
         self.overflow_start =
             self.overflow_start.filter(|start| window_rows.is_empty() && *start < from);
-        self.window_width = match (self.overflow_start, window_rows.len()) {
-            (Some(start), _) => (from - start).div_ceil(2),
-            (None, 0) => self.window_width.saturating_mul(16),
-            (None, rows) => {
-                self.window_width.saturating_mul((STEP_ROWS_MAX / rows).min(4) as u64).max(1)
-            }
+        self.window_width = if let Some(start) = self.overflow_start {
+            (from - start).div_ceil(2)
+        } else if window_rows.is_empty() {
+            self.window_width.saturating_mul(EMPTY_WINDOW_GROWTH)
+        } else {
+            let growth = (STEP_ROWS_MAX / window_rows.len()).min(WINDOW_GROWTH_MAX);
+            self.window_width.saturating_mul(growth as u64).max(1)
         };
 
-        window_rows.sort_unstable_by(|a, b| (b.0, &b.1).cmp(&(a.0, &a.1)));
+        window_rows.sort_unstable_by(|a, b| b.position.cmp(&a.position).then(b.key.cmp(&a.key)));
         Ok(window_rows)
     }
 }
@@ -113,7 +122,8 @@ mod tests {
         let mut scan = ReverseScan::new(prefixes, Position(1 << 50));
         let mut listed_positions = Vec::new();
         for _ in 0..250 {
-            listed_positions.extend(scan.step(&tables).unwrap().into_iter().map(|row| row.0.0));
+            listed_positions
+                .extend(scan.step(&tables).unwrap().into_iter().map(|row| row.position.0));
         }
 
         positions.sort_unstable_by(|a, b| b.cmp(a));

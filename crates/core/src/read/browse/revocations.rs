@@ -1,7 +1,7 @@
 //! Lists revocations and suspensions with their targets.
 
 use super::ignore_not_found;
-use super::newest::ReverseScan;
+use super::newest::{ReverseScan, ScannedRow};
 use crate::codec::decode_row;
 use crate::command::{Criteria, Except, Suspendable};
 use crate::error::Error;
@@ -69,7 +69,7 @@ impl RevocationListing {
         id: &TenantId,
     ) -> Result<(Vec<RevocationOrSuspension>, Option<Position>), Error> {
         let mut revocations = Vec::new();
-        for (position, key, value) in self.0.step(tables)? {
+        for ScannedRow { position, key, value } in self.0.step(tables)? {
             // A key's first byte is its row kind. The rows that are not from the feed describe
             // predicates.
             if key[0] != kind::FEED {
@@ -85,7 +85,7 @@ impl RevocationListing {
 
             let FeedRow { at, changes, .. } = decode_row(&value)?;
             for change in changes.into_iter().take(CHANGES_MAX) {
-                revocations.extend(ending_from_change(tables, now, id, (position, at), change)?);
+                revocations.extend(ending_from_change(tables, now, id, position, at, change)?);
             }
         }
         Ok((revocations, self.0.cursor()))
@@ -100,12 +100,12 @@ fn load_ending(
     position: Position,
     cause: RevocationCause,
 ) -> Result<Option<RevocationOrSuspension>, Error> {
-    Ok(ignore_not_found(read::revocation(tables, now, id, position))?.map(|view| {
-        let revoked_by = RevokedBy { cause, position, at: view.at, reason: view.reason };
-        RevocationOrSuspension {
-            by: revoked_by,
-            target: AffectedLogins::Matching(Box::new(view.matching), view.kept),
-        }
+    let Some(view) = ignore_not_found(read::revocation(tables, now, id, position))? else {
+        return Ok(None);
+    };
+    Ok(Some(RevocationOrSuspension {
+        by: RevokedBy { cause, position, at: view.at, reason: view.reason },
+        target: AffectedLogins::Matching(Box::new(view.matching), view.kept),
     }))
 }
 
@@ -115,7 +115,8 @@ fn ending_from_change(
     tables: &dyn ReadTables,
     now: UnixMs,
     id: &TenantId,
-    (position, at): (Position, UnixMs),
+    position: Position,
+    at: UnixMs,
     change: Change,
 ) -> Result<Option<RevocationOrSuspension>, Error> {
     // List a login only if the command at this position is what revoked it. This excludes the feed

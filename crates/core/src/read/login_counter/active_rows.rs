@@ -40,8 +40,16 @@ pub(super) struct OwnerCounts {
 /// row key. One bit of each stored hash is used for [`INDEPENDENT_FLAG`].
 #[derive(Default)]
 pub(super) struct ActiveRows {
-    shards: Vec<HashTable<(u64, ActiveRow)>>,
+    shards: Vec<HashTable<HashedRow>>,
     cached_counts: CachedCounts,
+}
+
+/// An entry of the hash tables.
+#[derive(Clone, Copy)]
+struct HashedRow {
+    /// The hash of the login's row key, in which one bit is replaced by [`INDEPENDENT_FLAG`].
+    flagged_hash: u64,
+    row: ActiveRow,
 }
 
 /// The login counts as of the Unix second `at_s`, and the upcoming expiries that will reduce those
@@ -67,41 +75,54 @@ impl ActiveRows {
     ) -> Option<ActiveRow> {
         let flagged_hash =
             if is_independent { hash | INDEPENDENT_FLAG } else { hash & !INDEPENDENT_FLAG };
-        let old = match (self.entry(hash), new) {
-            (Entry::Occupied(row), Some(new)) => {
-                Some(std::mem::replace(row.into_mut(), (flagged_hash, new)).1)
+        let old = match self.entry(hash) {
+            Entry::Occupied(mut slot) => {
+                let old = slot.get().row;
+                if let Some(row) = new {
+                    *slot.get_mut() = HashedRow { flagged_hash, row };
+                } else {
+                    slot.remove();
+                }
+                Some(old)
             }
-            // `remove` returns `((hash, row), vacant_entry)`.
-            (Entry::Occupied(row), None) => Some(row.remove().0.1),
-            (Entry::Vacant(slot), Some(new)) => {
-                slot.insert((flagged_hash, new));
+            Entry::Vacant(slot) => {
+                if let Some(row) = new {
+                    slot.insert(HashedRow { flagged_hash, row });
+                }
                 None
             }
-            (Entry::Vacant(_), None) => None,
         };
 
-        old.inspect(|old| self.cached_counts.add(*old, -1));
-        new.inspect(|new| self.cached_counts.add(*new, 1));
+        if let Some(old) = old {
+            self.cached_counts.add(old, -1);
+        }
+        if let Some(new) = new {
+            self.cached_counts.add(new, 1);
+        }
         old
     }
 
     /// Updates the expiry of a row. Returns `false` without a change if the row is unknown, or if a
     /// session or parent family also limits its lifetime.
     pub(super) fn update_expiry(&mut self, hash: u64, ends_s: u32) -> bool {
-        let Entry::Occupied(row) = self.entry(hash) else { return false };
-        let (flagged_hash, old) = *row.get();
-        flagged_hash & INDEPENDENT_FLAG != 0
-            && self.set(hash, Some(ActiveRow { ends_s, ..old }), true).is_some()
+        let Entry::Occupied(slot) = self.entry(hash) else { return false };
+        let HashedRow { flagged_hash, row } = *slot.get();
+        let is_independent = flagged_hash & INDEPENDENT_FLAG != 0;
+        if is_independent {
+            self.set(hash, Some(ActiveRow { ends_s, ..row }), is_independent);
+        }
+        is_independent
     }
 
-    fn entry(&mut self, hash: u64) -> Entry<'_, (u64, ActiveRow)> {
+    fn entry(&mut self, hash: u64) -> Entry<'_, HashedRow> {
         self.shards.resize_with(SHARD_COUNT, HashTable::new);
         // Select the shard by the middle bits, because hashbrown uses the lowest and highest bits.
         let table = &mut self.shards[(hash >> 32) as usize % SHARD_COUNT];
         // The lookup must ignore `INDEPENDENT_FLAG`, so set that bit in both the requested and the
         // stored hash.
         let hash = hash | INDEPENDENT_FLAG;
-        table.entry(hash, |row| row.0 | INDEPENDENT_FLAG == hash, |row| row.0 | INDEPENDENT_FLAG)
+        let stored_hash = |stored: &HashedRow| stored.flagged_hash | INDEPENDENT_FLAG;
+        table.entry(hash, |stored| stored_hash(stored) == hash, stored_hash)
     }
 
     /// Returns the login counts of every group (*owner*) at the Unix second `now_s`, indexed by the
@@ -113,11 +134,13 @@ impl ActiveRows {
 
         // Subtract the rows that have expired since the last count.
         let cached_counts = &mut self.cached_counts;
-        while let Some(expired) =
-            cached_counts.expiries.first_entry().filter(|entry| entry.key().0 <= now_s)
-        {
-            let ((_, owner), rows) = expired.remove_entry();
-            cached_counts.owners[owner as usize].active -= rows;
+        while let Some(earliest) = cached_counts.expiries.first_entry() {
+            let (ends_s, owner) = *earliest.key();
+            if ends_s > now_s {
+                break;
+            }
+            let expired_count = earliest.remove();
+            cached_counts.owners[owner as usize].active -= expired_count;
         }
 
         cached_counts.at_s = now_s;
@@ -128,7 +151,7 @@ impl ActiveRows {
     /// Renumbers the groups in which logins are counted: a login of group `owner` moves to group
     /// `numbers[owner]`.
     pub(super) fn renumber_owners(&mut self, numbers: &[u32]) {
-        for (_, row) in self.shards.iter_mut().flatten() {
+        for HashedRow { row, .. } in self.shards.iter_mut().flatten() {
             row.owner = numbers[row.owner as usize];
         }
         self.rebuild_tally(self.cached_counts.at_s);
@@ -140,7 +163,9 @@ impl ActiveRows {
             until_s: at_s.saturating_add(RESCAN_INTERVAL_S),
             ..CachedCounts::default()
         };
-        self.shards.iter().flatten().for_each(|(_, row)| self.cached_counts.add(*row, 1));
+        for stored in self.shards.iter().flatten() {
+            self.cached_counts.add(stored.row, 1);
+        }
     }
 }
 

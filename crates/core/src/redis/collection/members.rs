@@ -62,7 +62,8 @@ impl Members<'_> {
 
     /// Returns `false` for an expired hash field. A field's `number` is its expiry, or 0 for none.
     fn is_unexpired(&self, member: &Member) -> bool {
-        self.collection.kind != KeyType::Hash || !(1..=self.now.0).contains(&member.number)
+        let has_expiry = self.collection.kind == KeyType::Hash && member.number != 0;
+        !has_expiry || self.now < UnixMs(member.number)
     }
 
     /// Returns the `order` under which the member `name` is sorted in the `members` tree.
@@ -112,7 +113,8 @@ impl Members<'_> {
 
     /// Returns the number of members that sort before `(order, name)` in the `ordered` tree.
     pub fn rank(&self, order: u64, name: &[u8]) -> Result<usize, CommandAbort> {
-        Ok(self.collection.ordered.seek(&self.reader, (order, name))?.0)
+        let (rank, _) = self.collection.ordered.seek(&self.reader, (order, name))?;
+        Ok(rank)
     }
 
     /// Returns the members at the indexes `ranks`, in the order of their scores or expiry times.
@@ -124,7 +126,9 @@ impl Members<'_> {
     /// `ordered` tree, or `None` if the tree is empty.
     pub fn order_bounds(&self) -> Result<Option<(u64, u64)>, CommandAbort> {
         let Some(last) = self.collection.ordered.len().checked_sub(1) else { return Ok(None) };
-        Ok(Some((self.ranked(0..1)?[0].order, self.ranked(last..last + 1)?[0].order)))
+        let lowest = self.ranked(0..1)?[0].order;
+        let highest = self.ranked(last..last + 1)?[0].order;
+        Ok(Some((lowest, highest)))
     }
 
     /// Returns one batch of a scan and the next cursor. An inline collection is a single batch.
@@ -164,20 +168,21 @@ impl Members<'_> {
     /// Picks up to `count` random members. A negative `count` picks exactly `-count`, with repeats.
     pub fn choose(&self, seed: u64, count: i64) -> Result<Vec<&Member>, CommandAbort> {
         let len = self.len()?;
-        let max_count = if count < 0 && len > 0 { limits::KEY_CHOICES_MAX } else { len };
+        let allows_repeats = count < 0;
+        let max_count = if allows_repeats && len > 0 { limits::KEY_CHOICES_MAX } else { len };
         let wanted_count = max_count.min(count.unsigned_abs() as usize);
 
-        if count < 0 && self.expired_count()? > len && wanted_count > len {
+        if allows_repeats && self.expired_count()? > len && wanted_count > len {
             // Most random picks would hit an expired field, so pick from the unexpired fields only.
             let all_members = self.all()?;
-            let indexes = SeededRandom(seed).indexes(len, true);
+            let indexes = SeededRandom(seed).indexes(len, allows_repeats);
             return Ok(indexes
                 .take(wanted_count)
                 .filter_map(|index| all_members.get(index).copied())
                 .collect());
         }
 
-        let mut indexes = SeededRandom(seed).indexes(self.collection.members.len(), count < 0);
+        let mut indexes = SeededRandom(seed).indexes(self.collection.members.len(), allows_repeats);
         let mut chosen_members = Vec::new();
         while chosen_members.len() < wanted_count
             && let Some(index) = indexes.next()
@@ -220,14 +225,9 @@ impl Members<'_> {
         // `end.set` equals `set` for an expiry that was given as a duration, and is zero for a
         // timestamp.
         let value = if end.set == set { Bytes::new() } else { ABSOLUTE_EXPIRY_MARKER };
-        self.put_with_ordered_entry(
-            field.ordered_entry().map(|ordered_entry| Member {
-                value,
-                number: set.0,
-                ..ordered_entry
-            }),
-            field,
-        )
+        let ordered_entry =
+            field.ordered_entry().map(|entry| Member { value, number: set.0, ..entry });
+        self.put_with_ordered_entry(ordered_entry, field)
     }
 
     /// Adds or replaces a member and its entry in the `ordered` tree. Returns whether it is new.
@@ -247,7 +247,7 @@ impl Members<'_> {
         if let Some(old) = &old {
             self.record_removal(old, keeps_entry)?;
         }
-        if let Some(ordered_entry) = ordered_entry.filter(|_| !keeps_entry) {
+        if !keeps_entry && let Some(ordered_entry) = ordered_entry {
             self.collection.ordered.put(&self.reader, None, ordered_entry)?;
         }
 
@@ -268,7 +268,13 @@ impl Members<'_> {
         &mut self,
         names: impl IntoIterator<Item = &'n Bytes>,
     ) -> Result<usize, CommandAbort> {
-        names.into_iter().map(|name| self.remove(name).map(usize::from)).sum()
+        let mut removed_count = 0;
+        for name in names {
+            if self.remove(name)? {
+                removed_count += 1;
+            }
+        }
+        Ok(removed_count)
     }
 
     /// Updates the collection's size after `old` was removed from the `members` tree. Also removes

@@ -36,10 +36,13 @@ pub(in crate::redis) fn write(
     let (head, changes) = collection.into_pages((ctx.position, index as u64));
     for (number, page) in changes {
         let key = keys::redis::page(tenant, head.id, number);
-        match (page, ctx.tables.get(&key)?) {
-            (Some(page), old) if old.as_deref() != Some(&page) => ctx.put(key, old.as_ref(), page),
-            (None, Some(old)) => ctx.delete(&key, &old),
-            _ => {}
+        let old = ctx.tables.get(&key)?;
+        if let Some(page) = page {
+            if old.as_deref() != Some(page.as_slice()) {
+                ctx.put(key, old.as_ref(), page);
+            }
+        } else if let Some(old) = old {
+            ctx.delete(&key, &old);
         }
     }
     Ok(Box::new(head))
@@ -62,8 +65,8 @@ pub(in crate::redis) fn drop_batch(
     id: PagesId,
     next_page_number: &mut u64,
 ) -> RowsResult<u32> {
-    let [from, to] =
-        [*next_page_number, u64::MAX].map(|number| keys::redis::page(tenant, id, number));
+    let from = keys::redis::page(tenant, id, *next_page_number);
+    let to = keys::redis::page(tenant, id, u64::MAX);
     let pages = ctx.tables.scan(&from, &to, READ_BATCH_ROWS)?;
     for (key, page) in &pages {
         ctx.delete(key, page);
@@ -81,13 +84,16 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
         read_row(ctx.tables, key)?.expect("the sweep just read this row");
 
     let mut rows = 0;
-    while let removed @ 1.. = drop_batch(ctx, &tenant, id, &mut dropped_pages.next)? {
+    loop {
+        let removed = drop_batch(ctx, &tenant, id, &mut dropped_pages.next)?;
+        if removed == 0 {
+            return Ok(VisitResult::Bulk { rows, next: None });
+        }
+
         rows += removed;
         if rows >= rows_max || ctx.tables.is_spent() {
             ctx.write(key.to_vec(), &dropped_pages)?;
             return Ok(VisitResult::Bulk { rows, next: Some(ctx.now) });
         }
     }
-
-    Ok(VisitResult::Bulk { rows, next: None })
 }

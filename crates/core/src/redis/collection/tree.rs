@@ -110,8 +110,9 @@ impl PageReader<'_> {
     }
 
     fn read(&self, link: PageLink) -> Result<MemberPage, CommandAbort> {
-        let Some(origin) = self.origin.as_ref().filter(|_| link.members > 0) else {
-            return Ok(MemberPage::Leaf(Vec::new()));
+        let origin = match &self.origin {
+            Some(origin) if link.members > 0 => origin,
+            _ => return Ok(MemberPage::Leaf(Vec::new())),
         };
         let row = self.source.page(origin, link.number)?;
         let row = row.ok_or_else(|| TablesError("a page of a collection is missing".into()))?;
@@ -147,15 +148,19 @@ impl MemberPage {
     /// Splits this page if it is too large, and returns its second half as a new subtree. Returns
     /// `None` if the page fits or has too few entries to be split.
     fn split_off(&mut self) -> Option<Subtree> {
-        let (edge, half) = match (self.bytes() > PAGE_BYTES_MAX, self) {
-            (true, Self::Leaf(members)) if members.len() >= 2 => {
+        if self.bytes() <= PAGE_BYTES_MAX {
+            return None;
+        }
+
+        let (edge, half) = match self {
+            Self::Leaf(members) if members.len() >= 2 => {
                 let upper_half = members.split_off(members.len() / 2);
                 members.shrink_to_fit();
                 (upper_half[0].separator_after(&members[members.len() - 1]), Self::Leaf(upper_half))
             }
             // Each half must keep at least two children. Otherwise long separator keys could make
             // the tree's height linear in its size.
-            (true, Self::Branch(subtrees)) if subtrees.len() >= 4 => {
+            Self::Branch(subtrees) if subtrees.len() >= 4 => {
                 let mut upper_half = subtrees.split_off(subtrees.len() / 2);
                 (std::mem::take(&mut upper_half[0].edge), Self::Branch(upper_half))
             }
@@ -169,7 +174,7 @@ impl MemberPage {
 fn child_index(subtrees: &[Subtree], key: SortKey<'_>) -> usize {
     // The first subtree has no separator. The number of separators up to `key` is therefore the
     // wanted index.
-    subtrees[1..].partition_point(|subtree| (subtree.edge.0, &subtree.edge.1[..]) <= key)
+    subtrees[1..].partition_point(|subtree| subtree.separator() <= key)
 }
 
 /// Finds the subtrees that contain members with a rank in `ranks`. For each, returns its index in
@@ -201,6 +206,11 @@ impl Subtree {
         // Page number 0 means that the page has never been stored. `write` allocates its number.
         let link = PageLink { number: 0, members: page.member_count() };
         Self { link, page: page.into(), is_changed: true, ..Self::default() }
+    }
+
+    fn separator(&self) -> SortKey<'_> {
+        let (order, name) = &self.edge;
+        (*order, &name[..])
     }
 
     fn len(&self) -> usize {
@@ -250,10 +260,12 @@ impl Subtree {
     ) -> Result<Option<Member>, CommandAbort> {
         let old = match self.page_mut(reader)? {
             MemberPage::Leaf(members) => {
-                let search = || members.binary_search_by_key(&new.sort_key(), Member::sort_key);
-                // If `rank` is given, skip the binary search and use `Err(rank)`, which always
-                // inserts at that index.
-                match rank.map_or_else(search, Err) {
+                // As in a binary search, `Ok` is the index to replace, and `Err` where to insert.
+                let slot = match rank {
+                    Some(rank) => Err(rank),
+                    None => members.binary_search_by_key(&new.sort_key(), Member::sort_key),
+                };
+                match slot {
                     Ok(index) => Some(std::mem::replace(&mut members[index], new)),
                     Err(index) => {
                         members.insert(index, new);
@@ -264,10 +276,14 @@ impl Subtree {
             MemberPage::Branch(subtrees) => {
                 // Find the child page for the new member: by `rank` if given, or else by sort key.
                 // The loop subtracts the sizes of the preceding children from `rank`.
-                let mut index =
-                    if rank.is_some() { 0 } else { child_index(subtrees, new.sort_key()) };
-                while let Some(remaining) = rank.filter(|rank| *rank > subtrees[index].len()) {
-                    (rank, index) = (Some(remaining - subtrees[index].len()), index + 1);
+                let mut index = 0;
+                if let Some(rank) = &mut rank {
+                    while *rank > subtrees[index].len() {
+                        *rank -= subtrees[index].len();
+                        index += 1;
+                    }
+                } else {
+                    index = child_index(subtrees, new.sort_key());
                 }
 
                 let old = subtrees[index].put(reader, rank, new)?;
@@ -285,8 +301,10 @@ impl Subtree {
     fn remove(
         &mut self,
         reader: &PageReader<'_>,
-        (first, ranks): (usize, &Range<usize>),
-        (removed, freed): (&mut Vec<Member>, &mut Vec<u64>),
+        first: usize,
+        ranks: &Range<usize>,
+        removed: &mut Vec<Member>,
+        freed: &mut Vec<u64>,
     ) -> Result<(), CommandAbort> {
         // A page that loses all its members is deleted instead of written. Mark it as changed now,
         // so that `page_mut` doesn't charge for a write.
@@ -297,7 +315,7 @@ impl Subtree {
             MemberPage::Leaf(leaf) => removed.extend(leaf.drain(leaf_indexes(leaf, first, ranks))),
             MemberPage::Branch(subtrees) => {
                 for (index, first) in overlapping_subtrees(subtrees, first, ranks) {
-                    subtrees[index].remove(reader, (first, ranks), (removed, freed))?;
+                    subtrees[index].remove(reader, first, ranks, removed, freed)?;
                 }
 
                 // Drop the empty children. The new first child must not have a separator key.
@@ -321,7 +339,8 @@ impl Subtree {
     fn traverse<'m>(
         &'m self,
         reader: &PageReader<'_>,
-        (first, ranks): (usize, &Range<usize>),
+        first: usize,
+        ranks: &Range<usize>,
         reverse: bool,
         visit: MemberVisitor<'_, 'm>,
     ) -> Result<bool, CommandAbort> {
@@ -338,7 +357,7 @@ impl Subtree {
                     children.reverse();
                 }
                 for (index, first) in children {
-                    if !subtrees[index].traverse(reader, (first, ranks), reverse, visit)? {
+                    if !subtrees[index].traverse(reader, first, ranks, reverse, visit)? {
                         return Ok(false);
                     }
                 }
@@ -350,8 +369,10 @@ impl Subtree {
     /// Appends the changed pages to `changes`. Children come first, because their parent stores the
     /// page numbers that are allocated here.
     fn write(&mut self, last_number: &mut u64, changes: &mut PageChanges) {
-        let needs_write = self.is_changed && self.link.members > 0;
-        let Some(page) = self.page.get_mut().filter(|_| needs_write) else { return };
+        if !self.is_changed || self.link.members == 0 {
+            return;
+        }
+        let Some(page) = self.page.get_mut() else { return };
 
         if let MemberPage::Branch(subtrees) = page {
             subtrees.iter_mut().for_each(|subtree| subtree.write(last_number, changes));
@@ -403,9 +424,11 @@ impl Tree {
 
     /// Splits the root page and adds a new root above the parts, until the root fits in a page.
     fn split_root(&mut self) {
-        while let mut subtrees = self.root.split()
-            && !subtrees.is_empty()
-        {
+        loop {
+            let mut subtrees = self.root.split();
+            if subtrees.is_empty() {
+                return;
+            }
             subtrees.insert(0, std::mem::take(&mut self.root));
             self.root = Subtree::new(MemberPage::Branch(subtrees));
         }
@@ -466,8 +489,10 @@ impl Tree {
             reader.charge(Work::built(ranks.len()))?;
             self.root.remove(
                 reader,
-                (0, &ranks),
-                (&mut removed_members, &mut self.freed_page_numbers),
+                0,
+                &ranks,
+                &mut removed_members,
+                &mut self.freed_page_numbers,
             )?;
         }
 
@@ -502,7 +527,7 @@ impl Tree {
         visit: MemberVisitor<'_, 'm>,
     ) -> Result<(), CommandAbort> {
         if ranks.start < ranks.end.min(self.len()) {
-            self.root.traverse(reader, (0, &ranks), reverse, visit)?;
+            self.root.traverse(reader, 0, &ranks, reverse, visit)?;
         }
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Reads and edits collections in a draft.
+//! The methods by which Redis commands read and edit hashes, lists, sets and sorted sets. They work
+//! on a [`Draft`], which buffers all changes in memory.
 
 use bytes::Bytes;
 
@@ -61,9 +62,12 @@ impl Draft<'_> {
         kind: KeyType,
         added: &mut dyn Iterator<Item = &Bytes>,
     ) -> Result<Option<Key>, CommandAbort> {
-        let (growth, largest) = added.fold((0, 0), |(growth, largest), text| {
-            (growth + text.len() + 2 * limits::KEY_ELEMENT_BYTES, text.len().max(largest))
-        });
+        let mut growth = 0;
+        let mut largest = 0;
+        for text in added {
+            growth += text.len() + 2 * limits::KEY_ELEMENT_BYTES;
+            largest = text.len().max(largest);
+        }
 
         // An edit that adds nothing removes data. It must also affect a key that is hidden as
         // expired or suspended, or else the data could reappear later.
@@ -72,7 +76,8 @@ impl Draft<'_> {
         }
 
         if self.level >= Level::OF_PAGED_COLLECTIONS {
-            return Ok(check_value_size(largest).map(|()| None)?);
+            check_value_size(largest)?;
+            return Ok(None);
         }
 
         let may_exceed = check_value_size(self.members(name, kind)?.bytes() + growth).is_err();
@@ -96,8 +101,11 @@ impl Draft<'_> {
         });
         edited_key.bytes = key.written_bytes();
 
-        if self.level < Level::OF_PAGED_COLLECTIONS {
-            check_value_size(key.bytes()).inspect_err(|_| edited_key.key = rollback)?;
+        if self.level < Level::OF_PAGED_COLLECTIONS
+            && let Err(error) = check_value_size(key.bytes())
+        {
+            edited_key.key = rollback;
+            return Err(error.into());
         }
 
         if is_empty {

@@ -26,6 +26,7 @@ use crate::command::{RedisCommand, RedisError, RunKeys};
 use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits;
 use crate::redis::draft::{CommandAbort, KeySource};
+use crate::redis::head::KeyHead;
 use crate::redis::key::Key;
 use crate::redis::read::DatabaseRows;
 use crate::redis::row::{KeyOwner, KeyState, KeyValue};
@@ -75,8 +76,9 @@ impl OwnerAssignment<'_> {
 
         for (name, mut key) in changes {
             let explicit_owner = explicit_owners.get(&name).copied();
-            if let Some(key) =
-                key.as_mut().filter(|_| explicit_owner.is_some() || !owner_rules.is_empty())
+            let may_have_owner = explicit_owner.is_some() || !owner_rules.is_empty();
+            if may_have_owner
+                && let Some(key) = &mut key
                 && !self.assign(&name, key, explicit_owner, &mut owned_changes.unreadable)?
             {
                 dropped_keys.insert(name);
@@ -171,8 +173,8 @@ impl OwnerAssignment<'_> {
 
         // Fast path: most writes save an active session whose user is unchanged. Assigning the
         // owner then needs no further reads.
-        if let (PathContent::Subject(subject), Some(former)) =
-            (&content, self.former_owners.get(name))
+        if let PathContent::Subject(subject) = &content
+            && let Some(former) = self.former_owners.get(name)
             && former.subject == *subject
         {
             let has_unique_name = rules.has_unique_name(Some(subject));
@@ -184,9 +186,11 @@ impl OwnerAssignment<'_> {
         self.charge(Work::rows(4))?;
         let head = self.rows.head(name)?;
         let state = head.as_ref().map(|head| self.rows.head_state(head)).transpose()?;
-        let stored_owner = head.as_ref().and_then(|head| head.owner.clone());
-        let stored_owner =
-            stored_owner.filter(|_| matches!(state, Some(KeyState::Exists | KeyState::Suspended)));
+        let is_stored = matches!(state, Some(KeyState::Exists | KeyState::Suspended));
+        let stored_owner = match &head {
+            Some(head) if is_stored => head.owner.clone(),
+            _ => None,
+        };
 
         let subject = match content {
             PathContent::Subject(subject) => Some(subject),
@@ -214,24 +218,8 @@ impl OwnerAssignment<'_> {
         } else {
             state != Some(KeyState::Exists)
         };
-        let DatabaseRows { rows, db, .. } = self.rows;
-        let is_adopted = self.adopted.contains_key(name);
-        if is_new {
-            let tombstone = EndedKey::load(rows, db, name, head.as_ref())?;
-            if tombstone.is_late_save(rows, name, subject.as_ref(), has_unique_name)? {
-                return Ok(false);
-            }
-            if let Some(subject) = &subject
-                && tombstone.is_revoked_after_logout(rows, name, subject, closes_name)?
-            {
-                return Ok(false);
-            }
-            if closes_name
-                && !is_adopted
-                && tombstone.blocks_name(self.rows, name, head.as_ref())?
-            {
-                return Ok(false);
-            }
+        if is_new && self.recreates_ended_session(name, head.as_ref(), subject.as_ref(), &rules)? {
+            return Ok(false);
         }
 
         // If the key's user is unchanged, keep the position since which that user has owned the
@@ -244,10 +232,35 @@ impl OwnerAssignment<'_> {
             has_unique_name,
             closes_name,
         });
-        if !is_adopted && roots::suspended_by(rows, &owner.roots())?.is_some() {
+        let is_adopted = self.adopted.contains_key(name);
+        if !is_adopted && roots::suspended_by(self.rows.rows, &owner.roots())?.is_some() {
             return Err(RedisError::OwnerSuspended.into());
         }
         Ok(true)
+    }
+
+    /// Returns whether the tombstone of the key `name` blocks a new session of `subject`. `head` is
+    /// the stored key's metadata, if its row still exists.
+    fn recreates_ended_session(
+        &self,
+        name: &[u8],
+        head: Option<&KeyHead>,
+        subject: Option<&SubjectId>,
+        rules: &KeyRules<'_>,
+    ) -> Result<bool, CommandAbort> {
+        let DatabaseRows { rows, db, .. } = self.rows;
+        let tombstone = EndedKey::load(rows, db, name, head)?;
+        if tombstone.is_late_save(rows, name, subject, rules.has_unique_name(subject))? {
+            return Ok(true);
+        }
+        if let Some(subject) = subject
+            && tombstone.is_revoked_after_logout(rows, name, subject, rules.closes_name())?
+        {
+            return Ok(true);
+        }
+
+        let is_adopted = self.adopted.contains_key(name);
+        Ok(rules.closes_name() && !is_adopted && tombstone.blocks_name(self.rows, name, head)?)
     }
 
     /// Checks whether the user of a session that `JETON.ADOPT` imports was revoked after the
@@ -257,21 +270,24 @@ impl OwnerAssignment<'_> {
     /// If the user was revoked and the session is already stored without an owner, returns `false`,
     /// and the caller deletes the session. For any other revoked session, refuses the write.
     fn survives_adoption(&self, name: &[u8], owner: &KeyOwner) -> Result<bool, CommandAbort> {
-        let Some(since) = self.adopted.get(name).filter(|_| owner.since == self.position) else {
+        let Some(since) = self.adopted.get(name) else { return Ok(true) };
+        let is_new_owner = owner.since == self.position;
+        if !is_new_owner {
             return Ok(true);
-        };
+        }
 
         self.charge(Work::rows(4))?;
         if find_cutoff_since(self.rows.rows, &owner.roots(), *since)?.is_none() {
             return Ok(true);
         }
 
-        let head = self.rows.head(name)?.filter(|head| head.owner.is_none());
-        let state = head.map(|head| self.rows.head_state(&head)).transpose()?;
-        match state {
-            Some(KeyState::Exists) => Ok(false),
-            _ => Err(RedisError::OwnerRevoked.into()),
+        if let Some(head) = self.rows.head(name)?
+            && head.owner.is_none()
+            && self.rows.head_state(&head)? == KeyState::Exists
+        {
+            return Ok(false);
         }
+        Err(RedisError::OwnerRevoked.into())
     }
 
     /// Returns whether the stored hash still exists, but the field that named its user has expired.
@@ -298,11 +314,17 @@ impl OwnerAssignment<'_> {
     fn was_just_revoked(&self, name: &[u8]) -> Result<bool, CommandAbort> {
         self.charge(Work::rows(4))?;
         let head = self.rows.head(name)?;
-        let state = head.as_ref().map(|head| self.rows.head_state(head)).transpose()?;
+        if let Some(head) = &head
+            && self.rows.head_state(head)? == KeyState::Exists
+        {
+            return Ok(false);
+        }
+
         let DatabaseRows { rows, db, .. } = self.rows;
-        Ok(state != Some(KeyState::Exists)
-            && EndedKey::load(rows, db, name, head.as_ref())?
-                .is_late_save(rows, name, None, false)?)
+        let tombstone = EndedKey::load(rows, db, name, head.as_ref())?;
+        let any_subject = None;
+        let has_unique_name = false;
+        Ok(tombstone.is_late_save(rows, name, any_subject, has_unique_name)?)
     }
 
     fn charge(&self, work: Work) -> Result<(), RedisError> {

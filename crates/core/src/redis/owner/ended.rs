@@ -112,7 +112,8 @@ impl EndedKey {
         if let Some(head) = head.filter(|head| !database.is_flushed(head)) {
             self.sessions.extend(EndedSession::from_expired_row(name, head, database.rows.now));
         }
-        let mut sessions = self.blocking_sessions(database.rows, true)?;
+        let has_unique_name = true;
+        let mut sessions = self.blocking_sessions(database.rows, has_unique_name)?;
         Ok(sessions.any(|session| session.has_unique_name))
     }
 
@@ -152,18 +153,18 @@ impl EndedKey {
         subject: &SubjectId,
         closes_name: bool,
     ) -> RowsResult<bool> {
+        let has_unique_name = false;
         let subject_sessions = self
-            .blocking_sessions(rows, false)?
+            .blocking_sessions(rows, has_unique_name)?
             .filter(|session| closes_name || !session.was_switched)
             .filter(|session| session.owner == owner_digest(name, subject));
-        let Some(earliest_logout) = subject_sessions.filter_map(|session| session.logged_out).min()
+        let Some(earliest_origin) = subject_sessions.filter_map(|session| session.logged_out).min()
         else {
             return Ok(false);
         };
 
-        // Despite its name, `earliest_logout` is the position at which the oldest of these sessions
-        // began. Check whether a session with that origin would be revoked now.
-        let owner = KeyOwner::new(subject.clone(), earliest_logout);
+        // Check whether the oldest of these sessions would be revoked now.
+        let owner = KeyOwner::new(subject.clone(), earliest_origin);
         Ok(revoked_by(rows, &owner)?.is_some())
     }
 
@@ -191,7 +192,7 @@ impl EndedKey {
 
     /// Returns when the tombstone expires.
     pub(crate) fn ends_at(&self) -> UnixMs {
-        self.sessions.iter().map(|session| session.blocked_until(true)).max().unwrap_or_default()
+        self.sessions.iter().map(EndedSession::retained_until).max().unwrap_or_default()
     }
 }
 
@@ -205,7 +206,10 @@ impl EndedSession {
     ) -> RowsResult<Option<Self>> {
         let Some(owner) = &head.owner else { return Ok(None) };
         let Some(revocation) = revoked_by(rows, owner)? else { return Ok(None) };
-        Ok(had_not_expired(rows, head, revocation.at)?.then(|| Self {
+        if !had_not_expired(rows, head, revocation.at)? {
+            return Ok(None);
+        }
+        Ok(Some(Self {
             owner: owner_digest(name, &owner.subject),
             at: revocation.at,
             has_unique_name: owner.has_unique_name,
@@ -218,7 +222,10 @@ impl EndedSession {
     /// if the key has no owner or has already expired.
     fn from_logout(rows: TenantRows<'_>, name: &[u8], head: &KeyHead) -> RowsResult<Option<Self>> {
         let Some(owner) = &head.owner else { return Ok(None) };
-        Ok(had_not_expired(rows, head, rows.now)?.then(|| Self {
+        if !had_not_expired(rows, head, rows.now)? {
+            return Ok(None);
+        }
+        Ok(Some(Self {
             owner: owner_digest(name, &owner.subject),
             at: rows.now,
             // Don't treat the key name as unique to this session: after a logout, many apps log the
@@ -242,9 +249,14 @@ impl EndedSession {
         })
     }
 
+    /// Returns the latest time until which this ended session can block writes, under any rules.
+    fn retained_until(&self) -> UnixMs {
+        let is_still_unique = true;
+        self.blocked_until(is_still_unique)
+    }
+
     /// Returns when this ended session stops blocking writes to its key name. `is_still_unique` is
-    /// whether the current owner rules assume that no later login reuses the name. Pass `true` to
-    /// get the latest possible time.
+    /// whether the current owner rules assume that no later login reuses the name.
     fn blocked_until(&self, is_still_unique: bool) -> UnixMs {
         self.at.plus(if self.was_switched {
             limits::KEY_ENDED_UNIQUE
@@ -318,15 +330,14 @@ pub(in crate::redis) fn write_tombstone_if_ended(
 
     // Write no tombstone if the period during which it would block writes is already over.
     let confirmed_now = clock::certain_time(ctx.tables, ctx.now)?;
-    let Some(session) = session.filter(|session| confirmed_now < session.blocked_until(true))
-    else {
+    let Some(session) = session.filter(|session| confirmed_now < session.retained_until()) else {
         return Ok(());
     };
 
     let tombstone_key = keys::redis::ended(&id, db, name);
     let old = ctx.tables.get(&tombstone_key)?;
     let mut tombstone: EndedKey = old.as_deref().map(decode_row).transpose()?.unwrap_or_default();
-    tombstone.sessions.retain(|older| confirmed_now < older.blocked_until(true));
+    tombstone.sessions.retain(|older| confirmed_now < older.retained_until());
     tombstone.add(session);
     expiry::put(ctx, tombstone_key, old.as_ref(), &tombstone, tombstone.ends_at())
 }

@@ -100,14 +100,23 @@ impl<'a> KeyRules<'a> {
     /// If the key name contains the user id, later logins are assumed to reuse it, unless the owner
     /// rule has `names=unique`.
     pub(super) fn has_unique_name(&self, subject: Option<&SubjectId>) -> bool {
-        let Some(rule) = self.rules.first().filter(|_| self.has_prefix()) else { return false };
-        let mut name_segments = self.name[rule.prefix.len()..].split(|byte| *byte == b':');
-        let is_subject = |subject: &SubjectId| {
-            let subject = subject.as_str().as_bytes();
-            self.name[rule.prefix.len()..] == *subject || name_segments.any(|part| part == subject)
-        };
+        if !self.has_prefix() {
+            return false;
+        }
+        let rule = self.rules[0];
+        if rule.closes_names {
+            return true;
+        }
+        if rule.reuses_names {
+            return false;
+        }
 
-        rule.closes_names || !rule.reuses_names && !subject.is_some_and(is_subject)
+        let Some(subject) = subject else { return true };
+        let subject = subject.as_str().as_bytes();
+        let suffix = &self.name[rule.prefix.len()..];
+        let contains_subject =
+            suffix == subject || suffix.split(|byte| *byte == b':').any(|part| part == subject);
+        !contains_subject
     }
 
     /// Finds the owner in a value. The first rule that finds a user wins. The result is meaningless
@@ -150,11 +159,10 @@ impl<'a> KeyRules<'a> {
     ) -> Result<OwnerFinding, CommandAbort> {
         // Search the inline value directly, unless an owner rule matches the key and the key is a
         // hash whose fields are in `key.collection`.
-        let (KeyValue::Hash(_), Some(hash), [_, ..]) =
-            (&key.value, &mut key.collection, &self.rules[..])
-        else {
+        if self.rules.is_empty() || !matches!(key.value, KeyValue::Hash(_)) {
             return Ok(self.find(&key.value, budget));
-        };
+        }
+        let Some(hash) = &mut key.collection else { return Ok(self.find(&key.value, budget)) };
 
         // Use the last confirmed time, because a field that expired through a clock jump reappears
         // if the jump is undone.
@@ -183,8 +191,10 @@ impl<'a> KeyRules<'a> {
         let known_field_contents =
             self.rules.iter().filter_map(|rule| find_in_known_field(hash, &rule.place, budget));
         let best_content = best_match(known_field_contents);
-        (best_content != PathContent::Nothing || self.has_prefix())
-            .then_some(OwnerFinding::Read(best_content))
+        if best_content == PathContent::Nothing && !self.has_prefix() {
+            return None;
+        }
+        Some(OwnerFinding::Read(best_content))
     }
 
     /// Searches the values of all hash fields for a user id. Returns [`OwnerFinding::Shared`] if
@@ -197,14 +207,15 @@ impl<'a> KeyRules<'a> {
         let mut best_content = PathContent::Nothing;
         for value in values {
             let contents = self.rules.iter().map(|rule| find_in_text(value, &rule.place, budget));
-            match (best_match(contents), &best_content) {
-                (PathContent::Subject(current), PathContent::Subject(other))
-                    if current != *other =>
-                {
-                    return OwnerFinding::Shared;
-                }
-                (PathContent::OtherFormat, _) => {}
-                (content, _) => best_content = best_match([best_content, content]),
+            let content = best_match(contents);
+            if let PathContent::Subject(current) = &content
+                && let PathContent::Subject(earlier) = &best_content
+                && current != earlier
+            {
+                return OwnerFinding::Shared;
+            }
+            if content != PathContent::OtherFormat {
+                best_content = best_match([best_content, content]);
             }
 
             if budget.is_spent() {
@@ -271,8 +282,12 @@ fn find_in_known_field(hash: &Hash, path: &str, budget: &Budget) -> Option<PathC
         return Some(PathContent::from_text(unquoted_value.unwrap_or(value)));
     }
 
-    // Each candidate is a pair of a hash field and the path to follow inside its value.
-    let first_segment = path.split_once('.').into_iter();
-    let mut fields = first_segment.chain(SESSION_FIELDS.map(|field| (field, path)));
-    fields.find_map(|(field, path)| Some(find_in_text(hash.get(field.as_bytes())?, path, budget)))
+    if let Some((first_segment, rest)) = path.split_once('.')
+        && let Some(value) = hash.get(first_segment.as_bytes())
+    {
+        return Some(find_in_text(value, rest, budget));
+    }
+
+    let value = SESSION_FIELDS.iter().find_map(|field| hash.get(field.as_bytes()))?;
+    Some(find_in_text(value, path, budget))
 }

@@ -50,8 +50,8 @@ pub fn report(
     let database = DatabaseRows::open(loaded_tenant.rows(tables, now), db)?;
     let rules = KeyRules::new(rules, name);
 
-    if let Some(FoundKey { key, state: state @ (KeyState::Exists | KeyState::Suspended) }) =
-        database.find(name)?
+    if let Some(FoundKey { key, state }) = database.find(name)?
+        && matches!(state, KeyState::Exists | KeyState::Suspended)
     {
         let budget = Budget::new(Work::COMMAND);
         let mut key = Key::from_row(name, key);

@@ -1,6 +1,16 @@
 //! Processes one login during a report, which is a scan that adds ended logins to the revocation
 //! feed. The login's current state is always read, so an outdated index entry can't cause an active
 //! login to be reported as ended.
+//!
+//! A login is a session or a token family. A report serves one of two audiences:
+//!
+//! - *Views* are the resource servers' local copies of the revocations. They only need the logins
+//!   whose revocation they can't infer from an access token's claims.
+//! - *Receivers* get Shared Signals events or back-channel logouts, and need each login's id.
+//!
+//! A login is revoked either in its own row (the field `dead`), which has already produced a feed
+//! entry, or indirectly, such as by a *cutoff*: one row that revokes all older logins of a subject,
+//! client or device. Only indirect revocations are reported here.
 
 use super::{PendingReport, Purpose};
 use crate::codec::read_row;
@@ -26,23 +36,39 @@ pub(super) fn visit_login(
     report: &PendingReport,
     key: &[u8],
 ) -> RowsResult<()> {
-    let is_for_views = matches!(report.purpose, Purpose::Views | Purpose::Backfill);
-    let session = match key[0] {
-        kind::SESSION => keys::parse_session(key),
+    let Some(login) = parse_login(&report.prefix, key) else { return Ok(()) };
+    match report.purpose {
+        Purpose::Views | Purpose::Backfill => match login {
+            LoginId::Session(session) => report_session_to_views(ctx, tenant, report, session),
+            LoginId::Family(family) => report_family_to_views(ctx, tenant, report, family),
+        },
+        Purpose::Logouts | Purpose::Events => match login {
+            LoginId::Session(session) => report_session_to_receivers(ctx, tenant, report, session),
+            LoginId::Family(family) => report_family_to_receivers(ctx, tenant, report, family),
+        },
+    }
+}
+
+/// The login that a scanned row refers to.
+enum LoginId {
+    Session(SessionId),
+    Family(FamilyId),
+}
+
+/// Parses the login's id from a row key that was found under `prefix`.
+fn parse_login(prefix: &[u8], key: &[u8]) -> Option<LoginId> {
+    let row_kind = key[0];
+    match row_kind {
+        kind::SESSION => keys::parse_session(key).map(LoginId::Session),
         kind::SESSION_INDEX | kind::DEVICE_SESSION => {
-            keys::parse_session_entry(&report.prefix, key)
-                .and_then(|name| SessionId::new(name).ok())
+            let name = keys::parse_session_entry(prefix, key)?;
+            SessionId::new(name).ok().map(LoginId::Session)
         }
         _ => {
             let family = FamilyId(*key.last_chunk().expect("the key ends with a family id"));
-            let visit =
-                if is_for_views { report_family_to_views } else { report_family_to_receivers };
-            return visit(ctx, tenant, report, family);
+            Some(LoginId::Family(family))
         }
-    };
-
-    let visit = if is_for_views { report_session_to_views } else { report_session_to_receivers };
-    session.map_or(Ok(()), |session| visit(ctx, tenant, report, session))
+    }
 }
 
 /// Returns whether a login is revoked by a cutoff that views can match against a token's claims.
@@ -72,7 +98,7 @@ fn push_change(
     already_notified: bool,
 ) -> RowsResult<()> {
     if already_notified && ended::has_streams(ctx, id)? {
-        ended::record_already_ended(ctx, id, true);
+        ended::record_already_notified(ctx, id);
     }
     ctx.changes.push((id.clone(), change));
     Ok(())
@@ -117,9 +143,9 @@ fn report_session_to_views(
         ctx.write(key, &row)?;
     }
 
-    // Pass `true` so that stream receivers get no event for this change. A separate scan notifies
-    // stream receivers that the session has ended.
-    push_change(ctx, &tenant.id, Change::SessionEnded { session }, true)
+    // A separate report notifies stream receivers that the session has ended.
+    let already_notified = true;
+    push_change(ctx, &tenant.id, Change::SessionEnded { session }, already_notified)
 }
 
 /// Adds a family to the feed if it was revoked through its device or an ancestor, or suspended or
@@ -147,8 +173,11 @@ fn report_family_to_views(
 
     let exchange: Option<Exchange> = read_row(ctx.tables, &exchange::key(id, family))?;
     let Some(revoked_by) = family::find_revocation(ctx.tenant_rows(tenant), family)? else {
-        return exchange
-            .map_or(Ok(()), |found| report_suspension(ctx, tenant, family, &row, found));
+        // The family is not revoked, but an ancestor may have been suspended or resumed.
+        if let Some(exchange) = exchange {
+            report_suspension(ctx, tenant, family, &row, exchange)?;
+        }
+        return Ok(());
     };
 
     // A family from a token exchange loses its `Exchange` row when its revocation is reported. So
@@ -208,7 +237,7 @@ fn report_suspension(
         // between, and have issued new tokens.
         push_change(ctx, id, Change::Suspended { what }, was_suspended)?;
     } else if was_suspended && row.suspended.is_none() {
-        push_change(ctx, id, Change::Resumed { what }, false)?;
+        ctx.changes.push((id.clone(), Change::Resumed { what }));
     }
     Ok(())
 }
@@ -221,13 +250,12 @@ fn should_report(
     revoked_by: Option<RevokedBy>,
     row_revocation: Option<&RevokedBy>,
 ) -> bool {
-    revoked_by.is_some_and(|by| {
-        by.is_permanent()
-            && report.covers(by.position)
-            && row_revocation.is_none_or(|row_revocation| row_revocation.position != by.position)
-    })
+    let Some(revoked_by) = revoked_by else { return false };
+    let has_own_event = row_revocation.is_some_and(|own| own.position == revoked_by.position);
+    revoked_by.is_permanent() && report.covers(revoked_by.position) && !has_own_event
 }
 
+/// Lists a session for stream receivers if one of the report's revocations ended it.
 fn report_session_to_receivers(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -243,6 +271,7 @@ fn report_session_to_receivers(
     Ok(())
 }
 
+/// Lists a family for stream receivers if one of the report's revocations ended it.
 fn report_family_to_receivers(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -267,12 +296,14 @@ fn append_to_listing(
     report: &PendingReport,
     add: impl FnOnce(&mut Ended),
 ) {
+    // `but_for_some` is the stored name for "the cutoff has exceptions".
     let has_exceptions = report.purpose == Purpose::Events;
     if let Some((_, Change::Ended(last_list))) = ctx.changes.last_mut()
         && last_list.but_for_some == has_exceptions
         && last_list.sessions.len() + last_list.families.len() < limits::ENDED_MAX
     {
-        return add(last_list);
+        add(last_list);
+        return;
     }
 
     let mut ended_logins = Ended { but_for_some: has_exceptions, ..Ended::default() };

@@ -7,8 +7,10 @@ use super::{split_tenant, take_number, tenant_range};
 /// Returns the key range of the rows of `kind` in all tenants that sort after `tenant`, or in all
 /// tenants if it is `None`.
 pub(crate) fn range_after_tenant(kind: u8, tenant: Option<&TenantId>) -> (Vec<u8>, Vec<u8>) {
-    let range_end = |tenant| tenant_range(kind, tenant).1;
-    (tenant.map_or(vec![kind], range_end), vec![kind + 1])
+    let end_of_kind = vec![kind + 1];
+    let Some(tenant) = tenant else { return (vec![kind], end_of_kind) };
+    let (_, end_of_tenant) = tenant_range(kind, tenant);
+    (end_of_tenant, end_of_kind)
 }
 
 /// Returns the tenant and the position in the key of an active predicate.

@@ -64,7 +64,9 @@ pub(crate) fn entry(name: NameDigest, target: &[u8]) -> Vec<u8> {
 /// Returns the key of the row that an entry of the subject index refers to. Puts `subject` back
 /// into that key if the entry omits it.
 pub(crate) fn target(entry: &[u8], subject: &SubjectId) -> Option<Vec<u8>> {
-    Some(with_subject(split_tenant(entry)?.1.get(NAME_DIGEST_BYTES..)?, subject.as_str()))
+    let (_, rest) = split_tenant(entry)?;
+    let target = rest.get(NAME_DIGEST_BYTES..)?;
+    Some(with_subject(target, subject.as_str()))
 }
 
 /// Returns the key of the only row of kind [`kind::SUBJECT_BACKFILL`].
@@ -91,7 +93,11 @@ fn with_subject(key: &[u8], subject: &str) -> Vec<u8> {
 
 /// Returns the subject in an entry of the expiry index, and the bytes before and after it.
 fn split_at_subject(key: &[u8]) -> Option<(&[u8], &str, &[u8])> {
-    let target = expiry_target(key).filter(|_| key[0] == kind::EXPIRY)?;
+    if key.first() != Some(&kind::EXPIRY) {
+        return None;
+    }
+
+    let target = expiry_target(key)?;
     // Skip the target key's kind and tenant. Except in a reauthentication's key, a tag or mask byte
     // precedes the names.
     let (_, rest) = take_text(&target[1..])?;

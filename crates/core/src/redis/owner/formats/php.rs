@@ -55,7 +55,10 @@ pub(super) fn read_session(value: &[u8], path: &[&str]) -> Option<PathContent> {
         }
     }
 
-    matching_value.map_or(Some(PathContent::Nothing), |field| read(field, path))
+    match matching_value {
+        Some(field) => read(field, path),
+        None => Some(PathContent::Nothing),
+    }
 }
 
 /// Returns the content of a serialized PHP value at `path`, or `None` if the value is malformed.
@@ -90,7 +93,8 @@ pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
 /// Strips the class prefix, enclosed in zero bytes, from a private or protected property's name.
 fn without_class(property: &[u8]) -> &[u8] {
     let mut input = RemainingInput(property);
-    input.expect(b"\0").and_then(|()| input.take_until(0)).map_or(property, |_| input.0)
+    let has_class = input.expect(b"\0").is_some() && input.take_until(0).is_some();
+    if has_class { input.0 } else { property }
 }
 
 /// Returns the value of the last field called `name`, or `Some(None)` if there is no such field.
@@ -143,13 +147,25 @@ fn read_token<'a>(input: &mut RemainingInput<'a>) -> Option<PhpToken<'a>> {
         // `b:0;` is `false`, which means that no user is logged in.
         b'b' if input.expect(b"0;").is_some() => PhpToken::Nothing,
         // `true`, a float, or a reference to an earlier value.
-        b'b' | b'd' | b'r' | b'R' => input.take_until(b';').map(|_| PhpToken::Other)?,
+        b'b' | b'd' | b'r' | b'R' => {
+            input.take_until(b';')?;
+            PhpToken::Other
+        }
         b's' => PhpToken::Text(read_length_prefixed(input, b"\"", b"\";")?),
-        b'E' => read_length_prefixed(input, b"\"", b"\";").map(|_| PhpToken::Other)?,
-        b'a' => open_collection(input).map(|()| PhpToken::Array)?,
-        b'O' => read_length_prefixed(input, b"\"", b"\":")
-            .and_then(|_| open_collection(input))
-            .map(|()| PhpToken::Object)?,
+        b'E' => {
+            read_length_prefixed(input, b"\"", b"\";")?;
+            PhpToken::Other
+        }
+        b'a' => {
+            open_collection(input)?;
+            PhpToken::Array
+        }
+        b'O' => {
+            // Skip the class name.
+            read_length_prefixed(input, b"\"", b"\":")?;
+            open_collection(input)?;
+            PhpToken::Object
+        }
         b'C' => {
             // Skip the class name.
             read_length_prefixed(input, b"\"", b"\":")?;
@@ -165,7 +181,8 @@ fn read_length(input: &mut RemainingInput<'_>) -> Option<usize> {
 
 /// Consumes a collection's field count and opening brace.
 fn open_collection(input: &mut RemainingInput<'_>) -> Option<()> {
-    read_length(input).and_then(|_| input.expect(b"{"))
+    read_length(input)?;
+    input.expect(b"{")
 }
 
 /// Reads a length-prefixed byte string between two delimiters.
@@ -177,5 +194,6 @@ fn read_length_prefixed<'a>(
     let bytes = read_length(input)?;
     input.expect(opening_delimiter)?;
     let content = input.take(bytes)?;
-    input.expect(closing_delimiter).map(|()| content)
+    input.expect(closing_delimiter)?;
+    Some(content)
 }

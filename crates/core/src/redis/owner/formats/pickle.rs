@@ -20,6 +20,13 @@ enum PickleItem<'a> {
     Other,
 }
 
+/// An entry of the dictionary or object with the id `dict`.
+struct DictEntry<'a> {
+    dict: usize,
+    key: &'a [u8],
+    value: PickleItem<'a>,
+}
+
 #[derive(Default)]
 struct PickleMachine<'a> {
     path: &'a [&'a str],
@@ -28,8 +35,8 @@ struct PickleMachine<'a> {
     mark_stack_offsets: Vec<usize>,
     /// The items that the pickle has saved, so that later opcodes can refer to them by index.
     memo: Vec<PickleItem<'a>>,
-    /// The dictionary entries as (dictionary id, key, value), in the order in which they were set.
-    entries: Vec<(usize, &'a [u8], PickleItem<'a>)>,
+    /// The dictionary entries, in the order in which they were set.
+    entries: Vec<DictEntry<'a>>,
 }
 
 const STOP: u8 = b'.';
@@ -59,8 +66,8 @@ impl<'a> PickleMachine<'a> {
             let find_entry = |dict| {
                 let mut entries = self.entries.iter().rev();
                 entries
-                    .find(|entry| entry.0 == dict && entry.1 == name.as_bytes())
-                    .map(|entry| entry.2)
+                    .find(|entry| entry.dict == dict && entry.key == name.as_bytes())
+                    .map(|entry| entry.value)
             };
             item = match item {
                 PickleItem::Dict(dict) => find_entry(dict).unwrap_or(PickleItem::Nothing),
@@ -138,7 +145,7 @@ impl<'a> PickleMachine<'a> {
                 if let PickleItem::Text(key) = pair[0]
                     && self.path.iter().any(|name| name.as_bytes() == key)
                 {
-                    self.entries.push((dict, key, pair[1]));
+                    self.entries.push(DictEntry { dict, key, value: pair[1] });
                 }
             }
         }
