@@ -1,0 +1,1 @@
+"""Tests the README's promises through each adapter. See ../README.md."""

@@ -1,0 +1,71 @@
+"""What an operator does: the command line, and the calls of the console."""
+
+import json
+import ssl
+import subprocess
+import urllib.request
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from lib.sandbox import Failed
+
+CALL_TIMEOUT_S = 60
+
+
+@dataclass
+class Operator:
+    binary: Path
+    # Contains the operator's certificate in operator/, and the data directories node-N/.
+    directory: Path
+    endpoint: str
+    tenant: str = "default"
+
+    def jeton(self, *arguments: str) -> Any:
+        """Runs a command, and returns its JSON output."""
+        environment = {
+            "JETON_ENDPOINTS": self.endpoint,
+            "JETON_TENANT": self.tenant,
+            "JETON_TLS_CA": "operator/ca.pem",
+            "JETON_TLS_CERT": "operator/cert.pem",
+            "JETON_TLS_KEY": "operator/key.pem",
+            "JETON_OUTPUT": "json",
+            "JETON_TIMEOUT": f"{CALL_TIMEOUT_S}s",
+        }
+        result = subprocess.run(
+            [self.binary, *arguments],
+            cwd=self.directory,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        if result.returncode != 0:
+            raise Failed(f"jeton {' '.join(arguments)}: {result.stdout}{result.stderr}")
+        return json.loads(result.stdout)
+
+    def browse(self, operation: str, **fields: str) -> Any:
+        """Calls an operation of the console's BrowseService."""
+        files = self.directory / "operator"
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.load_verify_locations(files / "ca.pem")
+        tls.load_cert_chain(files / "cert.pem", files / "key.pem")
+        request = urllib.request.Request(
+            f"https://{self.endpoint}/admin/v1/BrowseService/{operation}",
+            json.dumps({"tenant": self.tenant, **fields}).encode(),
+            {"Content-Type": "application/json"},
+        )
+        with urllib.request.urlopen(request, timeout=CALL_TIMEOUT_S, context=tls) as response:
+            return json.load(response)
+
+    def find_on_disk(self, texts: set[str]) -> set[str]:
+        """Returns the texts that occur in the nodes' files."""
+        found: set[str] = set()
+        for file in self.directory.glob("node-*/**/*"):
+            try:
+                content = file.read_bytes() if file.is_file() else b""
+            except FileNotFoundError:
+                continue
+            found |= {text for text in texts if text.encode() in content}
+        return found
