@@ -142,8 +142,8 @@ fn session_id(name: u8) -> SessionId {
     SessionId::new(&format!("s{name}")).unwrap()
 }
 
-fn region_attributes(region_attributes: u8) -> Vec<(Arc<str>, Arc<str>)> {
-    vec![(Arc::from("region"), Arc::from(format!("r{region_attributes}")))]
+fn region_attributes(region: u8) -> Vec<(Arc<str>, Arc<str>)> {
+    vec![(Arc::from("region"), Arc::from(format!("r{region}")))]
 }
 
 fn address(ip: u8) -> Option<Arc<str>> {

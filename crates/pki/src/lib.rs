@@ -429,8 +429,8 @@ mod tests {
 
     const DAY: Duration = Duration::from_secs(86_400);
 
-    fn to_strings(to_strings: &[&str]) -> Vec<String> {
-        to_strings.iter().map(|name| (*name).to_owned()).collect()
+    fn to_strings(names: &[&str]) -> Vec<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
     }
 
     #[test]

@@ -130,8 +130,8 @@ impl<S: Store> Story<S> {
 }
 
 /// Formats the cursor of the next page, or `end` after the last page.
-fn format_next_cursor(format_next_cursor: Option<impl std::fmt::Display>) -> String {
-    format_next_cursor.map_or("end".to_owned(), |next| format!("next {next}"))
+fn format_next_cursor(cursor: Option<impl std::fmt::Display>) -> String {
+    cursor.map_or("end".to_owned(), |next| format!("next {next}"))
 }
 
 fn write_session(out: &mut String, view: &SessionView) {

@@ -108,8 +108,8 @@ fn variant_name(value: &impl Debug) -> String {
 }
 
 /// Returns the label of a successful reply.
-fn success_label(success_label: &Done) -> String {
-    let qualifier = match success_label {
+fn success_label(done: &Done) -> String {
+    let qualifier = match done {
         Done::Revoked { already: true }
         | Done::Suspended { already: true }
         | Done::Resumed { already: true } => "already",
@@ -123,14 +123,14 @@ fn success_label(success_label: &Done) -> String {
         {
             "stopped"
         }
-        _ => return variant_name(success_label),
+        _ => return variant_name(done),
     };
-    format!("{}({qualifier})", variant_name(success_label))
+    format!("{}({qualifier})", variant_name(done))
 }
 
 /// Returns the API code of a refusal.
-fn refusal_label(refusal_label: &Refusal) -> String {
-    match refusal_label {
+fn refusal_label(refusal: &Refusal) -> String {
+    match refusal {
         Refusal::Code(reason) => api_code(&format!("Code{}", variant_name(reason))),
         other => api_code(&variant_name(other)),
     }

@@ -20,7 +20,7 @@ pub enum ProposeError {
     /// The command was not appended to any log. It is safe to retry after `retry_after`, on this
     /// node or on another one.
     #[error(
-        "there is no leader at the moment, or this node stood still; the command was not proposed"
+        "there is no leader at the moment, or this node was stalled; the command was not proposed"
     )]
     NotProposed { retry_after: Duration },
     /// The command may or may not take effect. Repeat it under the same request id.

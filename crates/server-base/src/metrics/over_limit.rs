@@ -127,7 +127,7 @@ impl OverLimitCounters {
 /// Reduces a path to a field's name: `then[3].put_record.value` to `value`, and `attributes[7]` to
 /// `attributes`.
 fn field_name(path: &str) -> &str {
-    let path = match path.split_once('[') {
+    let path = match path.rsplit_once('[') {
         Some((before_index, _)) if path.ends_with(']') => before_index,
         _ => path,
     };

@@ -172,7 +172,7 @@ impl From<Failure> for OAuthError {
                 (StatusCode::SERVICE_UNAVAILABLE, message.to_owned())
             }
             Code::Unavailable if failure.reason == reason::NOT_PROPOSED => {
-                let message = "this node is not ready, or stood still: try again";
+                let message = "this node is not ready, or was stalled: try again";
                 (StatusCode::SERVICE_UNAVAILABLE, message.to_owned())
             }
             // Pass the failure's message on, because it names the limit that was exceeded.

@@ -335,9 +335,10 @@ pub fn dashboard() -> String {
     lay_out_panels(&mut panels, 1, 0);
 
     let mut id = panels.len() + 1;
-    let mut top = panels.len().div_ceil(COLUMNS) * PANEL_HEIGHT;
+    let overview_height = panels.len().div_ceil(COLUMNS) * PANEL_HEIGHT;
     // Below the overview, add one collapsed row for each group of metrics.
     for (row, (title, _)) in ROWS.iter().enumerate() {
+        let top = overview_height + row;
         let metrics = METRICS.iter().filter(|metric| row_index(metric) == row);
         let mut row_panels: Vec<_> = metrics.map(metric_panel).collect();
         lay_out_panels(&mut row_panels, id + 1, top + 1);
@@ -349,7 +350,6 @@ pub fn dashboard() -> String {
             "gridPos": { "h": 1, "w": 24, "x": 0, "y": top },
         }));
         id = next_id;
-        top += 1;
     }
 
     // These dashboard variables let the user choose the data source and the cluster.

@@ -77,7 +77,7 @@ impl AdmissionOutcome {
             ("has reached its limit", Self::OverLimit),
             ("is stopping", Self::Draining),
             ("audit log", Self::AuditLogFails),
-            ("stood still", Self::DeadlineExceeded),
+            ("was stalled", Self::DeadlineExceeded),
         ];
         known_messages
             .into_iter()

@@ -98,8 +98,8 @@ pub(crate) async fn send(
     SnapshotSender { address, file, bytes_total, requests: Some(requests), responses }.run().await
 }
 
-fn step_request(step_request: Step) -> pb::SnapshotRequest {
-    pb::SnapshotRequest { step: Some(step_request) }
+fn step_request(step: Step) -> pb::SnapshotRequest {
+    pb::SnapshotRequest { step: Some(step) }
 }
 
 struct SnapshotSender {
