@@ -95,6 +95,13 @@ PREPARATIONS = [
         after="install-typescript install-go java-lint",
         locks="maven",
     ),
+    Part(
+        "install-frameworks",
+        BUILD,
+        "tests/interop/adapters/check --install",
+        after="install-typescript install-python install-go java-lint",
+        locks="maven",
+    ),
     Part("install-oauth-library", BUILD, "tests/interop/oauth/check install"),
     Part("install-redis-libraries", BUILD, "tests/interop/redis/check install", needs="npm"),
     Part("install-redis", BUILD, "tests/interop/import/check install", locks="conda"),
@@ -276,6 +283,13 @@ CLIENTS = [
         locks="maven",
     ),
     Part(
+        "adapter-promises",
+        TEST,
+        "tests/interop/adapters/check",
+        after="binary install-frameworks",
+        locks="maven",
+    ),
+    Part(
         "rust-examples",
         TEST,
         "for example in rotate stampede; do "
@@ -411,6 +425,12 @@ LONG = [
     long_check("java", "packages/java/check", needs="curl jq mvn"),
     long_check("keycloak-extension", "packages/keycloak/check", needs="mvn"),
     long_check("conformance", "conformance/check", needs="go mvn npm"),
+    long_check("newest-frameworks", "tests/interop/adapters/check --newest", needs="go mvn npm"),
+    long_check(
+        "released-examples",
+        "tests/interop/released-examples/check",
+        needs="curl go haproxy initdb jq mvn npm",
+    ),
     long_check("redis-differential", "tests/interop/redis/differential 2 4000"),
     long_check("redis-frameworks", "tests/interop/redis/frameworks/check", needs="apt-get mvn npm"),
     long_check("import", "tests/interop/import/check", needs="initdb"),

@@ -29,7 +29,6 @@ class Framework:
     address: bool = True
     same_successor: bool = True
     note: str = ""
-    node_settings: list[str] = field(default_factory=list)
 
     @classmethod
     def load(cls, name: str) -> Self:

@@ -23,13 +23,11 @@ SECURITY = [
 
 
 class Node:
-    def __init__(self, sandbox: Sandbox, binary: Path, settings: list[str]) -> None:
-        """Starts the node. `settings` are the lines of its configuration file."""
+    def __init__(self, sandbox: Sandbox, binary: Path) -> None:
         self._sandbox = sandbox
         self.address, peer = (f"127.0.0.1:{port}" for port in free_ports(2))
         (self._command,) = server_commands(binary, sandbox.path, [self.address], [peer])
         self._operator = Operator(binary, sandbox.path, self.address)
-        (sandbox.path / "jeton.toml").write_text("\n".join(settings))
         sandbox.run(binary, "pki", "authority")
         sandbox.run(binary, "pki", "node", "node.test", "127.0.0.1", "--to=node")
         sandbox.run(binary, "pki", "client", "operator.test", "--to=operator")
@@ -55,7 +53,7 @@ class Node:
         self._start()
 
     def _start(self) -> None:
-        self._process = self._sandbox.start(*self._command, "--config=jeton.toml", *SECURITY)
+        self._process = self._sandbox.start(*self._command, *SECURITY)
         deadline = time.monotonic() + NODE_TIMEOUT_S
         while self._process.is_running() and time.monotonic() < deadline:
             try:

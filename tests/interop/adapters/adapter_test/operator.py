@@ -11,6 +11,17 @@ from typing import Any
 from lib.sandbox import Failed
 
 CALL_TIMEOUT_S = 60
+ZERO_BLOCK = bytes(1 << 16)
+
+
+def read_written_part(file: Path) -> bytes:
+    """Reads a file without the blocks of zeros that the write-ahead log preallocates."""
+    blocks = []
+    with file.open("rb") as reader:
+        while block := reader.read(len(ZERO_BLOCK)):
+            if block != ZERO_BLOCK:
+                blocks.append(block)
+    return b"".join(blocks)
 
 
 @dataclass
@@ -64,7 +75,7 @@ class Operator:
         found: set[str] = set()
         for file in self.directory.glob("node-*/**/*"):
             try:
-                content = file.read_bytes() if file.is_file() else b""
+                content = read_written_part(file) if file.is_file() else b""
             except FileNotFoundError:
                 continue
             found |= {text for text in texts if text.encode() in content}

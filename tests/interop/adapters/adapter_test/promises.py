@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from lib.sandbox import Failed
@@ -53,19 +53,32 @@ def require_soon(condition: Callable[[], object], failure: str) -> None:
 
 
 class Promises:
-    """Tests one framework. The caller kills and restarts the nodes between the two phases."""
+    """Tests one framework, whose driver receives the requests of `send`."""
 
-    def __init__(self, framework: Framework, send: Callable[..., Any], operator: Operator) -> None:
+    def __init__(
+        self,
+        framework: Framework,
+        send: Callable[..., Any],
+        operator: Operator,
+        grace_s: int = GRACE_S,
+    ) -> None:
         self.framework = framework
         # The promises that were tested, and the reason for each one that is broken.
         self.tested: set[str] = set()
         self.failures: dict[str, str] = {}
         self._send = send
+        self._grace_s = grace_s
         self._operator = operator
         self._secrets: set[str] = set()
 
-    def test_before_crash(self) -> None:
+    def test_all_but_crash(self) -> None:
         self._bystander = self._log_in("bystander")
+        # Spend the thief's token now, so that its grace ends while the other promises are tested.
+        self._victim = self._log_in("victim")
+        self._stolen = replace(self._victim)
+        self._require_active(self._victim, "before the theft")
+        self._grace_ends_at = time.monotonic() + self._grace_s + 1
+
         promises = [self.logout, self.login_in_progress, self.suspension, self.erasure]
         promises += [self.reauthentication, self.why, self.console]
         if self.framework.address:
@@ -74,9 +87,14 @@ class Promises:
             promises += [self.parallel_refreshes, self.theft]
         for promise in promises:
             self._test(promise)
+        self._test(self.stolen_disk)
+
+    def prepare_crash(self) -> None:
+        """The caller then kills and restarts the nodes, and calls `test_after_crash`."""
+        self._survivor = self._log_in("survivor")
+        self._require_active(self._survivor, "before the crash")
         self._logged_out_before_crash = self._log_in("crash")
         self._log_out(self._logged_out_before_crash.subject)
-        self._test(self.stolen_disk)
 
     def test_after_crash(self) -> None:
         self._test(self.crash)
@@ -93,11 +111,9 @@ class Promises:
         self._require_active(tabs[-1], "after parallel refreshes")
 
     def theft(self) -> None:
-        login = self._log_in("victim")
-        stolen = Login(login.subject, login.access, login.refresh)
-        self._require_active(login, "before the theft")
-        time.sleep(GRACE_S + 1)
-        require(not self._refresh(stolen), "a spent token works after its grace")
+        login = self._victim
+        time.sleep(max(0, self._grace_ends_at - time.monotonic()))
+        require(not self._refresh(self._stolen), "a spent token works after its grace")
         self._require_ended(login, "after the theft")
 
         def is_listed() -> bool:
@@ -139,7 +155,7 @@ class Promises:
         require(found == {subject}, f"the nodes' files contain {sorted(found - {subject})[:3]}")
 
     def crash(self) -> None:
-        self._require_active(self._bystander, "after the crash")
+        self._require_active(self._survivor, "after the crash")
         self._require_ended(self._logged_out_before_crash, "after its logout and the crash")
 
     def why(self) -> None:
