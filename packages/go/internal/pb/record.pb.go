@@ -113,6 +113,63 @@ func (x *RecordRoots) GetGrant() string {
 	return ""
 }
 
+// Marks a record as a login, such as a web session. Its owner is the subject among its roots.
+type RecordLogin struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The owner's address: at most 64 bytes. It is stored only if the record has a subject. Empty:
+	// the address that the record had before, if any.
+	Ip string `protobuf:"bytes,1,opt,name=ip,proto3" json:"ip,omitempty"`
+	// Whether this is a session in which no user is logged in. It can't have a subject, and isn't
+	// reported as a login without an owner.
+	Anonymous     bool `protobuf:"varint,2,opt,name=anonymous,proto3" json:"anonymous,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordLogin) Reset() {
+	*x = RecordLogin{}
+	mi := &file_jeton_v1_record_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordLogin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordLogin) ProtoMessage() {}
+
+func (x *RecordLogin) ProtoReflect() protoreflect.Message {
+	mi := &file_jeton_v1_record_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordLogin.ProtoReflect.Descriptor instead.
+func (*RecordLogin) Descriptor() ([]byte, []int) {
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *RecordLogin) GetIp() string {
+	if x != nil {
+		return x.Ip
+	}
+	return ""
+}
+
+func (x *RecordLogin) GetAnonymous() bool {
+	if x != nil {
+		return x.Anonymous
+	}
+	return false
+}
+
 // See RecordService.PutRecord.
 type PutRecordRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -159,13 +216,16 @@ type PutRecordRequest struct {
 	// created later under the same key. Nodes of earlier releases ignore this field: send it only
 	// once level 9 is in force.
 	CreatedPosition *uint64 `protobuf:"varint,17,opt,name=created_position,json=createdPosition,proto3,oneof" json:"created_position,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Marks the record as a login. Send it with every put. It is ignored below level 14. Unset: the
+	// record is not marked.
+	Login         *RecordLogin `protobuf:"bytes,18,opt,name=login,proto3" json:"login,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PutRecordRequest) Reset() {
 	*x = PutRecordRequest{}
-	mi := &file_jeton_v1_record_proto_msgTypes[1]
+	mi := &file_jeton_v1_record_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -177,7 +237,7 @@ func (x *PutRecordRequest) String() string {
 func (*PutRecordRequest) ProtoMessage() {}
 
 func (x *PutRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[1]
+	mi := &file_jeton_v1_record_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -190,7 +250,7 @@ func (x *PutRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecordRequest.ProtoReflect.Descriptor instead.
 func (*PutRecordRequest) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{1}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *PutRecordRequest) GetTenant() string {
@@ -323,6 +383,13 @@ func (x *PutRecordRequest) GetCreatedPosition() uint64 {
 	return 0
 }
 
+func (x *PutRecordRequest) GetLogin() *RecordLogin {
+	if x != nil {
+		return x.Login
+	}
+	return nil
+}
+
 type isPutRecordRequest_When interface {
 	isPutRecordRequest_When()
 }
@@ -356,7 +423,7 @@ type PutRecordResponse struct {
 
 func (x *PutRecordResponse) Reset() {
 	*x = PutRecordResponse{}
-	mi := &file_jeton_v1_record_proto_msgTypes[2]
+	mi := &file_jeton_v1_record_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -368,7 +435,7 @@ func (x *PutRecordResponse) String() string {
 func (*PutRecordResponse) ProtoMessage() {}
 
 func (x *PutRecordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[2]
+	mi := &file_jeton_v1_record_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -381,7 +448,7 @@ func (x *PutRecordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecordResponse.ProtoReflect.Descriptor instead.
 func (*PutRecordResponse) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{2}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *PutRecordResponse) GetPosition() uint64 {
@@ -416,7 +483,7 @@ type IndexKeys struct {
 
 func (x *IndexKeys) Reset() {
 	*x = IndexKeys{}
-	mi := &file_jeton_v1_record_proto_msgTypes[3]
+	mi := &file_jeton_v1_record_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -428,7 +495,7 @@ func (x *IndexKeys) String() string {
 func (*IndexKeys) ProtoMessage() {}
 
 func (x *IndexKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[3]
+	mi := &file_jeton_v1_record_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -441,7 +508,7 @@ func (x *IndexKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IndexKeys.ProtoReflect.Descriptor instead.
 func (*IndexKeys) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{3}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *IndexKeys) GetKeys() [][]byte {
@@ -482,7 +549,7 @@ type UpdateRecordRequest struct {
 
 func (x *UpdateRecordRequest) Reset() {
 	*x = UpdateRecordRequest{}
-	mi := &file_jeton_v1_record_proto_msgTypes[4]
+	mi := &file_jeton_v1_record_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -494,7 +561,7 @@ func (x *UpdateRecordRequest) String() string {
 func (*UpdateRecordRequest) ProtoMessage() {}
 
 func (x *UpdateRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[4]
+	mi := &file_jeton_v1_record_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -507,7 +574,7 @@ func (x *UpdateRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateRecordRequest.ProtoReflect.Descriptor instead.
 func (*UpdateRecordRequest) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{4}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *UpdateRecordRequest) GetTenant() string {
@@ -596,7 +663,7 @@ type UpdateRecordResponse struct {
 
 func (x *UpdateRecordResponse) Reset() {
 	*x = UpdateRecordResponse{}
-	mi := &file_jeton_v1_record_proto_msgTypes[5]
+	mi := &file_jeton_v1_record_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -608,7 +675,7 @@ func (x *UpdateRecordResponse) String() string {
 func (*UpdateRecordResponse) ProtoMessage() {}
 
 func (x *UpdateRecordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[5]
+	mi := &file_jeton_v1_record_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -621,7 +688,7 @@ func (x *UpdateRecordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateRecordResponse.ProtoReflect.Descriptor instead.
 func (*UpdateRecordResponse) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{5}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *UpdateRecordResponse) GetPosition() uint64 {
@@ -682,7 +749,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_jeton_v1_record_proto_msgTypes[6]
+	mi := &file_jeton_v1_record_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -694,7 +761,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[6]
+	mi := &file_jeton_v1_record_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -707,7 +774,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{6}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Record) GetKind() string {
@@ -831,7 +898,7 @@ type GetRecordRequest struct {
 
 func (x *GetRecordRequest) Reset() {
 	*x = GetRecordRequest{}
-	mi := &file_jeton_v1_record_proto_msgTypes[7]
+	mi := &file_jeton_v1_record_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -843,7 +910,7 @@ func (x *GetRecordRequest) String() string {
 func (*GetRecordRequest) ProtoMessage() {}
 
 func (x *GetRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[7]
+	mi := &file_jeton_v1_record_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -856,7 +923,7 @@ func (x *GetRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecordRequest.ProtoReflect.Descriptor instead.
 func (*GetRecordRequest) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{7}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetRecordRequest) GetTenant() string {
@@ -917,7 +984,7 @@ type GetRecordResponse struct {
 
 func (x *GetRecordResponse) Reset() {
 	*x = GetRecordResponse{}
-	mi := &file_jeton_v1_record_proto_msgTypes[8]
+	mi := &file_jeton_v1_record_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -929,7 +996,7 @@ func (x *GetRecordResponse) String() string {
 func (*GetRecordResponse) ProtoMessage() {}
 
 func (x *GetRecordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[8]
+	mi := &file_jeton_v1_record_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -942,7 +1009,7 @@ func (x *GetRecordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecordResponse.ProtoReflect.Descriptor instead.
 func (*GetRecordResponse) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{8}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetRecordResponse) GetRead() *ReadMark {
@@ -1019,7 +1086,7 @@ type FindRecordsRequest struct {
 
 func (x *FindRecordsRequest) Reset() {
 	*x = FindRecordsRequest{}
-	mi := &file_jeton_v1_record_proto_msgTypes[9]
+	mi := &file_jeton_v1_record_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1031,7 +1098,7 @@ func (x *FindRecordsRequest) String() string {
 func (*FindRecordsRequest) ProtoMessage() {}
 
 func (x *FindRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[9]
+	mi := &file_jeton_v1_record_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1044,7 +1111,7 @@ func (x *FindRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRecordsRequest.ProtoReflect.Descriptor instead.
 func (*FindRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{9}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FindRecordsRequest) GetTenant() string {
@@ -1109,7 +1176,7 @@ type RecordPage struct {
 
 func (x *RecordPage) Reset() {
 	*x = RecordPage{}
-	mi := &file_jeton_v1_record_proto_msgTypes[10]
+	mi := &file_jeton_v1_record_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1121,7 +1188,7 @@ func (x *RecordPage) String() string {
 func (*RecordPage) ProtoMessage() {}
 
 func (x *RecordPage) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[10]
+	mi := &file_jeton_v1_record_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1134,7 +1201,7 @@ func (x *RecordPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordPage.ProtoReflect.Descriptor instead.
 func (*RecordPage) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{10}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RecordPage) GetRecords() []*Record {
@@ -1167,7 +1234,7 @@ type FindRecordsResponse struct {
 
 func (x *FindRecordsResponse) Reset() {
 	*x = FindRecordsResponse{}
-	mi := &file_jeton_v1_record_proto_msgTypes[11]
+	mi := &file_jeton_v1_record_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1179,7 +1246,7 @@ func (x *FindRecordsResponse) String() string {
 func (*FindRecordsResponse) ProtoMessage() {}
 
 func (x *FindRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[11]
+	mi := &file_jeton_v1_record_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1192,7 +1259,7 @@ func (x *FindRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindRecordsResponse.ProtoReflect.Descriptor instead.
 func (*FindRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{11}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FindRecordsResponse) GetRead() *ReadMark {
@@ -1267,7 +1334,7 @@ type LookUpRecordRequest struct {
 
 func (x *LookUpRecordRequest) Reset() {
 	*x = LookUpRecordRequest{}
-	mi := &file_jeton_v1_record_proto_msgTypes[12]
+	mi := &file_jeton_v1_record_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1279,7 +1346,7 @@ func (x *LookUpRecordRequest) String() string {
 func (*LookUpRecordRequest) ProtoMessage() {}
 
 func (x *LookUpRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[12]
+	mi := &file_jeton_v1_record_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1292,7 +1359,7 @@ func (x *LookUpRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LookUpRecordRequest.ProtoReflect.Descriptor instead.
 func (*LookUpRecordRequest) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{12}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *LookUpRecordRequest) GetTenant() string {
@@ -1382,7 +1449,7 @@ type LookUpRecordResponse struct {
 
 func (x *LookUpRecordResponse) Reset() {
 	*x = LookUpRecordResponse{}
-	mi := &file_jeton_v1_record_proto_msgTypes[13]
+	mi := &file_jeton_v1_record_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1461,7 @@ func (x *LookUpRecordResponse) String() string {
 func (*LookUpRecordResponse) ProtoMessage() {}
 
 func (x *LookUpRecordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[13]
+	mi := &file_jeton_v1_record_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1474,7 @@ func (x *LookUpRecordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LookUpRecordResponse.ProtoReflect.Descriptor instead.
 func (*LookUpRecordResponse) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{13}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *LookUpRecordResponse) GetPosition() uint64 {
@@ -1477,13 +1544,16 @@ type DeleteRecordRequest struct {
 	// created later under the same key. Nodes of earlier releases ignore this field: send it only
 	// once level 9 is in force.
 	CreatedPosition *uint64 `protobuf:"varint,6,opt,name=created_position,json=createdPosition,proto3,oneof" json:"created_position,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Reports a theft: the record is deleted because a spent refresh token was presented again, from
+	// this origin, which may be empty. It is ignored below level 14. Unset: no theft.
+	ReusedFrom    *Origin `protobuf:"bytes,7,opt,name=reused_from,json=reusedFrom,proto3" json:"reused_from,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeleteRecordRequest) Reset() {
 	*x = DeleteRecordRequest{}
-	mi := &file_jeton_v1_record_proto_msgTypes[14]
+	mi := &file_jeton_v1_record_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1495,7 +1565,7 @@ func (x *DeleteRecordRequest) String() string {
 func (*DeleteRecordRequest) ProtoMessage() {}
 
 func (x *DeleteRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[14]
+	mi := &file_jeton_v1_record_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1508,7 +1578,7 @@ func (x *DeleteRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRecordRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRecordRequest) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{14}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DeleteRecordRequest) GetTenant() string {
@@ -1553,6 +1623,13 @@ func (x *DeleteRecordRequest) GetCreatedPosition() uint64 {
 	return 0
 }
 
+func (x *DeleteRecordRequest) GetReusedFrom() *Origin {
+	if x != nil {
+		return x.ReusedFrom
+	}
+	return nil
+}
+
 // See RecordService.DeleteRecord.
 type DeleteRecordResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1568,7 +1645,7 @@ type DeleteRecordResponse struct {
 
 func (x *DeleteRecordResponse) Reset() {
 	*x = DeleteRecordResponse{}
-	mi := &file_jeton_v1_record_proto_msgTypes[15]
+	mi := &file_jeton_v1_record_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1580,7 +1657,7 @@ func (x *DeleteRecordResponse) String() string {
 func (*DeleteRecordResponse) ProtoMessage() {}
 
 func (x *DeleteRecordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[15]
+	mi := &file_jeton_v1_record_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1593,7 +1670,7 @@ func (x *DeleteRecordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRecordResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRecordResponse) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{15}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DeleteRecordResponse) GetPosition() uint64 {
@@ -1634,7 +1711,7 @@ type DeleteRecordsRequest struct {
 
 func (x *DeleteRecordsRequest) Reset() {
 	*x = DeleteRecordsRequest{}
-	mi := &file_jeton_v1_record_proto_msgTypes[16]
+	mi := &file_jeton_v1_record_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1646,7 +1723,7 @@ func (x *DeleteRecordsRequest) String() string {
 func (*DeleteRecordsRequest) ProtoMessage() {}
 
 func (x *DeleteRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[16]
+	mi := &file_jeton_v1_record_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1659,7 +1736,7 @@ func (x *DeleteRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRecordsRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{16}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DeleteRecordsRequest) GetTenant() string {
@@ -1703,7 +1780,7 @@ type DeleteRecordsResponse struct {
 
 func (x *DeleteRecordsResponse) Reset() {
 	*x = DeleteRecordsResponse{}
-	mi := &file_jeton_v1_record_proto_msgTypes[17]
+	mi := &file_jeton_v1_record_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1715,7 +1792,7 @@ func (x *DeleteRecordsResponse) String() string {
 func (*DeleteRecordsResponse) ProtoMessage() {}
 
 func (x *DeleteRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[17]
+	mi := &file_jeton_v1_record_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1728,7 +1805,7 @@ func (x *DeleteRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRecordsResponse.ProtoReflect.Descriptor instead.
 func (*DeleteRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{17}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DeleteRecordsResponse) GetPosition() uint64 {
@@ -1764,7 +1841,7 @@ type CollectExpiredRequest struct {
 
 func (x *CollectExpiredRequest) Reset() {
 	*x = CollectExpiredRequest{}
-	mi := &file_jeton_v1_record_proto_msgTypes[18]
+	mi := &file_jeton_v1_record_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1776,7 +1853,7 @@ func (x *CollectExpiredRequest) String() string {
 func (*CollectExpiredRequest) ProtoMessage() {}
 
 func (x *CollectExpiredRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[18]
+	mi := &file_jeton_v1_record_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1789,7 +1866,7 @@ func (x *CollectExpiredRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectExpiredRequest.ProtoReflect.Descriptor instead.
 func (*CollectExpiredRequest) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{18}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CollectExpiredRequest) GetTenant() string {
@@ -1844,7 +1921,7 @@ type CollectExpiredResponse struct {
 
 func (x *CollectExpiredResponse) Reset() {
 	*x = CollectExpiredResponse{}
-	mi := &file_jeton_v1_record_proto_msgTypes[19]
+	mi := &file_jeton_v1_record_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1856,7 +1933,7 @@ func (x *CollectExpiredResponse) String() string {
 func (*CollectExpiredResponse) ProtoMessage() {}
 
 func (x *CollectExpiredResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[19]
+	mi := &file_jeton_v1_record_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1869,7 +1946,7 @@ func (x *CollectExpiredResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CollectExpiredResponse.ProtoReflect.Descriptor instead.
 func (*CollectExpiredResponse) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{19}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CollectExpiredResponse) GetPosition() uint64 {
@@ -1918,7 +1995,7 @@ type ConsumeRequest struct {
 
 func (x *ConsumeRequest) Reset() {
 	*x = ConsumeRequest{}
-	mi := &file_jeton_v1_record_proto_msgTypes[20]
+	mi := &file_jeton_v1_record_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1930,7 +2007,7 @@ func (x *ConsumeRequest) String() string {
 func (*ConsumeRequest) ProtoMessage() {}
 
 func (x *ConsumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[20]
+	mi := &file_jeton_v1_record_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1943,7 +2020,7 @@ func (x *ConsumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumeRequest.ProtoReflect.Descriptor instead.
 func (*ConsumeRequest) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{20}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ConsumeRequest) GetTenant() string {
@@ -1993,7 +2070,7 @@ type ConsumedRecord struct {
 
 func (x *ConsumedRecord) Reset() {
 	*x = ConsumedRecord{}
-	mi := &file_jeton_v1_record_proto_msgTypes[21]
+	mi := &file_jeton_v1_record_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2005,7 +2082,7 @@ func (x *ConsumedRecord) String() string {
 func (*ConsumedRecord) ProtoMessage() {}
 
 func (x *ConsumedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[21]
+	mi := &file_jeton_v1_record_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2018,7 +2095,7 @@ func (x *ConsumedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumedRecord.ProtoReflect.Descriptor instead.
 func (*ConsumedRecord) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{21}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ConsumedRecord) GetValue() []byte {
@@ -2072,7 +2149,7 @@ type ConsumeResponse struct {
 
 func (x *ConsumeResponse) Reset() {
 	*x = ConsumeResponse{}
-	mi := &file_jeton_v1_record_proto_msgTypes[22]
+	mi := &file_jeton_v1_record_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2084,7 +2161,7 @@ func (x *ConsumeResponse) String() string {
 func (*ConsumeResponse) ProtoMessage() {}
 
 func (x *ConsumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[22]
+	mi := &file_jeton_v1_record_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2097,7 +2174,7 @@ func (x *ConsumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumeResponse.ProtoReflect.Descriptor instead.
 func (*ConsumeResponse) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{22}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ConsumeResponse) GetPosition() uint64 {
@@ -2174,7 +2251,7 @@ type SeenOnceRequest struct {
 
 func (x *SeenOnceRequest) Reset() {
 	*x = SeenOnceRequest{}
-	mi := &file_jeton_v1_record_proto_msgTypes[23]
+	mi := &file_jeton_v1_record_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2186,7 +2263,7 @@ func (x *SeenOnceRequest) String() string {
 func (*SeenOnceRequest) ProtoMessage() {}
 
 func (x *SeenOnceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[23]
+	mi := &file_jeton_v1_record_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2199,7 +2276,7 @@ func (x *SeenOnceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeenOnceRequest.ProtoReflect.Descriptor instead.
 func (*SeenOnceRequest) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{23}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SeenOnceRequest) GetTenant() string {
@@ -2264,7 +2341,7 @@ type SeenOnceResponse struct {
 
 func (x *SeenOnceResponse) Reset() {
 	*x = SeenOnceResponse{}
-	mi := &file_jeton_v1_record_proto_msgTypes[24]
+	mi := &file_jeton_v1_record_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2276,7 +2353,7 @@ func (x *SeenOnceResponse) String() string {
 func (*SeenOnceResponse) ProtoMessage() {}
 
 func (x *SeenOnceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_jeton_v1_record_proto_msgTypes[24]
+	mi := &file_jeton_v1_record_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2289,7 +2366,7 @@ func (x *SeenOnceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeenOnceResponse.ProtoReflect.Descriptor instead.
 func (*SeenOnceResponse) Descriptor() ([]byte, []int) {
-	return file_jeton_v1_record_proto_rawDescGZIP(), []int{24}
+	return file_jeton_v1_record_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SeenOnceResponse) GetPosition() uint64 {
@@ -2317,7 +2394,10 @@ const file_jeton_v1_record_proto_rawDesc = "" +
 	"\asession\x18\x03 \x01(\tR\asession\x12\x16\n" +
 	"\x06device\x18\x04 \x01(\tR\x06device\x12\x1b\n" +
 	"\tfamily_id\x18\x05 \x01(\fR\bfamilyId\x12\x14\n" +
-	"\x05grant\x18\x06 \x01(\tR\x05grant\"\xfb\x05\n" +
+	"\x05grant\x18\x06 \x01(\tR\x05grant\";\n" +
+	"\vRecordLogin\x12\x0e\n" +
+	"\x02ip\x18\x01 \x01(\tR\x02ip\x12\x1c\n" +
+	"\tanonymous\x18\x02 \x01(\bR\tanonymous\"\xa8\x06\n" +
 	"\x10PutRecordRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12/\n" +
 	"\arequest\x18\x02 \x01(\v2\x15.jeton.v1.RequestNameR\arequest\x12\x12\n" +
@@ -2338,7 +2418,8 @@ const file_jeton_v1_record_proto_rawDesc = "" +
 	"\x12expires_at_unix_ms\x18\x0e \x01(\x04H\x03R\x0fexpiresAtUnixMs\x88\x01\x01\x12\x1c\n" +
 	"\aidle_ms\x18\x0f \x01(\x04H\x04R\x06idleMs\x88\x01\x01\x120\n" +
 	"\tmade_from\x18\x10 \x01(\v2\x13.jeton.v1.RecordKeyR\bmadeFrom\x12.\n" +
-	"\x10created_position\x18\x11 \x01(\x04H\x05R\x0fcreatedPosition\x88\x01\x01B\x06\n" +
+	"\x10created_position\x18\x11 \x01(\x04H\x05R\x0fcreatedPosition\x88\x01\x01\x12+\n" +
+	"\x05login\x18\x12 \x01(\v2\x15.jeton.v1.RecordLoginR\x05loginB\x06\n" +
 	"\x04whenB\x0e\n" +
 	"\f_lifetime_msB\x1c\n" +
 	"\x1a_authenticated_at_positionB\x15\n" +
@@ -2439,14 +2520,16 @@ const file_jeton_v1_record_proto_rawDesc = "" +
 	"\bposition\x18\x01 \x01(\x04R\bposition\x12*\n" +
 	"\x06record\x18\x02 \x01(\v2\x10.jeton.v1.RecordH\x00R\x06record\x12-\n" +
 	"\arefusal\x18\x03 \x01(\v2\x11.jeton.v1.RefusalH\x00R\arefusalB\t\n" +
-	"\aoutcome\"\xf4\x01\n" +
+	"\aoutcome\"\xa7\x02\n" +
 	"\x13DeleteRecordRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12/\n" +
 	"\arequest\x18\x02 \x01(\v2\x15.jeton.v1.RequestNameR\arequest\x12\x12\n" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x04 \x01(\fR\x03key\x12\x1d\n" +
 	"\aversion\x18\x05 \x01(\x04H\x00R\aversion\x88\x01\x01\x12.\n" +
-	"\x10created_position\x18\x06 \x01(\x04H\x01R\x0fcreatedPosition\x88\x01\x01B\n" +
+	"\x10created_position\x18\x06 \x01(\x04H\x01R\x0fcreatedPosition\x88\x01\x01\x121\n" +
+	"\vreused_from\x18\a \x01(\v2\x10.jeton.v1.OriginR\n" +
+	"reusedFromB\n" +
 	"\n" +
 	"\b_versionB\x13\n" +
 	"\x11_created_position\"y\n" +
@@ -2528,100 +2611,104 @@ func file_jeton_v1_record_proto_rawDescGZIP() []byte {
 	return file_jeton_v1_record_proto_rawDescData
 }
 
-var file_jeton_v1_record_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_jeton_v1_record_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_jeton_v1_record_proto_goTypes = []any{
 	(*RecordRoots)(nil),            // 0: jeton.v1.RecordRoots
-	(*PutRecordRequest)(nil),       // 1: jeton.v1.PutRecordRequest
-	(*PutRecordResponse)(nil),      // 2: jeton.v1.PutRecordResponse
-	(*IndexKeys)(nil),              // 3: jeton.v1.IndexKeys
-	(*UpdateRecordRequest)(nil),    // 4: jeton.v1.UpdateRecordRequest
-	(*UpdateRecordResponse)(nil),   // 5: jeton.v1.UpdateRecordResponse
-	(*Record)(nil),                 // 6: jeton.v1.Record
-	(*GetRecordRequest)(nil),       // 7: jeton.v1.GetRecordRequest
-	(*GetRecordResponse)(nil),      // 8: jeton.v1.GetRecordResponse
-	(*FindRecordsRequest)(nil),     // 9: jeton.v1.FindRecordsRequest
-	(*RecordPage)(nil),             // 10: jeton.v1.RecordPage
-	(*FindRecordsResponse)(nil),    // 11: jeton.v1.FindRecordsResponse
-	(*LookUpRecordRequest)(nil),    // 12: jeton.v1.LookUpRecordRequest
-	(*LookUpRecordResponse)(nil),   // 13: jeton.v1.LookUpRecordResponse
-	(*DeleteRecordRequest)(nil),    // 14: jeton.v1.DeleteRecordRequest
-	(*DeleteRecordResponse)(nil),   // 15: jeton.v1.DeleteRecordResponse
-	(*DeleteRecordsRequest)(nil),   // 16: jeton.v1.DeleteRecordsRequest
-	(*DeleteRecordsResponse)(nil),  // 17: jeton.v1.DeleteRecordsResponse
-	(*CollectExpiredRequest)(nil),  // 18: jeton.v1.CollectExpiredRequest
-	(*CollectExpiredResponse)(nil), // 19: jeton.v1.CollectExpiredResponse
-	(*ConsumeRequest)(nil),         // 20: jeton.v1.ConsumeRequest
-	(*ConsumedRecord)(nil),         // 21: jeton.v1.ConsumedRecord
-	(*ConsumeResponse)(nil),        // 22: jeton.v1.ConsumeResponse
-	(*SeenOnceRequest)(nil),        // 23: jeton.v1.SeenOnceRequest
-	(*SeenOnceResponse)(nil),       // 24: jeton.v1.SeenOnceResponse
-	(*RequestName)(nil),            // 25: jeton.v1.RequestName
-	(*Precondition)(nil),           // 26: jeton.v1.Precondition
-	(*RecordKey)(nil),              // 27: jeton.v1.RecordKey
-	(*Refusal)(nil),                // 28: jeton.v1.Refusal
-	(*Consistency)(nil),            // 29: jeton.v1.Consistency
-	(*ReadMark)(nil),               // 30: jeton.v1.ReadMark
-	(*Consumption)(nil),            // 31: jeton.v1.Consumption
+	(*RecordLogin)(nil),            // 1: jeton.v1.RecordLogin
+	(*PutRecordRequest)(nil),       // 2: jeton.v1.PutRecordRequest
+	(*PutRecordResponse)(nil),      // 3: jeton.v1.PutRecordResponse
+	(*IndexKeys)(nil),              // 4: jeton.v1.IndexKeys
+	(*UpdateRecordRequest)(nil),    // 5: jeton.v1.UpdateRecordRequest
+	(*UpdateRecordResponse)(nil),   // 6: jeton.v1.UpdateRecordResponse
+	(*Record)(nil),                 // 7: jeton.v1.Record
+	(*GetRecordRequest)(nil),       // 8: jeton.v1.GetRecordRequest
+	(*GetRecordResponse)(nil),      // 9: jeton.v1.GetRecordResponse
+	(*FindRecordsRequest)(nil),     // 10: jeton.v1.FindRecordsRequest
+	(*RecordPage)(nil),             // 11: jeton.v1.RecordPage
+	(*FindRecordsResponse)(nil),    // 12: jeton.v1.FindRecordsResponse
+	(*LookUpRecordRequest)(nil),    // 13: jeton.v1.LookUpRecordRequest
+	(*LookUpRecordResponse)(nil),   // 14: jeton.v1.LookUpRecordResponse
+	(*DeleteRecordRequest)(nil),    // 15: jeton.v1.DeleteRecordRequest
+	(*DeleteRecordResponse)(nil),   // 16: jeton.v1.DeleteRecordResponse
+	(*DeleteRecordsRequest)(nil),   // 17: jeton.v1.DeleteRecordsRequest
+	(*DeleteRecordsResponse)(nil),  // 18: jeton.v1.DeleteRecordsResponse
+	(*CollectExpiredRequest)(nil),  // 19: jeton.v1.CollectExpiredRequest
+	(*CollectExpiredResponse)(nil), // 20: jeton.v1.CollectExpiredResponse
+	(*ConsumeRequest)(nil),         // 21: jeton.v1.ConsumeRequest
+	(*ConsumedRecord)(nil),         // 22: jeton.v1.ConsumedRecord
+	(*ConsumeResponse)(nil),        // 23: jeton.v1.ConsumeResponse
+	(*SeenOnceRequest)(nil),        // 24: jeton.v1.SeenOnceRequest
+	(*SeenOnceResponse)(nil),       // 25: jeton.v1.SeenOnceResponse
+	(*RequestName)(nil),            // 26: jeton.v1.RequestName
+	(*Precondition)(nil),           // 27: jeton.v1.Precondition
+	(*RecordKey)(nil),              // 28: jeton.v1.RecordKey
+	(*Refusal)(nil),                // 29: jeton.v1.Refusal
+	(*Consistency)(nil),            // 30: jeton.v1.Consistency
+	(*ReadMark)(nil),               // 31: jeton.v1.ReadMark
+	(*Origin)(nil),                 // 32: jeton.v1.Origin
+	(*Consumption)(nil),            // 33: jeton.v1.Consumption
 }
 var file_jeton_v1_record_proto_depIdxs = []int32{
-	25, // 0: jeton.v1.PutRecordRequest.request:type_name -> jeton.v1.RequestName
+	26, // 0: jeton.v1.PutRecordRequest.request:type_name -> jeton.v1.RequestName
 	0,  // 1: jeton.v1.PutRecordRequest.roots:type_name -> jeton.v1.RecordRoots
-	26, // 2: jeton.v1.PutRecordRequest.preconditions:type_name -> jeton.v1.Precondition
-	27, // 3: jeton.v1.PutRecordRequest.made_from:type_name -> jeton.v1.RecordKey
-	28, // 4: jeton.v1.PutRecordResponse.refusal:type_name -> jeton.v1.Refusal
-	25, // 5: jeton.v1.UpdateRecordRequest.request:type_name -> jeton.v1.RequestName
-	3,  // 6: jeton.v1.UpdateRecordRequest.index_keys:type_name -> jeton.v1.IndexKeys
-	28, // 7: jeton.v1.UpdateRecordResponse.refusal:type_name -> jeton.v1.Refusal
-	0,  // 8: jeton.v1.Record.roots:type_name -> jeton.v1.RecordRoots
-	29, // 9: jeton.v1.GetRecordRequest.consistency:type_name -> jeton.v1.Consistency
-	30, // 10: jeton.v1.GetRecordResponse.read:type_name -> jeton.v1.ReadMark
-	6,  // 11: jeton.v1.GetRecordResponse.record:type_name -> jeton.v1.Record
-	28, // 12: jeton.v1.GetRecordResponse.refusal:type_name -> jeton.v1.Refusal
-	29, // 13: jeton.v1.FindRecordsRequest.consistency:type_name -> jeton.v1.Consistency
-	6,  // 14: jeton.v1.RecordPage.records:type_name -> jeton.v1.Record
-	30, // 15: jeton.v1.FindRecordsResponse.read:type_name -> jeton.v1.ReadMark
-	10, // 16: jeton.v1.FindRecordsResponse.page:type_name -> jeton.v1.RecordPage
-	28, // 17: jeton.v1.FindRecordsResponse.refusal:type_name -> jeton.v1.Refusal
-	25, // 18: jeton.v1.LookUpRecordRequest.request:type_name -> jeton.v1.RequestName
-	6,  // 19: jeton.v1.LookUpRecordResponse.record:type_name -> jeton.v1.Record
-	28, // 20: jeton.v1.LookUpRecordResponse.refusal:type_name -> jeton.v1.Refusal
-	25, // 21: jeton.v1.DeleteRecordRequest.request:type_name -> jeton.v1.RequestName
-	28, // 22: jeton.v1.DeleteRecordResponse.refusal:type_name -> jeton.v1.Refusal
-	25, // 23: jeton.v1.DeleteRecordsRequest.request:type_name -> jeton.v1.RequestName
-	28, // 24: jeton.v1.DeleteRecordsResponse.refusal:type_name -> jeton.v1.Refusal
-	25, // 25: jeton.v1.CollectExpiredRequest.request:type_name -> jeton.v1.RequestName
-	28, // 26: jeton.v1.CollectExpiredResponse.refusal:type_name -> jeton.v1.Refusal
-	25, // 27: jeton.v1.ConsumeRequest.request:type_name -> jeton.v1.RequestName
-	31, // 28: jeton.v1.ConsumeRequest.record:type_name -> jeton.v1.Consumption
-	21, // 29: jeton.v1.ConsumeResponse.first:type_name -> jeton.v1.ConsumedRecord
-	28, // 30: jeton.v1.ConsumeResponse.refusal:type_name -> jeton.v1.Refusal
-	25, // 31: jeton.v1.SeenOnceRequest.request:type_name -> jeton.v1.RequestName
-	28, // 32: jeton.v1.SeenOnceResponse.refusal:type_name -> jeton.v1.Refusal
-	1,  // 33: jeton.v1.RecordService.PutRecord:input_type -> jeton.v1.PutRecordRequest
-	4,  // 34: jeton.v1.RecordService.UpdateRecord:input_type -> jeton.v1.UpdateRecordRequest
-	7,  // 35: jeton.v1.RecordService.GetRecord:input_type -> jeton.v1.GetRecordRequest
-	9,  // 36: jeton.v1.RecordService.FindRecords:input_type -> jeton.v1.FindRecordsRequest
-	12, // 37: jeton.v1.RecordService.LookUpRecord:input_type -> jeton.v1.LookUpRecordRequest
-	14, // 38: jeton.v1.RecordService.DeleteRecord:input_type -> jeton.v1.DeleteRecordRequest
-	16, // 39: jeton.v1.RecordService.DeleteRecords:input_type -> jeton.v1.DeleteRecordsRequest
-	18, // 40: jeton.v1.RecordService.CollectExpired:input_type -> jeton.v1.CollectExpiredRequest
-	20, // 41: jeton.v1.RecordService.Consume:input_type -> jeton.v1.ConsumeRequest
-	23, // 42: jeton.v1.RecordService.SeenOnce:input_type -> jeton.v1.SeenOnceRequest
-	2,  // 43: jeton.v1.RecordService.PutRecord:output_type -> jeton.v1.PutRecordResponse
-	5,  // 44: jeton.v1.RecordService.UpdateRecord:output_type -> jeton.v1.UpdateRecordResponse
-	8,  // 45: jeton.v1.RecordService.GetRecord:output_type -> jeton.v1.GetRecordResponse
-	11, // 46: jeton.v1.RecordService.FindRecords:output_type -> jeton.v1.FindRecordsResponse
-	13, // 47: jeton.v1.RecordService.LookUpRecord:output_type -> jeton.v1.LookUpRecordResponse
-	15, // 48: jeton.v1.RecordService.DeleteRecord:output_type -> jeton.v1.DeleteRecordResponse
-	17, // 49: jeton.v1.RecordService.DeleteRecords:output_type -> jeton.v1.DeleteRecordsResponse
-	19, // 50: jeton.v1.RecordService.CollectExpired:output_type -> jeton.v1.CollectExpiredResponse
-	22, // 51: jeton.v1.RecordService.Consume:output_type -> jeton.v1.ConsumeResponse
-	24, // 52: jeton.v1.RecordService.SeenOnce:output_type -> jeton.v1.SeenOnceResponse
-	43, // [43:53] is the sub-list for method output_type
-	33, // [33:43] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	27, // 2: jeton.v1.PutRecordRequest.preconditions:type_name -> jeton.v1.Precondition
+	28, // 3: jeton.v1.PutRecordRequest.made_from:type_name -> jeton.v1.RecordKey
+	1,  // 4: jeton.v1.PutRecordRequest.login:type_name -> jeton.v1.RecordLogin
+	29, // 5: jeton.v1.PutRecordResponse.refusal:type_name -> jeton.v1.Refusal
+	26, // 6: jeton.v1.UpdateRecordRequest.request:type_name -> jeton.v1.RequestName
+	4,  // 7: jeton.v1.UpdateRecordRequest.index_keys:type_name -> jeton.v1.IndexKeys
+	29, // 8: jeton.v1.UpdateRecordResponse.refusal:type_name -> jeton.v1.Refusal
+	0,  // 9: jeton.v1.Record.roots:type_name -> jeton.v1.RecordRoots
+	30, // 10: jeton.v1.GetRecordRequest.consistency:type_name -> jeton.v1.Consistency
+	31, // 11: jeton.v1.GetRecordResponse.read:type_name -> jeton.v1.ReadMark
+	7,  // 12: jeton.v1.GetRecordResponse.record:type_name -> jeton.v1.Record
+	29, // 13: jeton.v1.GetRecordResponse.refusal:type_name -> jeton.v1.Refusal
+	30, // 14: jeton.v1.FindRecordsRequest.consistency:type_name -> jeton.v1.Consistency
+	7,  // 15: jeton.v1.RecordPage.records:type_name -> jeton.v1.Record
+	31, // 16: jeton.v1.FindRecordsResponse.read:type_name -> jeton.v1.ReadMark
+	11, // 17: jeton.v1.FindRecordsResponse.page:type_name -> jeton.v1.RecordPage
+	29, // 18: jeton.v1.FindRecordsResponse.refusal:type_name -> jeton.v1.Refusal
+	26, // 19: jeton.v1.LookUpRecordRequest.request:type_name -> jeton.v1.RequestName
+	7,  // 20: jeton.v1.LookUpRecordResponse.record:type_name -> jeton.v1.Record
+	29, // 21: jeton.v1.LookUpRecordResponse.refusal:type_name -> jeton.v1.Refusal
+	26, // 22: jeton.v1.DeleteRecordRequest.request:type_name -> jeton.v1.RequestName
+	32, // 23: jeton.v1.DeleteRecordRequest.reused_from:type_name -> jeton.v1.Origin
+	29, // 24: jeton.v1.DeleteRecordResponse.refusal:type_name -> jeton.v1.Refusal
+	26, // 25: jeton.v1.DeleteRecordsRequest.request:type_name -> jeton.v1.RequestName
+	29, // 26: jeton.v1.DeleteRecordsResponse.refusal:type_name -> jeton.v1.Refusal
+	26, // 27: jeton.v1.CollectExpiredRequest.request:type_name -> jeton.v1.RequestName
+	29, // 28: jeton.v1.CollectExpiredResponse.refusal:type_name -> jeton.v1.Refusal
+	26, // 29: jeton.v1.ConsumeRequest.request:type_name -> jeton.v1.RequestName
+	33, // 30: jeton.v1.ConsumeRequest.record:type_name -> jeton.v1.Consumption
+	22, // 31: jeton.v1.ConsumeResponse.first:type_name -> jeton.v1.ConsumedRecord
+	29, // 32: jeton.v1.ConsumeResponse.refusal:type_name -> jeton.v1.Refusal
+	26, // 33: jeton.v1.SeenOnceRequest.request:type_name -> jeton.v1.RequestName
+	29, // 34: jeton.v1.SeenOnceResponse.refusal:type_name -> jeton.v1.Refusal
+	2,  // 35: jeton.v1.RecordService.PutRecord:input_type -> jeton.v1.PutRecordRequest
+	5,  // 36: jeton.v1.RecordService.UpdateRecord:input_type -> jeton.v1.UpdateRecordRequest
+	8,  // 37: jeton.v1.RecordService.GetRecord:input_type -> jeton.v1.GetRecordRequest
+	10, // 38: jeton.v1.RecordService.FindRecords:input_type -> jeton.v1.FindRecordsRequest
+	13, // 39: jeton.v1.RecordService.LookUpRecord:input_type -> jeton.v1.LookUpRecordRequest
+	15, // 40: jeton.v1.RecordService.DeleteRecord:input_type -> jeton.v1.DeleteRecordRequest
+	17, // 41: jeton.v1.RecordService.DeleteRecords:input_type -> jeton.v1.DeleteRecordsRequest
+	19, // 42: jeton.v1.RecordService.CollectExpired:input_type -> jeton.v1.CollectExpiredRequest
+	21, // 43: jeton.v1.RecordService.Consume:input_type -> jeton.v1.ConsumeRequest
+	24, // 44: jeton.v1.RecordService.SeenOnce:input_type -> jeton.v1.SeenOnceRequest
+	3,  // 45: jeton.v1.RecordService.PutRecord:output_type -> jeton.v1.PutRecordResponse
+	6,  // 46: jeton.v1.RecordService.UpdateRecord:output_type -> jeton.v1.UpdateRecordResponse
+	9,  // 47: jeton.v1.RecordService.GetRecord:output_type -> jeton.v1.GetRecordResponse
+	12, // 48: jeton.v1.RecordService.FindRecords:output_type -> jeton.v1.FindRecordsResponse
+	14, // 49: jeton.v1.RecordService.LookUpRecord:output_type -> jeton.v1.LookUpRecordResponse
+	16, // 50: jeton.v1.RecordService.DeleteRecord:output_type -> jeton.v1.DeleteRecordResponse
+	18, // 51: jeton.v1.RecordService.DeleteRecords:output_type -> jeton.v1.DeleteRecordsResponse
+	20, // 52: jeton.v1.RecordService.CollectExpired:output_type -> jeton.v1.CollectExpiredResponse
+	23, // 53: jeton.v1.RecordService.Consume:output_type -> jeton.v1.ConsumeResponse
+	25, // 54: jeton.v1.RecordService.SeenOnce:output_type -> jeton.v1.SeenOnceResponse
+	45, // [45:55] is the sub-list for method output_type
+	35, // [35:45] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_jeton_v1_record_proto_init() }
@@ -2631,42 +2718,42 @@ func file_jeton_v1_record_proto_init() {
 	}
 	file_jeton_v1_token_proto_init()
 	file_jeton_v1_types_proto_init()
-	file_jeton_v1_record_proto_msgTypes[1].OneofWrappers = []any{
+	file_jeton_v1_record_proto_msgTypes[2].OneofWrappers = []any{
 		(*PutRecordRequest_Absent)(nil),
 		(*PutRecordRequest_Version)(nil),
 	}
-	file_jeton_v1_record_proto_msgTypes[4].OneofWrappers = []any{}
-	file_jeton_v1_record_proto_msgTypes[6].OneofWrappers = []any{}
-	file_jeton_v1_record_proto_msgTypes[8].OneofWrappers = []any{
+	file_jeton_v1_record_proto_msgTypes[5].OneofWrappers = []any{}
+	file_jeton_v1_record_proto_msgTypes[7].OneofWrappers = []any{}
+	file_jeton_v1_record_proto_msgTypes[9].OneofWrappers = []any{
 		(*GetRecordResponse_Record)(nil),
 		(*GetRecordResponse_Refusal)(nil),
 	}
-	file_jeton_v1_record_proto_msgTypes[11].OneofWrappers = []any{
+	file_jeton_v1_record_proto_msgTypes[12].OneofWrappers = []any{
 		(*FindRecordsResponse_Page)(nil),
 		(*FindRecordsResponse_Refusal)(nil),
 	}
-	file_jeton_v1_record_proto_msgTypes[12].OneofWrappers = []any{
+	file_jeton_v1_record_proto_msgTypes[13].OneofWrappers = []any{
 		(*LookUpRecordRequest_Key)(nil),
 		(*LookUpRecordRequest_IndexKey)(nil),
 	}
-	file_jeton_v1_record_proto_msgTypes[13].OneofWrappers = []any{
+	file_jeton_v1_record_proto_msgTypes[14].OneofWrappers = []any{
 		(*LookUpRecordResponse_Record)(nil),
 		(*LookUpRecordResponse_Refusal)(nil),
 	}
-	file_jeton_v1_record_proto_msgTypes[14].OneofWrappers = []any{}
-	file_jeton_v1_record_proto_msgTypes[21].OneofWrappers = []any{}
-	file_jeton_v1_record_proto_msgTypes[22].OneofWrappers = []any{
+	file_jeton_v1_record_proto_msgTypes[15].OneofWrappers = []any{}
+	file_jeton_v1_record_proto_msgTypes[22].OneofWrappers = []any{}
+	file_jeton_v1_record_proto_msgTypes[23].OneofWrappers = []any{
 		(*ConsumeResponse_First)(nil),
 		(*ConsumeResponse_Refusal)(nil),
 	}
-	file_jeton_v1_record_proto_msgTypes[23].OneofWrappers = []any{}
+	file_jeton_v1_record_proto_msgTypes[24].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_jeton_v1_record_proto_rawDesc), len(file_jeton_v1_record_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

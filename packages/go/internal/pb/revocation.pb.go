@@ -198,7 +198,10 @@ type RevokeFamilyRequest struct {
 	// The family's id: 16 bytes.
 	FamilyId []byte `protobuf:"bytes,3,opt,name=family_id,json=familyId,proto3" json:"family_id,omitempty"`
 	// The reason, which later refusals contain (`revoked.reason`): at most 256 bytes.
-	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Reports a theft that your server has detected: a spent refresh token was presented again, from
+	// this origin, which may be empty. It is ignored below level 14. Unset: no theft.
+	ReusedFrom    *Origin `protobuf:"bytes,5,opt,name=reused_from,json=reusedFrom,proto3" json:"reused_from,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -259,6 +262,13 @@ func (x *RevokeFamilyRequest) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *RevokeFamilyRequest) GetReusedFrom() *Origin {
+	if x != nil {
+		return x.ReusedFrom
+	}
+	return nil
 }
 
 // See RevocationService.RevokeFamily.
@@ -359,8 +369,8 @@ func (*RevokeFamilyResponse_Refusal) isRevokeFamilyResponse_Outcome() {}
 //
 // Subject, client, device and session are exact keys. If only these are given, the call revokes
 // everything that was made before the answer's position, and what is made later from that. With any
-// other criterion, it revokes the families and sessions that match at that position, and what is
-// bound to those sessions.
+// other criterion, it revokes the families, sessions and marked login records that match at that
+// position, and what is bound to those sessions.
 type RevokeWhereRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The tenant: 1 to 256 bytes.
@@ -1916,12 +1926,14 @@ const file_jeton_v1_revocation_proto_rawDesc = "" +
 	"\bposition\x18\x01 \x01(\x04R\bposition\x124\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x1a.jeton.v1.RevocationResultH\x00R\x06result\x12-\n" +
 	"\arefusal\x18\x03 \x01(\v2\x11.jeton.v1.RefusalH\x00R\arefusalB\t\n" +
-	"\aoutcome\"\x93\x01\n" +
+	"\aoutcome\"\xc6\x01\n" +
 	"\x13RevokeFamilyRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12/\n" +
 	"\arequest\x18\x02 \x01(\v2\x15.jeton.v1.RequestNameR\arequest\x12\x1b\n" +
 	"\tfamily_id\x18\x03 \x01(\fR\bfamilyId\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\"\xa2\x01\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x121\n" +
+	"\vreused_from\x18\x05 \x01(\v2\x10.jeton.v1.OriginR\n" +
+	"reusedFrom\"\xa2\x01\n" +
 	"\x14RevokeFamilyResponse\x12\x1a\n" +
 	"\bposition\x18\x01 \x01(\x04R\bposition\x124\n" +
 	"\x06result\x18\x02 \x01(\x0e2\x1a.jeton.v1.RevocationResultH\x00R\x06result\x12-\n" +
@@ -2107,14 +2119,15 @@ var file_jeton_v1_revocation_proto_goTypes = []any{
 	(*PresentedToken)(nil),                  // 25: jeton.v1.PresentedToken
 	(RevocationResult)(0),                   // 26: jeton.v1.RevocationResult
 	(*Refusal)(nil),                         // 27: jeton.v1.Refusal
-	(*Consistency)(nil),                     // 28: jeton.v1.Consistency
-	(*ReadMark)(nil),                        // 29: jeton.v1.ReadMark
-	(*RevokeAccessTokenRequest)(nil),        // 30: jeton.v1.RevokeAccessTokenRequest
-	(*CheckAccessRequest)(nil),              // 31: jeton.v1.CheckAccessRequest
-	(*TrackAccessTokenRequest)(nil),         // 32: jeton.v1.TrackAccessTokenRequest
-	(*RevokeAccessTokenResponse)(nil),       // 33: jeton.v1.RevokeAccessTokenResponse
-	(*CheckAccessResponse)(nil),             // 34: jeton.v1.CheckAccessResponse
-	(*TrackAccessTokenResponse)(nil),        // 35: jeton.v1.TrackAccessTokenResponse
+	(*Origin)(nil),                          // 28: jeton.v1.Origin
+	(*Consistency)(nil),                     // 29: jeton.v1.Consistency
+	(*ReadMark)(nil),                        // 30: jeton.v1.ReadMark
+	(*RevokeAccessTokenRequest)(nil),        // 31: jeton.v1.RevokeAccessTokenRequest
+	(*CheckAccessRequest)(nil),              // 32: jeton.v1.CheckAccessRequest
+	(*TrackAccessTokenRequest)(nil),         // 33: jeton.v1.TrackAccessTokenRequest
+	(*RevokeAccessTokenResponse)(nil),       // 34: jeton.v1.RevokeAccessTokenResponse
+	(*CheckAccessResponse)(nil),             // 35: jeton.v1.CheckAccessResponse
+	(*TrackAccessTokenResponse)(nil),        // 36: jeton.v1.TrackAccessTokenResponse
 }
 var file_jeton_v1_revocation_proto_depIdxs = []int32{
 	24, // 0: jeton.v1.RevokeTokenRequest.request:type_name -> jeton.v1.RequestName
@@ -2122,58 +2135,59 @@ var file_jeton_v1_revocation_proto_depIdxs = []int32{
 	26, // 2: jeton.v1.RevokeTokenResponse.result:type_name -> jeton.v1.RevocationResult
 	27, // 3: jeton.v1.RevokeTokenResponse.refusal:type_name -> jeton.v1.Refusal
 	24, // 4: jeton.v1.RevokeFamilyRequest.request:type_name -> jeton.v1.RequestName
-	26, // 5: jeton.v1.RevokeFamilyResponse.result:type_name -> jeton.v1.RevocationResult
-	27, // 6: jeton.v1.RevokeFamilyResponse.refusal:type_name -> jeton.v1.Refusal
-	24, // 7: jeton.v1.RevokeWhereRequest.request:type_name -> jeton.v1.RequestName
-	23, // 8: jeton.v1.RevokeWhereRequest.attributes:type_name -> jeton.v1.RevokeWhereRequest.AttributesEntry
-	27, // 9: jeton.v1.RevokeWhereResponse.refusal:type_name -> jeton.v1.Refusal
-	5,  // 10: jeton.v1.RevokeWhereResponse.matched:type_name -> jeton.v1.MatchCount
-	28, // 11: jeton.v1.GetRevocationRequest.consistency:type_name -> jeton.v1.Consistency
-	29, // 12: jeton.v1.GetRevocationResponse.read:type_name -> jeton.v1.ReadMark
-	9,  // 13: jeton.v1.GetRevocationResponse.revocation:type_name -> jeton.v1.Revocation
-	27, // 14: jeton.v1.GetRevocationResponse.refusal:type_name -> jeton.v1.Refusal
-	4,  // 15: jeton.v1.Revocation.criteria:type_name -> jeton.v1.RevokeWhereRequest
-	10, // 16: jeton.v1.Revocation.sweep:type_name -> jeton.v1.RevocationSweep
-	13, // 17: jeton.v1.WaitForAllResponse.pending:type_name -> jeton.v1.PendingNode
-	24, // 18: jeton.v1.SuspendRequest.request:type_name -> jeton.v1.RequestName
-	14, // 19: jeton.v1.SuspendRequest.what:type_name -> jeton.v1.Suspendable
-	27, // 20: jeton.v1.SuspendResponse.refusal:type_name -> jeton.v1.Refusal
-	24, // 21: jeton.v1.ResumeRequest.request:type_name -> jeton.v1.RequestName
-	14, // 22: jeton.v1.ResumeRequest.what:type_name -> jeton.v1.Suspendable
-	27, // 23: jeton.v1.ResumeResponse.refusal:type_name -> jeton.v1.Refusal
-	24, // 24: jeton.v1.RequireReauthenticationRequest.request:type_name -> jeton.v1.RequestName
-	27, // 25: jeton.v1.RequireReauthenticationResponse.refusal:type_name -> jeton.v1.Refusal
-	24, // 26: jeton.v1.SendSignalRequest.request:type_name -> jeton.v1.RequestName
-	27, // 27: jeton.v1.SendSignalResponse.refusal:type_name -> jeton.v1.Refusal
-	0,  // 28: jeton.v1.RevocationService.RevokeToken:input_type -> jeton.v1.RevokeTokenRequest
-	2,  // 29: jeton.v1.RevocationService.RevokeFamily:input_type -> jeton.v1.RevokeFamilyRequest
-	4,  // 30: jeton.v1.RevocationService.RevokeWhere:input_type -> jeton.v1.RevokeWhereRequest
-	7,  // 31: jeton.v1.RevocationService.GetRevocation:input_type -> jeton.v1.GetRevocationRequest
-	11, // 32: jeton.v1.RevocationService.WaitForAll:input_type -> jeton.v1.WaitForAllRequest
-	30, // 33: jeton.v1.RevocationService.RevokeAccessToken:input_type -> jeton.v1.RevokeAccessTokenRequest
-	31, // 34: jeton.v1.RevocationService.CheckAccess:input_type -> jeton.v1.CheckAccessRequest
-	32, // 35: jeton.v1.RevocationService.TrackAccessToken:input_type -> jeton.v1.TrackAccessTokenRequest
-	21, // 36: jeton.v1.RevocationService.SendSignal:input_type -> jeton.v1.SendSignalRequest
-	15, // 37: jeton.v1.RevocationService.Suspend:input_type -> jeton.v1.SuspendRequest
-	17, // 38: jeton.v1.RevocationService.Resume:input_type -> jeton.v1.ResumeRequest
-	19, // 39: jeton.v1.RevocationService.RequireReauthentication:input_type -> jeton.v1.RequireReauthenticationRequest
-	1,  // 40: jeton.v1.RevocationService.RevokeToken:output_type -> jeton.v1.RevokeTokenResponse
-	3,  // 41: jeton.v1.RevocationService.RevokeFamily:output_type -> jeton.v1.RevokeFamilyResponse
-	6,  // 42: jeton.v1.RevocationService.RevokeWhere:output_type -> jeton.v1.RevokeWhereResponse
-	8,  // 43: jeton.v1.RevocationService.GetRevocation:output_type -> jeton.v1.GetRevocationResponse
-	12, // 44: jeton.v1.RevocationService.WaitForAll:output_type -> jeton.v1.WaitForAllResponse
-	33, // 45: jeton.v1.RevocationService.RevokeAccessToken:output_type -> jeton.v1.RevokeAccessTokenResponse
-	34, // 46: jeton.v1.RevocationService.CheckAccess:output_type -> jeton.v1.CheckAccessResponse
-	35, // 47: jeton.v1.RevocationService.TrackAccessToken:output_type -> jeton.v1.TrackAccessTokenResponse
-	22, // 48: jeton.v1.RevocationService.SendSignal:output_type -> jeton.v1.SendSignalResponse
-	16, // 49: jeton.v1.RevocationService.Suspend:output_type -> jeton.v1.SuspendResponse
-	18, // 50: jeton.v1.RevocationService.Resume:output_type -> jeton.v1.ResumeResponse
-	20, // 51: jeton.v1.RevocationService.RequireReauthentication:output_type -> jeton.v1.RequireReauthenticationResponse
-	40, // [40:52] is the sub-list for method output_type
-	28, // [28:40] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	28, // 5: jeton.v1.RevokeFamilyRequest.reused_from:type_name -> jeton.v1.Origin
+	26, // 6: jeton.v1.RevokeFamilyResponse.result:type_name -> jeton.v1.RevocationResult
+	27, // 7: jeton.v1.RevokeFamilyResponse.refusal:type_name -> jeton.v1.Refusal
+	24, // 8: jeton.v1.RevokeWhereRequest.request:type_name -> jeton.v1.RequestName
+	23, // 9: jeton.v1.RevokeWhereRequest.attributes:type_name -> jeton.v1.RevokeWhereRequest.AttributesEntry
+	27, // 10: jeton.v1.RevokeWhereResponse.refusal:type_name -> jeton.v1.Refusal
+	5,  // 11: jeton.v1.RevokeWhereResponse.matched:type_name -> jeton.v1.MatchCount
+	29, // 12: jeton.v1.GetRevocationRequest.consistency:type_name -> jeton.v1.Consistency
+	30, // 13: jeton.v1.GetRevocationResponse.read:type_name -> jeton.v1.ReadMark
+	9,  // 14: jeton.v1.GetRevocationResponse.revocation:type_name -> jeton.v1.Revocation
+	27, // 15: jeton.v1.GetRevocationResponse.refusal:type_name -> jeton.v1.Refusal
+	4,  // 16: jeton.v1.Revocation.criteria:type_name -> jeton.v1.RevokeWhereRequest
+	10, // 17: jeton.v1.Revocation.sweep:type_name -> jeton.v1.RevocationSweep
+	13, // 18: jeton.v1.WaitForAllResponse.pending:type_name -> jeton.v1.PendingNode
+	24, // 19: jeton.v1.SuspendRequest.request:type_name -> jeton.v1.RequestName
+	14, // 20: jeton.v1.SuspendRequest.what:type_name -> jeton.v1.Suspendable
+	27, // 21: jeton.v1.SuspendResponse.refusal:type_name -> jeton.v1.Refusal
+	24, // 22: jeton.v1.ResumeRequest.request:type_name -> jeton.v1.RequestName
+	14, // 23: jeton.v1.ResumeRequest.what:type_name -> jeton.v1.Suspendable
+	27, // 24: jeton.v1.ResumeResponse.refusal:type_name -> jeton.v1.Refusal
+	24, // 25: jeton.v1.RequireReauthenticationRequest.request:type_name -> jeton.v1.RequestName
+	27, // 26: jeton.v1.RequireReauthenticationResponse.refusal:type_name -> jeton.v1.Refusal
+	24, // 27: jeton.v1.SendSignalRequest.request:type_name -> jeton.v1.RequestName
+	27, // 28: jeton.v1.SendSignalResponse.refusal:type_name -> jeton.v1.Refusal
+	0,  // 29: jeton.v1.RevocationService.RevokeToken:input_type -> jeton.v1.RevokeTokenRequest
+	2,  // 30: jeton.v1.RevocationService.RevokeFamily:input_type -> jeton.v1.RevokeFamilyRequest
+	4,  // 31: jeton.v1.RevocationService.RevokeWhere:input_type -> jeton.v1.RevokeWhereRequest
+	7,  // 32: jeton.v1.RevocationService.GetRevocation:input_type -> jeton.v1.GetRevocationRequest
+	11, // 33: jeton.v1.RevocationService.WaitForAll:input_type -> jeton.v1.WaitForAllRequest
+	31, // 34: jeton.v1.RevocationService.RevokeAccessToken:input_type -> jeton.v1.RevokeAccessTokenRequest
+	32, // 35: jeton.v1.RevocationService.CheckAccess:input_type -> jeton.v1.CheckAccessRequest
+	33, // 36: jeton.v1.RevocationService.TrackAccessToken:input_type -> jeton.v1.TrackAccessTokenRequest
+	21, // 37: jeton.v1.RevocationService.SendSignal:input_type -> jeton.v1.SendSignalRequest
+	15, // 38: jeton.v1.RevocationService.Suspend:input_type -> jeton.v1.SuspendRequest
+	17, // 39: jeton.v1.RevocationService.Resume:input_type -> jeton.v1.ResumeRequest
+	19, // 40: jeton.v1.RevocationService.RequireReauthentication:input_type -> jeton.v1.RequireReauthenticationRequest
+	1,  // 41: jeton.v1.RevocationService.RevokeToken:output_type -> jeton.v1.RevokeTokenResponse
+	3,  // 42: jeton.v1.RevocationService.RevokeFamily:output_type -> jeton.v1.RevokeFamilyResponse
+	6,  // 43: jeton.v1.RevocationService.RevokeWhere:output_type -> jeton.v1.RevokeWhereResponse
+	8,  // 44: jeton.v1.RevocationService.GetRevocation:output_type -> jeton.v1.GetRevocationResponse
+	12, // 45: jeton.v1.RevocationService.WaitForAll:output_type -> jeton.v1.WaitForAllResponse
+	34, // 46: jeton.v1.RevocationService.RevokeAccessToken:output_type -> jeton.v1.RevokeAccessTokenResponse
+	35, // 47: jeton.v1.RevocationService.CheckAccess:output_type -> jeton.v1.CheckAccessResponse
+	36, // 48: jeton.v1.RevocationService.TrackAccessToken:output_type -> jeton.v1.TrackAccessTokenResponse
+	22, // 49: jeton.v1.RevocationService.SendSignal:output_type -> jeton.v1.SendSignalResponse
+	16, // 50: jeton.v1.RevocationService.Suspend:output_type -> jeton.v1.SuspendResponse
+	18, // 51: jeton.v1.RevocationService.Resume:output_type -> jeton.v1.ResumeResponse
+	20, // 52: jeton.v1.RevocationService.RequireReauthentication:output_type -> jeton.v1.RequireReauthenticationResponse
+	41, // [41:53] is the sub-list for method output_type
+	29, // [29:41] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_jeton_v1_revocation_proto_init() }

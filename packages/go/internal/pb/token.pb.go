@@ -1324,7 +1324,11 @@ type TouchRequest struct {
 	// The request's id and age. Required.
 	Request *RequestName `protobuf:"bytes,2,opt,name=request,proto3" json:"request,omitempty"`
 	// The newest token, which the client has received. Required.
-	Token         *PresentedToken `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
+	Token *PresentedToken `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
+	// Reports the opposite: `token` was rotated, but its successor never reached the client. The
+	// token then gets that successor again until the successor is used. Send this within 10 minutes
+	// of the rotation. It is ignored below level 14.
+	Undelivered   bool `protobuf:"varint,4,opt,name=undelivered,proto3" json:"undelivered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1378,6 +1382,13 @@ func (x *TouchRequest) GetToken() *PresentedToken {
 		return x.Token
 	}
 	return nil
+}
+
+func (x *TouchRequest) GetUndelivered() bool {
+	if x != nil {
+		return x.Undelivered
+	}
+	return false
 }
 
 // See TokenService.Touch.
@@ -2734,11 +2745,12 @@ const file_jeton_v1_token_proto_rawDesc = "" +
 	"\bReadMark\x12\x1a\n" +
 	"\bposition\x18\x01 \x01(\x04R\bposition\x12\x1a\n" +
 	"\x06age_ms\x18\x02 \x01(\x04H\x00R\x05ageMs\x88\x01\x01B\t\n" +
-	"\a_age_ms\"\x87\x01\n" +
+	"\a_age_ms\"\xa9\x01\n" +
 	"\fTouchRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12/\n" +
 	"\arequest\x18\x02 \x01(\v2\x15.jeton.v1.RequestNameR\arequest\x12.\n" +
-	"\x05token\x18\x03 \x01(\v2\x18.jeton.v1.PresentedTokenR\x05token\"X\n" +
+	"\x05token\x18\x03 \x01(\v2\x18.jeton.v1.PresentedTokenR\x05token\x12 \n" +
+	"\vundelivered\x18\x04 \x01(\bR\vundelivered\"X\n" +
 	"\rTouchResponse\x12\x1a\n" +
 	"\bposition\x18\x01 \x01(\x04R\bposition\x12+\n" +
 	"\arefusal\x18\x02 \x01(\v2\x11.jeton.v1.RefusalR\arefusal\"\x81\x01\n" +

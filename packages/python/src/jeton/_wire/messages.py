@@ -1159,7 +1159,7 @@ class ReadMark(Message):
 class TouchRequest(Message):
     """See TokenService.Touch."""
 
-    __slots__ = ('tenant', 'request', 'token', )
+    __slots__ = ('tenant', 'request', 'token', 'undelivered', )
 
     def __init__(
         self,
@@ -1167,10 +1167,12 @@ class TouchRequest(Message):
         tenant: str = "",
         request: RequestName | None = None,
         token: PresentedToken | None = None,
+        undelivered: bool = False,
     ) -> None:
         self.tenant = tenant
         self.request = request
         self.token = token
+        self.undelivered = undelivered
 
     def encode(self) -> bytes:
         out = bytearray()
@@ -1180,6 +1182,8 @@ class TouchRequest(Message):
             put_bytes(out, b"\x12", self.request.encode())
         if self.token is not None:
             put_bytes(out, b"\x1a", self.token.encode())
+        if self.undelivered:
+            put_number(out, b"\x20", self.undelivered, 'undelivered')
         return bytes(out)
 
 
@@ -2054,7 +2058,7 @@ class RevokeTokenResponse(Message):
 class RevokeFamilyRequest(Message):
     """See RevocationService.RevokeFamily."""
 
-    __slots__ = ('tenant', 'request', 'family_id', 'reason', )
+    __slots__ = ('tenant', 'request', 'family_id', 'reason', 'reused_from', )
 
     def __init__(
         self,
@@ -2063,11 +2067,13 @@ class RevokeFamilyRequest(Message):
         request: RequestName | None = None,
         family_id: bytes = b"",
         reason: str = "",
+        reused_from: Origin | None = None,
     ) -> None:
         self.tenant = tenant
         self.request = request
         self.family_id = family_id
         self.reason = reason
+        self.reused_from = reused_from
 
     def encode(self) -> bytes:
         out = bytearray()
@@ -2079,6 +2085,8 @@ class RevokeFamilyRequest(Message):
             put_bytes(out, b"\x1a", self.family_id, 'family_id')
         if self.reason not in ("", None):
             put_text(out, b"\x22", self.reason, 'reason')
+        if self.reused_from is not None:
+            put_bytes(out, b"\x2a", self.reused_from.encode())
         return bytes(out)
 
 
@@ -2112,7 +2120,7 @@ class RevokeFamilyResponse(Message):
 
 
 class RevokeWhereRequest(Message):
-    """See RevocationService.RevokeWhere. All given criteria must match.  Subject, client, device and session are exact keys. If only these are given, the call revokes everything that was made before the answer's position, and what is made later from that. With any other criterion, it revokes the families and sessions that match at that position, and what is bound to those sessions."""
+    """See RevocationService.RevokeWhere. All given criteria must match.  Subject, client, device and session are exact keys. If only these are given, the call revokes everything that was made before the answer's position, and what is made later from that. With any other criterion, it revokes the families, sessions and marked login records that match at that position, and what is bound to those sessions."""
 
     __slots__ = ('tenant', 'request', 'subject', 'client', 'device', 'whole_tenant', 'reason', 'session', 'region', 'ip', 'attributes', 'created_before_unix_ms', 'except_family_ids', 'except_sessions', 'dry_run', 'grant', 'all_users', )
 
@@ -3504,10 +3512,33 @@ class RecordRoots(Message):
         return self
 
 
+class RecordLogin(Message):
+    """Marks a record as a login, such as a web session. Its owner is the subject among its roots."""
+
+    __slots__ = ('ip', 'anonymous', )
+
+    def __init__(
+        self,
+        *,
+        ip: str = "",
+        anonymous: bool = False,
+    ) -> None:
+        self.ip = ip
+        self.anonymous = anonymous
+
+    def encode(self) -> bytes:
+        out = bytearray()
+        if self.ip not in ("", None):
+            put_text(out, b"\x0a", self.ip, 'ip')
+        if self.anonymous:
+            put_number(out, b"\x10", self.anonymous, 'anonymous')
+        return bytes(out)
+
+
 class PutRecordRequest(Message):
     """See RecordService.PutRecord."""
 
-    __slots__ = ('tenant', 'request', 'kind', 'key', 'absent', 'version', 'value', 'lifetime_ms', 'index_keys', 'roots', 'family_id', 'preconditions', 'authenticated_at_position', 'expires_at_unix_ms', 'idle_ms', 'made_from', 'created_position', )
+    __slots__ = ('tenant', 'request', 'kind', 'key', 'absent', 'version', 'value', 'lifetime_ms', 'index_keys', 'roots', 'family_id', 'preconditions', 'authenticated_at_position', 'expires_at_unix_ms', 'idle_ms', 'made_from', 'created_position', 'login', )
 
     def __init__(
         self,
@@ -3529,6 +3560,7 @@ class PutRecordRequest(Message):
         idle_ms: int | None = None,
         made_from: RecordKey | None = None,
         created_position: int | None = None,
+        login: RecordLogin | None = None,
     ) -> None:
         self.tenant = tenant
         self.request = request
@@ -3547,6 +3579,7 @@ class PutRecordRequest(Message):
         self.idle_ms = idle_ms
         self.made_from = made_from
         self.created_position = created_position
+        self.login = login
 
     def encode(self) -> bytes:
         out = bytearray()
@@ -3584,6 +3617,8 @@ class PutRecordRequest(Message):
             put_bytes(out, b"\x82\x01", self.made_from.encode())
         if self.created_position is not None:
             put_number(out, b"\x88\x01", self.created_position, 'created_position')
+        if self.login is not None:
+            put_bytes(out, b"\x92\x01", self.login.encode())
         return bytes(out)
 
 
@@ -4028,7 +4063,7 @@ class LookUpRecordResponse(Message):
 class DeleteRecordRequest(Message):
     """See RecordService.DeleteRecord."""
 
-    __slots__ = ('tenant', 'request', 'kind', 'key', 'version', 'created_position', )
+    __slots__ = ('tenant', 'request', 'kind', 'key', 'version', 'created_position', 'reused_from', )
 
     def __init__(
         self,
@@ -4039,6 +4074,7 @@ class DeleteRecordRequest(Message):
         key: bytes = b"",
         version: int | None = None,
         created_position: int | None = None,
+        reused_from: Origin | None = None,
     ) -> None:
         self.tenant = tenant
         self.request = request
@@ -4046,6 +4082,7 @@ class DeleteRecordRequest(Message):
         self.key = key
         self.version = version
         self.created_position = created_position
+        self.reused_from = reused_from
 
     def encode(self) -> bytes:
         out = bytearray()
@@ -4061,6 +4098,8 @@ class DeleteRecordRequest(Message):
             put_number(out, b"\x28", self.version, 'version')
         if self.created_position is not None:
             put_number(out, b"\x30", self.created_position, 'created_position')
+        if self.reused_from is not None:
+            put_bytes(out, b"\x3a", self.reused_from.encode())
         return bytes(out)
 
 

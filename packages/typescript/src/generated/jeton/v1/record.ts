@@ -7,7 +7,7 @@
 /* eslint-disable */
 import { BinaryReader, BinaryWriter } from "@bufbuild/protobuf/wire";
 import { ReadMark } from "./token.js";
-import { Consistency, Consumption, Precondition, RecordKey, Refusal, RequestName } from "./types.js";
+import { Consistency, Consumption, Origin, Precondition, RecordKey, Refusal, RequestName } from "./types.js";
 
 export const protobufPackage = "jeton.v1";
 
@@ -30,6 +30,20 @@ export interface RecordRoots {
    * belongs to it. Empty: none.
    */
   grant: string;
+}
+
+/** Marks a record as a login, such as a web session. Its owner is the subject among its roots. */
+export interface RecordLogin {
+  /**
+   * The owner's address: at most 64 bytes. It is stored only if the record has a subject. Empty:
+   * the address that the record had before, if any.
+   */
+  ip: string;
+  /**
+   * Whether this is a session in which no user is logged in. It can't have a subject, and isn't
+   * reported as a login without an owner.
+   */
+  anonymous: boolean;
 }
 
 /** See RecordService.PutRecord. */
@@ -100,7 +114,14 @@ export interface PutRecordRequest {
    * created later under the same key. Nodes of earlier releases ignore this field: send it only
    * once level 9 is in force.
    */
-  createdPosition?: bigint | undefined;
+  createdPosition?:
+    | bigint
+    | undefined;
+  /**
+   * Marks the record as a login. Send it with every put. It is ignored below level 14. Unset: the
+   * record is not marked.
+   */
+  login: RecordLogin | undefined;
 }
 
 /** See RecordService.PutRecord. */
@@ -350,7 +371,14 @@ export interface DeleteRecordRequest {
    * created later under the same key. Nodes of earlier releases ignore this field: send it only
    * once level 9 is in force.
    */
-  createdPosition?: bigint | undefined;
+  createdPosition?:
+    | bigint
+    | undefined;
+  /**
+   * Reports a theft: the record is deleted because a spent refresh token was presented again, from
+   * this origin, which may be empty. It is ignored below level 14. Unset: no theft.
+   */
+  reusedFrom: Origin | undefined;
 }
 
 /** See RecordService.DeleteRecord. */
@@ -594,6 +622,63 @@ export const RecordRoots: MessageFns<RecordRoots> = {
   },
 };
 
+function createBaseRecordLogin(): RecordLogin {
+  return { ip: "", anonymous: false };
+}
+
+export const RecordLogin: MessageFns<RecordLogin> = {
+  encode(message: RecordLogin, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
+    if (message.ip !== "") {
+      writer.uint32(10).string(message.ip);
+    }
+    if (message.anonymous !== false) {
+      writer.uint32(16).bool(message.anonymous);
+    }
+    return writer;
+  },
+
+  decode(input: BinaryReader | Uint8Array, length?: number): RecordLogin {
+    const reader = input instanceof BinaryReader ? input : new BinaryReader(input);
+    const previousRecursionDepth = (reader as any).__tsProtoDecodeDepth ?? 0;
+    if (previousRecursionDepth >= 100) {
+      throw new globalThis.Error("protobuf decode recursion limit exceeded");
+    }
+    (reader as any).__tsProtoDecodeDepth = previousRecursionDepth + 1;
+    try {
+      const end = length === undefined ? reader.len : reader.pos + length;
+      const message = createBaseRecordLogin();
+      while (reader.pos < end) {
+        const tag = reader.uint32();
+        switch (tag >>> 3) {
+          case 1: {
+            if (tag !== 10) {
+              break;
+            }
+
+            message.ip = reader.string();
+            continue;
+          }
+          case 2: {
+            if (tag !== 16) {
+              break;
+            }
+
+            message.anonymous = reader.bool();
+            continue;
+          }
+        }
+        if ((tag & 7) === 4 || tag === 0) {
+          break;
+        }
+        reader.skip(tag & 7);
+      }
+      return message;
+    } finally {
+      (reader as any).__tsProtoDecodeDepth = previousRecursionDepth;
+    }
+  },
+};
+
 function createBasePutRecordRequest(): PutRecordRequest {
   return {
     tenant: "",
@@ -612,6 +697,7 @@ function createBasePutRecordRequest(): PutRecordRequest {
     idleMs: undefined,
     madeFrom: undefined,
     createdPosition: undefined,
+    login: undefined,
   };
 }
 
@@ -687,6 +773,9 @@ export const PutRecordRequest: MessageFns<PutRecordRequest> = {
         throw new globalThis.Error("value provided for field message.createdPosition of type uint64 too large");
       }
       writer.uint32(136).uint64(message.createdPosition);
+    }
+    if (message.login !== undefined) {
+      RecordLogin.encode(message.login, writer.uint32(146).fork()).join();
     }
     return writer;
   },
@@ -838,6 +927,14 @@ export const PutRecordRequest: MessageFns<PutRecordRequest> = {
             }
 
             message.createdPosition = reader.uint64() as bigint;
+            continue;
+          }
+          case 18: {
+            if (tag !== 146) {
+              break;
+            }
+
+            message.login = RecordLogin.decode(reader, reader.uint32());
             continue;
           }
         }
@@ -2049,6 +2146,7 @@ function createBaseDeleteRecordRequest(): DeleteRecordRequest {
     key: new Uint8Array(0),
     version: undefined,
     createdPosition: undefined,
+    reusedFrom: undefined,
   };
 }
 
@@ -2077,6 +2175,9 @@ export const DeleteRecordRequest: MessageFns<DeleteRecordRequest> = {
         throw new globalThis.Error("value provided for field message.createdPosition of type uint64 too large");
       }
       writer.uint32(48).uint64(message.createdPosition);
+    }
+    if (message.reusedFrom !== undefined) {
+      Origin.encode(message.reusedFrom, writer.uint32(58).fork()).join();
     }
     return writer;
   },
@@ -2140,6 +2241,14 @@ export const DeleteRecordRequest: MessageFns<DeleteRecordRequest> = {
             }
 
             message.createdPosition = reader.uint64() as bigint;
+            continue;
+          }
+          case 7: {
+            if (tag !== 58) {
+              break;
+            }
+
+            message.reusedFrom = Origin.decode(reader, reader.uint32());
             continue;
           }
         }

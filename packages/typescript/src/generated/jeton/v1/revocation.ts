@@ -8,7 +8,7 @@
 import { BinaryReader, BinaryWriter } from "@bufbuild/protobuf/wire";
 import { RevocationResult } from "./access.js";
 import { ReadMark } from "./token.js";
-import { Consistency, PresentedToken, Refusal, RequestName } from "./types.js";
+import { Consistency, Origin, PresentedToken, Refusal, RequestName } from "./types.js";
 
 export const protobufPackage = "jeton.v1";
 
@@ -56,6 +56,11 @@ export interface RevokeFamilyRequest {
   familyId: Uint8Array;
   /** The reason, which later refusals contain (`revoked.reason`): at most 256 bytes. */
   reason: string;
+  /**
+   * Reports a theft that your server has detected: a spent refresh token was presented again, from
+   * this origin, which may be empty. It is ignored below level 14. Unset: no theft.
+   */
+  reusedFrom: Origin | undefined;
 }
 
 /** See RevocationService.RevokeFamily. */
@@ -77,8 +82,8 @@ export interface RevokeFamilyResponse {
  *
  * Subject, client, device and session are exact keys. If only these are given, the call revokes
  * everything that was made before the answer's position, and what is made later from that. With any
- * other criterion, it revokes the families and sessions that match at that position, and what is
- * bound to those sessions.
+ * other criterion, it revokes the families, sessions and marked login records that match at that
+ * position, and what is bound to those sessions.
  */
 export interface RevokeWhereRequest {
   /** The tenant: 1 to 256 bytes. */
@@ -553,7 +558,7 @@ export const RevokeTokenResponse: MessageFns<RevokeTokenResponse> = {
 };
 
 function createBaseRevokeFamilyRequest(): RevokeFamilyRequest {
-  return { tenant: "", request: undefined, familyId: new Uint8Array(0), reason: "" };
+  return { tenant: "", request: undefined, familyId: new Uint8Array(0), reason: "", reusedFrom: undefined };
 }
 
 export const RevokeFamilyRequest: MessageFns<RevokeFamilyRequest> = {
@@ -569,6 +574,9 @@ export const RevokeFamilyRequest: MessageFns<RevokeFamilyRequest> = {
     }
     if (message.reason !== "") {
       writer.uint32(34).string(message.reason);
+    }
+    if (message.reusedFrom !== undefined) {
+      Origin.encode(message.reusedFrom, writer.uint32(42).fork()).join();
     }
     return writer;
   },
@@ -616,6 +624,14 @@ export const RevokeFamilyRequest: MessageFns<RevokeFamilyRequest> = {
             }
 
             message.reason = reader.string();
+            continue;
+          }
+          case 5: {
+            if (tag !== 42) {
+              break;
+            }
+
+            message.reusedFrom = Origin.decode(reader, reader.uint32());
             continue;
           }
         }

@@ -326,7 +326,15 @@ export interface TouchRequest {
     | RequestName
     | undefined;
   /** The newest token, which the client has received. Required. */
-  token: PresentedToken | undefined;
+  token:
+    | PresentedToken
+    | undefined;
+  /**
+   * Reports the opposite: `token` was rotated, but its successor never reached the client. The
+   * token then gets that successor again until the successor is used. Send this within 10 minutes
+   * of the rotation. It is ignored below level 14.
+   */
+  undelivered: boolean;
 }
 
 /** See TokenService.Touch. */
@@ -1853,7 +1861,7 @@ export const ReadMark: MessageFns<ReadMark> = {
 };
 
 function createBaseTouchRequest(): TouchRequest {
-  return { tenant: "", request: undefined, token: undefined };
+  return { tenant: "", request: undefined, token: undefined, undelivered: false };
 }
 
 export const TouchRequest: MessageFns<TouchRequest> = {
@@ -1866,6 +1874,9 @@ export const TouchRequest: MessageFns<TouchRequest> = {
     }
     if (message.token !== undefined) {
       PresentedToken.encode(message.token, writer.uint32(26).fork()).join();
+    }
+    if (message.undelivered !== false) {
+      writer.uint32(32).bool(message.undelivered);
     }
     return writer;
   },
@@ -1905,6 +1916,14 @@ export const TouchRequest: MessageFns<TouchRequest> = {
             }
 
             message.token = PresentedToken.decode(reader, reader.uint32());
+            continue;
+          }
+          case 4: {
+            if (tag !== 32) {
+              break;
+            }
+
+            message.undelivered = reader.bool();
             continue;
           }
         }

@@ -124,7 +124,14 @@ export interface GetStatusResponse {
    */
   unprotected: string[];
   /** What nodes check locally. Unset: local checks are off. */
-  localChecks: LocalChecks | undefined;
+  localChecks:
+    | LocalChecks
+    | undefined;
+  /**
+   * How many more voters can fail before the cluster stops. Unset: this node is not ready, has no
+   * leader, or runs an older release.
+   */
+  failureTolerance?: number | undefined;
 }
 
 /** A problem of a node or its cluster. */
@@ -198,7 +205,22 @@ export interface Member {
   /** Its round trips to the other members, as far as it has measured them. */
   roundTrips: RoundTrip[];
   /** What it reports about local checks. Unset: they are off, or it is unknown. */
-  checks: MemberChecks | undefined;
+  checks:
+    | MemberChecks
+    | undefined;
+  /**
+   * Whether the cluster can rely on it when another member fails. If not, a problem has the reason.
+   * Set whenever `failure_tolerance` is.
+   */
+  healthy?:
+    | boolean
+    | undefined;
+  /** The age of the oldest log entry that it has not synced, to about a second. Unset: unknown. */
+  lagMs?:
+    | bigint
+    | undefined;
+  /** How it is protected. Unset: unknown, or its release doesn't report that. */
+  security: MemberSecurity | undefined;
 }
 
 /** The shortest round trip from one member to another one within the last 30 seconds. */
@@ -256,6 +278,24 @@ export interface MemberChecks {
   awaitedMs?: bigint | undefined;
 }
 
+/** What a member reports about its protection. */
+export interface MemberSecurity {
+  /** Its setting `access_control`. */
+  accessControl?:
+    | boolean
+    | undefined;
+  /** Whether it writes an audit log. */
+  auditLog: boolean;
+  /** The audit lines that it has failed to write since its start. */
+  auditLinesLost: bigint;
+  /** When the certificate of its client port expires. Unset: the port has no TLS. */
+  clientCertificateEndsAtUnixMs?:
+    | bigint
+    | undefined;
+  /** When the certificate of its peer port expires. Unset: the port has no TLS. */
+  peerCertificateEndsAtUnixMs?: bigint | undefined;
+}
+
 /** Digest of the whole state of a node at a position. */
 export interface PositionDigest {
   /** The digest covers everything up to this position. */
@@ -305,6 +345,7 @@ function createBaseGetStatusResponse(): GetStatusResponse {
     problems: [],
     unprotected: [],
     localChecks: undefined,
+    failureTolerance: undefined,
   };
 }
 
@@ -471,6 +512,9 @@ export const GetStatusResponse: MessageFns<GetStatusResponse> = {
     }
     if (message.localChecks !== undefined) {
       LocalChecks.encode(message.localChecks, writer.uint32(266).fork()).join();
+    }
+    if (message.failureTolerance !== undefined) {
+      writer.uint32(272).uint32(message.failureTolerance);
     }
     return writer;
   },
@@ -752,6 +796,14 @@ export const GetStatusResponse: MessageFns<GetStatusResponse> = {
             message.localChecks = LocalChecks.decode(reader, reader.uint32());
             continue;
           }
+          case 34: {
+            if (tag !== 272) {
+              break;
+            }
+
+            message.failureTolerance = reader.uint32();
+            continue;
+          }
         }
         if ((tag & 7) === 4 || tag === 0) {
           break;
@@ -877,6 +929,9 @@ function createBaseMember(): Member {
     leaderPriority: undefined,
     roundTrips: [],
     checks: undefined,
+    healthy: undefined,
+    lagMs: undefined,
+    security: undefined,
   };
 }
 
@@ -944,6 +999,18 @@ export const Member: MessageFns<Member> = {
     }
     if (message.checks !== undefined) {
       MemberChecks.encode(message.checks, writer.uint32(138).fork()).join();
+    }
+    if (message.healthy !== undefined) {
+      writer.uint32(144).bool(message.healthy);
+    }
+    if (message.lagMs !== undefined) {
+      if (BigInt.asUintN(64, message.lagMs) !== message.lagMs) {
+        throw new globalThis.Error("value provided for field message.lagMs of type uint64 too large");
+      }
+      writer.uint32(152).uint64(message.lagMs);
+    }
+    if (message.security !== undefined) {
+      MemberSecurity.encode(message.security, writer.uint32(162).fork()).join();
     }
     return writer;
   },
@@ -1095,6 +1162,30 @@ export const Member: MessageFns<Member> = {
             }
 
             message.checks = MemberChecks.decode(reader, reader.uint32());
+            continue;
+          }
+          case 18: {
+            if (tag !== 144) {
+              break;
+            }
+
+            message.healthy = reader.bool();
+            continue;
+          }
+          case 19: {
+            if (tag !== 152) {
+              break;
+            }
+
+            message.lagMs = reader.uint64() as bigint;
+            continue;
+          }
+          case 20: {
+            if (tag !== 162) {
+              break;
+            }
+
+            message.security = MemberSecurity.decode(reader, reader.uint32());
             continue;
           }
         }
@@ -1369,6 +1460,115 @@ export const MemberChecks: MessageFns<MemberChecks> = {
             }
 
             message.awaitedMs = reader.uint64() as bigint;
+            continue;
+          }
+        }
+        if ((tag & 7) === 4 || tag === 0) {
+          break;
+        }
+        reader.skip(tag & 7);
+      }
+      return message;
+    } finally {
+      (reader as any).__tsProtoDecodeDepth = previousRecursionDepth;
+    }
+  },
+};
+
+function createBaseMemberSecurity(): MemberSecurity {
+  return {
+    accessControl: undefined,
+    auditLog: false,
+    auditLinesLost: 0n,
+    clientCertificateEndsAtUnixMs: undefined,
+    peerCertificateEndsAtUnixMs: undefined,
+  };
+}
+
+export const MemberSecurity: MessageFns<MemberSecurity> = {
+  encode(message: MemberSecurity, writer: BinaryWriter = new BinaryWriter()): BinaryWriter {
+    if (message.accessControl !== undefined) {
+      writer.uint32(88).bool(message.accessControl);
+    }
+    if (message.auditLog !== false) {
+      writer.uint32(96).bool(message.auditLog);
+    }
+    if (message.auditLinesLost !== 0n) {
+      if (BigInt.asUintN(64, message.auditLinesLost) !== message.auditLinesLost) {
+        throw new globalThis.Error("value provided for field message.auditLinesLost of type uint64 too large");
+      }
+      writer.uint32(104).uint64(message.auditLinesLost);
+    }
+    if (message.clientCertificateEndsAtUnixMs !== undefined) {
+      if (BigInt.asUintN(64, message.clientCertificateEndsAtUnixMs) !== message.clientCertificateEndsAtUnixMs) {
+        throw new globalThis.Error(
+          "value provided for field message.clientCertificateEndsAtUnixMs of type uint64 too large",
+        );
+      }
+      writer.uint32(112).uint64(message.clientCertificateEndsAtUnixMs);
+    }
+    if (message.peerCertificateEndsAtUnixMs !== undefined) {
+      if (BigInt.asUintN(64, message.peerCertificateEndsAtUnixMs) !== message.peerCertificateEndsAtUnixMs) {
+        throw new globalThis.Error(
+          "value provided for field message.peerCertificateEndsAtUnixMs of type uint64 too large",
+        );
+      }
+      writer.uint32(120).uint64(message.peerCertificateEndsAtUnixMs);
+    }
+    return writer;
+  },
+
+  decode(input: BinaryReader | Uint8Array, length?: number): MemberSecurity {
+    const reader = input instanceof BinaryReader ? input : new BinaryReader(input);
+    const previousRecursionDepth = (reader as any).__tsProtoDecodeDepth ?? 0;
+    if (previousRecursionDepth >= 100) {
+      throw new globalThis.Error("protobuf decode recursion limit exceeded");
+    }
+    (reader as any).__tsProtoDecodeDepth = previousRecursionDepth + 1;
+    try {
+      const end = length === undefined ? reader.len : reader.pos + length;
+      const message = createBaseMemberSecurity();
+      while (reader.pos < end) {
+        const tag = reader.uint32();
+        switch (tag >>> 3) {
+          case 11: {
+            if (tag !== 88) {
+              break;
+            }
+
+            message.accessControl = reader.bool();
+            continue;
+          }
+          case 12: {
+            if (tag !== 96) {
+              break;
+            }
+
+            message.auditLog = reader.bool();
+            continue;
+          }
+          case 13: {
+            if (tag !== 104) {
+              break;
+            }
+
+            message.auditLinesLost = reader.uint64() as bigint;
+            continue;
+          }
+          case 14: {
+            if (tag !== 112) {
+              break;
+            }
+
+            message.clientCertificateEndsAtUnixMs = reader.uint64() as bigint;
+            continue;
+          }
+          case 15: {
+            if (tag !== 120) {
+              break;
+            }
+
+            message.peerCertificateEndsAtUnixMs = reader.uint64() as bigint;
             continue;
           }
         }
