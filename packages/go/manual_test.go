@@ -64,7 +64,7 @@ func TestManualExamplesCompile(t *testing.T) {
 
 // TestProviderExampleCompiles compiles the examples on the manual's page about zitadel/oidc together, as one program.
 func TestProviderExampleCompiles(t *testing.T) {
-	if output := compilerErrors(t, readManualExamples(t, "frameworks/zitadel.md", 3)...); output != "" {
+	if output := compilerErrors(t, readManualExamples(t, "frameworks/zitadel.md", 4)...); output != "" {
 		t.Error(output)
 	}
 }

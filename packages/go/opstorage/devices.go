@@ -79,6 +79,7 @@ func (s *Storage) GetDeviceAuthorizatonState(
 	// Remember the record and its grant for the token creation that follows in the same HTTP request.
 	stateFromContext(ctx).device = record.Key
 	stateFromContext(ctx).grant = record.Roots.Grant
+	stateFromContext(ctx).devicePosition = record.OriginPosition
 
 	state := &op.DeviceAuthorizationState{
 		ClientID: client, Scopes: device.Scopes, Expires: device.ExpiresAt, Denied: device.Denied, Done: device.Login != nil,

@@ -19,8 +19,12 @@ type requestState struct {
 	device jeton.Digest
 	// grant is the grant name of the device authorization.
 	grant string
+	// devicePosition is the position at which the device authorization began, and so precedes the user's login.
+	devicePosition uint64
 	// issued holds the family and position for the claims of this request's access token.
 	issued jeton.IssuedToken
+	// markUndelivered is set between a rotation and the response that delivers the successor.
+	markUndelivered func()
 }
 
 type requestStateKey struct{}
@@ -32,13 +36,18 @@ func stateFromContext(ctx context.Context) *requestState {
 	return new(requestState)
 }
 
+func isRefusal(err error) bool {
+	_, ok := errors.AsType[*jeton.Refusal](err)
+	return ok
+}
+
 // toOAuthError converts a Jeton error to an OAuth error. A refusal becomes invalid_grant. Any other error, and the
 // refusal [jeton.ErrLimitReached], is also saved in the request's state, so that interceptOutages responds with 503.
 func toOAuthError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
 	}
-	if _, ok := errors.AsType[*jeton.Refusal](err); ok && !errors.Is(err, jeton.ErrLimitReached) {
+	if isRefusal(err) && !errors.Is(err, jeton.ErrLimitReached) {
 		return oidc.ErrInvalidGrant().WithParent(err)
 	}
 	stateFromContext(ctx).outage = err
@@ -46,10 +55,16 @@ func toOAuthError(ctx context.Context, err error) error {
 }
 
 // interceptOutages is middleware that responds with status 503 if the storage failed during the request. Without it,
-// the provider would report most storage errors as invalid_grant or as an inactive token.
+// the provider would report most storage errors as invalid_grant or as an inactive token. It does the same if
+// anything fails after a rotation, and then marks the successor as undelivered.
 func interceptOutages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		state := &requestState{request: r}
+		defer func() {
+			if state.markUndelivered != nil {
+				state.markUndelivered()
+			}
+		}()
 		next.ServeHTTP(&outageWriter{ResponseWriter: w, state: state}, r.WithContext(context.WithValue(r.Context(), requestStateKey{}, state)))
 	})
 }
@@ -62,7 +77,8 @@ type outageWriter struct {
 
 func (r *outageWriter) WriteHeader(status int) {
 	isRedirect := status >= 300 && status < 400
-	if r.state.outage == nil || isRedirect || r.replaced {
+	hasFailed := r.state.outage != nil || status >= 400 && r.state.markUndelivered != nil
+	if !hasFailed || isRedirect || r.replaced {
 		r.ResponseWriter.WriteHeader(status)
 		return
 	}
@@ -77,5 +93,6 @@ func (r *outageWriter) Write(body []byte) (int, error) {
 	if r.replaced {
 		return len(body), nil
 	}
+	r.state.markUndelivered = nil
 	return r.ResponseWriter.Write(body)
 }

@@ -31,6 +31,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -85,6 +86,9 @@ type Storage struct {
 	options   Options
 	// peppers holds the pepper of Options.Secret, which encrypts new records, followed by those of Options.OtherSecrets.
 	peppers []*jeton.Pepper
+	// origin is nil unless [Storage.SetOrigin] was called.
+	origin      func(*http.Request) jeton.Origin
+	undelivered *undeliveredTokens
 
 	mu           sync.Mutex
 	keys         []*signingKey
@@ -108,6 +112,7 @@ var errWrongSecret = fmt.Errorf(
 func New(tenant *jeton.Tenant, directory Directory, options Options) (*Storage, error) {
 	options.AccessLifetime = min(cmp.Or(options.AccessLifetime, 5*time.Minute), lifetimeMax)
 	storage := &Storage{tenant: tenant.Strict(), directory: directory, options: options}
+	storage.undelivered = &undeliveredTokens{tenant: storage.tenant, pending: map[jeton.Token]bool{}}
 	for _, secret := range storage.secrets() {
 		pepper, err := jeton.NewPepper(secret)
 		if err != nil {

@@ -13,6 +13,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -42,6 +43,9 @@ func init() {
 
 type directory struct{}
 
+// isDirectoryDown makes the directory fail for the user "unlucky".
+var isDirectoryDown atomic.Bool
+
 func (directory) Client(_ context.Context, id string) (op.Client, error) {
 	if client := clients[id]; client != nil {
 		return client, nil
@@ -57,6 +61,9 @@ func (directory) CheckSecret(_ context.Context, client, secret string) error {
 }
 
 func (directory) SetUserinfo(_ context.Context, info *oidc.UserInfo, subject string, _ []string) error {
+	if subject == "unlucky" && isDirectoryDown.Load() {
+		return errors.New("the database is down")
+	}
 	info.Name = strings.ToUpper(subject)
 	return nil
 }
@@ -297,7 +304,51 @@ func TestProviderIssuesAndRevokesTokens(t *testing.T) {
 		if again := poll(); again["error"] == nil {
 			t.Error("the device gets tokens twice")
 		}
+
+		jetontest.Command(t, endpoint, "reauthenticate", "anna")
+		if _, refused := one.refresh(t, "tv", tokens["refresh_token"]); refused["error"] != "invalid_grant" {
+			t.Errorf("after a required reauthentication: %v", refused)
+		}
 	})
+}
+
+func TestLoginSurvivesAFailureAfterTheRotation(t *testing.T) {
+	grace := 200 * time.Millisecond
+	provider := startWithOptions(t, jetontest.Dev(t), opstorage.Options{
+		Secret: []byte("at least 128 random bits"),
+		Family: func(_ context.Context, family *jeton.NewFamily) { family.Grace = &grace },
+	})
+	_, tokens := provider.exchange(t, "web", provider.authorize(t, "web", "unlucky"))
+	isDirectoryDown.Store(true)
+	status, _ := provider.refresh(t, "web", tokens["refresh_token"])
+	isDirectoryDown.Store(false)
+	if status != http.StatusServiceUnavailable {
+		t.Fatalf("the failed refresh: %d", status)
+	}
+
+	time.Sleep(3 * grace)
+	if status, body := provider.refresh(t, "web", tokens["refresh_token"]); status != http.StatusOK {
+		t.Errorf("the retry after the grace: %v", body)
+	}
+}
+
+func TestLoginWithoutAFamilyCanBeRevokedByItsAddress(t *testing.T) {
+	endpoint := jetontest.Dev(t)
+	provider := start(t, endpoint)
+	_, withoutAddress := provider.exchange(t, "web", provider.authorizeFor(t, "web", "anna", "openid"))
+	provider.storage.SetOrigin(func(*http.Request) jeton.Origin {
+		return jeton.Origin{IP: "::ffff:127.0.0.1", Device: strings.Repeat("too long", 100)}
+	})
+	_, withAddress := provider.exchange(t, "web", provider.authorizeFor(t, "web", "anna", "openid"))
+
+	jetontest.Command(t, endpoint, "revoke", "--ip=127.0.0.1")
+	isActive := func(tokens map[string]any) bool {
+		status, _, _ := provider.call(t, "/userinfo", "", url.Values{"bearer": {tokens["access_token"].(string)}})
+		return status == http.StatusOK
+	}
+	if isActive(withAddress) || !isActive(withoutAddress) {
+		t.Errorf("active with an address: %t, without: %t", isActive(withAddress), isActive(withoutAddress))
+	}
 }
 
 func TestSecretCanBeRotated(t *testing.T) {

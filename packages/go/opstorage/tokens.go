@@ -67,7 +67,7 @@ func (s *Storage) CreateAccessAndRefreshTokens(
 ) (id, next string, expiresAt time.Time, err error) {
 	var issued jeton.IssuedToken
 	if current != "" {
-		issued, err = s.tenant.Refresh(ctx, jeton.Token(current), jeton.Presenter{Client: clientOf(request)})
+		issued, err = s.rotate(ctx, jeton.Token(current), clientOf(request))
 	} else {
 		issued, err = s.createFamily(ctx, request)
 	}
@@ -78,7 +78,32 @@ func (s *Storage) CreateAccessAndRefreshTokens(
 	stateFromContext(ctx).issued = issued
 	id, record, token := s.newAccessToken(request)
 	record.Roots.Family = issued.Family
-	return id, string(issued.Token), token.ExpiresAt, s.put(ctx, record, token)
+	err = s.put(ctx, record, token)
+	if current != "" {
+		if err != nil {
+			s.undelivered.mark(jeton.Token(current))
+		} else {
+			// The provider can still fail, when it asks the directory for the claims of the ID token.
+			stateFromContext(ctx).markUndelivered = func() { s.undelivered.mark(jeton.Token(current)) }
+		}
+	}
+	return id, string(issued.Token), token.ExpiresAt, err
+}
+
+// rotate exchanges a refresh token. If the outcome is unknown, it marks a possible successor as undelivered.
+func (s *Storage) rotate(ctx context.Context, token jeton.Token, client string) (jeton.IssuedToken, error) {
+	if err := s.undelivered.flush(ctx, token); err != nil {
+		return jeton.IssuedToken{}, err
+	}
+
+	// The caller's disconnect must not make the outcome unknown, or a thief could have a spent token marked.
+	origin := s.requestOrigin(ctx)
+	presenter := jeton.Presenter{Client: client, IP: origin.IP, Device: origin.Device}
+	issued, err := s.tenant.Refresh(context.WithoutCancel(ctx), token, presenter)
+	if failure, ok := errors.AsType[*jeton.Error](err); ok && !failure.OutcomeKnown {
+		s.undelivered.mark(token)
+	}
+	return issued, err
 }
 
 func (s *Storage) createFamily(ctx context.Context, request op.TokenRequest) (jeton.IssuedToken, error) {
@@ -97,9 +122,19 @@ func (s *Storage) createFamily(ctx context.Context, request op.TokenRequest) (je
 		return jeton.IssuedToken{}, err
 	}
 
-	family := jeton.NewFamily{Subject: request.GetSubject(), Client: clientOf(request), Payload: payload, Code: source}
+	origin := s.requestOrigin(ctx)
+	family := jeton.NewFamily{
+		Subject: request.GetSubject(), Client: clientOf(request), Payload: payload, Code: source,
+		IP: origin.IP, Device: origin.Device, AuthenticatedAt: stateFromContext(ctx).devicePosition,
+	}
 	if s.options.Family != nil {
 		s.options.Family(ctx, &family)
+	}
+	if source == nil && family.AuthenticatedAt == 0 {
+		// There is no code from which the family could inherit the position.
+		if family.AuthenticatedAt, err = s.tenant.Position(ctx); err != nil {
+			return jeton.IssuedToken{}, err
+		}
 	}
 	if family.Lifetime > lifetimeMax {
 		family.Lifetime = 0 // Use the tenant's maximum.
@@ -116,16 +151,22 @@ func (s *Storage) CreateAccessToken(ctx context.Context, request op.TokenRequest
 		return "", time.Time{}, err
 	}
 
-	// Consume the authorization code or device code, and store the access token, in one transaction.
-	var tx jeton.Transaction
-	if source != nil {
-		tx.Then.Consume(*source)
-		record.MadeFrom = &jeton.RecordKey{Kind: source.Kind, Key: source.Key}
-	}
 	if record, err = s.sealRecord(record, token); err != nil {
 		return "", time.Time{}, err
 	}
-	tx.Then.PutRecord(record)
+
+	var tx jeton.Transaction
+	if source == nil {
+		tx.Then.PutRecord(record)
+	} else {
+		// Consume the code in the same transaction. Without a family, the access token stands for the user's login.
+		origin := s.requestOrigin(ctx)
+		record.MadeFrom = &jeton.RecordKey{Kind: source.Kind, Key: source.Key}
+		record.AuthenticatedAt = stateFromContext(ctx).devicePosition
+		record.Roots.Device = origin.Device
+		tx.Then.Consume(*source)
+		tx.Then.PutLoginRecord(record, jeton.RecordLogin{IP: origin.IP})
+	}
 
 	done, err := s.tenant.Transact(ctx, &tx)
 	if source != nil && source.RevokeOnReplay && errors.Is(err, jeton.ErrAlready) {
