@@ -129,6 +129,28 @@ public final class NewRecord extends Request<NewRecord> {
   }
 
   /**
+   * Declares that the record stands for a login, such as a web session. {@code jeton why} and the
+   * console then show it among its subject's logins. Call this for every put of the record.
+   * Clusters before release 0.4.0 store an ordinary record.
+   *
+   * @param ip the client's address, at most 64 bytes. If it is empty, the stored address stays
+   * @return this object, for chaining
+   */
+  public NewRecord login(String ip) {
+    return with("login", new JsonObject().put("ip", ip));
+  }
+
+  /**
+   * Declares that the record is a web session in which nobody is logged in. It must not have a
+   * subject, and doesn't count among the logins without an owner.
+   *
+   * @return this object, for chaining
+   */
+  public NewRecord anonymous() {
+    return with("login", new JsonObject().put("anonymous", true));
+  }
+
+  /**
    * Sets the family that the record refers to.
    *
    * @param familyId the family's id, as 32 hexadecimal digits

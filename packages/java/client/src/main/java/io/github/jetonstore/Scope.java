@@ -101,6 +101,17 @@ record Scope(
     JsonObject name =
         new JsonObject().put("id", requestId == null ? RandomBytes.generate(ID_BYTES) : requestId);
     request.put("tenant", tenant);
+    try {
+      return sendWrite(method, request, name, wait);
+    } catch (JetonException e) {
+      if (!AdvisoryFields.caused(e)) {
+        throw e;
+      }
+      return sendWrite(method, AdvisoryFields.removeFrom(request), name, wait);
+    }
+  }
+
+  private JsonObject sendWrite(String method, JsonObject request, JsonObject name, Duration wait) {
     return call(method, false, wait, age -> request.put("request", name.put("ageMs", age)).write());
   }
 

@@ -150,6 +150,35 @@ public final class Step<T> {
   }
 
   /**
+   * {@return a step that revokes a family, and reports a theft} Use it if your framework rotates
+   * the tokens itself, and has detected a reuse. Clusters before release 0.4.0 only revoke the
+   * family.
+   *
+   * @param familyId the family's id, as 32 hexadecimal digits
+   * @param reason your explanation, which later refusals contain. May be empty
+   * @param reusedFrom where the spent token was presented again
+   */
+  public static Step<RevocationResult> revokeReusedFamily(
+      String familyId, String reason, Origin reusedFrom) {
+    JsonObject request = new JsonObject().putHex("familyId", familyId).put("reason", reason);
+    request.put("reusedFrom", reusedFrom.json());
+    return withFixedRequest("RevocationService/RevokeFamily", request, RevocationResult::of);
+  }
+
+  /**
+   * {@return a step that deletes a record, and reports a theft from its subject} Use it if you keep
+   * a login in a record, and have detected a reuse of its refresh token. Clusters before release
+   * 0.4.0 only delete the record.
+   *
+   * @param key the record's kind and key
+   * @param reusedFrom where the spent token was presented again
+   */
+  public static Step<Boolean> deleteReusedRecord(RecordKey key, Origin reusedFrom) {
+    JsonObject request = key.json("key").put("reusedFrom", reusedFrom.json());
+    return withFixedRequest("RecordService/DeleteRecord", request, json -> json.flag("existed"));
+  }
+
+  /**
    * {@return a step that creates or replaces a record, like {@link Records#put}}
    *
    * @param record the record to store

@@ -149,6 +149,22 @@ public final class Tokens {
   }
 
   /**
+   * Reports that the successor of a spent token never reached the OAuth client. Call it if your
+   * server fails after a refresh. The spent token then stays acceptable until its successor is
+   * used, even after the grace period.
+   *
+   * @param spent the refresh token that the client presented
+   * @return {@link Done#DONE}, or a refusal, which you can ignore. Clusters before release 0.4.0
+   *     refuse with {@code SPENT}
+   * @throws JetonException if the request fails or times out
+   */
+  public Answer<Done> markUndelivered(Token spent) {
+    JsonObject request =
+        new JsonObject().put("token", spent.toWireFormat()).put("undelivered", true);
+    return scope.change("TokenService/Touch", request, json -> Done.DONE);
+  }
+
+  /**
    * Revokes a token's family (RFC 7009), even if the token is spent.
    *
    * @param token the refresh token that the client presented

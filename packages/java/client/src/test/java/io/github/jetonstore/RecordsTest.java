@@ -11,8 +11,9 @@ import org.junit.jupiter.api.Test;
 
 class RecordsTest {
   private static Reply answerAsAnOlderRelease(JsonObject request) {
-    for (String field : List.of("includeSuspended", "issuedAtUnixMs")) {
-      if (request.has(field)) {
+    for (String field :
+        List.of("includeSuspended", "issuedAtUnixMs", "login", "reusedFrom", "undelivered")) {
+      if (new String(request.write()).contains('"' + field + '"')) {
         String problem =
             """
             {"reason": "UNDECODABLE_MESSAGE", "outcomeKnown": true,
@@ -21,6 +22,23 @@ class RecordsTest {
       }
     }
     return new Reply(200, "{\"position\": \"7\", \"refusal\": {\"code\": \"CODE_NOT_FOUND\"}}");
+  }
+
+  @Test
+  void aWriteIsRepeatedWithoutItsAdvisoryFields() throws Exception {
+    try (FakeNode node = new FakeNode(RecordsTest::answerAsAnOlderRelease);
+        JetonClient client = JetonClient.builder(node.address()).preferLeader(false).build()) {
+      Tenant tenant = client.tenant("acme");
+      RecordKey key = RecordKey.of("session", "a key");
+      Step<Long> put = Step.putRecord(new NewRecord(key).ifVersion(3).login("192.0.2.1"));
+      tenant.transact(
+          new Transaction().then(put, Step.deleteReusedRecord(key, new Origin("", ""))));
+      JsonObject repeated = node.requests.get(1).objects("then").get(0).object("putRecord");
+      assertEquals(3, repeated.number("version"));
+      assertEquals(7, tenant.perform(put).position());
+      assertEquals(7, tenant.tokens().markUndelivered(OpaqueToken.random()).position());
+      assertEquals(6, node.requests.size());
+    }
   }
 
   @Test

@@ -4,17 +4,22 @@ import io.github.jetonstore.Pepper;
 import io.github.jetonstore.Tenant;
 import java.util.List;
 import java.util.stream.Stream;
+import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnSingleCandidate;
 import org.springframework.context.annotation.Bean;
+import org.springframework.core.env.Environment;
 import org.springframework.security.oauth2.server.authorization.OAuth2Authorization;
 import org.springframework.security.oauth2.server.authorization.OAuth2AuthorizationConsentService;
 import org.springframework.security.oauth2.server.authorization.OAuth2AuthorizationService;
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClientRepository;
+import org.springframework.security.oauth2.server.authorization.settings.AuthorizationServerSettings;
 import org.springframework.security.oauth2.server.authorization.token.OAuth2TokenCustomizer;
 import org.springframework.util.StringUtils;
+import org.springframework.util.function.SingletonSupplier;
 
 /** Configures an authorization server to store its authorizations and consents in Jeton. */
 @AutoConfiguration(
@@ -39,9 +44,28 @@ public final class JetonAuthorizationServerAutoConfiguration {
   @Bean
   @ConditionalOnMissingBean(OAuth2AuthorizationService.class)
   JetonOAuth2AuthorizationService jetonAuthorizationService(
-      Tenant tenant, RegisteredClientRepository clients, JetonJsonMapper json) {
-    return new JetonOAuth2AuthorizationService(
-        tenant, clients, secrets(), properties.grace(), json.mapper());
+      Tenant tenant,
+      RegisteredClientRepository clients,
+      JetonJsonMapper json,
+      Environment environment) {
+    var service =
+        new JetonOAuth2AuthorizationService(
+            tenant, clients, secrets(), properties.grace(), json.mapper());
+    // JetonProperties is a released record, so it can't get another component.
+    service.setOrigin(environment.getProperty("jeton.origin", Boolean.class, false));
+    return service;
+  }
+
+  @Bean
+  @ConditionalOnSingleCandidate(JetonOAuth2AuthorizationService.class)
+  BrowserLoginFilter jetonBrowserLoginFilter(
+      ObjectProvider<JetonOAuth2AuthorizationService> authorizations,
+      ObjectProvider<AuthorizationServerSettings> settings) {
+    // Spring creates filters before most other beans, so look these up at the first request.
+    AuthorizationServerSettings defaults = AuthorizationServerSettings.builder().build();
+    return new BrowserLoginFilter(
+        SingletonSupplier.of(() -> authorizations.getObject().tenant()),
+        SingletonSupplier.of(() -> settings.getIfUnique(() -> defaults)));
   }
 
   @Bean

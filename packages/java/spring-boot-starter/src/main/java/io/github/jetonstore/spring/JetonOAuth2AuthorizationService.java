@@ -36,6 +36,7 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.stream.Stream;
 import org.springframework.security.core.context.SecurityContextHolder;
+import org.springframework.security.oauth2.core.AuthorizationGrantType;
 import org.springframework.security.oauth2.core.OAuth2AccessToken;
 import org.springframework.security.oauth2.core.OAuth2AuthenticationException;
 import org.springframework.security.oauth2.core.OAuth2Error;
@@ -54,8 +55,6 @@ import org.springframework.security.oauth2.server.authorization.client.Registere
 import org.springframework.security.oauth2.server.authorization.context.AuthorizationServerContextHolder;
 import org.springframework.util.Assert;
 import org.springframework.util.StringUtils;
-import org.springframework.web.context.request.RequestContextHolder;
-import org.springframework.web.context.request.ServletRequestAttributes;
 import tools.jackson.databind.json.JsonMapper;
 
 /**
@@ -97,6 +96,8 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
   private final List<Pepper> secrets;
   private final Duration grace;
   private final AuthorizationFormat format;
+  private final UndeliveredTokens undelivered;
+  private volatile boolean storesOrigin;
 
   /**
    * Creates the service with the tenant's default grace period.
@@ -161,6 +162,21 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     this.secrets = List.copyOf(secrets);
     this.grace = grace;
     this.format = new AuthorizationFormat(Objects.requireNonNull(mapper, "mapper"));
+    this.undelivered = new UndeliveredTokens(this.tenant);
+  }
+
+  /**
+   * Sets whether the address of each token request is stored with its login, for {@code jeton why},
+   * the console and {@code jeton revoke --ip}. By default, the cluster learns no addresses.
+   *
+   * @param storesOrigin whether to store the address that the servlet container reports
+   */
+  public void setOrigin(boolean storesOrigin) {
+    this.storesOrigin = storesOrigin;
+  }
+
+  Tenant tenant() {
+    return tenant;
   }
 
   /**
@@ -228,13 +244,16 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     RegisteredClient registered = client(authorization.getRegisteredClientId());
     String client = registered.getClientId();
     String refreshToken = refresh == null ? null : refresh.getToken().getTokenValue();
+    String address = storesOrigin ? CurrentRequest.address() : "";
+    Optional<Long> authenticatedAt = authenticatedAt(authorization, readMark);
     Transaction steps = new Transaction();
     Step<Rotation<OpaqueToken>> rotation = null;
     if (refreshToken != null && readMark.refreshToken == null) {
-      NewFamily family = family(authorization, client).id(readMark.family);
+      NewFamily family = family(authorization, client).id(readMark.family).ip(address);
+      authenticatedAt.ifPresent(family::authenticatedAt);
       steps.then(Step.issue(family, OpaqueToken.of(refreshToken)));
     } else if (refreshToken != null && !refreshToken.equals(readMark.refreshToken)) {
-      RefreshContext context = new RefreshContext(client).adopt();
+      RefreshContext context = new RefreshContext(client).ip(address).adopt();
       rotation =
           Step.refresh(
               OpaqueToken.of(readMark.refreshToken), OpaqueToken.of(refreshToken), context);
@@ -254,6 +273,11 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     if (readMark.by != By.ACCESS_TOKEN) {
       NewRecord record = record(key, serialized, roots, expiresAt(authorization));
       indexKeys(authorization, isLegacy).forEach(record::indexKey);
+      authenticatedAt.ifPresent(record::authenticatedAt);
+      if (refreshToken == null && isUserLogin(authorization)) {
+        // Without a family, this record stands for the login.
+        record.login(readMark.hasAccessToken ? "" : address);
+      }
       if (readMark.version > 0 && readMark.by == By.ID) {
         // Require the version that was read, so that only one of two requests that redeem the same
         // authorization code gets tokens.
@@ -290,8 +314,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
 
       steps.then(Step.putRecord(record.indexKey(key.digest()).madeFrom(key)));
     }
+    String spent = rotation == null ? null : readMark.refreshToken;
     TransactionResult result =
-        readMark.version > 0 ? transactWithRetry(steps) : tenant.transact(steps);
+        readMark.version > 0 ? transactWithRetry(steps, spent) : tenant.transact(steps);
     if (result instanceof TransactionResult.Stopped stopped) {
       return Optional.of(stopped.refusal());
     }
@@ -308,6 +333,9 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
           new OAuth2Error(OAuth2ErrorCodes.TEMPORARILY_UNAVAILABLE, description, null));
     }
 
+    if (spent != null) {
+      undelivered.markIfRequestFails(spent);
+    }
     if (put != null) {
       readMark.version = performed.answer(put);
     }
@@ -316,11 +344,44 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     return Optional.empty();
   }
 
+  private static boolean isUserLogin(OAuth2Authorization authorization) {
+    return authorization.getAccessToken() != null
+        && !AuthorizationGrantType.CLIENT_CREDENTIALS.equals(
+            authorization.getAuthorizationGrantType());
+  }
+
+  /**
+   * Returns the position from before the user was authenticated. Later revocations end the
+   * authorization.
+   */
+  private Optional<Long> authenticatedAt(OAuth2Authorization authorization, ReadMark readMark) {
+    boolean isStored = readMark.origin > 0;
+    if (isStored && authorization.getAccessToken() != null) {
+      return Optional.of(readMark.origin);
+    }
+
+    String user = authorization.getPrincipalName();
+    Optional<Long> ofRequest =
+        CurrentRequest.get().flatMap(request -> BrowserLoginFilter.authenticatedAt(request, user));
+    if (isStored) {
+      return Optional.of(Math.min(readMark.origin, ofRequest.orElse(readMark.origin)));
+    }
+    if (ofRequest.isEmpty() && isUserLogin(authorization)) {
+      return Optional.of(tenant.position());
+    }
+    return ofRequest;
+  }
+
   /**
    * Runs a transaction, and retries while its outcome is unknown. If a stored refresh or code
    * exchange were reported as failed, the client's retry could count as theft.
+   *
+   * @param spent the refresh token that the transaction rotates, or null
    */
-  private TransactionResult transactWithRetry(Transaction steps) {
+  private TransactionResult transactWithRetry(Transaction steps, String spent) {
+    if (spent != null) {
+      undelivered.flush(spent);
+    }
     Tenant idempotent = tenant.withRequestId(Digest.of(OpaqueToken.random().expose()).expose());
     try {
       return idempotent.transact(steps);
@@ -328,7 +389,14 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
       if (e.outcomeKnown() || !e.retriable()) {
         throw e;
       }
+    }
+    try {
       return idempotent.withTimeout(WRITE_RETRY_TIMEOUT).transact(steps);
+    } catch (JetonException e) {
+      if (spent != null) {
+        undelivered.mark(spent);
+      }
+      throw e;
     }
   }
 
@@ -545,6 +613,7 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
     Digest family = by == By.ACCESS_TOKEN ? record.indexKeys().get(0) : record.key().digest();
     ReadMark mark = new ReadMark(by, answer.position(), record.version(), presented, hex(family));
     mark.hasAccessToken = authorization.getAccessToken() != null;
+    mark.origin = record.originPosition();
     return mark.addTo(result).build();
   }
 
@@ -602,11 +671,13 @@ public final class JetonOAuth2AuthorizationService implements OAuth2Authorizatio
    */
   private static boolean isRevoking() {
     var server = AuthorizationServerContextHolder.getContext();
-    return server != null
-        && RequestContextHolder.getRequestAttributes() instanceof ServletRequestAttributes web
-        && web.getRequest()
-            .getRequestURI()
-            .endsWith(server.getAuthorizationServerSettings().getTokenRevocationEndpoint());
+    if (server == null) {
+      return false;
+    }
+    String endpoint = server.getAuthorizationServerSettings().getTokenRevocationEndpoint();
+    return CurrentRequest.get()
+        .filter(request -> request.getRequestURI().endsWith(endpoint))
+        .isPresent();
   }
 
   private NewFamily family(OAuth2Authorization authorization, String client) {

@@ -59,6 +59,9 @@ final class ReadMark implements Serializable {
   /** Whether the authorization was stored with an access token. */
   boolean hasAccessToken;
 
+  /** The origin position of the authorization's record, or 0 if it has not been stored. */
+  long origin;
+
   /** The family id, which is also the key of the authorization's record. */
   final String family;
 

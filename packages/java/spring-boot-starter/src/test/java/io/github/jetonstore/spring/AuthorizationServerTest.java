@@ -93,6 +93,32 @@ class AuthorizationServerTest {
   }
 
   @Test
+  void browserMustLogInAgainAfterItsUsersLogout() throws Exception {
+    Login login = new Login(server, "ivan", "web");
+    tenant.logOut("ivan");
+    assertThat(login.open("/oauth2/authoriz%65", login.authorizationRequest()).location())
+        .doesNotContain("code=");
+    assertThat(login.authorize().location()).endsWith("/login");
+    login.submit("/login", "username", "ivan", "password", Login.PASSWORD);
+    assertEquals(200, login.tokens().status());
+
+    // A login form that was already open works at the first attempt.
+    jeton("reauthenticate", "ivan");
+    login.submit("/login", "username", "ivan", "password", Login.PASSWORD);
+    assertEquals(200, login.tokens().status());
+  }
+
+  @Test
+  void browserStaysLoggedInAfterTheRevocationOfOneClient() throws Exception {
+    Login login = new Login(server, "judy", "web");
+    jeton("revoke", "--subject", "judy", "--client", "web");
+    assertEquals(200, login.tokens().status());
+    assertThat(jeton("why", "judy", "--output=json"))
+        .as("jeton.origin is off")
+        .doesNotContain("127.0.0.1");
+  }
+
+  @Test
   void aSuspendedUserIsRefusedAtTheAuthorizationEndpoint() throws Exception {
     Login login = new Login(server, "frank", "web");
     jeton("suspend", "--subject", "frank");
@@ -148,7 +174,7 @@ class AuthorizationServerTest {
     assertThat(jeton("subject", "export", "erin")).contains(LogoutHint.KIND);
     jeton("subject", "erase", "erin");
     assertThat(jeton("subject", "export", "erin")).doesNotContain("spring:");
-    assertEquals("400, still logged in", login.logOut(tokens));
+    assertEquals("400, logged out", login.logOut(tokens));
   }
 
   private static String jeton(String... arguments) throws Exception {

@@ -23,6 +23,7 @@ import io.github.jetonstore.Roots;
 import io.github.jetonstore.Step;
 import io.github.jetonstore.Tenant;
 import io.github.jetonstore.Transaction;
+import jakarta.servlet.FilterChain;
 import java.security.Principal;
 import java.time.Duration;
 import java.time.Instant;
@@ -39,6 +40,8 @@ import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.condition.EnabledIfEnvironmentVariable;
+import org.springframework.mock.web.MockHttpServletRequest;
+import org.springframework.mock.web.MockHttpServletResponse;
 import org.springframework.security.authentication.UsernamePasswordAuthenticationToken;
 import org.springframework.security.core.authority.SimpleGrantedAuthority;
 import org.springframework.security.jackson.SecurityJacksonModules;
@@ -56,6 +59,8 @@ import org.springframework.security.oauth2.server.authorization.OAuth2Authorizat
 import org.springframework.security.oauth2.server.authorization.OAuth2TokenType;
 import org.springframework.security.oauth2.server.authorization.client.InMemoryRegisteredClientRepository;
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
+import org.springframework.web.context.request.RequestContextHolder;
+import org.springframework.web.context.request.ServletRequestAttributes;
 import tools.jackson.databind.json.JsonMapper;
 
 /** Tests the contracts of Spring's authorization service and consent service. */
@@ -121,6 +126,48 @@ class AuthorizationServiceTest {
     assertEquals(expected, withoutMark(service.findByToken(value, null)), type);
     String other = type.equals("code") ? "state" : "code";
     assertNull(service.findByToken(value, new OAuth2TokenType(other)), type + " is no " + other);
+  }
+
+  @Test
+  void refreshCanBeRetriedAfterTheGraceIfItsResponseHasFailed() throws Exception {
+    var clients = new InMemoryRegisteredClientRepository(CLIENT);
+    Duration grace = Duration.ofMillis(200);
+    var brief = new JetonOAuth2AuthorizationService(tenant, clients, SECRET, grace);
+    String first = random();
+    brief.save(authorization().token(new OAuth2RefreshToken(first, now, later)).build());
+    FilterChain failingEndpoint =
+        (request, response) -> {
+          rotate(brief, first);
+          throw new IllegalStateException("the response can't be written");
+        };
+    var request = new MockHttpServletRequest();
+    var response = new MockHttpServletResponse();
+    RequestContextHolder.setRequestAttributes(new ServletRequestAttributes(request));
+    try {
+      new OutageFilter().doFilter(request, response, failingEndpoint);
+    } finally {
+      RequestContextHolder.resetRequestAttributes();
+    }
+    assertEquals(503, response.getStatus());
+
+    Thread.sleep(grace.multipliedBy(3).toMillis());
+    assertNotNull(brief.findByToken(rotate(brief, first), null));
+  }
+
+  private String rotate(JetonOAuth2AuthorizationService storage, String token) {
+    String successor = random();
+    var found = OAuth2Authorization.from(storage.findByToken(token, OAuth2TokenType.REFRESH_TOKEN));
+    storage.save(found.token(new OAuth2RefreshToken(successor, now, later)).build());
+    return successor;
+  }
+
+  @Test
+  void reauthenticationEndsALoginWithoutARefreshToken() {
+    var access = new OAuth2AccessToken(OAuth2AccessToken.TokenType.BEARER, random(), now, later);
+    service.save(authorization().principalName("kim").accessToken(access).build());
+    assertNotNull(service.findByToken(access.getTokenValue(), null));
+    tenant.revocations().requireReauthentication("kim", "").orElseThrow();
+    assertNull(service.findByToken(access.getTokenValue(), null));
   }
 
   @Test
