@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from adapter_test.operator import Operator
+
 from lib.cluster import server_commands
 from lib.ports import free_ports
 from lib.sandbox import Failed, Sandbox
@@ -46,6 +48,7 @@ class Nodes:
         self._nodes = [self._start(number) for number in sorted(NUMBERS)]
         self._wait_until_ready()
         self.jeton("access", "grant", "staff", "auth-server", "--certificate=operator.test")
+        self.jeton("access", "grant", "staff", "support")
         self.jeton("access", "grant", "keycloak", "auth-server")
         self.jeton("access", "key", "add", "keycloak", "--to=keycloak.key")
 
@@ -56,6 +59,9 @@ class Nodes:
             "ca": self._sandbox.path / "node/ca.pem",
             "api-key-file": self._sandbox.path / "keycloak.key",
         }
+
+    def operator(self, tenant: str) -> Operator:
+        return Operator(self._binary, self._sandbox.path, self._clients[0], tenant)
 
     def jeton(self, *arguments: str) -> Any:
         done = self._run(*arguments)

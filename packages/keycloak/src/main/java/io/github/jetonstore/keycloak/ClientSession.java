@@ -67,6 +67,14 @@ final class ClientSession implements AuthenticatedClientSessionModel {
   }
 
   /**
+   * Ends the client session, and reports a theft. {@code address} has presented the spent token.
+   */
+  void endAfterTheft(String address) {
+    login.reportTheft(client.getId(), address);
+    end("a spent refresh token was presented again");
+  }
+
+  /**
    * Returns whether the session notes in which Keycloak tracked this refresh token's use may have
    * been deleted to save space. If so, it is unknown whether the token is spent.
    */

@@ -82,6 +82,10 @@ final class Login {
                 client.getId(), Json.read(copy, UserSessionData.Client.class)));
   }
 
+  void reportTheft(String client, String address) {
+    mirrors.reportTheft(client, address);
+  }
+
   void detach(String client, String reason) {
     mirrors.setEndReason(client, reason);
     document.change(data -> data.detach(client));

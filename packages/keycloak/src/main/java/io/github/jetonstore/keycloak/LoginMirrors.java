@@ -4,6 +4,7 @@ import io.github.jetonstore.AccessClaims;
 import io.github.jetonstore.NewFamily;
 import io.github.jetonstore.NewSession;
 import io.github.jetonstore.OpaqueToken;
+import io.github.jetonstore.Origin;
 import io.github.jetonstore.RefreshContext;
 import io.github.jetonstore.SessionChange;
 import io.github.jetonstore.Step;
@@ -58,6 +59,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   private final RealmModel realm;
   private final Map<String, ClientModel> clients;
   private final Map<String, String> reasons = new HashMap<>();
+  private final Map<String, Origin> thefts = new HashMap<>();
   private String reason = "logout";
   private boolean isLastLoginWithSid;
   private Step<?> creation;
@@ -86,6 +88,11 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
   /** Records why a client session ends. */
   void setEndReason(String client, String reason) {
     reasons.put(client, reason);
+  }
+
+  /** Records that a client session ends because {@code address} has presented a spent token. */
+  void reportTheft(String client, String address) {
+    thefts.put(client, new Origin(validAddress(address), ""));
   }
 
   /**
@@ -231,7 +238,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
         new NewFamily(login.user, mirror.client)
             .id(mirror.id)
             .attributes(attributes(login))
-            .ip(address(login))
+            .ip(validAddress(login.ipAddress))
             .payload(BackchannelLogouts.payload(clientData))
             .lifetime(mirror.lifetime())
             .idle(mirror.idle())
@@ -257,6 +264,16 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
 
   private void endUnusedMirrors(
       UserSessionData before, UserSessionData after, List<Step<?>> steps) {
+    // Report thefts first, because the end of the session would end their families without a
+    // report.
+    thefts.forEach(
+        (client, reusedFrom) -> {
+          UserSessionData.Client stolen = before.clients.get(client);
+          if (stolen != null && stolen.mirror != null) {
+            String endReason = KEYCLOAK_REASON_PREFIX + reasons.get(client);
+            steps.add(Step.revokeReusedFamily(stolen.mirror.id, endReason, reusedFrom));
+          }
+        });
     if (after == null && isLastLoginWithSid) {
       steps.add(Step.endSession(before.id, KEYCLOAK_REASON_PREFIX + reason));
     }
@@ -269,6 +286,7 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
           UserSessionData.Client clientData = after == null ? null : after.clients.get(client);
           Mirror currentMirror = clientData == null ? null : clientData.mirror;
           if (previous.mirror != null
+              && !thefts.containsKey(client)
               && (currentMirror == null || !currentMirror.id.equals(previous.mirror.id))) {
             String endReason =
                 reasons.getOrDefault(
@@ -280,15 +298,22 @@ final class LoginMirrors implements Document.Companion<UserSessionData> {
 
   private static Map<String, String> attributes(UserSessionData login) {
     return Map.of(
-        REALM, login.realm, SID, login.id, OFFLINE, "" + login.offline, "ip", address(login));
+        REALM,
+        login.realm,
+        SID,
+        login.id,
+        OFFLINE,
+        "" + login.offline,
+        "ip",
+        validAddress(login.ipAddress));
   }
 
   /**
-   * Returns the login's IP address, or an empty string if it is too long or has unprintable
-   * characters. Behind a proxy, the address comes from an HTTP header, and can be any text.
+   * Returns an IP address, or an empty string if it is too long or has unprintable characters.
+   * Behind a proxy, the address comes from an HTTP header, and can be any text.
    */
-  private static String address(UserSessionData login) {
-    String text = Objects.toString(login.ipAddress, "");
+  private static String validAddress(String address) {
+    String text = Objects.toString(address, "");
     return text.length() <= IP_BYTES_MAX && text.matches("\\p{Graph}*") ? text : "";
   }
 

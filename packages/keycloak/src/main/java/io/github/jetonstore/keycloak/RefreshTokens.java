@@ -157,7 +157,7 @@ public final class RefreshTokens extends DefaultRefreshTokenProvider {
       presented = new PresentedToken(session, token, owner, begunAtMs);
       RefreshChain.TokenStatus status = presented.status();
       if (status == RefreshChain.TokenStatus.STOLEN) {
-        owner.end("a spent refresh token was presented again");
+        owner.endAfterTheft(connection.getRemoteHost());
         throw new OAuthErrorException(
             OAuthErrorException.INVALID_GRANT, "Maximum allowed refresh token reuse exceeded");
       }
