@@ -3,12 +3,13 @@
  *
  * An invalid field is an error. If it were treated as omitted, an authorization code might be
  * stored without an expiry, a revocation could match other users, or a revoked token could count as
- * active.
+ * active. An unknown field is an error only if ignoring it could change the result.
  */
 
 import { types } from "node:util";
 
 import { invalid, type Violation } from "./error.js";
+import { isMisspelt } from "./unknown-fields.js";
 
 /**
  * The start of 2001, in Unix milliseconds. An earlier timestamp almost certainly means that the
@@ -18,13 +19,14 @@ export const UNIX_MS_MIN = 978_307_200_000;
 
 /** The fields for storing and for consuming a record. Callers may pass one object to both calls. */
 const RECORD_FIELDS = `kind key value when created lifetimeMs expiresAt idleMs indexKeys roots familyId preconditions
-  authenticatedAt madeFrom guesser revokeOnReplay keepValue`;
+  authenticatedAt madeFrom login guesser revokeOnReplay keepValue`;
 
 /** The options that apply only to certain calls, each with the names of the calls that accept it. */
 const CALL_SPECIFIC_OPTIONS = Object.entries({
   "pageToken pageSize": "listFamilies listSessions listSessionClients findRecords",
   reason: "revokeFamily revokeWhere endSession suspend requireReauthentication",
   "version created": "deleteRecord",
+  reusedFrom: "deleteRecord revokeFamily",
   change: "touchSession",
   includeEnded: "listSessions",
   includeSuspended: "getRecord findRecords",
@@ -58,6 +60,8 @@ const ALLOWED_FIELDS = {
   signIn: names("methods context at"),
   record: names(RECORD_FIELDS),
   recordChange: names("version created value lifetimeMs expiresAt indexKeys"),
+  login: names("ip anonymous"),
+  origin: names("ip device"),
   lookUp: names("key indexKey"),
   roots: names("subject client session device familyId grant"),
   proof: names("kind issuer id expiresAt issuedAt"),
@@ -75,6 +79,22 @@ const ALLOWED_FIELDS = {
   vault: names("secret kind marginMs failureMs refreshTimeoutMs"),
 };
 
+type Shape = keyof typeof ALLOWED_FIELDS;
+
+/** The arguments whose fields are restrictions. Ignoring any field would match or permit too much. */
+const RESTRICTING_SHAPES = names("criteria revocation filter roots binding transaction guard");
+
+/** Fields that a caller may expect to take effect, although the operation doesn't have them. */
+const UNSUPPORTED_FIELDS: Partial<Record<Shape, readonly string[]>> = {
+  recordChange: names("roots idleMs preconditions"),
+  familyChange: names("lifetimeMs idleMs binding"),
+  sessionChange: names("lifetimeMs idleMs"),
+  suspension: ALLOWED_FIELDS.criteria,
+};
+
+/** The fields of the library's own results that resemble a field of an argument. */
+const RESULT_FIELDS = names("version createdAt expiresAt expired roots idleMs binding");
+
 interface Rule {
   readonly wanted: string;
   readonly holds: (value: unknown) => boolean;
@@ -84,7 +104,7 @@ interface Rule {
 const RULES = new Map([
   ...rule("a text", isText, "subject client device session grant jti familyId kind holder"),
   ...rule("a text", isText, "familyClaim deviceClaim"),
-  ...rule("true or false", isBoolean, "graceUntilUsed revokeOnReplay keepValue adopt"),
+  ...rule("true or false", isBoolean, "graceUntilUsed revokeOnReplay keepValue adopt anonymous"),
   ...rule("true or false", isBoolean, "includeDead includeEnded includeSuspended secure"),
   ...rule(
     "a non-negative number",
@@ -96,7 +116,7 @@ const RULES = new Map([
   ...rule("a valid Date", isValidDate, "expiresAt issuedAt createdBefore at"),
   ...rule("a list", Array.isArray, "indexKeys exceptFamilyIds exceptSessions methods"),
   ...rule("a plain object", isPlain, "attributes preconditions roots binding cap code madeFrom"),
-  ...rule("a plain object", isPlain, "change signIn"),
+  ...rule("a plain object", isPlain, "change signIn login reusedFrom"),
   ...choice("of", "subject", "subject and client"),
   ...choice("beyond", "evict oldest", "refuse"),
   ...choice("onStale", "deny", "allow"),
@@ -105,9 +125,9 @@ const RULES = new Map([
 /**
  * Validates the fields of an argument object, and returns the object.
  *
- * @throws JetonError `INVALID_REQUEST` that lists each unknown or invalid field.
+ * @throws JetonError `INVALID_REQUEST` that lists each misspelt or invalid field.
  */
-export function validated<T>(input: T, shape: keyof typeof ALLOWED_FIELDS, path = ""): T {
+export function validated<T>(input: T, shape: Shape, path = ""): T {
   if (!isPlain(input)) {
     throw invalid({ field: shape, problem: "is not a plain object" });
   }
@@ -117,7 +137,7 @@ export function validated<T>(input: T, shape: keyof typeof ALLOWED_FIELDS, path 
   // misspelt criterion would revoke too much. For other arguments, report only own fields, because
   // the argument may be a class instance with unrelated getters.
   const violations = Object.keys(shape === "criteria" ? fieldsOf(input) : input)
-    .filter((name) => !known.includes(name))
+    .filter((name) => !known.includes(name) && !isHarmless(name, input, shape))
     .map((name) => ({
       field: path + name,
       problem: `is unknown: the valid fields are ${known.join(", ")}`,
@@ -137,6 +157,20 @@ export function validated<T>(input: T, shape: keyof typeof ALLOWED_FIELDS, path 
   }
 
   return input;
+}
+
+/** Returns whether an unknown field can be ignored. */
+function isHarmless(name: string, input: object, shape: Shape): boolean {
+  if (RESTRICTING_SHAPES.includes(shape)) {
+    return false;
+  }
+  // A record, family or session that a read has returned can be passed back with all its fields.
+  if ("createdAt" in input && RESULT_FIELDS.includes(name)) {
+    return true;
+  }
+  return (
+    !UNSUPPORTED_FIELDS[shape]?.includes(name) && !isMisspelt(name, input, ALLOWED_FIELDS[shape])
+  );
 }
 
 /** Returns the name of an option that is set but doesn't apply to `call`, if there is one. */

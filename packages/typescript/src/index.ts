@@ -29,6 +29,7 @@ export type * from "./operations/consumption.js";
 export type { Families, FamilyChange, Revoked, WhichFamilies } from "./operations/families.js";
 export type { Binding, Family, FamilyCap, NewFamily } from "./operations/family.js";
 export type { FamilyIssued, Issued } from "./operations/issuing.js";
+export type { Origin, ReuseOptions } from "./operations/origin.js";
 export type { Page, PageOptions } from "./operations/pages.js";
 export type {
   Consumed,
@@ -37,6 +38,7 @@ export type {
   Proof,
   Put,
   RecordChange,
+  RecordLogin,
   RecordReadOptions,
   Records,
   Roots,

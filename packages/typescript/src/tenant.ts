@@ -81,6 +81,11 @@ export class Tenant {
     return (this.#strict ??= new Tenant(this.#scope.caller, this.#keeper, this.name, true));
   }
 
+  /** Sends a warning to the client's `log`. @internal */
+  warn(message: string): void {
+    this.#scope.caller.router.log(message);
+  }
+
   /**
    * Logs a user out everywhere: revokes the subject's families, sessions, records and access tokens.
    *

@@ -3,16 +3,25 @@
  * Users and their accounts stay in a database, whose adapter you pass as `users`.
  *
  * ```ts
- * NextAuth({ adapter: jetonSessions(tenant, { secret, users: PrismaAdapter(prisma) }), ... });
+ * NextAuth({ adapter: jetonSessions(tenant, { secret, subject: true, users: PrismaAdapter(prisma) }), ... });
  * ```
  *
  * A request that is still running at the logout can't write the session back.
  */
 
+import { AsyncLocalStorage } from "node:async_hooks";
+
 import type { Adapter, AdapterSession, VerificationToken } from "@auth/core/adapters";
 
+import { Authentication } from "../authentication.js";
 import { accepted, acceptedOr } from "../refusal.js";
-import { LIFETIME_MAX_MS } from "../settings.js";
+import { Owners, type OwnerOptions } from "../storage/owners.js";
+import {
+  lifetimeUntil,
+  LOGIN_REFUSED_CODES,
+  ReadSessions,
+  type PreviousStorage,
+} from "../storage/read-sessions.js";
 import { SealedRecords } from "../storage/sealed-records.js";
 import { StorageSecrets, type SecretOptions } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
@@ -20,22 +29,25 @@ import type { Tenant } from "../tenant.js";
 export type { Secrets } from "../storage/secrets.js";
 
 /** Options for {@link jetonSessions}. */
-export interface SessionsOptions extends SecretOptions {
+export interface SessionsOptions extends SecretOptions, OwnerOptions<AdapterSession, undefined> {
   /**
    * The Auth.js adapter of the database that holds the users. A session that isn't in Jeton yet is
-   * read from this database, and moves to Jeton when Auth.js extends the session's expiry.
+   * read from this database, and moves to Jeton. Without `subject`, it moves only when Auth.js
+   * extends its expiry.
    */
   readonly users: Adapter;
-  /**
-   * Stores the user's id as the subject of each session, so that revoking the subject ends the
-   * user's sessions. Default: false.
-   */
+  /** The older name of `subject: true` and `subject: false`. */
   readonly namesSubjects?: boolean | undefined;
   /** The prefix of the record kinds. Default `"auth-js:"`. */
   readonly prefix?: string | undefined;
 }
 
-type Change = Parameters<NonNullable<Adapter["updateSession"]>>[0];
+/** The adapter methods with which Auth.js begins a sign-in: by OAuth, passkey and email. */
+const SIGN_IN_METHODS = ["getUserByAccount", "getAuthenticator", "useVerificationToken"] as const;
+
+/** The current request's sign-in. Its authentication is removed when the session is created. */
+const signIns = new AsyncLocalStorage<{ authentication?: Authentication | undefined }>();
+Authentication.locateWith(() => signIns.getStore()?.authentication);
 
 /**
  * Creates the `adapter` option of Auth.js, for the session strategy `"database"`.
@@ -43,103 +55,63 @@ type Change = Parameters<NonNullable<Adapter["updateSession"]>>[0];
  * @throws JetonError `INVALID_REQUEST` if there is no secret, or it is too short.
  */
 export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter {
-  const { secret, users, namesSubjects = false, prefix = "auth-js:" } = options;
+  const { secret, users, prefix = "auth-js:" } = options;
   const secrets = new StorageSecrets(tenant, `${prefix}secret`, secret);
-  const sessions = new SealedRecords(tenant, `${prefix}session`, secrets);
+  const records = new SealedRecords(tenant, `${prefix}session`, secrets);
   const tokens = new SealedRecords(tenant, `${prefix}verification`, secrets);
+  const owners = new Owners(tenant, "jetonSessions", ["userId"], options);
+  const sessions = new ReadSessions(records, databaseSessions(users), {
+    owners,
+    lifetimeOf: (text) => lifetimeUntil(parseSession(text).expires),
+  });
 
-  /**
-   * Stores a session. Returns `false` if the cluster refuses the write because the session has
-   * ended.
-   */
-  const store = async (
-    session: AdapterSession,
-    since?: bigint,
-    created?: bigint,
-  ): Promise<boolean> => {
-    const put = await sessions.put(session.sessionToken, JSON.stringify(session), {
-      lifetimeMs: remainingLifetimeMs(session),
-      // eslint-disable-next-line @typescript-eslint/no-unnecessary-type-conversion -- Some databases have numbers.
-      ...(namesSubjects && { roots: { subject: String(session.userId) } }),
-      authenticatedAt: since,
-      created,
-    });
-    return acceptedOr(put, "ALREADY", "NOT_FOUND", "REVOKED") !== undefined;
-  };
-
-  /** Migrates a session from the database to Jeton, where revocations apply to it. */
-  const migrate = async (change: Change): Promise<AdapterSession | null> => {
-    const since = await tenant.strict().position();
-    const old = await users.getSessionAndUser?.(change.sessionToken);
-    if (!old) {
-      return null;
-    }
-
-    const session = { ...old.session, ...change };
-    const isStored = await store(session, since);
-    try {
-      await users.deleteSession?.(change.sessionToken);
-    } catch (error) {
-      // Some databases throw when they delete a missing row. Ignore the error if the row is gone,
-      // because a concurrent request has then migrated the session.
-      if (await users.getSessionAndUser?.(change.sessionToken)) {
-        throw error;
-      }
-    }
-
-    return isStored ? session : null;
-  };
-
-  return {
+  const adapter: Adapter = {
     ...users,
     createSession: async (session) => {
-      await store(session);
+      const signIn = signIns.getStore() ?? {};
+      const authentication = signIn.authentication ?? new Authentication(tenant.strict());
+      signIn.authentication = undefined;
+
+      // Auth.js shows its adapter no request, so only a function in `origin` can know the address.
+      const login = { authentication, origin: await owners.originOf(undefined, undefined) };
+      const { sessionToken, expires } = session;
+      const text = JSON.stringify(session);
+      const put = await sessions.create(sessionToken, text, lifetimeUntil(expires), login);
+      acceptedOr(put, ...LOGIN_REFUSED_CODES);
       return session;
     },
     getSessionAndUser: async (sessionToken) => {
-      let found = await sessions.find(sessionToken);
-      const old = found === undefined && (await users.getSessionAndUser?.(sessionToken));
-      if (old) {
-        return old;
-      }
-
-      // A concurrent request may have migrated the session between the two reads.
-      found ??= await sessions.find(sessionToken);
-      if (found?.text === undefined) {
+      const { text } = await sessions.read(sessionToken);
+      if (text === undefined) {
         return null;
       }
-
-      const session = withParsedExpiry(JSON.parse(found.text) as AdapterSession);
+      const session = parseSession(text);
       const user = await users.getUser?.(session.userId);
       return user ? { session, user } : null;
     },
     updateSession: async (change) => {
-      const found = await sessions.find(change.sessionToken);
-      if (found === undefined) {
-        return await migrate(change);
-      }
-      if (found.text === undefined) {
+      const { text } = await sessions.read(change.sessionToken);
+      if (text === undefined) {
         return null;
       }
-      const session = { ...withParsedExpiry(JSON.parse(found.text) as AdapterSession), ...change };
-      const { originPosition, createdPosition } = found.record;
-      return (await store(session, originPosition, createdPosition)) ? session : null;
+      const session = { ...parseSession(text), ...change };
+      const lifetime = lifetimeUntil(session.expires);
+      const isStored = await sessions.save(change.sessionToken, JSON.stringify(session), lifetime);
+      return isStored ? session : null;
     },
     deleteSession: async (sessionToken) => {
-      const found = await sessions.findToEnd(sessionToken);
+      const found = await records.findToEnd(sessionToken);
       const old = found === undefined ? await users.getSessionAndUser?.(sessionToken) : undefined;
-      await sessions.end(sessionToken);
+      await records.end(sessionToken);
       if (old) {
         await users.deleteSession?.(sessionToken);
       }
       // Auth.js passes the returned session to its `signOut` event.
-      return found?.text === undefined
-        ? old?.session
-        : withParsedExpiry(JSON.parse(found.text) as AdapterSession);
+      return found?.text === undefined ? old?.session : parseSession(found.text);
     },
     createVerificationToken: async (token) => {
       const text = JSON.stringify(token);
-      accepted(await tokens.put(keyOf(token), text, { lifetimeMs: remainingLifetimeMs(token) }));
+      accepted(await tokens.put(keyOf(token), text, lifetimeUntil(token.expires)));
       return token;
     },
     useVerificationToken: async (presented) => {
@@ -147,6 +119,54 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
       return consumed.outcome === "refused"
         ? ((await users.useVerificationToken?.(presented)) ?? null)
         : withParsedExpiry(JSON.parse(consumed.text) as VerificationToken);
+    },
+  };
+
+  if (owners.areNamed) {
+    trackSignIns(adapter, tenant.strict());
+  }
+  return adapter;
+}
+
+/** Makes the first adapter call of each sign-in begin the authentication. */
+function trackSignIns(adapter: Adapter, tenant: Tenant): void {
+  for (const name of SIGN_IN_METHODS) {
+    const method: ((argument: never) => unknown) | undefined = adapter[name]?.bind(adapter);
+    if (method === undefined) {
+      continue;
+    }
+    Reflect.set(adapter, name, async (argument: never) => {
+      let authentication = signIns.getStore()?.authentication;
+      if (authentication === undefined) {
+        authentication = new Authentication(tenant);
+        // Before the first `await`, this call also sets the context of the caller.
+        signIns.enterWith({ authentication });
+      }
+      await authentication.begin();
+      return await method(argument);
+    });
+  }
+}
+
+/** Presents the sessions in the users' database as a previous store. */
+function databaseSessions(users: Adapter): PreviousStorage {
+  const find = async (token: string): Promise<AdapterSession | undefined> =>
+    (await users.getSessionAndUser?.(token))?.session;
+  return {
+    get: async (token) => JSON.stringify(await find(token)),
+    delete: async (token) => {
+      if (!(await find(token))) {
+        return;
+      }
+      try {
+        await users.deleteSession?.(token);
+      } catch (error) {
+        // Some databases throw when they delete a missing row. Ignore the error if the row is gone,
+        // because a concurrent request has then migrated the session.
+        if (await find(token)) {
+          throw error;
+        }
+      }
     },
   };
 }
@@ -160,6 +180,6 @@ function withParsedExpiry<T extends { readonly expires: Date }>(stored: T): T {
   return { ...stored, expires: new Date(stored.expires) };
 }
 
-function remainingLifetimeMs({ expires }: { readonly expires: Date }): number {
-  return Math.min(Math.max(1, expires.getTime() - Date.now()), LIFETIME_MAX_MS);
+function parseSession(text: string): AdapterSession {
+  return withParsedExpiry(JSON.parse(text) as AdapterSession);
 }

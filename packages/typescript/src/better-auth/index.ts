@@ -2,26 +2,32 @@
  * Stores the sessions, one-time values and counters of `better-auth` in Jeton.
  *
  * ```ts
- * betterAuth({ secondaryStorage: jetonStorage(client.tenant("default").strict(), { secret }), ... });
+ * const storage = jetonStorage(tenant, { secret, subject: true });
+ * betterAuth({ secondaryStorage: storage, plugins: [storage.trackLogins], ... });
  * ```
  */
 
 import type { Tenant } from "../tenant.js";
+import { Owners, type OwnerOptions } from "../storage/owners.js";
 import type { PreviousStorage } from "../storage/read-sessions.js";
 import { StorageSecrets, type SecretOptions } from "../storage/secrets.js";
-import { JetonStorage } from "./storage.js";
+import type { EndpointContext } from "./endpoint.js";
+import { JetonStorage, type StoredSession } from "./storage.js";
 
 export type { PreviousStorage } from "../storage/read-sessions.js";
 export type { Secrets } from "../storage/secrets.js";
-export type { JetonStorage } from "./storage.js";
+export type { EndpointContext, JetonPlugin } from "./endpoint.js";
+export type { JetonStorage, StoredSession } from "./storage.js";
 
 /** Options for {@link jetonStorage}. */
-export interface StorageOptions extends SecretOptions {
+export interface StorageOptions
+  extends SecretOptions, OwnerOptions<StoredSession, EndpointContext> {
   /** The record kind that holds the data. Default `"better-auth"`. */
   readonly kind?: string | undefined;
   /**
    * The storage to migrate from. A value that isn't in Jeton yet is read from this storage, and
-   * moves to Jeton when the value is next written. This storage's `set` method is called only when
+   * moves to Jeton when the value is next written. With `subject`, a session moves when it is read.
+   * This storage's `set` method is called only when
    * a user logs out of all sessions while the tenant is suspended.
    */
   readonly previous?: PreviousStorage | undefined;
@@ -32,9 +38,9 @@ export interface StorageOptions extends SecretOptions {
  *
  * @throws JetonError `INVALID_REQUEST` if there is no secret, or it is too short.
  */
-export function jetonStorage(
-  tenant: Tenant,
-  { secret, kind = "better-auth", previous }: StorageOptions,
-): JetonStorage {
-  return new JetonStorage(tenant, new StorageSecrets(tenant, kind, secret), kind, previous);
+export function jetonStorage(tenant: Tenant, options: StorageOptions): JetonStorage {
+  const { secret, kind = "better-auth", previous } = options;
+  const secrets = new StorageSecrets(tenant, kind, secret);
+  const owners = new Owners(tenant, "jetonStorage", ["session.userId"], options);
+  return new JetonStorage(tenant, secrets, kind, previous, owners);
 }

@@ -7,13 +7,28 @@
  * therefore writes a temporary tombstone: an empty value with a new version.
  */
 
+import { Authentication } from "../authentication.js";
 import type { NewRecord } from "../operations/records.js";
 import { accepted, acceptedOr, RefusedError } from "../refusal.js";
 import { LIFETIME_MAX_MS, TIMEOUT_MS_MAX } from "../settings.js";
-import { ReadSessions, type CurrentValue, type PreviousStorage } from "../storage/read-sessions.js";
+import { valueAt, type Owners } from "../storage/owners.js";
+import {
+  lifetimeUntil,
+  LOGIN_REFUSED_CODES,
+  ReadSessions,
+  type CurrentValue,
+  type PreviousStorage,
+} from "../storage/read-sessions.js";
 import { SealedRecords, type StoredValue } from "../storage/sealed-records.js";
 import { WRITE_CONFLICT_CODES, type StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
+import {
+  createPlugin,
+  currentAuthentication,
+  currentEndpoint,
+  LoginRefusedError,
+  type JetonPlugin,
+} from "./endpoint.js";
 import { trackListRead, isSessionList, mergeSessionList } from "./session-list.js";
 
 /**
@@ -21,6 +36,12 @@ import { trackListRead, isSessionList, mergeSessionList } from "./session-list.j
  * longest call timeout, so that the tombstone outlasts any write that is still in flight.
  */
 const TOMBSTONE_LIFETIME_MS = 2 * TIMEOUT_MS_MAX;
+
+/** A session as better-auth stores it. Its dates are strings. */
+export interface StoredSession {
+  readonly session: Readonly<Record<string, unknown> & { userId: string; expiresAt: string }>;
+  readonly user: Readonly<Record<string, unknown>>;
+}
 
 /** Increments that are sent as one write. */
 interface Batch {
@@ -39,6 +60,13 @@ const LOGOUT_TIME_KEY_PREFIX = "revoked-sessions-before-";
 
 /** The `secondaryStorage` of `better-auth`, which keeps its sessions, one-time values and counters in a cluster. */
 export class JetonStorage {
+  /**
+   * A plugin for better-auth's `plugins`. It notes when a request begins, so that a logout also
+   * ends a sign-in whose password is being checked at that moment.
+   */
+  readonly trackLogins: JetonPlugin;
+  readonly #tenant: Tenant;
+  readonly #owners: Owners;
   readonly #records: SealedRecords;
   readonly #sessions: ReadSessions;
   readonly #previous: PreviousStorage | undefined;
@@ -55,9 +83,17 @@ export class JetonStorage {
     secrets: StorageSecrets,
     kind: string,
     previous: PreviousStorage | undefined,
+    owners: Owners,
   ) {
+    this.trackLogins = createPlugin(tenant, owners);
+    this.#tenant = tenant.strict();
+    this.#owners = owners;
     this.#records = new SealedRecords(tenant, kind, secrets);
-    this.#sessions = new ReadSessions(this.#records, previous);
+    this.#sessions = new ReadSessions(this.#records, previous, {
+      owners,
+      isSession,
+      lifetimeOf: (text) => lifetimeUntil((JSON.parse(text) as StoredSession).session.expiresAt),
+    });
     this.#previous = previous;
   }
 
@@ -72,14 +108,16 @@ export class JetonStorage {
       return await this.#readCutoff(key);
     }
 
-    const reading = isSessionList(key) ? trackListRead(key) : undefined;
-    const { text } = await (reading
-      ? this.#readList(key)
-      : this.#sessions.read(key, SESSION_TOKEN_PATTERN.test(key)));
-    if (reading !== undefined) {
-      reading.text = text;
+    if (isSessionList(key)) {
+      const reading = trackListRead(key);
+      reading.text = (await this.#readList(key)).text;
+      return reading.text ?? null;
     }
 
+    const { text, position } = SESSION_TOKEN_PATTERN.test(key)
+      ? await this.#sessions.read(key)
+      : await this.#sessions.readValue(key);
+    currentAuthentication()?.beginAt(position);
     return text ?? null;
   };
 
@@ -95,7 +133,7 @@ export class JetonStorage {
     } else if (isSessionList(key)) {
       await this.#merge(key, value);
     } else if (SESSION_TOKEN_PATTERN.test(key)) {
-      await this.#sessions.save(key, value, lifetimeFromTtl(ttl));
+      await this.#saveSession(key, value, lifetimeFromTtl(ttl));
     } else if (key.startsWith(LOGOUT_TIME_KEY_PREFIX)) {
       await this.#writeCutoff(key, value, ttl);
     } else {
@@ -136,7 +174,8 @@ export class JetonStorage {
    */
   readonly getAndDelete = async (key: string): Promise<string | null> => {
     for (;;) {
-      const current = await this.#sessions.read(key, false);
+      const current = await this.#sessions.readValue(key);
+      currentAuthentication()?.beginAt(current.position);
       if (current.text === undefined) {
         return null;
       }
@@ -159,6 +198,34 @@ export class JetonStorage {
     batch.before ??= this.#flushBatch(key, ttl, batch);
     return (await batch.before) + offset;
   };
+
+  async #saveSession(token: string, text: string, lifetime: Lifetime): Promise<void> {
+    const isNewLogin =
+      this.#sessions.lastRead(token) === undefined && this.#sessions.subjectOf(text) !== undefined;
+    if (!isNewLogin) {
+      await this.#sessions.save(token, text, lifetime);
+      return;
+    }
+
+    const endpoint = currentEndpoint();
+    const tracked = currentAuthentication();
+    if (endpoint !== undefined && tracked === undefined) {
+      this.#owners.warnOnce(
+        "doesn't see requests begin, so a sign-in in progress survives a logout. " +
+          "Add storage.trackLogins to better-auth's plugins",
+      );
+    }
+
+    const ip = valueAt(JSON.parse(text), "session.ipAddress");
+    const put = await this.#sessions.create(token, text, lifetime, {
+      authentication: tracked ?? new Authentication(this.#tenant),
+      origin: await this.#owners.originOf(endpoint ?? {}, ip),
+    });
+    // Fail the sign-in, because better-auth's cookie cache would accept a session that isn't stored.
+    if (acceptedOr(put, ...LOGIN_REFUSED_CODES) === undefined) {
+      throw new LoginRefusedError();
+    }
+  }
 
   async #flushBatch(key: string, ttl: number, batch: Batch): Promise<number> {
     // Always await, even if no batch is in flight, so that concurrent calls can join this batch.
@@ -196,7 +263,7 @@ export class JetonStorage {
    * previous storage have such a time, returns the later time.
    */
   async #readCutoff(key: string): Promise<string | null> {
-    const { text, found } = await this.#sessions.read(key, false);
+    const { text, found } = await this.#sessions.readValue(key);
     const fallback = found && (await this.#previous?.get(key));
     const isLater = typeof fallback === "string" && Number(fallback) > Number(text ?? 0);
     return isLater ? fallback : (text ?? null);
@@ -229,7 +296,7 @@ export class JetonStorage {
    * the sessions, and the list alone grants no access.
    */
   async #readList(key: string): Promise<CurrentValue> {
-    return await this.#sessions.read(key, false, { includeSuspended: true });
+    return await this.#sessions.readValue(key, { includeSuspended: true });
   }
 
   /** Changes the list of a user's sessions, even if other requests do so at the same time. */
@@ -237,7 +304,7 @@ export class JetonStorage {
     for (;;) {
       // Don't use `#readList`, which also returns a suspended record. A conditional write treats that record as
       // missing, so the write would be retried forever.
-      const current = await this.#sessions.read(key, false);
+      const current = await this.#sessions.readValue(key);
       const list = mergeSessionList(key, value, current.text);
       try {
         if (await this.#replace(key, list?.text, current.found, lifetimeFromTtl(list?.ttl))) {
@@ -274,6 +341,15 @@ export class JetonStorage {
         ? await this.#records.put(key, text, { ...writeOptions, when: "absent" })
         : await this.#records.replace(key, text, found, writeOptions);
     return acceptedOr(response, ...WRITE_CONFLICT_CODES) !== undefined;
+  }
+}
+
+/** Returns whether a value is a session. An application may store other values under similar keys. */
+function isSession(text: string): boolean {
+  try {
+    return valueAt(JSON.parse(text), "session") !== undefined;
+  } catch {
+    return false;
   }
 }
 

@@ -2,7 +2,8 @@
  * Stores the sessions of `express-session` in Jeton. `@fastify/session` takes the same store.
  *
  * ```ts
- * app.use(session({ store: new JetonStore(client.tenant("default").strict(), { secret }), ... }));
+ * const store = new JetonStore(tenant, { secret, subject: true });
+ * app.use(session({ store, ... }), store.trackLogins);
  * ```
  *
  * A logout consumes the session's id, so a request that is still running can't write the session
@@ -10,20 +11,41 @@
  * logout still ends the stored session.
  */
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { promisify } from "node:util";
 
 import { Store, type SessionData } from "express-session";
 
+import { Authentication } from "../authentication.js";
+import { invalid } from "../error.js";
+import type { Put } from "../operations/records.js";
+import { acceptedOr, type Refused } from "../refusal.js";
 import { LIFETIME_MAX_MS } from "../settings.js";
-import { ReadSessions, type PreviousStorage } from "../storage/read-sessions.js";
-import { SealedRecords, type WriteOptions } from "../storage/sealed-records.js";
-import { StorageSecrets, type SecretOptions } from "../storage/secrets.js";
+import { Owners, valueAt, type OwnerOptions } from "../storage/owners.js";
+import {
+  LOGIN_REFUSED_CODES,
+  ReadSessions,
+  type CurrentValue,
+  type PreviousStorage,
+} from "../storage/read-sessions.js";
+import { SealedRecords, type StoredValue, type WriteOptions } from "../storage/sealed-records.js";
+import { StorageSecrets, WRITE_CONFLICT_CODES, type SecretOptions } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
+import {
+  changeId,
+  FASTIFY_METADATA,
+  generationOf,
+  requestOf,
+  storeIdOf,
+  type SessionRequest,
+} from "./frameworks.js";
 
+export type { SessionRequest } from "./frameworks.js";
 export type { Secrets } from "../storage/secrets.js";
 
 /** Options for {@link JetonStore}. */
-export interface StoreOptions extends SecretOptions {
+// eslint-disable-next-line @typescript-eslint/no-explicit-any -- Express and Fastify have types of their own.
+export interface StoreOptions extends SecretOptions, OwnerOptions<any, any> {
   /** The record kind that holds the sessions. Default `"session"`. */
   readonly kind?: string | undefined;
   /** The idle timeout of a session whose cookie has no `maxAge`. Default 1 day. */
@@ -37,6 +59,8 @@ export interface StoreOptions extends SecretOptions {
 
 type Callback = (error?: unknown) => void;
 
+const USUAL_PLACES = ["passport.user", "userId", "user_id", "user"];
+const SAFE_METHODS = new Set<unknown>(["GET", "HEAD", "OPTIONS"]);
 const DAY_MS = 86_400_000;
 /** The shortest idle lifetime that the cluster accepts. */
 const IDLE_MS_MIN = 1_000;
@@ -47,28 +71,65 @@ const IDLE_MS_MIN = 1_000;
  */
 const SUSPENDED_MARKER = { jetonSuspended: Symbol("a suspension hides this session") };
 
+const authentications = new AsyncLocalStorage<Authentication>();
+Authentication.locateWith(() => authentications.getStore());
+
 /** A store for `express-session` and `@fastify/session`, which keeps their sessions sealed in a cluster. */
 export class JetonStore extends Store {
+  readonly #tenant: Tenant;
+  readonly #owners: Owners;
   readonly #records: SealedRecords;
   readonly #sessions: ReadSessions;
   readonly #idleMs: number;
   readonly #previous: PreviousStorage | undefined;
+  readonly #authentications = new WeakMap<SessionRequest, Authentication>();
+  /** The session objects whose cookie was generated in their own request, and so can't be planted. */
+  readonly #freshSessions = new WeakSet<SessionData>();
 
   /**
    * Creates a store in the given tenant.
    *
    * @throws JetonError `INVALID_REQUEST` if the secret is missing or too short.
    */
-  constructor(
-    tenant: Tenant,
-    { secret, kind = "session", idleMs = DAY_MS, previous }: StoreOptions,
-  ) {
+  constructor(tenant: Tenant, options: StoreOptions) {
     super();
+    const { secret, kind = "session", idleMs = DAY_MS, previous } = options;
+    this.#tenant = tenant.strict();
     this.#records = new SealedRecords(tenant, kind, new StorageSecrets(tenant, kind, secret));
     this.#previous = previous && storageOf(previous);
-    this.#sessions = new ReadSessions(this.#records, this.#previous);
+    this.#owners = new Owners(tenant, "JetonStore", USUAL_PLACES, options);
+    this.#sessions = new ReadSessions(this.#records, this.#previous, {
+      owners: this.#owners,
+      lifetimeOf: (text) => this.#lifetimeOf(JSON.parse(text) as SessionData),
+    });
     this.#idleMs = idleMs;
   }
+
+  /**
+   * Middleware for Express, and an `onRequest` hook for Fastify. Add it after the session
+   * middleware. It notes when a request begins, so that a logout also ends a login whose password
+   * is being checked at that moment.
+   */
+  readonly trackLogins = (request: SessionRequest, _response: unknown, next: () => void): void => {
+    if (!this.#owners.areNamed) {
+      next();
+      return;
+    }
+
+    const authentication = new Authentication(this.#tenant);
+    this.#authentications.set(request, authentication);
+    const read = this.#sessions.lastRead(String(storeIdOf(request)));
+    if (read !== undefined && !isSuspended(request.session)) {
+      authentication.beginAt(read.position);
+    }
+    authentications.run(authentication, () => {
+      if (SAFE_METHODS.has(request.method)) {
+        next();
+      } else {
+        void authentication.begin().then(next);
+      }
+    });
+  };
 
   /** Reads a session. The callback receives an error, the session, or `null` if the session doesn't exist. */
   // eslint-disable-next-line @typescript-eslint/no-explicit-any -- Fastify's sessions have a type of their own.
@@ -80,14 +141,15 @@ export class JetonStore extends Store {
 
   /** Stores a session, unless it has ended. The callback receives any error. */
   override set(id: string, session: SessionData, callback: Callback = ignore): void {
-    if (isPlaceholder(session)) {
-      callback(null);
-      return;
-    }
-    settleCallback(
-      this.#sessions.save(id, JSON.stringify(session), this.#lifetimeOf(session)),
-      callback,
-    );
+    settleCallback(this.#save(id, session), callback);
+  }
+
+  /**
+   * Replaces a session of `@fastify/session` if it still has the expected generation. Otherwise the
+   * callback receives an error with the code `ENOENT`.
+   */
+  compareAndSet(id: string, generation: string, session: SessionData, callback: Callback): void {
+    settleCallback(this.#compareAndSet(id, generation, session), callback);
   }
 
   /**
@@ -95,7 +157,7 @@ export class JetonStore extends Store {
    * reading it with `get` has already reset its idle timeout.
    */
   override touch(id: string, session: SessionData, callback: Callback = ignore): void {
-    if (this.#previous === undefined || isPlaceholder(session)) {
+    if (this.#previous === undefined || isSuspended(session)) {
       callback(null);
       return;
     }
@@ -105,21 +167,184 @@ export class JetonStore extends Store {
 
   /** Ends a session permanently. The callback receives any error. */
   override destroy(id: string, callback: Callback = ignore): void {
-    const ending = this.#records.end(id).then(() => this.#previous?.delete(id));
-    settleCallback(ending, callback);
+    settleCallback(this.#end(id), callback);
   }
 
-  async #find(id: string): Promise<Partial<SessionData> | null> {
-    const { text, found } = await this.#sessions.read(id);
-    const hidden = (text ?? found) ? undefined : await this.#records.findToEnd(id);
-    if (hidden?.text !== undefined) {
-      return { cookie: (JSON.parse(hidden.text) as SessionData).cookie, ...SUSPENDED_MARKER };
+  async #end(id: string): Promise<void> {
+    await this.#records.end(id);
+    await this.#previous?.delete(id);
+  }
+
+  /** Reads a session. A suspended session is returned as `suspendedText`. */
+  async #read(id: string): Promise<CurrentValue> {
+    const current = await this.#sessions.read(id);
+    if (current.text ?? current.found ?? current.suspendedText) {
+      return current;
     }
-    const session = JSON.parse(text ?? "null") as SessionData | null;
-    if (session !== null && found !== undefined) {
-      await this.#records.renew(id, found, this.#lifetimeOf(session));
+    const hidden = await this.#records.findToEnd(id);
+    return hidden?.text === undefined ? current : { ...current, suspendedText: hidden.text };
+  }
+
+  async #find(id: string): Promise<object | null> {
+    const { text, found, suspendedText } = await this.#read(id);
+    if (suspendedText !== undefined) {
+      return placeholderFor(JSON.parse(suspendedText) as SessionData);
+    }
+    if (text === undefined) {
+      return null;
+    }
+
+    const session = JSON.parse(text) as SessionData;
+    if (found !== undefined) {
+      const writeOptions = this.#sessions.rewriteOptions(text, found, this.#lifetimeOf(session));
+      await this.#records.renew(id, found, writeOptions);
     }
     return session;
+  }
+
+  /** Stores a session. If its owner has changed, ends it, and stores its data under a new id. */
+  async #save(id: string, session: SessionData): Promise<void> {
+    const text = JSON.stringify(session);
+    const subject = this.#sessions.subjectOf(text);
+    if (this.#isPlaceholder(session, subject)) {
+      return;
+    }
+
+    const read = this.#sessions.lastRead(id);
+    const isNew = read === undefined && !isSuspended(session);
+    const oldSubject = isSuspended(session) ? undefined : read?.subject;
+    if (isNew) {
+      this.#freshSessions.add(session);
+    }
+
+    if (subject === oldSubject) {
+      await this.#sessions.save(id, text, this.#lifetimeOf(session));
+    } else if (this.#freshSessions.has(session)) {
+      acceptedOr(await this.#create(id, session), ...LOGIN_REFUSED_CODES);
+    } else {
+      // Express sends the cookie as soon as `set` returns, so no `await` may precede this line.
+      Reflect.deleteProperty(session, "jetonSuspended");
+      const newId = changeId(session);
+      if (newId === undefined) {
+        await this.#refuseOwnerChange(id, subject);
+        return;
+      }
+      await this.#end(id);
+      acceptedOr(await this.#create(newId, session), ...LOGIN_REFUSED_CODES);
+    }
+  }
+
+  async #compareAndSet(id: string, generation: string, session: SessionData): Promise<void> {
+    const text = JSON.stringify(session);
+    const subject = this.#sessions.subjectOf(text);
+    if (this.#isPlaceholder(session, subject)) {
+      return;
+    }
+    const isRegenerating = generationOf(session, id) !== generation;
+    if (isRegenerating) {
+      this.#freshSessions.add(session);
+    }
+
+    for (;;) {
+      const { text: activeText, suspendedText, found } = await this.#read(id);
+      const stored = activeText ?? suspendedText;
+      // A request that has logged its user out, as for a password change, may log her in again.
+      const isExpected =
+        stored === undefined
+          ? isRegenerating && this.#authenticationOf(session)?.hasLoggedOut
+          : generationOf(JSON.parse(stored), id) === generation;
+      if (!isExpected) {
+        throw Object.assign(new Error("the session has ended or changed"), { code: "ENOENT" });
+      }
+
+      const keepsOwner = stored !== undefined && subject === this.#sessions.subjectOf(stored);
+      const isRewrite = keepsOwner && !isRegenerating;
+      if (!isRewrite && !this.#freshSessions.has(session)) {
+        await this.#refuseOwnerChange(id, subject);
+        return;
+      }
+      if (isRewrite && suspendedText !== undefined) {
+        return;
+      }
+
+      const put = isRewrite
+        ? await this.#rewrite(id, session, found)
+        : await this.#create(id, session, found);
+      const code = put.outcome === "refused" ? put.refusal.code : undefined;
+      if (WRITE_CONFLICT_CODES.some((conflict) => conflict === code)) {
+        continue;
+      }
+
+      if (acceptedOr(put, ...LOGIN_REFUSED_CODES) !== undefined) {
+        await this.#previous?.delete(id);
+      } else if (!isRewrite) {
+        await this.#end(id);
+      }
+      return;
+    }
+  }
+
+  /** Replaces the record `found`. Without one, stores an ownerless session of the previous store. */
+  async #rewrite(id: string, session: SessionData, found?: StoredValue): Promise<Put | Refused> {
+    const text = JSON.stringify(session);
+    const lifetime = this.#lifetimeOf(session);
+    if (found !== undefined) {
+      const writeOptions = this.#sessions.rewriteOptions(text, found, lifetime);
+      return await this.#records.replace(id, text, found, writeOptions);
+    }
+
+    const login = this.#owners.loginOf(undefined, {});
+    const authenticatedAt = this.#sessions.lastRead(id)?.origin;
+    return await this.#records.put(id, text, {
+      ...lifetime,
+      login,
+      authenticatedAt,
+      when: "absent",
+    });
+  }
+
+  /** Stores a session in a new record, with its request's start and origin. */
+  async #create(id: string, session: SessionData, expected?: StoredValue): Promise<Put | Refused> {
+    const text = JSON.stringify(session);
+    const request = requestOf(session);
+    const tracked = this.#authenticationOf(session);
+    if (this.#owners.areNamed && request !== undefined && tracked === undefined) {
+      this.#owners.warnOnce(
+        "doesn't see requests begin, so a login in progress survives a logout. " +
+          "Add store.trackLogins after the session middleware",
+      );
+    }
+
+    const login = {
+      authentication: tracked ?? new Authentication(this.#tenant),
+      origin: request === undefined ? {} : await this.#owners.originOf(request, request.ip),
+    };
+    return await this.#sessions.create(id, text, this.#lifetimeOf(session), login, expected);
+  }
+
+  /** Handles a new owner under an old cookie: a logout ends the session, and a login fails. */
+  async #refuseOwnerChange(id: string, subject: string | undefined): Promise<void> {
+    if (subject !== undefined) {
+      const problem =
+        "has a new user but its old id, which somebody else may know: " +
+        "call session.regenerate() before you set the user";
+      throw invalid({ field: "session", problem });
+    }
+    await this.#end(id);
+  }
+
+  #authenticationOf(session: SessionData): Authentication | undefined {
+    const request = requestOf(session);
+    return request && this.#authentications.get(request);
+  }
+
+  /** Returns whether a session only stands for a suspended session, and must not be stored. */
+  #isPlaceholder(session: SessionData, subject: string | undefined): boolean {
+    if (!isSuspended(session)) {
+      return false;
+    }
+    const data = { ...session, cookie: undefined, [FASTIFY_METADATA]: undefined };
+    return this.#owners.areNamed ? subject === undefined : JSON.stringify(data) === "{}";
   }
 
   #lifetimeOf({ cookie }: SessionData): Pick<WriteOptions, "idleMs"> {
@@ -130,9 +355,16 @@ export class JetonStore extends Store {
   }
 }
 
-/** Returns whether a session is the placeholder for a suspended session, and still has no application data. */
-function isPlaceholder(session: SessionData): boolean {
-  return "jetonSuspended" in session && JSON.stringify({ ...session, cookie: undefined }) === "{}";
+/** Returns an empty session that the framework accepts for the cookie of a suspended session. */
+function placeholderFor(suspended: SessionData): object {
+  const metadata = valueAt(suspended, FASTIFY_METADATA);
+  const placeholder = { cookie: suspended.cookie, ...SUSPENDED_MARKER };
+  return metadata === undefined ? placeholder : { ...placeholder, [FASTIFY_METADATA]: metadata };
+}
+
+/** Returns whether a session was suspended when its request read it. */
+function isSuspended(session: unknown): boolean {
+  return valueAt(session, "jetonSuspended") !== undefined;
 }
 
 /** Adapts a callback-based store to {@link PreviousStorage}. */

@@ -6,17 +6,20 @@
  * succeeds, because {@link JetonAdapter.consume} rejects the others.
  */
 
-import type { NewRecord, RecordReadOptions } from "../operations/records.js";
-import { step, when } from "../operations/transactions.js";
+import type { RecordReadOptions } from "../operations/records.js";
 import { acceptedOr, RefusedError, type Refusal, type Refused } from "../refusal.js";
-import { LIFETIME_MAX_MS, TIMEOUT_MS_MAX } from "../settings.js";
+import { LIFETIME_MAX_MS } from "../settings.js";
+import { BEFORE_ALL_LOGOUTS, type Owners } from "../storage/owners.js";
 import { SealedRecords, type StoredValue, type WriteOptions } from "../storage/sealed-records.js";
 import type { StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
+import { isSpentInFamily, RefreshFamilies } from "./families.js";
 import { exchangeOf } from "./grace.js";
 import type { Grants } from "./grants.js";
 import type { AdapterOptions } from "./index.js";
-import { ProtocolError } from "./protocol-error.js";
+import * as logins from "./logins.js";
+import { GONE_CODES, ProtocolError } from "./protocol-error.js";
+import { RecordRotation } from "./record-rotation.js";
 import { requests, write, type ProviderRequest } from "./request.js";
 import { originOf, sessions, sourceOf, sources, type Source } from "./source.js";
 
@@ -53,6 +56,7 @@ export interface AdapterConfig extends AdapterOptions {
   readonly prefix: string;
   readonly secrets: StorageSecrets;
   readonly grants: Grants;
+  readonly owners: Owners;
 }
 
 /** The provider's object types (models) that a client can exchange for tokens, such as codes. */
@@ -65,22 +69,12 @@ const SOURCE_MODELS = new Set([
 ]);
 /** The provider's token types (models) that a client can revoke at the revocation endpoint. */
 const REVOCABLE_MODELS = new Set(["AccessToken", "ClientCredentials", "RefreshToken"]);
+/** The models whose records stand for a login, unless they belong to a family. */
+const LOGIN_MODELS = new Set(["Session", "RefreshToken"]);
 /** The routes of a user's logout. */
 const LOGOUT_ROUTES = new Set<unknown>(["end_session", "end_session_confirm"]);
-/**
- * How long a client can retry with a spent refresh token and still get its successor, as long as no
- * response has delivered that successor.
- */
-const UNDELIVERED_SUCCESSOR_TTL_MS = 86_400_000;
-/**
- * The initial version of the record that links a spent refresh token to its successor. The record
- * is updated when a response delivers the successor, so this version means "not delivered yet".
- */
-const UNDELIVERED_VERSION = 1n;
 /** Models whose records survive the revocation of a grant, even if they contain the grant's id. */
 const MODELS_OUTLIVING_GRANT = new Set(["Grant", "Interaction", "Session"]);
-/** Refusals that mean that a record doesn't exist, or has ended. */
-const GONE_CODES: readonly Refusal["code"][] = ["NOT_FOUND", "REVOKED", "SUSPENDED", "EXPIRED"];
 
 /**
  * The refusal codes which mean that a payload needs no migration, because it is already stored in
@@ -93,17 +87,22 @@ export class JetonAdapter {
   readonly #tenant: Tenant;
   readonly #config: AdapterConfig;
   readonly #records: SealedRecords;
-  /** Maps each spent refresh token to its successor during the grace period. */
-  readonly #successors: SealedRecords;
+  readonly #recordRotation: RecordRotation;
+  readonly #families: RefreshFamilies;
+  readonly #usesFamilies: boolean;
   readonly #previous: PreviousAdapter | undefined;
 
   /** @internal */
   constructor(tenant: Tenant, config: AdapterConfig) {
-    const { model, prefix, secrets, previous } = config;
+    const { model, prefix, secrets, previous, grants, owners } = config;
+    const records = new SealedRecords(tenant, prefix + model, secrets);
+    const successors = new SealedRecords(tenant, `${prefix}Successor`, secrets);
     this.#tenant = tenant;
     this.#config = config;
-    this.#records = new SealedRecords(tenant, prefix + model, secrets);
-    this.#successors = new SealedRecords(tenant, `${prefix}Successor`, secrets);
+    this.#records = records;
+    this.#recordRotation = new RecordRotation(tenant, records, successors);
+    this.#families = new RefreshFamilies({ tenant, records, successors, grants, owners });
+    this.#usesFamilies = Boolean(config.subject);
     this.#previous = previous?.(model);
   }
 
@@ -115,47 +114,164 @@ export class JetonAdapter {
    * `DEADLINE_EXCEEDED` if the call fails.
    */
   async upsert(id: string, payload: Payload, expiresIn?: number): Promise<undefined> {
-    const { model, grants } = this.#config;
+    const { model, grants, owners } = this.#config;
     if (typeof expiresIn === "number" && expiresIn <= 0) {
       await this.destroy(id);
       return;
     }
 
     const { grantId }: PayloadFields = SOURCE_MODELS.has(model) ? payload : {};
-    const text = JSON.stringify(payload);
-    const writeOptions = this.#writeOptions(payload, expiresIn);
-    await write(model, () =>
-      Promise.all([this.#put(id, text, writeOptions), grants.hint(grantId, id)]),
-    );
+    const stored =
+      model === "Interaction" ? await logins.withPosition(id, payload, owners) : payload;
+    const text = JSON.stringify(stored);
+    const writeOptions = await this.#withLogin(payload, this.#writeOptions(payload, expiresIn));
+    const put = async (): Promise<void> => {
+      const refused = await this.#put(id, text, writeOptions);
+      if (refused !== undefined) {
+        await this.#handleRefusal(id, payload, writeOptions, refused);
+      }
+    };
+    await write(model, () => Promise.all([put(), grants.hint(grantId, id)]));
   }
 
-  async #put(id: string, text: string, writeOptions: WriteOptions): Promise<void> {
-    const { model } = this.#config;
-    const request = model === "RefreshToken" ? requests.getStore() : undefined;
-    const response =
-      request?.consume === undefined
-        ? await this.#records.put(id, text, writeOptions)
-        : await this.#exchange(request, id, this.#records.record(id, text, writeOptions));
+  /** Adds to an owned payload's options when its authentication began, and where a login came from. */
+  async #withLogin(payload: Payload, writeOptions: WriteOptions): Promise<WriteOptions> {
+    const { model, owners } = this.#config;
+    const { roots, madeFrom } = writeOptions;
+    if (roots?.subject === undefined || model === "Grant") {
+      return writeOptions;
+    }
 
+    const sessionOrigin = model === "Session" ? originOf(payload) : undefined;
+    let authenticatedAt = sessionOrigin ?? logins.authenticatedAt(payload);
+    if (authenticatedAt === undefined && madeFrom === undefined) {
+      authenticatedAt = await this.#tenant.position();
+    }
+    if (model !== "Session") {
+      return { ...writeOptions, authenticatedAt };
+    }
+
+    const context = requests.getStore()?.context;
+    const origin = context === undefined ? {} : await owners.originOf(context, context.ip);
+    const storedDevice = sessionOrigin === undefined ? undefined : sessions.getStore()?.device;
+    const device = storedDevice ?? origin.device;
+    return {
+      ...writeOptions,
+      authenticatedAt,
+      roots: device === undefined ? roots : { ...roots, device },
+      login: owners.loginOf(roots.subject, origin),
+    };
+  }
+
+  /** Stores a payload, and returns the cluster's refusal, if any. */
+  async #put(id: string, text: string, writeOptions: WriteOptions): Promise<Refused | undefined> {
+    const { model, secrets } = this.#config;
+    const request = requests.getStore();
+    if (model === "RefreshToken" && request?.consume !== undefined) {
+      await this.#exchange(request, id, text, writeOptions);
+      return undefined;
+    }
+
+    if (this.#usesFamilies && request?.context.oidc?.route === "token") {
+      if (model === "AccessToken") {
+        return await this.#putAccessToken(request, id, text, writeOptions);
+      }
+      if (model === "RefreshToken") {
+        await secrets.check();
+        const record = this.#records.record(id, text, writeOptions);
+        const result = await this.#families.issue(request, { id, record });
+        if (result !== "no family") {
+          return result === "stored" ? undefined : result;
+        }
+      }
+    }
+
+    const put = await this.#records.put(id, text, writeOptions);
+    return put.outcome === "refused" ? put : undefined;
+  }
+
+  /** Stores an access token so that it ends with the family of its refresh token. */
+  async #putAccessToken(
+    request: ProviderRequest,
+    id: string,
+    text: string,
+    writeOptions: WriteOptions,
+  ): Promise<Refused | undefined> {
+    if (request.presented !== undefined && request.familyId === undefined) {
+      // The rotation of an older token may be creating the family.
+      await request.earlyWrites.get("RefreshToken");
+    }
+
+    const { familyId } = request;
+    let options = writeOptions;
+    if (familyId !== undefined) {
+      options = { ...writeOptions, roots: { ...writeOptions.roots, familyId } };
+    } else if (writeOptions.madeFrom !== undefined) {
+      // If a refresh token follows, its transaction stores the access token again, with the family.
+      // The first write may arrive after that transaction, and must not undo it.
+      options = { ...writeOptions, when: request.accessToken === undefined ? "absent" : undefined };
+      request.accessToken = this.#records.record(id, text, writeOptions);
+    }
+
+    const put = await this.#records.put(id, text, options);
+    return put.outcome === "refused" && put.refusal.code !== "ALREADY_EXISTS" ? put : undefined;
+  }
+
+  /** Spends the request's refresh token, and stores its successor. Throws if that is refused. */
+  async #exchange(
+    request: ProviderRequest,
+    id: string,
+    text: string,
+    writeOptions: WriteOptions,
+  ): Promise<void> {
+    request.consume = undefined;
+    request.verify = undefined;
+    const record = this.#records.record(id, text, writeOptions);
+    if (this.#usesFamilies && request.presented !== undefined) {
+      const result = await this.#families.rotate(request, request.presented, { id, record });
+      if (result === "stored") {
+        return;
+      }
+    }
+
+    const refused = await this.#recordRotation.exchange(request, id, record);
+    if (refused !== undefined) {
+      throw this.#refusal(refused);
+    }
+  }
+
+  /** Throws the error for a refused write, unless the write can be dropped. */
+  async #handleRefusal(
+    id: string,
+    payload: Payload,
+    { madeFrom, authenticatedAt }: WriteOptions,
+    refused: Refused,
+  ): Promise<void> {
+    const { model } = this.#config;
+    const { code } = refused.refusal;
     // The cluster refuses to store a token if its grant was revoked after this request consumed the
     // code, for example because the code was reused. Don't report that refusal as an error: the
     // client gets an invalid token, just as if the revocation had come a moment later.
-    const code = response?.outcome === "refused" ? response.refusal.code : undefined;
-    const isRevoked = code === "REVOKED";
-    // The session was revoked after this request read it. Drop the write without an error, so that
-    // the session stays ended.
-    const isEnded = isRevoked && writeOptions.authenticatedAt !== undefined;
-    const isLoggedOut = code === "ALREADY" && model === "Session";
-    const isHarmless = isEnded || isLoggedOut || (isRevoked && writeOptions.madeFrom !== undefined);
-    if (isEnded) {
-      // Delete the stored session, because some revocations, such as a required reauthentication,
-      // can leave its record in place.
-      await this.#records.delete(id);
+    if (code === "REVOKED" && madeFrom !== undefined) {
+      return;
     }
 
-    if (response?.outcome === "refused" && !isHarmless) {
-      throw this.#refusal(response);
+    // The session has ended after this request read it, and stays ended.
+    if (model === "Session" && code === "ALREADY") {
+      return;
     }
+    if (model === "Session" && code === "REVOKED" && originOf(payload) !== undefined) {
+      // Some revocations, such as a required reauthentication, can leave the record in place.
+      await this.#records.delete(id);
+      return;
+    }
+
+    const isLogin = model === "Session" || model === "AuthorizationCode";
+    if (isLogin && authenticatedAt !== undefined && GONE_CODES.includes(code)) {
+      const description = "the user is suspended, or was logged out during the login";
+      throw new ProtocolError("access_denied", description, new RefusedError(refused.refusal));
+    }
+    throw this.#refusal(refused);
   }
 
   /**
@@ -165,13 +281,15 @@ export class JetonAdapter {
    * `DEADLINE_EXCEEDED` if the call fails.
    */
   async find(id: string): Promise<Payload | undefined> {
-    const { model, grants } = this.#config;
+    const { model, grants, owners } = this.#config;
     const session = {};
     if (model === "Session") {
       sessions.enterWith(session);
     }
 
-    const grant = model === "Grant" ? grants.take(id) : undefined;
+    // A prefetched grant that lacks its owner is read again below, where it gets the owner.
+    const lacksOwner = owners.areNamed && requests.getStore()?.grant?.roots.subject === undefined;
+    const grant = model === "Grant" && !lacksOwner ? grants.take(id) : undefined;
     if (grant !== undefined) {
       return JSON.parse(grant) as Payload;
     }
@@ -193,25 +311,68 @@ export class JetonAdapter {
       } else if (REVOCABLE_MODELS.has(model) && currentRoute() === "revocation") {
         // The token may exist but be suspended. Nodes of release 0.3.0 can't read a suspended record, but can delete
         // it, so send the deletion anyway.
-        await this.#records.delete(id);
+        await this.destroy(id);
       }
       return payload;
     }
 
     const { accountId, loginTs } = payload;
-    Object.assign(session, { origin: found.record.originPosition, accountId, loginTs });
+    const { originPosition: origin, roots } = found.record;
+    Object.assign(session, { origin, accountId, loginTs, device: roots.device });
+    if (owners.areNamed) {
+      this.#rememberLogin(id, payload, found);
+    }
     if (model === "Client" || found.record.expiresAt === undefined) {
       // This record may never expire, as with a registered OAuth client. Re-encrypt it with the
       // current storage secret, so that it stays readable after the old secret is retired.
       await this.#records.renew(id, found, this.#writeOptions(payload, undefined));
     }
 
-    if (exchange !== undefined) {
-      exchange.presented = found;
-      exchange.successor = found.record.consumedAt && (await this.#successorOf(exchange, id));
+    return exchange === undefined ? payload : await this.#present(exchange, id, found);
+  }
+
+  #rememberLogin(id: string, payload: Payload, found: StoredValue): void {
+    const { model } = this.#config;
+    if (model === "Interaction") {
+      logins.rememberInteraction(this.#tenant, id, payload, found);
+    } else if (model === "Session") {
+      // Don't use the session's origin. A session outlives the revocation of one OAuth client or
+      // grant, which would then apply to all its later codes.
+      logins.rememberAccount(payload["accountId"], found.position);
+    } else if (SOURCE_MODELS.has(model)) {
+      logins.rememberAccount(payload["accountId"], found.record.originPosition);
+    }
+  }
+
+  /**
+   * Prepares the exchange of a refresh token, and returns its payload. A spent token looks unused
+   * if it may be within its grace.
+   */
+  async #present(
+    request: ProviderRequest,
+    id: string,
+    found: StoredValue,
+  ): Promise<Payload | undefined> {
+    const { record } = found;
+    request.presented = found;
+    request.familyId = record.roots.familyId;
+    if (this.#usesFamilies && isSpentInFamily(record)) {
+      // The family decides later, once the provider has checked the client and its keys.
+      request.familyId = record.familyId;
+      request.verify = () => this.#families.replay(request, found);
+      return payloadOf(found, true);
     }
 
-    return exchange?.successor === undefined ? payload : payloadOf(found, true);
+    if (record.consumedAt !== undefined) {
+      request.successor = await this.#recordRotation.successorOf(request, id);
+    } else if (this.#lacksOwner(found)) {
+      request.verify = async () => {
+        if ((await this.#adopt(id, found))?.text === undefined) {
+          throw new ProtocolError("invalid_grant", "the refresh token has ended");
+        }
+      };
+    }
+    return payloadOf(found, request.successor !== undefined);
   }
 
   /**
@@ -257,6 +418,11 @@ export class JetonAdapter {
 
     const exchange = this.#config.model === "RefreshToken" ? exchangeOf(id) : undefined;
     if (exchange?.presented === undefined) {
+      if (this.#usesFamilies && this.#config.model === "RefreshToken" && !requests.getStore()) {
+        this.#config.owners.warnOnce(
+          "rotates refresh tokens without a grace or a family. Add provider.use(refreshGrace())",
+        );
+      }
       await consume();
     } else {
       source.record = exchange.presented.record;
@@ -275,9 +441,34 @@ export class JetonAdapter {
    * `DEADLINE_EXCEEDED` if the call fails.
    */
   async destroy(id: string): Promise<undefined> {
-    await this.#previous?.destroy(id);
     const { model } = this.#config;
-    await write(model, () => this.#records[model === "Session" ? "end" : "delete"](id));
+    const request = requests.getStore();
+    if (model === "AccessToken" && request !== undefined) {
+      request.accessToken = undefined;
+    }
+
+    // Start the write before any `await`, so that a concurrent `revokeByGrantId` waits for it.
+    await write(model, async () => {
+      await this.#previous?.destroy(id);
+      if (model === "RefreshToken") {
+        await this.#endFamily(id);
+      }
+      await this.#records[model === "Session" ? "end" : "delete"](id);
+    });
+  }
+
+  /** Ends the family of a refresh token that is being deleted, as a theft if the token was reused. */
+  async #endFamily(id: string): Promise<void> {
+    const request = exchangeOf(id);
+    const presented = request?.presented?.record;
+    if (this.#config.owners.areNamed && request !== undefined && presented?.consumedAt) {
+      await this.#families.reportTheft(request, presented);
+    } else if (this.#usesFamilies) {
+      const record = (await this.#records.findToEnd(id))?.record;
+      if (record?.roots.familyId !== undefined && record.consumedAt === undefined) {
+        await this.#tenant.families.revoke(record.roots.familyId);
+      }
+    }
   }
 
   /**
@@ -292,6 +483,7 @@ export class JetonAdapter {
       // later would otherwise count as derived from it, and this revocation would end them, too.
       sources.enterWith({});
     }
+    logins.forgetAccount();
     await this.#previous?.revokeByGrantId(grantId);
     await Promise.allSettled([...(requests.getStore()?.earlyWrites.values() ?? [])]);
     await this.#config.grants.end(grantId);
@@ -303,111 +495,22 @@ export class JetonAdapter {
    * prevents.
    */
   async #endHiddenSession(id: string): Promise<void> {
-    const session: PayloadFields | undefined = payloadOf(await this.#records.findToEnd(id));
-    if (session === undefined) {
+    const stored = payloadOf(await this.#records.findToEnd(id)) ?? (await this.#previous?.find(id));
+    if (!stored) {
       return;
     }
+    const session: PayloadFields = stored;
     for (const { grantId, persistsLogout } of Object.values(session.authorizations ?? {})) {
       if (grantId !== undefined && persistsLogout !== true) {
         await this.#config.grants.end(grantId);
       }
     }
-    await this.#records.end(id);
+    await this.destroy(id);
   }
 
   async #newest(other: string, lookup: PreviousLookup): Promise<Payload | undefined> {
     const read = (): Promise<StoredValue | Refused> => this.#records.newest(other, readOptions());
     return (await this.#findOrMigrate(await read(), read, lookup)).payload;
-  }
-
-  /**
-   * Atomically consumes a refresh token and stores its successor, unless another request has
-   * already exchanged the token.
-   */
-  async #exchange(
-    exchange: ProviderRequest,
-    id: string,
-    successor: NewRecord,
-  ): Promise<Refused | undefined> {
-    const { context, presented, graceMs } = exchange;
-    exchange.consume = undefined;
-    if (exchange.successor !== undefined || presented === undefined) {
-      return undefined;
-    }
-
-    const old = String(context.oidc?.params?.["refresh_token"]);
-    const { kind, key, version } = presented.record;
-    const { roots = {}, madeFrom } = successor;
-
-    // A `graceMs` of 1 stands for no grace period, because `refreshGrace` rounds 0 up to 1 ms. In
-    // that case, the record that links the spent token to its successor expires at once.
-    const lifetimeMs = graceMs > 1 ? UNDELIVERED_SUCCESSOR_TTL_MS : graceMs;
-    const successorLink = this.#successors.record(old, id, { lifetimeMs, roots, madeFrom });
-    const done = await this.#tenant.transact({
-      when: [when.recordVersion(kind, key, version)],
-      steps: [
-        step.consume({ kind, key, keepValue: true }),
-        step.putRecord(successor),
-        step.putRecord(successorLink),
-      ],
-    });
-    if (done.outcome === "done") {
-      this.#startGraceWithResponse(exchange, successorLink);
-    } else if (done.outcome === "otherwise") {
-      exchange.successor = await this.#successorOf(exchange, old);
-      if (exchange.successor === undefined) {
-        throw new ProtocolError("invalid_grant", "the refresh token has ended");
-      }
-    }
-
-    const response = done.outcome === "stopped" ? done.answer : done;
-    return response.outcome === "refused" ? response : undefined;
-  }
-
-  /** Returns the successor of a spent refresh token, unless the token's grace is over. */
-  async #successorOf(exchange: ProviderRequest, id: string): Promise<string | undefined> {
-    // Include suspended records. Otherwise a suspension that began after the token was read would hide the successor,
-    // and the retry would be treated as token reuse.
-    const successorLink = acceptedOr(
-      await this.#successors.get(id, { includeSuspended: true }),
-      ...GONE_CODES,
-    );
-    if (successorLink?.text === undefined || successorLink.record.version !== UNDELIVERED_VERSION) {
-      return successorLink?.text;
-    }
-
-    // The version of `successorLink` indicates that the client has not received the successor yet,
-    // but the write that records the delivery may have failed. If the successor was already used,
-    // the client did receive it. In that case, count the grace period from the rotation.
-    const isLate = Date.now() > successorLink.record.createdAt.getTime() + exchange.graceMs;
-    if (
-      isLate &&
-      (await this.#records.findToEnd(successorLink.text))?.record.consumedAt !== undefined
-    ) {
-      return undefined;
-    }
-
-    this.#startGraceWithResponse(exchange, successorLink.record);
-    return successorLink.text;
-  }
-
-  /**
-   * Arranges for the spent token's grace period to start when a response first delivers the
-   * successor. At that moment, a background write makes the record that links the two tokens expire
-   * after the grace period.
-   */
-  #startGraceWithResponse(
-    exchange: ProviderRequest,
-    { kind, key }: Pick<NewRecord, "kind" | "key">,
-  ): void {
-    const change = { version: UNDELIVERED_VERSION, lifetimeMs: exchange.graceMs };
-    exchange.startGrace = () => {
-      // Ignore a failure of this write. The next response that delivers the same successor then
-      // starts the grace period.
-      this.#tenant.records
-        .update(kind, key, change, { timeoutMs: TIMEOUT_MS_MAX })
-        .catch(() => undefined);
-    };
   }
 
   /** Returns the stored payload, or falls back to the previous storage. An unconsumed payload is then migrated. */
@@ -431,12 +534,50 @@ export class JetonAdapter {
       found = acceptedOr(await read(), ...GONE_CODES);
     }
 
+    // A refresh token gets its owner from its rotation. An earlier write would make a concurrent
+    // exchange fail in a process without families. The revocation endpoint grants no access.
+    const isExchanged = id !== undefined && exchangeOf(id) !== undefined;
+    if (found && this.#lacksOwner(found) && !isExchanged && currentRoute() !== "revocation") {
+      // A read by index key doesn't show under which secret the record's own key is stored.
+      const key = id ?? String(payloadOf(found)?.["jti"]);
+      found = await this.#adopt(key, id === undefined ? await this.#records.find(key) : found);
+    }
+
     return { found, payload: payloadOf(found) };
+  }
+
+  /** Returns whether an unconsumed record names a user whom the cluster should know, but doesn't. */
+  #lacksOwner(found: StoredValue): boolean {
+    const { roots, consumedAt } = found.record;
+    if (!this.#config.owners.areNamed || roots.subject !== undefined || consumedAt !== undefined) {
+      return false;
+    }
+    return this.#subjectOf(payloadOf(found) ?? {}) !== undefined;
+  }
+
+  /** Stores a record's owner, and returns the record. It is missing or empty if its login isn't active. */
+  async #adopt(id: string, read: StoredValue | undefined): Promise<StoredValue | undefined> {
+    let found = read;
+    while (found !== undefined && this.#lacksOwner(found)) {
+      const writeOptions = this.#writeOptions(payloadOf(found) ?? {}, undefined);
+      if ((await this.#records.adopt(id, found, writeOptions)) === "suspended") {
+        return undefined;
+      }
+      found = await this.#records.find(id);
+    }
+    return found;
+  }
+
+  #subjectOf(payload: Payload): string | undefined {
+    const { model, owners } = this.#config;
+    const hasAccount = model !== "Client" && payload["accountId"] !== undefined;
+    return hasAccount ? owners.subjectOf(payload) : undefined;
   }
 
   /**
    * Moves a payload from the previous storage to Jeton. `missedAt` is the log position of the read
    * that didn't find the payload in Jeton. Revocations after that position apply to the new record.
+   * If the payload has an owner, all earlier revocations apply, too.
    */
   async #migrate(id: string, payload: Payload, missedAt: bigint): Promise<void> {
     const { exp }: PayloadFields = payload;
@@ -445,10 +586,11 @@ export class JetonAdapter {
       return;
     }
 
-    const writeOptions = { ...this.#writeOptions(payload, expiresIn), authenticatedAt: missedAt };
+    const writeOptions = this.#writeOptions(payload, expiresIn);
     const put = await this.#records.put(id, JSON.stringify(payload), {
       ...writeOptions,
       when: "absent",
+      authenticatedAt: writeOptions.roots?.subject === undefined ? missedAt : BEFORE_ALL_LOGOUTS,
     });
     const isDecided = put.outcome === "put" || ALREADY_MIGRATED_CODES.includes(put.refusal.code);
 
@@ -460,14 +602,14 @@ export class JetonAdapter {
   }
 
   #writeOptions(payload: Payload, expiresIn: number | undefined): WriteOptions {
-    const { model, grants, namesSubjects } = this.#config;
+    const { model, grants, owners } = this.#config;
     const { grantId, uid, userCode, accountId, clientId }: PayloadFields = payload;
     const belongsToGrant = isText(grantId) && !MODELS_OUTLIVING_GRANT.has(model);
-    const storesSubject = namesSubjects === true && model !== "Client";
+    const subject = this.#subjectOf(payload);
     const roots = {
       ...(belongsToGrant && { grant: grants.nameOf(grantId) }),
-      ...(storesSubject && accountId !== undefined && { subject: String(accountId) }),
-      ...(storesSubject && isText(clientId) && { client: clientId }),
+      ...(subject !== undefined && { subject }),
+      ...(owners.areNamed && model !== "Client" && isText(clientId) && { client: clientId }),
     };
 
     const isRooted = Object.keys(roots).length > 0;
@@ -478,7 +620,7 @@ export class JetonAdapter {
       // if it is absent, so that only one of several concurrent requests succeeds.
       when: model === "ReplayDetection" ? "absent" : undefined,
       madeFrom: belongsToGrant ? sourceOf(grantId) : undefined,
-      authenticatedAt: storesSubject && model === "Session" ? originOf(payload) : undefined,
+      login: LOGIN_MODELS.has(model) ? { anonymous: accountId === undefined } : undefined,
       ...this.#lifetime(expiresIn, isRooted),
     };
   }

@@ -15,6 +15,8 @@
  * If the process exits before `upsert`, nothing has changed. If it exits later, the client's retry
  * gets the successor. The grace period starts only when a response delivers the successor, so it
  * can't expire during an outage or a suspension that prevents the delivery.
+ *
+ * With the option `subject`, a family makes these decisions instead: see `families.ts`.
  */
 
 import { checkResultMs } from "../values.js";
@@ -26,6 +28,8 @@ import { requests, type ProviderContext, type ProviderRequest } from "./request.
  * grace gets the same successor, if the provider accepts the client's credentials and
  * proof-of-possession key. After the grace period, the provider treats the token as stolen. The
  * middleware also lets the adapter send independent calls of a request together.
+ *
+ * `graceMs` defaults to the tenant's grace if the adapter has the option `subject`, and else to 30 s.
  *
  * ```ts
  * provider.use(refreshGrace());
@@ -40,31 +44,68 @@ export function refreshGrace({ graceMs: input }: { readonly graceMs?: number | u
   checkResultMs(input, "graceMs");
   const graceMs = Math.max(1, input ?? 30_000);
   return async (context, next) => {
-    const request: ProviderRequest = { context, graceMs, earlyWrites: new Map() };
-    await requests.run(request, next);
-    await Promise.all(request.earlyWrites.values()).catch((cause: unknown) => {
-      if ((context.status ?? 200) < 400) {
-        // A write has failed that the provider didn't wait for, so the provider has built a
-        // successful response. Replace that response with an error.
-        const refusal = cause instanceof ProtocolError ? cause : undefined;
-        const { status = 500, error = "server_error", error_description } = refusal ?? {};
-        Object.assign(context, { status, body: { error, error_description } });
-        context.oidc?.provider?.emit(refusal ? "grant.error" : "server_error", context, cause);
-      }
-    });
-
-    const { body } = context;
-    if (typeof body !== "object" || body === null || !("access_token" in body)) {
-      return;
+    const request: ProviderRequest = {
+      context,
+      graceMs,
+      familyGraceMs: input,
+      login: {},
+      earlyWrites: new Map(),
+    };
+    try {
+      await requests.run(request, next);
+      await finish(request);
+    } catch (error) {
+      await Promise.allSettled(request.earlyWrites.values());
+      request.reportUndelivered?.();
+      throw error;
     }
-    if (request.successor === undefined) {
-      await request.consume?.();
-    } else if ("refresh_token" in body) {
-      context.body = { ...body, refresh_token: request.successor };
-    }
-
-    request.startGrace?.();
   };
+}
+
+/** Waits for the request's writes, and corrects the provider's response according to their results. */
+async function finish(request: ProviderRequest): Promise<void> {
+  const { context } = request;
+  try {
+    await Promise.all(request.earlyWrites.values());
+    if (!hasFailed(context)) {
+      await request.verify?.();
+    }
+  } catch (cause) {
+    if (!hasFailed(context)) {
+      // A write has failed that the provider didn't wait for, so the provider has built a
+      // successful response. Replace that response with an error.
+      const refusal = cause instanceof ProtocolError ? cause : undefined;
+      const { status = 500, error = "server_error", error_description } = refusal ?? {};
+      Object.assign(context, { status, body: { error, error_description } });
+      context.oidc?.provider?.emit(refusal ? "grant.error" : "server_error", context, cause);
+    }
+  }
+
+  if (hasFailed(context)) {
+    // The provider builds its redirect, which may contain an ID token, before it saves the session.
+    context.remove?.("location");
+    request.reportUndelivered?.();
+  }
+
+  const { body } = context;
+  if (!hasTokens(body)) {
+    return;
+  }
+  if (request.successor === undefined) {
+    await request.consume?.();
+  } else if ("refresh_token" in body) {
+    context.body = { ...body, refresh_token: request.successor };
+  }
+
+  request.startGrace?.();
+}
+
+function hasTokens(body: unknown): body is object {
+  return typeof body === "object" && body !== null && "access_token" in body;
+}
+
+function hasFailed({ status = 200 }: ProviderContext): boolean {
+  return status >= 400;
 }
 
 /** Returns the current request if it is a refresh with this token. */

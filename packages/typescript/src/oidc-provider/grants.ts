@@ -7,6 +7,7 @@
  * read after the token.
  */
 
+import { step } from "../operations/transactions.js";
 import { accepted } from "../refusal.js";
 import type { Tenant } from "../tenant.js";
 import type { Pepper } from "../tokens/digest.js";
@@ -51,7 +52,7 @@ export class Grants {
     const request = openRequest();
     if (request?.context.oidc?.route === "token") {
       const read = await this.#tenant.records.newest(this.#kind, this.#peppers[0].digest(token));
-      request.grant = read.outcome === "found" ? read.record.value : undefined;
+      request.grant = read.outcome === "found" ? read.record : undefined;
     }
   }
 
@@ -66,7 +67,12 @@ export class Grants {
       return undefined;
     }
     const key = pepper.digest(grantId);
-    const text = this.#tenant.records.open(this.#kind, key, request.grant, pepper.opener(grantId));
+    const text = this.#tenant.records.open(
+      this.#kind,
+      key,
+      request.grant.value,
+      pepper.opener(grantId),
+    );
     request.grant = undefined;
     return text && Buffer.from(text).toString();
   }
@@ -79,6 +85,14 @@ export class Grants {
     const ending = this.#queuedRevocations.get(grantId) ?? this.#revoke(grantId);
     this.#queuedRevocations.set(grantId, ending);
     await ending;
+  }
+
+  /** Revokes all tokens and codes of a grant, and deletes the grant itself. */
+  async destroy(grantId: string): Promise<void> {
+    const steps = this.#peppers.map((pepper) =>
+      step.deleteRecord(this.#kind, pepper.digest(grantId)),
+    );
+    await Promise.all([this.end(grantId), this.#tenant.transact({ steps }).then(accepted)]);
   }
 
   async #revoke(grantId: string): Promise<void> {

@@ -2,15 +2,17 @@
  * Stores all data of `oidc-provider` (node-oidc-provider) in Jeton.
  *
  * ```ts
- * new Provider(issuer, { adapter: jetonAdapter(client.tenant("default").strict(), { secret }), ... });
+ * new Provider(issuer, { adapter: jetonAdapter(tenant, { secret, subject: true }), ... });
  * ```
  */
 
 import { fieldsOf } from "../arguments.js";
 import type { Tenant } from "../tenant.js";
+import { Owners, type OwnerOptions } from "../storage/owners.js";
 import { StorageSecrets, type SecretOptions } from "../storage/secrets.js";
-import { JetonAdapter, type PreviousAdapter } from "./adapter.js";
+import { JetonAdapter, type Payload, type PreviousAdapter } from "./adapter.js";
 import { Grants } from "./grants.js";
+import { trackLogins } from "./logins.js";
 
 export type { Secrets } from "../storage/secrets.js";
 export type { JetonAdapter, Payload, PreviousAdapter } from "./adapter.js";
@@ -19,12 +21,13 @@ export type { ProviderContext } from "./request.js";
 export { ProtocolError } from "./protocol-error.js";
 
 /** Options for {@link jetonAdapter}. */
-export interface AdapterOptions extends SecretOptions {
+// eslint-disable-next-line @typescript-eslint/no-explicit-any -- The package doesn't depend on Koa's types.
+export interface AdapterOptions extends SecretOptions, OwnerOptions<Payload, any> {
   /** The prefix of the record kinds. Set it if several issuers share a tenant. Default `"oidc:"`. */
   readonly prefix?: string | undefined;
   /**
-   * Stores the account id as the subject of its tokens, sessions and grants, so that revoking the
-   * subject ends them. Default: false.
+   * The older form of `subject`. It names the owners, but stores no addresses, and doesn't put
+   * refresh tokens into families.
    */
   readonly namesSubjects?: boolean | undefined;
   /** The idle timeout of dynamically registered clients. Default: none. */
@@ -49,6 +52,10 @@ export function jetonAdapter(
   const { secret, prefix = "oidc:" } = options;
   const secrets = new StorageSecrets(strict, `${prefix}Secret`, secret);
   const grants = new Grants(strict, `${prefix}Grant`, secrets.peppers);
+  const owners = new Owners(strict, "jetonAdapter", ["accountId"], options);
+  if (owners.areNamed) {
+    trackLogins();
+  }
   return (model) =>
-    new JetonAdapter(strict, { ...fieldsOf(options), secrets, grants, model, prefix });
+    new JetonAdapter(strict, { ...fieldsOf(options), secrets, grants, owners, model, prefix });
 }

@@ -1,3 +1,15 @@
+/** The OAuth errors that the adapter throws. */
+
+import type { Refusal } from "../refusal.js";
+
+/** Refusals that mean that a record doesn't exist, or has ended. */
+export const GONE_CODES: readonly Refusal["code"][] = [
+  "NOT_FOUND",
+  "REVOKED",
+  "SUSPENDED",
+  "EXPIRED",
+];
+
 /**
  * An error with the same fields as the errors of `oidc-provider`, so that the provider responds
  * with an OAuth error instead of status 500.

@@ -9,33 +9,53 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
+import type { NewRecord, StoredRecord } from "../operations/records.js";
 import type { StoredValue } from "../storage/sealed-records.js";
+import type { LoginState } from "./logins.js";
 
 /** The parts of the provider's Koa context that the middleware uses. */
 export interface ProviderContext {
   body?: unknown;
   status?: number;
+  readonly ip?: string;
+  remove?(header: string): void;
   readonly oidc?: OidcContext | undefined;
 }
 
 interface OidcContext {
   readonly params?: Readonly<Record<string, unknown>> | undefined;
   readonly route?: string;
+  readonly entities?: { readonly Grant?: { readonly exp?: number | undefined } | undefined };
   readonly provider?: { emit(event: string, ...details: unknown[]): unknown };
 }
 
 /** The state that the adapters of all models share during one request. */
 export interface ProviderRequest {
   readonly context: ProviderContext;
+  /** The grace period of tokens that have no family. */
   readonly graceMs: number;
+  /** The grace period of new families, or `undefined` for the tenant's default. */
+  readonly familyGraceMs: number | undefined;
+  readonly login: LoginState;
   readonly earlyWrites: Map<string, Promise<unknown>>;
   /**
    * The encrypted grant that was prefetched together with the token. Any write of this request
    * clears the field, because the grant may have changed.
    */
-  grant?: Uint8Array | undefined;
+  grant?: StoredRecord | undefined;
   /** The refresh token that was presented, as it is stored. */
   presented?: StoredValue;
+  /** The family of the presented refresh token. */
+  familyId?: string | undefined;
+  /** The access token that this request has stored before its family existed. */
+  accessToken?: NewRecord | undefined;
+  /**
+   * Checks the presented refresh token, and throws if it has ended. The field is cleared when the
+   * provider rotates the token, because the rotation makes the same check.
+   */
+  verify?: (() => Promise<void>) | undefined;
+  /** Reports that the response lacks the successor. Set if the family may have rotated. */
+  reportUndelivered?: (() => void) | undefined;
   /** The successor to return, if another request exchanged the token first. */
   successor?: string | undefined;
   /**

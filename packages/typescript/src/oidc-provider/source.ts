@@ -23,6 +23,7 @@ interface SeenSession {
   origin?: bigint;
   accountId?: unknown;
   loginTs?: unknown;
+  device?: string | undefined;
 }
 
 // Holds the record that the current request has consumed. Call `enterWith` on `sources` or

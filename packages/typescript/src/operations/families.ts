@@ -10,6 +10,7 @@ import { RefreshToken } from "../tokens/refresh-token.js";
 import { familyBytes, mapOf, NO_BYTES, toUnsigned, type Attributes } from "../values.js";
 import { familyOf, type Family } from "./family.js";
 import { Operations } from "./operations.js";
+import { encodeOrigin, type ReuseOptions } from "./origin.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import type { Roots } from "./records.js";
 import {
@@ -91,10 +92,11 @@ export function updateFamily(
 export function revokeFamily(
   familyId: string,
   reason?: string,
+  { reusedFrom }: ReuseOptions = {},
 ): Step<Revoked | Refused, "revokeFamily"> {
   return stepOf(
     "revokeFamily",
-    { familyId: familyBytes(familyId), reason: reason ?? "" },
+    { familyId: familyBytes(familyId), reason: reason ?? "", reusedFrom: encodeOrigin(reusedFrom) },
     decodeRevocationResult,
   );
 }
@@ -198,8 +200,11 @@ export class Families extends Operations {
    * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
    * `DEADLINE_EXCEEDED` if the call fails.
    */
-  async revoke(familyId: string, options: ReasonOptions = {}): Promise<Revoked | Refused> {
-    return await this.scope.change(revokeFamily(familyId, options.reason), options);
+  async revoke(
+    familyId: string,
+    options: ReasonOptions & ReuseOptions = {},
+  ): Promise<Revoked | Refused> {
+    return await this.scope.change(revokeFamily(familyId, options.reason, options), options);
   }
 
   #filter(which: WhichFamilies): FamilyFilter {

@@ -21,6 +21,7 @@ import {
 } from "../values.js";
 import { consumption, preconditions, type Consumption, type Preconditions } from "./consumption.js";
 import { Operations } from "./operations.js";
+import { encodeOrigin, type ReuseOptions } from "./origin.js";
 import { pages, type Page, type PageOptions } from "./pages.js";
 import {
   decodeOutcome,
@@ -47,6 +48,14 @@ export interface Roots {
   readonly familyId?: string | undefined;
   /** A grant name, which needs no registration. `revocations.revoke({ where: { grant } })` ends all its records. */
   readonly grant?: string | undefined;
+}
+
+/** Describes the login that a record stands for. The login's owner is `roots.subject`. */
+export interface RecordLogin {
+  /** The IP address of the login. Default: the address that is already stored, if any. */
+  readonly ip?: string | undefined;
+  /** Whether the record is a session in which nobody is logged in. It then has no subject. */
+  readonly anonymous?: boolean | undefined;
 }
 
 /** The properties of a record to store. */
@@ -92,6 +101,11 @@ export interface NewRecord {
    * record. The new record inherits the source's grant unless it has its own.
    */
   readonly madeFrom?: { readonly kind: string; readonly key: Key } | undefined;
+  /**
+   * Marks the record as a login, such as a web session, so that `jeton why` and the console show
+   * it. Pass it with every put of that record.
+   */
+  readonly login?: RecordLogin | undefined;
 }
 
 /** An update of a record. Omitted fields are unchanged. */
@@ -241,6 +255,7 @@ export function putRecord(put: NewRecord): Step<Put | Refused, "putRecord"> {
     idleMs: toUnsigned(put.idleMs, "idleMs"),
     madeFrom: put.madeFrom && { kind: put.madeFrom.kind, key: digestOf(put.madeFrom.key) },
     createdPosition: put.created,
+    login: put.login ? encodeLogin(put.login) : undefined,
   };
 
   return stepOf(
@@ -280,8 +295,15 @@ export function deleteRecord(
   key: Key,
   version?: bigint,
   created?: bigint,
+  { reusedFrom }: ReuseOptions = {},
 ): Step<Deleted | Refused, "deleteRecord"> {
-  const request = { kind, key: digestOf(key), version, createdPosition: created };
+  const request = {
+    kind,
+    key: digestOf(key),
+    version,
+    createdPosition: created,
+    reusedFrom: encodeOrigin(reusedFrom),
+  };
   return stepOf("deleteRecord", request, ({ existed, position }) => {
     return { outcome: "deleted", existed, position };
   });
@@ -473,10 +495,10 @@ export class Records extends Operations {
   async delete(
     kind: string,
     key: Key,
-    options: ChangeOptions & Pick<RecordChange, "version" | "created"> = {},
+    options: ChangeOptions & ReuseOptions & Pick<RecordChange, "version" | "created"> = {},
   ): Promise<Deleted | Refused> {
     const { version, created } = options;
-    return await this.scope.change(deleteRecord(kind, key, version, created), options);
+    return await this.scope.change(deleteRecord(kind, key, version, created, options), options);
   }
 
   /**
@@ -559,6 +581,11 @@ export class Records extends Operations {
   opening(kind: string, key: Key, opener: Opener): OpenValue {
     return valueOpener(recordContext(this.scope.tenant, kind, digestOf(key)), opener);
   }
+}
+
+function encodeLogin(login: RecordLogin): RequestBody<"putRecord">["login"] {
+  const { ip, anonymous } = validated(login, "login");
+  return { ip: ip ?? "", anonymous: anonymous ?? false };
 }
 
 function encodeRoots(input: Roots): RecordRoots {

@@ -4,6 +4,7 @@
  */
 
 import { blankFields, isEmpty, UNIX_MS_MIN, validated } from "../arguments.js";
+import { Authentication } from "../authentication.js";
 import { invalid, JetonError, malformed } from "../error.js";
 import type {
   MatchCount,
@@ -201,6 +202,10 @@ export class Revocations extends Operations {
     options?: ReasonOptions,
   ): Promise<RevokedWhere | Refused> {
     const response = await this.scope.send("revokeWhere", request, options);
+    const endsUser = request.subject !== "" || request.allUsers || request.wholeTenant;
+    if (endsUser && response.refusal === undefined) {
+      this.#recordLogout(request.subject || undefined, response.position);
+    }
     return decodeOutcome(
       response,
       ({ position, matched, predicate, keptFamilyIds, keptSessions }) => ({
@@ -300,7 +305,10 @@ export class Revocations extends Operations {
   ): Promise<Done<"required">> {
     const request = { subject, reason: options.reason ?? "" };
     const response = await this.scope.send("requireReauthentication", request, options);
-    return decodeOutcome(response, ({ position }) => ({ outcome: "required", position }));
+    return decodeOutcome(response, ({ position }) => {
+      this.#recordLogout(subject, position);
+      return { outcome: "required", position };
+    });
   }
 
   /**
@@ -351,6 +359,10 @@ export class Revocations extends Operations {
     const request = { subject, event, details: JSON.stringify(details) };
     const { position, refusal } = await this.scope.send("sendSignal", request, options);
     return refusal ? refused(refusal, position) : { outcome: "sent", position };
+  }
+
+  #recordLogout(subject: string | undefined, position: bigint): void {
+    Authentication.recordLogout({ tenant: this.scope.tenant, subject, position });
   }
 
   #request(what: RevokeWhere, dryRun: boolean, reason?: string): RequestBody<"revokeWhere"> {

@@ -35,7 +35,7 @@ export type AnyToken = string | RefreshToken | OpaqueToken;
 
 /** Returns a step that confirms the delivery of a token, which shortens its predecessor's grace period. */
 export function touch(token: AnyToken): Step<Done<"confirmed">, "touch"> {
-  const request = { token: encodeToken(token) ?? UNKNOWN_TOKEN_PLACEHOLDER };
+  const request = { token: encodeToken(token) ?? UNKNOWN_TOKEN_PLACEHOLDER, undelivered: false };
   return stepOf("touch", request, (_, position) => ({ outcome: "confirmed", position }));
 }
 
@@ -174,6 +174,23 @@ export class Tokens extends Operations {
     return encodeToken(token) === undefined
       ? MALFORMED_TOKEN_REFUSAL
       : await this.scope.change(touch(token), options);
+  }
+
+  /**
+   * Reports that the successor of a spent token never reached the client, because your server failed after the
+   * rotation. The spent token then returns the same successor until that successor is used. Returns the position, or a
+   * refusal. Refusals include `NOT_FOUND`, `REVOKED`, `EXPIRED`, `INTEGRITY` and `SPENT`.
+   *
+   * @throws JetonError `INVALID_REQUEST` for an invalid argument, or a reason such as `UNREACHABLE` or
+   * `DEADLINE_EXCEEDED` if the call fails.
+   */
+  async markUndelivered(token: AnyToken, options?: ChangeOptions): Promise<Done<"marked">> {
+    const spent = encodeToken(token);
+    if (spent === undefined) {
+      return MALFORMED_TOKEN_REFUSAL;
+    }
+    const response = await this.scope.send("touch", { token: spent, undelivered: true }, options);
+    return decodeOutcome(response, ({ position }) => ({ outcome: "marked", position }));
   }
 
   /**

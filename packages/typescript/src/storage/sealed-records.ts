@@ -20,9 +20,10 @@ import type {
 import { step, when as holds, type Condition } from "../operations/transactions.js";
 import { accepted, acceptedOr, type Refused } from "../refusal.js";
 import type { OpenValue } from "../sealing/envelope.js";
+import { LIFETIME_MAX_MS } from "../settings.js";
 import type { Tenant } from "../tenant.js";
 import type { Digest, Pepper } from "../tokens/digest.js";
-import type { StorageSecrets } from "./secrets.js";
+import { WRITE_CONFLICT_CODES, type StorageSecrets } from "./secrets.js";
 
 /**
  * The lifetime of the empty, consumed record that `end` writes for a key without a value. That
@@ -55,6 +56,8 @@ export interface StoredValue {
   readonly record: StoredRecord;
   /** The secret that sealed the value, as a {@link Pepper}. */
   readonly pepper: Pepper;
+  /** The log position that the read reflects. */
+  readonly position: bigint;
 }
 
 /** Options for storing a value. */
@@ -165,11 +168,59 @@ export class SealedRecords {
     const { key: keyDigest, version, createdPosition } = record;
     if (pepper === this.#secrets.peppers[0]) {
       return await this.#tenant.records.put(
-        this.record(key, text, { ...writeOptions, when: version }),
+        this.record(key, text, { ...writeOptions, when: version, created: createdPosition }),
       );
     }
-    const unchanged = holds.recordVersion(this.kind, keyDigest, version, createdPosition);
-    return await this.#move(this.record(key, text, writeOptions), [keyDigest], unchanged);
+    return await this.#move(this.record(key, text, writeOptions), [keyDigest], isUnchanged(record));
+  }
+
+  /**
+   * Stores a value in a new record, which doesn't inherit the origin of the key's current record.
+   * If `expected` is given, the current record must be unchanged since that read.
+   */
+  async recreate(
+    key: string,
+    text: string,
+    writeOptions: WriteOptions,
+    expected?: StoredValue,
+  ): Promise<Put | Refused> {
+    await this.#secrets.check();
+    const oldKeys = this.#secrets.peppers.map((pepper) => pepper.digest(key));
+    const conditions = expected === undefined ? [] : [isUnchanged(expected.record)];
+    return await this.#move(this.record(key, text, writeOptions), oldKeys, ...conditions);
+  }
+
+  /**
+   * Gives an owner to a record that was stored without one. The record keeps its value, lifetime
+   * and origin, so the owner's earlier logouts apply: if there was one, the record is ended.
+   *
+   * Returns `"suspended"` if the owner is suspended. Otherwise the caller must read the record again.
+   */
+  async adopt(
+    key: string,
+    found: StoredValue,
+    { roots, login, others }: WriteOptions,
+  ): Promise<"changed" | "suspended"> {
+    const { idleMs, expiresAt, originPosition } = found.record;
+    const hasFixedExpiry = idleMs === undefined && expiresAt !== undefined;
+    const put = await this.replace(key, found.text, found, {
+      ...(hasFixedExpiry ? { expiresAt } : { idleMs, lifetimeMs: LIFETIME_MAX_MS }),
+      roots: { ...roots, ...found.record.roots },
+      authenticatedAt: originPosition,
+      login,
+      others,
+    });
+
+    const code = put.outcome === "refused" ? put.refusal.code : undefined;
+    if (code === "SUSPENDED") {
+      return "suspended";
+    }
+    if (code === "REVOKED") {
+      await this.end(key);
+    } else {
+      acceptedOr(put, "ALREADY", ...WRITE_CONFLICT_CODES);
+    }
+    return "changed";
   }
 
   /**
@@ -183,8 +234,8 @@ export class SealedRecords {
   }
 
   /**
-   * Stores a record, and deletes the copies of its value that are encrypted with other storage
-   * secrets. Both happen in one transaction, and only if `conditions` hold.
+   * Deletes records, such as the copies of a value under other storage secrets, and stores a
+   * record. Both happen in one transaction, and only if `conditions` hold.
    */
   async #move(
     put: NewRecord,
@@ -192,11 +243,11 @@ export class SealedRecords {
     ...conditions: readonly Condition[]
   ): Promise<Put | Refused> {
     const removals = oldKeys.map((keyDigest) => step.deleteRecord(this.kind, keyDigest));
-    const steps = [step.putRecord(put), ...removals] as const;
+    const steps = [...removals, step.putRecord(put)];
     const done = await this.#tenant.transact({ when: conditions, steps });
     switch (done.outcome) {
       case "done":
-        return done.answers[0];
+        return done.answers.at(-1) as Put;
       case "refused":
         return done;
       case "stopped":
@@ -315,7 +366,7 @@ export class SealedRecords {
     const { record } = response;
     open ??= this.#decryptor(record.key, key, pepper);
     const text = record.value.length === 0 ? undefined : this.#textOf(record.value, open);
-    return { outcome: "found", text, record, pepper };
+    return { outcome: "found", text, record, pepper, position: response.position };
   }
 
   /** Runs a lookup with each secret in turn, until one finds the value. */
@@ -362,6 +413,10 @@ export class SealedRecords {
 
 type LookupResult = Readonly<Record<"outcome", string>>;
 type Lookup<T> = (pepper: Pepper) => Promise<T | Refused>;
+
+function isUnchanged({ kind, key, version, createdPosition }: StoredRecord): Condition {
+  return holds.recordVersion(kind, key, version, createdPosition);
+}
 
 function isMiss(response: LookupResult): boolean {
   return response.outcome === "refused" && (response as Refused).refusal.code === "NOT_FOUND";

@@ -34,7 +34,7 @@ let grantId: string;
 before(async () => {
   cluster = await Cluster.start(1);
   const name = await cluster.tenant("op");
-  const options = { secret: randomBytes(32), namesSubjects: true };
+  const options = { secret: randomBytes(32), subject: true };
   tenant = (await cluster.client()).tenant(name);
   other = jetonAdapter(tenant, options);
   const counted = (await cluster.client()).tenant(name).strict();

@@ -28,6 +28,7 @@ import {
   type Payload,
   type PreviousAdapter,
 } from "../../src/oidc-provider/index.js";
+import { Owners } from "../../src/storage/owners.js";
 import { ReadSessions } from "../../src/storage/read-sessions.js";
 import { SealedRecords } from "../../src/storage/sealed-records.js";
 import { StorageSecrets } from "../../src/storage/secrets.js";
@@ -224,15 +225,23 @@ test("a slow request doesn't renew a session that has expired", async () => {
 });
 
 test("a slow request can't restore an ended session, however many other sessions are read meanwhile", async (t) => {
-  const record = { originPosition: 3n, createdPosition: 4n };
+  const record = { originPosition: 3n, createdPosition: 4n, roots: {} };
   const put = t.mock.fn<(...call: unknown[]) => object>(() => ({ outcome: "put" }));
-  const records = { get: () => ({ outcome: "found", record }), put };
-  const sessions = new ReadSessions(records as never, undefined);
+  const records = { get: () => ({ outcome: "found", record, text: "alice" }), put };
+  const owners = new Owners(tenant(0), "the test", [], { subject: false });
+  const sessions = new ReadSessions(records as never, undefined, {
+    owners,
+    lifetimeOf: () => ({}),
+  });
   for (let id = 0; id <= 100_000; id++) {
     await sessions.read(String(id));
   }
   await sessions.save("0", "alice", {});
-  assert.deepEqual(put.mock.calls[0]?.arguments[2], { authenticatedAt: 3n, created: 4n });
+  assert.deepEqual(put.mock.calls[0]?.arguments[2], {
+    authenticatedAt: 3n,
+    created: 4n,
+    login: { anonymous: false },
+  });
 });
 
 const TENANT_WIDE_REVOCATIONS: Readonly<Record<string, (tenant: Tenant) => Promise<unknown>>> = {

@@ -27,13 +27,13 @@ export interface ProviderSetup {
   readonly lifetimeS?: number;
   readonly timeoutMs?: number;
   readonly reach?: "configured";
-  readonly namesSubjects?: boolean;
+  readonly subject?: boolean;
 }
 
 const setup = JSON.parse(process.env["SETUP"] ?? "") as ProviderSetup;
-const { endpoints, reach, secret, namesSubjects, timeoutMs = 60_000, lifetimeS = 86_400 } = setup;
+const { endpoints, reach, secret, subject, timeoutMs = 60_000, lifetimeS = 86_400 } = setup;
 const client = await connect({ endpoints, timeoutMs, ...(reach && { reach }) });
-const adapterFor = jetonAdapter(client.tenant(setup.tenant), { secret, namesSubjects });
+const adapterFor = jetonAdapter(client.tenant(setup.tenant), { secret, subject });
 /** How often the provider has called its storage. */
 let calls = 0;
 

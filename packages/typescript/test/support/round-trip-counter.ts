@@ -25,7 +25,9 @@ export class RoundTripCounter {
    * calls on that object.
    */
   constructor(tenant: Tenant) {
-    this.#wrap(tenant, ["transact"]);
+    this.#wrap(tenant, ["transact", "position"]);
+    this.#wrap(tenant.tokens, ["refreshOpaque"]);
+    this.#wrap(tenant.families, ["get", "page", "revoke"]);
     this.#wrap(tenant.records, ["get", "newest", "put", "update", "consume", "delete"]);
     this.#wrap(tenant.revocations, ["revoke"]);
   }
@@ -58,12 +60,7 @@ export class RoundTripCounter {
   #wrap(owner: object, names: readonly string[]): void {
     for (const name of names) {
       const call = (Reflect.get(owner, name) as Call).bind(owner);
-      Reflect.set(owner, name, (...args: unknown[]) => {
-        // Don't count the write that starts a grace period, because the HTTP response doesn't wait for it.
-        // oidc-outages.test.ts covers that write.
-        const startsGrace = name === "update" && args[0] === "oidc:Successor";
-        return startsGrace ? call(...args) : this.#hold(() => call(...args));
-      });
+      Reflect.set(owner, name, (...args: unknown[]) => this.#hold(() => call(...args)));
     }
   }
 

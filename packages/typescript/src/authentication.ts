@@ -1,0 +1,81 @@
+/**
+ * Tracks the log position at which a request began to authenticate its user.
+ *
+ * An adapter stores a login with a position from before the application checked the credentials.
+ * The cluster then refuses the login if the user was logged out during that check. The request's
+ * own logouts are exempt, because a password change logs the user out everywhere and then in again.
+ */
+
+/** The part of a tenant that an authentication needs. */
+interface PositionSource {
+  readonly name: string;
+  position(): Promise<bigint>;
+}
+
+/** A revocation that a request has made. */
+interface Logout {
+  readonly tenant: string;
+  /** The user, or `undefined` for a logout of all users. */
+  readonly subject: string | undefined;
+  readonly position: bigint;
+}
+
+/** For each framework in use, a function that returns the current request's authentication. */
+const locators = new Set<() => Authentication | undefined>();
+
+/** The authentication that one request may perform. */
+export class Authentication {
+  readonly #tenant: PositionSource;
+  readonly #ownLogouts: Logout[] = [];
+  #start: Promise<bigint> | undefined;
+
+  constructor(tenant: PositionSource) {
+    this.#tenant = tenant;
+  }
+
+  /** Uses the position of a read by this request as the start, unless there is an earlier start. */
+  beginAt(position: bigint): void {
+    this.#start ??= Promise.resolve(position);
+  }
+
+  /**
+   * Reads the start position from the cluster, unless it is known. Never throws: if the read fails,
+   * only {@link Authentication.positionFor} fails, so requests without a login are not affected.
+   */
+  async begin(): Promise<void> {
+    this.#start ??= this.#tenant.position();
+    await this.#start.catch(() => undefined);
+  }
+
+  /** Returns the `authenticatedAt` for a login of `subject`. */
+  async positionFor(subject: string): Promise<bigint> {
+    this.#start ??= this.#tenant.position();
+    let position = await this.#start;
+    for (const logout of this.#ownLogouts) {
+      if (logout.position > position && (logout.subject ?? subject) === subject) {
+        position = logout.position;
+      }
+    }
+    return position;
+  }
+
+  /** Whether this request has made a revocation. */
+  get hasLoggedOut(): boolean {
+    return this.#ownLogouts.length > 0;
+  }
+
+  /** Registers a function that returns the authentication of a framework's current request. */
+  static locateWith(locator: () => Authentication | undefined): void {
+    locators.add(locator);
+  }
+
+  /** Records that the current request, if there is one, has made a revocation. */
+  static recordLogout(logout: Logout): void {
+    for (const locate of locators) {
+      const current = locate();
+      if (current !== undefined && current.#tenant.name === logout.tenant) {
+        current.#ownLogouts.push(logout);
+      }
+    }
+  }
+}

@@ -1,0 +1,62 @@
+/** What the store needs to know about the sessions and requests of Express and Fastify. */
+
+import type { SessionData } from "express-session";
+
+import { valueAt } from "../storage/owners.js";
+
+/** The parts of a request that the store uses. */
+export interface SessionRequest {
+  readonly method?: string | undefined;
+  readonly ip?: string | undefined;
+  readonly headers: Readonly<Record<string, string | string[] | undefined>>;
+  readonly session?: unknown;
+}
+
+/** The parts of an Express request with which the store changes a session's id. */
+interface ExpressRequest {
+  readonly sessionID: string;
+  readonly session: SessionData;
+  readonly sessionStore: { generate(request: ExpressRequest): void };
+  readonly res?: { readonly headersSent: boolean };
+}
+
+/** The field in which `@fastify/session` 11.2 and later stores a session's generation. */
+export const FASTIFY_METADATA = "__fastifySessionMetadata";
+
+/** Returns the request that a session belongs to. Fastify keeps it under a symbol. */
+export function requestOf(session: SessionData): SessionRequest | undefined {
+  const symbols = Object.getOwnPropertySymbols(session);
+  const key = symbols.find((symbol) => symbol.description === "request") ?? "req";
+  return Reflect.get(session, key) as SessionRequest | undefined;
+}
+
+/** Returns the id under which a request's session is stored. */
+export function storeIdOf(request: SessionRequest): unknown {
+  return (
+    valueAt(request, "sessionID") ??
+    valueAt(request.session, "sessionStoreId") ??
+    valueAt(request.session, "sessionId")
+  );
+}
+
+/**
+ * Returns the generation of a Fastify session. The generation is part of the cookie, and
+ * `regenerate()` changes it instead of the id under which the session is stored.
+ */
+export function generationOf(session: unknown, id: string): unknown {
+  return valueAt(session, `${FASTIFY_METADATA}.generation`) ?? id;
+}
+
+/**
+ * Moves a request's session to a new id, and returns that id. Returns `undefined` if the response
+ * can't carry another cookie: Fastify chooses the cookie before it calls the store.
+ */
+export function changeId(session: SessionData): string | undefined {
+  const request = Reflect.get(session, "req") as ExpressRequest | undefined;
+  if (request?.session !== session || request.res?.headersSent !== false) {
+    return undefined;
+  }
+  request.sessionStore.generate(request);
+  Object.assign(request.session, session);
+  return request.sessionID;
+}

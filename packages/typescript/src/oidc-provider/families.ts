@@ -1,0 +1,287 @@
+/**
+ * Rotates the provider's refresh tokens in opaque families, so that the cluster's rules decide
+ * between a retry and a theft.
+ *
+ * Each token also keeps its record, which holds the payload, and from which a process of release
+ * 0.3.0 can serve it. The record shows how to exchange the token:
+ *
+ * | the record is | with a family | without a family |
+ * |---|---|---|
+ * | unconsumed | rotate the family, and consume the record | create the family in the same transaction |
+ * | consumed | the family decides | it was spent as a record, and its `Successor` link decides |
+ */
+
+import type { NewFamily } from "../operations/family.js";
+import type { Origin } from "../operations/origin.js";
+import type { NewRecord, StoredRecord } from "../operations/records.js";
+import type { RefreshContext, Superseded } from "../operations/rotation.js";
+import { step, when } from "../operations/transactions.js";
+import { randomBytes } from "../random.js";
+import { accepted, RefusedError, type Refused } from "../refusal.js";
+import { LIFETIME_MAX_MS } from "../settings.js";
+import type { Owners } from "../storage/owners.js";
+import type { SealedRecords, StoredValue } from "../storage/sealed-records.js";
+import type { Tenant } from "../tenant.js";
+import { OpaqueToken } from "../tokens/opaque-token.js";
+import { FAMILY_BYTES, hex } from "../values.js";
+import type { Grants } from "./grants.js";
+import { ProtocolError } from "./protocol-error.js";
+import type { ProviderRequest } from "./request.js";
+import { UndeliveredTokens } from "./undelivered.js";
+
+/** What the families need from the adapter of refresh tokens. */
+interface Dependencies {
+  readonly tenant: Tenant;
+  readonly records: SealedRecords;
+  readonly successors: SealedRecords;
+  readonly grants: Grants;
+  readonly owners: Owners;
+}
+
+/** A refresh token that the provider has generated, and the record to store for it. */
+interface NewToken {
+  readonly id: string;
+  readonly record: NewRecord;
+}
+
+/**
+ * The result of storing a token. `"no family"` means that nothing was written, and that the caller
+ * must treat the token as a plain record.
+ */
+type FamilyResult = "stored" | "no family" | Refused;
+
+/** Creates and rotates the families of one provider. */
+export class RefreshFamilies {
+  readonly #tenant: Tenant;
+  readonly #dependencies: Dependencies;
+  readonly #undelivered: UndeliveredTokens;
+
+  constructor(dependencies: Dependencies) {
+    this.#tenant = dependencies.tenant;
+    this.#dependencies = dependencies;
+    this.#undelivered = new UndeliveredTokens(dependencies.tenant);
+  }
+
+  /** Stores the first refresh token of a login, and creates its family. */
+  async issue(request: ProviderRequest, { id, record }: NewToken): Promise<FamilyResult> {
+    const token = OpaqueToken.parse(id);
+    const family = newFamily(request, record, await this.#originOf(request));
+    if (typeof token === "string" || family === undefined) {
+      return "no family";
+    }
+
+    // The provider has saved the access token before the family existed. Store it again, so that it
+    // ends with the family.
+    const { accessToken } = request;
+    const members = [record];
+    if (accessToken !== undefined && accessToken.roots?.grant === family.grant) {
+      members.push(accessToken);
+    }
+    const puts = members.map((member) => step.putRecord(inFamily(member, family.familyId)));
+    const done = await this.#tenant.transact({ steps: [step.issueOpaque(family, token), ...puts] });
+    const answer = done.outcome === "stopped" ? done.answer : done;
+    if (answer.outcome !== "refused") {
+      return "stored";
+    }
+
+    if (answer.refusal.code === "DIGEST_IN_USE") {
+      // The application is saving an existing token again.
+      const put = await this.#tenant.records.put(inFamily(record, await this.#familyIdOf(token)));
+      return put.outcome === "refused" ? put : "stored";
+    }
+    return isGrantFull(answer) ? "no family" : answer;
+  }
+
+  /**
+   * Exchanges the request's refresh token for `successor`. If another request was faster, sets
+   * `request.successor` to that request's successor instead.
+   *
+   * @throws ProtocolError `invalid_grant` if the cluster refuses the exchange.
+   */
+  async rotate(
+    request: ProviderRequest,
+    presented: StoredValue,
+    successor: NewToken,
+  ): Promise<Exclude<FamilyResult, Refused>> {
+    if (isSpentInFamily(presented.record)) {
+      await this.replay(request, presented);
+      return "stored";
+    }
+
+    const token = OpaqueToken.parse(presentedToken(request));
+    const next = OpaqueToken.parse(successor.id);
+    const family = newFamily(request, successor.record, await this.#originOf(request));
+    const { kind, key, version, consumedAt, originPosition } = presented.record;
+    if (typeof token === "string" || typeof next === "string" || !family || consumedAt) {
+      return "no family";
+    }
+
+    const familyId = request.familyId ?? family.familyId;
+    const code = { kind, key, keepValue: true };
+    const presenter = { client: family.client, ip: family.ip, device: family.device };
+    const record = inFamily(successor.record, familyId);
+    // Only processes that don't use families read this link.
+    const link = this.#dependencies.successors.record(token.expose(), successor.id, {
+      lifetimeMs: request.graceMs,
+      roots: record.roots,
+      madeFrom: record.madeFrom,
+    });
+
+    // If the call fails, the rotation may have happened nevertheless.
+    this.#expectDelivery(request);
+    const done = await this.#tenant.transact({
+      when: [when.recordVersion(kind, key, version)],
+      steps: [
+        request.familyId === undefined
+          ? step.issueOpaque({ ...family, code, authenticatedAt: originPosition }, token)
+          : step.consume({ ...code, familyId }),
+        step.refreshOpaque(token, next, presenter),
+        step.putRecord(record),
+        step.putRecord(link),
+      ],
+    });
+    if (done.outcome === "done") {
+      request.familyId = familyId;
+      return "stored";
+    }
+
+    request.reportUndelivered = undefined;
+    if (done.outcome === "otherwise") {
+      const current = await this.#dependencies.records.get(token.expose());
+      if (current.outcome === "refused") {
+        throw errorOf(current);
+      }
+      return await this.rotate(request, current, successor);
+    }
+
+    const answer = done.outcome === "stopped" ? done.answer : done;
+    if (answer.outcome === "refused" && request.familyId === undefined) {
+      if (isGrantFull(answer)) {
+        return "no family";
+      }
+      if (answer.refusal.code === "DIGEST_IN_USE") {
+        // The token has a family, but its record was rewritten without it.
+        request.familyId = await this.#familyIdOf(token);
+        return await this.rotate(request, presented, successor);
+      }
+    }
+    throw errorOf(answer);
+  }
+
+  /**
+   * Presents a spent token to its family, and sets `request.successor` if the token is within its
+   * grace. If the token was stolen, revokes its grant.
+   *
+   * @throws ProtocolError `invalid_grant` unless the family returns the token's successor.
+   */
+  async replay(request: ProviderRequest, presented: StoredValue): Promise<void> {
+    const { clientId, grantId } = JSON.parse(presented.text ?? "{}") as {
+      clientId: string;
+      grantId?: string;
+    };
+    const token = OpaqueToken.parse(presentedToken(request)) as OpaqueToken;
+    // The call needs a successor, although the family never accepts one for a spent token.
+    const unused = OpaqueToken.parse(hex(randomBytes(FAMILY_BYTES))) as OpaqueToken;
+    const presenter: RefreshContext = { client: clientId, ...(await this.#originOf(request)) };
+
+    await this.#undelivered.flush(token.expose());
+    const answer = await this.#tenant.tokens.refreshOpaque(token, unused, presenter);
+    if ("token" in answer) {
+      request.successor = answer.token.expose();
+      request.familyId = answer.familyId;
+      this.#expectDelivery(request);
+      return;
+    }
+
+    const refusal = answer.outcome === "refused" ? answer.refusal : undefined;
+    if (refusal?.code === "REUSED" && refusal.reuse.revoked && grantId !== undefined) {
+      await this.#dependencies.grants.destroy(grantId);
+      request.context.oidc?.provider?.emit("grant.revoked", request.context, grantId);
+    }
+    throw errorOf(answer);
+  }
+
+  /** Reports a theft that the provider has detected, of a token that was spent as a record. */
+  async reportTheft(request: ProviderRequest, { kind, key, roots }: StoredRecord): Promise<void> {
+    const { families, records } = this.#tenant;
+    const reusedFrom = await this.#originOf(request);
+    let isReported = false;
+    if (roots.grant !== undefined) {
+      for await (const { familyId } of families.list({ grant: roots.grant })) {
+        accepted(await families.revoke(familyId, { reusedFrom }));
+        isReported = true;
+      }
+    }
+    if (!isReported) {
+      accepted(await records.delete(kind, key, { reusedFrom }));
+    }
+  }
+
+  #expectDelivery(request: ProviderRequest): void {
+    request.reportUndelivered = () => {
+      this.#undelivered.report(presentedToken(request));
+    };
+  }
+
+  async #familyIdOf(token: OpaqueToken): Promise<string> {
+    return accepted(await this.#tenant.families.get(token)).family.familyId;
+  }
+
+  async #originOf({ context }: ProviderRequest): Promise<Origin> {
+    return await this.#dependencies.owners.originOf(context, context.ip);
+  }
+}
+
+/** Returns whether a token's record was consumed by a rotation of its family. */
+export function isSpentInFamily({ consumedAt, familyId }: StoredRecord): boolean {
+  return consumedAt !== undefined && familyId !== undefined;
+}
+
+/** Describes the family for a token's record. Returns `undefined` if the token has no owner. */
+function newFamily(
+  request: ProviderRequest,
+  { roots = {}, lifetimeMs = LIFETIME_MAX_MS, authenticatedAt }: NewRecord,
+  origin: Origin,
+): (NewFamily & { readonly familyId: string }) | undefined {
+  const { subject, client, grant } = roots;
+  if (subject === undefined || client === undefined) {
+    return undefined;
+  }
+
+  // A later token may get a longer lifetime than this one, but is useless once its grant has expired.
+  const grantLifetimeMs = (request.context.oidc?.entities?.Grant?.exp ?? 0) * 1_000 - Date.now();
+  return {
+    familyId: hex(randomBytes(FAMILY_BYTES)),
+    subject,
+    client,
+    grant,
+    authenticatedAt,
+    idleMs: Math.min(Math.max(lifetimeMs, grantLifetimeMs), LIFETIME_MAX_MS),
+    graceMs: request.familyGraceMs,
+    ...origin,
+  };
+}
+
+/** Makes a record end with a family. The family then stands for the login, instead of the record. */
+function inFamily(record: NewRecord, familyId: string): NewRecord {
+  return { ...record, roots: { ...record.roots, familyId }, login: undefined };
+}
+
+function presentedToken({ context }: ProviderRequest): string {
+  return String(context.oidc?.params?.["refresh_token"]);
+}
+
+function isGrantFull({ refusal }: Refused): boolean {
+  return refusal.code === "LIMIT_REACHED" && refusal.limit === "GRANT_FAMILIES_MAX";
+}
+
+function errorOf(answer: Refused | Superseded): Error {
+  if (answer.outcome === "superseded") {
+    return new ProtocolError("invalid_grant", "the client has a newer refresh token");
+  }
+  const cause = new RefusedError(answer.refusal);
+  // A limit of the cluster is not the client's fault, and must not make it discard its token.
+  return answer.refusal.code === "LIMIT_REACHED"
+    ? cause
+    : new ProtocolError("invalid_grant", "the refresh token has ended", cause);
+}

@@ -1,0 +1,264 @@
+/** Tests `oidc-provider` with the option `subject`, beside a process with the library of release 0.3.0. */
+
+import assert from "node:assert/strict";
+import { execFileSync, fork, type ChildProcess } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
+import type { AddressInfo } from "node:net";
+import { after, before, test } from "node:test";
+import { fileURLToPath } from "node:url";
+
+import Provider, { type ClientMetadata } from "oidc-provider";
+
+import { accepted, OpaqueToken, type Family, type Tenant } from "../../src/index.js";
+import { jetonAdapter, refreshGrace } from "../../src/oidc-provider/index.js";
+import { Cluster } from "../support/nodes.js";
+import {
+  authorization,
+  Browser,
+  codeFrom,
+  post,
+  REDIRECT,
+  type JsonResponse,
+} from "../support/providers.js";
+import { until } from "../support/until.js";
+
+const GRACE_MS = 3_000;
+const BUILD_RELEASE = fileURLToPath(new URL("../../../scripts/build-release", import.meta.url));
+const server = createServer();
+let cluster: Cluster;
+let tenant: Tenant;
+let provider: Provider;
+let releasedProcess: ChildProcess;
+/** The URLs of the provider with today's library, and of the provider with the released library. */
+let current: string;
+let released: string;
+let rotates = true;
+
+before(async () => {
+  const program = execFileSync(BUILD_RELEASE, ["0.3.0"], { encoding: "utf8" }).trim();
+  cluster = await Cluster.start(1);
+  const client = await cluster.client({ timeoutMs: 60_000 });
+  tenant = client.tenant(await cluster.tenant("op")).strict();
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  current = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}`;
+
+  const secret = randomBytes(32).toString("base64");
+  const clients: ClientMetadata[] = [
+    {
+      client_id: "web",
+      token_endpoint_auth_method: "none",
+      redirect_uris: [REDIRECT],
+      grant_types: ["authorization_code", "refresh_token"],
+    },
+  ];
+  provider = new Provider(current, {
+    adapter: jetonAdapter(tenant, { secret, subject: true }),
+    clients,
+    cookies: { keys: [secret] },
+    features: { devInteractions: { enabled: false } },
+    findAccount: (_, id) => ({ accountId: id, claims: () => ({ sub: id }) }),
+    rotateRefreshToken: () => rotates,
+  });
+  provider.use(refreshGrace({ graceMs: GRACE_MS }));
+  const handleRequest = provider.callback();
+  server.on("request", (request, response) => {
+    void (request.url?.startsWith("/interaction/") ? interact : handleRequest)(request, response);
+  });
+
+  const { endpoints } = cluster;
+  const setup = {
+    endpoints,
+    tenant: tenant.name,
+    issuer: current,
+    secret,
+    clients,
+    graceMs: GRACE_MS,
+  };
+  releasedProcess = fork(program, { env: { SETUP: JSON.stringify(setup) } });
+  const [port] = (await once(releasedProcess, "message")) as [number];
+  released = `http://127.0.0.1:${String(port)}`;
+});
+
+after(async () => {
+  releasedProcess.kill();
+  server.close();
+  server.closeAllConnections();
+  await cluster[Symbol.asyncDispose]();
+});
+
+async function interact(request: IncomingMessage, response: ServerResponse): Promise<void> {
+  await provider.interactionDetails(request, response);
+  if (request.url?.endsWith("?form")) {
+    response.end();
+    return;
+  }
+  if (request.url?.endsWith("?new-password")) {
+    await tenant.logOut("alice");
+  }
+
+  const grant = new provider.Grant({ accountId: "alice", clientId: "web" });
+  grant.addOIDCScope("openid offline_access");
+  const result = { login: { accountId: "alice" }, consent: { grantId: await grant.save() } };
+  await provider.interactionFinished(request, response, result);
+}
+
+async function logIn(
+  at: string,
+  browser?: Browser,
+  more?: Record<string, string>,
+): Promise<JsonResponse> {
+  const form = { grant_type: "authorization_code", client_id: "web" };
+  return await post(`${at}/token`, { ...form, ...(await codeFrom(at, browser, more)) });
+}
+
+function tokenOf({ status, body }: JsonResponse): string {
+  assert.equal(status, 200, JSON.stringify(body));
+  return String(body["refresh_token"]);
+}
+
+async function refresh(at: string, tokens: JsonResponse): Promise<JsonResponse> {
+  const form = { grant_type: "refresh_token", client_id: "web", refresh_token: tokenOf(tokens) };
+  return await post(`${at}/token`, form);
+}
+
+async function assertRefused(at: string, tokens: JsonResponse): Promise<void> {
+  assert.equal((await refresh(at, tokens)).body["error"], "invalid_grant");
+}
+
+async function isActive({ body }: JsonResponse): Promise<boolean> {
+  return (await provider.AccessToken.find(String(body["access_token"]))) !== undefined;
+}
+
+async function familyOf(tokens: JsonResponse): Promise<Family> {
+  return accepted(await tenant.families.get(OpaqueToken.parse(tokenOf(tokens)))).family;
+}
+
+/** Waits until a whole grace has passed. It keeps writing, because an outage would pause the grace. */
+async function outlastGrace(): Promise<void> {
+  await tenant.records.put({ kind: "timer", key: "grace", lifetimeMs: GRACE_MS + 1 });
+  const isOver = async (): Promise<boolean> =>
+    (await tenant.records.update("timer", "grace", {})).outcome === "refused";
+  await until("the grace is over", isOver);
+}
+
+test("both libraries serve one login in turn, and parallel refreshes get one successor", async () => {
+  for (const first of [released, current]) {
+    let tokens = await logIn(first);
+    for (const at of [current, current, released, released, current]) {
+      const spent = tokens;
+      tokens = await refresh(at, spent);
+      assert.equal(tokenOf(await refresh(current, spent)), tokenOf(tokens));
+      assert.equal(tokenOf(await refresh(released, spent)), tokenOf(tokens));
+    }
+    assert.equal((await familyOf(tokens)).subject, "alice");
+
+    for (let round = 0; round < 10; round++) {
+      const spent = round % 2 === 0 ? await logIn(first) : tokens;
+      const tabs = await Promise.all(
+        [current, released, current, released].map((at) => refresh(at, spent)),
+      );
+      assert.equal(new Set(tabs.map(tokenOf)).size, 1);
+      tokens = tabs[0] ?? assert.fail();
+    }
+  }
+});
+
+test("a stolen token ends the login, whichever library spent it or receives it", async () => {
+  const thefts = [];
+  for (const spender of [released, current]) {
+    for (const receiver of [released, current]) {
+      const stolen = await logIn(released);
+      const newest = await refresh(current, await refresh(spender, stolen));
+      thefts.push({ receiver, stolen, newest });
+    }
+  }
+
+  await outlastGrace();
+  for (const { receiver, stolen, newest } of thefts) {
+    await assertRefused(receiver, stolen);
+    await assertRefused(current, newest);
+    await assertRefused(released, newest);
+    assert(!(await isActive(newest)));
+    const { dead } = await familyOf(newest);
+    assert(dead?.code === "REVOKED");
+    assert.equal(dead.by?.cause, receiver === current ? "REUSE" : "CUTOFF");
+  }
+});
+
+test("older logins get their owner when they are used, and earlier logouts apply", async () => {
+  const browser = new Browser();
+  const ended = await logIn(released, browser);
+  await tenant.logOut("alice");
+  const bound = await logIn(released, undefined, { scope: "openid" });
+  assert.deepEqual([await isActive(ended), await isActive(bound)], [false, true]);
+  await assertRefused(current, ended);
+  await assert.rejects(codeFrom(current, browser, { prompt: "none" }), /login_required/u);
+});
+
+test("a slow tab gets no spent token, and the login stays active", async () => {
+  const first = await logIn(current);
+  const third = await refresh(current, await refresh(current, first));
+  await assertRefused(current, first);
+  assert(await isActive(await refresh(current, third)));
+});
+
+test("the family decides about a spent token even if the provider doesn't rotate", async (t) => {
+  const first = await logIn(current);
+  const second = await refresh(current, first);
+  rotates = false;
+  t.after(() => (rotates = true));
+  assert.equal(tokenOf(await refresh(current, first)), tokenOf(second));
+  assert(await isActive(await refresh(current, await logIn(released))));
+  await outlastGrace();
+  await assertRefused(current, first);
+  await assertRefused(current, second);
+});
+
+test("a family and its tokens end together", async () => {
+  const first = await logIn(current);
+  const second = await refresh(current, first);
+  await tenant.families.revoke((await familyOf(first)).familyId);
+  assert.deepEqual([await isActive(first), await isActive(second)], [false, false]);
+  await assertRefused(released, second);
+
+  const login = await logIn(current);
+  await (await provider.RefreshToken.find(tokenOf(login)))?.save();
+  const newest = await refresh(current, login);
+  await (await provider.RefreshToken.find(tokenOf(newest)))?.destroy();
+  assert((await familyOf(login)).dead);
+});
+
+test("a refresh that fails after its rotation can be retried after the grace", async (t) => {
+  const login = await logIn(current);
+  const transact = tenant.transact.bind(tenant);
+  const fail = (): Promise<never> => Promise.reject(new Error("the cluster is unreachable"));
+  const loseResponse = (transaction: Parameters<typeof transact>[0]): Promise<never> =>
+    transact(transaction).then(fail);
+  t.mock.method(tenant, "transact", loseResponse, { times: 1 });
+  t.mock.method(tenant.tokens, "markUndelivered", fail, { times: 1 });
+  assert.equal((await refresh(current, login)).status, 500);
+
+  await outlastGrace();
+  assert(await isActive(await refresh(current, await refresh(current, login))));
+});
+
+test("a login succeeds after a logout while its form was open, or by its own request", async () => {
+  for (const submission of ["", "?new-password"]) {
+    const browser = new Browser();
+    const form = await browser.open(authorization(current).url, `${current}/interaction`);
+    await browser.open(`${form.url.href}?form`);
+    await tenant.logOut("alice");
+    const { url } = await browser.open(form.url.href + submission, REDIRECT);
+    assert(url.searchParams.has("code"), submission);
+  }
+});
+
+test("a session gets new codes for a grant whose tokens were revoked", async () => {
+  const browser = new Browser();
+  const login = await logIn(current, browser);
+  const token = await provider.RefreshToken.find(tokenOf(login));
+  await provider.RefreshToken.revokeByGrantId(token?.grantId ?? assert.fail());
+  assert(await isActive(await logIn(current, browser, { scope: "openid", prompt: "none" })));
+});

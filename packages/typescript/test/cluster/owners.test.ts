@@ -1,0 +1,228 @@
+/** Tests the option `subject` of the session adapters: older sessions, planted cookies and warnings. */
+
+import assert from "node:assert/strict";
+import { randomBytes, randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { createServer, type RequestListener } from "node:http";
+import type { AddressInfo } from "node:net";
+import { after, before, test, type TestContext } from "node:test";
+import { promisify } from "node:util";
+
+import fastifyCookie from "@fastify/cookie";
+import fastifySession from "@fastify/session";
+import { betterAuth } from "better-auth";
+import { memoryAdapter } from "better-auth/adapters/memory";
+import express from "express";
+import session from "express-session";
+import fastify from "fastify";
+
+import { jetonStorage } from "../../src/better-auth/index.js";
+import { JetonStore, type StoreOptions } from "../../src/express-session/index.js";
+import type { Tenant } from "../../src/index.js";
+import { Cluster } from "../support/nodes.js";
+
+const secret = randomBytes(32).toString("base64");
+const warnings: string[] = [];
+let cluster: Cluster;
+let tenant: Tenant;
+
+before(async () => {
+  cluster = await Cluster.start(1);
+  const client = await cluster.client({ timeoutMs: 60_000, log: (line) => warnings.push(line) });
+  tenant = client.tenant(await cluster.tenant("owners")).strict();
+});
+
+after(async () => {
+  await cluster[Symbol.asyncDispose]();
+});
+
+function newStore(options: Partial<StoreOptions> = {}): JetonStore {
+  return new JetonStore(tenant, { secret, subject: true, ...options });
+}
+
+async function save(store: session.Store, id: string, data: object): Promise<void> {
+  const stored = { cookie: new session.Cookie(), ...data } as session.SessionData;
+  await promisify(store.set.bind(store))(id, stored);
+}
+
+async function userOf(store: session.Store, id: string): Promise<unknown> {
+  return (await promisify(store.get.bind(store))(id))?.user;
+}
+
+for (const place of ["Jeton", "the previous store"]) {
+  test(`an older session in ${place} gets its owner, and earlier logouts apply`, async () => {
+    const previous = new session.MemoryStore();
+    const older = place === "Jeton" ? newStore({ subject: false }) : previous;
+    const store = newStore({ previous });
+    const [active, loggedOut, risky, suspended] = [
+      randomUUID(),
+      randomUUID(),
+      randomUUID(),
+      randomUUID(),
+    ];
+    for (const user of [active, loggedOut, risky, suspended]) {
+      await save(older, user, { user });
+    }
+    await tenant.logOut(loggedOut);
+    await tenant.revocations.requireReauthentication(risky);
+    await tenant.revocations.suspend({ subject: suspended });
+
+    const reads = await Promise.all([1, 2, 3].map(() => userOf(store, active)));
+    assert.deepEqual(reads, [active, active, active]);
+    for (const user of [loggedOut, risky, suspended]) {
+      assert.equal(await userOf(store, user), undefined);
+    }
+
+    await tenant.revocations.resume({ subject: suspended });
+    await tenant.logOut(active);
+    assert.equal(await userOf(store, suspended), suspended);
+    for (const user of [active, loggedOut, risky]) {
+      assert.equal(await userOf(older, user), undefined);
+    }
+  });
+}
+
+test("a session keeps its owner when the storage secret is replaced", async () => {
+  await save(newStore({ kind: "replaced" }), "id", { user: { id: 0 } });
+  const store = newStore({ kind: "replaced", secret: [randomBytes(32), secret] });
+  assert(await userOf(store, "id"));
+  assert.equal((await tenant.logOut("0")).matched?.records, 1);
+  assert.equal(await userOf(store, "id"), undefined);
+});
+
+test("each mistake in the option subject is reported once", async () => {
+  warnings.length = 0;
+  newStore({ subject: false });
+  newStore({ subject: undefined });
+  const store = newStore({ subject: () => undefined });
+  await Promise.all(Array.from({ length: 101 }, () => save(store, randomUUID(), { userId: 7 })));
+  const reports = warnings.filter((line) => line.includes("JetonStore"));
+  assert.equal(reports.length, 3);
+  assert.match(reports.join(), /without an owner.*a user in userId.*100 new sessions/u);
+  await assert.rejects(save(newStore(), "id", { user: { name: "Alice" } }), /not a string/u);
+});
+
+interface TestRequest {
+  readonly url: string;
+  readonly session: {
+    user?: string;
+    seen?: number;
+    regenerate(done: (error?: Error) => void): unknown;
+  };
+}
+
+/** Performs the actions in the query string in order, and returns the session's user. */
+async function act(request: TestRequest): Promise<string> {
+  for (const [action, user] of new URLSearchParams(request.url.slice(1))) {
+    if (action === "regenerate") {
+      await promisify(request.session.regenerate.bind(request.session))();
+    } else if (action === "logOut") {
+      await tenant.logOut(user);
+    } else if (action === "user") {
+      request.session.user = user;
+    } else {
+      request.session.seen = Date.now();
+    }
+  }
+  return request.session.user ?? "";
+}
+
+const APPLICATIONS: Readonly<Record<string, (store: JetonStore) => Promise<RequestListener>>> = {
+  express: (store) => {
+    const app = express();
+    app.use(session({ store, secret, resave: false, saveUninitialized: false }), store.trackLogins);
+    app.post("/", express.json(), async (request, response) => response.send(await act(request)));
+    return Promise.resolve(app as RequestListener);
+  },
+  fastify: async (store) => {
+    const app = fastify();
+    await app.register(fastifyCookie);
+    await app.register(fastifySession, { store, secret, cookie: { secure: false } });
+    app.addHook("onRequest", store.trackLogins);
+    app.post("/", (request) => act(request));
+    await app.ready();
+    return app.routing.bind(app);
+  },
+};
+
+type Visit = (actions: string, cookie?: string) => Promise<{ text: string; cookie: string }>;
+
+async function serve(t: TestContext, listener: RequestListener): Promise<Visit> {
+  const server = createServer(listener).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  t.after(() => {
+    server.close();
+    server.closeAllConnections();
+  });
+  return async (actions, cookie = "") => {
+    const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}/?${actions}`;
+    const headers = { cookie, "content-type": "application/json" };
+    const response = await fetch(url, { method: "POST", headers, body: "{}" });
+    const newCookie = response.headers.getSetCookie()[0]?.split(";")[0];
+    return { text: await response.text(), cookie: newCookie ?? cookie };
+  };
+}
+
+for (const [name, make] of Object.entries(APPLICATIONS)) {
+  test(`${name}: a planted cookie never becomes a login`, async (t) => {
+    const visit = await serve(t, await make(newStore()));
+    for (const actions of ["visit", "user=mallory"]) {
+      const planted = await visit(actions);
+      const login = await visit("user=alice", planted.cookie);
+      assert.notEqual((await visit("", planted.cookie)).text, "alice");
+      if (name === "fastify") {
+        assert.match(login.text, /regenerate\(\)/u);
+      } else {
+        assert.equal((await visit("", login.cookie)).text, "alice");
+      }
+    }
+  });
+
+  test(`${name}: a login after a logout succeeds, also in the same request`, async (t) => {
+    const visit = await serve(t, await make(newStore()));
+    let { cookie } = await visit("visit");
+    await tenant.logOut("bob");
+    for (const actions of ["regenerate", "logOut=bob&regenerate", "regenerate&logOut=bob"]) {
+      const login = await visit(`${actions}&user=bob`, cookie);
+      assert.equal((await visit("", login.cookie)).text, "bob", actions);
+      assert.equal((await visit("", cookie)).text, "", actions);
+      cookie = login.cookie;
+    }
+
+    await visit("user=", cookie);
+    assert.equal((await visit("", cookie)).text, "");
+  });
+
+  test(`${name}: a session keeps its device, and survives a visit during a suspension`, async (t) => {
+    const visit = await serve(t, await make(newStore({ origin: () => ({ device: "phone" }) })));
+    const { cookie } = await visit("user=carol");
+    await tenant.revocations.suspend({ subject: "carol" });
+    assert.equal((await visit("visit", cookie)).text, "");
+    await tenant.revocations.resume({ subject: "carol" });
+    assert.equal((await visit("visit", cookie)).text, "carol");
+    await tenant.revocations.revoke({ where: { device: "phone" } });
+    assert.equal((await visit("", cookie)).text, "");
+  });
+}
+
+test("better-auth: a request can log its user out everywhere, and then in again", async () => {
+  const storage = jetonStorage(tenant, { secret, subject: true });
+  const logOut = async ({ userId }: { userId: string }): Promise<void> => {
+    await tenant.logOut(userId);
+  };
+  const { api } = betterAuth({
+    baseURL: "http://127.0.0.1:3000",
+    secret,
+    database: memoryAdapter({ user: [], account: [], session: [], verification: [] }),
+    databaseHooks: { session: { create: { before: logOut } } },
+    emailAndPassword: { enabled: true },
+    secondaryStorage: storage,
+    plugins: [storage.trackLogins],
+  });
+
+  const body = { name: "Dave", email: "dave@example.com", password: "correct horse" };
+  const first = await api.signUpEmail({ body });
+  const second = await api.signInEmail({ body });
+  assert.equal(await storage.get(first.token ?? assert.fail()), null);
+  assert(await storage.get(second.token));
+});

@@ -1,0 +1,56 @@
+/** Runs the page's configuration on Auth.js. Users sign in by email instead of through GitHub. */
+
+import { Auth } from "@auth/core";
+
+import { Browser, drive, holdLogin } from "./harness.js";
+import { config } from "./page.js";
+
+const mailedLinks = new Map();
+const errors = [];
+const settings = {
+  ...config,
+  basePath: "/auth",
+  trustHost: true,
+  secret: process.env.AUTH_SECRET,
+  providers: [
+    {
+      id: "mail",
+      name: "mail",
+      type: "email",
+      sendVerificationRequest: ({ identifier, url }) => mailedLinks.set(identifier, url),
+    },
+  ],
+  callbacks: {
+    async signIn({ user, email }) {
+      if (!email?.verificationRequest) {
+        await holdLogin(user.id);
+      }
+      return true;
+    },
+  },
+  logger: { error: (error) => errors.push(error) },
+};
+
+/** Auth.js only logs the errors of its adapter. They must not look like refusals. */
+async function send(request) {
+  const response = await Auth(request, settings);
+  if (errors.length > 0) {
+    throw errors.splice(0)[0];
+  }
+  return response;
+}
+
+await drive({
+  async logIn(user) {
+    const browser = new Browser({ send });
+    const email = `${user}@example.com`;
+    const { csrfToken } = JSON.parse((await browser.open("/auth/csrf")).text);
+    await browser.open("/auth/signin/mail", { csrfToken, email });
+    await browser.open(mailedLinks.get(email));
+    return { access: browser.cookie, secrets: [/session-token=([^;]+)/.exec(browser.cookie)[1]] };
+  },
+  async me(cookie) {
+    const { text } = await new Browser({ send, headers: { cookie } }).open("/auth/session");
+    return JSON.parse(text)?.user.name;
+  },
+});
