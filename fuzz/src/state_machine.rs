@@ -43,8 +43,12 @@ static INITIAL_STATE: LazyLock<(Meta, MemTables)> = LazyLock::new(|| {
 
     let mut machine = Machine::restore(&codec::decode(&meta, meta.len()).expect("counters"));
     let raise_level = Operation::RaiseLevel(Level::KNOWN);
-    let raise_entry =
-        new_entry(vec![Arc::new(Command { tenant: None, request: None, operation: raise_level })]);
+    let raise_entry = new_entry(vec![Arc::new(Command {
+        tenant: None,
+        request: None,
+        operation: raise_level,
+        caller: None,
+    })]);
     machine
         .apply(&mut tables, LogIndex(1_000), &raise_entry, &mut DiscardingReplies)
         .expect("raising the level should succeed");

@@ -3,6 +3,7 @@
 pub mod check;
 pub mod family;
 pub mod lock;
+mod ownerless;
 pub mod record;
 pub mod revocation;
 pub mod revoke;

@@ -39,7 +39,10 @@ use tonic::{Code, Streaming};
 
 pub use audit::{AuditChain, AuditLine, AuditLogStream};
 pub use backup::BackupStream;
-pub use browse::{EventKind, EventPage, EventSummary, LockPage, LockSummary, Overview};
+pub use browse::{
+    EventKind, EventPage, EventSummary, LockPage, LockSummary, LoginKind, LoginPage, LoginState,
+    LoginSummary, Overview,
+};
 pub use identities::{Caller, HeldKey, Identity, ReleasedStream};
 pub use logins::{LoginHistory, MemberHistory, WhoseLogins};
 pub use oauth_clients::OauthClient;

@@ -16,7 +16,7 @@ use crate::lock::{acquire, expire, hold};
 use crate::maintenance::{clock_correction, personal_data, sweep, tenant_deletion};
 use crate::reply::{Done, Refusal, Replies, Reply};
 use crate::request::{self, ReplyLookup, admission};
-use crate::revocation::{self, denial, feed, grant, suspension};
+use crate::revocation::{self, denial, feed, grant, revoker, suspension};
 use crate::signals::{issuer, signal, stream, tracked};
 use crate::tables::{Metered, RowsResult, Tables, TablesError};
 use crate::tenant::{self, Tenant};
@@ -191,6 +191,7 @@ impl Machine {
 
         let mut ctx = self.ctx(tables, replies);
         let reply = apply_command(&mut ctx, command)?;
+        revoker::record(&mut ctx, command, &reply)?;
         feed::record(&mut ctx)?;
 
         // The command may have raised the level, or set the clock back.

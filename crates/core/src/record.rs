@@ -17,12 +17,15 @@ pub(crate) mod attempts;
 pub(crate) mod collect;
 pub(crate) mod consume;
 pub(crate) mod delete;
+pub(crate) mod history;
 pub(crate) mod kind;
 pub(crate) mod logins;
+pub(crate) mod owner;
 pub(crate) mod put;
 pub(crate) mod reclaim;
 mod row;
 pub(crate) mod seen;
+pub(crate) mod theft;
 pub(crate) mod update;
 pub(crate) mod view;
 
@@ -38,7 +41,7 @@ use crate::rows::keys;
 use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 
-pub(crate) use row::{IndexKey, RecordRow};
+pub(crate) use row::{IndexKey, LoginMark, RecordRow};
 
 /// A record with everything needed to evaluate it and to write it back.
 pub(crate) struct LoadedRecord {
@@ -127,7 +130,7 @@ pub(crate) fn load(
         None => false,
     };
 
-    let root_revocation = roots::revoked_by(rows, &logins::stored_roots(rows, kind, &row)?)?;
+    let root_revocation = revoked_by(rows, kind, &row)?;
     let is_revoked = root_revocation.as_ref().is_some_and(RevokedBy::is_permanent);
 
     // A restore from a backup invalidates unconsumed one-time records and logins, because they may
@@ -161,7 +164,17 @@ pub(crate) fn blocked_by(
 ) -> RowsResult<Option<RevokedBy>> {
     let row: Option<RecordRow> = read_row(rows.tables, &keys::record(rows.id(), kind, key))?;
     let Some(row) = row else { return Ok(None) };
-    roots::revoked_by(rows, &logins::stored_roots(rows, kind, &row)?)
+    revoked_by(rows, kind, &row)
+}
+
+/// Returns the earliest revocation of a stored record, or else its suspension.
+pub(crate) fn revoked_by(
+    rows: TenantRows<'_>,
+    kind: &RecordKind,
+    row: &RecordRow,
+) -> RowsResult<Option<RevokedBy>> {
+    let by_roots = roots::revoked_by(rows, &logins::stored_roots(rows, kind, row)?)?;
+    Ok(roots::earliest(by_roots, row.revoking_predicate(rows.tenant)))
 }
 
 /// The full key of a record.
@@ -200,7 +213,9 @@ pub(crate) fn write(
     }
 
     let row_key = keys::record(id, kind, key);
-    if old.map(|(_, row)| (&row.roots, row.family)) != new.map(|row| (&row.roots, row.family)) {
+    if old.map(|(_, row)| (&row.roots, row.family, row.login.is_some()))
+        != new.map(|row| (&row.roots, row.family, row.login.is_some()))
+    {
         let old_index_names = old.map_or_else(Vec::new, |(_, row)| row.subject_index_names());
         let new_index_names = new.map_or_else(Vec::new, RecordRow::subject_index_names);
         subject_index::update(ctx, &row_key, &old_index_names, &new_index_names)?;

@@ -148,9 +148,9 @@ pub(crate) fn digest(operation: &Operation) -> u128 {
         // Hashing the commands is unnecessary. A node generates this request id at random and
         // retries the request itself, so the id is never reused for other commands.
         Operation::RunKeys(_) => encode(&"RunKeys"),
-        // Exclude the timestamps of single-use proofs. During a rolling upgrade, they are dropped
-        // from some attempts of a request but not from others.
-        timed if timed.has_proof_times() => encode(&timed.clone().without_proof_times()),
+        // Exclude hints. During a rolling upgrade, they are dropped from some attempts of a request
+        // but not from others.
+        hinted if hinted.has_hints() => encode(&hinted.clone().without_hints()),
         other => encode(other),
     };
     bytes_digest(&bytes)

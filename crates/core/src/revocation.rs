@@ -31,6 +31,7 @@ pub(crate) mod predicate;
 pub(crate) mod replaced;
 pub(crate) mod report;
 pub(crate) mod resumed;
+pub(crate) mod revoker;
 pub(crate) mod roots;
 mod spared;
 pub(crate) mod suspension;

@@ -418,6 +418,7 @@ fn state_with_large_records() -> State {
             idle: None,
             made_from: None,
             created: None,
+            login: None,
         };
         state.execute(new.into()).unwrap();
     }

@@ -35,6 +35,7 @@ pub fn record(key: u64, value: &str, roots: RecordRoots) -> Operation {
         idle: None,
         made_from: None,
         created: None,
+        login: None,
     }))
 }
 
@@ -382,7 +383,7 @@ fn first_erasure_step_revokes_existing_logins() {
     let cursor = erase_step(&mut state, "alice", None, 1);
     assert!(cursor.is_some());
 
-    let revocation = RevokeFamily { family: FamilyId(number(1)), reason: None };
+    let revocation = RevokeFamily { family: FamilyId(number(1)), reason: None, reused_from: None };
     let done = state.execute(Operation::RevokeFamily(revocation)).unwrap();
     assert_eq!(done, Done::Revoked { already: true }, "revoked by the first step");
 

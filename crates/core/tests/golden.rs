@@ -157,6 +157,7 @@ fn put_record(lifetime: Option<DurationMs>) -> PutRecord {
         idle: None,
         made_from: None,
         created: None,
+        login: None,
     }
 }
 
@@ -185,7 +186,13 @@ fn record_operations() -> Vec<(&'static str, Operation)> {
     let expires_at = TIMESTAMP.plus(DurationMs(60_000));
     let set_record_kind = SetRecordKind { kind: kind.clone(), settings, logins: None };
     let look_up = LookUpRecord { kind: kind.clone(), by, guesser };
-    let delete = DeleteRecord { kind: kind.clone(), key, version: Some(1), created: None };
+    let delete = DeleteRecord {
+        kind: kind.clone(),
+        key,
+        version: Some(1),
+        created: None,
+        reused_from: None,
+    };
     let delete_by_index = DeleteRecords { kind: kind.clone(), index: KeyDigest([0xc1; 16]) };
     let collect = CollectExpired { kind: kind.clone(), before: TIMESTAMP, rows_max: 10 };
 
@@ -240,7 +247,11 @@ fn operations() -> Vec<(&'static str, Operation)> {
         payload: None,
         grace: Some(DurationMs::from_secs(60).into()),
     };
-    let revoke = RevokeFamily { family: FamilyId([0xfb; 16]), reason: Some(Arc::from("why")) };
+    let revoke = RevokeFamily {
+        family: FamilyId([0xfb; 16]),
+        reason: Some(Arc::from("why")),
+        reused_from: None,
+    };
     let matching =
         Criteria { subject: Some(SubjectId::new("bob").unwrap()), ..Criteria::default() };
     let revoke_where = Box::new(RevokeWhere { matching, ..RevokeWhere::default() });
@@ -285,7 +296,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
         ("mark key compromised", Operation::MarkKeyCompromised(MarkKeyCompromised { kid: Kid(1) })),
         ("create family", Operation::CreateFamily(Box::new(sample_create_family()))),
         ("rotate", Operation::Rotate(Box::new(sample_rotate(0)))),
-        ("touch", Operation::Touch(Touch { token: token(1).into() })),
+        ("touch", Operation::Touch(Touch { token: token(1).into(), undelivered: false })),
         ("update family", Operation::UpdateFamily(Box::new(update))),
         ("revoke family", Operation::RevokeFamily(revoke)),
         ("revoke token", Operation::RevokeToken(RevokeToken { token: token(9).into(), client })),
@@ -484,9 +495,13 @@ fn sample_transaction() -> Transact {
     then.extend([
         Part::CreateFamily(Box::new(sample_create_family())),
         Part::Rotate(Box::new(sample_rotate(0))),
-        Part::Touch(Touch { token: token(1).into() }),
+        Part::Touch(Touch { token: token(1).into(), undelivered: false }),
         Part::UpdateFamily(Box::new(update)),
-        Part::RevokeFamily(RevokeFamily { family: FamilyId([0xfa; 16]), reason: None }),
+        Part::RevokeFamily(RevokeFamily {
+            family: FamilyId([0xfa; 16]),
+            reason: None,
+            reused_from: None,
+        }),
         Part::CreateSession(Box::new(session)),
         Part::TouchSession(Box::new(touch)),
         Part::EndSession(end),
@@ -501,7 +516,7 @@ fn sample_transaction() -> Transact {
         Comparison::LockHeld { lock, fence },
     ];
 
-    let otherwise = vec![Part::Touch(Touch { token: token(1).into() })];
+    let otherwise = vec![Part::Touch(Touch { token: token(1).into(), undelivered: false })];
     Transact { compare, then, otherwise }
 }
 
@@ -523,7 +538,8 @@ fn create_session() -> CreateSession {
 pub fn entry(request_number: usize, operation: Operation) -> Entry {
     let request_name =
         RequestName { id: RequestId([request_number as u8; 16]), age: DurationMs(5) };
-    let command = Command { tenant: Some(acme()), request: Some(request_name), operation };
+    let command =
+        Command { tenant: Some(acme()), request: Some(request_name), operation, caller: None };
     Entry { stamp: TIMESTAMP, lease_advance: DurationMs(2), commands: vec![Arc::new(command)] }
 }
 
@@ -645,8 +661,12 @@ fn row_encodings_are_stable_and_decode() {
 /// must never change.
 #[test]
 fn level_encoding_is_stable() {
-    let command =
-        Command { tenant: None, request: None, operation: Operation::RaiseLevel(Level(1)) };
+    let command = Command {
+        tenant: None,
+        request: None,
+        operation: Operation::RaiseLevel(Level(1)),
+        caller: None,
+    };
     let entry = Entry { commands: vec![Arc::new(command)], ..entry(0, Operation::DigestAt) };
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
@@ -1213,7 +1233,8 @@ fn status_list_indices_are_evenly_spread_and_stable() {
     for (index, operation) in (1..).zip(steps.into_iter().chain(tokens)) {
         let id = RequestId(u128::from(index).to_be_bytes());
         let request = Some(RequestName { id, age: DurationMs(1) });
-        let commands = vec![Arc::new(Command { tenant: Some(acme()), request, operation })];
+        let commands =
+            vec![Arc::new(Command { tenant: Some(acme()), request, operation, caller: None })];
         let entry = Entry { stamp: TIMESTAMP, lease_advance: DurationMs(1), commands };
         machine.apply(&mut tables, LogIndex(index), &entry, &mut replies).unwrap();
     }
@@ -1288,6 +1309,53 @@ fn encodings_of_service_interruptions_and_the_grace_setting_are_stable() {
         .map(|(key, value)| (hex::encode(key), hex::encode(value)))
         .collect();
     assert_eq!(golden("interruptions-1.txt", &lines).len(), 3);
+}
+
+#[test]
+fn encodings_of_login_records_thefts_and_revokers_are_stable() {
+    let login = PutRecord {
+        when: PutWhen::Always,
+        roots: RecordRoots { subject: SubjectId::new("alice").ok(), ..RecordRoots::default() },
+        login: Some(RecordLogin { ip: Some("192.0.2.1".into()), anonymous: false }),
+        ..put_record(Some(DurationMs::from_secs(60)))
+    };
+    let reused_from = Some(Box::new(Origin { device: None, ip: Some("203.0.113.7".into()) }));
+    let theft = DeleteRecord {
+        kind: login.kind.clone(),
+        key: login.key,
+        version: None,
+        created: None,
+        reused_from: reused_from.clone(),
+    };
+    let operations = [
+        Operation::RaiseLevel(Level::OF_LOGIN_RECORDS),
+        crate::fixture::tenant(),
+        login.clone().into(),
+        theft.into(),
+        login.into(),
+        Operation::Touch(Touch { token: token(1).into(), undelivered: true }),
+        RevokeFamily { family: FamilyId([1; 16]), reason: None, reused_from }.into(),
+        Suspend { what: Suspendable::Tenant, reason: None }.into(),
+    ];
+
+    let mut machine = Machine::new();
+    let mut tables = MemTables::new();
+    let mut lines = Vec::new();
+    for (index, operation) in (1..).zip(operations) {
+        let mut entry = entry(index as usize, operation);
+        Arc::make_mut(&mut entry.commands[0]).caller = Some("helpdesk".into());
+        let bytes = jeton_core::codec::encode_entry(&entry);
+        assert_eq!(jeton_core::codec::decode_entry(&bytes).unwrap(), entry);
+        lines.push((format!("entry-{index}"), hex::encode(&bytes)));
+        machine
+            .apply(&mut tables, LogIndex(index), &entry, &mut ReplyCollector(Vec::new()))
+            .unwrap();
+    }
+
+    let rows =
+        tables.rows().filter(|(key, _)| ["record", "revoker"].contains(&inspect::kind_name(key)));
+    lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
+    assert_eq!(golden("login-records-1.txt", &lines).len(), 11);
 }
 
 #[test]

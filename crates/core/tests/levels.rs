@@ -28,7 +28,7 @@ impl Replies for DiscardedReplies {
 }
 
 fn entry(operation: Operation) -> Entry {
-    let command = Command { tenant: None, request: None, operation };
+    let command = Command { tenant: None, request: None, operation, caller: None };
     let commands = vec![Arc::new(command)];
     Entry { stamp: UnixMs(1), lease_advance: DurationMs(0), commands }
 }

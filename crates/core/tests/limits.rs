@@ -79,6 +79,7 @@ fn record(change: impl FnOnce(&mut PutRecord)) -> Operation {
         idle: None,
         made_from: None,
         created: None,
+        login: None,
     };
 
     change(&mut put);
@@ -184,7 +185,11 @@ fn cases() -> Vec<FieldLimitCase> {
     let rotation_with_seal = |n| rotation_with(|r| r.seal = bytes(n));
     let reason = |n| {
         let reason = Some(text(n));
-        Operation::RevokeFamily(RevokeFamily { family: FamilyId([0xfa; 16]), reason })
+        Operation::RevokeFamily(RevokeFamily {
+            family: FamilyId([0xfa; 16]),
+            reason,
+            reused_from: None,
+        })
     };
     let revocation_with_exceptions = |n| {
         let except = Except { families: vec![FamilyId([7; 16]); n], sessions: Vec::new() };

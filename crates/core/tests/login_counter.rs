@@ -29,6 +29,18 @@ impl LoginCountChecker {
     /// Notifies the `LoginCounter` of the rows written since the previous call. If the counter then
     /// has no unprocessed rows left, compares its counts with a full table scan.
     pub fn update_and_check(&mut self, tables: &MemTables, now: UnixMs) {
+        self.record_writes(tables);
+        self.check_count += 1;
+
+        // On every third call, let the counter process only one row. This tests writes that arrive
+        // while the counter still has a backlog.
+        let rows_max = if self.check_count.is_multiple_of(3) { 1 } else { 10_000 };
+        if self.counter.catch_up(tables, now, rows_max).unwrap() {
+            assert_eq!(incremental_counts(&mut self.counter, now), full_scan_counts(tables, now));
+        }
+    }
+
+    fn record_writes(&mut self, tables: &MemTables) {
         // Compare the old and new rows in both directions, to detect deletions as well.
         for (source, other) in [(tables, &self.previous_tables), (&self.previous_tables, tables)] {
             for (key, value) in source.rows() {
@@ -41,14 +53,6 @@ impl LoginCountChecker {
             }
         }
         self.previous_tables = tables.clone();
-        self.check_count += 1;
-
-        // On every third call, let the counter process only one row. This tests writes that arrive
-        // while the counter still has a backlog.
-        let rows_max = if self.check_count.is_multiple_of(3) { 1 } else { 10_000 };
-        if self.counter.catch_up(tables, now, rows_max).unwrap() {
-            assert_eq!(incremental_counts(&mut self.counter, now), full_scan_counts(tables, now));
-        }
     }
 
     /// Compares the counts with those of a counter rebuilt from scratch.
@@ -172,4 +176,69 @@ fn login_counts_drop_exchanged_families_when_their_parent_is_suspended_or_revoke
     state.now = state.now.plus(DurationMs(401 * 86_400_000));
     assert_eq!(active_families(&mut checker, &state), 0, "expired families must not count");
     checker.check_against_rebuild(&state.tables, state.now);
+}
+
+fn put_record(state: &mut State, kind: &str, id: u64, change: impl FnOnce(&mut PutRecord)) {
+    let mut put = PutRecord {
+        kind: RecordKind::new(kind).unwrap(),
+        key: KeyDigest(number(id)),
+        when: PutWhen::Always,
+        value: "v".into(),
+        lifetime: Some(DurationMs::from_secs(60)),
+        index: Vec::new(),
+        roots: RecordRoots::default(),
+        family: None,
+        preconditions: Vec::new(),
+        authenticated_at: None,
+        ends_at: None,
+        idle: None,
+        made_from: None,
+        created: None,
+        login: Some(RecordLogin::default()),
+    };
+    change(&mut put);
+    state.execute(put.into()).unwrap();
+}
+
+#[test]
+fn login_records_are_counted_with_and_without_an_owner() {
+    let mut state = State::new();
+    state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    let mut checker = LoginCountChecker::default();
+    let mut assert_counts = |state: &State, owned: u64, ownerless: u64| {
+        checker.record_writes(&state.tables);
+        let mut rebuilt = LoginCounter::default();
+        rebuilt.restart(&state.tables).unwrap();
+        for counter in [&mut checker.counter, &mut rebuilt] {
+            while !counter.catch_up(&state.tables, state.now, 2).unwrap() {}
+            assert_eq!(counter.count(state.now, Position(1))[&acme()].sessions, owned);
+            let kinds = counter.count_ownerless(state.now).into_values().flatten();
+            assert_eq!(kinds.map(|(_, count)| count).sum::<u64>(), ownerless);
+        }
+    };
+    assert_counts(&state, 0, 0);
+
+    let grant = GrantId::new("g").unwrap();
+    put_record(&mut state, "web", 1, |put| put.roots.subject = Some(subject("alice")));
+    put_record(&mut state, "web", 2, |put| put.roots.grant = Some(grant.clone()));
+    put_record(&mut state, "web", 3, |put| put.login.as_mut().unwrap().anonymous = true);
+    put_record(&mut state, "session", 4, |put| put.login = None);
+    put_record(&mut state, "code", 5, |put| put.login = None);
+    assert_counts(&state, 1, 2);
+
+    put_record(&mut state, "session", 4, |put| put.roots.subject = Some(subject("bob")));
+    state.execute(Operation::RevokeGrant(RevokeGrant { grant, reason: None })).unwrap();
+    assert_counts(&state, 2, 0);
+
+    for (what, remaining) in [(Suspendable::Subject(subject("bob")), 1), (Suspendable::Tenant, 0)] {
+        state.execute(Suspend { what: what.clone(), reason: None }.into()).unwrap();
+        assert_counts(&state, remaining, 0);
+        state.execute(Resume { what }.into()).unwrap();
+        assert_counts(&state, 2, 0);
+    }
+
+    put_record(&mut state, "web", 1, |put| put.login = None);
+    assert_counts(&state, 1, 0);
+    state.now = state.now.plus(DurationMs::from_secs(61));
+    assert_counts(&state, 0, 0);
 }

@@ -208,6 +208,7 @@ impl World {
             tenant: (!is_internal).then(tenant),
             request: (!is_internal).then_some(request),
             operation,
+            caller: None,
         };
 
         let commands = vec![Arc::new(command)];
@@ -319,9 +320,10 @@ impl World {
                 })),
                 None,
             ),
-            Step::Touch { name } => {
-                (Operation::Touch(Touch { token: self.current_token(*name) }), None)
-            }
+            Step::Touch { name } => (
+                Operation::Touch(Touch { token: self.current_token(*name), undelivered: false }),
+                None,
+            ),
             Step::Update { name, region: region_number } => {
                 let family = self.family_id(*name);
                 let view = read::family(&self.tables, self.now, &tenant(), family);

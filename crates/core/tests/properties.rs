@@ -61,7 +61,7 @@ pub fn assert_restored_state_works(world: &World, keep_logins: bool) {
     let stamp = UnixMs(now.0 + 3_000 * 86_400_000);
     for index in 3.. {
         let operation = Operation::Sweep(Sweep { rows_max: 1_000 });
-        let command = Arc::new(Command { tenant: None, request: None, operation });
+        let command = Arc::new(Command { tenant: None, request: None, operation, caller: None });
         let lease_advance = DurationMs(1);
         let entry = Entry { stamp, lease_advance, commands: vec![command] };
         let mut collector = ReplyCollector::default();
@@ -507,8 +507,9 @@ fn family_size_is_independent_of_rotation_count() {
 /// Each command beyond an entry's capacity gets a refusal, and none is silently dropped.
 #[test]
 fn commands_beyond_the_entry_limit_are_refused() {
-    let command =
-        |request| Arc::new(Command { tenant: None, request, operation: Operation::DigestAt });
+    let command = |request| {
+        Arc::new(Command { tenant: None, request, operation: Operation::DigestAt, caller: None })
+    };
     let commands = vec![command(None); 3_000];
     let entry = Entry { stamp: world::T0, lease_advance: DurationMs(0), commands };
     assert!(codec::decode_entry(&codec::encode_entry(&entry)).is_err());

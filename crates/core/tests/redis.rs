@@ -309,8 +309,7 @@ proptest! {
             }
 
             let maintenance = Command {
-                tenant: None, request: None, operation: Operation::Sweep(Sweep { rows_max }),
-            };
+                tenant: None, request: None, operation: Operation::Sweep(Sweep { rows_max }), caller: None };
             swept_state.apply_entry(vec![Arc::new(maintenance)]);
             unswept_state.execute(Operation::DigestAt).unwrap();
             if !writes {

@@ -75,7 +75,7 @@ impl World {
         let request = RequestName { id: RequestId([request_number; 16]), age: DurationMs(age) };
         let tenant = Some(tenant());
         let request = Some(request);
-        let commands = vec![Arc::new(Command { tenant, request, operation })];
+        let commands = vec![Arc::new(Command { tenant, request, operation, caller: None })];
         let entry = Entry { stamp: self.now, lease_advance: DurationMs(1), commands };
 
         let mut replies = ReplyCollector::default();
@@ -115,6 +115,7 @@ impl World {
             idle: None,
             made_from: None,
             created: None,
+            login: None,
         };
         change(&mut put);
 

@@ -342,7 +342,7 @@ impl<S: Store> Story<S> {
 
         let operation = self.build_operation(words, request);
         let tenant = (!is_maintenance).then(|| self.tenant.clone());
-        Command { tenant, request, operation }
+        Command { tenant, request, operation, caller: None }
     }
 
     fn build_operation(&mut self, words: &StoryCommand, request: Option<RequestName>) -> Operation {
@@ -383,7 +383,10 @@ impl<S: Store> Story<S> {
                 binding: parse_binding(words),
                 origin: Origin { device, ip: words.get("ip").map(Arc::from) },
             })),
-            "touch" => Operation::Touch(Touch { token: self.token(words) }),
+            "touch" => Operation::Touch(Touch {
+                token: self.token(words),
+                undelivered: words.get("undelivered").is_some(),
+            }),
             "update" => Operation::UpdateFamily(Box::new(UpdateFamily {
                 family: FamilyId(id_from_name(words.noun())),
                 version: words.number("version").unwrap_or(1),
@@ -393,7 +396,11 @@ impl<S: Store> Story<S> {
             })),
             "revoke" => {
                 let family = FamilyId(id_from_name(words.noun()));
-                Operation::RevokeFamily(RevokeFamily { family, reason })
+                Operation::RevokeFamily(RevokeFamily {
+                    family,
+                    reason,
+                    reused_from: records::parse_reused_from(words),
+                })
             }
             "revoke-token" => Operation::RevokeToken(RevokeToken {
                 token: self.token(words),

@@ -431,7 +431,13 @@ fn erasure_finds_a_revoked_family_whose_index_entries_were_swept() {
         state.execute(record(1, "of alice", roots)).unwrap();
 
         // Two days after the revocation, the sweep has removed the family's index entries.
-        state.execute(Operation::RevokeFamily(RevokeFamily { family: id, reason: None })).unwrap();
+        state
+            .execute(Operation::RevokeFamily(RevokeFamily {
+                family: id,
+                reason: None,
+                reused_from: None,
+            }))
+            .unwrap();
         advance_and_sweep(&mut state, 2 * DAY_S);
         assert_eq!(count_rows_containing(&state, "alice"), [("family", 1), ("record", 1)].into());
 
@@ -511,7 +517,13 @@ fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): 
             };
             record(id_seed % 8, "value", roots)
         }
-        14 => Operation::DeleteRecord(DeleteRecord { kind, key, version: None, created: None }),
+        14 => Operation::DeleteRecord(DeleteRecord {
+            kind,
+            key,
+            version: None,
+            created: None,
+            reused_from: None,
+        }),
         15..18 => {
             let line = format!("SET {redis_key} v EX {}", if has_bit(0) { 100 } else { 9_000_000 });
             redis_operation(&line, &redis_key, (has_bit(1) || has_bit(2)).then_some(name))
@@ -532,7 +544,11 @@ fn apply_event(state: &mut State, (event_type, subject_number, id_seed, flags): 
             what if has_bit(0) && has_bit(1) => Operation::Suspend(Suspend { what, reason: None }),
             what => Operation::Resume(Resume { what }),
         },
-        23 => Operation::RevokeFamily(RevokeFamily { family: family_id(id_seed), reason: None }),
+        23 => Operation::RevokeFamily(RevokeFamily {
+            family: family_id(id_seed),
+            reason: None,
+            reused_from: None,
+        }),
         24 => track_access_token(name),
         25 => return revoke_by_address(state, name),
         26 => return erase_all(state, name, 1_000),

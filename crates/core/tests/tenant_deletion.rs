@@ -19,7 +19,7 @@ const DAY: DurationMs = DurationMs(86_400_000);
 fn apply(world: &mut World, delay: DurationMs, operation: Operation) -> bool {
     let index = world.log.last().unwrap().0 + 1;
     world.log.push((index, Default::default()));
-    let commands = vec![Arc::new(Command { tenant: None, request: None, operation })];
+    let commands = vec![Arc::new(Command { tenant: None, request: None, operation, caller: None })];
     let stamp = world.machine.meta().clock.plus(delay);
     let entry = Entry { stamp, lease_advance: delay, commands };
 

@@ -189,6 +189,7 @@ fn put(name: u8, value_len: usize) -> Part {
         idle: None,
         made_from: None,
         created: None,
+        login: None,
     }))
 }
 
@@ -261,7 +262,12 @@ fn assert_reply_size_limit(max: usize, level: Option<Level>) {
         let mut world = World::default();
         if let Some(level) = level {
             let operation = Operation::RaiseLevel(level);
-            world.apply(vec![Arc::new(Command { tenant: None, request: None, operation })]);
+            world.apply(vec![Arc::new(Command {
+                tenant: None,
+                request: None,
+                operation,
+                caller: None,
+            })]);
         }
 
         for (name, len) in [(1, third_of_limit), (2, third_of_limit), (3, last_len)] {

@@ -132,6 +132,9 @@ macro_rules! transcripts {
 
 transcripts! {
     all_users_are_logged_out: "all users are logged out.txt",
+    marked_record_is_a_login: "a record is a login.txt",
+    earlier_logouts_apply_when_a_login_gets_its_owner: "an older login gets its owner.txt",
+    undelivered_successor_is_replayed_after_the_grace: "a successor is undelivered.txt",
     suspended_record_can_be_deleted: "a suspended record is ended.txt",
     spent_token_reuse_is_detected: "a spent token comes back.txt",
     reuse_and_caps_survive_a_clock_jump: "theft and caps outlast a jump.txt",

@@ -199,7 +199,7 @@ impl World {
         }
 
         let request = Some(RequestName { id: RequestId(id), age: DurationMs(step.age) });
-        Command { tenant: Some(tenant_id(step.tenant)), request, operation }
+        Command { tenant: Some(tenant_id(step.tenant)), request, operation, caller: None }
     }
 
     /// Returns the current id of the step's family.
@@ -361,7 +361,9 @@ impl World {
                 binding,
                 origin: Origin { device: Some(device), ip },
             })),
-            Action::Touch => Operation::Touch(Touch { token: self.token(step) }),
+            Action::Touch => {
+                Operation::Touch(Touch { token: self.token(step), undelivered: false })
+            }
             Action::Update => Operation::UpdateFamily(Box::new(UpdateFamily {
                 family,
                 version: 1 + u64::from(step.selector % 4),
@@ -369,7 +371,9 @@ impl World {
                 payload: Some(Bytes::from_static(b"changed")),
                 grace: Some(DurationMs::from_secs(u64::from(step.name_bits)).into()),
             })),
-            Action::Revoke => Operation::RevokeFamily(RevokeFamily { family, reason: None }),
+            Action::Revoke => {
+                Operation::RevokeFamily(RevokeFamily { family, reason: None, reused_from: None })
+            }
             Action::RevokeToken => {
                 Operation::RevokeToken(RevokeToken { token: self.token(step), client })
             }
@@ -447,7 +451,12 @@ impl World {
 
     /// Applies a maintenance operation in its own entry.
     pub fn maintain(&mut self, operation: Operation) {
-        self.apply_entry(vec![Arc::new(Command { tenant: None, request: None, operation })]);
+        self.apply_entry(vec![Arc::new(Command {
+            tenant: None,
+            request: None,
+            operation,
+            caller: None,
+        })]);
     }
 
     /// Advances the clock by a millisecond, and rotates the family's newest token.
@@ -606,7 +615,7 @@ impl World {
         }
 
         let operation = Operation::Sweep(Sweep { rows_max: generation as u32 });
-        commands.push(Arc::new(Command { tenant: None, request: None, operation }));
+        commands.push(Arc::new(Command { tenant: None, request: None, operation, caller: None }));
         commands
     }
 }

@@ -307,7 +307,7 @@ impl Writes {
         &self,
         operation: Operation,
     ) -> Result<Reply, ProposeError> {
-        let command = Command { tenant: None, request: None, operation };
+        let command = Command { tenant: None, request: None, operation, caller: None };
         self.propose(command, Instant::now() + INTERNAL_PROPOSAL_TIMEOUT).await
     }
 

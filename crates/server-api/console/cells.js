@@ -25,6 +25,7 @@ export const state = (login) => [
   stateBadge(login),
   login.cause && h("small", {}, login.cause),
   reason(login),
+  login.endedBy && h("small", {}, "by: ", name(login.endedBy)),
 ];
 
 /** @param {Message} it */

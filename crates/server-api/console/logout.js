@@ -1,7 +1,7 @@
 // @ts-check
 // The confirmation dialog for logouts. Pressing Enter in a field never confirms it.
 
-import { call, CallError } from "./api.js";
+import { browse, call, CallError } from "./api.js";
 import { facts, field, fill, h, reload } from "./dom.js";
 import { count, name, trouble } from "./text.js";
 
@@ -39,6 +39,19 @@ async function spread(position) {
 }
 
 /**
+ * Shows in `element` whether the tenant has logins that a revocation can't reach.
+ * @param {HTMLElement} element
+ * @param {Message} request
+ */
+async function warnOfOwnerless(element, { tenant, subject }) {
+  const listing = browse("ListLogins", { tenant, subject, kind: "LOGIN_KIND_FAMILY" });
+  // The logout must remain possible if this request fails.
+  const warning = (await listing.catch(() => undefined))?.ownerless;
+  fill(element, h("strong", {}, warning));
+  element.hidden = !warning;
+}
+
+/**
  * Previews the effect of a logout request, and sends the request if the user confirms.
  * @param {string} title It is also the text of the button.
  * @param {[Child, Child][]} criteria
@@ -48,6 +61,7 @@ async function spread(position) {
  */
 export async function confirmLogout(title, criteria, method, request, isMass = false) {
   const [amount, problem] = [h("strong", {}, "Counting…"), h("p.bad", { role: "alert" })];
+  const unreached = h("p", { hidden: true });
   const reason = field("Reason (optional)", { maxlength: 200 });
   const typed = field(["Type ", h("code", {}, name(request.tenant)), " to confirm"], {});
   const value = (/** @type {HTMLElement} */ label) => label.querySelector("input")?.value;
@@ -103,12 +117,14 @@ export async function confirmLogout(title, criteria, method, request, isMass = f
         {},
         "This can't be undone. Services that check revocations refuse the access tokens, too.",
       ),
-      [reason, isMass && typed, problem, h("div.buttons", {}, cancel, go)],
+      [unreached, reason, isMass && typed, problem, h("div.buttons", {}, cancel, go)],
     )
   );
   update();
   document.body.append(dialog);
   dialog.showModal();
+  if (method === WHERE && !request.allUsers && !request.wholeTenant)
+    warnOfOwnerless(unreached, request);
   try {
     if (!isCounted)
       fill(amount, inWords((await call(WHERE, { ...request, dryRun: true })).matched));

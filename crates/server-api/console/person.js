@@ -135,7 +135,7 @@ function lists(of) {
       "Web sessions and other records",
       "RECORD",
       {
-        Kind: (it) => name(it.place),
+        Kind: (it) => [name(it.place), !it.auxiliary && h("small", {}, "a login")],
         State: state,
         App: (it) => name(it.client),
         From: place,
@@ -188,6 +188,7 @@ function warnings({ suspension, lastTheft, loggedOutAtUnixMs }) {
         "warn",
         `Suspended since ${exact(suspension.atUnixMs)}`,
         suspension.reason && ["Reason: ", name(suspension.reason)],
+        suspension.details?.by && ["By: ", name(suspension.details.by)],
         [
           "Suspended logins work again after someone with the role auth-server has run ",
           h("code", {}, "jeton resume"),
@@ -233,6 +234,7 @@ async function unknown(tenant, subject) {
 /** @type {import("./main.js").TenantPage} */
 export async function person(of, subject = "") {
   const { tenant } = of;
+  let ownerless = "";
   const loading = lists(of).map(async ([title, kind, columns]) => {
     const list = await pagedTable(
       "ListLogins",
@@ -240,6 +242,7 @@ export async function person(of, subject = "") {
       columns,
       "",
     );
+    ownerless ||= list.first.ownerless;
     return list.isEmpty ? [] : [h("h2", {}, title), h("p.faint", {}, MEANINGS[kind]), list.element];
   });
   const [story, loaded] = await Promise.all([
@@ -259,9 +262,10 @@ export async function person(of, subject = "") {
     heading(
       name(subject),
       ["Logins and sessions in the tenant ", name(tenant)],
-      of.mayEnd && isKnown && logout,
+      of.mayEnd && (isKnown || ownerless) && logout,
     ),
     warnings(story),
+    ownerless && banner("warn", "This person may have logins that are not listed", ownerless),
     isKnown ? tables : await unknown(tenant, subject),
     timeline(tenant, story, "logins at apps"),
   ];
@@ -283,17 +287,22 @@ export async function login(of, subject = "", family = "") {
   const attributes = Object.entries(it.attributes).map(([key, value]) => [name(key), name(value)]);
   const known = facts([
     ["Signed in", moment(it.createdAtUnixMs)],
-    ["Refreshed", lastUse(it)],
+    ["Refreshed", !it.place && lastUse(it)],
     [canEnd(it) ? "Ends if unused" : "Ended", moment(it.endsAtUnixMs)],
     ["State", state(it)],
     ["Device", name(it.device)],
     ["Sign-on session", name(it.session)],
     ["Last accepted from", name(it.ip)],
-    ["Id", [h("code", {}, it.id), copier(it.id)]],
+    ["Id", [h("code", {}, it.id), !it.place && copier(it.id)]],
     ["Attributes", attributes.length > 0 && facts(attributes)],
   ]);
   return [
-    heading(["Login at ", name(it.client)], whose, loginEnder(of, it, "End this login…")),
+    heading(
+      ["Login at ", name(it.client || it.place)],
+      whose,
+      // Only a record has a place, and it can't be revoked by itself.
+      !it.place && loginEnder(of, it, "End this login…"),
+    ),
     h("div.card", {}, known),
     timeline(tenant, story),
   ];

@@ -133,7 +133,8 @@ impl Admission {
             _ => None,
         };
 
-        Ok(Permit::new(requester.caller_id(), limit_guard, entry))
+        let revoker = if action.names_revoker { self.access.actor(caller).name } else { None };
+        Ok(Permit::new(requester.caller_id(), limit_guard, entry).with_revoker(revoker))
     }
 
     /// Admits or denies an action definitively. Unlike [`Admission::admit`], it looks up the

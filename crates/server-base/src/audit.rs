@@ -259,7 +259,7 @@ impl Audit {
         let line_mac = head.mac;
         let report = NoteAudit { node: node.id(), key: head.key, sequence, code: line_mac };
         let operation = Operation::NoteAudit(report);
-        let command = Command { tenant: None, request: None, operation };
+        let command = Command { tenant: None, request: None, operation, caller: None };
 
         match node.propose(command, Instant::now() + REPORT_INTERVAL).await {
             Ok(reply) if reply.outcome.is_ok() => sequence,

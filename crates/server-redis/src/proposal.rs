@@ -56,7 +56,7 @@ pub(crate) async fn propose(
         let request = Some(RequestName { id: RequestId(id), age: DurationMs(0) });
         let tenant_id = Some(tenant.clone());
         let operation = operation.clone();
-        let command = Command { tenant: tenant_id, request, operation };
+        let command = Command { tenant: tenant_id, request, operation, caller: None };
         let error = match permit.propose_since(node, command, started, deadline).await {
             Ok(reply) => return into_replies(services, tenant, reply),
             Err(error) => error,

@@ -33,6 +33,7 @@ mod budget;
 mod check;
 pub mod ending;
 mod grace;
+mod hints;
 pub mod level;
 mod lock;
 mod name;
@@ -72,8 +73,8 @@ pub use lock::{Acquire, LeaseName, Publish, Release, Renew, Withdraw};
 pub use personal_data::{DeleteTenant, EraseSubject};
 pub use record::{
     AttemptLimits, CollectExpired, Consume, DeleteRecord, DeleteRecords, LookUpRecord, OnExpiry,
-    Precondition, PutRecord, PutWhen, RecordKey, RecordKindSettings, RecordName, RecordRoots,
-    SeenOnce, SetRecordKind, UpdateRecord,
+    Precondition, PutRecord, PutWhen, RecordKey, RecordKindSettings, RecordLogin, RecordName,
+    RecordRoots, SeenOnce, SetRecordKind, UpdateRecord,
 };
 pub use redis::{
     Aggregate, AnyCommand, ChannelMessage, Combination, EndChange, EndWhen, FieldCommand,
@@ -134,6 +135,7 @@ fn deserialize_commands<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<Co
 
 /// One mutation: the tenant, the request's id and age, and the operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "Command")]
 pub struct Command {
     /// The tenant that the command changes; `None` for maintenance.
     pub tenant: Option<TenantId>,
@@ -142,6 +144,9 @@ pub struct Command {
     pub request: Option<RequestName>,
     /// The operation to perform.
     pub operation: Operation,
+    /// The identity that has requested a revocation or suspension, if access control is on. The
+    /// node that admits the request sets it.
+    pub caller: Option<Arc<str>>,
 }
 
 impl Command {
@@ -669,9 +674,12 @@ pub struct Rotate {
 
 /// See [`Operation::Touch`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "Touch")]
 pub struct Touch {
     /// The token whose receipt the OAuth client confirms. It must be the family's newest token.
     pub token: Presented,
+    /// Reports the opposite: `token` is spent, and its successor never reached the OAuth client.
+    pub undelivered: bool,
 }
 
 /// See [`Operation::UpdateFamily`]. A field that is `None` does not change.
@@ -692,11 +700,14 @@ pub struct UpdateFamily {
 
 /// See [`Operation::RevokeFamily`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "RevokeFamily")]
 pub struct RevokeFamily {
     /// The family to revoke.
     pub family: FamilyId,
     /// A free-text reason, which is reported to callers that the revocation affects.
     pub reason: Option<Arc<str>>,
+    /// Reports a theft that the caller has detected: where a spent token was presented again from.
+    pub reused_from: Option<Box<Origin>>,
 }
 
 /// See [`Operation::RevokeToken`].

@@ -120,7 +120,7 @@ fn checked_command(
     let tenant = check::tenant(tenant)?;
     let id: RequestId = check::request_id("request_id", request_id)?;
     let name = RequestName { id, age: DurationMs(age_ms) };
-    Ok(Command { tenant: Some(tenant), request: Some(name), operation })
+    Ok(Command { tenant: Some(tenant), request: Some(name), operation, caller: None })
 }
 
 /// Decodes the settings that are present in `changes`.

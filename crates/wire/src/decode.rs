@@ -39,7 +39,8 @@ pub struct Write {
 
 impl Write {
     pub(crate) fn new(operation: impl Into<Operation>) -> Self {
-        let command = Command { tenant: None, request: None, operation: operation.into() };
+        let command =
+            Command { tenant: None, request: None, operation: operation.into(), caller: None };
         Self { command, mac: None, part_macs: Vec::new() }
     }
 

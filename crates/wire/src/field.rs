@@ -258,18 +258,23 @@ impl Wire<Option<v1::Binding>> for Binding {
 }
 
 /// Converts the device and IP address of a request. The field is unset if both are unknown.
+impl Wire<v1::Origin> for Origin {
+    fn to_wire(&self) -> v1::Origin {
+        v1::Origin { device: self.device.to_wire(), ip: self.ip.to_wire() }
+    }
+
+    fn from_wire(pb: v1::Origin) -> Result<Self, Violation> {
+        Ok(Self { device: decode_field("device", pb.device)?, ip: decode_field("ip", pb.ip)? })
+    }
+}
+
 impl Wire<Option<v1::Origin>> for Origin {
     fn to_wire(&self) -> Option<v1::Origin> {
-        let origin = v1::Origin { device: self.device.to_wire(), ip: self.ip.to_wire() };
-        (*self != Self::default()).then_some(origin)
+        (*self != Self::default()).then(|| self.to_wire())
     }
 
     fn from_wire(pb: Option<v1::Origin>) -> Result<Self, Violation> {
-        let Some(origin) = pb else { return Ok(Self::default()) };
-        Ok(Self {
-            device: decode_field("device", origin.device)?,
-            ip: decode_field("ip", origin.ip)?,
-        })
+        pb.map_or_else(|| Ok(Self::default()), Self::from_wire)
     }
 }
 

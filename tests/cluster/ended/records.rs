@@ -32,16 +32,18 @@ impl Record {
         let expiring_record = |kind| (kind, permanent_record(kind).1.lifetime(LIFETIME));
         let user_record = |kind| (kind, expiring_record(kind).1.subject(name));
         let login_record =
+            |kind| (kind, user_record(kind).1.device(name).login(Some(user.address)));
+        let bound_record =
             |kind| user_record(kind).1.client(name).device(name).session(name).grant(name);
 
         let (kind, new) = match access_kind {
-            AccessKind::Code => ("code", login_record("code")),
+            AccessKind::Code => ("code", bound_record("code")),
             AccessKind::ReferenceToken => {
-                ("token", login_record("token").family_root(user.family).index_key(digest(name)))
+                ("token", bound_record("token").family_root(user.family).index_key(digest(name)))
             }
-            AccessKind::PythonSession => user_record("web/session"),
+            AccessKind::PythonSession => login_record("web/session"),
             AccessKind::KeycloakSession => user_record("keycloak"),
-            AccessKind::AuthJsSession => user_record("auth-js:session"),
+            AccessKind::AuthJsSession => login_record("auth-js:session"),
             AccessKind::VaultEntry => user_record("vault"),
             AccessKind::ExpressSession => ("session", permanent_record("session").1.idle(LIFETIME)),
             AccessKind::BetterAuthSession => expiring_record("better-auth"),

@@ -30,9 +30,9 @@ named_enum! {
         AccessToken "access token",
         Code "code",
         ReferenceToken "reference token",
-        PythonSession "record of a user",
+        PythonSession "login record",
         KeycloakSession "record of a user",
-        AuthJsSession "record of a user",
+        AuthJsSession "login record",
         VaultEntry "record of a user",
         ExpressSession "record with an end",
         BetterAuthSession "record with an end",
@@ -323,6 +323,7 @@ fn effect_on_access(kind: RowKind) -> RowEffectOnAccess {
         | Row::exchange
         | Row::exchange_index
         | Row::device_session
+        | Row::revoker
         | Row::replaced_cutoff => RowEffectOnAccess::Neither,
     }
 }

@@ -3,8 +3,9 @@
 
 pub mod exceptions;
 
+use crate::data::ownerless;
 use clap::Args;
-use jeton_client::admin::Pending;
+use jeton_client::admin::{Admin, Pending};
 use jeton_client::{
     Cut, Except, FamilyId, FullMatchCount, Position, Revocation, Revoked, RevokedMatching, UnixMs,
 };
@@ -224,7 +225,8 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
             .and(scope_printout(&args))
             .notes(warnings);
         let note = "Nothing was revoked. Active and suspended logins count, but not ended ones.";
-        format.print(&printout.note(note))?;
+        let warning = ownerless_warning(&client.admin(), &args).await;
+        format.print(&printout.note(note).and(warning))?;
         return Ok(Exit::Ok);
     } else {
         let (revoked, counts) =
@@ -247,7 +249,7 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
         }
     };
 
-    printout = printout.note(note);
+    printout = printout.note(note).and(ownerless_warning(&client.admin(), &args).await);
     if args.wait_all {
         printout = printout
             .and(confirmations_printout(client.admin().wait_for_all(position, timeout).await?));
@@ -255,6 +257,20 @@ pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
 
     format.print(&printout)?;
     Ok(Exit::Ok)
+}
+
+/// Warns of logins without an owner, unless the revocation ends them too, or names a single login.
+async fn ownerless_warning(admin: &Admin, args: &RevokeArgs) -> Printout {
+    let what = &args.what;
+    let names_one_login = what.family.is_some()
+        || what.jti.is_some()
+        || what.session.is_some()
+        || what.grant.is_some();
+    if names_one_login || what.all_users || what.tenant_wide {
+        return Printout::default();
+    }
+    let timeout = args.connection.timeout;
+    ownerless::warning(admin, &args.tenant.tenant, what.subject.as_deref(), timeout).await
 }
 
 /// Formats the revocation's criteria and tenant. The tenant is shown because it may come from a

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
+use crate::data::ownerless;
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::Exit;
@@ -103,6 +104,7 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
                 )
             });
 
+            let warning = ownerless::warning(&admin, &tenant, Some(&subject), timeout).await;
             let printout = Printout::result("ERASED")
                 .field("subject", subject)
                 .field("tenant", tenant)
@@ -114,7 +116,7 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
                      before it are refused.",
                     duration::format(hours * HOUR_MS)
                 ));
-            format.print(&printout.notes(suspension_note))?;
+            format.print(&printout.notes(suspension_note).and(warning))?;
         }
     }
     Ok(Exit::Ok)

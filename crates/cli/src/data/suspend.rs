@@ -4,6 +4,7 @@
 use clap::Args;
 use jeton_client::{ClientId, Cut, FamilyId, Held, SubjectId, Suspendable};
 
+use crate::data::ownerless;
 use crate::data::revoke::{ALL_USERS_NOTE, describe_matches, matches_nothing};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{Connection, TenantFlag};
@@ -136,11 +137,19 @@ impl SuspensionRoot {
 pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> {
     let scope = args.what.scope_printout(&args.tenant);
     let target = args.what.into_suspendable()?;
-    let tenant = connect::tenant(&args.connection, &args.tenant).await?;
+    let client = connect::client(&args.connection).await?;
+    let tenant = client.tenant(&args.tenant.tenant)?;
     let timeout = args.connection.timeout;
 
     let response = tenant.suspend(target.clone(), args.reason.as_deref(), timeout).await?;
     let mut printout = printout("SUSPENDED", &response).and(scope);
+
+    if let Suspendable::Subject(subject) = &target {
+        let subject = Some(subject.as_str());
+        let warning =
+            ownerless::warning(&client.admin(), &args.tenant.tenant, subject, timeout).await;
+        printout = printout.and(warning);
+    }
 
     // Suspending a subject succeeds even if no user has that name. If the subject has no logins,
     // warn that the name may be misspelt.
@@ -193,7 +202,8 @@ pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
 
 /// Runs `jeton reauthenticate`.
 pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow::Result<Exit> {
-    let tenant = connect::tenant(&args.connection, &args.tenant).await?;
+    let client = connect::client(&args.connection).await?;
+    let tenant = client.tenant(&args.tenant.tenant)?;
     let reason = args.reason.as_deref();
     let timeout = args.connection.timeout;
     let position = tenant.require_reauthentication(&args.subject, reason, timeout).await?;
@@ -213,7 +223,10 @@ pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow:
         Err(error) => format!("What the user still has could not be counted: {error}."),
     };
 
-    format.print(&printout("REQUIRED", &Held { already: false, position }).note(remaining_note))?;
+    let subject = Some(args.subject.as_str());
+    let warning = ownerless::warning(&client.admin(), &args.tenant.tenant, subject, timeout).await;
+    let printout = printout("REQUIRED", &Held { already: false, position });
+    format.print(&printout.note(remaining_note).and(warning))?;
     Ok(Exit::Ok)
 }
 

@@ -1,6 +1,7 @@
 //! `jeton why`: explains why a user was logged out. Combines the cluster's state with the nodes'
 //! login history, which records when and from where each login was used.
 
+mod listing;
 mod suspensions;
 
 use std::collections::BTreeMap;
@@ -9,9 +10,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use jeton_client::admin::{LoginHistory, WhoseLogins};
+use jeton_client::admin::{Admin, LoginHistory, LoginKind, WhoseLogins};
 use jeton_client::{
-    Consistency, Error, Families, FamilyId, FamilyView, LoginEvent, LoginEventKind, Position,
+    Consistency, Cut, Error, Families, FamilyId, FamilyView, LoginEvent, LoginEventKind, Position,
     Refusal, Reuse, RevocationCause, RevocationProgress, RevokedBy, SubjectId, Tenant,
 };
 use jeton_wire::causes;
@@ -23,6 +24,8 @@ use jeton_cli_base::input::parse::family_id;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::refusal::{self, refused};
 use jeton_cli_base::output::{Format, Printout, duration, time};
+
+use listing::{LoginListing, describe_revoker, describe_web_session, web_session_to_json};
 
 const NOTES: &str = "\
 Nodes keep the history of logins for login_history_days.";
@@ -67,7 +70,7 @@ impl LoginSelector {
     /// A family id or a long subject can't be distinguished from an opaque token by its syntax, so
     /// this function asks the cluster which of them exists. It tries the token first, because that
     /// lookup sends only a digest. The other lookups would send a valid token in plain text.
-    async fn resolve(self, tenant: &Tenant, timeout: Duration) -> Result<Self> {
+    async fn resolve(self, admin: &Admin, tenant: &Tenant, timeout: Duration) -> Result<Self> {
         let is_token =
             |argument: &str| argument == "-" || argument.contains(jeton_core::token::PREFIX);
         let Some(argument) = self.token.clone().filter(|argument| !is_token(argument)) else {
@@ -82,7 +85,7 @@ impl LoginSelector {
             }
 
             if let Ok(family) = family_id(&argument)
-                && none_if_refused(tenant.get_family(family, consistency, timeout).await)?.is_some()
+                && is_known_family(admin, tenant, family, timeout).await?
             {
                 return Ok(Self { token: None, family: Some(family), ..self });
             }
@@ -105,7 +108,53 @@ async fn has_logins(tenant: &Tenant, name: &str, timeout: Duration) -> Result<bo
         return Ok(false);
     }
     let logins = list_all_families(tenant, Families::of_subject(name), timeout).await?;
-    Ok(!logins.is_empty())
+    if !logins.is_empty() {
+        return Ok(true);
+    }
+
+    // Find web sessions with a dry run. A listing would write `name`, which may be a token, to the
+    // audit log.
+    let counts = tenant.count_all_matching(&Cut::of_subject(name), timeout).await;
+    Ok(none_if_refused(counts)?.is_some_and(|counts| counts.records + counts.redis_keys > 0))
+}
+
+/// Returns whether a family exists. The role `support` can only find it through the history.
+async fn is_known_family(
+    admin: &Admin,
+    tenant: &Tenant,
+    family: FamilyId,
+    timeout: Duration,
+) -> Result<bool> {
+    let lookup = tenant.get_family(family, Consistency::Linearizable, timeout).await;
+    if none_if_refused(lookup)?.is_some() {
+        return Ok(true);
+    }
+    let query = WhoseLogins::Family(family);
+    let history = admin.login_history(tenant.id().as_str(), &query, timeout).await;
+    Ok(history.is_ok_and(|history| !history.logins.is_empty()))
+}
+
+/// Lists the web sessions of the selected subject, if there is one. If one of `families` has ended,
+/// also lists the families of its user, to learn who has ended them.
+async fn fetch_listing(
+    admin: &Admin,
+    tenant: &Tenant,
+    subject: Option<&str>,
+    families: &[FamilyView],
+    timeout: Duration,
+) -> LoginListing {
+    let ended_family = families.iter().find(|family| family.dead.is_some());
+    let mut kinds = Vec::new();
+    if subject.is_some() {
+        kinds.extend([LoginKind::Record, LoginKind::RedisKey]);
+    }
+    if ended_family.is_some() {
+        kinds.push(LoginKind::Family);
+    }
+
+    let user = subject.or(ended_family.map(|family| family.subject.as_str()));
+    LoginListing::fetch(admin, tenant.id().as_str(), user.unwrap_or_default(), &kinds, timeout)
+        .await
 }
 
 /// Returns `None` if the cluster refused the read or denied permission, and passes other errors on.
@@ -149,7 +198,7 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
 
-    let selector = args.whose.resolve(&tenant, timeout).await?;
+    let selector = args.whose.resolve(&client.admin(), &tenant, timeout).await?;
     let (lookup, query) = find_logins(&tenant, selector, timeout).await?;
     let history = client.admin().login_history(tenant.id().as_str(), &query, timeout).await;
     // Older releases have no login history, and the caller may lack permission to read it.
@@ -159,15 +208,26 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
 
     // A refused or denied look-up is not an error if the history of logins has matching events.
     // Those events can explain a login that the cluster has removed or won't return.
-    let logins = match lookup {
-        Err(Error::Refused(_) | Error::Denied { .. }) if !history.events.is_empty() => Vec::new(),
+    let is_in_history = !history.events.is_empty() || !history.logins.is_empty();
+    let mut logins = match lookup {
+        Err(Error::Refused(_) | Error::Denied { .. }) if is_in_history => Vec::new(),
         lookup => lookup?,
     };
+    for login in &history.logins {
+        if logins.iter().all(|known| known.family != login.family) {
+            logins.push(login.clone());
+        }
+    }
+    logins.sort_by_key(|login| login.created);
 
     let subject = if let WhoseLogins::Subject(subject) = &query { Some(&**subject) } else { None };
     let suspension_notes =
         suspensions::notes(&client.admin(), tenant.id().as_str(), subject, &logins, timeout).await;
-    let is_empty = logins.is_empty() && history.events.is_empty() && suspension_notes.is_empty();
+    let listing = fetch_listing(&client.admin(), &tenant, subject, &logins, timeout).await;
+    let is_empty = logins.is_empty()
+        && listing.web_sessions.is_empty()
+        && history.events.is_empty()
+        && suspension_notes.is_empty();
     let hint = is_empty.then(|| {
         format!(
             "Check the spelling, including capital letters, and the tenant: it is {}. A session's \
@@ -181,8 +241,10 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
     let criteria_error =
         criteria.as_ref().err().map(|error| format!("The criteria can't be read: {error}."));
 
-    let report = build_report(logins, &history, &criteria.unwrap_or_default(), history_error);
-    let report = report.notes(criteria_error).notes(hint);
+    let report =
+        build_report(&logins, &listing, &history, &criteria.unwrap_or_default(), history_error);
+    let report =
+        report.notes(criteria_error).notes(listing.gap).notes(hint).notes(listing.ownerless);
     format.print(&Printout::default().notes(suspension_notes).and(report))?;
     Ok(Exit::Ok)
 }
@@ -236,41 +298,62 @@ struct LoginReport<'a> {
     events: Vec<&'a LoginEvent>,
 }
 
+impl LoginReport<'_> {
+    fn into_json(self) -> Printout {
+        let history = self.events.into_iter().map(event_to_json);
+        self.json_fields.json("why", self.description).parts("history", history)
+    }
+}
+
 /// Builds the report by joining the logins' current state with their history.
 fn build_report(
-    mut logins: Vec<FamilyView>,
+    logins: &[FamilyView],
+    listing: &LoginListing,
     history: &LoginHistory,
     criteria: &CriteriaByPosition,
     history_error: Option<String>,
 ) -> Printout {
-    for login in &history.logins {
-        if logins.iter().all(|known| known.family != login.family) {
-            logins.push(login.clone());
-        }
-    }
-    logins.sort_by_key(|login| login.created);
-
     let mut events_by_family = BTreeMap::<_, Vec<_>>::new();
     for event in &history.events {
         events_by_family.entry(event.family).or_default().push(event);
     }
 
     let mut entries = Vec::new();
-    for login in &logins {
+    for login in logins {
+        let revoker = listing.revoker(login.family);
         let events = events_by_family.remove(&login.family).unwrap_or_default();
         let refusal_printout = login.dead.clone().map(|refusal| refused(refusal).json_only());
         let json_fields = Printout::default()
             .json("family", login.family.to_string())
             .json("client", login.client.to_string())
             .json("active", login.dead.is_none())
+            .json_if("ip", login.ip.as_deref())
+            .json_if("ended_by", revoker)
             .part("dead", refusal_printout);
-        let description = describe_login(login, &events, criteria);
+        let description = describe_login(login, &events, criteria) + &describe_revoker(revoker);
         entries.push(LoginReport { json_fields, description, events });
+    }
+
+    let mut web_sessions = Vec::new();
+    for session in &listing.web_sessions {
+        // A web session's fingerprint is the beginning of its id in the history.
+        let id =
+            events_by_family.keys().find(|id| id.to_string().starts_with(&session.id)).copied();
+        let events = id.and_then(|id| events_by_family.remove(&id)).unwrap_or_default();
+        web_sessions.push(LoginReport {
+            json_fields: web_session_to_json(session),
+            description: describe_web_session(session),
+            events,
+        });
     }
 
     // The remaining events belong to families that the cluster did not return. Describe those
     // logins from their events alone.
     for (family, events) in events_by_family {
+        // A web session that is missing from an incomplete listing may still be active.
+        if listing.gap.is_some() && events.iter().all(|event| is_unexpired_sign_in(event)) {
+            continue;
+        }
         let json_fields = Printout::default()
             .json("family", family.to_string())
             .json("client", events[0].client.to_string())
@@ -287,18 +370,18 @@ fn build_report(
     let partial_note =
         "No node has the whole history of this, so events may be missing here.".to_owned();
     let missing_history_note = history_error.or(is_partial.then_some(partial_note));
-    let empty_note = entries.is_empty().then_some("No login was found, active or ended.");
+    let empty_note = (entries.is_empty() && web_sessions.is_empty())
+        .then_some("No login was found, active or ended.");
 
     let mut printout = Printout::default();
-    for (index, LoginReport { description, events, .. }) in entries.iter().enumerate() {
+    for (index, LoginReport { description, events, .. }) in
+        entries.iter().chain(&web_sessions).enumerate()
+    {
         let description = if index == 0 { description.clone() } else { format!("\n{description}") };
         printout =
             printout.note(description).notes(events.iter().filter_map(|event| format_event(event)));
     }
 
-    let logins = entries.into_iter().map(|LoginReport { json_fields, description, events }| {
-        json_fields.json("why", description).parts("history", events.into_iter().map(event_to_json))
-    });
     let members = history.members.iter().map(|member| {
         Printout::default()
             .json("node_id", member.node_id)
@@ -308,7 +391,8 @@ fn build_report(
     printout
         .notes(empty_note)
         .notes(missing_history_note)
-        .parts("logins", logins)
+        .parts("logins", entries.into_iter().map(LoginReport::into_json))
+        .parts("web_sessions", web_sessions.into_iter().map(LoginReport::into_json))
         .parts("members", members)
 }
 
@@ -361,7 +445,8 @@ fn describe_login(
             } else {
                 reason.as_str()
             };
-            let grace = if by.cause != RevocationCause::Reuse {
+            // Without any rotation, the framework has reported the theft, by its own grace.
+            let grace = if by.cause != RevocationCause::Reuse || login.generation.0 == 0 {
                 String::new()
             } else if login.grace.0 == 0 {
                 " This login's grace, the time for repeating a refresh, was 0.".to_owned()
@@ -395,13 +480,17 @@ fn describe_from_history(events: &[&LoginEvent]) -> String {
                 let (reason, _advice) = describe_cause(by, events, None);
                 return format!("{intro} at {}, because {reason}.", time::format(by.at.0));
             }
-            LoginEventKind::SignedIn(expires_at) => {
+            LoginEventKind::SignedIn(expires_at) if !is_unexpired_sign_in(event) => {
                 return format!("{intro} at {} at the latest.", time::format(expires_at.0));
             }
             _ => {}
         }
     }
     format!("{intro}.")
+}
+
+fn is_unexpired_sign_in(event: &LoginEvent) -> bool {
+    matches!(event.kind, LoginEventKind::SignedIn(expires_at) if time::now() < expires_at)
 }
 
 /// Formats an event as a line of text. Skips revocations, which the login's description covers.

@@ -106,6 +106,11 @@ async fn restore_tenant_can_bring_back_revoked_records() {
     );
 
     let assert_only_client_restored = async || {
+        let dry_run = format!("{restore} --kind client --dry-run");
+        assert_eq!(run(&dry_run, endpoints).await["ended_since"], 1);
+        assert_eq!(run(&format!("{dry_run} --revoked"), endpoints).await["restored"], 1);
+        assert!(!has_record("client shop", endpoints).await, "a dry run restores nothing");
+
         assert_eq!(run(&format!("{restore} --kind client"), endpoints).await["restored"], 0);
         assert_eq!(
             run(&format!("{restore} --kind client --revoked"), endpoints).await["restored"],

@@ -259,7 +259,9 @@ async fn support_and_auditor_roles_can_look_up_a_login_with_the_why_command() {
             run_with_retries("auth-server", &format!("token create --subject {user} --client web"))
                 .await;
         let family = format!("--family {}", login["family"].as_str().unwrap());
-        for selector in [user, &family, login["token"].as_str().unwrap()] {
+        for selector in
+            [user, &family, login["family"].as_str().unwrap(), login["token"].as_str().unwrap()]
+        {
             let why_command = format!("why {selector}");
             for role in ["support", "auditor"] {
                 let report = &run_with_retries(role, &why_command).await["logins"][0];
@@ -270,5 +272,26 @@ async fn support_and_auditor_roles_can_look_up_a_login_with_the_why_command() {
             }
             assert!(stderr_text(&run("operator", &why_command).await).contains("DENIED"));
         }
+
+        // A user who has only a web session is found, too.
+        let web_user = format!("web-{user}");
+        let put = format!("record put web/session {user} --subject {web_user} --lifetime 1h");
+        run_with_retries("auth-server", &put).await;
+        for (user, list) in [(user, "logins"), (&web_user, "web_sessions")] {
+            let why = format!("why --subject {user}");
+            assert_eq!(
+                run_with_retries("support", &format!("why {user}")).await[list][0]["active"],
+                true
+            );
+            run_with_retries("support", &format!("revoke --subject {user}")).await;
+            assert_eq!(run_with_retries("auditor", &why).await[list][0]["ended_by"], "support");
+        }
+    }
+
+    // Logins without an owner are counted in the background.
+    run_with_retries("auth-server", "record put session cookie --lifetime 1h").await;
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while run_with_retries("support", "revoke --subject bob").await["ownerless"].is_null() {
+        assert!(Instant::now() < deadline, "the login without an owner is not reported");
     }
 }

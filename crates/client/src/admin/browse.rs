@@ -3,7 +3,8 @@
 use jeton_wire::pb::admin_v1 as pb;
 pub use jeton_wire::pb::admin_v1::{
     EventKind, EventSummary, GetOverviewResponse as Overview, ListEventsResponse as EventPage,
-    ListLocksResponse as LockPage, LockSummary,
+    ListLocksResponse as LockPage, ListLoginsResponse as LoginPage, LockSummary, LoginKind,
+    LoginState, LoginSummary,
 };
 
 use super::Admin;
@@ -34,6 +35,28 @@ impl Admin {
         let tenant = tenant.to_owned();
         let page_token = page_token.to_owned();
         self.read(deadline, pb::ListEventsRequest { tenant, kind: kind.into(), page_token }).await
+    }
+
+    /// Returns a page of a subject's logins of one kind, each with its state. Families can also be
+    /// listed for all subjects, with an empty `subject`. Pass an empty `page_token` at first.
+    ///
+    /// # Errors
+    /// Fails with the [common errors](Error#common-errors).
+    pub async fn list_logins(
+        &self,
+        tenant: &str,
+        subject: &str,
+        kind: LoginKind,
+        page_token: &str,
+        deadline: impl Into<Deadline>,
+    ) -> Result<LoginPage, Error> {
+        let request = pb::ListLoginsRequest {
+            tenant: tenant.to_owned(),
+            kind: kind.into(),
+            subject: subject.to_owned(),
+            page_token: page_token.to_owned(),
+        };
+        self.read(deadline, request).await
     }
 
     /// Returns a page of the tenant's locks that have a holder or waiters. Pass an empty

@@ -228,7 +228,25 @@ impl Tenant {
     ) -> Result<Position, Error> {
         let (token, mac) = token.to_presented();
         let header = self.default_header()?.mac(mac.as_ref());
-        let response = self.mutate(header, &Touch { token }, deadline).await?;
+        let response = self.mutate(header, &Touch { token, undelivered: false }, deadline).await?;
+        into_position(response)
+    }
+
+    /// Reports that `token` was rotated, but that its successor never reached the OAuth client.
+    /// The token then gets the same successor again until that successor is used. Call this within
+    /// 10 minutes of the rotation. Returns the write's position.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the rotation can't be replayed any more, and the [common
+    /// errors](Error#common-errors).
+    pub async fn mark_undelivered(
+        &self,
+        token: &impl Token,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Position, Error> {
+        let (token, mac) = token.to_presented();
+        let header = self.header(None)?.mac(mac.as_ref());
+        let response = self.mutate(header, &Touch { token, undelivered: true }, deadline).await?;
         into_position(response)
     }
 
@@ -300,7 +318,7 @@ impl Tenant {
         reason: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<Revoked, Error> {
-        let revoke = RevokeFamily { family, reason: reason.map(Into::into) };
+        let revoke = RevokeFamily { family, reason: reason.map(Into::into), reused_from: None };
         let response = self.mutate(self.default_header()?, &revoke, deadline).await?;
         into_revoked(response)
     }

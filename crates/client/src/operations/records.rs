@@ -268,7 +268,13 @@ impl Tenant {
         version: Option<u64>,
         deadline: impl Into<Deadline>,
     ) -> Result<bool, Error> {
-        let delete = DeleteRecord { kind: validate_id("kind", kind)?, key, version, created: None };
+        let delete = DeleteRecord {
+            kind: validate_id("kind", kind)?,
+            key,
+            version,
+            created: None,
+            reused_from: None,
+        };
         let response = self.mutate(self.default_header()?, &delete, deadline).await?;
         into_value(response)
     }
@@ -290,7 +296,7 @@ impl Tenant {
         let kind = validate_id("kind", kind)?;
         let version = None;
         let created = Some(created);
-        let delete = DeleteRecord { kind, key, version, created };
+        let delete = DeleteRecord { kind, key, version, created, reused_from: None };
         let response = self.mutate(self.default_header()?, &delete, deadline).await?;
         into_value(response).map(drop)
     }

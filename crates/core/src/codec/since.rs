@@ -33,9 +33,15 @@ since! {
     "TouchSession" { client: OF_GRANTS, proof: OF_GRANTS }
     "Consume" { keep_value: OF_GRANTS }
     "SeenOnce" { issued_at: OF_PROOF_TIMES }
-    "PutRecord" { ends_at: OF_GRANTS, idle: OF_GRANTS, made_from: OF_GRANTS, created: OF_CREATED }
+    "Command" { caller: OF_REVOKERS }
+    "Touch" { undelivered: OF_UNDELIVERED_TOKENS }
+    "RevokeFamily" { reused_from: OF_REPORTED_THEFTS }
+    "PutRecord" {
+        ends_at: OF_GRANTS, idle: OF_GRANTS, made_from: OF_GRANTS, created: OF_CREATED,
+        login: OF_LOGIN_RECORDS,
+    }
     "UpdateRecord" { created: OF_CREATED }
-    "DeleteRecord" { created: OF_CREATED }
+    "DeleteRecord" { created: OF_CREATED, reused_from: OF_REPORTED_THEFTS }
     "RecordVersion" { created: OF_CREATED }
     "RevokeWhere" { all_users: OF_LOGIN_KINDS }
     "SetRecordKind" { logins: OF_LOGIN_KINDS }
@@ -46,12 +52,12 @@ since! {
     "RecordRow" {
         value_kept: OF_GRANTS, idle: OF_GRANTS, last: OF_GRANTS,
         end_set: OF_EXACT_CLOCK_CORRECTION, is_end_absolute: OF_EXACT_CLOCK_CORRECTION,
-        renewed_at: OF_EXACT_CLOCK_CORRECTION,
+        renewed_at: OF_EXACT_CLOCK_CORRECTION, login: OF_LOGIN_RECORDS,
     }
     "CutoffRow" { series: OF_REPLACED_CUTOFFS }
     "Remembered" { kept_until: OF_DOUBTED_JUMPS }
     "RecordView" { idle: OF_GRANTS }
-    "Links" { trail: OF_ROTATION_TRAILS }
+    "Links" { trail: OF_ROTATION_TRAILS, is_undelivered: OF_UNDELIVERED_TOKENS }
     "TenantSettings" { grace_until_used: OF_DEFAULT_AWAITED_USE }
     "SettingsChange" { grace_until_used: OF_DEFAULT_AWAITED_USE }
     "PredicateRow" { ignores_ports: OF_IGNORED_PORTS }

@@ -5,6 +5,7 @@
 //! | row | is listed under |
 //! |---|---|
 //! | record | its subject, its session and its family |
+//! | record that is marked as a login, with an owner | also [`NameDigest::LOGIN_RECORDS`] |
 //! | key of the Redis protocol | its owner |
 //! | row of the feed | each subject in its changes |
 //! | finished predicate, access token in a status list | its subject |

@@ -73,7 +73,7 @@ pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
         next_sweep_at = next_sweep_at.min(seal_visit_at);
     }
 
-    if !has_ended && (row.head.seal.is_none() || row.grace.is_until_used()) {
+    if !has_ended && (row.head.seal.is_none() || row.is_grace_until_used()) {
         // Visit an active family periodically, to remove a seal that is no longer needed. The exact
         // time can't be scheduled, because commands don't update the expiry index: a rotation may
         // add a seal at any time, and with a grace that lasts until the successor is used, that use

@@ -6,6 +6,7 @@ use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::Outcome;
 use crate::ids::{FamilyId, TenantId, UnixMs};
+use crate::record::theft;
 use crate::reply::{Done, EventKind, LoginEventKind, Refusal, RevocationCause, RevokedBy};
 use crate::revocation::feed::Change;
 use crate::revocation::liveness::Liveness;
@@ -73,7 +74,17 @@ pub(crate) fn revoke_family(
         return Ok(Done::NothingToRevoke);
     };
 
-    let revocation = ctx.revocation(RevocationCause::Family, command.reason.clone());
+    let mut cause = RevocationCause::Family;
+    if let Some(origin) = &command.reused_from
+        && needs_revocation(rows, ctx.level, command.family, &loaded)?
+    {
+        let row = &loaded.row;
+        let reuse = theft::describe(origin, row.device.as_ref(), row.ip.as_deref());
+        row.emit_reuse(ctx, &tenant.id, command.family, &reuse, origin);
+        cause = RevocationCause::Reuse;
+    }
+
+    let revocation = ctx.revocation(cause, command.reason.clone());
     revoke_loaded(ctx, tenant, as_of, command.family, loaded, revocation)
 }
 

@@ -10,7 +10,8 @@
 //! client. RFC 9700 §4.14.2 allows this for clients that lose replies. After the grace, presenting
 //! a spent token revokes the family, whether the client or the thief has the head. Only the head's
 //! direct predecessor can have a longer grace: until its successor is used, if the family is
-//! configured that way, or because of outages and suspensions ([`grace`]).
+//! configured that way or the successor was undelivered, or because of outages and suspensions
+//! ([`grace`]).
 //!
 //! Native and opaque tokens follow the same table, with three differences. Opaque tokens are looked
 //! up by digest (`opaque`). An opaque successor must be new to the store. And if two requests
@@ -29,8 +30,8 @@ use crate::ids::{DurationMs, Generation, Position, TenantId, UnixMs};
 use crate::limits;
 use crate::planted::Fault;
 use crate::reply::{
-    Adopted, Done, EventKind, LoginEvent, LoginEventKind, OriginMatch, Refusal, Replayed, Reply,
-    Reuse, ReuseClass, RevocationCause,
+    Adopted, Done, EventKind, LoginEventKind, OriginMatch, Refusal, Replayed, Reply, Reuse,
+    ReuseClass, RevocationCause,
 };
 use crate::request::REPLY_RETENTION;
 use crate::tables::RowsResult;
@@ -220,7 +221,7 @@ fn decide_for_recent_token(
         .is_some_and(|used_at| used_at.passed(limits::SUCCESSOR_SETTLE_TIME, presented_at));
     let has_extended_grace = is_predecessor
         && !is_successor_settled
-        && (row.grace.is_until_used()
+        && (row.is_grace_until_used()
             || !inputs.grace_start.passed(row.grace.time(), presented_at));
     // `Fault`s are deliberate bugs that tests plant to verify their checks. Without one, the
     // grace begins at the presented token's own rotation.
@@ -557,19 +558,8 @@ fn apply_decision(
             ctx.event(id, family, EventKind::OldTokenInGrace);
         }
         RotationDecision::Reuse(reuse) => {
-            ctx.event(id, family, EventKind::Reuse(reuse.clone()));
-
-            let row = &inputs.loaded.row;
             let origin = &rotation_request.command.origin;
-            let release_attribute = row.attributes.iter().find(|(name, _)| **name == *"release");
-            let event = LoginEvent {
-                client: rotation_request.command.client.clone(),
-                device: origin.device.clone(),
-                ip: origin.ip.clone(),
-                release: release_attribute.map(|(_, value)| value.clone()),
-                ..row.login_event(ctx, inputs.token.family, LoginEventKind::Reused(reuse.clone()))
-            };
-            ctx.replies.login(id, &row.subject, event);
+            inputs.loaded.row.emit_reuse(ctx, id, inputs.token.family, reuse, origin);
 
             if reuse.revoked {
                 let revocation = ctx.revocation(RevocationCause::Reuse, None);
@@ -622,6 +612,7 @@ fn advance_head(
         confirmed_at: None,
         seal: Some(rotation_request.command.seal.clone()),
     };
+    row.links.is_undelivered = false;
     // Switch the row to the compact encoding once all members can read it.
     row.is_brief = ctx.level >= Level::OF_BRIEF_FAMILIES;
     row.idle_expires_at = now.plus(row.idle).min(row.expires_at);

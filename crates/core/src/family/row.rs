@@ -21,7 +21,7 @@ pub use jeton_types::read::FamilyView;
 use super::{LoadedFamily, opaque};
 use crate::codec::plain::{Plain as _, PlainError, Reader, plain, rare};
 use crate::codec::{COMPACT_FORM, decode_plain, encode_plain};
-use crate::command::{Binding, CreateFamily, Grace, PresentedToken};
+use crate::command::{Binding, CreateFamily, Grace, Origin, PresentedToken};
 use crate::context::Context;
 use crate::context::level::Level;
 use crate::ids::{
@@ -29,7 +29,7 @@ use crate::ids::{
     SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
 };
 use crate::limits;
-use crate::reply::{LoginEvent, LoginEventKind, RevokedBy, Rotated};
+use crate::reply::{EventKind, LoginEvent, LoginEventKind, Reuse, RevokedBy, Rotated};
 use crate::revocation::predicate::MatchedFields;
 use crate::revocation::roots::{Roots, RootsOwner};
 use crate::revocation::suspension::Suspended;
@@ -101,6 +101,9 @@ pub(crate) struct Links {
     /// request ids of older rotations, so that late retries are still recognized.
     #[serde(default)]
     pub(crate) trail: Bytes,
+    /// Whether a caller has reported that the newest token never reached the OAuth client.
+    #[serde(default)]
+    pub(crate) is_undelivered: bool,
 }
 
 /// The settings and counters of a family of opaque tokens. Each rotation uses them to decide which
@@ -173,7 +176,7 @@ plain!(FamilyRow {
     attributes,
     payload,
 } later { links, is_brief });
-plain!(Links { grant, parent } later { trail });
+plain!(Links { grant, parent } later { trail, is_undelivered });
 plain!(Head { generation, digest, kid, position, made_at, confirmed_at, seal });
 plain!(Spent { digest, request, rotated_at });
 plain!(Binding { jkt, x5t_s256 });
@@ -324,7 +327,7 @@ impl FamilyRow {
     pub(super) fn seal_ends_at(&self, grace_start: UnixMs) -> UnixMs {
         // The seal must outlast both the grace and the time in which the request may be retried.
         let lifetime_ms = self.grace.time().max(limits::REQUEST_TTL).0.saturating_add(1);
-        let unconfirmed_end = if self.grace.is_until_used() {
+        let unconfirmed_end = if self.is_grace_until_used() {
             self.expires_at
         } else {
             grace_start.plus(DurationMs(lifetime_ms))
@@ -336,6 +339,11 @@ impl FamilyRow {
             }
             None => unconfirmed_end,
         }
+    }
+
+    /// Returns whether the grace of the last spent token lasts until its successor is used.
+    pub(super) fn is_grace_until_used(&self) -> bool {
+        self.grace.is_until_used() || self.links.is_undelivered
     }
 
     /// Marks the family as revoked, and erases its seal.
@@ -374,6 +382,27 @@ impl FamilyRow {
         kind: LoginEventKind,
     ) {
         let event = self.login_event(ctx, family, kind);
+        ctx.replies.login(tenant, &self.subject, event);
+    }
+
+    /// Emits the security event and the login event for the reuse of a spent token from `origin`.
+    pub(super) fn emit_reuse(
+        &self,
+        ctx: &mut Context<'_>,
+        tenant: &TenantId,
+        family: FamilyId,
+        reuse: &Reuse,
+        origin: &Origin,
+    ) {
+        ctx.event(tenant, Some(family), EventKind::Reuse(reuse.clone()));
+
+        let release_attribute = self.attributes.iter().find(|(name, _)| **name == *"release");
+        let event = LoginEvent {
+            device: origin.device.clone(),
+            ip: origin.ip.clone(),
+            release: release_attribute.map(|(_, value)| value.clone()),
+            ..self.login_event(ctx, family, LoginEventKind::Reused(reuse.clone()))
+        };
         ctx.replies.login(tenant, &self.subject, event);
     }
 
@@ -461,7 +490,7 @@ pub(super) fn new(
         grace: command.grace.unwrap_or_else(|| Grace::tenant_default(settings)),
         attributes: command.attributes.clone(),
         payload: command.payload.clone(),
-        links: Links { grant: command.grant.clone(), parent: command.parent, trail: Bytes::new() },
+        links: Links { grant: command.grant.clone(), parent: command.parent, ..Links::default() },
     }
 }
 

@@ -4,16 +4,20 @@
 //!
 //! Only the first confirmation of a token is stored. The command is therefore idempotent, and its
 //! reply is not cached.
+//!
+//! With `undelivered`, an authorization server reports the opposite: it has rotated the token, and
+//! then failed to respond. The token's grace then lasts until its successor is used.
 
 use crate::command::{RequestName, Touch};
 use crate::context::Context;
 use crate::error::Outcome;
+use crate::ids::FamilyId;
 #[cfg(doc)]
 use crate::limits;
 use crate::reply::{Done, EventKind, Refusal};
 use crate::tenant::Tenant;
 
-use super::{ChainLocation, grace, opaque};
+use super::{ChainLocation, LoadedFamily, grace, opaque};
 
 pub(crate) fn touch(
     ctx: &mut Context<'_>,
@@ -37,6 +41,11 @@ pub(crate) fn touch(
             );
             Err(Refusal::Integrity { head: newest_generation }.into())
         }
+        ChainLocation::Ring(0) if command.undelivered => {
+            mark_undelivered(ctx, tenant, token.family, loaded)
+        }
+        // The rotation never happened, so the OAuth client can simply repeat it.
+        ChainLocation::Head if command.undelivered => Ok(Done::Touched),
         ChainLocation::Ring(_) | ChainLocation::Older => {
             Ok(Done::Superseded { head: newest_generation })
         }
@@ -49,4 +58,27 @@ pub(crate) fn touch(
             Ok(Done::Touched)
         }
     }
+}
+
+/// Extends the grace of the last spent token until its successor is used. Changes nothing if the
+/// family has no grace, or if the successor was confirmed or can't be replayed any more.
+fn mark_undelivered(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    family: FamilyId,
+    mut loaded: LoadedFamily,
+) -> Outcome {
+    let row = &mut loaded.row;
+    let grace_start = grace::effective_start(ctx.tenant_rows(tenant), family, row)?;
+    let has_grace = row.grace.time().0 > 0 || row.grace.is_until_used();
+    let is_replayable = row.replayable_seal(grace_start, ctx.now).is_some();
+    if !has_grace || !is_replayable || row.head.confirmed_at.is_some() {
+        return Ok(Done::Superseded { head: row.head.generation });
+    }
+
+    if !row.is_grace_until_used() {
+        row.links.is_undelivered = true;
+        ctx.put(loaded.key, Some(&loaded.bytes), row.encode());
+    }
+    Ok(Done::Touched)
 }

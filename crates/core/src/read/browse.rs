@@ -19,7 +19,9 @@ use crate::rows::meta::Meta;
 use crate::tables::ReadTables;
 use crate::tenant::Tenant;
 
+pub use crate::record::theft::theft_victim;
 pub use crate::revocation::last_logout;
+pub use crate::revocation::revoker::revoker;
 pub use names::{NameSearch, clients};
 use newest::{ReverseScan, ScannedRow};
 pub use revocations::{

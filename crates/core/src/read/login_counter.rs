@@ -1,4 +1,5 @@
 //! Counts the active families and sessions of each tenant and client, outside the apply path.
+//! Login records count as sessions if they have an owner. The others are counted by their kind.
 //!
 //! The counter queues the key of each row that is written. It later checks each queued family or
 //! session as a read would, and remembers the active logins with their expiry times. For a queued
@@ -14,6 +15,7 @@
 //! hint, so the row is read again only if a session or a parent family also limits it.
 
 mod active_rows;
+mod records;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,7 +23,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::codec::read_row;
 use crate::command::{Criteria, Suspendable};
 use crate::family::{self, FamilyRow};
-use crate::ids::{ClientId, DeviceId, Position, SessionId, SubjectId, TenantId, UnixMs};
+use crate::ids::{
+    ClientId, DeviceId, Position, RecordKind, SessionId, SubjectId, TenantId, UnixMs,
+};
 use crate::read::{DecodedTenants, TenantSnapshot};
 use crate::reply::{ActiveLogins, RevokedBy};
 use crate::revocation::predicate::Predicate;
@@ -33,6 +37,7 @@ use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 use active_rows::{ActiveRow, ActiveRows};
+pub use records::OwnerlessLogins;
 
 /// The number of OAuth clients without any family that the login counter tolerates. Above this
 /// number, it removes such clients from its `owner_indexes` map.
@@ -40,6 +45,8 @@ const IDLE_OWNERS_MAX: usize = 10_000;
 /// The value of a write hint which means that the row's new expiry is unknown, so the counter must
 /// read the row again.
 const NO_EXPIRY_HINT: u32 = 0;
+/// The value of a write hint which means that a record was removed, or is certainly no login.
+const NO_LOGIN_HINT: u32 = 1;
 
 /// The numbers of active families and sessions, by tenant and client.
 #[derive(Default)]
@@ -47,9 +54,10 @@ pub struct LoginCounter {
     tenants: DecodedTenants,
     /// Families and sessions that nothing has revoked or suspended, by the hash of their key.
     active_rows: ActiveRows,
-    /// The number assigned to each owner. An *owner* is a group that is counted separately: the
-    /// sessions of a tenant (`None`), or the families of one of its clients.
-    owner_indexes: BTreeMap<(TenantId, Option<ClientId>), u32>,
+    /// The number assigned to each owner. An *owner* is a group that is counted separately.
+    owner_indexes: BTreeMap<(TenantId, LoginGroup), u32>,
+    /// The active login records that belong to a grant.
+    grant_records: records::GrantRecords,
     /// The keys of the rows that have been written, but whose effect on the counts has not been
     /// evaluated yet.
     pending_keys: BTreeSet<Vec<u8>>,
@@ -64,11 +72,22 @@ pub struct LoginCounter {
     predicates: BTreeSet<Vec<u8>>,
 }
 
+/// A part of a tenant's logins that is counted separately.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum LoginGroup {
+    /// The sessions, and the login records with an owner.
+    Sessions,
+    /// The families of one OAuth client.
+    Families(ClientId),
+    /// The login records of one kind that have no owner.
+    Ownerless(RecordKind),
+}
+
 /// A range of families or sessions that must be evaluated again, with the cursor of its scan.
 struct PendingScan {
     tenant: TenantId,
     source: CandidateSource,
-    /// The row kind to scan: `kind::FAMILY` or `kind::SESSION`.
+    /// The row kind to scan: `kind::FAMILY`, `kind::SESSION` or `kind::RECORD`.
     kind: u8,
     last_scanned_key: Option<Vec<u8>>,
 }
@@ -95,7 +114,13 @@ impl LoginCounter {
             return Some(ceil_seconds(expiry));
         }
 
+        if key.first() == Some(&kind::RECORD) {
+            let may_be_login = value.is_some_and(|row| records::may_be_login(key, row));
+            return Some(if may_be_login { NO_EXPIRY_HINT } else { NO_LOGIN_HINT });
+        }
+
         let relevant_kinds = [
+            kind::LEVEL,
             kind::FAMILY,
             kind::SESSION,
             kind::CUTOFF,
@@ -111,6 +136,10 @@ impl LoginCounter {
     /// Notifies the counter that the row under `key` was written or removed. `hint` comes from
     /// [`Self::write_hint`]. Calls must be in the same order as the writes.
     pub fn record_write(&mut self, key: &[u8], hint: u32) {
+        if hint == NO_LOGIN_HINT && key.first() == Some(&kind::RECORD) {
+            return self.forget_record(key);
+        }
+
         let key_hash = hash(key);
         // Fast path for rotations: take the family's new expiry from the hint, without reading its
         // row. This is not possible if the family has children from a token exchange, whose expiry
@@ -183,17 +212,18 @@ impl LoginCounter {
         let at = UnixMs(u64::from(now_s) * 1_000);
 
         let mut tenants = BTreeMap::new();
-        for ((tenant, client), owner) in &self.owner_indexes {
+        for ((tenant, group), owner) in &self.owner_indexes {
             let count = owner_counts[*owner as usize].active;
             let logins = tenants.entry(tenant.clone()).or_insert_with(|| ActiveLogins {
                 position,
                 at,
                 ..ActiveLogins::default()
             });
-            match client {
-                None => logins.sessions = count,
-                Some(_) if count == 0 => {}
-                Some(client) => {
+            match group {
+                LoginGroup::Sessions => logins.sessions = count,
+                LoginGroup::Ownerless(_) => {}
+                LoginGroup::Families(_) if count == 0 => {}
+                LoginGroup::Families(client) => {
                     logins.families += count;
                     logins.clients.push((client.clone(), count));
                 }
@@ -218,9 +248,9 @@ impl LoginCounter {
     fn prune_idle_owners(&mut self, totals: &[u64]) {
         let mut new_indexes = vec![0; totals.len()];
         let mut next_owner_index = 0;
-        self.owner_indexes.retain(|(_, client), owner| {
+        self.owner_indexes.retain(|(_, group), owner| {
             let old_owner_index = *owner as usize;
-            let is_retained = client.is_none() || totals[old_owner_index] > 0;
+            let is_retained = *group == LoginGroup::Sessions || totals[old_owner_index] > 0;
             if is_retained {
                 new_indexes[old_owner_index] = next_owner_index;
                 *owner = next_owner_index;
@@ -231,9 +261,9 @@ impl LoginCounter {
         self.active_rows.renumber_owners(&new_indexes);
     }
 
-    fn owner_index(&mut self, tenant: &TenantId, client: Option<&ClientId>) -> u32 {
+    fn owner_index(&mut self, tenant: &TenantId, group: LoginGroup) -> u32 {
         let next_owner_index = self.owner_indexes.len() as u32;
-        *self.owner_indexes.entry((tenant.clone(), client.cloned())).or_insert(next_owner_index)
+        *self.owner_indexes.entry((tenant.clone(), group)).or_insert(next_owner_index)
     }
 
     /// Updates the counts after the row under `key` has changed. A family or session is evaluated
@@ -244,6 +274,11 @@ impl LoginCounter {
         now: UnixMs,
         key: Vec<u8>,
     ) -> RowsResult<()> {
+        // A new level may change the rules for rows that exist already.
+        if key[0] == kind::LEVEL {
+            return self.restart(tables);
+        }
+
         let Some(id) = keys::parse_tenant(&key) else { return Ok(()) };
         let Some(TenantSnapshot(tenant)) = self.tenants.get(tables, &id)? else {
             // The tenant doesn't exist. If it was counted before, it has been deleted, so recount
@@ -258,6 +293,7 @@ impl LoginCounter {
         let rows = tenant.rows(tables, now);
         match key[0] {
             kind::FAMILY => return self.recount_family(rows, key),
+            kind::RECORD => return self.recount_record(rows, key),
             kind::SESSION => return self.recount_session(rows, &key),
             kind::TENANT => self.recount_tenant(&tenant),
             kind::PREDICATE => match read_row::<Predicate>(tables, &key)? {
@@ -275,6 +311,7 @@ impl LoginCounter {
                 }
             },
             kind::GRANT_CUT => {
+                self.pending_keys.extend(self.grant_records.of_grant(&key).cloned());
                 if let Some((_, grant)) = keys::parse_name(&key) {
                     let index = keys::family_index(&id, index::GRANT, &[grant]);
                     self.scans.push_back(PendingScan::new(&id, CandidateSource::Index(index)));
@@ -302,7 +339,7 @@ impl LoginCounter {
         if is_new_tenant {
             // Register the tenant, so that it is reported even without logins. The full scan below
             // also covers its existing predicates.
-            self.owner_index(id, None);
+            self.owner_index(id, LoginGroup::Sessions);
             for predicate in &tenant.active_predicates {
                 self.predicates.insert(keys::predicate(id, predicate.position));
             }
@@ -314,6 +351,7 @@ impl LoginCounter {
     /// `matching`. The scans may cover additional rows.
     fn queue_scans(&mut self, id: &TenantId, matching: &Criteria) {
         self.scans.push_back(PendingScan::new(id, CandidateSource::for_families(id, matching)));
+        self.queue_record_scan(id, matching);
 
         if let Some(session) = &matching.session {
             self.pending_keys.insert(keys::session(id, session));
@@ -348,8 +386,9 @@ impl LoginCounter {
         let (from, to) = source.range(id, *kind, last_scanned_key.as_ref());
         let entries = tables.scan(&from, &to, rows_max)?;
 
-        for (key, _) in &entries {
+        for (key, value) in &entries {
             let key = match *kind {
+                kind::RECORD => records::candidate(source, key, value),
                 kind::SESSION => source.session(key).map(|name| keys::session(id, &name)),
                 _ => source.family(key).map(|(family, _)| keys::family(id, family)),
             };
@@ -381,7 +420,8 @@ impl LoginCounter {
             if is_unblocked(loaded.revoked.as_ref()) {
                 active = Some(ActiveRow {
                     ends_s: ceil_seconds(ends_at(rows, &loaded.row)?),
-                    owner: self.owner_index(rows.id(), Some(&loaded.row.client)),
+                    owner: self
+                        .owner_index(rows.id(), LoginGroup::Families(loaded.row.client.clone())),
                 });
             }
         }
@@ -409,7 +449,7 @@ impl LoginCounter {
         let loaded = session::load(rows, &name)?;
         let active_session = loaded.filter(|loaded| is_unblocked(loaded.revoked.as_ref()));
 
-        let owner = self.owner_index(rows.id(), None);
+        let owner = self.owner_index(rows.id(), LoginGroup::Sessions);
         let new = active_session
             .map(|session| ActiveRow { ends_s: ceil_seconds(session.row.idle_expires_at), owner });
         let is_independent = true;

@@ -7,7 +7,8 @@ use crate::error::Error;
 use crate::ids::{self, TenantId, UnixMs};
 use crate::maintenance::personal_data::backfill;
 use crate::record::{RecordRow, delete, logins};
-use crate::reply::MatchCount;
+use crate::reply::{MatchCount, RevokedBy};
+use crate::revocation::predicate;
 use crate::revocation::roots::{self, Roots};
 use crate::revocation::view::{LoginMatchCounter, MatchScope};
 use crate::rows::keys::{self, kind};
@@ -51,13 +52,11 @@ impl MatchCounter {
     /// Creates a counter for the rows that match the criteria.
     #[must_use]
     pub fn new(criteria: Criteria, scope: MatchScope) -> Self {
-        // A predicate matches neither records nor Redis keys. A Redis key has only a subject, so it
-        // can't match criteria that name a client, device or session.
+        // A Redis key has only a subject, so it can't match a predicate, or criteria that name a
+        // client, device or session.
         let can_match_redis_keys =
             criteria.client.is_none() && criteria.device.is_none() && criteria.session.is_none();
-        let kinds = if !criteria.is_exact() {
-            Vec::new()
-        } else if can_match_redis_keys {
+        let kinds = if criteria.is_exact() && can_match_redis_keys {
             vec![kind::REDIS_KEY, kind::RECORD]
         } else {
             vec![kind::RECORD]
@@ -135,6 +134,8 @@ impl MatchCounter {
             let name_digest = session.as_ref().map(NameDigest::from_session);
             let name_digest =
                 name_digest.or_else(|| subject.as_ref().map(NameDigest::from_subject));
+            let login_records = (!self.criteria.is_exact()).then_some(NameDigest::LOGIN_RECORDS);
+            let name_digest = name_digest.or(login_records);
             self.progress.index =
                 name_digest.map(|name| keys::subject::entries(rows.id(), name, kind));
         }
@@ -179,15 +180,22 @@ impl MatchCounter {
             return Ok(false);
         }
 
+        if !self.criteria.is_exact() {
+            let Some(fields) = row.matched_fields() else { return Ok(false) };
+            if !predicate::matches_now(&self.criteria, rows, &fields)? {
+                return Ok(false);
+            }
+        }
+
         let roots = logins::stored_roots(rows, &kind, &row)?;
-        Ok(self.matches_roots(rows, &roots, row.expires_at)?
+        Ok(self.matches_roots(rows, &roots, row.revoking_predicate(rows.tenant), row.expires_at)?
             && !delete::is_bulk_deleted(rows.tables, rows.id(), &kind, &row.index)?)
     }
 
     fn matches_redis_key(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {
         let head = redis::KeyHead::decode(rows.tables, row)?;
         let Some(owner) = &head.owner else { return Ok(false) };
-        Ok(self.matches_roots(rows, &owner.roots(), head.end.map(|end| end.at))?
+        Ok(self.matches_roots(rows, &owner.roots(), None, head.end.map(|end| end.at))?
             && !redis::flush::is_flushed(rows.tables, key, &head)?)
     }
 
@@ -197,6 +205,7 @@ impl MatchCounter {
         &self,
         rows: TenantRows<'_>,
         roots: &Roots<'_>,
+        by_predicate: Option<RevokedBy>,
         expires_at: Option<UnixMs>,
     ) -> RowsResult<bool> {
         // Both arrays list subject, client, device and session. The row must have each name that
@@ -207,7 +216,7 @@ impl MatchCounter {
             return Ok(false);
         }
 
-        let permanent_revocation = roots::revoked_by(rows, roots)?
+        let permanent_revocation = roots::earliest(roots::revoked_by(rows, roots)?, by_predicate)
             .filter(|permanent_revocation| permanent_revocation.is_permanent());
         let ends_at = expires_at.unwrap_or(UnixMs(u64::MAX));
         Ok(self.login_counter.applies_to(

@@ -24,7 +24,7 @@
 
 use bytes::Bytes;
 
-use super::{LoadedRecord, RecordPath, attempts};
+use super::{LoadedRecord, RecordPath, attempts, history};
 use crate::command::Consume;
 use crate::context::Context;
 use crate::context::level::Level;
@@ -153,6 +153,7 @@ pub(crate) fn spend(
 
     let path = RecordPath { id, kind: &command.kind, key: &command.key };
     super::write(ctx, path, Some((&bytes, &old)), Some(&row))?;
+    history::emit_end(ctx, path, &old);
 
     Ok(ConsumedRecord {
         value: old.value,

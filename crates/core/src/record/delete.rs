@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{IndexKey, RecordPath, RecordRow};
+use super::{IndexKey, RecordPath, RecordRow, history, theft};
 use crate::codec::{decode_row, read_row};
 use crate::command::{DeleteRecord, DeleteRecords};
 use crate::context::{Context, clock, expiry};
@@ -45,6 +45,8 @@ pub(crate) fn is_bulk_deleted(
 }
 
 pub(crate) fn delete(ctx: &mut Context<'_>, tenant: &Tenant, command: &DeleteRecord) -> Outcome {
+    command.check()?;
+
     let loaded = super::load(ctx.tenant_rows(tenant), &command.kind, &command.key)?;
     let target = loaded.as_ref().filter(|loaded| loaded.matches_creation(command.created));
     let Some(loaded) = target else { return missing_record_outcome(command) };
@@ -56,6 +58,10 @@ pub(crate) fn delete(ctx: &mut Context<'_>, tenant: &Tenant, command: &DeleteRec
     Refusal::check_version(command.version, row.version)?;
     let path = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
     super::write(ctx, path, Some((&loaded.bytes, row)), tombstone(row).as_ref())?;
+    match &command.reused_from {
+        Some(origin) => theft::report(ctx, path, row, origin)?,
+        None => history::emit_end(ctx, path, row),
+    }
     Ok(Done::RecordDeleted { existed: true })
 }
 

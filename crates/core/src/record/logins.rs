@@ -9,7 +9,7 @@
 //! |---|---|---|
 //! | 1 | with a session or a family as its root | always, because it ends with that root |
 //! | 2 | of a kind that is declared | as declared at the time of the logout |
-//! | 3 | of a kind in which an adapter stores data other than logins | no |
+//! | 3 | of a kind in which an adapter stores data other than logins | only if it is marked |
 //! | 4 | otherwise | unless it is [permanent](RecordRow::is_permanent) |
 //!
 //! Rules 3 and 4 are evaluated at every read. Never change them for logouts that have already
@@ -17,10 +17,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{RecordRow, kind};
+use super::{RecordRow, kind, owner};
 use crate::codec::read_row;
 use crate::command::RevokeWhere;
 use crate::context::Context;
+use crate::context::level::{self, Level};
 use crate::ids::{Position, RecordKind};
 use crate::revocation::Cutoff;
 use crate::revocation::roots::{Roots, RootsOwner};
@@ -218,6 +219,15 @@ fn roots_since<'a>(
     since: Position,
 ) -> RowsResult<Roots<'a>> {
     let mut roots = row.roots();
+    // Older adapters didn't send the position of the authentication. It can't be after the origin.
+    if rows.tenant.reauthentications
+        && roots.authenticated_at.is_none()
+        && owner::is_adapter_login_kind(kind)
+        && unmetered(rows.tables, level::in_force)? >= Level::OF_LOGIN_RECORDS
+    {
+        roots.authenticated_at = Some(row.origin);
+    }
+
     if let Some(TenantCutoffs { all_users, whole_tenant, previous }) = rows.tenant.cutoffs
         && row.origin < all_users
         && !is_bound_to_login(row)
@@ -259,5 +269,6 @@ fn is_login_by_default(kind: &RecordKind, row: &RecordRow) -> bool {
     let is_non_login_kind =
         NON_LOGIN_KINDS.contains(&kind) || kind == "vault" && row.roots.is_empty();
 
-    !(row.is_permanent() || is_non_login_kind || is_non_login_model || is_consent)
+    row.login.is_some()
+        || !(row.is_permanent() || is_non_login_kind || is_non_login_model || is_consent)
 }

@@ -1,7 +1,7 @@
 //! `PutRecord`: creates a record, replaces it if it has the expected version, or writes it
 //! unconditionally.
 
-use super::{IndexKey, LoadedRecord, RecordPath, RecordRow, kind, logins};
+use super::{IndexKey, LoadedRecord, LoginMark, RecordPath, RecordRow, history, kind, logins};
 use crate::command::{OnExpiry, PutRecord, PutWhen, RecordKey};
 use crate::context::Context;
 use crate::context::level::Level;
@@ -42,6 +42,18 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
         row.origin = row.origin.min(session_auth);
     }
 
+    if row.login.is_some() {
+        // A login always has an authentication, so that `RequireReauthentication` applies to it.
+        row.authenticated_at.get_or_insert(row.origin);
+    }
+
+    // A request that began before a predicate must not write back a login that it has revoked.
+    if let Some(by) = loaded.as_ref().and_then(|loaded| loaded.row.revoking_predicate(tenant))
+        && row.origin < by.position
+    {
+        return Err(by.refusal().into());
+    }
+
     let new_roots = logins::new_roots(ctx.tenant_rows(tenant), &command.kind, &row, previous_row)?;
     if let Some(by) = roots::revoked_by(ctx.tenant_rows(tenant), &new_roots)? {
         return Err(by.refusal().into());
@@ -58,7 +70,9 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     }
 
     let old = loaded.as_ref().map(|loaded| (&loaded.bytes, &loaded.row));
-    super::write(ctx, RecordPath { id, kind: &command.kind, key: &command.key }, old, Some(&row))?;
+    let path = RecordPath { id, kind: &command.kind, key: &command.key };
+    super::write(ctx, path, old, Some(&row))?;
+    history::emit_put(ctx, path, previous_row, &row);
     Ok(Done::RecordPut { version: row.version })
 }
 
@@ -149,8 +163,7 @@ fn inherit(
         return Err(Refusal::NotFound.into());
     };
 
-    let source_roots = logins::stored_roots(ctx.tenant_rows(tenant), source_kind, &source)?;
-    if let Some(by) = roots::revoked_by(ctx.tenant_rows(tenant), &source_roots)? {
+    if let Some(by) = super::revoked_by(ctx.tenant_rows(tenant), source_kind, &source)? {
         return Err(by.refusal().into());
     }
 
@@ -194,7 +207,17 @@ fn new_row(
         end_set: None,
         is_end_absolute: command.ends_at.is_some() && ctx.level >= Level::OF_EXACT_CLOCK_CORRECTION,
         renewed_at: None,
+        login: new_login_mark(previous, command),
     };
     row.renew(ctx.now, ctx.level);
     row
+}
+
+fn new_login_mark(previous: Option<&RecordRow>, command: &PutRecord) -> Option<LoginMark> {
+    let login = command.login.as_ref()?;
+    let same_owner = previous.filter(|row| row.roots.subject == command.roots.subject);
+    let ip = login.ip.clone().or_else(|| same_owner?.login.as_ref()?.ip.clone());
+    // An address is personal data, and an erasure can only find it through a subject.
+    let ip = ip.filter(|_| command.roots.subject.is_some());
+    Some(LoginMark { ip, anonymous: login.anonymous, revoked: None })
 }

@@ -8,6 +8,8 @@
 //! The entries depend only on the row. Code that changes the row must change them in the same
 //! command. No other code changes them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -16,11 +18,14 @@ use crate::context::level::Level;
 use crate::context::subject_index::NameDigest;
 use crate::ids::{DurationMs, FamilyId, KeyDigest, Position, RecordKind, TenantId, UnixMs};
 use crate::limits;
+use crate::reply::RevokedBy;
+use crate::revocation::predicate::{self, MatchedFields};
 use crate::revocation::roots::{Roots, RootsOwner};
 use crate::rows::keys;
+use crate::tenant::Tenant;
 
 /// The stored data of a record.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "RecordRow")]
 pub(crate) struct RecordRow {
     /// The record's value. Consuming the record moves the value into the consumer's reply, and
@@ -69,6 +74,19 @@ pub(crate) struct RecordRow {
     /// When the idle lifetime was last restarted. It is only stored if the absolute expiry (`last`)
     /// has capped `expires_at`, because otherwise it can be computed from `expires_at`.
     pub(crate) renewed_at: Option<UnixMs>,
+    /// Set if the caller has marked the record as a login or as an anonymous session.
+    pub(crate) login: Option<LoginMark>,
+}
+
+/// The additional data of a record that is marked as a login.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct LoginMark {
+    /// The owner's last known IP address.
+    pub(crate) ip: Option<Arc<str>>,
+    /// Whether the record is a session in which no user is logged in.
+    pub(crate) anonymous: bool,
+    /// The predicate that has revoked the record, once its sweep has visited the record.
+    pub(crate) revoked: Option<RevokedBy>,
 }
 
 /// An additional key for finding a record.
@@ -114,11 +132,37 @@ impl RecordRow {
         }
     }
 
+    /// Returns the fields that predicates match. Returns `None` unless the record is marked as a
+    /// login and has an owner, because predicates apply to no other records.
+    pub(crate) fn matched_fields(&self) -> Option<MatchedFields<'_>> {
+        Some(MatchedFields {
+            ip: self.login.as_ref()?.ip.as_deref(),
+            subject: self.roots.subject.as_ref()?,
+            client: self.roots.client.as_ref(),
+            device: self.roots.device.as_ref(),
+            session: self.roots.session.as_ref(),
+            attributes: &[],
+            created_at: self.created_at,
+            written: self.rooted,
+        })
+    }
+
+    /// Returns the predicate that has revoked the record, whether or not its sweep has finished.
+    pub(crate) fn revoking_predicate(&self, tenant: &Tenant) -> Option<RevokedBy> {
+        let stored = self.login.as_ref()?.revoked.clone();
+        stored.or_else(|| {
+            predicate::find_active_match(tenant, &self.matched_fields()?, &self.roots())
+        })
+    }
+
     /// Returns whether the record lasts until it is deleted, like a registered client. A record
-    /// with an expiry, a root or a family may represent a login, so it is never restored from a
-    /// backup.
+    /// with an expiry, a root, a family or a login mark may represent a login, so it is never
+    /// restored from a backup.
     pub(crate) fn is_permanent(&self) -> bool {
-        self.expires_at.is_none() && self.roots.is_empty() && self.family.is_none()
+        self.expires_at.is_none()
+            && self.roots.is_empty()
+            && self.family.is_none()
+            && self.login.is_none()
     }
 
     /// Returns when the sweep may remove the row, or `None` if it never may.
@@ -196,13 +240,14 @@ impl RecordRow {
     }
 
     /// Returns the digests of the record's subject, session and family. The subject index lists the
-    /// record under each of them.
+    /// record under each of them, and also among the records that predicates can match.
     pub(crate) fn subject_index_names(&self) -> Vec<NameDigest> {
         let RecordRoots { subject, session, .. } = &self.roots;
         let subject_index_names = [
             subject.as_ref().map(NameDigest::from_subject),
             session.as_ref().map(NameDigest::from_session),
             self.owning_family().map(NameDigest::from_family),
+            self.matched_fields().map(|_| NameDigest::LOGIN_RECORDS),
         ];
         subject_index_names.into_iter().flatten().collect()
     }

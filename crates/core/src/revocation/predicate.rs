@@ -50,7 +50,7 @@ pub(crate) struct Predicate {
     /// Identifies the sweep pass that processes this predicate. Predicates can share a pass, and
     /// this is the position of the oldest among them. `None` until the pass starts.
     pub(super) walk: Option<Position>,
-    /// Whether the predicate's sweep is scanning families, is scanning sessions, or has finished.
+    /// Which rows the predicate's sweep is scanning, or that it has finished.
     pub(super) stage: Stage,
     /// The sweep's cursor: the last row key that it visited in the current stage.
     pub(super) after: Option<Vec<u8>>,
@@ -59,15 +59,17 @@ pub(crate) struct Predicate {
     ignores_ports: bool,
 }
 
-/// The stages of a predicate's sweep, in the order in which they run.
+/// The stages of a predicate's sweep. They are stored by their index, so `Records` is listed last,
+/// although it runs before `Done`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Stage {
     Families,
     Sessions,
     Done,
+    Records,
 }
 
-/// The fields of a family or session that are compared with the criteria.
+/// The fields of a family, session or login record that are compared with the criteria.
 pub(crate) struct MatchedFields<'a> {
     pub(crate) subject: &'a SubjectId,
     pub(crate) client: Option<&'a ClientId>,

@@ -19,10 +19,12 @@ use super::{ended, outliving, report};
 use crate::codec::{decode_row, encode};
 use crate::command::{Criteria, SweepRevocation};
 use crate::context::level::Level;
+use crate::context::subject_index::NameDigest;
 use crate::context::{Context, expiry, subject_index};
 use crate::error::Outcome;
 use crate::family::{self, FamilyRow};
 use crate::ids::{FamilyId, Position, SessionId, SubjectId, TenantId, UnixMs};
+use crate::record::RecordRow;
 use crate::reply::{Done, EventKind};
 use crate::rows::keys::{self, SessionIndex, kind};
 use crate::session::{self, SessionRow};
@@ -55,6 +57,14 @@ impl CandidateSource {
         subject.map_or(Self::All, |name| Self::Index(index(name)))
     }
 
+    /// Selects the subject's records if the criteria name a subject, or else all records that
+    /// predicates can match.
+    pub(crate) fn for_login_records(id: &TenantId, matching: &Criteria) -> Self {
+        let subject = matching.subject.as_ref().map(NameDigest::from_subject);
+        let name = subject.unwrap_or(NameDigest::LOGIN_RECORDS);
+        Self::Index(keys::subject::entries(id, name, kind::RECORD))
+    }
+
     /// Returns the range of row keys that remains to be scanned after the cursor `after`. For a
     /// scan without an index, `kind` selects families or sessions.
     pub(crate) fn range(
@@ -78,6 +88,15 @@ impl CandidateSource {
             Self::Index(_) => {
                 keys::index_target(key).map(|(created, family)| (family, Some(created)))
             }
+        }
+    }
+
+    /// Returns the row key of the record that a scanned key refers to.
+    pub(crate) fn record<'a>(&self, key: &'a [u8]) -> &'a [u8] {
+        match self {
+            Self::All => key,
+            // The prefix ends with the first byte of the record's row key.
+            Self::Index(prefix) => &key[prefix.len() - 1..],
         }
     }
 
@@ -222,6 +241,9 @@ fn step(
             let oldest_predicate = pass.oldest_predicate();
             oldest_predicate.stage = match oldest_predicate.stage {
                 Stage::Families if needs_session_stage => Stage::Sessions,
+                Stage::Families | Stage::Sessions if ctx.level >= Level::OF_LOGIN_RECORDS => {
+                    Stage::Records
+                }
                 _ => Stage::Done,
             };
             oldest_predicate.after = None;
@@ -272,6 +294,9 @@ fn sweep_rows(
     let id = &tenant.id;
     let oldest_predicate = pass.oldest_predicate();
     let (source, kind) = match oldest_predicate.stage {
+        Stage::Records => {
+            (CandidateSource::for_login_records(id, &oldest_predicate.matching), kind::RECORD)
+        }
         Stage::Families => {
             (CandidateSource::for_families(id, &oldest_predicate.matching), kind::FAMILY)
         }
@@ -285,6 +310,7 @@ fn sweep_rows(
     for (key, scanned_value) in &rows {
         let was_revoked = match kind {
             kind::FAMILY => mark_family(ctx, tenant, pass, &source, key, scanned_value)?,
+            kind::RECORD => mark_record(ctx, tenant, pass, source.record(key))?,
             _ => mark_session(ctx, tenant, pass, &source, key, scanned_value)?,
         };
         if was_revoked {
@@ -398,5 +424,27 @@ fn mark_session(
     ctx.put(key, Some(&bytes), encode(&row));
     let subject = row.subject;
     ctx.event(id, None, EventKind::SessionEnded { session, subject });
+    Ok(true)
+}
+
+/// Marks a login record as revoked if a predicate matches. Returns whether it did.
+fn mark_record(
+    ctx: &mut Context<'_>,
+    tenant: &Tenant,
+    pass: &mut SweepPass,
+    key: &[u8],
+) -> RowsResult<bool> {
+    let Some(bytes) = ctx.tables.get(key)? else { return Ok(false) };
+    let mut row: RecordRow = decode_row(&bytes)?;
+    let Some(revoked_by) = row.revoking_predicate(tenant) else { return Ok(false) };
+    let Some(mark) = row.login.as_mut().filter(|mark| mark.revoked.is_none()) else {
+        return Ok(false);
+    };
+    let Some(predicate) = pass.predicate_at(revoked_by.position) else { return Ok(false) };
+    predicate.progress.sessions += 1;
+
+    // No index entry depends on this field.
+    mark.revoked = Some(revoked_by);
+    ctx.put(key.to_vec(), Some(&bytes), encode(&row));
     Ok(true)
 }

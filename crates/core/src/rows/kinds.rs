@@ -275,6 +275,10 @@ macro_rules! every_kind {
             /// An entry of the index of sessions by device. An erasure removes it with its session.
             0x65 DEVICE_SESSION device_session [tenant, text device, text session] [()]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
+            /// The identity that has made a revocation or suspension.
+            0x66 REVOKER revoker [tenant, number position] [crate::revocation::revoker::Revoker]
+                clock [moves |by, row| by.shift(&mut row.at)]
+                person [nobody] backup [kept] due [ends |row| row.ends_at()]
         }
     };
 }

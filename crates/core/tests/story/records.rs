@@ -102,7 +102,16 @@ fn parse_put(words: &StoryCommand) -> PutRecord {
             RecordKey { kind: RecordKind::new(kind).unwrap(), key: digest(key) }
         }),
         created: words.get("created").map(parse_position),
+        login: words.get("login").map(|login| RecordLogin {
+            ip: words.get("ip").map(Into::into),
+            anonymous: login == "anonymous",
+        }),
     }
+}
+
+/// Parses the option `reused=ADDRESS`, which reports a theft.
+pub fn parse_reused_from(words: &StoryCommand) -> Option<Box<Origin>> {
+    words.get("reused").map(|ip| Box::new(Origin { device: None, ip: Some(ip.into()) }))
 }
 
 fn ends_at(words: &StoryCommand) -> Option<UnixMs> {
@@ -168,6 +177,7 @@ pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
             key: key(words),
             version: words.number("version"),
             created: words.get("created").map(parse_position),
+            reused_from: parse_reused_from(words),
         }),
         "cut-records" => Operation::DeleteRecords(DeleteRecords {
             kind: parse_record_kind(words),

@@ -110,7 +110,7 @@ impl<S: Store> Story<S> {
         let request = self.request(&options);
         let tenant = Some(self.tenant.clone());
         let operation = Operation::RunKeys(Box::new(run));
-        self.apply_entry(vec![(Command { tenant, request, operation }, options)])
+        self.apply_entry(vec![(Command { tenant, request, operation, caller: None }, options)])
     }
 
     /// Returns the sorted names and types of all keys in a database, reading `rows` rows at a time.

@@ -102,6 +102,7 @@ impl World {
                 key,
                 version: (step.name_bits & 1 != 0).then_some(1),
                 created: None,
+                reused_from: None,
             }),
             2 => Operation::DeleteRecords(DeleteRecords { kind, index: index(step) }),
             3 => Operation::CollectExpired(CollectExpired {
@@ -148,6 +149,7 @@ impl World {
                 idle: None,
                 made_from: None,
                 created: None,
+                login: None,
             })),
         }
     }

@@ -164,7 +164,7 @@ async fn revert_jump(replica: &Replica, writes: &Writes, to: UnixMs) -> MembersR
     }
 
     let operation = Operation::SetClockBack(SetClockBack { to });
-    let command = Command { tenant: None, request: None, operation };
+    let command = Command { tenant: None, request: None, operation, caller: None };
     let reply = writes.propose(command, Instant::now() + REVERT_TIMEOUT).await;
     replica.timestamp_source().finish_set_back();
 

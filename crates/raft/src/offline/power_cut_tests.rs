@@ -86,7 +86,8 @@ fn create_backup() -> BackupInput {
     for (index, operation) in (1..).zip(operations()) {
         let request = RequestName { id: RequestId([index as u8; 16]), age: DurationMs(0) };
         let tenant = Some(TenantId::new("acme").unwrap());
-        let commands = vec![Arc::new(Command { tenant, request: Some(request), operation })];
+        let commands =
+            vec![Arc::new(Command { tenant, request: Some(request), operation, caller: None })];
         let entry = Entry { stamp: NOW, lease_advance: DurationMs(1), commands };
 
         let mut changes = state.begin().unwrap();

@@ -358,9 +358,12 @@ mod tests {
     /// Replays entries that each have one cheap and one expensive command, and simulates a crash at
     /// `crash_at`. Returns the index and offset of the first command that was logged in each entry.
     fn replay(dir: &DataDir, crash_at: Option<(u64, usize)>) -> Vec<(u64, usize)> {
-        let cheap_operation =
-            Operation::Touch(Touch { token: Presented::Opaque(SecretDigest([0; 16])) });
-        let command = |operation| Arc::new(Command { tenant: None, request: None, operation });
+        let cheap_operation = Operation::Touch(Touch {
+            token: Presented::Opaque(SecretDigest([0; 16])),
+            undelivered: false,
+        });
+        let command =
+            |operation| Arc::new(Command { tenant: None, request: None, operation, caller: None });
         let commands = vec![command(cheap_operation), command(Operation::DigestAt)];
         let core_entry =
             Arc::new(CoreEntry { stamp: UnixMs(1), lease_advance: DurationMs(0), commands });

@@ -42,8 +42,12 @@ const SKIPPED_FILE_NAME: &str = "SKIPPED";
 
 /// The no-op that replaces a skipped command. Raising the level to the lowest level changes
 /// nothing. No leader ever proposes this command, so it can be recognized as a placeholder.
-const PLACEHOLDER: Command =
-    Command { tenant: None, request: None, operation: Operation::RaiseLevel(Level::FIRST) };
+const PLACEHOLDER: Command = Command {
+    tenant: None,
+    request: None,
+    operation: Operation::RaiseLevel(Level::FIRST),
+    caller: None,
+};
 
 /// Returns whether a command is the no-op that replaces a skipped command.
 pub(crate) fn is_placeholder(command: &Command) -> bool {

@@ -503,7 +503,7 @@ mod tests {
 
     fn command_with_id(tenant: Option<TenantId>, operation: Operation) -> Command {
         let request = RequestName { id: RequestId([1; 16]), age: DurationMs(0) };
-        Command { tenant, request: Some(request), operation }
+        Command { tenant, request: Some(request), operation, caller: None }
     }
 
     fn rotation(tenant_name: &str, family: u8) -> Command {
@@ -543,7 +543,7 @@ mod tests {
             queue.push(pending_command(rotation("loud", tag), u64::from(tag), LONG_TIMEOUT), true);
         }
         queue.push(pending_command(rotation("quiet", 9), 9, LONG_TIMEOUT), true);
-        let revoke = RevokeFamily { family: FamilyId([0; 16]), reason: None };
+        let revoke = RevokeFamily { family: FamilyId([0; 16]), reason: None, reused_from: None };
         let revoke = command_with_id(tenant("loud"), Operation::RevokeFamily(revoke));
         queue.push(pending_command(revoke, 100, LONG_TIMEOUT), true);
 
@@ -552,7 +552,7 @@ mod tests {
     }
 
     fn revocation(tenant_name: &str) -> Command {
-        let revoke = RevokeFamily { family: FamilyId([0; 16]), reason: None };
+        let revoke = RevokeFamily { family: FamilyId([0; 16]), reason: None, reused_from: None };
         command_with_id(tenant(tenant_name), Operation::RevokeFamily(revoke))
     }
 
@@ -805,7 +805,7 @@ mod tests {
         assert_eq!(rejections.len(), 1);
         assert!(matches!(rejections[0].1, Err(ProposeError::Overloaded { .. })));
 
-        let revoke = RevokeFamily { family: FamilyId([0; 16]), reason: None };
+        let revoke = RevokeFamily { family: FamilyId([0; 16]), reason: None, reused_from: None };
         let mut urgent_command = pending_command(
             command_with_id(tenant("a"), Operation::RevokeFamily(revoke)),
             1,

@@ -13,7 +13,8 @@ async fn follower_relays_leaders_rejection_reason() {
 
     // A harmless command that a leader never accepts from another node.
     let raise_level = Operation::RaiseLevel(Level::default());
-    let raise_level_command = Command { tenant: None, request: None, operation: raise_level };
+    let raise_level_command =
+        Command { tenant: None, request: None, operation: raise_level, caller: None };
 
     match follower.propose(raise_level_command, test_deadline()).await {
         Err(ProposeError::Rejected { why }) => assert!(why.contains("only the leader"), "{why}"),

@@ -201,7 +201,11 @@ async fn leader_with_stalled_apply_transfers_leadership_and_recovers() {
 
     let stalled_leader = cluster.leader().await;
     gates[stalled_leader].set_closed(true);
-    let revoke = Operation::RevokeFamily(RevokeFamily { family: family.id, reason: None });
+    let revoke = Operation::RevokeFamily(RevokeFamily {
+        family: family.id,
+        reason: None,
+        reused_from: None,
+    });
     propose_with_retry(&cluster.nodes[(stalled_leader + 1) % 3], command(revoke)).await;
 
     wait_until_unready(&cluster.nodes[stalled_leader], "behind").await;

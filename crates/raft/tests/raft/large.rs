@@ -47,6 +47,7 @@ fn put_record_command(number: u16) -> Command {
         idle: None,
         made_from: None,
         created: None,
+        login: None,
     })))
 }
 

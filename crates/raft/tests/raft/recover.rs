@@ -159,7 +159,8 @@ async fn recovering_twice_creates_a_duplicate_cluster_that_refuses_logins() {
 
     // Rotations still work. A logout takes effect, but returns an error.
     propose_ok(&second_cluster_node, family.rotate().0).await;
-    let logout = command(RevokeFamily { family: family.id, reason: None }.into());
+    let logout =
+        command(RevokeFamily { family: family.id, reason: None, reused_from: None }.into());
     let logout_result = second_cluster_node.propose(logout, test_deadline()).await;
     assert!(matches!(logout_result, Err(ProposeError::Unconfirmed { .. })), "{logout_result:?}");
     let reply = propose_with_retry(&second_cluster_node, family.rotate().0).await;

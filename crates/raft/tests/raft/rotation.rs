@@ -121,7 +121,7 @@ async fn identical_rotations_are_proposed_only_once_while_the_first_is_pending()
     *barrier.is_closed.lock() = true;
     let (sender, mut replies) = mpsc::unbounded_channel();
     let sink: Arc<dyn ReplySink> = Arc::new(ReplyChannel(sender));
-    let revoke = RevokeFamily { family: other_family.id, reason: None };
+    let revoke = RevokeFamily { family: other_family.id, reason: None, reused_from: None };
     let revoke = command(Operation::RevokeFamily(revoke));
     node.submit(revoke, Instant::now(), test_deadline(), 0, Arc::clone(&sink));
 
@@ -169,7 +169,7 @@ async fn acknowledged_revocation_is_enforced_on_all_nodes() {
     create_tenant_and_family(&cluster.nodes[0]).await;
     for round in 0..6 {
         let family = new_family(&cluster.nodes[round % 3]).await;
-        let revoke = RevokeFamily { family: family.id, reason: None };
+        let revoke = RevokeFamily { family: family.id, reason: None, reused_from: None };
         let revoke = command(Operation::RevokeFamily(revoke));
         propose_ok(&cluster.nodes[(round + 1) % 3], revoke).await;
 

@@ -35,11 +35,20 @@ impl EventSink for PanicOnErasure {
 fn erase_subject_command() -> Command {
     let subject = SubjectId::new("alice").unwrap();
     let erase = EraseSubject { tenant: tenant(), subject, place: None, rows_max: 100 };
-    Command { tenant: None, request: None, operation: Operation::EraseSubject(Box::new(erase)) }
+    Command {
+        tenant: None,
+        request: None,
+        operation: Operation::EraseSubject(Box::new(erase)),
+        caller: None,
+    }
 }
 
 fn revoke_family_command(family: &Family) -> Command {
-    command(Operation::RevokeFamily(RevokeFamily { family: family.id, reason: None }))
+    command(Operation::RevokeFamily(RevokeFamily {
+        family: family.id,
+        reason: None,
+        reused_from: None,
+    }))
 }
 
 /// Submits commands concurrently, and waits until their entry is committed.

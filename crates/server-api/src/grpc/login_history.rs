@@ -87,8 +87,12 @@ pub(super) async fn get_login_history(
     keep_newest(&mut merged_history.events);
 
     // Add the current state of each family in the events, without its payload and attributes.
-    let families: BTreeSet<_> =
+    let mut families: BTreeSet<_> =
         merged_history.events.iter().map(|event| event.family_id.clone()).collect();
+    // The role `support` can't read a family by its id otherwise, so add it even without events.
+    if let Whose::FamilyId(family) = selector {
+        families.insert(family);
+    }
     for family in families {
         if let Some(mut view) = find_family(check::family("family_id", &family)?)? {
             view.payload = Bytes::new();

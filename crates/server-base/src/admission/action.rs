@@ -40,6 +40,8 @@ pub struct Action {
     pub(super) limit_policy: LimitPolicy,
     pub(super) audited_as: Option<&'static str>,
     pub(super) is_served_while_draining: bool,
+    /// Whether the cluster stores the caller's identity with what the action revokes.
+    pub(super) names_revoker: bool,
 }
 
 impl Action {
@@ -51,6 +53,7 @@ impl Action {
             limit_policy: LimitPolicy::Never,
             audited_as: None,
             is_served_while_draining: SERVED_WHILE_DRAINING.contains(&method),
+            names_revoker: false,
         }
     }
 
@@ -98,6 +101,12 @@ impl Action {
             },
             audited_as: is_audited.then(|| kind.path().rsplit('/').next().unwrap_or_default()),
             is_served_while_draining: false,
+            // A token is revoked by its own OAuth client, so the identity would add nothing.
+            names_revoker: is_audited
+                && !matches!(
+                    kind,
+                    Kind::RevokeToken | Kind::RevokeAccessToken | Kind::DeleteRecord | Kind::Resume
+                ),
         }
     }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use jeton_core::command::{Command, Operation};
+use jeton_core::level::{self, Level};
 use jeton_core::reply::{Done, Refusal, Reply};
 use jeton_raft::{Node, ProposeError, ReplySink, ReplyWaiter};
 use jeton_wire::pb::v1::operation::Request;
@@ -15,6 +16,7 @@ use tokio::time::Instant;
 use super::action::ends_login;
 use crate::audit::{self, Actor, Audit, AuditEvent, Outcome};
 use crate::calls::failures::{self, not_found_failure};
+use crate::calls::local_state::read_state;
 use crate::limits::InFlightGuard;
 use crate::traces::context::Trace;
 
@@ -32,6 +34,8 @@ pub struct Permit {
     caller_id: u64,
     _limit_guard: Option<Arc<InFlightGuard>>,
     entry: Option<Arc<AuditEntry>>,
+    /// The identity that the cluster stores with a revocation or suspension.
+    revoker: Option<Arc<str>>,
 }
 
 impl Permit {
@@ -40,7 +44,11 @@ impl Permit {
         limit_guard: Option<Arc<InFlightGuard>>,
         entry: Option<AuditEntry>,
     ) -> Self {
-        Self { caller_id, _limit_guard: limit_guard, entry: entry.map(Arc::new) }
+        Self { caller_id, _limit_guard: limit_guard, entry: entry.map(Arc::new), revoker: None }
+    }
+
+    pub(super) fn with_revoker(self, revoker: Option<Arc<str>>) -> Self {
+        Self { revoker, ..self }
     }
 
     /// Creates a permit for the node's own commands, such as recording that a push was delivered.
@@ -84,7 +92,14 @@ impl Permit {
             entry.details.lock().result = Some(ProposalResult::Unknown);
         }
 
-        let Submission { command, received_at, deadline, tag, sink } = submission;
+        let Submission { mut command, received_at, deadline, tag, sink } = submission;
+        // A revocation must also work during an upgrade, when the identity can't be stored yet.
+        if self.revoker.is_some()
+            && read_state(node, |rows, _| level::in_force(rows))
+                .is_ok_and(|level| level >= Level::OF_REVOKERS)
+        {
+            command.caller.clone_from(&self.revoker);
+        }
         node.submit(command, received_at, deadline, tag, sink);
     }
 
@@ -171,7 +186,12 @@ impl Permit {
         operation: Operation,
         deadline: Instant,
     ) -> Result<Done, Failure> {
-        self.execute(node, Command { tenant: None, request: None, operation }, deadline).await
+        self.execute(
+            node,
+            Command { tenant: None, request: None, operation, caller: None },
+            deadline,
+        )
+        .await
     }
 
     /// Updates an identity, OAuth client, issuer or stream, and returns its new version.

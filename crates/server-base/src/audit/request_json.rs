@@ -14,6 +14,10 @@ use crate::http_client::redact_url;
 const LOGGED_ID_FIELDS: [&str; 2] = ["request_id", "family_id"];
 /// The string field in which some callers send a complete refresh token. It is never logged.
 const TOKEN_TEXT_FIELD: &str = "jeton.v1.PresentedToken.text";
+/// The field in which `jeton why` tries an argument that may be a family's id or an opaque token.
+/// Only its first [`GUESSED_ID_BYTES`] are logged.
+const GUESSED_ID_FIELD: &str = "jeton.v1.GetLoginHistoryRequest.family_id";
+const GUESSED_ID_BYTES: usize = 4;
 
 /// The fields with receivers' URLs. Only a URL's origin is logged, as the rest may contain secrets.
 const URL_FIELDS: [&str; 2] = ["push_url", "logout_url"];
@@ -50,6 +54,10 @@ fn fields_to_json(message: &DynamicMessage) -> Json {
         let name = field.json_name().to_owned();
         if field.full_name() == TOKEN_TEXT_FIELD {
             return None;
+        }
+        if field.full_name() == GUESSED_ID_FIELD {
+            let beginning = value.as_bytes()?.get(..GUESSED_ID_BYTES)?;
+            return Some((name, format!("{}…", hex::encode(beginning)).into()));
         }
         if let Some(bytes) = value.as_bytes()
             && LOGGED_ID_FIELDS.contains(&field.name())
@@ -99,6 +107,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn family_id_that_may_be_a_token_is_shortened() {
+        let whose = v1::get_login_history_request::Whose::FamilyId(vec![0xab; 16].into());
+        let request = v1::GetLoginHistoryRequest { whose: Some(whose), ..Default::default() };
+        let logged = message_to_json("jeton.v1.GetLoginHistoryRequest", &request.encode_to_vec());
+        assert_eq!(logged, Some(json!({ "familyId": "abababab…" })));
+    }
 
     #[test]
     fn receiver_url_is_reduced_to_its_origin() {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::budget::{Budget, Work};
-use jeton_core::ids::{Position, TenantId, UnixMs};
-use jeton_core::read::login_counter::LoginCounter;
+use jeton_core::ids::{Position, RecordKind, TenantId, UnixMs};
+use jeton_core::read::login_counter::{LoginCounter, OwnerlessLogins};
 use jeton_core::reply::ActiveLogins;
 use jeton_core::tables::{Metered, TablesError};
 use jeton_raft::{Consistency, Node};
@@ -50,11 +50,23 @@ pub(crate) type ActiveLoginsByTenant = BTreeMap<TenantId, ActiveLogins>;
 
 /// This node's latest counts, or `None` until the first full scan has finished.
 #[derive(Default)]
-pub struct LoginCounts(RwLock<Option<Arc<ActiveLoginsByTenant>>>);
+pub struct LoginCounts(RwLock<Option<CountResult>>);
+
+/// The result of one count.
+struct CountResult {
+    active: Arc<ActiveLoginsByTenant>,
+    ownerless: OwnerlessLogins,
+}
 
 impl LoginCounts {
     pub fn newest(&self) -> Option<Arc<ActiveLoginsByTenant>> {
-        self.0.read().clone()
+        self.0.read().as_ref().map(|counts| Arc::clone(&counts.active))
+    }
+
+    /// Returns the numbers of a tenant's logins without an owner by kind, the largest first.
+    pub fn ownerless(&self, tenant: &TenantId) -> Vec<(RecordKind, u64)> {
+        let counts = self.0.read();
+        counts.as_ref().and_then(|counts| counts.ownerless.get(tenant).cloned()).unwrap_or_default()
     }
 
     /// Returns the counts of one tenant.
@@ -87,7 +99,7 @@ impl LoginCounts {
 
                 match counts {
                     Ok(Some(counts)) => {
-                        *login_counts.0.write() = Some(Arc::new(counts));
+                        *login_counts.0.write() = Some(counts);
                         counted_at = Some(Instant::now());
                         interval = (step_start.elapsed() * COUNT_INTERVAL_FACTOR)
                             .clamp(COUNT_INTERVAL_MIN, COUNT_INTERVAL_MAX);
@@ -118,7 +130,7 @@ async fn count_step_in_background(
     node: &Node,
     now: UnixMs,
     is_backlogged: bool,
-) -> Result<Option<ActiveLoginsByTenant>, TablesError> {
+) -> Result<Option<CountResult>, TablesError> {
     let (sender, receiver) = oneshot::channel();
     let node = node.clone();
     let mut thread_counter = counter.take();
@@ -145,7 +157,7 @@ fn count_step(
     counter: &mut Option<LoginCounter>,
     node: &Node,
     now: UnixMs,
-) -> Result<Option<ActiveLoginsByTenant>, TablesError> {
+) -> Result<Option<CountResult>, TablesError> {
     let budget = Budget::new(Work::STEP);
     while !budget.is_spent() {
         budget.spend(Work::ORDINARY);
@@ -179,7 +191,9 @@ fn count_step(
 
         let Some(current_counter) = counter else { continue };
         if let Some(position) = exact_position {
-            return Ok(Some(current_counter.count(now, position)));
+            let active = Arc::new(current_counter.count(now, position));
+            let ownerless = current_counter.count_ownerless(now);
+            return Ok(Some(CountResult { active, ownerless }));
         }
 
         if let Some(keys) = deferred_keys {

@@ -289,14 +289,13 @@ impl Dispatcher {
                 });
             }
             CheckedRequest::Write(mut write) => {
-                // A `SeenOnce` request detects the replay of a one-time proof, and client libraries
-                // always include the proof's issue time. Remove that time while the cluster's level
-                // doesn't support it, so that these requests keep working during an upgrade.
-                if write.command.operation.has_proof_times()
+                // Client libraries always send hints. Remove them while the cluster's level doesn't
+                // support them, so that these requests keep working during an upgrade.
+                if write.command.operation.has_hints()
                     && read_state(&self.services.node, |rows, _| level::in_force(rows))?
-                        < Level::OF_PROOF_TIMES
+                        < Level::OF_HINTS
                 {
-                    write.command.operation = write.command.operation.without_proof_times();
+                    write.command.operation = write.command.operation.without_hints();
                 }
 
                 if let Operation::SendSignal(signal) = &write.command.operation {

@@ -363,7 +363,7 @@ impl LockWaiters {
         let due = inner.pending_withdrawals.extract_if(.., |withdrawal| withdrawal.due_at <= now);
         for PendingWithdrawal { tenant, withdraw, .. } in due {
             let operation = Operation::Withdraw(withdraw);
-            let command = Command { tenant: Some(tenant), request: None, operation };
+            let command = Command { tenant: Some(tenant), request: None, operation, caller: None };
             Permit::internal().submit_and_forget(node, command, now + WITHDRAW_TIMEOUT);
         }
     }

@@ -107,7 +107,7 @@ fn enable_local_checks(request: &ClientRequest, kind: &str) {
         && node.local_checks().setting(|setting| setting.would_add(&kind))
     {
         let operation = Operation::SetLocalChecks(SetLocalChecks::AddKind(kind));
-        let command = Command { tenant: None, request: None, operation };
+        let command = Command { tenant: None, request: None, operation, caller: None };
         Permit::internal().submit_and_forget(node, command, request.deadline);
     }
 }
@@ -166,6 +166,7 @@ impl ReferenceToken {
             key: Bytes::clone(&self.record.key),
             version: None,
             created_position: None,
+            reused_from: None,
         };
 
         // A refusal is ignored: if the record is already gone, the token is invalid anyway.

@@ -505,5 +505,6 @@ pub(crate) fn stream_event_command(
         tenant: Some(tenant.clone()),
         request: Some(RequestName { id: RequestId(random()?), age: DurationMs(0) }),
         operation: Operation::SendSignal(Box::new(signal)),
+        caller: None,
     })
 }

@@ -154,3 +154,31 @@ async fn clients_of_a_deleted_tenant_do_not_fall_back_to_another_tenant() {
     assert_eq!(create(TENANT).await, 400);
     rig.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn login_record_is_listed_and_its_theft_names_the_owner_until_an_erasure() {
+    let rig = Rig::start().await;
+    let key = "AQEBAQEBAQEBAQEBAQEBAQ==";
+    let alice = json!({ "subject": "alice" });
+    let mut put = json!({ "kind": "web", "key": key, "lifetimeMs": "600000", "roots": alice });
+    put["login"] = json!({ "ip": "198.51.100.1" });
+    call_ok(&rig, "/v1/RecordService/PutRecord", put).await;
+
+    let records = json!({ "kind": "LOGIN_KIND_RECORD", "subject": "alice" });
+    let logins = browse(&rig, "ListLogins", records).await;
+    assert_eq!(field_values(&logins["items"], "ip"), ["198.51.100.1"]);
+
+    let theft = json!({ "kind": "web", "key": key, "reusedFrom": { "ip": "203.0.113.7" } });
+    call_ok(&rig, "/v1/RecordService/DeleteRecord", theft).await;
+    let timeline = browse(&rig, "GetTimeline", alice.clone()).await;
+    assert_eq!(field_values(&timeline["events"], "ip"), ["198.51.100.1", "203.0.113.7"]);
+
+    let victims = async || {
+        let thefts = browse(&rig, "ListEvents", json!({ "kind": "EVENT_KIND_THEFT" })).await;
+        field_values(&thefts["events"], "subject")
+    };
+    assert_eq!(victims().await, ["alice"]);
+    call_ok(&rig, "/v1/SubjectService/EraseSubject", alice).await;
+    assert_eq!(victims().await, [""]);
+    rig.stop().await;
+}

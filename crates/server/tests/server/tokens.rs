@@ -160,6 +160,7 @@ async fn receipt_can_be_confirmed_for_the_newest_token_but_not_for_a_spent_token
             tenant: TENANT.into(),
             request: name(request),
             token: Some(holder.token.clone()),
+            undelivered: false,
         };
         let response =
             rig.tokens().touch(with_deadline(touch)).await.expect("a response").into_inner();

@@ -11,10 +11,11 @@
 use std::sync::Arc;
 
 use super::{
-    Acquire, AttemptLimits, Binding, Consume, CreateFamily, CreateSession, Criteria, EndSession,
-    Except, Grace, Losers, Operation, Precondition, Presented, Proof, Publish, PutRecord, PutWhen,
-    Renew, RequireReauthentication, RevokeFamily, RevokeGrant, RevokeWhere, Rotate, SetRecordKind,
-    SettingsChange, Suspend, TenantSettings, TouchSession, UpdateFamily, UpdateRecord,
+    Acquire, AttemptLimits, Binding, Consume, CreateFamily, CreateSession, Criteria, DeleteRecord,
+    EndSession, Except, Grace, Losers, Operation, Origin, Precondition, Presented, Proof, Publish,
+    PutRecord, PutWhen, Renew, RequireReauthentication, RevokeFamily, RevokeGrant, RevokeWhere,
+    Rotate, SetRecordKind, SettingsChange, Suspend, TenantSettings, TouchSession, UpdateFamily,
+    UpdateRecord,
 };
 use crate::ids::{DurationMs, KeyDigest, UnixMs};
 use crate::limits;
@@ -81,6 +82,7 @@ impl Operation {
             Self::SetRecordKind(command) => command.check(),
             Self::PutRecord(command) => command.check(),
             Self::UpdateRecord(command) => command.check(),
+            Self::DeleteRecord(command) => command.check(),
             Self::Consume(command) => command.check("record.preconditions"),
             Self::Transact(command) => command.check(),
             Self::SetIdentity(command) => command.check(),
@@ -101,7 +103,6 @@ impl Operation {
             | Self::ExpireLeases(_)
             | Self::Resume(_)
             | Self::LookUpRecord(_)
-            | Self::DeleteRecord(_)
             | Self::DeleteRecords(_)
             | Self::CollectExpired(_)
             | Self::SeenOnce(_)
@@ -437,6 +438,14 @@ impl PutRecord {
             return Err(Violation::new("lifetime_ms", problem));
         }
 
+        if let Some(login) = &self.login {
+            check_text("login.ip", login.ip.as_ref(), limits::IP_BYTES_MAX)?;
+            if login.anonymous && self.roots.subject.is_some() {
+                let problem = "is set, but the record has a subject: send one of them";
+                return Err(Violation::new("login.anonymous", problem));
+            }
+        }
+
         check_index_keys(&self.index)?;
         check_preconditions("preconditions", &self.preconditions)
     }
@@ -558,7 +567,33 @@ macro_rules! impl_reason_check {
     )*};
 }
 
-impl_reason_check!(EndSession, RequireReauthentication, RevokeFamily, RevokeGrant, Suspend);
+impl_reason_check!(EndSession, RequireReauthentication, RevokeGrant, Suspend);
+
+impl RevokeFamily {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> CheckResult {
+        check_reason(self.reason.as_ref())?;
+        check_reused_from(self.reused_from.as_deref())
+    }
+}
+
+impl DeleteRecord {
+    /// Validates the fields.
+    ///
+    /// # Errors
+    /// The [`Violation`] of the first invalid field.
+    pub fn check(&self) -> CheckResult {
+        check_reused_from(self.reused_from.as_deref())
+    }
+}
+
+fn check_reused_from(origin: Option<&Origin>) -> CheckResult {
+    let ip = origin.and_then(|origin| origin.ip.as_ref());
+    check_text("reused_from.ip", ip, limits::IP_BYTES_MAX)
+}
 
 fn check_reason(reason: Option<&Arc<str>>) -> CheckResult {
     check_text("reason", reason, limits::REASON_BYTES_MAX)

@@ -197,7 +197,7 @@ mod tests {
             };
             Operation::Transact(Box::new(transact)).ending()
         };
-        let revoke = RevokeFamily { family: FamilyId([1; 16]), reason: None };
+        let revoke = RevokeFamily { family: FamilyId([1; 16]), reason: None, reused_from: None };
 
         assert_eq!(classify_transaction(vec![Part::RevokeFamily(revoke)]), Ending::Removal);
         assert_eq!(classify_transaction(Vec::new()), Ending::Nothing);

@@ -195,6 +195,17 @@ impl Level {
     /// From this level on, a revocation by IP address also matches addresses that were stored with
     /// a port number.
     pub const OF_IGNORED_PORTS: Self = Self::RELEASE_0_4;
+    /// From this level on, a record can be marked as a login, and predicates apply to such records.
+    /// Also, a required reauthentication ends the web sessions that older adapters have stored.
+    pub const OF_LOGIN_RECORDS: Self = Self::RELEASE_0_4;
+    /// From this level on, a caller can report a theft that it has detected itself.
+    pub const OF_REPORTED_THEFTS: Self = Self::RELEASE_0_4;
+    /// From this level on, a caller can report that a successor never reached the OAuth client.
+    pub const OF_UNDELIVERED_TOKENS: Self = Self::RELEASE_0_4;
+    /// From this level on, the cluster stores which identity has made a revocation or suspension.
+    pub const OF_REVOKERS: Self = Self::RELEASE_0_4;
+    /// From this level on, nodes keep the fields that [`Operation::without_hints`] removes.
+    pub const OF_HINTS: Self = Self::RELEASE_0_4;
 
     /// The highest level that this release supports.
     pub const KNOWN: Self = Self::RELEASE_0_4;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 #[cfg(doc)]
 use crate::command::Operation;
+use crate::command::Origin;
 use crate::ids::{
     ClientId, DeviceId, DurationMs, FamilyId, GrantId, IssuerId, KeyDigest, Position, RecordKind,
     SessionId, SubjectId, UnixMs,
@@ -114,6 +115,17 @@ pub struct PutRecord {
     /// If set, the existing record is replaced only if it was created at this position. This
     /// protects a newer record that reuses the same key.
     pub created: Option<Position>,
+    /// Marks the record as a login, such as a web session.
+    pub login: Option<RecordLogin>,
+}
+
+/// Marks a record as a login. The login's owner is the subject among the record's roots.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordLogin {
+    /// The owner's IP address. `None` keeps the address that the record had before.
+    pub ip: Option<Arc<str>>,
+    /// Whether the record is a session in which no user is logged in.
+    pub anonymous: bool,
 }
 
 /// Identifies a record by its kind and key.
@@ -235,6 +247,8 @@ pub struct DeleteRecord {
     /// If set, the record is deleted only if it was created at this position. This protects a newer
     /// record that reuses the same key.
     pub created: Option<Position>,
+    /// Reports a theft that the caller has detected: where a spent token was presented again from.
+    pub reused_from: Option<Box<Origin>>,
 }
 
 /// See [`Operation::DeleteRecords`].

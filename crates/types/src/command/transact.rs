@@ -301,39 +301,6 @@ macro_rules! parts {
     };
 }
 
-impl Operation {
-    /// Returns whether this operation is a `SeenOnce` with `issued_at` set, or a transaction that
-    /// contains such a `SeenOnce`.
-    #[must_use]
-    pub fn has_proof_times(&self) -> bool {
-        match self {
-            Self::SeenOnce(proof) => proof.issued_at.is_some(),
-            Self::Transact(transaction) => transaction
-                .parts()
-                .any(|part| matches!(part, Part::SeenOnce(proof) if proof.issued_at.is_some())),
-            _ => false,
-        }
-    }
-
-    /// Clears the field `issued_at` if this operation is a `SeenOnce`, or in each `SeenOnce` of a
-    /// transaction. A node of release 0.3.0 drops that field in the same way.
-    #[must_use]
-    pub fn without_proof_times(mut self) -> Self {
-        match &mut self {
-            Self::SeenOnce(proof) => proof.issued_at = None,
-            Self::Transact(transaction) => {
-                for part in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
-                    if let Part::SeenOnce(proof) = part {
-                        proof.issued_at = None;
-                    }
-                }
-            }
-            _ => {}
-        }
-        self
-    }
-}
-
 parts! {
     PutRecord "put_record"
     UpdateRecord "update_record"

@@ -26,6 +26,7 @@ pub fn encode_request(header: Header<'_>, command: &DeleteRecord) -> v1::DeleteR
         key: command.key.to_wire(),
         version: command.version.to_wire(),
         created_position: command.created.to_wire(),
+        reused_from: command.reused_from.to_wire(),
     }
 }
 
@@ -36,6 +37,7 @@ pub(crate) fn decode_request(request: v1::DeleteRecordRequest) -> Result<Write, 
         key: decode_field("key", request.key)?,
         version: decode_field("version", request.version)?,
         created: decode_field("created_position", request.created_position)?,
+        reused_from: decode_field("reused_from", request.reused_from)?,
     };
     Ok(Write::new(command))
 }

@@ -1,6 +1,6 @@
 //! Encodes and decodes the messages of `PutRecord`.
 
-use jeton_types::command::{PutRecord, PutWhen, RecordKey};
+use jeton_types::command::{PutRecord, PutWhen, RecordKey, RecordLogin};
 use jeton_types::ids::Mac;
 use jeton_types::reply::Done;
 
@@ -37,6 +37,7 @@ pub fn encode_request(header: Header<'_>, command: &PutRecord) -> v1::PutRecordR
         idle_ms: command.idle.to_wire(),
         made_from: command.made_from.to_wire(),
         created_position: command.created.to_wire(),
+        login: command.login.to_wire(),
     }
 }
 
@@ -60,6 +61,7 @@ pub(crate) fn decode_request(request: v1::PutRecordRequest) -> Result<Write, Vio
         idle: decode_field("idle_ms", request.idle_ms)?,
         made_from: decode_field("made_from", request.made_from)?,
         created: decode_field("created_position", request.created_position)?,
+        login: decode_field("login", request.login)?,
     };
     Ok(Write::new(command))
 }
@@ -82,6 +84,16 @@ impl Wire<Option<When>> for PutWhen {
             }
             Some(When::Version(version)) => Ok(Self::Version(version)),
         }
+    }
+}
+
+impl Wire<v1::RecordLogin> for RecordLogin {
+    fn to_wire(&self) -> v1::RecordLogin {
+        v1::RecordLogin { ip: self.ip.to_wire(), anonymous: self.anonymous }
+    }
+
+    fn from_wire(pb: v1::RecordLogin) -> Result<Self, Violation> {
+        Ok(Self { ip: decode_field("ip", pb.ip)?, anonymous: pb.anonymous })
     }
 }
 

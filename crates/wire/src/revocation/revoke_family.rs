@@ -25,6 +25,7 @@ pub fn encode_request(header: Header<'_>, command: &RevokeFamily) -> v1::RevokeF
         request: header.request(),
         family_id: command.family.to_wire(),
         reason: command.reason.to_wire(),
+        reused_from: command.reused_from.to_wire(),
     }
 }
 
@@ -33,6 +34,7 @@ pub(crate) fn decode_request(request: v1::RevokeFamilyRequest) -> Result<Write, 
     let command = RevokeFamily {
         family: decode_field("family_id", request.family_id)?,
         reason: decode_field("reason", request.reason)?,
+        reused_from: decode_field("reused_from", request.reused_from)?,
     };
     Ok(Write::new(command))
 }

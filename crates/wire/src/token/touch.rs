@@ -22,13 +22,15 @@ pub fn encode_request(header: Header<'_>, touch: &Touch) -> v1::TouchRequest {
         tenant: header.tenant(),
         request: header.request(),
         token: header.token(&touch.token),
+        undelivered: touch.undelivered,
     }
 }
 
 /// Validates and decodes the request on the server.
 pub(crate) fn decode_request(request: v1::TouchRequest) -> Result<Write, Violation> {
     let (token, mac) = presented(request.token)?;
-    Ok(Write::new(Operation::Touch(Touch { token })).with_mac(mac))
+    let touch = Touch { token, undelivered: request.undelivered };
+    Ok(Write::new(Operation::Touch(touch)).with_mac(mac))
 }
 
 /// Builds the response from `done`, the state machine's result. The caller sets the log position.

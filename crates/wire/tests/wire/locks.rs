@@ -35,7 +35,12 @@ fn lease(fence: u64) -> LeaseName {
 
 fn write_request(operation: Operation) -> CheckedRequest {
     let request = RequestName { id: RequestId([1; 16]), age: DurationMs(250) };
-    let command = Command { tenant: Some(samples::tenant()), request: Some(request), operation };
+    let command = Command {
+        tenant: Some(samples::tenant()),
+        request: Some(request),
+        operation,
+        caller: None,
+    };
     CheckedRequest::Write(Write { command, mac: None, part_macs: Vec::new() })
 }
 

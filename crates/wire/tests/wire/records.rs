@@ -60,6 +60,7 @@ fn put() -> PutRecord {
         idle: None,
         made_from: None,
         created: None,
+        login: None,
     }
 }
 
@@ -92,7 +93,12 @@ fn update() -> UpdateRecord {
 
 fn write_request(operation: Operation) -> CheckedRequest {
     let request = RequestName { id: RequestId([1; 16]), age: DurationMs(5) };
-    let command = Command { tenant: Some(samples::tenant()), request: Some(request), operation };
+    let command = Command {
+        tenant: Some(samples::tenant()),
+        request: Some(request),
+        operation,
+        caller: None,
+    };
     CheckedRequest::Write(Write { command, mac: None, part_macs: Vec::new() })
 }
 
@@ -129,6 +135,7 @@ pub fn all() -> Vec<CheckedRequest> {
             key,
             version: Some(3),
             created: None,
+            reused_from: None,
         })),
         write_request(Operation::DeleteRecords(DeleteRecords { kind: kind(), index: key })),
         write_request(Operation::CollectExpired(CollectExpired {

@@ -64,7 +64,8 @@ pub fn binding() -> Binding {
 
 fn write_request(operation: Operation, mac: Option<Mac>) -> CheckedRequest {
     let request = RequestName { id: RequestId([1; 16]), age: DurationMs(250) };
-    let command = Command { tenant: Some(tenant()), request: Some(request), operation };
+    let command =
+        Command { tenant: Some(tenant()), request: Some(request), operation, caller: None };
     CheckedRequest::Write(Write { command, mac, part_macs: Vec::new() })
 }
 
@@ -380,7 +381,7 @@ pub fn all() -> Vec<CheckedRequest> {
         adopt(),
         get_family_by_token(opaque_token(), None),
         get_family_by_token(token().into(), mac),
-        write_request(Operation::Touch(Touch { token: opaque_token() }), None),
+        write_request(Operation::Touch(Touch { token: opaque_token(), undelivered: false }), None),
         write_request(
             Operation::RevokeToken(RevokeToken { token: opaque_token(), client: client() }),
             None,
@@ -407,13 +408,17 @@ pub fn all() -> Vec<CheckedRequest> {
         suspend(Suspendable::Family(FamilyId([7; 16]))),
         write_request(Operation::Resume(Resume { what: Suspendable::Tenant }), None),
         reauthenticate(),
-        write_request(Operation::Touch(Touch { token: token().into() }), mac),
+        write_request(Operation::Touch(Touch { token: token().into(), undelivered: false }), mac),
         write_request(
             Operation::RevokeToken(RevokeToken { token: token().into(), client: client() }),
             mac,
         ),
         write_request(
-            Operation::RevokeFamily(RevokeFamily { family: FamilyId([7; 16]), reason }),
+            Operation::RevokeFamily(RevokeFamily {
+                family: FamilyId([7; 16]),
+                reason,
+                reused_from: None,
+            }),
             None,
         ),
     ]

@@ -55,7 +55,12 @@ pub fn sample_transaction() -> CheckedRequest {
     let operation = Transact { compare: comparisons(), then, otherwise };
     let request = RequestName { id: RequestId([1; 16]), age: DurationMs(250) };
     let operation = Operation::Transact(Box::new(operation));
-    let command = Command { tenant: Some(samples::tenant()), request: Some(request), operation };
+    let command = Command {
+        tenant: Some(samples::tenant()),
+        request: Some(request),
+        operation,
+        caller: None,
+    };
     CheckedRequest::Write(Write { command, mac: None, part_macs })
 }
 

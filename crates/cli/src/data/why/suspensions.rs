@@ -44,8 +44,11 @@ pub async fn notes(
         let suspended_since = time::format(suspension.at_unix_ms);
         let reason =
             if suspension.reason.is_empty() { "none was given" } else { &suspension.reason };
+        let by =
+            suspension.details.get("by").map(|name| format!(", by {name}")).unwrap_or_default();
         let description = format!(
-            "Logins of {description} have been suspended since {suspended_since}. Reason: {reason}"
+            "Logins of {description} have been suspended since {suspended_since}{by}. Reason: \
+             {reason}"
         );
         notes.extend(note_lines(&description, tenant, &flag));
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use jeton_client::admin::Admin;
-use jeton_client::{Consistency, Error, NewRecord, RecordUpdate, Refusal, Tenant};
+use jeton_client::{Error, NewRecord, RecordUpdate, Refusal, Step, Stopped, StoppedBy, Tenant};
 use jeton_core::backup::RestorableRecord;
 use jeton_server::offline::TenantRecords;
 
@@ -129,6 +129,22 @@ pub async fn restore(
         .notes(selection.dry_run.then_some("\nNothing was changed.")))
 }
 
+/// Returns the refusal that a create-only put would get, and changes no record.
+///
+/// A read can't tell a deleted record from a revoked one. So this sends the put twice in one
+/// transaction: if the first put succeeds, the second is refused, which rolls both back.
+async fn rehearse_put(tenant: &Tenant, put: NewRecord, timeout: Duration) -> Result<(), Error> {
+    let put = put.value(Vec::new());
+    let transaction =
+        tenant.transact().then(Step::put_record(put.clone())).then(Step::put_record(put));
+    match transaction.send(timeout).await?.outcome {
+        Err(Stopped { operation: 0, why: StoppedBy::Refused(refusal), .. }) => {
+            Err(Error::Refused(refusal))
+        }
+        _ => Ok(()),
+    }
+}
+
 fn with_advice(error: Error) -> anyhow::Error {
     let advice = if matches!(error, Error::Denied { .. }) {
         "restoring records needs the role auth-server in the tenant"
@@ -158,8 +174,7 @@ impl RecordSelection {
         }
     }
 
-    /// Writes one record to the tenant. With `--dry-run`, only reads the current record to predict
-    /// the outcome.
+    /// Writes one record to the tenant. With `--dry-run`, only finds out what the outcome would be.
     async fn restore(
         &self,
         tenant: &Tenant,
@@ -167,21 +182,6 @@ impl RecordSelection {
         timeout: Duration,
     ) -> Result<RecordRestoreOutcome, Error> {
         let RestorableRecord { kind, key, value, index, origin } = record;
-        if self.dry_run {
-            return match tenant.get_record(kind, key, Consistency::Linearizable, timeout).await {
-                Ok(found) if found.value.consumed_at.is_some() => Ok(RecordRestoreOutcome::Ended),
-                Ok(_) if self.replace => Ok(RecordRestoreOutcome::Replaced),
-                Ok(_) => Ok(RecordRestoreOutcome::AlreadyExists),
-                Err(error @ Error::Refused(Refusal::TenantUnknown)) => Err(error),
-                // A refusal means that the record is missing, revoked or expired. `InvalidArgument`
-                // means that its kind limits failed look-ups, and so allows no plain read. In both
-                // cases, assume that the record would be restored.
-                Err(Error::Refused(_) | Error::InvalidArgument { .. }) => {
-                    Ok(RecordRestoreOutcome::Restored)
-                }
-                Err(error) => Err(error),
-            };
-        }
 
         let mut request = NewRecord::new(kind.clone(), key).value(value.clone());
         // Normally the record keeps its origin position, so that revocations since then still apply
@@ -195,9 +195,17 @@ impl RecordSelection {
             request = request.index_key(*index_key);
         }
 
-        let mut outcome =
-            tenant.put_record(request, timeout).await.map(|_| RecordRestoreOutcome::Restored);
+        let put = if self.dry_run {
+            rehearse_put(tenant, request, timeout).await
+        } else {
+            tenant.put_record(request, timeout).await.map(drop)
+        };
+        let mut outcome = put.map(|()| RecordRestoreOutcome::Restored);
         if self.replace && matches!(outcome, Err(Error::Refused(Refusal::AlreadyExists))) {
+            if self.dry_run {
+                return Ok(RecordRestoreOutcome::Replaced);
+            }
+
             // Update the existing record instead of replacing it, so that it keeps any expiry time
             // or roots (such as a subject) that it has gained since the backup.
             let update = RecordUpdate::new(kind, key).value(value).index_keys(index);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hkdf::Hkdf;
 use jeton_types::command::{
-    Consume, Precondition, PutRecord, PutWhen, RecordKey, RecordRoots, UpdateRecord,
+    Consume, Precondition, PutRecord, PutWhen, RecordKey, RecordLogin, RecordRoots, UpdateRecord,
 };
 use jeton_types::ids::{
     ClientId, DeviceId, FamilyId, GrantId, KeyDigest, Position, RecordKind, RequestId, SessionId,
@@ -103,6 +103,7 @@ impl NewRecord {
             idle: None,
             made_from: None,
             created: None,
+            login: None,
         };
         Self { validator, put, request: None }
     }
@@ -118,6 +119,14 @@ impl NewRecord {
     #[must_use]
     pub fn create_only(mut self) -> Self {
         self.put.when = PutWhen::Absent;
+        self
+    }
+
+    /// Marks the record as a login of its subject, such as a web session, from the address `ip`.
+    /// With `None`, the record keeps the address that it had before.
+    #[must_use]
+    pub fn login(mut self, ip: Option<&str>) -> Self {
+        self.put.login = Some(RecordLogin { ip: ip.map(Into::into), anonymous: false });
         self
     }
 

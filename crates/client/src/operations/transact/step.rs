@@ -92,7 +92,8 @@ impl Step {
         key: KeyDigest,
         version: Option<u64>,
     ) -> Self {
-        let build_delete_command = |kind| DeleteRecord { kind, key, version, created: None };
+        let build_delete_command =
+            |kind| DeleteRecord { kind, key, version, created: None, reused_from: None };
         Self::plain(validate_id("kind", kind).map(build_delete_command).map(Part::DeleteRecord))
     }
 
@@ -103,8 +104,13 @@ impl Step {
         key: KeyDigest,
         created: Position,
     ) -> Self {
-        let build_delete_command =
-            |kind| DeleteRecord { kind, key, version: None, created: Some(created) };
+        let build_delete_command = |kind| DeleteRecord {
+            kind,
+            key,
+            version: None,
+            created: Some(created),
+            reused_from: None,
+        };
         Self::plain(validate_id("kind", kind).map(build_delete_command).map(Part::DeleteRecord))
     }
 
@@ -198,7 +204,7 @@ impl Step {
     /// Confirms that the OAuth client received a token.
     pub fn touch(token: &impl Token) -> Self {
         let (token, mac) = token.to_presented();
-        Self(Ok(StepKind::Plain(Part::Touch(Touch { token }), mac)))
+        Self(Ok(StepKind::Plain(Part::Touch(Touch { token, undelivered: false }), mac)))
     }
 
     /// Changes a family, if its version still equals the version in `update`.
@@ -212,7 +218,7 @@ impl Step {
     /// Revokes one family. `reason` may have up to 256 bytes, and appears in events and refusals.
     #[must_use]
     pub fn revoke_family(family: FamilyId, reason: Option<&str>) -> Self {
-        let revoke = RevokeFamily { family, reason: reason.map(Into::into) };
+        let revoke = RevokeFamily { family, reason: reason.map(Into::into), reused_from: None };
         Self::plain(Ok(Part::RevokeFamily(revoke)))
     }
 

@@ -149,7 +149,7 @@ impl History {
             let request = RequestName { id: RequestId(id), age: DurationMs(0) };
             let (tenant, request) =
                 if is_maintenance { (None, None) } else { (Some(tenant()), Some(request)) };
-            Arc::new(Command { tenant, request, operation })
+            Arc::new(Command { tenant, request, operation, caller: None })
         });
 
         let commands = commands.collect();
@@ -264,7 +264,11 @@ impl History {
                     origin: Origin::default(),
                 }))
             }
-            10 => Operation::RevokeFamily(RevokeFamily { family: family_id, reason: None }),
+            10 => Operation::RevokeFamily(RevokeFamily {
+                family: family_id,
+                reason: None,
+                reused_from: None,
+            }),
             11 => Operation::EndSession(EndSession { session: session_id, reason: None }),
             12 | 13 => Operation::RevokeWhere(Box::new(RevokeWhere {
                 all_users: false,

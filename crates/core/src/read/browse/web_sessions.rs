@@ -2,7 +2,7 @@
 //!
 //! A key's name is often the session's cookie, so neither names nor values leave this file.
 
-use sha2::{Digest as _, Sha256};
+use std::sync::Arc;
 
 use crate::error::Error;
 use crate::ids::{ClientId, DeviceId, SubjectId, TenantId, UnixMs};
@@ -12,7 +12,6 @@ use crate::rows::keys::subject::NameDigest;
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
-use crate::text::hex;
 use crate::{record, redis};
 
 /// Where a web session is stored.
@@ -28,8 +27,8 @@ pub enum WebSessionStore {
 /// it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct WebSession {
-    /// A short hash that identifies the session without granting access to it.
-    pub fingerprint: String,
+    /// The hash under which the history of logins lists the session. It grants no access.
+    pub history_id: [u8; 16],
     /// The record's kind, or the Redis key's database.
     pub location: String,
     /// The web session's OAuth client. Only records can have a client; Redis keys can't.
@@ -42,6 +41,10 @@ pub struct WebSession {
     pub ends_at: Option<UnixMs>,
     /// The revocation or suspension of the session, if any.
     pub ended_by: Option<RevokedBy>,
+    /// The owner's last known IP address. Only records that are marked as logins have one.
+    pub ip: Option<Arc<str>>,
+    /// Whether this is a record that isn't a login itself, such as a code or an access token.
+    pub is_auxiliary: bool,
 }
 
 /// Scans up to `rows_max` rows after the first `skipped`. Returns their web sessions, and whether
@@ -69,8 +72,8 @@ pub fn web_sessions(
         let Some(key) = keys::subject::target(entry, subject) else { continue };
         let session =
             if kind == kind::RECORD { from_record(rows, &key) } else { from_redis_key(rows, &key) };
-        let fingerprint = hex::encode(&Sha256::digest(&key)[..4]);
-        sessions.extend(session?.map(|session| WebSession { fingerprint, ..session }));
+        let history_id = record::history::login_id(&key).0;
+        sessions.extend(session?.map(|session| WebSession { history_id, ..session }));
     }
     Ok((sessions, entries.len() > skipped + rows_max))
 }
@@ -79,15 +82,16 @@ fn from_record(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession
     let Some((_, kind, digest)) = keys::record::parse_record(key) else { return Ok(None) };
     let Some(loaded) = record::load(rows, &kind, &digest)? else { return Ok(None) };
 
-    let ended_by =
-        roots::revoked_by(rows, &record::logins::stored_roots(rows, &kind, &loaded.row)?)?;
+    let ended_by = record::revoked_by(rows, &kind, &loaded.row)?;
     let is_blocked_or_visible = ended_by.is_some() || loaded.visible_row(rows.now).is_some();
     let is_listed =
         is_blocked_or_visible && loaded.is_unexpired(rows.now) && loaded.row.consumed_at.is_none();
 
     Ok(is_listed.then(|| WebSession {
-        fingerprint: String::new(),
+        history_id: [0; 16],
         location: kind.to_string(),
+        is_auxiliary: record::owner::classify(&kind, &loaded.row).is_none(),
+        ip: loaded.row.login.and_then(|mark| mark.ip),
         client: loaded.row.roots.client,
         device: loaded.row.roots.device,
         created_at: Some(loaded.row.created_at),

@@ -25,6 +25,10 @@ const NAME_DIGEST_BYTES: usize = 16;
 pub(crate) struct NameDigest([u8; NAME_DIGEST_BYTES]);
 
 impl NameDigest {
+    /// The name under which the index lists all records that are marked as logins and have an
+    /// owner. It saves the sweep of a predicate from reading other records.
+    pub(crate) const LOGIN_RECORDS: Self = Self([0; NAME_DIGEST_BYTES]);
+
     pub(crate) fn from_subject(subject: impl AsRef<str>) -> Self {
         Self::new(1, subject.as_ref().as_bytes())
     }

@@ -42,7 +42,8 @@ pub(super) async fn list_events(
         _ => return Err(Violation::new("kind", "must be theft, revocation or suspension").into()),
     };
 
-    let events = endings.into_iter().map(summarize_ending).collect();
+    let mut events: Vec<_> = endings.into_iter().map(summarize_ending).collect();
+    reader.add_revokers(&mut events).await?;
     Ok(pb::ListEventsResponse { events, next_page_token, ..Default::default() })
 }
 
@@ -95,6 +96,15 @@ async fn with_owner(
 
     let now = reader.now;
     let tenant = &reader.tenant;
+    let victim = reader.read_step(|rows, _| Ok(browse::theft_victim(rows, tenant, family)?));
+    if let Some(subject) = victim.await? {
+        return Ok(EventSummary {
+            subject: subject.to_string(),
+            family: family.to_string(),
+            ..theft
+        });
+    }
+
     let login = reader
         .read_step(|rows, _| ignore_not_found(read::past_family(rows, now, tenant, family)))
         .await?;

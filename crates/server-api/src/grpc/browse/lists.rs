@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use jeton_core::ids::{ClientId, LockName, SessionId, SubjectId};
+use jeton_core::ids::{ClientId, LockName, RecordKind, SessionId, SubjectId};
 use jeton_core::read;
 use jeton_core::read::browse::{self, NameSearch, NewestLogins, WebSessionStore};
 use jeton_wire::pb::admin_v1::{self as pb, LoginKind};
@@ -19,7 +19,7 @@ const LOCKS_MAX: usize = 100;
 const CLIENTS_MAX: usize = 100;
 /// Maximum number of listed web sessions per subject. The limit is needed because each page rescans
 /// all earlier pages.
-const WEB_SESSIONS_MAX: usize = 1_000;
+pub(super) const WEB_SESSIONS_MAX: usize = 1_000;
 
 pub(super) async fn find_subjects(
     call: Call<pb::FindSubjectsRequest>,
@@ -80,7 +80,7 @@ pub(super) async fn list_logins(
     let subject = parse_subject(&call.request.subject);
     let page_token = &call.request.page_token;
 
-    match call.request.kind() {
+    let list = match call.request.kind() {
         LoginKind::Family if call.request.subject.is_empty() => {
             let (clients, gap) = select_clients(&reader).await?;
             let scan = NewestLogins::for_clients(
@@ -106,7 +106,23 @@ pub(super) async fn list_logins(
             list_web_sessions(&reader, &subject?, WebSessionStore::Redis, page_token).await
         }
         LoginKind::Unspecified => Err(Violation::new("kind", "is missing or unknown").into()),
-    }
+    };
+
+    let ownerless = reader.services.metrics.logins.ownerless(&reader.tenant);
+    Ok(pb::ListLoginsResponse { ownerless: describe_ownerless(&ownerless), ..list? })
+}
+
+/// Builds the warning about logins without an owner from their numbers by kind, the largest first.
+fn describe_ownerless(kinds: &[(RecordKind, u64)]) -> String {
+    let Some(((kind, _), other_kinds)) = kinds.split_first() else { return String::new() };
+    let total: u64 = kinds.iter().map(|(_, count)| count).sum();
+    let logins = if total == 1 { "login" } else { "logins" };
+    let others = if other_kinds.is_empty() { "" } else { " and others" };
+    format!(
+        "This tenant has {total} {logins} with no owner (record kind {kind}{others}). Jeton \
+         can't find or end such logins by user. Set the option `subject` or `user` of the app's \
+         adapter. Earlier logouts then apply to each login at its next use."
+    )
 }
 
 /// Returns the clients whose logins are listed, and a notice if some clients are omitted.
@@ -139,7 +155,7 @@ async fn list_families(
         Ok((summaries, cursor))
     });
     let (items, next_page_token) = query.await?;
-    Ok(pb::ListLoginsResponse { items, next_page_token, gap: String::new() })
+    Ok(pb::ListLoginsResponse { items, next_page_token, ..Default::default() })
 }
 
 async fn list_sessions(
@@ -167,7 +183,7 @@ async fn list_sessions(
         Ok(pb::ListLoginsResponse {
             items,
             next_page_token: string_or_empty(page.next),
-            gap: String::new(),
+            ..Default::default()
         })
     });
     query.await

@@ -3,17 +3,22 @@
 use std::sync::Arc;
 
 use jeton_core::error::Error;
-use jeton_core::ids::UnixMs;
+use jeton_core::ids::{Position, UnixMs};
 use jeton_core::read::browse::{
-    AffectedLogins, RevocationOrSuspension, WebSession, ignore_not_found,
+    AffectedLogins, RevocationOrSuspension, WebSession, ignore_not_found, revoker,
 };
 use jeton_core::read::{self, FamilyView};
 use jeton_core::reply::{Refusal, RevocationCause, RevokedBy, SessionView};
+use jeton_core::text::hex;
 use jeton_server_base::resources::read_pacing::MeteredRows;
+use jeton_wire::Failure;
 use jeton_wire::causes::{self, RevocationScope};
 use jeton_wire::pb::admin_v1::{EventKind, EventSummary, LoginState, LoginSummary};
 
 use super::reader::TenantReader;
+
+/// How many bytes of a web session's id in the history are shown as its fingerprint.
+const FINGERPRINT_BYTES: usize = 4;
 
 /// Converts a value to a string, or returns an empty string for `None`.
 pub(super) fn string_or_empty(name: Option<impl ToString>) -> String {
@@ -30,6 +35,21 @@ fn string_pairs(pairs: &[(Arc<str>, Arc<str>)]) -> impl Iterator<Item = (String,
 }
 
 impl TenantReader {
+    /// Adds the identity that made each revocation or suspension to its details, under `by`.
+    pub(super) async fn add_revokers(&self, events: &mut [EventSummary]) -> Result<(), Failure> {
+        let query = self.read_step(|rows, _| {
+            for event in events {
+                if matches!(event.kind(), EventKind::Revocation | EventKind::Suspension)
+                    && let Some(identity) = revoker(rows, &self.tenant, Position(event.position))?
+                {
+                    event.details.insert("by".to_owned(), identity.to_string());
+                }
+            }
+            Ok(())
+        });
+        query.await
+    }
+
     pub(super) fn summarize_family(
         &self,
         rows: &MeteredRows<'_, '_>,
@@ -85,9 +105,11 @@ impl TenantReader {
     ) -> Result<LoginSummary, Error> {
         let refusal = session.ended_by.map(Refusal::Revoked);
         Ok(LoginSummary {
-            id: session.fingerprint,
+            id: hex::encode(&session.history_id[..FINGERPRINT_BYTES]),
             subject: subject.to_owned(),
             place: session.location,
+            ip: string_or_empty(session.ip),
+            auxiliary: session.is_auxiliary,
             client: string_or_empty(session.client),
             device: string_or_empty(session.device),
             created_at_unix_ms: session.created_at.unwrap_or_default().0,
@@ -117,6 +139,7 @@ impl TenantReader {
                     state: LoginState::Suspended.into(),
                     cause: capitalized(&causes::describe_revocation(revocation, None)),
                     reason: string_or_empty(revocation.reason.as_ref()),
+                    ended_by: string_or_empty(revoker(rows, &self.tenant, revocation.position)?),
                     ..summary
                 });
             }
@@ -146,6 +169,7 @@ impl TenantReader {
             state: LoginState::Revoked.into(),
             cause: capitalized(&causes::describe_revocation(revocation, scope)),
             reason: string_or_empty(revocation.reason.as_ref()),
+            ended_by: string_or_empty(revoker(rows, &self.tenant, revocation.position)?),
             ends_at_unix_ms: revocation.at.0,
             ..Default::default()
         })

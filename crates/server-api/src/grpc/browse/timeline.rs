@@ -1,5 +1,5 @@
 //! Serves `BrowseService/GetTimeline`, which the console uses to show what has happened to a user's
-//! logins. A *login* is a family of refresh tokens, and a *theft* is the reuse of a spent token.
+//! logins. A *login* is a family or a login record, and a *theft* is the reuse of a spent token.
 //!
 //! The timeline merges two sources:
 //!
@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use jeton_core::ids::{FamilyId, SubjectId};
-use jeton_core::read::browse::{self, NewestLogins, ignore_not_found};
+use jeton_core::read::browse::{self, NewestLogins, WebSessionStore, ignore_not_found};
 use jeton_core::read::{self, FamilyView};
 use jeton_core::reply::{LoginEventKind, Refusal};
 use jeton_core::text::hex;
@@ -20,7 +20,8 @@ use jeton_wire::pb::v1::login_event::Kind;
 use jeton_wire::{Failure, Violation, login};
 
 use super::events::summarize_theft;
-use super::reader::{TenantReader, parse_subject};
+use super::lists::WEB_SESSIONS_MAX;
+use super::reader::{PAGE_ITEMS, TenantReader, parse_subject};
 use super::summaries::{summarize_revocation, with_login};
 use crate::grpc::login_history;
 use crate::grpc::method_table::{Call, MethodResult};
@@ -58,6 +59,12 @@ pub(super) async fn get_timeline(
             response.login = Some(summary);
         }
     }
+    for login in read_login_records(&reader, &subject, family_filter).await? {
+        events.extend(login.end);
+        if family_filter.is_some() {
+            response.login = Some(login.summary);
+        }
+    }
     sort_and_dedup(&mut events);
 
     // Add a notice (`gap`) if the timeline may be incomplete.
@@ -79,6 +86,9 @@ pub(super) async fn get_timeline(
     let suspension =
         reader.read_step(|rows, _| browse::subject_suspension(rows, now, tenant, &subject)).await?;
     response.suspension = suspension.map(|revocation| summarize_revocation(&revocation, None));
+
+    reader.add_revokers(&mut response.events).await?;
+    reader.add_revokers(response.suspension.as_mut_slice()).await?;
 
     // Report the subject's last logout only if it came after the last theft.
     let logout =
@@ -123,6 +133,51 @@ async fn read_logins(
     let mut scan = NewestLogins::for_subject(tenant, subject, first_page);
     let (logins, next_page_token) = reader.fill_page(|rows| scan.step(rows, now, tenant)).await?;
     Ok(LoginPage { logins, has_more: !next_page_token.is_empty() })
+}
+
+/// A stored login record, and the revocation or suspension that has made it unusable.
+struct LoginRecord {
+    summary: LoginSummary,
+    end: Option<EventSummary>,
+}
+
+/// Reads the subject's login records, or only the one that the history lists under `id_filter`.
+async fn read_login_records(
+    reader: &TenantReader,
+    subject: &SubjectId,
+    id_filter: Option<FamilyId>,
+) -> Result<Vec<LoginRecord>, Failure> {
+    let mut logins = Vec::new();
+    for skipped in (0..WEB_SESSIONS_MAX).step_by(PAGE_ITEMS) {
+        let has_more = reader.read_step(|rows, _| {
+            let owner = (&reader.tenant, subject);
+            let range = (skipped, PAGE_ITEMS);
+            let (sessions, has_more) =
+                browse::web_sessions(rows, reader.now, owner, WebSessionStore::Records, range)?;
+            for session in sessions {
+                let id = FamilyId(session.history_id);
+                if session.is_auxiliary || id_filter.is_some_and(|wanted| wanted != id) {
+                    continue;
+                }
+
+                let refusal = session.ended_by.clone().map(Refusal::Revoked);
+                let summary = reader.summarize_web_session(rows, subject.as_str(), session)?;
+                let app = if summary.client.is_empty() { &summary.place } else { &summary.client };
+                let end = refusal.map(|refusal| EventSummary {
+                    subject: subject.to_string(),
+                    family: id.to_string(),
+                    client: app.clone(),
+                    ..final_event(&refusal, &summary)
+                });
+                logins.push(LoginRecord { summary, end });
+            }
+            Ok(has_more)
+        });
+        if !has_more.await? {
+            break;
+        }
+    }
+    Ok(logins)
 }
 
 fn parse_family(text: &str) -> Result<Option<FamilyId>, Violation> {

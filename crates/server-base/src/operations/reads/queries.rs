@@ -296,6 +296,7 @@ fn renew(node: &Node, tenant: &TenantId, record: &RecordView) {
         tenant: Some(tenant.clone()),
         request: Some(RequestName { id: RequestId(id), age: DurationMs(0) }),
         operation: Operation::UpdateRecord(Box::new(touch)),
+        caller: None,
     };
     Permit::internal().submit_and_forget(node, command, Instant::now() + RENEW_TIMEOUT);
 }

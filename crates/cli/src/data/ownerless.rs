@@ -1,0 +1,24 @@
+//! Warns that a command can't reach the logins whose owner the cluster doesn't know.
+
+use std::time::Duration;
+
+use jeton_client::admin::{Admin, LoginKind};
+
+use jeton_cli_base::output::Printout;
+
+/// Returns the cluster's warning about the tenant's logins without an owner. The result is empty
+/// if there are none, or if the request fails: the command itself has already succeeded.
+pub async fn warning(
+    admin: &Admin,
+    tenant: &str,
+    subject: Option<&str>,
+    timeout: Duration,
+) -> Printout {
+    let subject = subject.unwrap_or_default();
+    match admin.list_logins(tenant, subject, LoginKind::Family, "", timeout).await {
+        Ok(page) if !page.ownerless.is_empty() => {
+            Printout::default().json("ownerless", page.ownerless.as_str()).note(page.ownerless)
+        }
+        _ => Printout::default(),
+    }
+}

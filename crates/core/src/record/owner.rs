@@ -1,0 +1,56 @@
+//! Decides whether a record is itself a login, and whether the cluster knows its owner.
+//!
+//! The answer is for counts and listings. Revocations apply to all records by their roots, and a
+//! logout of all users has [wider rules](super::logins), which also cover codes and access tokens.
+
+use super::RecordRow;
+use crate::codec::Form;
+use crate::ids::RecordKind;
+
+/// The kind of the Python adapters' sessions. Those without a subject are anonymous.
+const PYTHON_SESSION_KIND: &str = "web/session";
+/// The default kind of the adapter for express-session. Applications may use this name, too.
+const EXPRESS_SESSION_KIND: &str = "session";
+/// The kinds in which only adapters store logins. Up to release 0.3.0, they didn't mark them.
+/// Never change this list, because it decides what a required reauthentication has ended.
+const ADAPTER_LOGIN_KINDS: [&str; 4] =
+    [PYTHON_SESSION_KIND, "auth-js:session", "oidc:RefreshToken", "oidc:Session"];
+
+/// Whether the cluster knows whose login a record is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ownership {
+    /// The login has a subject.
+    Owned,
+    /// The login has no subject, so a logout by user doesn't end it.
+    Ownerless,
+}
+
+/// Returns `None` if the record is not a login itself. That includes anonymous sessions, and
+/// records that are part of a family or a session.
+pub(crate) fn classify(kind: &RecordKind, row: &RecordRow) -> Option<Ownership> {
+    if row.consumed_at.is_some() || row.roots.family.is_some() || row.roots.session.is_some() {
+        return None;
+    }
+
+    let has_owner = row.roots.subject.is_some();
+    let is_login = match &row.login {
+        Some(mark) => !mark.anonymous,
+        None if kind.as_str() == PYTHON_SESSION_KIND => has_owner,
+        None => has_unmarked_logins(kind) && !row.is_permanent(),
+    };
+    is_login.then_some(if has_owner { Ownership::Owned } else { Ownership::Ownerless })
+}
+
+/// Returns `false` if an encoded record is certainly no login. Doesn't decode the row: a record
+/// with a mark always has the encoding with field counts.
+pub(crate) fn may_be_login(kind: &RecordKind, encoded_row: &[u8]) -> bool {
+    encoded_row.first() == Some(&(Form::Counted as u8)) || has_unmarked_logins(kind)
+}
+
+pub(super) fn is_adapter_login_kind(kind: &RecordKind) -> bool {
+    ADAPTER_LOGIN_KINDS.contains(&kind.as_str())
+}
+
+fn has_unmarked_logins(kind: &RecordKind) -> bool {
+    is_adapter_login_kind(kind) || kind.as_str() == EXPRESS_SESSION_KIND
+}

@@ -1,0 +1,60 @@
+//! Remembers which identity has made a revocation or suspension.
+//!
+//! Every ended login reports the position of its revocation, so one row under that position serves
+//! all kinds of revocations. The row names no user, and no decision depends on it.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec::read_row;
+use crate::command::Command;
+use crate::context::{Context, expiry};
+use crate::ids::{DurationMs, Position, TenantId, UnixMs};
+use crate::reply::{Done, Reply};
+use crate::rows::keys;
+use crate::tables::{ReadTables, RowsResult, TablesError};
+
+/// How long the identity is stored. It is the default retention of the history of logins.
+const REVOKER_RETENTION: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
+
+/// The identity that has made the revocation or suspension at one position.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Revoker {
+    identity: Arc<str>,
+    pub(crate) at: UnixMs,
+}
+
+impl Revoker {
+    pub(crate) fn ends_at(&self) -> UnixMs {
+        self.at.plus(REVOKER_RETENTION)
+    }
+}
+
+/// Returns the identity that has made the revocation or suspension at `position`, if it is known.
+///
+/// # Errors
+/// [`TablesError`] if the rows can't be read.
+pub fn revoker(
+    tables: &dyn ReadTables,
+    id: &TenantId,
+    position: Position,
+) -> Result<Option<Arc<str>>, TablesError> {
+    Ok(read_row::<Revoker>(tables, &keys::revoker(id, position))?.map(|row| row.identity))
+}
+
+/// Stores the caller of a command that has just revoked or suspended something. Must be called
+/// before the command's changes are moved to the feed.
+pub(crate) fn record(ctx: &mut Context<'_>, command: &Command, reply: &Reply) -> RowsResult<()> {
+    let (Some(identity), Some(id)) = (&command.caller, &command.tenant) else { return Ok(()) };
+
+    // A predicate or the revocation of a grant may add nothing to the feed. The reply to a retry
+    // has the position of the first attempt.
+    let has_revoked = !ctx.changes.is_empty() || matches!(reply.outcome, Ok(Done::RevokedWhere(_)));
+    if !has_revoked || reply.position != ctx.position {
+        return Ok(());
+    }
+
+    let row = Revoker { identity: Arc::clone(identity), at: ctx.now };
+    expiry::put(ctx, keys::revoker(id, ctx.position), None, &row, row.ends_at())
+}
