@@ -27,6 +27,8 @@ class Browser:
 
     secret: str = field(repr=False)
     user: User | None
+    position: int | None = None
+    """The log position at which the session was read. A later logout ends what it approves."""
 
     @property
     def csrf_token(self) -> str:
@@ -42,7 +44,7 @@ def current(request: Request) -> Browser:
     session = tenant.get_session(_session(secret))
     if not session or not session.is_active:
         return Browser(secret, None)
-    return Browser(secret, USERS.get(session.subject))
+    return Browser(secret, USERS.get(session.subject), session.read.position)
 
 
 def remember(browser: Browser, response: Response) -> Response:

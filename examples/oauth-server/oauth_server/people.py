@@ -38,7 +38,8 @@ def decide(visitor: Visitor, request: Request, asked: Asked, decision: Text) -> 
         return log_in_first(request)
     grant = server.get_consent_grant(asked, visitor.user)
     user = visitor.user if decision == "allow" else None
-    return server.create_authorization_response(asked, user, grant)
+    with store.authenticating(visitor.position):
+        return server.create_authorization_response(asked, user, grant)
 
 
 @router.get("/device")
@@ -62,7 +63,9 @@ def decide_for_device(
     if visitor.user is None:
         return log_in_first(request)
     is_allowed = decision == "allow"
-    if not store.answer_device(user_code, visitor.user, approved=is_allowed):
+    with store.authenticating(visitor.position):
+        is_known = store.answer_device(user_code, visitor.user, approved=is_allowed)
+    if not is_known:
         return show("device", visitor, unknown_code=user_code)
     return show("done", visitor, is_allowed=is_allowed)
 

@@ -7,4 +7,4 @@ from oauth_server.settings import KEY, NODES
 from oauth_server.users import USERS
 
 tenant = Client(NODES).tenant("oauth").strict()
-store = Store(tenant, load_user=USERS.get, pepper=KEY)
+store = Store(tenant, load_user=USERS.get, pepper=KEY, origin=True)

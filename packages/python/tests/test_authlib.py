@@ -180,7 +180,7 @@ def test_refresh_token_stays_valid_if_authlib_issues_no_successor(nodes: Cluster
         for make in (
             lambda: store.save_token({"access_token": secrets.token_urlsafe()}, request),
             lambda: store._save_access_token(
-                {"access_token": "t"}, "", "web", "frank", kept.family, None
+                {"access_token": "t"}, "", jeton.Roots("frank", "web", family=kept.family)
             ),
         ):
             with pytest.raises(InvalidGrantError):

@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from threading import Timer
 from typing import Any
+from unittest.mock import patch
 from urllib.parse import parse_qs
 
 import pytest
@@ -209,3 +210,48 @@ def test_slow_refresh_cannot_undo_a_revocation(private_nodes: Cluster, tmp_path:
     with jeton.sync.Client(private_nodes.endpoints, timeout=60) as operator:
         left = jeton.unwrap(operator.tenant("acme").revoke_where(whole_tenant=True, dry_run=True))
     assert left.matched is not None and left.matched.records == 0, "upstream's tokens are back"
+
+
+@pytest.mark.parametrize("is_upstream_token_valid", [True, False])
+def test_older_login_gets_its_owner_and_earlier_logouts(
+    nodes: Cluster, caplog: pytest.LogCaptureFixture, is_upstream_token_valid: bool
+) -> None:
+    def issuing(path: str, body: bytes) -> bytes:
+        tokens = upstream(path, body)
+        is_valid = is_upstream_token_valid or b"grant_type=refresh_token" in body
+        return tokens if is_valid else tokens.replace(b"upstream-", b"expired-")
+
+    with answering(issuing) as other:
+        shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other
+        with (
+            serving(replica(*shared).http_app()) as url,
+            httpx.Client(base_url=url, timeout=60) as web,
+        ):
+            client = register(web)
+            tokens = {name: log_in(web, client, name) for name in ("early", "late")}
+        nodes.expect("revoke", "--tenant", "acme", "--subject", "early")
+
+        app = replica(*shared, user=True).http_app()
+        with serving(app) as url, httpx.Client(base_url=url, timeout=60) as web:
+            tokens["late"] = refresh(web, client, tokens["late"])
+            nodes.expect("revoke", "--tenant", "acme", "--subject", "late")
+            for token in tokens.values():
+                form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
+                assert post(web, "/token", client, **form).json()["error"] == "invalid_grant"
+    assert caplog.text.count("logins have no owner") == 1
+
+
+def test_login_survives_a_failure_after_the_rotation(nodes: Cluster) -> None:
+    with answering(upstream) as other:
+        server: Any = replica("http://127.0.0.1:1", ",".join(nodes.endpoints), other, user=True)
+        with (
+            serving(server.http_app()) as url,
+            httpx.Client(base_url=url, timeout=60, headers={"connection": "close"}) as web,
+        ):
+            client = register(web)
+            token = log_in(web, client, "alice")
+            form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
+            outage = jeton.DeadlineExceeded("an outage")
+            with patch.object(server.auth._rotated_refresh_store, "put", side_effect=outage):
+                assert post(web, "/token", client, **form).status_code == 500
+            refresh(web, client, token)

@@ -297,15 +297,6 @@ def test_django_cycle_key_cannot_restore_a_session_of_a_revoked_subject(
         assert SESSION_KEY not in SessionStore(slow.session_key)
 
 
-def test_log_out_ends_all_web_sessions(site: Site, nodes: Cluster) -> None:
-    browser: dict[str, str] = {}
-    name = jeton.OpaqueToken().expose()
-    site.visit(f"/login?as={name}", browser)
-    assert user(site.visit("/me", browser)) == name
-    nodes.expect("revoke", "--tenant", "acme", "--subject", name)
-    assert user(site.visit("/me", browser)) is None
-
-
 @pytest.mark.parametrize("action", ["logout", "leave", "me"])
 def test_suspended_session_works_again_after_resume_unless_the_user_logged_out(
     site: Site, nodes: Cluster, action: str

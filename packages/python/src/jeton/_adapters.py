@@ -1,16 +1,60 @@
-"""Refusal handling and lifetime limits shared by the framework adapters."""
+"""Refusal handling, request origins and lifetime limits shared by the framework adapters."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from ipaddress import IPv6Address, ip_address
 from time import time
 from typing import Any, TypeVar
 
-from jeton.model import Record, Refusal, RefusalCode, Refused, Seconds, Superseded, ms
+from jeton.errors import mistyped
+from jeton.model import Origin, Record, Refusal, RefusalCode, Refused, Seconds, Superseded, ms
 
 T = TypeVar("T")
 
 LIFETIME_MAX = 400 * 86_400
 """The longest lifetime that the cluster accepts, in seconds."""
+_DEVICE_BYTES_MAX = 256
+
+OriginOption = bool | Callable[[Any], Origin | None]
+"""An adapter's option `origin`: the client's address, nothing, or a function of the request."""
+
+
+def origin_of(option: OriginOption, request: Any) -> Origin:
+    """Returns the origin of a framework's request, without an unusable address or device."""
+    if not option or request is None:
+        return Origin()
+    origin = option(request) if callable(option) else Origin(ip=_client_address(request))
+    if origin is None:
+        return Origin()
+    if not isinstance(origin, Origin):
+        raise mistyped("origin", origin, "a function that returns a jeton.Origin")
+    return Origin(ip=_usable_address(origin.ip), device=_usable_device(origin.device))
+
+
+def _client_address(request: Any) -> str:
+    """Returns the client's address as Django, Flask or Starlette reports it."""
+    if hasattr(request, "META"):
+        return str(request.META.get("REMOTE_ADDR", ""))
+    if hasattr(request, "remote_addr"):
+        return request.remote_addr or ""
+    return request.client.host if request.client else ""
+
+
+def _usable_address(ip: object) -> str:
+    try:
+        address = ip_address(str(ip).partition("%")[0])
+    except ValueError:
+        return ""
+    if isinstance(address, IPv6Address) and address.ipv4_mapped:
+        return str(address.ipv4_mapped)
+    return str(address)
+
+
+def _usable_device(device: object) -> str:
+    if not isinstance(device, str) or not device.isprintable():
+        return ""
+    return device if len(device.encode()) <= _DEVICE_BYTES_MAX else ""
 
 
 def accepted(result: T | Refusal | Superseded) -> T | None:

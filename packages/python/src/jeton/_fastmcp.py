@@ -3,23 +3,33 @@
 The proxy refreshes upstream tokens at its token endpoint and while authenticating requests. Only
 the second path takes a lock, and that lock is process-local. The proxy also treats a storage
 failure during authentication as a logged-out user. No public hook changes either behaviour.
+
+The context managers here are classes, because those of `contextlib` assign to the `__traceback__`
+of an exception, and the MCP SDK's `TokenError` is frozen.
 """
 
 from __future__ import annotations
 
 import json
 from base64 import urlsafe_b64decode
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
+from functools import partial
+from hashlib import sha256
+from time import time
 from typing import Any
 
 from jeton._refreshes import TIMEOUT
+from jeton._undelivered import Rotations
 from jeton.errors import Error
 from jeton.locks import give_back
 from jeton.model import unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import digest
+
+# The proxy's collections of pending authorization requests, codes and upstream tokens.
+TRANSACTIONS = "mcp-oauth-transactions"
+CODES = "mcp-authorization-codes"
+TOKEN_SETS = "mcp-upstream-tokens"
 
 _failures: ContextVar[list[Error]] = ContextVar("jeton.fastmcp")
 """Errors that FastMCP swallowed while authenticating the current request."""
@@ -30,14 +40,36 @@ If the write of a new upstream token timed out, that token would be lost.
 """
 
 
-@contextmanager
-def record_failures() -> Iterator[None]:
+class RecordFailures:
     """Adds an `Error` from the block to the current request's `_failures`, and re-raises it."""
-    try:
-        yield
-    except Error as error:
-        _failures.get([]).append(error)
-        raise
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, Error):
+            _failures.get([]).append(error)
+
+
+class _RefreshLock:
+    """The cluster-wide lock on a set of upstream tokens.
+
+    A lost lease doesn't interrupt the block, because that would lose the new upstream token.
+    """
+
+    def __init__(self, tenant: Tenant, token_id: str) -> None:
+        self._tenant = tenant
+        self._name = f"fastmcp/{digest(token_id).hex()}"
+
+    async def __aenter__(self) -> None:
+        with RecordFailures():
+            self._lease = unwrap(await self._tenant.acquire(self._name, wait=TIMEOUT))
+        self._timeout_before = storage_timeout.set(max(60.0, self._tenant._timeout_seconds(None)))
+
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        RecordFailures().__exit__(kind, error, traceback)
+        storage_timeout.reset(self._timeout_before)
+        await give_back(self._lease)
 
 
 def replicate(proxy: Any, tenant: Tenant) -> None:
@@ -48,19 +80,9 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
     """
     load = proxy.load_access_token
     exchange = proxy.exchange_refresh_token
-
-    @asynccontextmanager
-    async def lock(token_id: str) -> AsyncIterator[None]:
-        with record_failures():
-            lease = unwrap(await tenant.acquire(f"fastmcp/{digest(token_id).hex()}", wait=TIMEOUT))
-            before = storage_timeout.set(max(60.0, tenant._timeout_seconds(None)))
-            try:
-                # Do not interrupt the caller's `async with` block if the lease is lost. The block
-                # refreshes the upstream token, and an interruption would lose the new token.
-                yield
-            finally:
-                storage_timeout.reset(before)
-                await give_back(lease)
+    load_refresh = proxy.load_refresh_token
+    lock = partial(_RefreshLock, tenant)
+    rotations = Rotations(tenant)
 
     async def load_or_fail(token: str) -> Any:
         failures: list[Error] = []
@@ -75,9 +97,34 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
         # JWT that FastMCP issued.
         claims = json.loads(urlsafe_b64decode(refresh_token.token.split(".")[1] + "=="))
         mapping = await proxy._jti_mapping_store.get(key=claims["jti"])
+        token_hash = sha256(refresh_token.token.encode()).hexdigest()
+        metadata = await proxy._refresh_token_store.get(key=token_hash)
+
+        async def restore_token(failed_at: float) -> None:
+            """Writes back the two values that the proxy deletes to spend a refresh token."""
+            async with lock(mapping.upstream_token_id):
+                rotated = await proxy._rotated_refresh_store.get(key=token_hash)
+                has_retry_succeeded = rotated is not None and rotated.rotated_at > failed_at
+                ttl = claims["exp"] - time()
+                if not has_retry_succeeded and ttl > 0:
+                    await proxy._jti_mapping_store.put(key=claims["jti"], value=mapping, ttl=ttl)
+                    await proxy._refresh_token_store.put(key=token_hash, value=metadata, ttl=ttl)
+
         async with lock(mapping.upstream_token_id if mapping else claims["jti"]):
-            return await exchange(client, refresh_token, scopes)
+            try:
+                return await exchange(client, refresh_token, scopes)
+            except Error as error:
+                # Older versions of FastMCP don't record rotations.
+                can_restore = mapping and metadata and hasattr(proxy, "_rotated_refresh_store")
+                if error.retriable and can_restore:
+                    rotations.start_repair(refresh_token.token, partial(restore_token, time()))
+                raise
+
+    async def load_after_repair(client: Any, refresh_token: str) -> Any:
+        await rotations.finish_repair(refresh_token)
+        return await load_refresh(client, refresh_token)
 
     proxy._get_refresh_lock = lock
     proxy.load_access_token = load_or_fail
+    proxy.load_refresh_token = load_after_repair
     proxy.exchange_refresh_token = exchange_with_lock

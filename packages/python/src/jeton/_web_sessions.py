@@ -10,20 +10,35 @@ removals by concurrent requests are preserved.
 ```
 
 The session gets a new cookie whenever its user ID changes, such as at a login, which prevents
-session fixation.
+session fixation. An older session that lacks its owner gets the owner when it is next read.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX, clamp_lifetime
-from jeton.model import Refusal, RefusalCode, Roots, Seconds, unwrap
+from jeton._authentication import Authentication
+from jeton._operations.base import outcome_or_refusal
+from jeton._owners import Owners, usual_users
+from jeton._wire import messages as m
+from jeton.model import (
+    Origin,
+    ReadMark,
+    Record,
+    RecordLogin,
+    Refusal,
+    RefusalCode,
+    Roots,
+    Seconds,
+    Updated,
+    unwrap,
+)
 from jeton.tenant import Tenant
-from jeton.tokens import OpaqueToken, Secret
+from jeton.tokens import OpaqueToken, Secret, digest
 from jeton.transactions import When
 
 _KIND = "web/session"
@@ -31,6 +46,8 @@ _ROTATED_KIND = "web/replaced"
 """The kind of the short-lived records that remember which session IDs were just replaced."""
 _REQUEST_DURATION_MAX = 60.0
 """The assumed maximum duration of a request, in seconds."""
+_SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
+"""HTTP methods with which a browser submits no password."""
 
 Parts = Mapping[str, str]
 """A session's serialized values, by name."""
@@ -44,7 +61,9 @@ class Session:
     """The cookie's value."""
     version: int
     parts: Parts = field(repr=False)
-    user: str
+    roots: Roots
+    position: int
+    """Revocations after this log position end the session."""
 
 
 class Values(dict[str, Any]):
@@ -54,77 +73,106 @@ class Values(dict[str, Any]):
     a suspended session is also loaded as an empty dictionary.
     """
 
-    def __init__(
-        self, cookie: str | None, read: Session | None, user: str, loads: Callable[[str], Any]
-    ) -> None:
-        parts = {} if read is None else read.parts
-        super().__init__({name: loads(text) for name, text in parts.items()})
-        self.cookie = cookie
-        self.read = read
-        """The session as it was when the request began."""
+    def __init__(self, values: Mapping[str, Any], user_keys: tuple[str, ...]) -> None:
+        super().__init__(values)
         self.is_logged_out = False
-        self._user = user
+        self.is_cleared = False
+        self._user_keys = user_keys
 
     def clear(self) -> None:
         """Removes all values, which logs the user out."""
         self.is_logged_out = True
+        self.is_cleared = True
         super().clear()
 
     def pop(self, name: str, /, *default: Any) -> Any:
         """Removes a value from the session. Removing the user's ID logs the user out."""
-        self.is_logged_out |= name == self._user
+        self.is_logged_out |= name in self._user_keys
         return super().pop(name, *default)
 
 
 class Sessions:
-    """Reads, changes and ends the web sessions of a tenant, for all frameworks."""
+    """Reads, changes and ends web sessions on behalf of one request, for all frameworks."""
 
     def __init__(
-        self, tenant: Tenant, *, lifetime: Seconds = LIFETIME_MAX, idle: Seconds | None = None
+        self,
+        tenant: Tenant,
+        owners: Owners,
+        loads: Callable[[str], Any],
+        *,
+        idle: Seconds | None = None,
+        origin: Callable[[], Origin] = Origin,
     ) -> None:
         self._tenant = tenant.strict()
-        self._lifetime = lifetime
+        self._owners = owners
+        self._loads = loads
         self._idle = idle
+        self._cookie: str | None = None
+        self.origin = origin
+        """Returns the request's origin. It is called only if a user logs in."""
+        self.authentication = Authentication(self._tenant)
+        self.current: Session | None = None
+        """The session that `open` has read, or that `save` has created."""
+
+    async def open(self, cookie: str | None, method: str) -> dict[str, Any]:
+        """Begins the request, and returns the values of the cookie's session."""
+        self._cookie = cookie
+        self.current = await self.read(cookie) if cookie else None
+        await self.begin(method)
+        return {} if self.current is None else self.decode(self.current.parts)
+
+    async def begin(self, method: str) -> None:
+        """Reads the log position if the request may submit a password."""
+        if method not in _SAFE_METHODS:
+            await self.authentication.begin()
+
+    def decode(self, parts: Parts) -> dict[str, Any]:
+        """Deserializes a session's values."""
+        return {name: self._loads(text) for name, text in parts.items()}
 
     async def read(self, id: str) -> Session | None:
         """Returns a session, or None if it does not exist or is not active."""
-        record = documents.result_or_none(await self._tenant.get_record(_KIND, id))
-        if record is None:
-            return None
-        parts = documents.open_document(self._tenant, _KIND, id, record, Secret(id))
-        return Session(id, record.version, parts, record.roots.subject)
+        while record := await self._get(id):
+            parts = documents.open_document(self._tenant, _KIND, id, record, Secret(id))
+            owner = self._owners.find(self.decode(parts))
+            session = Session(id, record.version, parts, record.roots, record.origin_position)
+            if not owner or owner == record.roots.subject:
+                return session
+
+            roots = replace(record.roots, subject=owner)
+            written = await self._set_roots(record, roots)
+            if not isinstance(written, Refusal):
+                return replace(session, version=written.version, roots=roots)
+            if written.code is RefusalCode.REVOKED:
+                await self.end(id)
+            if written.code is not RefusalCode.VERSION_MISMATCH:
+                return documents.result_or_none(written)
+        return None
 
     async def create(
-        self, parts: Parts, user: str, id: str = "", lifetime: Seconds | None = None
-    ) -> Session:
+        self, parts: Parts, id: str = "", lifetime: Seconds = LIFETIME_MAX
+    ) -> Session | Refusal:
         """Creates a session, with a random ID unless `id` is given."""
-        name = id or OpaqueToken().expose()
-        version = unwrap(await self._put(name, None, parts, user, lifetime))
-        return Session(name, version, parts, user)
+        return await self._put(id or OpaqueToken().expose(), None, parts, lifetime)
 
     async def change(
-        self, session: Session, parts: Parts, user: str, lifetime: Seconds | None = None
+        self, session: Session, parts: Parts, lifetime: Seconds = LIFETIME_MAX
     ) -> Session | None:
         """Merges a request's changes into the stored session.
 
         Returns the merged session, or None if the session has ended.
         """
-        old = session.parts
-        removed = old.keys() - parts.keys()
-        changed = {name: text for name, text in parts.items() if old.get(name) != text}
-        current: Session | None = session
-        while current is not None:
-            merged = {name: text for name, text in current.parts.items() if name not in removed}
-            for name, text in changed.items():
-                # Do not restore a value that a concurrent request has removed.
-                if name in current.parts or name not in old:
-                    merged[name] = text
-            response = await self._put(session.id, current.version, merged, user, lifetime)
-            if not isinstance(response, Refusal):
-                return Session(session.id, response, merged, user)
-            if response.code is not RefusalCode.VERSION_MISMATCH:
-                return documents.result_or_none(response)
-            current = await self.read(session.id)
+        stored: Session | None = session
+        while stored is not None:
+            merged = _merge(session.parts, parts, stored.parts)
+            written = await self._put(session.id, stored, merged, lifetime)
+            if not isinstance(written, Refusal):
+                return written
+            if written.code is RefusalCode.REVOKED:
+                await self.end(session.id)
+            if written.code is not RefusalCode.VERSION_MISMATCH:
+                return documents.result_or_none(written)
+            stored = await self.read(session.id)
         return None
 
     async def end(self, id: str) -> bool:
@@ -153,50 +201,123 @@ class Sessions:
             documents.result_or_none(await self._tenant.get_record(_ROTATED_KIND, id)) is not None
         )
 
-    async def save(
-        self, values: Values, parts: Parts, user: str, *, renew: bool = False
-    ) -> str | None:
-        """Saves a request's changes, and returns the cookie value to set.
+    async def save(self, values: Values, parts: Parts, *, renew: bool = False) -> str | None:
+        """Saves the changes since `open`, and returns the cookie value to set.
 
         Returns an empty string if the cookie must be deleted, and None if no cookie needs to be
         sent. With `renew`, any change to the session's values returns the cookie, even though the
         session ID stays the same.
         """
-        if (session := values.read) is None:
-            if values.cookie and (parts or values.is_logged_out):
+        if (session := self.current) is None:
+            if self._cookie and (parts or values.is_logged_out):
                 # The cookie's session was not found, but a suspended session is not found either.
                 # Delete the session, so that it does not come back when a suspension is lifted.
-                await self.end(values.cookie)
-            return (await self.create(parts, user)).id if parts else None
+                await self.end(self._cookie)
+            return await self._start(parts) if parts else None
         if not parts:
             return "" if await self.end(session.id) else None
-
-        if session.user == user:
-            changed = parts != session.parts and await self.change(session, parts, user)
-            return session.id if changed and renew else None
-
-        # The user has changed, so replace the session. If another request has logged out the
-        # previous user meanwhile, do not copy that user's data into a new session.
-        if not await self.end(session.id) and session.user:
+        if values.is_cleared and self.authentication.has_logged_out(session.roots.subject):
+            # The request has logged its user out everywhere, and has then begun a new session.
+            await self.end(session.id)
+            return await self._start(parts)
+        if parts == session.parts:
             return None
-        return (await self.create(parts, user)).id
+
+        before = self.decode(session.parts)
+        after = self.decode(parts)
+        is_same_owner = self._owners.find(before) == self._owners.find(after)
+        if not is_same_owner or usual_users(before) != usual_users(after):
+            # The user has changed, so replace the session. If another request has logged out the
+            # previous user meanwhile, do not copy that user's data into a new session.
+            had_user = session.roots.subject or usual_users(before)
+            if not await self.end(session.id) and had_user:
+                return None
+            return await self._start(parts)
+
+        if self._owners.may_hide_login(before, after):
+            stored = await self.read(session.id)
+            if stored is None or not await self.end(session.id):
+                return None
+            return await self._start(_merge(session.parts, parts, stored.parts))
+
+        changed = await self.change(session, parts)
+        return session.id if changed and renew else None
+
+    async def _start(self, parts: Parts) -> str | None:
+        """Creates the request's session. Returns its ID, or None if its user may not log in."""
+        self.current = documents.result_or_none(await self.create(parts))
+        return None if self.current is None else self.current.id
+
+    async def _get(self, id: str) -> Record | None:
+        # `Tenant.get_record` would drop the log position of a read that finds nothing.
+        request = m.GetRecordRequest(kind=_KIND, key=digest(id))
+        response = await self._tenant._request(m.GET_RECORD, request)
+        read = ReadMark.of(response.read)
+        self.authentication.position = self.authentication.position or read.position
+        found = outcome_or_refusal(
+            response, response.record, lambda record: Record.of(record, read)
+        )
+        return documents.result_or_none(found)
+
+    async def _set_roots(self, record: Record, roots: Roots) -> Updated | Refusal:
+        """Gives a session an owner. The cluster refuses if that user was logged out since."""
+        return await self._tenant.put_record(
+            _KIND,
+            record.key,
+            record.value,
+            version=record.version,
+            created=record.created_position,
+            lifetime=LIFETIME_MAX if record.idle else None,
+            expires_at=None if record.idle else record.expires_at,
+            idle=record.idle,
+            roots=roots,
+            authenticated_at=record.origin_position,
+            login=RecordLogin(),
+        )
 
     async def _put(
-        self, id: str, version: int | None, parts: Parts, user: str, lifetime: Seconds | None
-    ) -> int | Refusal:
-        response = await self._tenant.put_record(
+        self, id: str, stored: Session | None, parts: Parts, lifetime: Seconds
+    ) -> Session | Refusal:
+        values = self.decode(parts)
+        owner = self._owners.find(values)
+        if not owner:
+            roots = Roots()
+            position = None
+            is_anonymous = self._owners.check_ownerless(values, is_new=stored is None)
+            login = RecordLogin(anonymous=is_anonymous)
+        elif stored is not None and stored.roots.subject == owner:
+            roots = stored.roots
+            position = stored.position
+            login = RecordLogin()
+        else:
+            origin = self.origin()
+            roots = Roots(subject=owner, device=origin.device)
+            position = await self.authentication.position_for(owner)
+            login = RecordLogin(ip=origin.ip)
+
+        written = await self._tenant.put_record(
             _KIND,
             id,
             documents.seal(self._tenant, _KIND, id, parts, Secret(id)),
-            absent=version is None,
-            version=version,
-            lifetime=clamp_lifetime(self._lifetime if lifetime is None else lifetime),
+            absent=stored is None,
+            version=None if stored is None else stored.version,
+            lifetime=clamp_lifetime(lifetime),
             idle=None if self._idle is None else clamp_lifetime(self._idle),
-            roots=Roots(subject=user),
+            roots=roots,
+            authenticated_at=position,
+            login=login,
         )
-        return response if isinstance(response, Refusal) else response.version
+        if isinstance(written, Refusal):
+            return written
+        return Session(id, written.version, parts, roots, position or written.position)
 
 
-def subject_of(user: object) -> str:
-    """Converts a user ID to a subject. None becomes "", but the number 0 is a valid ID."""
-    return "" if user is None else str(user)
+def _merge(before: Parts, after: Parts, stored: Parts) -> Parts:
+    """Applies a request's changes, from `before` to `after`, to the stored values."""
+    removed = before.keys() - after.keys()
+    merged = {name: text for name, text in stored.items() if name not in removed}
+    for name, text in after.items():
+        # Do not restore a value that a concurrent request has removed.
+        if before.get(name) != text and (name in stored or name not in before):
+            merged[name] = text
+    return merged

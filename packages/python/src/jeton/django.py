@@ -4,6 +4,8 @@
 # settings.py
 SESSION_ENGINE = "jeton.django"
 JETON_SESSIONS = Client("127.0.0.1:7401").tenant("default").strict()
+JETON_ORIGIN = True
+MIDDLEWARE = ["jeton.django.SessionMiddleware", …]
 ```
 
 Sessions end with `logout`, and with `tenant.log_out(subject)`, where the subject is the user's
@@ -13,6 +15,7 @@ responds to that request with 400.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -20,10 +23,33 @@ from django.conf import settings
 from django.contrib.auth import SESSION_KEY
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 from django.contrib.sessions.exceptions import SessionInterrupted
+from django.contrib.sessions.middleware import SessionMiddleware as _SessionMiddleware
+from django.http import HttpRequest
 
+from jeton._adapters import origin_of
+from jeton._owners import Owners
 from jeton._transport.blocking import run
-from jeton._web_sessions import Session, Sessions, subject_of
-from jeton.model import Refused
+from jeton._web_sessions import Session, Sessions
+from jeton.model import Refusal, RefusalCode, Refused
+
+_owners = Owners(SESSION_KEY, "Log users in with django.contrib.auth.login")
+
+
+class SessionMiddleware(_SessionMiddleware):
+    """A replacement for Django's session middleware that shows the request to the backend.
+
+    A logout then also ends a login whose password is still being checked. The setting
+    `JETON_ORIGIN` is True to store each login's address, or a function from the request to a
+    `jeton.Origin`.
+    """
+
+    def process_request(self, request: HttpRequest) -> None:
+        """Attaches the session to the request."""
+        super().process_request(request)
+        if isinstance(request.session, SessionStore):
+            sessions = request.session._sessions
+            sessions.origin = partial(origin_of, getattr(settings, "JETON_ORIGIN", False), request)
+            run(sessions.begin(request.method or ""))
 
 
 class SessionStore(SessionBase):
@@ -31,7 +57,7 @@ class SessionStore(SessionBase):
 
     def __init__(self, session_key: str | None = None) -> None:
         super().__init__(session_key)
-        self._sessions = Sessions(settings.JETON_SESSIONS._inner)
+        self._sessions = Sessions(settings.JETON_SESSIONS._inner, _owners, self._loads)
         self._loaded_session: Session | None = None
         """The session as this request last read or wrote it."""
         self._missing_key: str | None = None
@@ -49,11 +75,10 @@ class SessionStore(SessionBase):
             self._missing_key = key
             self._session_key = None
             return {}
-        json = self.serializer()
-        return {
-            name: json.loads(value.encode("latin-1"))
-            for name, value in self._loaded_session.parts.items()
-        }
+        return self._sessions.decode(self._loaded_session.parts)
+
+    def _loads(self, text: str) -> Any:
+        return self.serializer().loads(text.encode("latin-1"))
 
     def exists(self, session_key: str) -> bool:
         """Returns whether an active session has this key."""
@@ -69,7 +94,7 @@ class SessionStore(SessionBase):
         """Rotates the session key. Raises `SessionInterrupted` after a concurrent logout."""
         data = self._get_session()  # type: ignore[attr-defined]
         key = self.session_key
-        user = "" if self._loaded_session is None else self._loaded_session.user
+        user = "" if self._loaded_session is None else self._loaded_session.roots.subject
         self.create()
         self._session_cache = data
         if key and not run(self._sessions.replace(key, user)) and user:
@@ -89,21 +114,20 @@ class SessionStore(SessionBase):
         data = self._get_session(no_load=must_create)  # type: ignore[attr-defined]
         json = self.serializer()
         parts = {name: json.dumps(value).decode("latin-1") for name, value in data.items()}
-        user = subject_of(data.get(SESSION_KEY))
         age = max(1, self.get_expiry_age())
         if must_create:
-            try:
-                self._loaded_session = run(self._sessions.create(parts, user, key, age))
-            except Refused as error:
-                raise CreateError from error
+            created = run(self._sessions.create(parts, key, age))
+            if isinstance(created, Refusal):
+                if created.code in (RefusalCode.REVOKED, RefusalCode.SUSPENDED):
+                    raise SessionInterrupted("the user is logged out or suspended")
+                raise CreateError from Refused(created)
+            self._loaded_session = created
             return
 
         if self._loaded_session is None or self._loaded_session.id != key:
             self._loaded_session = run(self._sessions.read(key))
         if self._loaded_session is not None:
-            self._loaded_session = run(
-                self._sessions.change(self._loaded_session, parts, user, age)
-            )
+            self._loaded_session = run(self._sessions.change(self._loaded_session, parts, age))
         if self._loaded_session is None:
             raise UpdateError
 
@@ -114,7 +138,7 @@ class SessionStore(SessionBase):
             del data[name]
 
         changed = {name: text for name, text in stored_parts.items() if parts.get(name) != text}
-        data.update({name: json.loads(value.encode("latin-1")) for name, value in changed.items()})
+        data.update(self._sessions.decode(changed))
 
     def delete(self, session_key: str | None = None) -> None:
         """Ends a session."""

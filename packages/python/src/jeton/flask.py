@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta, timezone
+from functools import partial
 
 from flask import Flask, Request, Response
 from flask.json.tag import TaggedJSONSerializer
 from flask.sessions import SessionInterface, SessionMixin
 
-from jeton._adapters import LIFETIME_MAX
+from jeton import _remember_me as remember_me
+from jeton._adapters import LIFETIME_MAX, OriginOption, origin_of
+from jeton._authentication import Authentication
+from jeton._owners import Owners, UserOption
 from jeton._transport.blocking import run
-from jeton._web_sessions import Sessions, Values, subject_of
+from jeton._web_sessions import Sessions, Values
 from jeton.sync import Tenant
 
 _json = TaggedJSONSerializer()
@@ -19,12 +23,15 @@ _json = TaggedJSONSerializer()
 class _FlaskSession(Values, SessionMixin):
     """The object behind `flask.session`."""
 
+    sessions: Sessions
+    remembered: remember_me.RememberedLogin | None
+
 
 class JetonSessions(SessionInterface):
     """Stores `flask.session` in Jeton.
 
     ```python
-    app.session_interface = JetonSessions(Client("127.0.0.1:7401").tenant("default").strict())
+    app.session_interface = JetonSessions(tenant, user=True)
     ```
 
     Call `session.clear()` to log the user out. A request that is still running at the logout can't
@@ -33,17 +40,20 @@ class JetonSessions(SessionInterface):
     also expires when the browser closes.
     """
 
-    def __init__(self, tenant: Tenant, *, user: str = "user_id") -> None:
+    def __init__(
+        self, tenant: Tenant, *, user: UserOption = "user_id", origin: OriginOption | None = None
+    ) -> None:
         """Stores sessions in `tenant`.
 
-        `user` is the session key that holds the user's ID, such as Flask-Login's `_user_id`. The
-        cookie is rotated when that ID changes, and `tenant.log_out` with that ID ends the session.
+        * `user`: where a session holds its user's ID. True means the keys `user_id`, `_user_id` and
+          `user`. You can also pass one key, a function of the session, or False to store no IDs.
+          The cookie is rotated when the ID changes, and `tenant.log_out` with it ends the session.
+        * `origin`: whether a login stores the client's address, or a function from the request to a
+          `jeton.Origin`. Default: only if `user` is True or a function.
         """
-        self._tenant = tenant._inner
-        self._user = user
-
-    def _sessions(self, app: Flask) -> Sessions:
-        return Sessions(self._tenant, idle=app.permanent_session_lifetime)
+        self._tenant = tenant.strict()
+        self._owners = Owners(user)
+        self._origin = self._owners.is_automatic if origin is None else origin
 
     def open_session(self, app: Flask, request: Request) -> _FlaskSession:
         """Loads the request's session, or returns an empty one.
@@ -51,21 +61,36 @@ class JetonSessions(SessionInterface):
         Raises `Error` if the call fails.
         """
         cookie = request.cookies.get(self.get_cookie_name(app))
-        read = run(self._sessions(app).read(cookie)) if cookie else None
-        return _FlaskSession(cookie, read, self._user, _json.loads)
+        sessions = Sessions(
+            self._tenant._inner,
+            self._owners,
+            _json.loads,
+            idle=app.permanent_session_lifetime,
+            origin=partial(origin_of, self._origin, request),
+        )
+        session = _FlaskSession(run(sessions.open(cookie, request.method)), self._owners.keys)
+        session.sessions = sessions
+        session.remembered = remember_me.check(app, request, session, self._tenant, self._owners)
+        return session
 
     def save_session(self, app: Flask, session: SessionMixin, response: Response) -> None:
         """Saves the changed values, and updates the cookie. Raises `Error` if the call fails."""
         assert isinstance(session, _FlaskSession)
         parts = {name: _json.dumps(value) for name, value in session.items()}
-        user = subject_of(session.get(self._user))
+        sessions = session.sessions
+        remembered = session.remembered
+        is_fresh = session.get("_fresh", True)
+        if remembered and not is_fresh and remembered.subject == self._owners.find(session):
+            # Flask-Login has restored a login from its cookie, and has checked no credentials.
+            sessions.authentication = Authentication(self._tenant._inner, remembered.position)
 
         # Resend the cookie when `permanent` changes, because its expiry changes, too.
         name = "_permanent"
-        before = {} if session.read is None else session.read.parts
+        before = {} if sessions.current is None else sessions.current.parts
         renew = parts.get(name) != before.get(name)
-        new = run(self._sessions(app).save(session, parts, user, renew=renew))
-        if session.read is not None or parts:
+        new = run(sessions.save(session, parts, renew=renew))
+        remember_me.set_position(app, response, sessions.current)
+        if before or parts:
             response.vary.add("Cookie")
 
         if new is None:

@@ -29,6 +29,7 @@ import logging
 from asyncio import Task, current_task, gather
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from datetime import datetime, timezone
 from typing import Any, SupportsFloat
 from weakref import WeakKeyDictionary
@@ -43,12 +44,23 @@ from key_value.aio.protocols import AsyncKeyValue
 
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX
-from jeton._fastmcp import record_failures, storage_timeout
+from jeton._fastmcp import CODES, TOKEN_SETS, TRANSACTIONS, RecordFailures, storage_timeout
 from jeton.errors import Overloaded, SealError, invalid
-from jeton.model import Record, listed, unwrap
+from jeton.model import (
+    Origin,
+    Record,
+    RecordLogin,
+    Refusal,
+    Roots,
+    Stopped,
+    Superseded,
+    Updated,
+    listed,
+    unwrap,
+)
 from jeton.tenant import Tenant
 from jeton.tokens import Pepper, Secret, digest
-from jeton.transactions import Step, When
+from jeton.transactions import Step, Transacted, When
 
 _KIND = "kv"
 VALUE_BYTES_MAX = 256 * 1024
@@ -60,12 +72,25 @@ _LOOKUPS_MAX = 100
 
 Each process re-encrypts the value with its own first key, which moves the value to another record.
 """
+_MOVING_MESSAGE = "a value keeps moving: give all processes the same first key"
 _KEY_MISMATCH_MESSAGE = (
     "values that were stored with another key: give the same key everywhere, or [new, old]"
 )
 _KEY_MISMATCH_WARNING = (
     "a JetonStore's secret may be wrong: the tenant %r has %s, or name each application"
 )
+_OWNERLESS_WARNING = (
+    "FastMCP's logins have no owner, so a logout of the user can't end them. Call refresh_once "
+    "with user=True, or with the claim that holds the user's ID. To store no IDs, pass user=False"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class _Entry:
+    """A decrypted value, and the record that holds it."""
+
+    value: dict[str, Any] = field(repr=False)
+    record: Record
 
 
 class JetonStore(AsyncKeyValue):
@@ -104,6 +129,7 @@ class JetonStore(AsyncKeyValue):
         self._check_key = digest(f"jeton/kv/1/check{application}")
         self._application = application
         self._is_key_verified = False
+        self._may_warn_of_owners = True
         self._reads: WeakKeyDictionary[Task[Any], dict[bytes, int]] = WeakKeyDictionary()
 
     def __repr__(self) -> str:
@@ -130,7 +156,7 @@ class JetonStore(AsyncKeyValue):
 
         The seconds are None if the value never expires. Both are None if the key is missing.
         """
-        with record_failures():
+        with RecordFailures():
             return await self._get(collection, key, self._task_reads())
 
     def _task_reads(self) -> dict[bytes, int]:
@@ -139,8 +165,19 @@ class JetonStore(AsyncKeyValue):
         return {} if task is None else self._reads.setdefault(task, {})
 
     async def _get(
-        self, collection: str | None, key: str, reads: dict[bytes, int], lookups: int = 1
+        self, collection: str | None, key: str, reads: dict[bytes, int]
     ) -> tuple[dict[str, Any] | None, float | None]:
+        entry = await self._find(collection, key, reads)
+        if entry is None:
+            return None, None
+        if entry.record.expires_at is None:
+            return entry.value, None
+        remaining = entry.record.expires_at - datetime.now(timezone.utc)
+        return entry.value, max(0.0, remaining.total_seconds())
+
+    async def _find(
+        self, collection: str | None, key: str, reads: dict[bytes, int], lookups: int = 1
+    ) -> _Entry | None:
         await self._verify_key()
         # The value is stored in a different record for each encryption key. List each record's
         # lookup key and decryption secret, starting with the newest encryption key.
@@ -155,22 +192,12 @@ class JetonStore(AsyncKeyValue):
             if len(reads) > _READS_MAX:
                 del reads[next(iter(reads))]
 
-            remaining = None
-            if record.expires_at is not None:
-                remaining = max(
-                    0.0, (record.expires_at - datetime.now(timezone.utc)).total_seconds()
-                )
-
-            value = self._open(record_key, record, opener)
+            entry = _Entry(self._open(record_key, record, opener), record)
             if record_key != locations[0][0]:
-                # Re-encrypt with the new key, unless another process has changed the value
-                # meanwhile.
-                sealed = self._seal(collection, key, value)
-                when = When.record_version(
-                    _KIND, record_key, record.version, created=record.created_position
-                )
-                await self._put(collection, key, sealed, None, when, expires_at=record.expires_at)
-            return value, remaining
+                moved = await self._rewrite(collection, key, entry, record.roots)
+                if documents.result_or_none(moved) is None:
+                    return None
+            return entry
 
         if len(locations) > 1:
             # Between the reads above, another process may have re-encrypted the value, and so moved
@@ -180,9 +207,9 @@ class JetonStore(AsyncKeyValue):
             nothing = self._tenant.step.delete_record(_KIND, "no record has this key")
             if not await self._transact(nothing, when=absent):
                 if lookups == _LOOKUPS_MAX:
-                    raise Overloaded("a value keeps moving: give all processes the same first key")
-                return await self._get(collection, key, reads, lookups + 1)
-        return None, None
+                    raise Overloaded(_MOVING_MESSAGE)
+                return await self._find(collection, key, reads, lookups + 1)
+        return None
 
     async def put(
         self,
@@ -200,12 +227,18 @@ class JetonStore(AsyncKeyValue):
 
     async def delete(self, key: str, *, collection: str | None = None) -> bool:
         """Deletes a value. Returns whether there was one."""
+        return await self._delete(collection, key, reused_from=None)
+
+    async def _delete(self, collection: str | None, key: str, reused_from: Origin | None) -> bool:
         await self._verify_key()
         # The value is stored in a different record for each encryption key. Delete all these
         # records in one transaction, because another process may be moving the value from one
         # record to another.
         locations = self._digests(collection, key)
-        removals = (self._tenant.step.delete_record(_KIND, record_key) for record_key in locations)
+        removals = (
+            self._tenant.step.delete_record(_KIND, record_key, reused_from=reused_from)
+            for record_key in locations
+        )
         return any(response.existed for response in await self._transact(*removals))
 
     async def get_many(
@@ -238,35 +271,85 @@ class JetonStore(AsyncKeyValue):
         sealed = [(key, self._seal(collection, key, value)) for key, value in pairs]
         await self._verify_key()
         reads = self._task_reads()
-        await gather(*(self._put(collection, *item, lifetime, reads=reads) for item in sealed))
+        login = None
+        if collection == TOKEN_SETS:
+            login = RecordLogin()
+            self._warn_of_ownerless_logins()
 
-    async def _put(
-        self,
-        collection: str | None,
-        key: str,
-        value: bytes,
-        lifetime: float | None,
-        *when: When,
-        expires_at: datetime | None = None,
-        reads: Mapping[bytes, int] | None = None,
+        async def put_one(key: str, value: bytes) -> None:
+            position = reads.get(self._digests(collection, key)[0])
+            put = self._put(
+                collection, key, value, lifetime=lifetime, authenticated_at=position, login=login
+            )
+            unwrap(await put)
+
+        await gather(*(put_one(key, value) for key, value in sealed))
+
+    def _warn_of_ownerless_logins(self) -> None:
+        if self._may_warn_of_owners:
+            self._may_warn_of_owners = False
+            logging.getLogger("jeton").warning(_OWNERLESS_WARNING)
+
+    async def _write(
+        self, collection: str, key: str, value: Mapping[str, Any], ttl: float | None, **options: Any
+    ) -> Updated | Transacted | Refusal:
+        """Encrypts and stores a value. `options` are arguments of `put_record`."""
+        sealed = self._seal(collection, key, value)
+        return await self._put(collection, key, sealed, lifetime=_lifetime(ttl), **options)
+
+    async def _update(
+        self, collection: str, key: str, value: Mapping[str, Any], ttl: float | None
     ) -> None:
-        """Stores an encrypted value, and deletes its copies under older encryption keys."""
-        record_key, *older = self._digests(collection, key)
-        step = self._tenant.step
-        put = (step if older else self._tenant).put_record(
-            *(_KIND, record_key, value),
-            lifetime=lifetime,
-            expires_at=expires_at,
-            authenticated_at=reads.get(record_key) if reads else None,
-            timeout=None if older else storage_timeout.get(),
+        """Replaces a value and keeps its owner. Does nothing if the value is gone or suspended."""
+        for _ in range(_LOOKUPS_MAX):
+            updated = await self._tenant.update_record(
+                _KIND,
+                self._digests(collection, key)[0],
+                value=self._seal(collection, key, value),
+                lifetime=_lifetime(ttl),
+                timeout=storage_timeout.get(),
+            )
+            # If the value is stored under another encryption key, the read moves it back.
+            if documents.result_or_none(updated) or not await self._find(collection, key, {}):
+                return
+        raise Overloaded(_MOVING_MESSAGE)
+
+    async def _rewrite(
+        self, collection: str | None, key: str, entry: _Entry, roots: Roots
+    ) -> Updated | Transacted | Refusal:
+        """Stores an entry with `roots` and the newest key, unless it has changed since its read."""
+        record = entry.record
+        is_part_of_login = collection in (TRANSACTIONS, CODES, TOKEN_SETS)
+        return await self._put(
+            collection,
+            key,
+            self._seal(collection, key, entry.value),
+            When.record_version(_KIND, record.key, record.version, created=record.created_position),
+            expires_at=record.expires_at,
+            roots=roots,
+            authenticated_at=record.origin_position if is_part_of_login else None,
+            login=RecordLogin() if collection == TOKEN_SETS else None,
         )
 
-        if not older:
-            unwrap(await put)
-            return
+    async def _put(
+        self, collection: str | None, key: str, value: bytes, *when: When, **options: Any
+    ) -> Updated | Transacted | Refusal:
+        """Stores an encrypted value, and deletes its copies under older encryption keys."""
+        record_key, *older = self._digests(collection, key)
+        timeout = storage_timeout.get()
+        if not older and not when:
+            return await self._tenant.put_record(
+                _KIND, record_key, value, timeout=timeout, **options
+            )
 
+        step = self._tenant.step
+        put = step.put_record(_KIND, record_key, value, **options)
         removals = (step.delete_record(_KIND, older_key) for older_key in older)
-        await self._transact(put, *removals, when=when)
+        done = await self._tenant.transact(put, *removals, when=when, timeout=timeout)
+        if isinstance(done, Stopped):
+            assert not isinstance(done.answer, Superseded)  # No step rotates a token.
+            return done.answer
+        return done
 
     async def _transact(self, *steps: Step, when: Sequence[When] = ()) -> tuple[Any, ...]:
         done = await self._tenant.transact(*steps, when=when, timeout=storage_timeout.get())

@@ -8,7 +8,8 @@ server = MCPServer("example", auth_server_provider=provider, auth=AuthSettings(â
 The page at `login_url` authenticates the user, and redirects the browser:
 
 ```python
-back = await provider.approve(request.query_params["request"], "alice")
+async with provider.authenticating(request):
+    back = await provider.approve(request.query_params["request"], await sign_in(request))
 return RedirectResponse(back or "/too-late", 303)
 ```
 
@@ -30,7 +31,10 @@ from __future__ import annotations
 import hmac
 import json
 from asyncio import current_task
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from contextvars import ContextVar
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from time import time
@@ -41,14 +45,24 @@ from mcp.server.auth.provider import AuthorizationParams, TokenError, construct_
 from mcp.shared.auth import OAuthClientInformationFull, OAuthToken
 
 from jeton import _documents as documents
-from jeton._adapters import accepted, clamp_lifetime, family_lifetimes, is_replayed
+from jeton._adapters import (
+    OriginOption,
+    accepted,
+    clamp_lifetime,
+    family_lifetimes,
+    is_replayed,
+    origin_of,
+)
+from jeton._authentication import Authentication
 from jeton._fastmcp import replicate
 from jeton._operations.families import Code
+from jeton._owners import UserOption
 from jeton._refreshes import PresentedRefresh, Refreshes, canonical_scope
 from jeton._sealing import random_bytes
-from jeton.errors import SealError
+from jeton._undelivered import Rotations
+from jeton.errors import SealError, invalid
 from jeton.locks import Lease, give_back
-from jeton.model import Issued, Refusal, Roots, Seconds, Superseded, Updated, ms, unwrap
+from jeton.model import Origin, Refusal, Roots, Seconds, Superseded, Updated, ms, unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import OpaqueToken, Secret
 
@@ -71,6 +85,8 @@ class AuthorizationCode(sdk.AuthorizationCode):
 
     If so, another exchange revokes the tokens that were issued for the code.
     """
+    origin: Origin = Origin()
+    """The address and device from which the user approved the request."""
 
 
 class RefreshToken(sdk.RefreshToken):
@@ -106,6 +122,15 @@ class _ExchangedToken(sdk.RefreshToken):
     result: bytes
 
 
+@dataclass(frozen=True, slots=True)
+class _LoginAttempt:
+    """The state of a `JetonProvider.authenticating` block."""
+
+    authentication: Authentication
+    origin: Origin
+
+
+_attempt: ContextVar[_LoginAttempt | None] = ContextVar("jeton.mcp.login", default=None)
 P = TypeVar("P", bound=sdk.OAuthAuthorizationServerProvider[Any, Any, Any])
 _leases: ContextVar[list[Lease]] = ContextVar("jeton.mcp")
 """The current request's lease on the lock of its refresh token.
@@ -114,17 +139,38 @@ The lease is acquired when the SDK loads the token, and kept here until the SDK 
 """
 
 
-def refresh_once(provider: P, tenant: Tenant, *, grace: Seconds = 60.0) -> P:
+def refresh_once(
+    provider: P,
+    tenant: Tenant,
+    *,
+    grace: Seconds = 60.0,
+    user: UserOption | None = None,
+    origin: OriginOption = True,
+) -> P:
     """Patches a provider to refresh each token once across replicas, and returns the provider.
 
     Requests with the same token, client and scope within `grace` get the same response. Later
     requests reach the provider, which treats the spent token as stolen. FastMCP's provider treats a
     spent token as stolen one minute after its rotation. `JetonProvider` does not need this
     function.
+
+    Two options apply only to FastMCP's providers whose `client_storage` is a `JetonStore`:
+
+    * `user`: the owner of each login, by which `tenant.log_out` finds it. True means the `sub` of
+      the verified upstream token. You can also pass the name of a claim, a function of that token,
+      or False to store no IDs. By default, logins have no owner, and a warning is logged.
+    * `origin`: whether a login with an owner stores the MCP client's address, or a function from
+      the request to a `jeton.Origin`.
     """
     tenant = tenant.strict()
     if hasattr(provider, "_get_refresh_lock"):
+        # This module needs FastMCP, which is optional.
+        from jeton._fastmcp_logins import name_owners
+
+        name_owners(provider, user, origin)
         replicate(provider, tenant)
+    elif user:
+        raise invalid("user", "applies only to the OAuth proxy of FastMCP: leave it out")
 
     refreshes = Refreshes(tenant, grace)
     load = provider.load_refresh_token
@@ -218,6 +264,7 @@ class JetonProvider(
         refresh_lifetime: Seconds | None = None,
         refresh_idle: Seconds | None = None,
         replay_grace: Seconds = 5.0,
+        origin: OriginOption = False,
     ) -> None:
         """Creates a provider that stores its state in `tenant`.
 
@@ -231,6 +278,8 @@ class JetonProvider(
           tokens. Default: the tenant's.
         * `replay_grace`: a reused code is always refused. After this period, reuse with the right
           client and PKCE verifier also revokes the code's tokens.
+        * `origin`: whether a login stores the address of the request that you pass to
+          `authenticating`, or a function from that request to a `jeton.Origin`.
         """
         self._tenant = tenant.strict()
         self._record_secrets = [
@@ -244,6 +293,8 @@ class JetonProvider(
         self._access_lifetime = int(clamp_lifetime(access_lifetime))
         self._lifetimes = family_lifetimes(refresh_lifetime, refresh_idle)
         self._replay_grace = ms(replay_grace) / 1000
+        self._origin = origin
+        self._rotations = Rotations(self._tenant)
 
     def __repr__(self) -> str:
         return f"JetonProvider({self._tenant.name!r})"
@@ -311,19 +362,37 @@ class JetonProvider(
         value = await self._read(_REQUEST_KIND, request)
         return None if value is None else LoginRequest.model_validate(value)
 
+    @asynccontextmanager
+    async def authenticating(self, request: Any) -> AsyncIterator[None]:
+        """Encloses the code that authenticates a user and then calls `approve`.
+
+        `request` is the HTTP request to your login page. If another request logs the user out
+        while the block runs, the new login is refused.
+        """
+        attempt = _LoginAttempt(Authentication(self._tenant), origin_of(self._origin, request))
+        await attempt.authentication.begin()
+        before = _attempt.set(attempt)
+        try:
+            yield
+        finally:
+            _attempt.reset(before)
+
     async def approve(
         self, request: str, subject: str | int, *, scopes: list[str] | None = None
     ) -> str | None:
         """Approves a request for `subject`, and returns the URL to redirect the browser to.
 
         `scopes` are the granted scopes, by default all requested ones. Returns None if the request
-        has expired or was already decided.
+        has expired or was already decided. The URL reports `access_denied` if the user is
+        suspended, or was logged out during the login.
         """
+        subject = str(subject) if isinstance(subject, int) else subject
+        attempt = _attempt.get() or _LoginAttempt(Authentication(self._tenant), Origin())
+        position = await attempt.authentication.position_for(subject)
         login = await self._consume_request(request)
         if login is None:
             return None
 
-        subject = str(subject) if isinstance(subject, int) else subject
         code = OpaqueToken().expose()
         granted = AuthorizationCode(
             code="",
@@ -335,6 +404,7 @@ class JetonProvider(
             redirect_uri_provided_explicitly=login.redirect_uri_provided_explicitly,
             resource=login.resource,
             subject=subject,
+            origin=attempt.origin,
         )
 
         put = self._put(
@@ -344,18 +414,17 @@ class JetonProvider(
             lifetime=self._code_lifetime,
             roots=Roots(subject=subject, client=login.client_id, grant=random_bytes(16).hex()),
             preconditions={"client": login.client_id},
+            authenticated_at=position,
         )
 
-        unwrap(await put)
+        if documents.result_or_none(await put) is None:
+            return _denial_url(login)
         return construct_redirect_uri(str(login.redirect_uri), code=code, state=login.state)
 
     async def deny(self, request: str) -> str | None:
         """Denies a request. Returns the redirect URL, or None if it is no longer pending."""
         login = await self._consume_request(request)
-        if login is None:
-            return None
-        redirect_uri = str(login.redirect_uri)
-        return construct_redirect_uri(redirect_uri, error="access_denied", state=login.state)
+        return None if login is None else _denial_url(login)
 
     async def _consume_request(self, request: str) -> LoginRequest | None:
         """Consumes a pending request, so that it can be decided only once."""
@@ -401,13 +470,17 @@ class JetonProvider(
                 code=Code(
                     _CODE_KIND, granted.code, presented, revoke_on_replay=is_replay, keep_value=True
                 ),
+                ip=granted.origin.ip,
+                device=granted.origin.device,
                 **self._lifetimes,
             )
         )
 
-        return await self._issue(
-            issued, granted.client_id, granted.subject, granted.scopes, granted.resource
+        response = await self._issue_access_token(
+            issued.family, granted.client_id, granted.subject, granted.scopes, granted.resource
         )
+        response.refresh_token = issued.token.expose()
+        return response
 
     # Access tokens and refresh tokens.
 
@@ -448,14 +521,21 @@ class JetonProvider(
     ) -> OAuthToken:
         """Rotates a refresh token, and returns new tokens. Raises `TokenError` if it is refused."""
         presented = refresh_token
-        issued = _require_granted(await self._tenant.refresh(presented.token, presented.client_id))
-        return await self._issue(
-            issued,
+        family = bytes.fromhex(presented.family)
+        if not family:
+            # The caller has built the token itself, instead of calling `load_refresh_token`.
+            family = _require_granted(await self._tenant.get_family(presented.token)).id
+        response = await self._issue_access_token(
+            family,
             presented.client_id,
             presented.subject,
             scopes or presented.scopes,
             presented.resource,
         )
+        # Rotate last, so that a failed write leaves the client's refresh token unspent.
+        rotated = await self._rotations.rotate(presented.token, presented.client_id, Origin())
+        response.refresh_token = _require_granted(rotated).token.expose()
+        return response
 
     async def load_access_token(self, token: str) -> AccessToken | None:
         """Returns an access token, or None if it is unknown, expired or revoked."""
@@ -480,15 +560,15 @@ class JetonProvider(
         elif value["client_id"] == client.client_id:
             await self.revoke_token(AccessToken.model_validate({**value, "token": token}))
 
-    async def _issue(
+    async def _issue_access_token(
         self,
-        issued: Issued,
+        family: bytes,
         client: str,
         subject: str | None,
         scopes: list[str],
         resource: str | None,
     ) -> OAuthToken:
-        """Creates an access token, and returns it together with the issued refresh token."""
+        """Creates an access token, and returns a response that still lacks the refresh token."""
         text = OpaqueToken().expose()
         token = AccessToken(
             token="",
@@ -497,7 +577,7 @@ class JetonProvider(
             expires_at=int(time()) + self._access_lifetime,
             resource=resource,
             subject=subject,
-            family=issued.family.hex(),
+            family=family.hex(),
         )
 
         put = await self._put(
@@ -505,7 +585,7 @@ class JetonProvider(
             text,
             token.model_dump(mode="json"),
             lifetime=self._access_lifetime,
-            roots=Roots(subject=subject or "", client=client, family=issued.family),
+            roots=Roots(subject=subject or "", client=client, family=family),
         )
 
         # The write is refused if the user has logged out during this request.
@@ -514,7 +594,6 @@ class JetonProvider(
             access_token=text,
             expires_in=self._access_lifetime,
             scope=" ".join(scopes),
-            refresh_token=issued.token.expose(),
         )
 
     # Records.
@@ -533,6 +612,10 @@ class JetonProvider(
     ) -> Updated | Refusal:
         sealed = documents.seal(self._tenant, kind, key, value, opener or Secret(key))
         return await self._tenant.put_record(kind, key, sealed, **more)
+
+
+def _denial_url(login: LoginRequest) -> str:
+    return construct_redirect_uri(str(login.redirect_uri), error="access_denied", state=login.state)
 
 
 def _require_granted(result: T | Refusal | Superseded | None) -> T:

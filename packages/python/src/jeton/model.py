@@ -875,6 +875,34 @@ class Roots:
         return cls(it.subject, it.client, it.session, it.device, it.family_id, it.grant)
 
 
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """The address and device that a request came from."""
+
+    ip: str = ""
+    """The IP address, or empty."""
+    device: str = ""
+    """The device ID, or empty. Never use a value that strangers share, such as a User-Agent."""
+
+    def message(self) -> m.Origin:
+        """Converts this value to its protobuf message."""
+        return m.Origin(ip=self.ip, device=self.device)
+
+
+@dataclass(frozen=True, slots=True)
+class RecordLogin:
+    """Marks a record as a login, which `jeton why` and the console show under its subject."""
+
+    ip: str = ""
+    """The login's IP address. If it is empty, a replaced record keeps its address."""
+    anonymous: bool = False
+    """Whether the record is a session in which nobody is logged in."""
+
+    def message(self) -> m.RecordLogin:
+        """Converts this value to its protobuf message."""
+        return m.RecordLogin(ip=self.ip, anonymous=self.anonymous)
+
+
 @dataclass(slots=True)
 class Record:
     """A stored value and its metadata."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from typing import Any, Literal
 
 from starlette.datastructures import MutableHeaders
@@ -10,8 +11,9 @@ from starlette.requests import HTTPConnection
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from jeton._adapters import LIFETIME_MAX
-from jeton._web_sessions import Sessions, Values, subject_of
+from jeton._adapters import LIFETIME_MAX, OriginOption, origin_of
+from jeton._owners import Owners, UserOption
+from jeton._web_sessions import Sessions, Values
 from jeton.model import Seconds
 from jeton.tenant import Tenant
 
@@ -20,7 +22,7 @@ class SessionMiddleware:
     """A replacement for Starlette's session middleware that stores sessions in Jeton.
 
     ```python
-    app.add_middleware(SessionMiddleware, tenant=acme)
+    app.add_middleware(SessionMiddleware, tenant=acme, user=True)
     ```
 
     `request.session` is a dictionary whose values are JSON. Call `request.session.clear()` to log
@@ -32,7 +34,8 @@ class SessionMiddleware:
         app: ASGIApp,
         tenant: Tenant,
         *,
-        user: str = "user_id",
+        user: UserOption = "user_id",
+        origin: OriginOption | None = None,
         max_idle: Seconds = 14 * 86_400.0,
         session_cookie: str = "session",
         path: str = "/",
@@ -42,15 +45,20 @@ class SessionMiddleware:
     ) -> None:
         """Stores sessions in `tenant`.
 
-        * `user`: the session key that holds the user's ID. The cookie is rotated when that ID
-          changes, and `tenant.log_out` with that ID ends the session.
+        * `user`: where a session holds its user's ID. True means the keys `user_id`, `_user_id` and
+          `user`. You can also pass one key, a function of the session, or False to store no IDs.
+          The cookie is rotated when the ID changes, and `tenant.log_out` with it ends the session.
+        * `origin`: whether a login stores the client's address, or a function from the request to a
+          `jeton.Origin`. Default: only if `user` is True or a function.
         * `max_idle`: the idle timeout of a session.
         * `session_cookie`, `path`, `same_site`, `https_only`, `domain`: the cookie's name and
           attributes.
         """
         self._app = app
-        self._sessions = Sessions(tenant, idle=max_idle)
-        self._user = user
+        self._tenant = tenant
+        self._idle = max_idle
+        self._owners = Owners(user)
+        self._origin = self._owners.is_automatic if origin is None else origin
         self._name = session_cookie
         self._cookie: dict[str, Any] = {
             "path": path,
@@ -64,15 +72,18 @@ class SessionMiddleware:
         """Loads the session before the request, and saves its changes with the response."""
         if scope["type"] not in ("http", "websocket"):
             return await self._app(scope, receive, send)
-        cookie = HTTPConnection(scope).cookies.get(self._name)
-        session = await self._sessions.read(cookie) if cookie else None
-        scope["session"] = values = Values(cookie, session, self._user, json.loads)
+        connection = HTTPConnection(scope)
+        cookie = connection.cookies.get(self._name)
+        origin = partial(origin_of, self._origin, connection)
+        sessions = Sessions(self._tenant, self._owners, json.loads, idle=self._idle, origin=origin)
+        stored = await sessions.open(cookie, scope.get("method", "GET"))
+        scope["session"] = values = Values(stored, self._owners.keys)
 
         async def save_and_send(message: Message) -> None:
             if message["type"] == "http.response.start":
                 data = scope["session"]
                 parts = {name: json.dumps(value) for name, value in data.items()}
-                new = await self._sessions.save(values, parts, subject_of(data.get(self._user)))
+                new = await sessions.save(values, parts)
                 headers = MutableHeaders(scope=message)
                 if cookie or parts:
                     headers.add_vary_header("Cookie")

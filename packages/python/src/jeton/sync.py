@@ -262,6 +262,7 @@ class Tenant(_Wrapper[tenant.Tenant]):
     refresh = _blocking(Families.refresh)
     validate = _blocking(Families.validate)
     touch = _blocking(Families.touch)
+    mark_undelivered = _blocking(Families.mark_undelivered)
     update_family = _blocking(Families.update_family)
     get_family = _blocking(Families.get_family)
     list_families = _blocking_listing(Families.list_families)

@@ -25,11 +25,21 @@ class Upstream(TokenVerifier):
 
     async def verify_token(self, token: str) -> AccessToken | None:
         name = token.removeprefix("upstream-")
-        return AccessToken(token=token, client_id=name, scopes=[]) if name != token else None
+        return (
+            AccessToken(token=token, client_id=name, scopes=[], subject=name)
+            if name != token
+            else None
+        )
 
 
 def replica(
-    address: str, nodes: str, upstream: str, grace: float = 60.0, tenant: str = "acme", **more: Any
+    address: str,
+    nodes: str,
+    upstream: str,
+    grace: float = 60.0,
+    tenant: str = "acme",
+    user: bool | None = None,
+    **more: Any,
 ) -> FastMCP[None]:
     """Creates one replica of the server."""
     client = jeton.Client(nodes, timeout=60)
@@ -54,7 +64,7 @@ def replica(
     )
 
     server: FastMCP[None] = FastMCP(
-        "tests", auth=refresh_once(auth, acme, grace=grace), lifespan=lifespan
+        "tests", auth=refresh_once(auth, acme, grace=grace, user=user), lifespan=lifespan
     )
 
     @server.tool

@@ -474,6 +474,34 @@ class Families(RequestSender):
         response = await self._request(m.TOUCH, request, timeout, request_id)
         return result_or_refusal(response, lambda: Done(response.position))
 
+    async def mark_undelivered(
+        self,
+        token: Token | str,
+        *,
+        timeout: Seconds | None = None,
+        request_id: bytes | None = None,
+    ) -> Done | Refusal:
+        """Reports that a token's successor never reached the client. Returns `Done` or `Refusal`.
+
+        Call it if your server fails after `refresh`. The spent token then returns the same
+        successor until that successor is used. All nodes must run release 0.4.0 or newer.
+
+        * `token`: the spent refresh token that the client presented.
+        * `timeout`: the time limit, including retries. Default: the client's.
+        * `request_id`: 16 random bytes that make your own retries take effect only once.
+
+        Raises `Error` if the call fails.
+
+        Refusal codes: `NOT_FOUND`, `REVOKED`, `EXPIRED`, `INTEGRITY`, `SPENT`, `TENANT_UNKNOWN`,
+        `NAME_REUSED` or `STALE_REQUEST`.
+        """
+        presented = parse_or_none(token)
+        if presented is None:
+            return NO_TOKEN
+        request = m.TouchRequest(token=presented._to_message(), undelivered=True)
+        response = await self._request(m.TOUCH, request, timeout, request_id)
+        return result_or_refusal(response, lambda: Done(response.position))
+
     async def update_family(
         self,
         family: bytes | str,

@@ -26,8 +26,10 @@ from jeton.model import (
     Consumed,
     Deleted,
     Done,
+    Origin,
     ReadMark,
     Record,
+    RecordLogin,
     Refusal,
     Roots,
     Seconds,
@@ -64,6 +66,7 @@ class Records(RequestSender):
         preconditions: Mapping[str, Key] | None = None,
         authenticated_at: int | None = None,
         made_from: tuple[str, Key] | None = None,
+        login: RecordLogin | None = None,
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Updated | Refusal:
@@ -81,6 +84,7 @@ class Records(RequestSender):
         * `authenticated_at`: the result of `position()` from before the credentials were checked.
         * `made_from`: the kind and key of a source record. Revocations since the source's creation
           also apply to the new record.
+        * `login`: marks the record as a login. Pass it with every put of that record.
         * `kind`: the record's kind.
         * `key`: the record's key, or its 16-byte digest.
         * `value`: the bytes to store.
@@ -113,6 +117,7 @@ class Records(RequestSender):
             made_from=None
             if made_from is None
             else m.RecordKey(kind=made_from[0], key=key_digest(made_from[1])),
+            login=to_message(login, RecordLogin),
             created_position=created,
         )
 
@@ -291,6 +296,7 @@ class Records(RequestSender):
         *,
         version: int | None = None,
         created: int | None = None,
+        reused_from: Origin | None = None,
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Deleted | Refusal:
@@ -301,6 +307,7 @@ class Records(RequestSender):
         as a lock, pass `created`, so that you cannot delete a record that a later holder has
         created under the same key.
 
+        * `reused_from`: reports a theft: a spent refresh token was presented from this origin.
         * `kind`: the record's kind.
         * `key`: the record's key, or its 16-byte digest.
         * `timeout`: the time limit, including retries. Default: the client's.
@@ -312,7 +319,11 @@ class Records(RequestSender):
         `STALE_REQUEST`.
         """
         request = m.DeleteRecordRequest(
-            kind=kind, key=key_digest(key), version=version, created_position=created
+            kind=kind,
+            key=key_digest(key),
+            version=version,
+            created_position=created,
+            reused_from=to_message(reused_from, Origin),
         )
         response = await self._request(m.DELETE_RECORD, request, timeout, request_id)
         return result_or_refusal(response, lambda: Deleted(response.position, response.existed))

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
+from jeton._authentication import note_logout
 from jeton._operations.base import (
     RequestSender,
     consistency,
@@ -26,6 +27,7 @@ from jeton.model import (
     Cutoff,
     Done,
     Matched,
+    Origin,
     ReadMark,
     Refusal,
     Revocation,
@@ -84,6 +86,7 @@ class Revocations(RequestSender):
         family: bytes | str,
         *,
         reason: str = "",
+        reused_from: Origin | None = None,
         timeout: Seconds | None = None,
         request_id: bytes | None = None,
     ) -> Revocation | Refusal:
@@ -92,6 +95,7 @@ class Revocations(RequestSender):
         Later refusals of the family's tokens include `reason`.
 
         * `family`: the family's ID.
+        * `reused_from`: reports a theft: a spent refresh token was presented from this origin.
         * `timeout`: the time limit, including retries. Default: the client's.
         * `request_id`: 16 random bytes that make your own retries take effect only once.
 
@@ -99,7 +103,9 @@ class Revocations(RequestSender):
 
         Refusal codes: `TENANT_UNKNOWN`, `NAME_REUSED` or `STALE_REQUEST`.
         """
-        request = m.RevokeFamilyRequest(family_id=family_id(family), reason=reason)
+        request = m.RevokeFamilyRequest(
+            family_id=family_id(family), reason=reason, reused_from=to_message(reused_from, Origin)
+        )
         return _parse_revocation(await self._request(m.REVOKE_FAMILY, request, timeout, request_id))
 
     async def revoke_access_token(
@@ -207,6 +213,8 @@ class Revocations(RequestSender):
         response = await self._request(m.REVOKE_WHERE, request, timeout, request_id)
         if response.refusal is not None:
             return Refusal.of(response.refusal)
+        if not request.dry_run:
+            note_logout(self.name, request.subject, response.position)
         return Cutoff(
             position=response.position,
             matched=None if response.matched is None else _parse_match_count(response.matched),
@@ -280,6 +288,8 @@ class Revocations(RequestSender):
         """
         request = m.RequireReauthenticationRequest(subject=subject, reason=reason)
         response = await self._request(m.REQUIRE_REAUTHENTICATION, request, timeout, request_id)
+        if response.refusal is None:
+            note_logout(self.name, subject, response.position)
         return result_or_refusal(response, lambda: Done(response.position))
 
     @with_criteria

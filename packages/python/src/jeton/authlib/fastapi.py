@@ -53,6 +53,7 @@ class _Request(OAuth2Request):
         # Use the public URL, because a proxy may terminate TLS.
         url = urljoin(issuer, request.url.path)
         super().__init__(request.method, url, headers=request.headers)
+        self._request = request
         # Invalid UTF-8 becomes replacement characters, which match no stored value.
         self.payload = _Parameters(parse_qsl(parameters, keep_blank_values=True))
 

@@ -28,7 +28,21 @@ def _tenant_must_exist() -> Iterator[None]:
         raise OAuth2Error(error="server_error", status_code=500) from error
 
 
-class AuthorizationCodeGrant(grants.AuthorizationCodeGrant):
+class _StoredGrant(grants.BaseGrant):
+    """A grant whose code or refresh token only `Store.save_token` can spend."""
+
+    def save_token(self, token: dict[str, Any]) -> Any:
+        """Saves the token. Raises `RuntimeError` unless the server calls `Store.save_token`."""
+        saved = super().save_token(token)  # type: ignore[no-untyped-call]
+        if not getattr(self.request, "_is_saved_in_jeton", False):
+            raise RuntimeError(
+                "the server didn't save its token in Jeton, so the grant could be used again. Pass "
+                "save_token=store.save_token. With Django, use the server in jeton.authlib.django"
+            )
+        return saved
+
+
+class AuthorizationCodeGrant(_StoredGrant, grants.AuthorizationCodeGrant):
     """The authorization code grant. Each code can be exchanged only once."""
 
     store: Store
@@ -61,12 +75,29 @@ class OpenIDCode(_OpenIDCode):
         return self.store.knows_nonce(request.payload.client_id, nonce)
 
 
-class RefreshTokenGrant(grants.RefreshTokenGrant):
+class RefreshTokenGrant(_StoredGrant, grants.RefreshTokenGrant):
     """The refresh token grant, with rotation and reuse detection."""
 
     store: Store
     TOKEN_ENDPOINT_AUTH_METHODS = ["client_secret_basic", "client_secret_post", "none"]
     INCLUDE_NEW_REFRESH_TOKEN = True
+
+    def validate_token_request(self) -> None:
+        """Validates the request, and ensures that a failure after the rotation ends no login."""
+        super().validate_token_request()
+        create_response = self.create_token_response
+        request: Any = self.request
+
+        def create_or_mark_undelivered() -> Any:
+            try:
+                return create_response()
+            except BaseException:
+                if getattr(request, "_is_saved_in_jeton", False):
+                    self.store._rotations.mark_undelivered(request.refresh_token.text)
+                raise
+
+        # Wrap the instance's method, because Authlib runs its hooks outside of any override.
+        self.create_token_response = create_or_mark_undelivered  # type: ignore[method-assign]
 
     @_tenant_must_exist()
     def authenticate_refresh_token(  # type: ignore[override]  # Authlib accepts None.
@@ -83,7 +114,7 @@ class RefreshTokenGrant(grants.RefreshTokenGrant):
         """Does nothing, because `Store.save_token` has already rotated the token."""
 
 
-class DeviceCodeGrant(_DeviceCodeGrant):
+class DeviceCodeGrant(_StoredGrant, _DeviceCodeGrant):
     """The device authorization grant (RFC 8628)."""
 
     store: Store

@@ -9,6 +9,8 @@ from typing import Any
 from authlib.oauth2.rfc6749 import AuthorizationCodeMixin, TokenMixin
 from authlib.oauth2.rfc8628 import DeviceCredentialMixin
 
+from jeton.model import Origin
+
 
 @dataclass(frozen=True)
 class Token(TokenMixin):
@@ -84,13 +86,19 @@ class AuthorizationCode(AuthorizationCodeMixin):
     """The PKCE method, or None if the request had none."""
     nonce: str | None
     """The OpenID Connect `nonce`, or None if the request had none."""
-    auth_time: int
-    """The time of the user's consent, in Unix seconds."""
+    auth_time: int | None
+    """When the user logged in, in Unix seconds, or None if Authlib doesn't know."""
     is_replayed: bool = False
     """Whether the code was first exchanged more than `replay_grace` ago.
 
     If so, another exchange revokes the tokens that were issued for the code.
     """
+    acr: str | None = None
+    """The authentication context class that the login satisfied, or None."""
+    amr: tuple[str, ...] = ()
+    """The methods with which the user authenticated."""
+    origin: Origin = field(default_factory=Origin, repr=False)
+    """The address and device of the authorization request."""
 
     def get_redirect_uri(self) -> str:
         """Returns the redirect URI of the authorization request."""
@@ -104,17 +112,17 @@ class AuthorizationCode(AuthorizationCodeMixin):
         """Returns the ID token's `nonce`, or None."""
         return self.nonce
 
-    def get_auth_time(self) -> int:
-        """Returns the ID token's `auth_time`."""
+    def get_auth_time(self) -> int | None:
+        """Returns the ID token's `auth_time`, or None."""
         return self.auth_time
 
     def get_acr(self) -> str | None:
-        """Returns None, because the store does not record how the user authenticated."""
-        return None
+        """Returns the ID token's `acr`, or None."""
+        return self.acr
 
     def get_amr(self) -> list[str] | None:
-        """Returns None, because the store does not record how the user authenticated."""
-        return None
+        """Returns the ID token's `amr`, or None."""
+        return list(self.amr) or None
 
 
 @dataclass(frozen=True)

@@ -13,21 +13,45 @@ Keys are digests. Values of records are sealed under the token, code or user cod
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import asdict
 from datetime import datetime
 from time import time
 from typing import Any, TypeVar
 
-from authlib.oauth2.rfc6749 import InvalidGrantError
+from authlib.oauth2.rfc6749 import AccessDeniedError, InvalidGrantError
 
 from jeton import _documents as documents
-from jeton._adapters import LIFETIME_MAX, accepted, family_lifetimes, is_replayed
+from jeton._adapters import (
+    LIFETIME_MAX,
+    OriginOption,
+    accepted,
+    family_lifetimes,
+    is_replayed,
+    origin_of,
+)
+from jeton._authentication import Authentication
 from jeton._operations.base import Key
 from jeton._operations.families import Code
 from jeton._sealing import random_bytes
+from jeton._transport.blocking import run
+from jeton._undelivered import Rotations
 from jeton.authlib.kept import AuthorizationCode, DeviceCredential, Token
 from jeton.errors import invalid
-from jeton.model import Record, Refusal, Roots, Seconds, Superseded, Updated, ms, unwrap
+from jeton.model import (
+    Origin,
+    Record,
+    RecordLogin,
+    Refusal,
+    Roots,
+    Seconds,
+    Superseded,
+    Updated,
+    ms,
+    unwrap,
+)
 from jeton.sync import Tenant
 from jeton.tokens import Pepper, Secret, digest
 from jeton.transactions import Step, Transacted
@@ -46,6 +70,8 @@ _DAY = 86_400
 
 An expired access token is retained so that a client can still present it to log out.
 """
+_authentication: ContextVar[Authentication | None] = ContextVar("jeton.authlib", default=None)
+"""The authentication of the enclosing `Store.authenticating` block."""
 
 
 def identify(user: Any) -> str:
@@ -72,6 +98,7 @@ class Store:
         refresh_idle: Seconds | None = None,
         replay_grace: Seconds = 5.0,
         load_client: Callable[[str], Any] | None = None,
+        origin: OriginOption = False,
     ) -> None:
         """Creates a store in `tenant`.
 
@@ -86,6 +113,8 @@ class Store:
           retry. Later reuse with the right client and PKCE verifier also revokes the code's tokens
           (RFC 6749 section 4.1.2).
         * `load_client`: returns the client with an ID. Authlib's UserInfo endpoint requires it.
+        * `origin`: whether logins and refreshes store the client's address, or a function from the
+          web framework's request to a `jeton.Origin`.
         """
         self._tenant = tenant.strict()
         self._load_user = load_user
@@ -95,6 +124,31 @@ class Store:
         self._code_lifetime = code_lifetime
         self._lifetimes = family_lifetimes(refresh_lifetime, refresh_idle)
         self._replay_grace = ms(replay_grace) / 1000
+        self._origin = origin
+        self._rotations = Rotations(self._tenant._inner)
+
+    @contextmanager
+    def authenticating(self, position: int | None = None) -> Iterator[None]:
+        """Encloses the code that authenticates a user and then issues a code or a token.
+
+        Use it in a `with` statement, or as the decorator of a route. If another request logs the
+        user out meanwhile, the new login is refused. If you have authenticated the user earlier,
+        pass the log `position` from before that check.
+        """
+        authentication = Authentication(self._tenant._inner, position)
+        run(authentication.begin())
+        before = _authentication.set(authentication)
+        try:
+            yield
+        finally:
+            _authentication.reset(before)
+
+    def _authenticated_at(self, user: str) -> int:
+        authentication = _authentication.get() or Authentication(self._tenant._inner)
+        return run(authentication.position_for(user))
+
+    def _request_origin(self, request: Any) -> Origin:
+        return origin_of(self._origin, getattr(request, "_request", None))
 
     def bind(self, kind: type[T]) -> type[T]:
         """Returns a subclass of a grant or endpoint class that uses this store."""
@@ -117,21 +171,46 @@ class Store:
         client = request.client.get_client_id()
         user = None if request.user is None else self._user_id(request.user)
         scope = token.get("scope") or ""
-        source = self._source(request)
-        family = b""
-        if isinstance(request.refresh_token, Token):
-            family = self._rotate(token, request.refresh_token, client)
-        elif "refresh_token" in token and user is not None:
-            payload = json.dumps({"scope": scope}).encode()
-            issued = _require_granted(
-                self._tenant.create_family(
-                    user, client, payload=payload, code=source, **self._lifetimes
-                )
+        presented = request.refresh_token
+        if isinstance(presented, Token):
+            # Rotate last, so that a failed write leaves the client's refresh token unspent.
+            self._save_access_token(
+                token, scope, Roots(user or "", client, family=presented.family)
             )
-            family = issued.family
-            source = None
+            self._rotate(token, presented, client, self._request_origin(request))
+        else:
+            self._save_first_tokens(token, request, scope, client, user)
+        request._is_saved_in_jeton = True
+
+    def _save_first_tokens(
+        self, token: dict[str, Any], request: Any, scope: str, client: str, user: str | None
+    ) -> None:
+        """Consumes the request's code, if it has one, and stores the tokens of a new login."""
+        source = self._source(request)
+        # A login that is made from a code inherits the code's position.
+        position = self._authenticated_at(user) if user and source is None else None
+        if isinstance(request.authorization_code, AuthorizationCode):
+            origin = request.authorization_code.origin
+        else:
+            origin = self._request_origin(request)
+
+        if "refresh_token" in token and user is not None:
+            created = self._tenant.create_family(
+                user,
+                client,
+                payload=json.dumps({"scope": scope}).encode(),
+                code=source,
+                authenticated_at=position,
+                ip=origin.ip,
+                device=origin.device,
+                **self._lifetimes,
+            )
+            issued = _require_granted(created)
             token["refresh_token"] = issued.token.expose()
-        elif source is not None:
+            self._save_access_token(token, scope, Roots(user, client, family=issued.family))
+            return
+
+        if source is not None:
             consumed = self._tenant.consume(
                 source.kind,
                 source.key,
@@ -140,7 +219,15 @@ class Store:
                 keep_value=source.keep_value,
             )
             _require_granted(consumed)
-        self._save_access_token(token, scope, client, user, family, source)
+        # Without a family, the access token itself stands for the login.
+        self._save_access_token(
+            token,
+            scope,
+            Roots(user or "", client, device=origin.device),
+            made_from=None if source is None else (source.kind, source.key),
+            authenticated_at=position,
+            login=RecordLogin(ip=origin.ip) if user else None,
+        )
 
     def _source(self, request: Any) -> Code | None:
         """Returns the authorization code or device code that the request redeems, or None."""
@@ -161,39 +248,33 @@ class Store:
             return Code(_DEVICE_KIND, source.text, {"client": source.client_id})
         return None
 
-    def _rotate(self, token: dict[str, Any], presented: Token, client: str) -> bytes:
-        """Rotates the refresh token, and returns its family ID.
+    def _rotate(self, token: dict[str, Any], presented: Token, client: str, origin: Origin) -> None:
+        """Rotates the refresh token, and puts its successor into the token response.
 
         If Authlib's token response contains no new refresh token, the old token is only validated.
         """
         if "refresh_token" not in token:
-            return _require_granted(self._tenant.validate(presented.text, client)).id
-        issued = _require_granted(self._tenant.refresh(presented.text, client))
+            _require_granted(self._tenant.validate(presented.text, client))
+            return
+        issued = _require_granted(run(self._rotations.rotate(presented.text, client, origin)))
         token["refresh_token"] = issued.token.expose()
-        return issued.family
 
     def _save_access_token(
-        self,
-        token: dict[str, Any],
-        scope: str,
-        client: str,
-        user: str | None,
-        family: bytes,
-        source: Code | None,
+        self, token: dict[str, Any], scope: str, roots: Roots, **more: Any
     ) -> None:
-        """Stores an access token."""
+        """Stores an access token. `more` holds further arguments of `put_record`."""
         now = int(time())
         lifetime = min(int(token.get("expires_in") or LIFETIME_MAX), LIFETIME_MAX)
         if token.get("expires_in"):
             token["expires_in"] = lifetime
 
         value = {
-            "client": client,
-            "user": user,
+            "client": roots.client,
+            "user": roots.subject or None,
             "scope": scope,
             "iat": now,
             "exp": now + lifetime,
-            "family": family.hex(),
+            "family": roots.family.hex(),
         }
 
         put = self._put(
@@ -201,8 +282,8 @@ class Store:
             token["access_token"],
             value,
             lifetime=min(lifetime + _DAY, LIFETIME_MAX),
-            roots=Roots(subject=user or "", client=client, family=family),
-            made_from=None if source is None else (source.kind, source.key),
+            roots=roots,
+            **more,
         )
 
         # The write is refused if the user has logged out during this request.
@@ -294,7 +375,10 @@ class Store:
     # Authorization codes.
 
     def save_code(self, code: str, request: Any) -> None:
-        """Stores a new authorization code."""
+        """Stores a new authorization code.
+
+        Raises `AccessDeniedError` if the user is suspended, or was logged out during the login.
+        """
         client = request.client.get_client_id()
         user = self._user_id(request.user)
         data = request.payload.data
@@ -306,7 +390,11 @@ class Store:
             "code_challenge": data.get("code_challenge"),
             "code_challenge_method": data.get("code_challenge_method"),
             "nonce": data.get("nonce"),
-            "auth_time": int(time()),
+            # Authlib sets these three attributes from its authorization session.
+            "auth_time": getattr(request, "auth_time", int(time())),
+            "acr": getattr(request, "acr", None),
+            "amr": list(getattr(request, "amr", None) or ()),
+            "origin": asdict(self._request_origin(request)),
         }
 
         put = self._put(
@@ -316,9 +404,12 @@ class Store:
             lifetime=self._code_lifetime,
             roots=Roots(subject=user, client=client, grant=random_bytes(16).hex()),
             preconditions={"client": client},
+            authenticated_at=self._authenticated_at(user),
         )
 
-        unwrap(put)
+        if documents.result_or_none(put) is None:
+            redirect_uri = request.payload.redirect_uri or request.client.get_default_redirect_uri()
+            raise AccessDeniedError(redirect_uri=redirect_uri, state=request.payload.state)
 
         if data.get("nonce"):
             key = json.dumps([client, data["nonce"]])
@@ -354,6 +445,9 @@ class Store:
             nonce=value["nonce"],
             auth_time=value["auth_time"],
             is_replayed=is_replayed(record, self._replay_grace),
+            acr=value.get("acr"),
+            amr=tuple(value.get("amr", ())),
+            origin=Origin(**value.get("origin", {})),
         )
 
     def is_first(self, client: str, jti: str, ends: float, issued_at: float | None = None) -> bool:
@@ -442,7 +536,7 @@ class Store:
             waiting = self._get(_DEVICE_KIND, device)
             if waiting is None:
                 return False
-            # Recreate the device code's record, so that the login counts as starting now.
+            # Recreate the device code's record, so that the login starts with this approval.
             # Otherwise, a revocation between the device's request and the user's approval, such as
             # for a password reset, would also revoke the new login.
             steps += [
@@ -454,6 +548,7 @@ class Store:
                     expires_at=waiting.expires_at,
                     roots=waiting.roots,
                     preconditions={"client": value["client"]},
+                    authenticated_at=self._authenticated_at(result["user"]),
                 ),
             ]
         return isinstance(self._tenant.transact(*steps), Transacted)

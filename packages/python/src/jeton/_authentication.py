@@ -1,0 +1,60 @@
+"""The log position at which a request began to authenticate its user.
+
+An adapter creates each login with that position. A logout that happens while the application checks
+the old password then also ends the new login.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import TYPE_CHECKING
+from weakref import ref
+
+from jeton.errors import Error
+
+if TYPE_CHECKING:
+    from jeton.tenant import Tenant
+
+_running: ContextVar[list[ref[Authentication]]] = ContextVar("jeton.authentications")
+"""The authentications of the current request. A request has one for each adapter that it uses."""
+_RUNNING_MAX = 64
+"""Bounds `_running` in a thread that serves one request after another."""
+
+
+class Authentication:
+    """One request's check of a user's credentials. Never share it between requests."""
+
+    def __init__(self, tenant: Tenant, position: int | None = None) -> None:
+        self.position = position
+        """A log position from before the check, or None if none has been read."""
+        self._tenant = tenant
+        self._failure: Error | None = None
+        self._own_logouts: dict[str, int] = {}
+        _running.set([ref(self), *_running.get([])][:_RUNNING_MAX])
+
+    async def begin(self) -> None:
+        """Reads the position, unless it is known. A failure is raised only if a user logs in."""
+        try:
+            self.position = self.position or await self._tenant.position()
+        except Error as error:
+            self._failure = error
+
+    async def position_for(self, subject: str) -> int:
+        """Returns `authenticated_at` for a login of `subject`. Raises `Error` if a call failed."""
+        if self._failure is not None:
+            raise self._failure
+        self.position = self.position or await self._tenant.position()
+        # A request may log its user out everywhere and then in again, as after a password change.
+        return max(self.position, self._own_logouts.get(subject, 0), self._own_logouts.get("", 0))
+
+    def has_logged_out(self, subject: str) -> bool:
+        """Returns whether this request has itself revoked logins of `subject`."""
+        return subject in self._own_logouts
+
+
+def note_logout(tenant: str, subject: str, position: int) -> None:
+    """Records a revocation by the current request. `subject` is empty if it names no user."""
+    for reference in _running.get([]):
+        authentication = reference()
+        if authentication is not None and authentication._tenant.name == tenant:
+            authentication._own_logouts[subject] = position

@@ -1,0 +1,185 @@
+"""Gives the logins of FastMCP's OAuth proxy an owner.
+
+Every token that the proxy issues refers to a set of upstream tokens, and is refused once that set
+is gone. So the set's record stands for the login. The user enters their credentials at the upstream
+provider, after the proxy has stored the authorization request. The log position of that request
+therefore passes to the code, and from the code to the token set.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextvars import ContextVar
+from typing import Any
+
+from fastmcp.server.auth.oauth_proxy.models import UpstreamTokenSet
+from fastmcp.server.dependencies import get_http_request
+from mcp.server.auth.provider import TokenError
+
+from jeton import _documents as documents
+from jeton._adapters import OriginOption, origin_of
+from jeton._fastmcp import CODES, TOKEN_SETS, TRANSACTIONS, RecordFailures
+from jeton._owners import UserOption, subject_of
+from jeton.errors import invalid
+from jeton.kv import JetonStore
+from jeton.model import Origin, RecordLogin, Refusal, RefusalCode, Roots, unwrap
+
+_authenticated_at: ContextVar[int | None] = ContextVar("jeton.fastmcp.login", default=None)
+"""The position of the login for which the proxy is creating a code or a token set."""
+_reused_from: ContextVar[Origin | None] = ContextVar("jeton.fastmcp.reuse", default=None)
+"""The request's origin, while the proxy checks whether a spent refresh token was reused."""
+
+
+def name_owners(proxy: Any, user: UserOption | None, origin: OriginOption) -> None:
+    """Applies the options `user` and `origin` of `refresh_once` to the proxy."""
+    store = proxy._client_storage
+    if not isinstance(store, JetonStore):
+        if user:
+            raise invalid("user", "needs a JetonStore, without wrappers, as the client_storage")
+        return
+    if user is None:
+        store._warn_of_ownerless_logins()
+    elif not user:
+        store._may_warn_of_owners = False
+    else:
+        logins = _Logins(proxy, store, user, origin)
+        proxy._code_store._key_value = logins
+        proxy._upstream_token_store._key_value = logins
+        _pass_on_positions(proxy, store)
+        # Older versions of FastMCP don't detect reuse.
+        if hasattr(proxy, "_end_grant_on_refresh_reuse"):
+            _report_thefts(proxy, origin)
+
+
+class _Logins:
+    """Takes the place of the `JetonStore` for the proxy's codes and token sets."""
+
+    def __init__(
+        self, proxy: Any, store: JetonStore, user: UserOption, origin: OriginOption
+    ) -> None:
+        self._proxy = proxy
+        self._store = store
+        self._user = user
+        self._origin = origin
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._store, name)
+
+    async def get(self, key: str, *, collection: str) -> dict[str, Any] | None:
+        """Returns a value. A token set that has no owner first gets one."""
+        with RecordFailures():
+            while entry := await self._store._find(collection, key, {}):
+                if collection != TOKEN_SETS or entry.record.roots.subject:
+                    return entry.value
+                owner = await self._find_owner(entry.value)
+                if not owner:
+                    return entry.value
+
+                written = await self._store._rewrite(collection, key, entry, Roots(subject=owner))
+                if isinstance(written, Refusal):
+                    if written.code is RefusalCode.REVOKED:
+                        await self._store.delete(key, collection=collection)
+                    return documents.result_or_none(written)
+            return None
+
+    async def put(
+        self, key: str, value: Mapping[str, Any], *, collection: str, ttl: float | None = None
+    ) -> None:
+        """Stores a value. Raises `TokenError` if its login is revoked or suspended."""
+        position = _authenticated_at.get()
+        if collection == CODES:
+            unwrap(await self._store._write(collection, key, value, ttl, authenticated_at=position))
+            return
+
+        if position is None:
+            # A refresh must never create a token set. The read afterwards applies earlier logouts
+            # to an older set, whose owner was unknown while its upstream token was expired.
+            await self._store._update(collection, key, value, ttl)
+            is_active = await self.get(key, collection=collection) is not None
+        else:
+            origin = _request_origin(self._origin)
+            written = await self._store._write(
+                collection,
+                key,
+                value,
+                ttl,
+                authenticated_at=position,
+                roots=Roots(subject=await self._find_owner(value), device=origin.device),
+                login=RecordLogin(ip=origin.ip),
+            )
+            is_active = documents.result_or_none(written) is not None
+        if not is_active:
+            raise TokenError("invalid_grant", "the login is revoked or suspended")
+
+    async def delete(self, key: str, *, collection: str) -> bool:
+        """Deletes a value, and reports a theft if a reused refresh token is the cause."""
+        return await self._store._delete(collection, key, _reused_from.get())
+
+    async def _find_owner(self, value: Mapping[str, Any]) -> str:
+        """Verifies a set's upstream token, and returns its user, or "" if the user is unknown."""
+        token = self._proxy._get_verification_token(UpstreamTokenSet.model_validate(value))
+        verified = await self._proxy._token_validator.verify_token(token) if token else None
+        if verified is None:
+            return ""
+
+        claims = verified.claims or {}
+        if callable(self._user):
+            owner = subject_of(self._user(verified))
+        elif isinstance(self._user, str):
+            owner = subject_of(claims.get(self._user))
+        else:
+            owner = subject_of(getattr(verified, "subject", None) or claims.get("sub"))
+        if not owner:
+            self._store._warn_of_ownerless_logins()
+        return owner
+
+
+def _pass_on_positions(proxy: Any, store: JetonStore) -> None:
+    """Patches the proxy to set `_authenticated_at` while it creates a code or a token set."""
+    handle_callback = proxy._handle_idp_callback
+    exchange_code = proxy.exchange_authorization_code
+
+    async def position_of(collection: str, key: str) -> int | None:
+        entry = await store._find(collection, key, {})
+        return None if entry is None else entry.record.origin_position
+
+    async def handle_callback_with_position(request: Any) -> Any:
+        transaction = request.query_params.get("state", "")
+        before = _authenticated_at.set(await position_of(TRANSACTIONS, transaction))
+        try:
+            return await handle_callback(request)
+        finally:
+            _authenticated_at.reset(before)
+
+    async def exchange_code_with_position(client: Any, authorization_code: Any) -> Any:
+        before = _authenticated_at.set(await position_of(CODES, authorization_code.code))
+        try:
+            return await exchange_code(client, authorization_code)
+        finally:
+            _authenticated_at.reset(before)
+
+    proxy._handle_idp_callback = handle_callback_with_position
+    proxy.exchange_authorization_code = exchange_code_with_position
+
+
+def _report_thefts(proxy: Any, origin: OriginOption) -> None:
+    """Patches the proxy to set `_reused_from` while it handles a spent refresh token."""
+    end_on_reuse = proxy._end_grant_on_refresh_reuse
+
+    async def end_as_theft(*arguments: Any, **options: Any) -> Any:
+        before = _reused_from.set(_request_origin(origin))
+        try:
+            return await end_on_reuse(*arguments, **options)
+        finally:
+            _reused_from.reset(before)
+
+    proxy._end_grant_on_refresh_reuse = end_as_theft
+
+
+def _request_origin(origin: OriginOption) -> Origin:
+    try:
+        request = get_http_request()
+    except RuntimeError:
+        # The application serves the proxy's routes outside of FastMCP's middleware.
+        return Origin()
+    return origin_of(origin, request)

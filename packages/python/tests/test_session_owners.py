@@ -1,0 +1,182 @@
+"""Tests how web sessions get their owner. tests/interop/adapters tests the ordinary logouts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from secrets import token_hex
+from typing import Any
+
+import pytest
+from nodes import Cluster
+
+import jeton
+from jeton._adapters import origin_of
+from jeton._owners import Owners
+from jeton.sync import Client, Tenant
+
+pytest.importorskip("flask_login")
+
+import flask
+import flask_login
+
+from jeton.flask import JetonSessions
+
+pytestmark = [
+    pytest.mark.always,
+    pytest.mark.xdist_group("nodes"),
+    pytest.mark.filterwarnings("ignore::DeprecationWarning:flask_login"),
+]
+
+
+class User(flask_login.UserMixin):
+    def __init__(self, id: str) -> None:
+        self.id = id
+
+
+@pytest.fixture
+def acme(nodes: Cluster) -> Iterator[Tenant]:
+    with Client(nodes.endpoints, timeout=60) as client:
+        yield client.tenant("acme").strict()
+
+
+def open_browser(acme: Tenant, **options: Any) -> Any:
+    """Returns a browser for a new application that uses Flask-Login."""
+    app = flask.Flask("tests")
+    app.testing = True
+    app.secret_key = "of tests"
+    app.session_interface = JetonSessions(acme, **options)
+    flask_login.LoginManager(app).user_loader(User)
+
+    @app.post("/set")
+    def set_values() -> str:
+        flask.session.update(flask.request.args)
+        return ""
+
+    @app.post("/login/<name>")
+    def log_in(name: str) -> str:
+        if "new_password" in flask.request.args:
+            acme.log_out(name)
+            flask.session.clear()
+        if "concurrent_logout" in flask.request.args:
+            with ThreadPoolExecutor(1) as pool:
+                pool.submit(acme.log_out, name).result()
+        flask_login.login_user(User(name), remember="remember" in flask.request.args)
+        return ""
+
+    @app.post("/logout-everywhere")
+    def log_out_everywhere() -> str:
+        acme.log_out(flask_login.current_user.id)
+        flask.flash("You are logged out.")
+        return ""
+
+    @app.get("/me")
+    def me() -> str:
+        return flask_login.current_user.get_id() or ""
+
+    return app.test_client()
+
+
+@pytest.mark.parametrize(
+    ("user", "key"), [(True, "user"), (True, "uid"), ("user_id", "_user_id"), (False, "user_id")]
+)
+def test_planted_cookie_ends_at_the_login(acme: Tenant, user: bool | str, key: str) -> None:
+    browser = open_browser(acme, user=user)
+    browser.post("/set?language=en")
+    planted = browser.get_cookie("session").value
+    browser.post(f"/set?{key}=alice")
+    assert not acme.get_record("web/session", planted)
+    assert acme.get_record("web/session", browser.get_cookie("session").value)
+
+
+@pytest.mark.parametrize("command", ["log_out", "require_reauthentication", "suspend"])
+def test_older_session_gets_its_owner_and_earlier_revocations(acme: Tenant, command: str) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=False)
+    browser.post(f"/login/{name}")
+    getattr(acme, command)(subject=name)
+    assert browser.get("/me").text == name
+
+    browser.application.session_interface = JetonSessions(acme, user=True)
+    assert browser.get("/me").text == ""
+    acme.resume(subject=name)
+    assert browser.get("/me").text == (name if command == "suspend" else "")
+    record = acme.get_record("web/session", browser.get_cookie("session").value)
+    assert record.roots.subject == name if command == "suspend" else not record
+
+
+def test_only_the_request_that_logged_the_user_out_may_log_them_in(acme: Tenant) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=True)
+    for _ in range(2):
+        browser.post(f"/login/{name}?new_password")
+        assert browser.get("/me").text == name
+    browser.post("/logout-everywhere")
+    assert browser.get("/me").text == ""
+    browser.post(f"/login/{name}?concurrent_logout&remember")
+    assert browser.get("/me").text == ""
+    browser.post(f"/login/{name}")
+    assert browser.get("/me").text == name
+
+
+@pytest.mark.parametrize("has_position", [True, False])
+def test_remember_me_cookie_follows_suspensions_and_logouts(
+    acme: Tenant, has_position: bool
+) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=True)
+    if has_position:
+        acme.log_out(name)
+    browser.post(f"/login/{name}?remember")
+    if not has_position:
+        browser.delete_cookie("remember_token_position")
+
+    browser.delete_cookie("session")
+    acme.suspend(subject=name)
+    assert browser.get("/me").text == ""
+    acme.resume(subject=name)
+    assert browser.get("/me").text == name
+
+    browser.delete_cookie("session")
+    browser.post("/logout-everywhere")
+    assert browser.get("/me").text == ""
+    assert browser.get_cookie("remember_token") is None
+
+
+def test_session_keeps_its_device(acme: Tenant) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=True, origin=lambda _: jeton.Origin(device="laptop"))
+    browser.post(f"/login/{name}")
+    browser.post("/set?language=en")
+    acme.revoke_where(subject=name, device="laptop")
+    assert browser.get("/me").text == ""
+
+
+def test_unusable_origin_is_dropped() -> None:
+    assert origin_of(lambda _: jeton.Origin("unknown", "x" * 257), object()) == jeton.Origin()
+    assert origin_of(lambda _: jeton.Origin("::ffff:10.0.0.1"), object()).ip == "10.0.0.1"
+
+
+def test_owner_is_an_id_or_has_one() -> None:
+    users = [0, None, {"id": 7}, {"sub": "alice"}]
+    assert [Owners(True).find({"user": user}) for user in users] == ["0", "", "7", "alice"]
+    with pytest.raises(jeton.InvalidRequest):
+        Owners(True).find({"user": {"name": "Alice"}})
+
+
+@pytest.mark.parametrize(
+    ("user", "key", "sessions", "warnings"),
+    [
+        ("user_id", "_user_id", 2, 1),
+        (True, "uid", 99, 0),
+        (True, "uid", 200, 1),
+        (False, "user", 200, 0),
+    ],
+)
+def test_sessions_without_owners_cause_one_warning(
+    user: bool | str, key: str, sessions: int, warnings: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    owners = Owners(user)
+    for _ in range(sessions):
+        owners.check_ownerless({key: "alice"}, is_new=True)
+    assert len(caplog.records) == warnings and "alice" not in caplog.text
