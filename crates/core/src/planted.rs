@@ -89,6 +89,18 @@ faults! {
     UnnoticedOutage,
     /// Injected bug: an idle leader writes no log entries, so that idle time counts as an outage.
     MissingPulse,
+    /// Injected bug: a leader that can't commit or fsync its entries keeps the leadership.
+    StuckLeader,
+    /// Injected bug: a connection counts as broken while a large message is slowly arriving.
+    ImpatientLink,
+    /// Injected bug: round-trip times never expire, so the leadership may move behind a cut link.
+    StaleLinks,
+    /// Injected bug: the leadership returns without backoff to a node that was unable to commit.
+    HastyReturn,
+    /// Injected bug: a follower that has lost acknowledged entries keeps running and voting.
+    UnfencedRollback,
+    /// Injected bug: a member that responds counts as healthy, although its log stands still.
+    UnnoticedStall,
 }
 
 /// The number of the enabled fault, or `u8::MAX` if there is none.

@@ -81,14 +81,16 @@ pub struct NodeConfig {
 /// A base file of at least this size gets an index file, because reading the whole base file would
 /// take seconds.
 pub(crate) const LARGE_BASE_BYTES: u64 = 64 << 20;
+/// Base files below this size are written quickly, so the members don't take turns to write them.
+pub(crate) const PERMIT_BYTES_MIN: u64 = 16 << 20;
 
 /// The default leader priority. It also applies to releases that have no such setting.
 pub(crate) const LEADER_PRIORITY_DEFAULT: u32 = 1;
 
-/// A leader that has lost its quorum suspends its heartbeats for `election_max` times this number.
-/// The pause is long enough for the other voters to hold two elections, even though they must wait
-/// for the leader lease to expire before each election.
-const QUORUM_LOSS_PAUSE_ELECTIONS: u32 = 8;
+/// A leader that has lost its quorum sends nothing for `election_max` times this number, so that
+/// the other voters can hold an election. This is the shortest pause that openraft allows. If only
+/// this leader can win, because it has the longest log, the cluster waits until the pause ends.
+const QUORUM_LOSS_PAUSE_ELECTIONS: u32 = 2;
 
 /// The minimum time for which a node must be unable to serve before it reports itself as not ready.
 /// Load balancers should not move clients away from a node merely because of a load spike or a
@@ -147,9 +149,9 @@ impl Timers {
         READINESS_TIMEOUT_MIN.max(self.election_max * READINESS_TIMEOUT_ELECTIONS)
     }
 
-    /// Returns the timeout for a heartbeat's response: at least two heartbeat intervals, and less
-    /// than `election_min`, as openraft requires.
-    fn heartbeat_timeout(&self) -> Duration {
+    /// Returns the timeout for a heartbeat's response. It is at least two heartbeat intervals, and
+    /// leaves time for another heartbeat before the follower starts an election.
+    pub(crate) fn heartbeat_timeout(&self) -> Duration {
         self.election_min * 2 / 3
     }
 }
@@ -191,23 +193,18 @@ impl NodeConfig {
     /// - `snapshot_policy` is `Never` and `max_in_snapshot_log_to_keep` is huge, because this crate
     ///   compacts the log itself, based on its size in bytes. The default would keep only 1,000
     ///   entries, even with `Never`.
-    /// - `replication_lag_threshold` is huge, so that a lagging follower receives entries instead
-    ///   of a snapshot for as long as the leader has them.
-    /// - `enable_leader_restore` is off, because a restarted leader could serve an older state than
-    ///   clients have already seen.
+    /// - `enable_leader_restore` is off, because a restarted leader would campaign without a
+    ///   pre-vote, and could depose its successor.
     /// - `enable_pre_vote` is on, so that a partitioned node doesn't depose a healthy leader.
     /// - `install_snapshot_timeout` is long, because the snapshot transfer detects stalls itself.
-    /// - `enable_heartbeat` is off: [`crate::leader::heartbeats`] explains why.
-    /// - `quorum_loss_probe_interval` is long, so that a leader without a quorum stops its
+    /// - `quorum_loss_probe_interval` is set, so that a leader without a quorum pauses its
     ///   heartbeats. Otherwise the few nodes that still receive them would never vote for another
-    ///   candidate. While a majority can elect a leader, no node needs these heartbeats, and log
-    ///   replication continues without them.
+    ///   candidate.
     pub(crate) fn to_openraft_config(&self, cluster: String) -> openraft::Config {
         let slowdown = if Fault::LateElection.is_planted() { 20 } else { 1 };
         openraft::Config {
             cluster_name: cluster,
-            heartbeat_interval: millis(self.timers.heartbeat_timeout()),
-            enable_heartbeat: false,
+            heartbeat_interval: millis(self.timers.heartbeat),
             election_timeout_min: millis(self.timers.election_min * slowdown),
             election_timeout_max: millis(self.timers.election_max * slowdown),
             quorum_loss_probe_interval: Some(millis(
@@ -215,12 +212,11 @@ impl NodeConfig {
             )),
             install_snapshot_timeout: millis(Duration::from_secs(60 * 60)),
             max_payload_entries: 256,
-            replication_lag_threshold: u64::MAX / 4,
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX / 4,
             enable_leader_restore: Some(false),
             enable_pre_vote: Some(true),
-            backoff: "50ms 100ms 200ms ..500ms".to_owned(),
+            backoff: Some("50ms 100ms 200ms ..500ms".to_owned()),
             ..openraft::Config::default()
         }
     }

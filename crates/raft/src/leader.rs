@@ -1,6 +1,6 @@
-//! Leadership: heartbeats, failover after a leader is lost, and planned leadership transfers.
+//! Leadership: failover after a leader is lost, and planned leadership transfers.
 
 pub(crate) mod failover;
-pub(crate) mod heartbeats;
 pub(crate) mod placement;
+pub(crate) mod stalled_log;
 pub(crate) mod transfer;

@@ -61,7 +61,7 @@ mod maintenance;
 // Reports between members, the status and its problems.
 mod health;
 
-// Heartbeats, failover and transfers of leadership.
+// Failover and transfers of leadership.
 mod leader;
 
 // The public node: it assembles the parts, and starts and stops their tasks.

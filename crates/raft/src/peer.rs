@@ -13,7 +13,9 @@
 //!
 //! **Lanes.** Each peer has three connections: log (replication, forwarded commands, read index),
 //! liveness (heartbeats, votes, reports, probes) and bulk (base files). So a large transfer never
-//! delays a heartbeat. HTTP/2 pings find a broken connection within two seconds.
+//! delays a heartbeat. HTTP/2 pings find a broken connection within two seconds. A slow connection
+//! stays open while it moves bytes: see `server/receipts.rs`. A fourth connection only tests
+//! whether large packets get through.
 //!
 //! **Identity.** Every call carries the ids of the cluster, the sender and the intended receiver. A
 //! server refuses calls that are addressed to another node. A member whose address has changed

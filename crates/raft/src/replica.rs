@@ -4,6 +4,7 @@ pub(crate) mod candidates;
 mod chosen_leader;
 pub(crate) mod digests;
 pub(crate) mod distances;
+mod fitness;
 pub(crate) mod liveness;
 mod promises;
 pub(crate) mod quorum;
@@ -35,7 +36,7 @@ use crate::peer::member_names::MemberNames;
 use crate::store::Raft;
 use crate::store::applier::Applier;
 use crate::store::levels::Levels;
-use crate::store::log_store::LogStore;
+use crate::store::log_store::{AppendCounts, LogStore};
 use crate::store::older_cluster::OlderClusterState;
 use crate::store::progress::ApplyProgress;
 use crate::store::state_machine::{MarkerForm, StateMachine};
@@ -50,6 +51,7 @@ use crate::types::{NodeId, Vote};
 use chosen_leader::ChosenLeader;
 use digests::ReportedDigests;
 use distances::RoundTripTimes;
+use fitness::LeaderFitness;
 use liveness::Liveness;
 use promises::CommitPromises;
 use quorum::QueryLimiter;
@@ -58,8 +60,8 @@ use seams::Seams;
 
 /// A node's running Raft instance, on which all other components build.
 ///
-/// It provides access to the storage and network layers. Its role changes only when openraft
-/// reports a change, and its health only through the functions in [`serving`].
+/// It provides access to the storage and network layers. Its role changes only in [`role`], and its
+/// health only in [`serving`].
 pub(crate) struct Replica {
     config: NodeConfig,
     identity: Identity,
@@ -83,6 +85,9 @@ pub(crate) struct Replica {
     response_times: ResponseTimes,
     commit_promises: CommitPromises,
     chosen_leader: ChosenLeader,
+    fitness: LeaderFitness,
+    /// The newest vote that another leader's heartbeat has carried.
+    heartbeat_vote: watch::Sender<Option<Vote>>,
     yield_state: OlderClusterState,
     stage_latencies: StageLatencies,
     /// Caches the state machine's counters, so that reads need not decode them again. Holds the
@@ -137,12 +142,13 @@ impl Replica {
             reported_up_to,
         )
         .and_then(|applier| {
-            StateMachine::start(state.clone(), sync_log, applier.with_watchdog(watchdog))
+            let applier = applier.with_watchdog(watchdog);
+            StateMachine::start(state.clone(), log_store.clone(), sync_log, applier)
         })
         .map_err(boxed(StartError::State))?;
 
         let peers = Peers::new(seams.connector.clone(), identity, Arc::clone(&seams.disk))
-            .with_log(log_store.clone(), Arc::clone(&progress.follower_waiters));
+            .for_replication(config.timers, Arc::clone(&progress.follower_waiters));
         names.set_addresses(Arc::clone(peers.addresses()));
 
         let raft_config = config.to_openraft_config(identity.cluster.to_string());
@@ -157,6 +163,7 @@ impl Replica {
         )
         .await
         .map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
+        peers.acknowledgements().watch(raft.metrics());
 
         let replica = Self {
             config,
@@ -181,6 +188,8 @@ impl Replica {
             response_times: ResponseTimes::default(),
             commit_promises: CommitPromises::default(),
             chosen_leader: ChosenLeader::default(),
+            fitness: LeaderFitness::default(),
+            heartbeat_vote: watch::Sender::default(),
             yield_state,
             stage_latencies,
             meta_cache: Mutex::default(),
@@ -271,6 +280,14 @@ impl Replica {
 
     pub(crate) fn chosen_leader(&self) -> &ChosenLeader {
         &self.chosen_leader
+    }
+
+    pub(crate) fn fitness(&self) -> &LeaderFitness {
+        &self.fitness
+    }
+
+    pub(crate) fn append_counts(&self) -> &AppendCounts {
+        &self.log_store.append_counts
     }
 
     pub(crate) fn stage_latencies(&self) -> &StageLatencies {

@@ -17,11 +17,11 @@ pub(crate) mod stores;
 mod tests;
 pub(crate) mod timeline;
 
-use crate::types::{LeaderId, Member, NodeId, TypeConfig};
+use crate::types::{LeaderId, RaftMembership, TypeConfig};
 
 /// The openraft instance, with Jeton's types and state machine.
 pub type Raft = openraft::Raft<TypeConfig, state_machine::StateMachine>;
 
 /// A Raft snapshot: a base file, with the last log id and the membership that it contains.
-pub type Snapshot = openraft::Snapshot<LeaderId, NodeId, Member, snapshot::SnapshotFile>;
+pub type Snapshot = openraft::Snapshot<LeaderId, RaftMembership, snapshot::SnapshotFile>;
 pub(crate) mod older_cluster;

@@ -36,6 +36,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = RaftMembership;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, Member>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
@@ -57,22 +59,22 @@ pub type LogId = openraft::LogId<LeaderId>;
 /// A Raft vote: a term, a candidate, and whether a quorum has granted the vote.
 pub type Vote = openraft::Vote<LeaderId>;
 /// The content of a log entry.
-pub type Payload = openraft::EntryPayload<Proposal, NodeId, Member>;
+pub type Payload = openraft::EntryPayload<Proposal, RaftMembership>;
 /// An entry of the log as openraft sees it.
 pub type Entry = openraft::Entry<LeaderId, Payload>;
 /// The voters and learners of a cluster.
 pub type RaftMembership = openraft::Membership<NodeId, Member>;
 /// A membership with the log entry that set it.
-pub type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, Member>;
+pub type StoredMembership = openraft::StoredMembership<LeaderId, RaftMembership>;
 /// A snapshot's metadata: the id of the last log entry that it includes, and the membership at that
 /// entry.
-pub type SnapshotMeta = openraft::SnapshotMeta<LeaderId, NodeId, Member>;
+pub type SnapshotMeta = openraft::SnapshotMeta<LeaderId, RaftMembership>;
 
 /// Raft's `AppendEntries` request. It carries entries for a follower's log, or none as a heartbeat.
 pub type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
 /// The response to an [`AppendRequest`]: the last entry at which the follower's log matches the
 /// leader's, or the reason for a rejection.
-pub type AppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
+pub type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 /// A candidate's request for a vote.
 pub type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 /// Whether the vote was granted.
@@ -107,6 +109,18 @@ pub struct Proposal {
     pub entry: Option<Arc<CoreEntry>>,
     /// Called with the entry's id when the leader appends it to its log.
     pub appended: Option<Arc<dyn Fn(LogId) + Send + Sync>>,
+}
+
+impl Proposal {
+    /// Returns a placeholder for a proposal that must be read from the log before it is applied.
+    pub(crate) fn placeholder() -> Self {
+        Self::from(Bytes::new())
+    }
+
+    /// Whether this is a [placeholder](Self::placeholder). An encoded batch is never empty.
+    pub(crate) fn is_placeholder(&self) -> bool {
+        self.bytes.is_empty()
+    }
 }
 
 impl From<Bytes> for Proposal {

@@ -15,6 +15,7 @@
 //!                see [`crate::boot_history`]
 //! <data>/SKIPPED only after an operator has skipped commands: their ids
 //! <data>/YIELDED while the node refuses all calls because of an older cluster: that cluster's id
+//! <data>/OUTDATED only if the directory lacks entries that the node has acknowledged
 //! <data>/APPLIED the node's progress in applying its log, also beyond the last checkpoint
 //! <data>/APPLYING only while the node replays its log at startup: the current command
 //! <data>/…       the log and the state, created after the stamp
@@ -59,6 +60,8 @@ const RESTORE: &str = "RESTORE";
 const PROMOTE: &str = "PROMOTE";
 /// Marker file that exists while the node refuses peers without TLS.
 const TLS: &str = "TLS";
+/// Marker file that exists if the directory lacks log entries that its node has acknowledged.
+const OUTDATED: &str = "OUTDATED";
 /// File that exists while the node refuses all calls because it has discovered an older cluster,
 /// which takes precedence over its own. The file contains that cluster's id.
 pub const YIELDED: &str = "YIELDED";
@@ -159,7 +162,7 @@ pub enum DataDirError {
     /// The directory belongs to another cluster.
     #[error(
         "{} belongs to cluster {found}, not to {expected}: check the path and the configured \
-         cluster; if the data is not needed any more, empty the directory and join as a new node",
+         cluster; to join as a new node, move the data aside",
         dir.display()
     )]
     OtherCluster {
@@ -200,7 +203,7 @@ pub enum DataDirError {
     #[error(
         "{} has format {found}, which no release used and which doesn't record votes; this release \
          needs {FORMAT}. Continue with the version that wrote it, or replace the node: remove it \
-         from its cluster, empty the directory, and add it as a new one",
+         from its cluster, move its data aside, and add it as a new one",
         dir.display()
     )]
     OlderFormat {
@@ -335,6 +338,23 @@ impl DataDir {
         })
     }
 
+    /// Opens an existing directory without locking it, so a node may be using it. Writes through
+    /// the returned handle fail.
+    ///
+    /// # Errors
+    /// As [`DataDir::open`], but never [`DataDirError::InUse`].
+    pub fn open_to_read(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, DataDirError> {
+        reject_foreign_files(disk.as_ref(), path)?;
+        let (stamp, format) = read_stamp(disk.as_ref(), path)?.unzip();
+        Ok(Self {
+            disk,
+            path: path.to_owned(),
+            stamp: Mutex::new(stamp),
+            is_encrypted: AtomicBool::new(format == Some(ENCRYPTED_FORMAT)),
+            lock: Mutex::new(None),
+        })
+    }
+
     /// Returns the cluster and node that own the directory, or `None` if it has not been assigned
     /// yet.
     #[must_use]
@@ -456,6 +476,23 @@ impl DataDir {
     /// [`DataDirError::Io`].
     pub fn set_wants_vote(&self, wanted: bool) -> Result<(), DataDirError> {
         self.set_marker(PROMOTE, b"when it has caught up", wanted)
+    }
+
+    /// Whether the directory is known to lack log entries that its node has acknowledged.
+    ///
+    /// # Errors
+    /// [`DataDirError::Io`].
+    pub fn is_outdated(&self) -> Result<bool, DataDirError> {
+        let file = self.path.join(OUTDATED);
+        self.disk.exists(&file).map_err(io_error("look for", &file))
+    }
+
+    /// Durably records that the directory lacks log entries that its node has acknowledged.
+    ///
+    /// # Errors
+    /// [`DataDirError::Io`].
+    pub fn mark_outdated(&self) -> Result<(), DataDirError> {
+        self.set_marker(OUTDATED, b"acknowledged entries are missing", true)
     }
 
     /// Whether the node was set to refuse peers without TLS at its last start.

@@ -46,7 +46,7 @@ pub async fn verify(callers: &Callers, isolated: usize) -> Result<()> {
         tokio::join!(admin.transfer_leader(Some(winner), CALL_TIMEOUT), async {
             let (_, elected) = wait_for_leader_after(callers, isolated, before.term).await?;
             sleep(LEASE_GRANT_DELAY).await;
-            vote_for(rival, elected.term + 1, follower, &before).await?;
+            vote_for(rival, &elected, follower, &before).await?;
             let started_at = now();
             wait_for_leader_after(callers, isolated, elected.term).await?;
             anyhow::Ok(now() - started_at)
@@ -88,7 +88,12 @@ async fn wait_for_leader_after(
 /// Sends `node` a vote request in the name of the candidate `rival`, and checks that `node` grants
 /// the vote. This imitates overlapping elections, in which the rival's request arrives before
 /// `node` has accepted the winner as its leader.
-async fn vote_for(rival: u64, term: u64, node: usize, status: &ClusterStatus) -> Result<()> {
+async fn vote_for(
+    rival: u64,
+    winner: &ClusterStatus,
+    node: usize,
+    status: &ClusterStatus,
+) -> Result<()> {
     let identity = Identity { cluster: status.cluster.context("no cluster")?, node: rival };
     let mut peers = Peers::new(Arc::new(SimulatedNetwork), identity, Arc::new(MemDisk::new()));
     let member = Member { peer_addr: peer_address(node).to_string(), client_addr: String::new() };
@@ -96,9 +101,10 @@ async fn vote_for(rival: u64, term: u64, node: usize, status: &ClusterStatus) ->
     // Make sure that the node grants the vote. The request claims the longest possible log. It also
     // claims to be part of a leadership transfer, for which a node votes even while the current
     // leader's lease is valid.
-    let vote = Vote::<LeaderId<u64, u64>>::new(term, rival);
+    let vote = Vote::<LeaderId<u64, u64>>::new(winner.term + 1, rival);
     let last_log_id = Some(LogId::new(vote.leader_id, u64::MAX));
-    let request = VoteRequest { vote, last_log_id, leadership_transfer: true };
+    let leadership_transfer_from = Some(Vote::new_committed(winner.term, winner.node_id));
+    let request = VoteRequest { vote, last_log_id, leadership_transfer_from };
 
     let mut network = peers.new_heartbeat_client(status.node_id, &member).await;
     let response = network.vote(request, RPCOption::new(CALL_TIMEOUT)).await?;

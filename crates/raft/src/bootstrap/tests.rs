@@ -88,9 +88,6 @@ impl PeerHandler for StubHandler {
     async fn verify_snapshot(&self, _: &Snapshot) -> Result<(), String> {
         Ok(())
     }
-    async fn wait_synced(&self, _: u64) -> Result<(), String> {
-        Ok(())
-    }
     fn cluster_view(&self) -> ClusterView {
         ClusterView::default()
     }

@@ -9,10 +9,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use jeton_core::ids::millis;
 use jeton_core::release;
+use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::HealthMonitor;
 use super::status::MemberStatus;
+use super::symptoms::MemberObservation;
 use crate::peer::handler::{CallError, Candidacy, ClusterHealth, MemberHealth, ReportResponse};
 use crate::types::leadership::{Leadership, NotLeader};
 use crate::types::trouble::Trouble;
@@ -36,18 +38,23 @@ impl HealthMonitor {
     /// Returns a member's health. Only the leader may call this for a node other than itself.
     fn member_health(&self, node: NodeId, now: Instant) -> MemberHealth {
         let liveness = self.replica.liveness();
+        let symptoms = self.symptoms.lock().symptoms(node);
         if node == self.replica.id() {
             let is_ready = true;
+            // A leader's own sync is often in flight, which counts as lag only if it lasts.
+            let is_lagging = symptoms.as_ref().is_some_and(|symptoms| symptoms.lag_ms > 0);
+            let lag_entries = if is_lagging { self.replica.lag(node) } else { Some(0) };
             return MemberHealth {
                 node_id: node,
-                lag_entries: Some(0),
+                lag_entries,
+                symptoms,
                 silent_ms: None,
                 clock_skew_ms: self.replica.timestamp_source().local_skew(),
                 level: Some(self.replica.progress().levels.highest_supported.0),
                 disk_full: Some(self.disk_space.is_out_of_space()),
                 release: release::name().to_owned(),
                 report: liveness.last_report(node, |last| last.report.clone()).unwrap_or_default(),
-                candidacy: Some(self.candidacy(is_ready)),
+                candidacy: Some(self.replica.candidacy(is_ready)),
             };
         }
 
@@ -58,6 +65,7 @@ impl HealthMonitor {
         MemberHealth {
             node_id: node,
             lag_entries: self.replica.lag(node),
+            symptoms,
             silent_ms: silent_for.map(millis),
             clock_skew_ms: self.replica.timestamp_source().skew(node),
             level: liveness.last_report(node, |report| report.level.0),
@@ -68,10 +76,32 @@ impl HealthMonitor {
         }
     }
 
-    /// Returns the data that determines how suitable this node is as leader.
-    pub(super) fn candidacy(&self, ready: bool) -> Candidacy {
-        let priority = self.replica.config().leader_priority;
-        Candidacy { priority, ready, round_trips: self.replica.round_trip_times().round_trips() }
+    /// Records the members' current symptoms. Called after each report to the leader.
+    pub(super) fn observe_members(&self) {
+        let leadership = self.replica.leadership();
+        let last_index = self.replica.raft().metrics().borrow_watched().last_log_index;
+        let members = self.member_statuses(&leadership);
+
+        let mut observations = Vec::new();
+        for member in &members {
+            let node = member.id;
+            let lag_entries = if leadership.is_leader() {
+                self.replica.lag(node)
+            } else {
+                member.health.lag_entries
+            };
+            let mut observation = MemberObservation { node, lag_entries, ..Default::default() };
+
+            // The last report of an unreachable member is outdated.
+            if member.reachable == Some(true)
+                && let Some(candidacy) = &member.health.candidacy
+            {
+                observation.is_unready = !candidacy.ready;
+                observation.unreached_voters = unreached_voters(node, candidacy, &members);
+            }
+            observations.push(observation);
+        }
+        self.symptoms.lock().record(last_index.unwrap_or(0), &observations, Instant::now());
     }
 
     /// Returns the node whose full disk makes the leader refuse writes, if this node knows of one.
@@ -88,16 +118,27 @@ impl HealthMonitor {
     pub(super) fn member_statuses(&self, leadership: &Leadership) -> Vec<MemberStatus> {
         let now = Instant::now();
         let report = self.replica.liveness().leader_report();
-        let member_health = |node: NodeId| {
-            if leadership.is_leader() || node == self.replica.id() {
-                return Some(self.member_health(node, now));
-            }
+        let reported_health = |node: NodeId| {
             let (age, cluster) = report.as_ref()?;
             let health = cluster.members.iter().find(|health| health.node_id == node)?;
             // The leader's information is `age` old, so a silent member has been silent that much
             // longer.
             let silent_ms = health.silent_ms.map(|silent| silent.saturating_add(millis(*age)));
-            Some(MemberHealth { silent_ms, ..health.clone() })
+            // A leader of an older release measures no symptoms.
+            let symptoms = health.symptoms.clone().or_else(|| self.symptoms.lock().symptoms(node));
+            Some(MemberHealth { silent_ms, symptoms, ..health.clone() })
+        };
+        let member_health = |node: NodeId| {
+            if leadership.is_leader() {
+                Some(self.member_health(node, now))
+            } else if node == self.replica.id() {
+                // Only the leader knows which entries this follower lacks.
+                let MemberHealth { lag_entries, symptoms, .. } =
+                    reported_health(node).unwrap_or_default();
+                Some(MemberHealth { lag_entries, symptoms, ..self.member_health(node, now) })
+            } else {
+                reported_health(node)
+            }
         };
 
         let members = leadership.members.iter().map(|(id, member)| {
@@ -115,7 +156,15 @@ impl HealthMonitor {
             let member = member.clone();
             let name = self.member_names.get(*id);
             let is_voter = leadership.is_voter(*id);
-            MemberStatus { id: *id, member, name, voter: is_voter, reachable, health }
+            MemberStatus {
+                id: *id,
+                member,
+                name,
+                voter: is_voter,
+                reachable,
+                health,
+                healthy: None,
+            }
         });
         members.collect()
     }
@@ -191,4 +240,14 @@ impl HealthMonitor {
             Err(_) => None,
         }
     }
+}
+
+/// Returns the voters that the leader reaches, but to which `node` has no recent round trip.
+fn unreached_voters(node: NodeId, candidacy: &Candidacy, members: &[MemberStatus]) -> Vec<NodeId> {
+    members
+        .iter()
+        .filter(|other| other.id != node && other.voter && other.reachable == Some(true))
+        .filter(|other| candidacy.round_trips.iter().all(|trip| trip.node_id != other.id))
+        .map(|other| other.id)
+        .collect()
 }

@@ -21,6 +21,7 @@ use jeton_core::release;
 use tokio::time::Instant;
 
 use super::HealthMonitor;
+use super::problem::Problem;
 use super::round_trips::RoundTrips;
 use crate::peer::handler::{HealthReport, ReportResponse};
 use crate::replica::digests::first_mismatch;
@@ -52,6 +53,7 @@ impl HealthMonitor {
         let mut leadership = self.replica.watch_leadership();
         let mut log_full = self.disk_space.watch_log_full();
         let mut absent = AbsentMembers::default();
+        let mut lagging = BTreeSet::new();
         let mut round_trips = RoundTrips::default();
         loop {
             let role = leadership.borrow_and_update().role.clone();
@@ -63,7 +65,9 @@ impl HealthMonitor {
                 Role::Leader => {
                     let response = self.evaluate_report(self.own_report());
                     self.compaction.permit.record_response(response.base_turn_taken);
+                    self.observe_members();
                     self.log_absent_members(&mut absent);
+                    self.log_lagging_members(&mut lagging);
                     true
                 }
                 Role::Follower { leader, member } => {
@@ -126,6 +130,7 @@ impl HealthMonitor {
     fn handle_leader_response(&self, leader: NodeId, response: &ReportResponse) {
         let cluster = response.cluster.clone();
         self.replica.liveness().record_leader_response(leader, cluster, Instant::now());
+        self.observe_members();
         self.compare_with_majority(response);
         self.compaction.permit.record_response(response.base_turn_taken);
     }
@@ -158,12 +163,25 @@ impl HealthMonitor {
         }
     }
 
+    /// Logs a warning when a member falls behind. `logged` holds the members that already were.
+    fn log_lagging_members(&self, logged: &mut BTreeSet<NodeId>) {
+        let mut lagging = BTreeSet::new();
+        for problem in self.status().problems {
+            let Problem::MemberBehind { node, .. } = problem else { continue };
+            if !logged.contains(&node) {
+                tracing::warn!(problem = problem.kind(), todo = problem.advice(), "{problem}");
+            }
+            lagging.insert(node);
+        }
+        *logged = lagging;
+    }
+
     /// Builds this node's report for the leader.
     pub(crate) fn own_report(&self) -> HealthReport {
         // Collect everything else before locking the digests. Status requests need that lock too,
         // so it must not be held while reading a clock or waiting for another lock.
         let status = self.status();
-        let candidacy = Some(self.candidacy(status.ready()));
+        let candidacy = Some(self.replica.candidacy(status.ready()));
         let chosen_term =
             self.replica.chosen_leader().chosen_term(self.replica.id(), &self.replica.leadership());
         let own_status = status.members.into_iter().find(|member| member.id == self.replica.id());

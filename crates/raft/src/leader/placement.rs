@@ -2,7 +2,8 @@
 //!
 //! Each transfer delays calls for a moment. So leadership moves only to a voter that is clearly
 //! better and has been healthy for a while. It doesn't move away from a leader that an operator has
-//! chosen, or while the voters run different releases.
+//! chosen, or while the voters run different releases. After a transfer that failed or didn't last,
+//! the leader backs off.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,19 +13,23 @@ use tokio::time::{Instant, sleep};
 use super::transfer::{LeaderTransfer, SUCCESSOR_LAG_MAX};
 use crate::health::reports::REPORT_INTERVAL;
 use crate::replica::Replica;
+use crate::time::backoff::Backoff;
 use crate::types::NodeId;
 
 /// How long another voter must be better suited to lead than the current leader, before the
 /// leadership is transferred to that voter.
 const PLACEMENT_DELAY: Duration = Duration::from_secs(30);
+/// The longest pause after transfers that failed or didn't last.
+const PLACEMENT_BACKOFF_MAX: Duration = Duration::from_secs(16 * 60);
 
 /// While this node is the leader, transfers the leadership to a voter that has been better suited
-/// to lead, by priority and network latency, for [`PLACEMENT_DELAY`].
+/// to lead for [`PLACEMENT_DELAY`].
 pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
     let mut better_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
+    let backoff = Backoff::new(PLACEMENT_DELAY, PLACEMENT_BACKOFF_MAX);
     loop {
         sleep(REPORT_INTERVAL).await;
-        if !may_transfer(replica) {
+        if backoff.is_active() || !may_transfer(replica) {
             better_since.clear();
             continue;
         }
@@ -45,11 +50,14 @@ pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
         {
             tracing::info!(
                 heir,
-                "the leader hands over to a voter with lower latency or higher priority"
+                "the leader hands over to a voter with more links, lower latency or higher priority"
             );
             transfer.hand_over_to(heir).await;
             better_since.clear();
             sleep(PLACEMENT_DELAY).await;
+            if !replica.leadership().follows(heir) {
+                backoff.start();
+            }
         }
     }
 }

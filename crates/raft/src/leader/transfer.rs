@@ -3,6 +3,7 @@
 //! election.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use jeton_core::ids::millis;
@@ -11,6 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::health::reports::REPORT_INTERVAL;
 use crate::read::Reads;
 use crate::replica::Replica;
+use crate::time::backoff::Backoff;
 use crate::types::NodeId;
 use crate::types::errors::{MembersError, MembersResult};
 use crate::types::node_health::Health;
@@ -21,12 +23,19 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum replication lag, in entries, of a voter that is to become the leader. A voter that
 /// lags more might not catch up before the transfer times out.
 pub(super) const SUCCESSOR_LAG_MAX: u64 = 256;
+/// The longest pause between two attempts of an unfit leader to step down.
+const STEP_DOWN_BACKOFF_MAX: Duration = Duration::from_secs(16);
 
 /// Transfers leadership to another voter: on request, at shutdown, or when this node is unhealthy.
 pub(crate) struct LeaderTransfer {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
     disk_space: Arc<DiskSpace>,
+    /// Keeps the leadership from swinging if stepping down fails, or the successor is unfit too.
+    pub(super) step_down_backoff: Backoff,
+    /// Set while this leader's entries reach no majority. A normal transfer would then fail, so
+    /// stepping down is left to [`super::stalled_log`].
+    pub(super) is_commit_stalled: AtomicBool,
 }
 
 impl LeaderTransfer {
@@ -35,6 +44,8 @@ impl LeaderTransfer {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),
             disk_space: Arc::clone(space),
+            step_down_backoff: Backoff::new(REPORT_INTERVAL, STEP_DOWN_BACKOFF_MAX),
+            is_commit_stalled: AtomicBool::new(false),
         }
     }
 
@@ -92,8 +103,8 @@ impl LeaderTransfer {
 
     /// Returns the best voter to take over the leadership, among those that respond within two
     /// heartbeat intervals. Prefers voters with free disk space, then those that lag by at most
-    /// [`SUCCESSOR_LAG_MAX`] entries, then those that rank best by priority and latency, then those
-    /// with the smallest replication lag.
+    /// [`SUCCESSOR_LAG_MAX`] entries, then those that are ready, then those that
+    /// [rank](crate::replica::candidates) best, then those with the smallest replication lag.
     ///
     /// A voter qualifies only if its clock is correct. If this node's disk is full, the voter must
     /// also have free space. Neither condition applies if this node is shutting down: a leader with
@@ -121,8 +132,9 @@ impl LeaderTransfer {
         let candidates = self.replica.candidates().without(own_id);
         let sort_key = |node: &NodeId| {
             let lag = self.replica.lag(*node).unwrap_or(u64::MAX);
+            let is_ready = candidates.is_ready(*node);
             // The smallest key wins, and `false` sorts before `true`.
-            (!has_space(*node), lag > SUCCESSOR_LAG_MAX, candidates.rank(*node), lag)
+            (!has_space(*node), lag > SUCCESSOR_LAG_MAX, !is_ready, candidates.rank(*node), lag)
         };
         other_voters
             .filter(|node| is_stopping || is_eligible(*node))
@@ -143,6 +155,26 @@ impl LeaderTransfer {
         if let Err(error) = self.transfer_leader(target, Instant::now() + TRANSFER_TIMEOUT).await {
             tracing::warn!(%error, heir = target, "the leadership transfer failed");
         }
+    }
+
+    /// Transfers the leadership of this unfit node to the best eligible voter, with backoff.
+    async fn step_down(&self) {
+        if self.step_down_backoff.is_active() || self.is_commit_stalled.load(Ordering::Relaxed) {
+            return;
+        }
+        let Ok(target) = self.transfer_target().await else { return };
+
+        // A leader with a skewed clock still serves, so it stays if its successor would cut a
+        // voter off.
+        let still_serves = self.replica.leads_and_serves()
+            && !self.disk_space.is_full()
+            && !self.reads.has_lost_readiness();
+        let candidates = self.replica.candidates();
+        if still_serves && candidates.reach(target) < candidates.reach(self.replica.id()) {
+            return;
+        }
+        self.step_down_backoff.start();
+        self.hand_over_to(target).await;
     }
 
     /// Transfers leadership away whenever this node leads but is unfit: its clock is skewed, its
@@ -175,7 +207,7 @@ impl LeaderTransfer {
                 _ => time_as_leader >= timeout && self.reads.has_lost_readiness(),
             };
             if is_leader && (is_unhealthy || self.disk_space.is_full()) {
-                self.hand_over().await;
+                self.step_down().await;
             }
 
             tokio::select! {

@@ -1,9 +1,9 @@
 //! Changes of the cluster's members.
 //!
-//! A node always joins as a learner, and is promoted when it has caught up. openraft changes the
-//! voters in two steps, through joint consensus. If the leader crashes between the steps,
-//! majorities of both the old and the new voters are needed until the next leader finishes the
-//! change ([`crate::membership::resume_changes`]).
+//! A node always joins as a learner, and is promoted when it has caught up. Adding or removing one
+//! voter takes one log entry. Leaders of releases up to 0.3.0 take two, through joint consensus. If
+//! such a leader crashes between the two, majorities of both the old and the new voters are needed
+//! until the next leader finishes the change ([`crate::membership::resume_changes`]).
 //!
 //! A change is refused, before anything is written, if the responding voters would not be a
 //! majority afterwards. Such a change would stop the cluster, and reverting it would need the
@@ -37,7 +37,9 @@ impl Membership {
         let RaftError::APIError(error) = error else { return MembersError::InDoubt };
         match error {
             ClientWriteError::ChangeMembershipError(error) => match error {
-                ChangeMembershipError::InProgress(_) => MembersError::InProgress,
+                // A new leader must commit an entry of its own before it changes the members.
+                ChangeMembershipError::InProgress(_)
+                | ChangeMembershipError::UncommittedLeaderLog(_) => MembersError::InProgress,
                 ChangeMembershipError::LearnerNotFound(missing) => {
                     MembersError::Unknown(missing.node_id)
                 }
@@ -222,8 +224,8 @@ impl Membership {
         let commit = self.replica.raft().change_membership(change, keep_former_voters_as_learners);
         match timeout_at(deadline, commit).await?.map_err(|error| self.convert_write_error(error)) {
             Ok(_) => Ok(()),
-            // A change takes two log entries, and leadership may have been lost after the first. So
-            // the outcome is unknown.
+            // A change may take two log entries, and leadership may have been lost after the first.
+            // So the outcome is unknown.
             Err(MembersError::NotLeader { .. }) => Err(MembersError::InDoubt),
             Err(error) => Err(error),
         }

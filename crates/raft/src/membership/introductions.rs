@@ -16,7 +16,8 @@
 //!
 //! A node trusts the first directory that it sees for a member, and later accepts only that
 //! directory. This doesn't detect a copy made since the latest start. Such a copy is refused if the
-//! original still responds at its address. Otherwise no node can tell the two apart.
+//! original still responds at its address. Otherwise a leader detects the copy if it lacks an entry
+//! that the original has acknowledged to that leader: see [`Introductions::stop_as_outdated`].
 //!
 //! An introduction is also how a removed member learns of its removal. Only a leader that a quorum
 //! has just confirmed gives that response.
@@ -29,6 +30,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use jeton_core::planted::Fault;
 use jeton_storage::boot_history::{BootHistory, PeerBoot};
 use jeton_storage::data_dir::{DataDir, Incarnation};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -79,6 +81,8 @@ pub(crate) struct Introductions {
     /// Whether the leader has accepted this node's last health report, and knows this node's
     /// current address.
     known_to_leader: AtomicBool,
+    /// Whether a leader has found that this node has lost acknowledged entries.
+    is_outdated: AtomicBool,
 }
 
 impl Introductions {
@@ -101,6 +105,7 @@ impl Introductions {
             boot_history: Mutex::new(boot_history),
             dir: Arc::downgrade(join_handler.dir()),
             known_to_leader: AtomicBool::new(false),
+            is_outdated: AtomicBool::new(false),
         })
     }
 
@@ -112,6 +117,12 @@ impl Introductions {
     /// connections with Raft's traffic.
     pub(crate) fn new_client(&self) -> JoinClient {
         JoinClient::new(Arc::clone(&self.connector))
+    }
+
+    /// Resolves the peer addresses of all members.
+    pub(crate) async fn member_addresses(&self) -> BTreeSet<String> {
+        let members = self.replica.peers().addresses().all();
+        resolver::resolve_all(&*self.resolver, &members).await.addresses
     }
 
     /// Resolves the entries of `--join`.
@@ -157,12 +168,7 @@ impl Introductions {
                 ));
             }
             if !peer.boot_ids.contains(&known.boot_id) {
-                return Err(format!(
-                    "this is an old copy of the data directory of node {node}, which has run \
-                     since: votes and acknowledged entries are missing here. Use the latest \
-                     directory, or replace the node: remove it (jeton cluster remove {node}), and \
-                     add one with an empty directory"
-                ));
+                return Err(old_copy_message(node));
             }
         }
 
@@ -411,15 +417,47 @@ impl Introductions {
             .any(|config| config.membership().get_node(&node).is_some())
     }
 
+    /// Stops this node for good, because it has lost entries that it had acknowledged. Its vote
+    /// could elect a leader that lacks those entries, which would undo acknowledged writes.
+    pub(crate) async fn stop_as_outdated(&self) {
+        if Fault::UnfencedRollback.is_planted() || self.is_outdated.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let reason = old_copy_message(self.replica.id());
+        self.replica.fence(reason.clone());
+
+        // Mark the directory before the node fails, because the failure ends the process.
+        if let Some(dir) = self.dir.upgrade() {
+            let mark = move || dir.mark_outdated().map_err(std::io::Error::other);
+            if let Err(error) = worker::run("jeton-outdated", mark).await.flatten() {
+                tracing::error!(%error, "the data directory could not be marked as outdated");
+            }
+        }
+
+        self.replica.fail(reason);
+        if let Err(error) = self.replica.raft().shutdown().await {
+            tracing::warn!(%error, "consensus did not stop cleanly");
+        }
+    }
+
     /// Marks this node as removed from its cluster, which stops its calls to the other members.
     async fn mark_as_removed(&self) {
         let Identity { cluster, node } = self.replica.identity();
         let reason = format!(
             "node {node} was removed from cluster {cluster}: stop it. To use this machine again, \
-             empty the data directory, start the node, and add it as a new member (jeton cluster \
+             move its data aside, start the node, and add it as a new member (jeton cluster \
              add {} --voter)",
             self.own_member.peer_addr
         );
         self.replica.stop_after_removal(reason).await;
     }
+}
+
+/// Returns the error message for a node that runs on an old copy of its data directory.
+pub(crate) fn old_copy_message(node: NodeId) -> String {
+    format!(
+        "this is an old copy of the data directory of node {node}, which has run since: votes and \
+         acknowledged entries are missing here. Use the latest directory, or replace the node: \
+         remove it (jeton cluster remove {node}), and add one with an empty directory"
+    )
 }

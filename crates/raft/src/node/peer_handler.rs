@@ -11,7 +11,6 @@ use futures::stream::BoxStream;
 use jeton_core::ids::{ClusterId, Position};
 use jeton_core::read;
 use jeton_storage::disk::Disk;
-use jeton_storage::log::LogError;
 use jeton_storage::state::{BaseReader, StateError};
 use tokio::time::Instant;
 
@@ -61,6 +60,16 @@ impl PeerHandler for NodeComponents {
     fn protected_vote(&self) -> Option<Vote> {
         let vote = self.replica.persisted_vote()?;
         if self.replica.liveness().leader_is_back() { Some(vote) } else { None }
+    }
+
+    fn record_heartbeat(&self, vote: Vote) {
+        self.replica.record_heartbeat(vote);
+    }
+
+    fn handle_lost_entries(&self) {
+        // Use a separate task, because the leader may cancel its call.
+        let introductions = Arc::clone(&self.introductions);
+        tokio::spawn(async move { introductions.stop_as_outdated().await });
     }
 
     fn handle_forwarded(
@@ -137,16 +146,6 @@ impl PeerHandler for NodeComponents {
         Arc::clone(self.replica.disk())
     }
 
-    async fn wait_synced(&self, index: u64) -> Result<(), String> {
-        let log = self.replica.log().clone();
-        let sync_result = worker::run("jeton-synced", move || log.wait_synced(index)).await;
-        match sync_result.map_err(|error| error.to_string())? {
-            // The entry is covered by the base file, so the log no longer has it.
-            Ok(()) | Err(LogError::Absent { .. }) => Ok(()),
-            Err(error) => Err(error.to_string()),
-        }
-    }
-
     /// Verifies the whole snapshot file on a separate thread, since that may take long.
     async fn verify_snapshot(&self, received: &Snapshot) -> Result<(), String> {
         let Snapshot { meta, snapshot: file } = received;
@@ -207,6 +206,7 @@ impl PeerHandler for NodeComponents {
             // tenant has ever existed.
             serves: last_ready_at.is_some() && !self.reads.has_lost_readiness() && is_used,
             has_logins: matches!(has_logins, Ok(Ok(true))),
+            clusters_seen: self.monitor.clusters_seen(),
             yielded_to: self.replica.yield_state().older_cluster(),
         }
     }

@@ -23,7 +23,7 @@ use crate::host::random::random;
 use crate::host::worker;
 use crate::leader::transfer::LeaderTransfer;
 use crate::maintenance::compaction::Compaction;
-use crate::membership::introductions::Introductions;
+use crate::membership::introductions::{Introductions, old_copy_message};
 use crate::membership::{Membership, certificate_names};
 use crate::peer::join_handler::JoinHandler;
 use crate::peer::member_names::MemberNames;
@@ -87,7 +87,7 @@ impl OpenedNode {
         // If the data directory already has a cluster id and a node id, it may contain a log. Open
         // the log now, because a node with a log must refuse offers of membership.
         let opened_stores = match dir.current_stamp() {
-            Some(_) => Some(stores::open(&config, &seams.disk, &dir).await?),
+            Some(_) => Some(stores::open(&config, &seams.disk, &dir, seams.index_bytes_min).await?),
             None => None,
         };
 
@@ -138,7 +138,7 @@ impl OpenedNode {
 
         let stores = match opened_stores {
             Some(stores) => stores,
-            None => stores::open(&config, &seams.disk, &dir).await?,
+            None => stores::open(&config, &seams.disk, &dir, seams.index_bytes_min).await?,
         };
 
         // Mark the log and the state as belonging to this node. Only then may the node vote.
@@ -217,6 +217,11 @@ async fn open_dir(
                 DataDirError::InUse { .. } => StartError::InUse(error.into()),
                 _ => StartError::DataDir(error.into()),
             })?;
+        if let Some(stamp) = dir.current_stamp()
+            && dir.is_outdated().map_err(boxed(StartError::DataDir))?
+        {
+            return Err(StartError::DataDir(old_copy_message(stamp.node).into()));
+        }
         let dir = Arc::new(dir);
 
         let disk = encryption::open(&dir, &keys, &random).map_err(|error| match error {
@@ -251,7 +256,7 @@ fn assemble_parts(
     let writes = Writes::new(&replica, &reads, &disk_space);
     let membership = Membership::new(&replica, &reads, &seams.connector, join_handler);
     let introductions = Introductions::new(&replica, &reads, seams, join_handler, boot_history);
-    let compaction = Compaction::new(&replica, &disk_space);
+    let compaction = Compaction::new(&replica, &disk_space, seams.permit_bytes_min);
     let monitor = HealthMonitor::new(
         &replica,
         &reads,

@@ -7,14 +7,15 @@ use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 use super::NodeComponents;
-use crate::leader::{failover, heartbeats, placement};
-use crate::maintenance::{clock_jumps, level_upgrade, lock_expiry, revocation_sweep, sweeps};
+use crate::leader::{failover, placement, stalled_log};
+use crate::maintenance::{
+    clock_jumps, file_checks, level_upgrade, lock_expiry, revocation_sweep, sweeps,
+};
 use crate::membership::certificate_names;
 use crate::peer::join_handler::JoinHandler;
 
 /// The background tasks in start order. Boxing gives all their futures the same type.
-const TASKS: [fn(&NodeComponents) -> BoxFuture<'_, ()>; 28] = [
-    |parts| heartbeats::run(&parts.replica).boxed(),
+const TASKS: &[fn(&NodeComponents) -> BoxFuture<'_, ()>] = &[
     |parts| failover::run(&parts.replica, &parts.monitor).boxed(),
     |parts| parts.writes.run_batcher().boxed(),
     |parts| parts.reads.run_rounds().boxed(),
@@ -38,10 +39,18 @@ const TASKS: [fn(&NodeComponents) -> BoxFuture<'_, ()>; 28] = [
     |parts| parts.monitor.run_liveness().boxed(),
     |parts| parts.monitor.run_backlog().boxed(),
     |parts| parts.replica.run_latency_probes().boxed(),
+    |parts| parts.replica.run_packet_tests().boxed(),
     |parts| parts.replica.run_promise_subscriber().boxed(),
+    |parts| stalled_log::run(&parts.replica, &parts.transfer).boxed(),
     |parts| placement::run(&parts.replica, &parts.transfer).boxed(),
     |parts| parts.writes.local_checks().run_rounds().boxed(),
     |parts| parts.writes.local_checks().run_member_queries().boxed(),
+    |parts| parts.monitor.run_handshakes().boxed(),
+    |parts| file_checks::watch_live_segment(&parts.replica).boxed(),
+    |parts| {
+        let hand_over = || parts.transfer.hand_over();
+        parts.monitor.file_checks.run(&parts.replica, &parts.compaction, hand_over).boxed()
+    },
 ];
 
 /// Spawns the task that tracks this node's Raft role, and then all of [`TASKS`].
@@ -53,7 +62,7 @@ pub(super) fn spawn(
     let join_handler = Arc::clone(join_handler);
     let consensus_task = tokio::spawn(async move { replica.follow_consensus(&join_handler).await });
 
-    let other_tasks = TASKS.into_iter().map(|task| {
+    let other_tasks = TASKS.iter().map(|task| {
         let components = Arc::clone(components);
         tokio::spawn(async move { task(&components).await })
     });

@@ -1,5 +1,6 @@
-//! Tests of a single node that need access to its private components.
+//! Tests that need access to a node's private components.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -14,12 +15,14 @@ use jeton_core::ids::{
 use jeton_core::level::Level;
 use jeton_core::reply::Done;
 use jeton_core::tables::ReadTables;
+use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use super::*;
 use crate::read::ConfirmedRound;
 use crate::time::clock::Clock;
 use crate::types::leadership::ConfirmedIndex;
+use crate::types::{Payload, RaftMembership};
 use crate::write::command_queue::PendingCommand;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -47,7 +50,12 @@ impl ReplySink for ReplyChannel {
 
 fn command(request_number: u8, operation: Operation) -> Command {
     let request = RequestName { id: RequestId([request_number; 16]), age: DurationMs(0) };
-    Command { tenant: Some(TenantId::new("acme").unwrap()), request: Some(request), operation }
+    Command {
+        tenant: Some(TenantId::new("acme").unwrap()),
+        request: Some(request),
+        operation,
+        caller: None,
+    }
 }
 
 fn create_family() -> Operation {
@@ -204,4 +212,40 @@ async fn sweeps_reclaim_space_under_constant_load() {
         assert!(Instant::now() < deadline, "cached replies remain after 500 sweep intervals");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+/// A leader of release 0.3.0 changes the voters in two steps, and may crash after the first.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_completes_a_joint_membership_that_it_finds_in_the_log() {
+    let dir = tempfile::TempDir::new().unwrap();
+    let mut listeners = Vec::new();
+    for _ in 0..2 {
+        listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
+    }
+    let join: Vec<_> =
+        listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
+    let starts = listeners.into_iter().map(|listener| {
+        let address = listener.local_addr().unwrap();
+        let mut config = NodeConfig::new(dir.path().join(address.port().to_string()), address);
+        config.timers = crate::Timers::REGIONS;
+        config.bootstrap_expect = 2;
+        config.join.clone_from(&join);
+        Node::start(config, Seams { peer_listener: Some(listener), ..Seams::default() })
+    });
+    let nodes = futures::future::try_join_all(starts).await.unwrap();
+    for node in &nodes {
+        node.wait_ready(Instant::now() + TEST_TIMEOUT).await.unwrap();
+    }
+
+    let mut replicas = nodes.iter().map(|node| &node.inner.components.replica);
+    let leader = replicas.find(|replica| replica.leads()).unwrap();
+    let members: BTreeMap<_, _> = leader.leadership().members.iter().cloned().collect();
+    let voter_sets = vec![leader.leadership().voters(), BTreeSet::from([leader.id()])];
+    let joint = RaftMembership::new(voter_sets, members).unwrap();
+    leader.raft().append_membership(joint, Payload::Blank, []).await.unwrap();
+
+    let mut leadership = leader.watch_leadership();
+    let completion = leadership
+        .wait_for(|current| !current.is_membership_changing() && current.members.len() == 1);
+    tokio::time::timeout(TEST_TIMEOUT, completion).await.unwrap().unwrap();
 }

@@ -670,7 +670,7 @@ fn describe_entry(index: u64, record: Bytes) -> EntryInfo {
         Payload::Blank => EntryContent::Blank,
         Payload::Membership(membership) => EntryContent::Membership {
             voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
         },
         Payload::Normal(proposal) => match codec::decode_entry(&proposal.bytes) {
             Ok(entry) => {

@@ -1,10 +1,10 @@
 //! The client side of the peer protocol: openraft's network factory, the RPCs to the leader, and
 //! the RPCs for forming or joining a cluster.
 
+mod acknowledgements;
 pub(crate) mod commit_notice;
 pub(crate) mod connect;
 pub(crate) mod forward;
-mod known_log;
 pub(crate) mod log_recipients;
 pub(crate) mod network;
 pub(crate) mod replicate;
@@ -21,7 +21,7 @@ use futures::{Stream, StreamExt as _};
 use jeton_core::ids::{Position, UnixMs, millis};
 use jeton_storage::disk::Disk;
 use openraft::network::RPCOption;
-use openraft::raft::{StreamAppendError, StreamAppendResult, TransferLeaderRequest};
+use openraft::raft::{AppendError, TransferLeaderRequest};
 use openraft::{RaftNetworkFactory, RaftNetworkV2 as _};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -45,10 +45,11 @@ use super::pb::door_service_client::DoorServiceClient;
 use super::pb::leader_service_client::LeaderServiceClient;
 use super::pb::raft_service_client::RaftServiceClient;
 use super::{MESSAGE_BYTES_MAX, pb};
+use crate::config::Timers;
 use crate::store::follower_waiters::FollowerWaiters;
-use crate::store::log_store::LogStore;
 use crate::types::leadership::{ConfirmedIndex, LeadershipId};
-use crate::types::{LogId, Member, NodeId, TypeConfig, Vote};
+use crate::types::{AppendResult, LogId, Member, NodeId, TypeConfig, Vote};
+use acknowledgements::Acknowledgements;
 use connect::{Connections, Connector, Lane, PeerCallError};
 use forward::ForwardLink;
 use log_recipients::LogRecipients;
@@ -59,6 +60,8 @@ use vote_stream::{PersistedVote, VoteStreams};
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for subscribing to the leader's early commit notifications: see [`Peers::promises`].
 const PROMISE_SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Fills a request beyond the size of an Ethernet packet.
+static PACKET_TEST_PADDING: [u8; 4_096] = [0; 4_096];
 
 /// The result of an RPC to a known member. On failure, the error contains that member's node id.
 type CallResult<T> = Result<T, CallError>;
@@ -71,16 +74,18 @@ pub struct Peers {
     connections: Arc<Connections>,
     addresses: Arc<MemberAddresses>,
     recipients: Arc<LogRecipients>,
+    acknowledgements: Arc<Acknowledgements>,
     vote_streams: Arc<VoteStreams>,
     identity: Identity,
     disk: Arc<dyn Disk>,
     /// Tracks whether any request is waiting for followers to apply entries.
     waiters: Arc<FollowerWaiters>,
     throttled_index: throttle::ThrottledIndex,
+    /// Why the base file was last refused or unreadable, until the files are verified.
+    snapshot_refusal: Arc<Mutex<Option<String>>>,
     /// The error of the last vote request to each peer, if it failed.
     vote_errors: Arc<Mutex<BTreeMap<NodeId, String>>>,
-    /// The log that this node replicates, if any.
-    log: Option<LogStore>,
+    timers: Timers,
 }
 
 impl Peers {
@@ -92,20 +97,27 @@ impl Peers {
             connections: Arc::new(Connections::new(connector)),
             addresses: Arc::default(),
             recipients: Arc::default(),
+            acknowledgements: Arc::default(),
             vote_streams: Arc::default(),
             identity,
             disk,
             waiters: Arc::default(),
             throttled_index: Arc::default(),
+            snapshot_refusal: Arc::default(),
             vote_errors: Arc::default(),
-            log: None,
+            timers: Timers::LOCAL,
         }
     }
 
-    /// Sets the log that this node replicates, and `waiters`, which tracks the requests that are
-    /// waiting for followers to apply entries.
-    pub(crate) fn with_log(self, log: LogStore, waiters: Arc<FollowerWaiters>) -> Self {
-        Self { waiters, log: Some(log), ..self }
+    /// Sets this node's timers, and `waiters`, which tracks the requests that are waiting for
+    /// followers to apply entries.
+    pub(crate) fn for_replication(self, timers: Timers, waiters: Arc<FollowerWaiters>) -> Self {
+        Self { waiters, timers, ..self }
+    }
+
+    /// Returns why a transfer has failed since the last call, if the base file may be the cause.
+    pub(crate) fn take_snapshot_refusal(&self) -> Option<String> {
+        self.snapshot_refusal.lock().take()
     }
 
     /// Drops the connections to a peer that was removed or has a new address.
@@ -138,6 +150,11 @@ impl Peers {
     /// The members' addresses.
     pub(crate) fn addresses(&self) -> &Arc<MemberAddresses> {
         &self.addresses
+    }
+
+    /// The entries that the followers have acknowledged to this leader.
+    pub(crate) fn acknowledgements(&self) -> &Acknowledgements {
+        &self.acknowledgements
     }
 
     /// The nodes that the log may be sent to.
@@ -188,13 +205,12 @@ impl Peers {
         &self,
         to: NodeId,
         address: &str,
-        append: pb::AppendRequest,
+        message: pb::HeartbeatRequest,
         rpc_timeout: Duration,
-    ) -> PeerResult<StreamAppendResult<TypeConfig>> {
+    ) -> PeerResult<AppendResult> {
         self.recipients.wait_until_allowed(to, address, rpc_timeout).await?;
 
         let mut client = self.raft_client(to, address, Lane::Liveness)?;
-        let message = pb::HeartbeatRequest { append: Some(append) };
         let call = client.heartbeat(self.request_to(message, to));
         let response = call_with_timeout(rpc_timeout, address, call).await?;
 
@@ -301,6 +317,30 @@ impl Peers {
         matches!(response, Ok(Ok(PersistedVote::Vote(_)))).then(|| sent_at.elapsed())
     }
 
+    /// Sends a member a request that fills whole packets, and returns whether it has arrived.
+    pub(crate) async fn test_large_packets(
+        &self,
+        to: NodeId,
+        member: &Member,
+        rpc_timeout: Duration,
+    ) -> bool {
+        let address = &self.address(to, &member.peer_addr);
+        let Ok(mut client) = self.raft_client(to, address, Lane::PacketTest) else { return false };
+        let message = pb::HeldVoteRequest { padding: Bytes::from_static(&PACKET_TEST_PADDING) };
+        let request = self.request_to(futures::stream::iter([message]), to);
+        let call = async {
+            let mut responses = client.held_vote(request).await?.into_inner();
+            while responses.message().await?.is_some() {}
+            Ok(Response::new(()))
+        };
+
+        let has_arrived = call_with_timeout(rpc_timeout, address, call).await.is_ok();
+        if !has_arrived {
+            self.reconnect(to, address, Lane::PacketTest);
+        }
+        has_arrived
+    }
+
     /// Relays a client's read to the leader. The response is empty if the leader can't serve it.
     pub async fn relay_read(
         &self,
@@ -329,10 +369,11 @@ impl Peers {
     ) -> CallResult<bool> {
         let address = &self.address(to, &member.peer_addr);
         let append = pb::AppendRequest { vote: Some(vote_to_pb(vote)), ..Default::default() };
+        let message = pb::HeartbeatRequest { append: Some(append), previous_acknowledged: false };
         let remaining = deadline.saturating_duration_since(Instant::now());
         let response =
-            self.heartbeat(to, address, append, remaining).await.map_err(attach_node_id(to))?;
-        Ok(!matches!(response, Err(StreamAppendError::HigherVote(_))))
+            self.heartbeat(to, address, message, remaining).await.map_err(attach_node_id(to))?;
+        Ok(!matches!(response, Err(AppendError::HigherVote(_))))
     }
 
     /// Notifies a member that this node is no longer the leader that `lost_vote` elected, so that
@@ -350,6 +391,23 @@ impl Peers {
         let request = TransferLeaderRequest::new(lost_vote, lost_vote.leader_id.node_id, None);
         if let Err(error) = network.transfer_leader(request, RPCOption::new(rpc_timeout)).await {
             tracing::debug!(peer = to, %error, "a member was not released from its lease");
+        }
+    }
+
+    /// Asks a member to start an election at once, with the permission of the leader that `vote`
+    /// elected. Unlike in a normal transfer, the member need not have all of the leader's entries.
+    pub(crate) async fn request_takeover(
+        &self,
+        to: NodeId,
+        member: &Member,
+        vote: Vote,
+    ) -> CallResult<()> {
+        let mut network = self.new_peer_network(to, member, Lane::Liveness);
+        let request = TransferLeaderRequest::new(vote, to, None);
+        match network.transfer_leader(request, RPCOption::new(self.timers.election_max)).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(refusal)) => Err(refusal_error(to, &refusal.to_string())),
+            Err(error) => Err(refusal_error(to, &error.to_string())),
         }
     }
 

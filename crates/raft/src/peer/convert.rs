@@ -10,7 +10,7 @@ use jeton_core::ids::{ClusterId, Position};
 use jeton_core::level::Level;
 use jeton_core::reply::StateDigest;
 use jeton_storage::data_dir::Incarnation;
-use openraft::raft::{StreamAppendError, TransferLeaderError};
+use openraft::raft::{AppendError, ConflictHint, TransferLeaderError};
 
 use super::handler::{
     ClusterView, Identity, Introduction, IntroductionResponse, IntroductionResult,
@@ -23,8 +23,13 @@ use crate::types::encoding::{
 use crate::types::leadership::{LeadershipId, NotLeader};
 use crate::types::{
     self, AppendRequest, AppendResult, Entry, LogId, Member, NodeId, SnapshotMeta,
-    StoredMembership, TransferRequest, TransferResponse, Vote, VoteRequest, VoteResponse, log_id,
+    StoredMembership, TransferRequest, TransferResponse, TypeConfig, Vote, VoteRequest,
+    VoteResponse, log_id,
 };
+
+/// The highest log index that a peer may send. No log gets this long, and sums of such indexes
+/// can't overflow.
+const LOG_INDEX_MAX: u64 = u64::MAX / 2;
 
 /// A peer message that can't be decoded. This error ends the stream.
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +77,14 @@ pub(crate) fn log_id_from_pb(id: pb::LogId) -> LogId {
     log_id(id.term, id.node_id, id.index)
 }
 
+/// Decodes a log id from whose index other indexes are computed.
+fn checked_log_id_from_pb(id: pb::LogId) -> DecodeResult<LogId> {
+    if id.index > LOG_INDEX_MAX {
+        return Err(MalformedMessage::new(format!("log index {} is too high", id.index)));
+    }
+    Ok(log_id_from_pb(id))
+}
+
 pub(crate) fn leadership_to_pb(id: LeadershipId) -> pb::Leadership {
     let membership = id.membership.as_ref().map(log_id_to_pb);
     pb::Leadership { vote: Some(vote_to_pb(&id.vote)), membership }
@@ -103,10 +116,11 @@ pub(crate) fn append_to_pb(request: &AppendRequest) -> pb::AppendRequest {
     }
 }
 
-/// Decodes an append request. Rejects non-consecutive entries, which would leave a gap in the log.
+/// Decodes an append request. Rejects non-consecutive entries, which would leave a gap in the log,
+/// and indexes so high that the index after them would overflow.
 pub(crate) fn append_from_pb(request: pb::AppendRequest) -> DecodeResult<AppendRequest> {
-    let previous_log_id = request.previous.map(log_id_from_pb);
-    let first_index = previous_log_id.as_ref().map_or(0, |id| id.index.saturating_add(1));
+    let previous_log_id = request.previous.map(checked_log_id_from_pb).transpose()?;
+    let first_index = previous_log_id.map_or(0, |id| id.index + 1);
 
     let mut entries = Vec::with_capacity(request.entries.len());
     for (next, entry) in (first_index..).zip(request.entries) {
@@ -124,26 +138,42 @@ pub(crate) fn append_from_pb(request: pb::AppendRequest) -> DecodeResult<AppendR
         vote: vote_from_pb(request.vote)?,
         prev_log_id: previous_log_id,
         entries,
-        leader_commit: request.committed.map(log_id_from_pb),
+        leader_commit: request.committed.map(checked_log_id_from_pb).transpose()?,
     })
 }
 
 pub(crate) fn append_result_to_pb(result: &AppendResult) -> pb::AppendResponse {
     use pb::append_response::Result as Case;
+    let mut conflict_hint = None;
     let case = match result {
         Ok(last) => Case::Matched(pb::AppendMatched { last: last.as_ref().map(log_id_to_pb) }),
-        Err(StreamAppendError::Conflict(id)) => Case::Conflict(log_id_to_pb(id)),
-        Err(StreamAppendError::HigherVote(vote)) => Case::HigherVote(vote_to_pb(vote)),
+        Err(AppendError::Conflict { log_id, hint }) => {
+            conflict_hint = hint.as_ref().map(conflict_hint_to_pb);
+            Case::Conflict(log_id_to_pb(log_id))
+        }
+        Err(AppendError::HigherVote(vote)) => Case::HigherVote(vote_to_pb(vote)),
     };
-    pb::AppendResponse { result: Some(case) }
+    pb::AppendResponse { result: Some(case), conflict_hint, receipt: false }
+}
+
+fn conflict_hint_to_pb(hint: &ConflictHint<TypeConfig>) -> pb::ConflictHint {
+    pb::ConflictHint { entries: hint.log_ids.iter().map(log_id_to_pb).collect() }
+}
+
+fn conflict_hint_from_pb(hint: pb::ConflictHint) -> DecodeResult<ConflictHint<TypeConfig>> {
+    let log_ids = hint.entries.into_iter().map(checked_log_id_from_pb);
+    Ok(ConflictHint::new(log_ids.collect::<DecodeResult<_>>()?))
 }
 
 pub(crate) fn append_result_from_pb(response: pb::AppendResponse) -> DecodeResult<AppendResult> {
     use pb::append_response::Result as Case;
     Ok(match required(response.result, "the append response has no result")? {
-        Case::Matched(matched) => Ok(matched.last.map(log_id_from_pb)),
-        Case::Conflict(id) => Err(StreamAppendError::Conflict(log_id_from_pb(id))),
-        Case::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_from_pb(Some(vote))?)),
+        Case::Matched(matched) => Ok(matched.last.map(checked_log_id_from_pb).transpose()?),
+        Case::Conflict(id) => Err(AppendError::Conflict {
+            log_id: checked_log_id_from_pb(id)?,
+            hint: response.conflict_hint.map(conflict_hint_from_pb).transpose()?,
+        }),
+        Case::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_pb(Some(vote))?)),
     })
 }
 
@@ -151,7 +181,8 @@ pub(crate) fn vote_request_to_pb(request: &VoteRequest) -> pb::VoteRequest {
     pb::VoteRequest {
         vote: Some(vote_to_pb(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_to_pb),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
+        transferring_leader: request.leadership_transfer_from.as_ref().map(vote_to_pb),
     }
 }
 
@@ -159,7 +190,9 @@ pub(crate) fn vote_request_from_pb(request: pb::VoteRequest) -> DecodeResult<Vot
     Ok(VoteRequest {
         vote: vote_from_pb(request.vote)?,
         last_log_id: request.last.map(log_id_from_pb),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer_from: request
+            .transferring_leader
+            .map(|vote| types::vote(vote.term, vote.node_id, vote.committed)),
     })
 }
 
@@ -257,7 +290,7 @@ pub(crate) fn snapshot_begin_from_pb(
     let membership =
         decode_membership(&stored_membership.membership).map_err(MalformedMessage::new)?;
     let meta = SnapshotMeta {
-        last_log_id: begin.last.map(log_id_from_pb),
+        last_log_id: begin.last.map(checked_log_id_from_pb).transpose()?,
         last_membership: StoredMembership::new(
             stored_membership.log_id.map(log_id_from_pb),
             membership,
@@ -313,7 +346,8 @@ fn identity_from_pb(cluster: &[u8], node: NodeId) -> DecodeResult<Identity> {
 }
 
 pub(crate) fn probe_response_to_pb(probe: &ProbeResponse) -> pb::ProbeResponse {
-    let ClusterView { members, leader, begins_at, serves, has_logins, yielded_to } = &probe.view;
+    let ClusterView { members, leader, begins_at, serves, has_logins, yielded_to, clusters_seen } =
+        &probe.view;
     let cluster = probe.identity.map(|identity| Bytes::copy_from_slice(&identity.cluster.0));
     pb::ProbeResponse {
         cluster_id: cluster.unwrap_or_default(),
@@ -328,6 +362,7 @@ pub(crate) fn probe_response_to_pb(probe: &ProbeResponse) -> pb::ProbeResponse {
         begins_at: *begins_at,
         serves: *serves,
         has_logins: *has_logins,
+        clusters_seen: clusters_seen.iter().map(|seen| Bytes::copy_from_slice(&seen.0)).collect(),
         yielded_to: yielded_to.map(|older| Bytes::copy_from_slice(&older.0)).unwrap_or_default(),
     }
 }
@@ -343,6 +378,10 @@ pub(crate) fn probe_response_from_pb(probe: pb::ProbeResponse) -> DecodeResult<P
     } else {
         Some(ClusterId::from_slice(&probe.yielded_to).map_err(MalformedMessage::new)?)
     };
+    let mut clusters_seen = Vec::new();
+    for id in &probe.clusters_seen {
+        clusters_seen.push(ClusterId::from_slice(id).map_err(MalformedMessage::new)?);
+    }
 
     Ok(ProbeResponse {
         identity,
@@ -357,6 +396,7 @@ pub(crate) fn probe_response_from_pb(probe: pb::ProbeResponse) -> DecodeResult<P
             serves: probe.serves,
             has_logins: probe.has_logins,
             yielded_to,
+            clusters_seen,
         },
     })
 }

@@ -24,6 +24,8 @@ pub use super::pb::ForwardedCommand as Forwarded;
 pub use super::pb::MemberHealth;
 /// The round trip to a member. `peer.proto` describes the fields.
 pub use super::pb::RoundTrip;
+/// The signs of a member's partial failure. `peer.proto` describes the fields.
+pub use super::pb::{BrokenLink, Symptoms};
 use crate::store::{Raft, Snapshot};
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{ConfirmedIndex, LeadershipId, NotLeader};
@@ -53,6 +55,12 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn protected_vote(&self) -> Option<Vote> {
         None
     }
+
+    /// Records the vote in a leader's heartbeat, before openraft processes the heartbeat.
+    fn record_heartbeat(&self, _vote: Vote) {}
+
+    /// Called when a leader has found that this node lacks log entries that it had acknowledged.
+    fn handle_lost_entries(&self) {}
 
     /// Handles a follower's forwarded commands in order. Each command gets exactly one reply
     /// through `replies`, and the replies may come in any order. If this node is not the leader,
@@ -103,12 +111,6 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// is passed to openraft. On failure, returns the reason. The peer server then deletes the
     /// file, and the leader sends it again.
     async fn verify_snapshot(&self, received: &Snapshot) -> Result<(), String>;
-
-    /// Waits until the log is fsynced up to `index`.
-    ///
-    /// openraft ignores a snapshot whose entries are already in the log, but still acknowledges it.
-    /// Those entries must be durable before the acknowledgement is sent.
-    async fn wait_synced(&self, index: u64) -> Result<(), String>;
 
     /// Returns all members, including learners, and the leader if known, for a probe response.
     fn cluster_view(&self) -> ClusterView;
@@ -184,6 +186,8 @@ pub struct ClusterView {
     /// Set if this node's cluster was formed by accident while an older cluster already existed.
     /// Contains the older cluster's id. The node then refuses all calls.
     pub yielded_to: Option<ClusterId>,
+    /// The other clusters that this node finds at the addresses of its `--join` and its members.
+    pub clusters_seen: Vec<ClusterId>,
 }
 
 /// The reason why a node can't provide a read index.

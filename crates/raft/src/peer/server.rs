@@ -8,6 +8,7 @@
 
 pub(crate) mod forwarded;
 pub(crate) mod openraft_calls;
+mod receipts;
 pub(crate) mod receive_snapshot;
 pub(crate) mod routes;
 
@@ -20,6 +21,7 @@ use jeton_core::ids::{Position, UnixMs};
 use jeton_core::level::Level;
 use jeton_storage::data_dir::Incarnation;
 use jeton_tls::{ConnectionInfo, Handshake};
+use openraft::raft::AppendError;
 use openraft_calls::{ConsensusStopped, RaftRpc};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -47,6 +49,7 @@ use super::pb::raft_service_server::RaftService;
 use super::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, headers, pb};
 use crate::types::{NodeId, VoteResponse};
 use forwarded::ForwardedStream;
+use receipts::Receipts;
 use receive_snapshot::receive;
 use routes::Routes;
 
@@ -231,6 +234,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     ) -> RpcResult<Self::AppendStream> {
         let (node, _) = self.authorize_request(&request)?;
         let handler = node.handler.clone();
+        let receipts = Receipts::from_request(&request);
         let (requests, fault) = decode_stream(request.into_inner(), move |request| {
             let bytes = request.entries.iter().map(|entry| entry.payload.len()).sum();
             if !request.entries.is_empty() && !handler.has_log_space(bytes) {
@@ -247,7 +251,9 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         // If an error ended the request stream, send it after the last response.
         let final_error = stream::once(async move { fault.lock().take() })
             .filter_map(|status| async move { status.map(Err) });
-        Ok(Response::new(responses.chain(final_error).take_until(self.wait_for_stop()).boxed()))
+        let receipt = pb::AppendResponse { receipt: true, ..Default::default() };
+        let responses = receipts.insert_into(responses.chain(final_error), receipt);
+        Ok(Response::new(responses.take_until(self.wait_for_stop()).boxed()))
     }
 
     async fn heartbeat(
@@ -255,19 +261,31 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
         request: Request<pb::HeartbeatRequest>,
     ) -> RpcResult<pb::HeartbeatResponse> {
         let (node, _) = self.authorize_request(&request)?;
-        let append = required(request.into_inner().append, "a heartbeat without its append")?;
+        let pb::HeartbeatRequest { append, previous_acknowledged } = request.into_inner();
+        let append = required(append, "a heartbeat without its append")?;
         let request = append_from_pb(append)?;
+        node.handler.record_heartbeat(request.vote);
 
         let mut responses = node.raft.append(stream::iter([request]).boxed());
         let response = responses.next().await;
         let response = response.ok_or_else(|| Status::unavailable("consensus did not respond"))?;
-        let append = Some(append_result_to_pb(&response.map_err(unavailable_status)?));
+        let result = response.map_err(unavailable_status)?;
+        if previous_acknowledged && matches!(result, Err(AppendError::Conflict { .. })) {
+            node.handler.handle_lost_entries();
+        }
+        let append = Some(append_result_to_pb(&result));
         Ok(Response::new(pb::HeartbeatResponse { append }))
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteResponse> {
         let (node, _) = self.authorize_request(&request)?;
-        let request = vote_request_from_pb(request.into_inner())?;
+        let is_transfer = request.get_ref().leadership_transfer;
+        let mut request = vote_request_from_pb(request.into_inner())?;
+        // Releases up to 0.3.0 don't name the leader that has requested the election. Assume that
+        // it is this node's leader, whose lease would otherwise prevent the vote.
+        if is_transfer && request.leadership_transfer_from.is_none() {
+            request.leadership_transfer_from = node.handler.persisted_vote().unwrap_or_default();
+        }
         let response = node.raft.vote(request).await.map_err(unavailable_status)?;
         Ok(Response::new(vote_response_to_pb(&response)))
     }
@@ -326,11 +344,15 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
 
         let handler = node.handler.clone();
         let raft = node.raft.clone();
+        let receipts = Receipts::from_request(&request);
         let (responses, body) = mpsc::channel(PROGRESS_QUEUE_CAPACITY);
         tokio::spawn(async move {
             receive(handler, raft, request.into_inner(), responses, &mut snapshot_guard).await;
         });
-        Ok(Response::new(ReceiverStream::new(body).take_until(self.wait_for_stop()).boxed()))
+        let progress = Some(pb::snapshot_response::Progress::Installing(true));
+        let responses =
+            receipts.insert_into(ReceiverStream::new(body), pb::SnapshotResponse { progress });
+        Ok(Response::new(responses.take_until(self.wait_for_stop()).boxed()))
     }
 }
 
@@ -345,10 +367,12 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
     ) -> RpcResult<Self::ForwardStream> {
         let (node, from) = self.authorize_request(&request)?;
         let handler = node.handler.clone();
+        let receipts = Receipts::from_request(&request);
         let commands = ForwardedStream::new(request.into_inner(), move |commands, replies| {
             handler.handle_forwarded(from, commands, replies);
         });
-        Ok(Response::new(commands.take_until(self.wait_for_stop()).boxed()))
+        let responses = receipts.insert_into(commands, pb::ForwardResponse::default());
+        Ok(Response::new(responses.take_until(self.wait_for_stop()).boxed()))
     }
 
     async fn read_index(

@@ -53,6 +53,7 @@ fn full_cluster_health(node: NodeId) -> ClusterHealth {
     let detailed_health = MemberHealth {
         node_id: node,
         lag_entries: Some(7),
+        symptoms: Some(super::handler::Symptoms { lag_ms: 5, ..Default::default() }),
         silent_ms: Some(9_000),
         clock_skew_ms: Some(-3),
         level: Some(4),
@@ -63,6 +64,9 @@ fn full_cluster_health(node: NodeId) -> ClusterHealth {
             priority: 2,
             ready: true,
             round_trips: vec![RoundTrip { node_id: 99, micros: 65_000 }],
+            sync_stalled: true,
+            backing_off: true,
+            last_log_index: 12,
         }),
     };
     let unknown_health = MemberHealth { node_id: 99, ..MemberHealth::default() };
@@ -97,8 +101,6 @@ struct FakeNode {
     log_space: AtomicUsize,
     /// The persisted vote.
     vote: Mutex<Option<Vote>>,
-    /// The last fsynced log index.
-    synced: watch::Sender<u64>,
 }
 
 fn incoming_snapshot_dir() -> PathBuf {
@@ -200,15 +202,6 @@ impl PeerHandler for FakeNode {
         self.verify_result.lock().clone()
     }
 
-    async fn wait_synced(&self, index: u64) -> Result<(), String> {
-        let mut synced = self.synced.subscribe();
-        synced
-            .wait_for(|synced| *synced >= index)
-            .await
-            .map(drop)
-            .map_err(|error| error.to_string())
-    }
-
     fn cluster_view(&self) -> ClusterView {
         ClusterView::default()
     }
@@ -267,7 +260,9 @@ impl RaftRpc for FakeRaft {
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, ConsensusStopped> {
-        Ok(VoteResponse::new(request.vote, request.last_log_id, !request.leadership_transfer))
+        // Refusing shows a test that the transferring leader's vote has arrived.
+        let is_granted = request.leadership_transfer_from != Some(leader_vote());
+        Ok(VoteResponse::new(request.vote, request.last_log_id, is_granted))
     }
 
     async fn pre_vote(
@@ -344,9 +339,8 @@ impl TestServer {
         let log_space = AtomicUsize::new(usize::MAX);
         let node_disk = disk.clone();
         let vote = Mutex::new(None);
-        let synced = watch::Sender::new(u64::MAX);
         let fake_node =
-            FakeNode { disk: node_disk, batches: sender, verify_result, log_space, vote, synced };
+            FakeNode { disk: node_disk, batches: sender, verify_result, log_space, vote };
         let handler = Arc::new(fake_node);
         let raft = Arc::new(FakeRaft {
             requests_before_response,

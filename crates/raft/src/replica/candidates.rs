@@ -1,10 +1,11 @@
-//! Ranks voters as leaders: first by priority, then by network latency.
+//! Ranks voters as leaders: first by the number of voters that they reach now, then by recent
+//! stalls, then by priority, and last by network latency.
 //!
 //! The *centre* is the leader under which calls at all voters take the least time. It doesn't
 //! depend on where the callers are, so the leadership has no reason to flap.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -23,12 +24,15 @@ pub(crate) struct LeaderCandidates {
     reports: BTreeMap<NodeId, Option<Candidacy>>,
     /// The total number of voters, including unreachable voters.
     voter_count: usize,
+    /// The voters that a leader should reach, including those that the current leader doesn't.
+    voters_to_reach: BTreeSet<NodeId>,
 }
 
 impl LeaderCandidates {
     /// Excludes a voter that is down or about to stop.
     pub(crate) fn without(mut self, node: NodeId) -> Self {
         self.reports.remove(&node);
+        self.voters_to_reach.remove(&node);
         self
     }
 
@@ -38,22 +42,50 @@ impl LeaderCandidates {
         let latency = self
             .mean_latency(node)
             .map(|latency| latency.as_micros() / LATENCY_GAIN_MIN.as_micros());
-        // The highest priority sorts first, then the lowest latency. An unknown latency sorts last.
-        (Reverse(self.priority(node)), latency.unwrap_or(u128::MAX))
+        // The smallest key wins, and `false` sorts before `true`. An unknown latency sorts last.
+        (
+            Reverse(self.reach(node)),
+            self.has_stalled(node),
+            Reverse(self.priority(node)),
+            latency.unwrap_or(u128::MAX),
+        )
+    }
+
+    /// Returns the number of voters that `node` reaches now, including itself. A voter that doesn't
+    /// report its links is assumed to reach the same voters as the current leader.
+    pub(crate) fn reach(&self, node: NodeId) -> usize {
+        let Some(report) = self.report(node) else { return self.reports.len() };
+        let links = report.round_trips.iter();
+        1 + links.filter(|link| self.voters_to_reach.contains(&link.node_id)).count()
+    }
+
+    /// Whether `node` has reported that it serves, and that its disk keeps up.
+    pub(crate) fn is_ready(&self, node: NodeId) -> bool {
+        self.report(node).is_some_and(|report| report.ready && !report.sync_stalled)
+    }
+
+    /// Whether the disk of `node` hangs, or its log has lately stood still while it led.
+    fn has_stalled(&self, node: NodeId) -> bool {
+        self.report(node).is_some_and(|report| report.sync_stalled || report.backing_off)
+    }
+
+    fn report(&self, node: NodeId) -> Option<&Candidacy> {
+        self.reports.get(&node)?.as_ref()
     }
 
     /// Returns the ready voters that would be clearly better leaders than `leader`.
     pub(crate) fn better_than(&self, leader: NodeId) -> impl Iterator<Item = NodeId> {
-        let ready = self
-            .reports
-            .iter()
-            .filter(|(_, report)| report.as_ref().is_some_and(|report| report.ready));
-        ready.map(|(node, _)| *node).filter(move |node| self.is_better(*node, leader))
+        self.reports.keys().copied().filter(move |node| {
+            self.is_ready(*node) && !self.has_stalled(*node) && self.is_better(*node, leader)
+        })
     }
 
-    /// Returns whether `candidate` has a higher priority than `leader`, or the same priority and a
-    /// clearly lower latency.
+    /// Returns whether `candidate` reaches more voters than `leader`. If both reach equally many,
+    /// the higher priority decides, and then a clearly lower latency.
     fn is_better(&self, candidate: NodeId, leader: NodeId) -> bool {
+        if self.reach(candidate) != self.reach(leader) {
+            return self.reach(candidate) > self.reach(leader);
+        }
         if self.priority(candidate) != self.priority(leader) {
             return self.priority(candidate) > self.priority(leader);
         }
@@ -63,8 +95,7 @@ impl LeaderCandidates {
     }
 
     fn priority(&self, node: NodeId) -> u32 {
-        let report = self.reports.get(&node).and_then(Option::as_ref);
-        report.map_or(LEADER_PRIORITY_DEFAULT, |report| report.priority)
+        self.report(node).map_or(LEADER_PRIORITY_DEFAULT, |report| report.priority)
     }
 
     /// Returns the network latency that a call would have if `leader` led, averaged over calls at
@@ -89,7 +120,7 @@ impl LeaderCandidates {
         }
 
         let measured_round_trip = |from: NodeId, to: NodeId| {
-            let trips = &self.reports.get(&from)?.as_ref()?.round_trips;
+            let trips = &self.report(from)?.round_trips;
             trips.iter().find(|trip| trip.node_id == to).map(|trip| trip.micros)
         };
         let micros = [measured_round_trip(a, b), measured_round_trip(b, a)];
@@ -112,7 +143,8 @@ impl Replica {
         };
 
         reports.retain(|node, _| leadership.is_voter(*node));
-        LeaderCandidates { reports, voter_count: leadership.voters().len() }
+        let voters = leadership.voters();
+        LeaderCandidates { reports, voter_count: voters.len(), voters_to_reach: voters }
     }
 }
 
@@ -131,11 +163,17 @@ mod tests {
                 micros: round_trip_matrix[*region][*other],
             };
             let round_trips = (1..).zip(regions).map(round_trip_to).collect();
-            Some(Candidacy { priority: *priority, ready: true, round_trips })
+            Some(Candidacy {
+                priority: *priority,
+                ready: true,
+                round_trips,
+                ..Candidacy::default()
+            })
         };
 
         let reports = (1..).zip(regions.iter().zip(priorities).map(build_report)).collect();
-        LeaderCandidates { reports, voter_count: regions.len() }
+        let voters_to_reach = (1..).take(regions.len()).collect();
+        LeaderCandidates { reports, voter_count: regions.len(), voters_to_reach }
     }
 
     const GLOBAL_ROUND_TRIPS: [u32; 3] = [65_000, 80_000, 140_000];
@@ -172,6 +210,31 @@ mod tests {
             [1, 2, 3].map(|leader| better_leaders(&prioritized_voters, leader)),
             [vec![2, 3], vec![3], vec![]]
         );
+    }
+
+    fn report_mut(candidates: &mut LeaderCandidates, node: NodeId) -> &mut Candidacy {
+        candidates.reports.get_mut(&node).unwrap().as_mut().unwrap()
+    }
+
+    #[test]
+    fn voter_that_reaches_all_others_ranks_above_the_centre_behind_a_cut_link() {
+        let mut voters = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[2, 1, 1]);
+        report_mut(&mut voters, 1).round_trips.retain(|link| link.node_id != 3);
+        report_mut(&mut voters, 3).round_trips.retain(|link| link.node_id != 1);
+        assert!(better_leaders(&voters, 2).is_empty());
+        assert!(voters.rank(2) < voters.rank(1));
+
+        // As the leader, the centre has no report of voter 3.
+        voters.reports.remove(&3);
+        assert_eq!(better_leaders(&voters, 1), [2]);
+    }
+
+    #[test]
+    fn voter_that_stalled_as_leader_is_passed_over() {
+        let mut voters = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[2, 1, 1]);
+        report_mut(&mut voters, 1).backing_off = true;
+        assert!(better_leaders(&voters, 2).is_empty());
+        assert!(voters.rank(3) < voters.rank(1));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
+use jeton_core::planted::Fault;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -22,6 +23,12 @@ use crate::types::{Member, NodeId};
 pub(crate) const REMOTE_ROUND_TRIP_MIN: Duration = Duration::from_millis(6);
 /// Interval between round-trip measurements.
 const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(1);
+/// A link counts as cut if the member has not responded for this long.
+const LINK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval and timeout of the tests for lost large packets.
+const PACKET_TEST_INTERVAL: Duration = Duration::from_secs(2);
+/// A link counts as cut after this many failed tests in a row, although small packets get through.
+const FAILED_PACKET_TESTS_MAX: u32 = 3;
 /// Number of round-trip samples kept per member. The shortest sample is used, because longer
 /// samples include scheduling delays.
 const SAMPLES_MAX: usize = 30;
@@ -38,6 +45,10 @@ const IN_FLIGHT_MAX: u32 = 64;
 #[derive(Default)]
 pub(crate) struct RoundTripTimes {
     samples: Mutex<BTreeMap<NodeId, VecDeque<Duration>>>,
+    /// When each member last responded.
+    responded_at: Mutex<BTreeMap<NodeId, Instant>>,
+    /// For each member, the number of consecutive tests in which only the large packets were lost.
+    failed_packet_tests: Mutex<BTreeMap<NodeId, u32>>,
     /// See [`Self::call_latency`].
     call_latency_micros: AtomicU32,
 }
@@ -92,13 +103,24 @@ impl RoundTripTimes {
         shortest_sample(self.samples.lock().get(&node)?)
     }
 
-    /// All known round trips.
+    /// Returns the round trips to the members that this node reaches now.
     pub(crate) fn round_trips(&self) -> Vec<RoundTrip> {
-        let samples = self.samples.lock();
-        let to_round_trip = |(node, samples): (&NodeId, _)| {
-            Some(RoundTrip { node_id: *node, micros: micros(shortest_sample(samples)?) })
-        };
-        samples.iter().filter_map(to_round_trip).collect()
+        let nodes: Vec<NodeId> = self.samples.lock().keys().copied().collect();
+        let mut round_trips = Vec::new();
+        for node_id in nodes {
+            let failed_tests = self.failed_packet_tests.lock().get(&node_id).copied().unwrap_or(0);
+            let is_reached = (self.responds(node_id) && failed_tests < FAILED_PACKET_TESTS_MAX)
+                || Fault::StaleLinks.is_planted();
+            if is_reached && let Some(round_trip) = self.round_trip_to(node_id) {
+                round_trips.push(RoundTrip { node_id, micros: micros(round_trip) });
+            }
+        }
+        round_trips
+    }
+
+    /// Whether `node` has lately responded to a small request.
+    fn responds(&self, node: NodeId) -> bool {
+        self.responded_at.lock().get(&node).is_some_and(|at| at.elapsed() < LINK_TIMEOUT)
     }
 
     /// Returns the network latency of a call at this node. That is the longer of two round-trip
@@ -116,6 +138,7 @@ impl RoundTripTimes {
     /// Records a measured round-trip time to `node`. Returns the shortest of the recent
     /// measurements, or `None` while there are too few.
     fn record(&self, node: NodeId, elapsed: Duration) -> Option<Duration> {
+        self.responded_at.lock().insert(node, Instant::now());
         let mut samples_by_node = self.samples.lock();
         let samples = samples_by_node.entry(node).or_default();
         samples.truncate(SAMPLES_MAX - 1);
@@ -131,6 +154,7 @@ impl RoundTripTimes {
         reachable: BTreeSet<NodeId>,
     ) {
         self.samples.lock().retain(|node, _| leadership.has_member(*node));
+        self.responded_at.lock().retain(|node, _| leadership.has_member(*node));
         let mut trips: BTreeMap<NodeId, Duration> = reachable
             .into_iter()
             .filter_map(|node| Some((node, self.round_trip_to(node)?)))
@@ -180,6 +204,38 @@ impl Replica {
         }
     }
 
+    /// Tests the links to the members for lost large packets, for as long as the node runs. A
+    /// follower sends few large packets, so such a fault would otherwise show only once it leads.
+    pub(crate) async fn run_packet_tests(&self) {
+        loop {
+            let next_test_at = Instant::now() + PACKET_TEST_INTERVAL;
+            let members = self.leadership().members;
+            join_all(members.iter().map(|(node, member)| self.test_link(*node, member))).await;
+            sleep_until(next_test_at).await;
+        }
+    }
+
+    async fn test_link(&self, node: NodeId, member: &Member) {
+        let times = &self.round_trip_times;
+        let has_failed = times.responds(node)
+            && !self.peers.test_large_packets(node, member, PACKET_TEST_INTERVAL).await;
+
+        let mut failed_tests = times.failed_packet_tests.lock();
+        if !has_failed {
+            failed_tests.remove(&node);
+            return;
+        }
+        let count = failed_tests.entry(node).or_default();
+        *count = count.saturating_add(1);
+        if *count == FAILED_PACKET_TESTS_MAX {
+            tracing::warn!(
+                node,
+                peer = member.peer_addr,
+                "a member responds only to small requests: check the MTU of the path to it"
+            );
+        }
+    }
+
     /// Measures the round trip to a member. Returns its id if it responds.
     async fn sample_round_trip(
         &self,
@@ -218,6 +274,18 @@ mod tests {
             [0, 5, 80, 640].map(window_for_round_trip),
             [(2, ms(2)), (2, ms(2)), (41, ms(2)), (65, ms(10))]
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn round_trip_to_a_silent_member_is_no_longer_reported() {
+        let times = RoundTripTimes::default();
+        for _ in 0..SAMPLES_MIN {
+            times.record(2, ms(65));
+            times.record(3, ms(80));
+        }
+        tokio::time::sleep(LINK_TIMEOUT).await;
+        times.record(3, ms(80));
+        assert_eq!(times.round_trips(), [RoundTrip { node_id: 3, micros: 80_000 }]);
     }
 
     #[test]

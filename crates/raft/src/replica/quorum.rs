@@ -1,10 +1,8 @@
 //! Determines which members currently follow the leader, and whether they form a quorum for an
 //! irreversible step.
 //!
-//! openraft records the send time of each acknowledged request, but that is unreliable here: an
-//! empty append counts as acknowledged as soon as the previous append is. A leader that was paused
-//! during an election would mistake old responses for new ones, and read stale data. So this module
-//! queries the members each time.
+//! Earlier responses prove nothing: a leader that was paused during an election would read stale
+//! data. So this module queries the members each time.
 //!
 //! A query is a heartbeat, so the queried member refuses to vote for other nodes for a while. A
 //! leader that has lost its quorum must therefore send no queries, or it could block an election.

@@ -11,7 +11,7 @@ use crate::peer::join_handler::JoinHandler;
 use crate::types::errors::{MembersError, MembersResult};
 use crate::types::leadership::{Leadership, Role};
 use crate::types::node_health::Health;
-use crate::types::{Member, NodeId};
+use crate::types::{Member, NodeId, Vote};
 
 impl Replica {
     /// Returns this node's current role, its term, and the members.
@@ -55,6 +55,27 @@ impl Replica {
         Some(last_index.saturating_sub(matched_index))
     }
 
+    /// Records the vote in a leader's heartbeat.
+    pub(crate) fn record_heartbeat(&self, vote: Vote) {
+        let is_other_leader = vote.is_committed() && vote.leader_id().node_id != self.id();
+        self.heartbeat_vote.send_if_modified(|newest| {
+            let is_newer = is_other_leader && Some(vote) > *newest;
+            if is_newer {
+                *newest = Some(vote);
+            }
+            is_newer
+        });
+    }
+
+    /// Waits for a heartbeat with a vote above `known_vote`, and for as long as openraft normally
+    /// needs to accept that vote. Returns the newest vote of a heartbeat.
+    async fn wait_for_newer_leader(&self, known_vote: Vote) -> Option<Vote> {
+        let mut votes = self.heartbeat_vote.subscribe();
+        votes.wait_for(|vote| *vote > Some(known_vote)).await.ok()?;
+        tokio::time::sleep(self.config.timers.heartbeat_timeout()).await;
+        *self.heartbeat_vote.borrow()
+    }
+
     /// Publishes each change of this node's role until openraft stops. Then marks the node as
     /// failed, unless it is shutting down or was removed from the cluster.
     pub(crate) async fn follow_consensus(&self, join_handler: &JoinHandler) {
@@ -82,7 +103,11 @@ impl Replica {
             |id, in_log: &Member| addresses.get(id).unwrap_or_else(|| in_log.clone());
 
         let mut metrics = raft.server_metrics();
+        // openraft reports a new leader only once its vote is on disk. If the disk hangs, this node
+        // follows the heartbeats instead, so that it forwards its calls to the right node.
+        let mut heartbeat_vote: Option<Vote> = None;
         loop {
+            let known_vote;
             let new_leadership = {
                 let latest_metrics = metrics.borrow_watched();
                 recipients.update(
@@ -97,7 +122,14 @@ impl Replica {
                 let members =
                     membership.nodes().map(|(id, in_log)| (*id, current_address(*id, in_log)));
 
-                let role = match latest_metrics.current_leader {
+                let unsaved_vote = heartbeat_vote.filter(|vote| *vote > latest_metrics.vote);
+                known_vote = unsaved_vote.unwrap_or(latest_metrics.vote);
+                let current_leader = match unsaved_vote {
+                    Some(vote) => Some(vote.leader_id().node_id),
+                    None => latest_metrics.current_leader,
+                };
+
+                let role = match current_leader {
                     Some(leader) if leader == id && latest_metrics.state == ServerState::Leader => {
                         Role::Leader
                     }
@@ -112,7 +144,7 @@ impl Replica {
 
                 Leadership {
                     role,
-                    term: latest_metrics.vote.leader_id().term,
+                    term: known_vote.leader_id().term,
                     voter_sets: Arc::new(membership.get_joint_config().clone()),
                     members: Arc::new(members.collect()),
                 }
@@ -125,7 +157,15 @@ impl Replica {
 
             self.publish_leadership(new_leadership);
 
-            if metrics.changed().await.is_err() {
+            let changed = tokio::select! {
+                biased;
+                changed = metrics.changed() => changed,
+                vote = self.wait_for_newer_leader(known_vote) => {
+                    heartbeat_vote = vote;
+                    continue;
+                }
+            };
+            if changed.is_err() {
                 let running_state = raft.metrics().borrow_watched().running_state.clone();
                 return match running_state {
                     Ok(()) => "stopped".to_owned(),

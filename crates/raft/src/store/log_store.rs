@@ -19,6 +19,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::{Stream, stream};
@@ -30,6 +31,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::applier::EntryChunk;
 use super::skipped_commands::SkippedCommands;
 use super::timeline::EntryTimeline;
 use crate::types::durations::DurationHistogram;
@@ -37,11 +39,17 @@ use crate::types::encoding::{
     decode_log_id, decode_record, decode_record_header, decode_vote, encode_log_id, encode_record,
     encode_vote,
 };
-use crate::types::{Entry, LogId, Payload, TypeConfig, Vote};
+use crate::types::{Entry, LogId, Payload, Proposal, TypeConfig, Vote};
 
-/// Size limit of one read from the log. It bounds both an append RPC and a batch of entries to
-/// apply.
+/// Size limit of one read of entries to apply.
 const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Size limit of one append request, unless a single entry is larger. Appends are small so that a
+/// follower behind a slow link acknowledges often, and a broken connection loses little progress.
+const APPEND_BYTES_MAX: usize = 64 * 1024;
+
+/// openraft reads up to 1,024 entries ahead of the state machine. It gets a placeholder for each
+/// payload above this size, which limits those entries to 16 MiB.
+const READ_AHEAD_PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 
 /// Capacity of the cache of decoded entries. Evicted entries are decoded again when applied.
 const DECODED_CACHE_CAPACITY: usize = 4_096;
@@ -51,6 +59,7 @@ const DECODED_CACHE_CAPACITY: usize = 4_096;
 pub struct LogStore {
     log: RaftLog,
     shared: Arc<Mutex<SharedLogState>>,
+    pub(crate) append_counts: Arc<AppendCounts>,
     /// The latency of appends, including the fsync.
     pub(crate) append_latencies: Arc<DurationHistogram>,
     /// The write times of entries, if tracing is enabled.
@@ -58,6 +67,13 @@ pub struct LogStore {
     /// The commands that an operator has configured this node not to apply, or `None` if there are
     /// none.
     pub(crate) skipped: Option<Arc<SkippedCommands>>,
+}
+
+/// Counts the appends to the log. The counts differ while an append waits for the disk.
+#[derive(Default)]
+pub(crate) struct AppendCounts {
+    pub(crate) started: AtomicU64,
+    pub(crate) finished: AtomicU64,
 }
 
 #[derive(Default)]
@@ -87,12 +103,13 @@ impl LogStore {
 
         let shared = Arc::new(Mutex::new(shared));
         let append_latencies = Arc::default();
-        Ok(Self { log, shared, append_latencies, timeline: None, skipped: None })
+        let append_counts = Arc::default();
+        Ok(Self { log, shared, append_counts, append_latencies, timeline: None, skipped: None })
     }
 
-    /// Reads the entries in `from..to`, or fewer if they exceed [`READ_BYTES_MAX`].
-    fn read_entries(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
-        let records = self.log.read(from, to, READ_BYTES_MAX).map_err(io::Error::other)?;
+    /// Reads the entries in `from..to`, or fewer if they exceed `bytes_max`.
+    fn read_entries(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+        let records = self.log.read(from, to, bytes_max).map_err(io::Error::other)?;
         let entries = records.into_iter().map(|(index, record)| self.decode_entry(index, record));
         let mut entries = entries.collect::<io::Result<Vec<Entry>>>()?;
 
@@ -121,6 +138,26 @@ impl LogStore {
         Ok(entry)
     }
 
+    /// Prepares consecutive entries for the state machine: replaces their placeholders with the
+    /// payloads from the log, and evicts the entries from the cache of decoded entries.
+    pub(super) async fn load_payloads(&mut self, chunk: &mut EntryChunk) -> io::Result<()> {
+        let Some((first, _)) = chunk.front() else { return Ok(()) };
+        let from = first.log_id.index();
+        let to = from + chunk.len() as u64;
+
+        if chunk.iter().any(|(entry, _)| has_placeholder(entry)) {
+            let stored_entries = self.try_get_log_entries(from..to).await?;
+            if stored_entries.len() != chunk.len() {
+                return Err(io::Error::other(format!("the log lacks entries in {from}..{to}")));
+            }
+            for ((entry, _), stored_entry) in chunk.iter_mut().zip(stored_entries) {
+                *entry = stored_entry;
+            }
+        }
+        self.evict_decoded_before(to);
+        Ok(())
+    }
+
     /// Removes the entries before `index` from the cache of decoded entries.
     fn evict_decoded_before(&self, index: u64) {
         let mut shared = self.shared.lock();
@@ -132,18 +169,6 @@ impl LogStore {
     /// Returns the persisted vote. A new vote is visible here before openraft sends it to any peer.
     pub(crate) fn persisted_vote(&self) -> Option<Vote> {
         self.shared.lock().vote
-    }
-
-    /// Returns the id of the entry `distance` entries before the last, if it can be read.
-    pub(crate) fn id_before_last(&self, distance: u64) -> Option<LogId> {
-        let state = self.log.state();
-        let index = state.last?.checked_sub(distance)?;
-        if state.first.is_some_and(|first| index < first) {
-            return None;
-        }
-        let records = self.log.read(index, index + 1, READ_BYTES_MAX).ok()?;
-        let (index, record) = records.first()?;
-        decode_record_header(*index, record).ok().map(|(_, id)| id)
     }
 
     /// Returns the id of the newest entry. If the log is empty, returns the id of the last purged
@@ -162,6 +187,10 @@ impl LogStore {
             records.first().ok_or_else(|| io::Error::other(missing_entry_message()))?;
         decode_record_header(*index, record).map(|(_, id)| Some(id)).map_err(io::Error::other)
     }
+}
+
+fn has_placeholder(entry: &Entry) -> bool {
+    matches!(&entry.payload, Payload::Normal(proposal) if proposal.is_placeholder())
 }
 
 /// Converts any range to the bounds of `from..to`. openraft may pass a range with `from > to`,
@@ -188,7 +217,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let (mut from, to) = bounds(&range);
         let mut all_entries = Vec::new();
         while from < to {
-            let batch = self.read_entries(from, to)?;
+            let batch = self.read_entries(from, to, READ_BYTES_MAX)?;
             let Some(last) = batch.last() else { break };
             from = last.log_id.index() + 1;
             all_entries.extend(batch);
@@ -197,11 +226,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        if start < end { self.read_entries(start, end) } else { Ok(Vec::new()) }
+        let bytes_max =
+            if Fault::ImpatientLink.is_planted() { READ_BYTES_MAX } else { APPEND_BYTES_MAX };
+        if start < end { self.read_entries(start, end, bytes_max) } else { Ok(Vec::new()) }
     }
 
-    /// Streams entries, and evicts them from the cache of decoded entries. Only openraft's apply
-    /// task calls this, in log order, so the cached entries are not needed again.
+    /// Streams the entries to apply. openraft collects the whole range in memory, however long it
+    /// is. So large payloads, and all payloads after the first read, are replaced with placeholders
+    /// until [`Self::load_payloads`] is called.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -210,24 +242,34 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
         let (from, to) = bounds(&range);
-        let store = self.clone();
-        // The stream's state holds the range that remains to be read, and is `None` after an error.
-        let batches = stream::unfold(Some((store, from, to)), |state| async move {
-            let (store, from, to) = state?;
-            if from >= to {
-                return None;
+        let mut entries = Vec::new();
+        let mut next_index = from;
+        while next_index < to {
+            let is_first_read = next_index == from;
+            if !is_first_read {
+                // A long range must not delay the heartbeats, which share this thread.
+                tokio::task::yield_now().await;
             }
-
-            match store.read_entries(from, to) {
-                Err(error) => Some((vec![Err(error)], None)),
-                Ok(batch) => {
-                    let next_index = batch.last()?.log_id.index() + 1;
-                    store.evict_decoded_before(next_index);
-                    Some((batch.into_iter().map(Ok).collect(), Some((store, next_index, to))))
+            let batch = match self.read_entries(next_index, to, READ_BYTES_MAX) {
+                Ok(batch) => batch,
+                Err(error) => {
+                    entries.push(Err(error));
+                    break;
                 }
+            };
+            let Some(last) = batch.last() else { break };
+            next_index = last.log_id.index() + 1;
+
+            for mut entry in batch {
+                if let Payload::Normal(proposal) = &mut entry.payload
+                    && (!is_first_read || proposal.bytes.len() > READ_AHEAD_PAYLOAD_BYTES_MAX)
+                {
+                    *proposal = Proposal::placeholder();
+                }
+                entries.push(Ok(entry));
             }
-        });
-        futures::StreamExt::flat_map(batches, stream::iter)
+        }
+        stream::iter(entries)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -316,7 +358,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let durations = Arc::clone(&self.append_latencies);
         let timeline = self.timeline.clone();
         let indexes = first_index..first_index + records.len() as u64;
+        let counts = Arc::clone(&self.append_counts);
+        counts.started.fetch_add(1, Ordering::Relaxed);
         let on_fsynced = Box::new(move |result: Result<(), jeton_storage::log::LogError>| {
+            counts.finished.fetch_add(1, Ordering::Relaxed);
             durations.add(start.elapsed());
             if let Some(timeline) = timeline {
                 let write_period = Some((start, Instant::now()));

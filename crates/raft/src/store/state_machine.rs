@@ -29,6 +29,7 @@ use tokio::sync::oneshot;
 
 use super::Snapshot;
 use super::applier::{Applier, ApplyJob, EntryChunk};
+use super::log_store::LogStore;
 use super::snapshot::{self, SnapshotBuilder, SnapshotFile};
 use crate::host::worker;
 use crate::types::encoding::{FormatError, decode_membership, encode_membership};
@@ -269,6 +270,7 @@ fn to_io_error(error: StateError) -> io::Error {
 pub struct StateMachine {
     apply_worker: ApplyWorker,
     state: State,
+    log: LogStore,
     sync_log: SyncLog,
 }
 
@@ -278,8 +280,13 @@ impl StateMachine {
     ///
     /// # Errors
     /// If no thread can be started.
-    pub(crate) fn start(state: State, sync_log: SyncLog, applier: Applier) -> io::Result<Self> {
-        Ok(Self { apply_worker: ApplyWorker::start(applier)?, state, sync_log })
+    pub(crate) fn start(
+        state: State,
+        log: LogStore,
+        sync_log: SyncLog,
+        applier: Applier,
+    ) -> io::Result<Self> {
+        Ok(Self { apply_worker: ApplyWorker::start(applier)?, state, log, sync_log })
     }
 
     pub(crate) fn state(&self) -> &State {
@@ -341,11 +348,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
     {
-        // Recent entries are cached in memory, so they are normally ready at once and fill a whole
-        // chunk.
         let mut chunks = entries.ready_chunks(CHUNK_ENTRIES_MAX);
         while let Some(chunk) = chunks.next().await {
             let mut chunk = chunk.into_iter().collect::<io::Result<EntryChunk>>()?;
+            self.log.load_payloads(&mut chunk).await?;
             self.apply_worker.apply_short(&mut chunk)?;
             if !chunk.is_empty() {
                 self.run_job(|done| ApplyJob::Apply(chunk, done)).await?;

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+use futures::TryStreamExt as _;
 use jeton_core::codec;
 use jeton_core::command::{
     Command, CreateTenant, Entry as CoreEntry, KeyMaterial, Operation, RequestName, SeenOnce,
@@ -13,11 +15,13 @@ use jeton_storage::disk::RealDisk;
 use jeton_storage::log::{LogOptions, RaftLog};
 use jeton_storage::state::{Checkpointer, State, StateOptions};
 use openraft::StorageError;
-use openraft::storage::{EntryResponder, RaftStateMachine as _};
+use openraft::storage::{
+    EntryResponder, RaftLogReader as _, RaftLogStorageExt as _, RaftStateMachine as _,
+};
 use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
-use crate::store::applier::Applier;
+use crate::store::applier::{Applier, EntryChunk};
 use crate::store::log_store::LogStore;
 use crate::store::state_machine::{MarkerForm, StateMachine};
 use crate::types::{Entry, Payload, Proposal, TypeConfig, log_id};
@@ -51,9 +55,11 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, StoreResources> for TestSt
         // The suite applies entries that it never appends, so the state machine can't wait for the
         // log.
         let applier = Applier::new(state.clone(), Arc::default(), None, None).unwrap();
-        let machine = StateMachine::start(state.clone(), Arc::new(|_| Ok(())), applier).unwrap();
+        let log = LogStore::new(log).unwrap();
+        let machine =
+            StateMachine::start(state.clone(), log.clone(), Arc::new(|_| Ok(())), applier).unwrap();
         let checkpointer = Checkpointer::start(&state, Arc::new(|_| Ok(()))).unwrap();
-        Ok(((checkpointer, dir), LogStore::new(log).unwrap(), machine))
+        Ok(((checkpointer, dir), log, machine))
     }
 }
 
@@ -71,6 +77,7 @@ fn lease_entry(term: u64, index: u64, ms: u64) -> EntryResponder<TypeConfig> {
             tenant: None,
             request: None,
             operation: Operation::DigestAt,
+            caller: None,
         })],
     };
     let proposal = Proposal::from(codec::encode_entry(&entry));
@@ -112,7 +119,7 @@ fn entry(index: u64, operations: Vec<Operation>) -> EntryResponder<TypeConfig> {
     let command = |(offset, operation): (u128, Operation)| {
         let id = RequestId(((u128::from(index) << 64) + offset).to_be_bytes());
         let request = Some(RequestName { id, age: DurationMs(0) });
-        Arc::new(Command { tenant: TenantId::new("t").ok(), request, operation })
+        Arc::new(Command { tenant: TenantId::new("t").ok(), request, operation, caller: None })
     };
     let commands = (0..).zip(operations).map(command).collect();
     let core_entry = CoreEntry { stamp: UnixMs(index), lease_advance: DurationMs(0), commands };
@@ -163,4 +170,30 @@ async fn small_entries_produce_the_same_state_whether_rows_are_in_memory_or_on_d
     }
 
     assert_eq!(digests[0], digests[1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backlog_of_entries_stays_in_the_log_until_it_is_applied() {
+    let (_guard, mut log, _machine) = TestStoreBuilder(LARGE_MEMORY_BYTES).build().await.unwrap();
+    let content = |index: u64| Bytes::from(vec![index as u8; 10_000 + index as usize % 2 * 10_000]);
+    let payload_bytes = |entry: &Entry| match &entry.payload {
+        Payload::Normal(proposal) => proposal.bytes.clone(),
+        other => panic!("{other:?}"),
+    };
+    let entries = (0..300).map(|index| Entry {
+        log_id: log_id(1, 1, index),
+        payload: Payload::Normal(Proposal::from(content(index))),
+    });
+    log.blocking_append(entries).await.unwrap();
+
+    let backlog: Vec<Entry> = log.entries_stream(0..300).await.try_collect().await.unwrap();
+    let bytes_in_memory: usize = backlog.iter().map(|entry| payload_bytes(entry).len()).sum();
+    assert_eq!(backlog.len(), 300);
+    assert!(bytes_in_memory < 1 << 20, "{bytes_in_memory} of 4,500,000 bytes");
+
+    let mut chunk: EntryChunk = backlog.into_iter().map(|entry| (entry, None)).collect();
+    log.load_payloads(&mut chunk).await.unwrap();
+    for (index, (entry, _)) in (0..).zip(&chunk) {
+        assert!(payload_bytes(entry) == content(index), "entry {index}");
+    }
 }

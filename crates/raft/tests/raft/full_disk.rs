@@ -97,7 +97,7 @@ impl MemDiskCluster {
 
 /// Returns a command that writes a 16 KiB record under one of eight keys. Each write grows the log,
 /// but the state stays small.
-fn put_record(sequence: usize) -> Command {
+pub fn put_record(sequence: usize) -> Command {
     command(Operation::PutRecord(Box::new(PutRecord {
         kind: RecordKind::new("note").unwrap(),
         key: KeyDigest([(sequence % 8) as u8; 16]),
@@ -113,11 +113,16 @@ fn put_record(sequence: usize) -> Command {
         idle: None,
         made_from: None,
         created: None,
+        login: None,
     })))
 }
 
 fn revoke_family_command(family: &Family) -> Command {
-    command(Operation::RevokeFamily(RevokeFamily { family: family.id, reason: None }))
+    command(Operation::RevokeFamily(RevokeFamily {
+        family: family.id,
+        reason: None,
+        reused_from: None,
+    }))
 }
 
 /// Writes until a write fails with `DiskFull`, and returns the node whose disk is full.

@@ -155,8 +155,7 @@ async fn leadership_transfer_to_unreachable_node_is_refused() {
     cluster.stop().await;
 }
 
-/// The leader crashes during joint consensus. Unless the next leader completes the change,
-/// majorities of both voter sets stay required.
+/// The leader crashes before it knows that its change is committed.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_leader_completes_interrupted_membership_change() {
     let network = Network::new(Duration::from_millis(200));
@@ -174,12 +173,11 @@ async fn new_leader_completes_interrupted_membership_change() {
     let removal_task =
         tokio::spawn(async move { leader.remove(removed_id, test_deadline()).await });
     let deadline = test_deadline();
-    while !other_indexes.iter().any(|other| cluster.nodes[*other].status().changing) {
+    while !other_indexes.iter().any(|other| cluster.nodes[*other].status().members.len() == 3) {
         poll_delay(deadline).await;
     }
 
-    // Disconnect the leader while the cluster is still in joint consensus. There is time for that,
-    // because the leader needs at least one more round trip to complete the change.
+    // Disconnect the leader while the followers' acknowledgements are still on their way.
     let leader_addr = cluster.slots[leader_index].addr.as_str();
     let links = other_indexes.iter().map(|other| cluster.slots[*other].addr.as_str());
     network.block(links.flat_map(|other| [(leader_addr, other), (other, leader_addr)]));

@@ -1,10 +1,10 @@
-//! A test network with configurable latency, and one-way or two-way partitions.
+//! A test network with configurable latency, limited links, and one-way or two-way partitions.
 //!
 //! Bytes blocked by a partition arrive after it heals, as with TCP. No connection opens across a
 //! partition. Responses can be unblocked separately, so that a node receives stale responses but no
 //! new requests.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -13,10 +13,11 @@ use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use jeton_raft::Seams;
 use jeton_raft::peer::Connector;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
@@ -36,17 +37,28 @@ enum TrafficDirection {
     Responses,
 }
 
+/// A limit on what one node sends to another.
+#[derive(Debug, Clone, Copy)]
+pub enum LinkLimit {
+    /// The rate of each connection.
+    BytesPerSecond(u32),
+    /// A larger write blocks its connection for good, as TCP does on a path with a wrong MTU.
+    PacketBytes(usize),
+}
+
 /// The links between all nodes of a test.
 #[derive(Clone)]
 pub struct Network {
     /// The one-way latency.
     delay: Duration,
     blocked_routes: Arc<watch::Sender<BTreeSet<Route>>>,
+    /// The limits by source and destination address.
+    limits: Arc<Mutex<BTreeMap<(String, String), LinkLimit>>>,
 }
 
 impl Network {
     pub fn new(round_trip: Duration) -> Self {
-        Self { delay: round_trip / 2, blocked_routes: Arc::default() }
+        Self { delay: round_trip / 2, blocked_routes: Arc::default(), limits: Arc::default() }
     }
 
     /// Configures `seams` so that the node at `address` connects to its peers through this network.
@@ -72,6 +84,11 @@ impl Network {
         self.blocked_routes.send_modify(|blocked| {
             blocked.remove(&route);
         });
+    }
+
+    /// Limits the traffic from `from` to `to`.
+    pub fn limit(&self, from: &str, to: &str, limit: LinkLimit) {
+        self.limits.lock().insert((from.to_owned(), to.to_owned()), limit);
     }
 
     /// Heals all partitions.
@@ -126,9 +143,22 @@ impl Network {
             }
         });
 
+        let (from, to, _) = route.clone();
+        let link = (from, to);
         while let Some((arrival, bytes)) = in_flight.recv().await {
             sleep_until(arrival).await;
             self.wait_until_open(&route).await;
+            let limit = self.limits.lock().get(&link).copied();
+            match limit {
+                Some(LinkLimit::BytesPerSecond(rate)) => {
+                    sleep(Duration::from_secs(bytes.len() as u64) / rate).await;
+                }
+                Some(LinkLimit::PacketBytes(bytes_max)) if bytes.len() > bytes_max => {
+                    while in_flight.recv().await.is_some() {}
+                    break;
+                }
+                _ => {}
+            }
             if output.write_all(&bytes).await.is_err() {
                 return;
             }

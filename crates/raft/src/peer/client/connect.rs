@@ -35,6 +35,8 @@ pub(crate) enum Lane {
     Liveness,
     /// Carries snapshots (base files).
     Bulk,
+    /// Carries the test for lost large packets, which blocks its connection if it fails.
+    PacketTest,
 }
 
 /// Opens connections to peers. Has implementations for TCP, TLS and the simulation.

@@ -3,8 +3,8 @@
 //! Every transport failure is reported as `Unreachable`, after which openraft backs off. It would
 //! retry a `Network` error at once, in a tight loop.
 //!
-//! Heartbeats and votes use openraft's hard timeout. Its soft timeout is a quarter shorter, and
-//! would discard valid responses from distant nodes.
+//! openraft never cancels a request, so every call needs a timeout here. Votes use openraft's hard
+//! timeout. Its soft timeout is a quarter shorter, and would discard responses from distant nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +14,12 @@ use futures::stream::{self, Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, stream_append_sequential};
-use openraft::raft::{AppendEntriesResponse, SnapshotResponse, StreamAppendError};
+use openraft::raft::SnapshotResponse;
 use openraft::{OptionalSend, RaftNetworkV2};
+use tonic::metadata::MetadataValue;
 
+use super::acknowledgements::check_nothing_lost;
 use super::connect::{Lane, PeerCallError};
-use super::known_log::{ConfirmedLogPrefix, last_log_id};
 use super::replicate::{AppendPipeline, PIPELINE_QUEUE_CAPACITY, check_size};
 use super::throttle::AppendThrottle;
 use super::{Peers, call_with_timeout, send_snapshot};
@@ -26,6 +27,7 @@ use crate::peer::convert::{
     append_to_pb, required, transfer_result_from_pb, transfer_to_pb, vote_request_to_pb,
     vote_response_from_pb,
 };
+use crate::peer::headers::RECEIPTS_HEADER;
 use crate::peer::pb;
 use crate::store::Snapshot;
 use crate::store::snapshot::SnapshotFile;
@@ -59,9 +61,8 @@ pub struct PeerNetwork {
     /// Whether the last attempt to open a pipeline found the peer unreachable, and triggered a
     /// reconnect.
     has_reconnected: bool,
-    /// The part of this leader's log that the peer is known to have. `None` until the peer is
-    /// queried.
-    known_log: Option<ConfirmedLogPrefix>,
+    /// Whether it has been logged that the peer has lost acknowledged entries.
+    lost_entries_logged: bool,
 }
 
 impl PeerNetwork {
@@ -73,7 +74,7 @@ impl PeerNetwork {
             lane,
             snapshot_failure_logged: false,
             has_reconnected: false,
-            known_log: None,
+            lost_entries_logged: false,
         }
     }
 
@@ -122,29 +123,10 @@ impl PeerNetwork {
             .map_err(|reason| PeerCallError::malformed(address, reason))
     }
 
-    /// Returns whether the peer already has all entries of `first`, the first request of a stream.
-    /// May query the peer once to find out.
-    async fn is_replicated(&mut self, first: &AppendRequest, timeout: Duration) -> bool {
-        if self.known_log.is_none()
-            && let Some(log) = &self.peers.log
-            // Query the peer only if the request ends before the leader's last entry. Such a
-            // request shows that openraft is searching for the last entry that both logs share.
-            && log.id_before_last(1).is_some_and(|recent| last_log_id(first) <= Some(recent))
-        {
-            let address = self.address();
-            let prefix = ConfirmedLogPrefix::probe(
-                &self.peers,
-                log,
-                self.target,
-                &address,
-                first.vote,
-                timeout,
-            )
-            .await;
-            self.known_log = Some(prefix);
-        }
-
-        self.known_log.is_some_and(|known| known.has_entries_through(first))
+    /// Returns the timeout for an append or a heartbeat. openraft suggests one heartbeat interval,
+    /// but a later response still renews the leader's lease.
+    fn append_timeout(&self, option: &RPCOption) -> Duration {
+        option.hard_ttl().max(self.peers.timers.heartbeat_timeout())
     }
 
     /// Opens an append stream to the peer, and sends `first` on it. Later requests come from
@@ -168,7 +150,9 @@ impl PeerNetwork {
         let first_message = append_to_pb(first);
         check_size(address, &first_message)?;
         let _ = requests.try_send(first_message);
-        let call = client.append(self.peers.request_to(body, self.target));
+        let mut request = self.peers.request_to(body, self.target);
+        request.metadata_mut().insert(RECEIPTS_HEADER, MetadataValue::from_static("1"));
+        let call = client.append(request);
 
         // An existing connection may have broken unnoticed, so use a short timeout for it. After a
         // reconnect, use the full timeout, because the new connection needs time for its handshake.
@@ -182,11 +166,6 @@ impl PeerNetwork {
         self.has_reconnected = matches!(responses, Err(PeerCallError::Unreachable { .. }));
         if self.has_reconnected {
             self.peers.reconnect(self.target, address, self.lane);
-        }
-        if responses.is_err() {
-            // If the earlier query of the peer's log found no entry in common, discard its result,
-            // so that the query is repeated once the peer is reachable.
-            self.known_log = self.known_log.filter(ConfirmedLogPrefix::has_match);
         }
 
         let responses = responses?;
@@ -210,19 +189,25 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &mut self,
         rpc: AppendRequest,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        let last_sent_id = last_log_id(&rpc);
+    ) -> RpcResult<AppendResult> {
         let address = &self.address();
         let request = append_to_pb(&rpc);
         check_size(address, &request)?;
 
-        let call = self.peers.heartbeat(self.target, address, request, option.hard_ttl());
-        match self.await_response(address, call).await? {
-            Ok(matched) if matched == last_sent_id => Ok(AppendEntriesResponse::Success),
-            Ok(matched) => Ok(AppendEntriesResponse::PartialSuccess(matched)),
-            Err(StreamAppendError::Conflict(_)) => Ok(AppendEntriesResponse::Conflict),
-            Err(StreamAppendError::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote)),
+        // Only heartbeats take this path. Their previous entry is the last acknowledged one.
+        let message = pb::HeartbeatRequest { append: Some(request), previous_acknowledged: true };
+        let call =
+            self.peers.heartbeat(self.target, address, message, self.append_timeout(&option));
+        let result = self.await_response(address, call).await?;
+
+        if let Err(error) = check_nothing_lost(address, rpc.prev_log_id, &result) {
+            if !self.lost_entries_logged {
+                self.lost_entries_logged = true;
+                tracing::error!(peer = self.target, %error, "a member must be replaced");
+            }
+            return Err(error.into());
         }
+        Ok(result)
     }
 
     fn stream_append<'s, S>(
@@ -239,20 +224,19 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            // Wait for the first request before connecting. openraft implements its backoff by
-            // delaying that request, so connecting earlier would retry an unreachable peer in a
-            // tight loop.
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(stream::empty()) as AppendResponses<'s>);
             };
 
-            // Acknowledge the request locally if the peer already has its entries.
-            if self.is_replicated(&first, option.hard_ttl()).await {
-                return Ok(Box::pin(stream::iter([Ok(Ok(last_log_id(&first)))])) as _);
-            }
-
-            let pipeline = self.open_pipeline(&first, input, option.hard_ttl()).await?;
-            Ok(Box::pin(pipeline) as _)
+            let address = self.address();
+            let acknowledged = self.peers.acknowledgements().newest(self.target, first.vote);
+            let pipeline = self.open_pipeline(&first, input, self.append_timeout(&option)).await?;
+            let responses = pipeline.map(move |response| -> RpcResult<AppendResult> {
+                let result = response?;
+                check_nothing_lost(&address, acknowledged, &result)?;
+                Ok(result)
+            });
+            Ok(Box::pin(responses) as _)
         })
     }
 
@@ -291,6 +275,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         };
 
         result.map(SnapshotResponse::new).map_err(|error| {
+            if error.may_be_damage() {
+                *self.peers.snapshot_refusal.lock() = Some(error.to_string());
+            }
             if !self.snapshot_failure_logged {
                 self.snapshot_failure_logged = true;
                 tracing::warn!(peer = self.target, %error, "a base file was not installed");

@@ -18,7 +18,7 @@ use std::task::{Context, Poll, ready};
 use futures::Stream;
 use futures::channel::mpsc;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::AppendEntriesRequest;
 use prost::Message;
 use tonic::Streaming;
 
@@ -28,9 +28,9 @@ use super::throttle::{AppendIndexes, AppendThrottle};
 use crate::peer::convert::{append_result_from_pb, append_to_pb};
 use crate::peer::{MESSAGE_BYTES_MAX, pb};
 use crate::store::follower_waiters::FollowerWaiters;
-use crate::types::TypeConfig;
+use crate::types::{AppendResult, TypeConfig};
 
-type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendOutcome = Result<AppendResult, RPCError<TypeConfig>>;
 
 /// Number of append requests that may be queued while the HTTP/2 flow-control window is full.
 pub(crate) const PIPELINE_QUEUE_CAPACITY: usize = 2;
@@ -195,6 +195,11 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Appe
             None if this.input.is_none() => return Poll::Ready(None),
             None => Err(PeerCallError::unreachable(address, "it ended the stream")),
             Some(Err(status)) => Err(PeerCallError::from_status(address, &status)),
+            // A receipt answers no request, so poll again for the next message.
+            Some(Ok(response)) if response.receipt => {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             Some(Ok(response)) => {
                 this.in_flight = this.in_flight.saturating_sub(1);
                 append_result_from_pb(response)

@@ -176,7 +176,7 @@ async fn run_stream(
     let outgoing =
         UnboundedReceiverStream::new(queries).take_until(end_signal).map(move |sender| {
             senders.lock().push_back(sender);
-            pb::HeldVoteRequest {}
+            pb::HeldVoteRequest::default()
         });
 
     let client = peers.raft_client(node, address, Lane::Liveness);

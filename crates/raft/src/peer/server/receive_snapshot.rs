@@ -172,12 +172,8 @@ async fn receive_and_install<H: PeerHandler>(
             let snapshot = Snapshot { meta, snapshot: partial_file.complete().await? };
             handler.verify_snapshot(&snapshot).await.map_err(ReceiveError::Refused)?;
 
-            let index = snapshot.meta.last_log_id.map_or(0, |last| last.index());
             let install_result = raft.install(vote, snapshot).await;
-            let vote =
-                install_result.map_err(|stopped| ReceiveError::Refused(stopped.to_string()))?;
-            handler.wait_synced(index).await.map_err(ReceiveError::Refused)?;
-            Ok(vote)
+            install_result.map_err(|stopped| ReceiveError::Refused(stopped.to_string()))
         };
         stream.with_keepalive(install).await
     };

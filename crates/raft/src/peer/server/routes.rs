@@ -9,8 +9,10 @@ use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 
 use super::PeerServer;
+use super::receipts::Receipts;
 use crate::peer::MESSAGE_BYTES_MAX;
 use crate::peer::handler::PeerHandler;
+use crate::peer::headers::RECEIPTS_HEADER;
 use crate::peer::pb::door_service_server::DoorServiceServer;
 use crate::peer::pb::leader_service_server::LeaderServiceServer;
 use crate::peer::pb::raft_service_server::RaftServiceServer;
@@ -58,6 +60,7 @@ impl<H: PeerHandler> Service<http::Request<Body>> for Routes<H> {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let request = if needs_receipts(&request) { Receipts::attach(request) } else { request };
         let path = request.uri().path();
         let service = path.strip_prefix('/').and_then(|path| path.split('/').next());
         match service {
@@ -68,5 +71,14 @@ impl<H: PeerHandler> Service<http::Request<Body>> for Routes<H> {
                 Ok(Status::unimplemented("peers have no such service").into_http())
             }),
         }
+    }
+}
+
+/// Whether the call may carry large messages, and its caller understands [`Receipts`].
+fn needs_receipts(request: &http::Request<Body>) -> bool {
+    match request.uri().path().rsplit('/').next() {
+        Some("Forward" | "Snapshot") => true,
+        Some("Append") => request.headers().contains_key(RECEIPTS_HEADER),
+        _ => false,
     }
 }

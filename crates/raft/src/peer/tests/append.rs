@@ -4,10 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::StreamExt;
-use jeton_storage::log::{LogOptions, RaftLog};
 use openraft::errors::RPCError;
-use openraft::raft::AppendEntriesRequest;
-use openraft::storage::RaftLogStorageExt as _;
+use openraft::raft::{AppendEntriesRequest, AppendError, ConflictHint};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
@@ -17,9 +15,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::*;
 use crate::peer::client::connect::Lane;
 use crate::peer::client::network::PeerNetwork;
-use crate::peer::convert::append_to_pb;
+use crate::peer::convert::{
+    append_from_pb, append_result_from_pb, append_result_to_pb, append_to_pb, vote_request_to_pb,
+};
 use crate::peer::{MESSAGE_BYTES_MAX, pb};
-use crate::store::log_store::LogStore;
 
 async fn network(fixture: &TestServer) -> PeerNetwork {
     peers().new_client(SERVER, &fixture.member()).await
@@ -46,47 +45,38 @@ async fn pipelined_requests_get_responses_in_order() {
     assert_eq!(*fixture.raft.appended.borrow(), (0..8).collect::<Vec<_>>());
 }
 
-/// Simulates openraft's binary search for the last entry that leader and follower share. Before
-/// each step of that search, including the first, a busy leader sends an empty append that
-/// announces the commit index. So the test sends such appends, too.
-#[tokio::test]
-async fn new_leader_finds_last_matching_entry_in_one_round_trip() {
-    let disk = Arc::new(MemDisk::new());
-    let dir = Path::new("/log");
-    disk.create_dir_all(dir).unwrap();
-    let (log, _) = RaftLog::open(disk, dir, LogOptions::default()).unwrap();
-    let mut log = LogStore::new(log).unwrap();
-    log.blocking_append((0..=100).map(|index| entry(index, 1))).await.unwrap();
-
-    let fixture = TestServer::with_running_node(0).await;
-    let mut network =
-        peers().with_log(log, Arc::default()).new_client(SERVER, &fixture.member()).await;
-
-    let empty_append =
-        |next| AppendEntriesRequest { entries: Vec::new(), ..append_request(next, 0) };
-    let mut matched = Vec::new();
-    for request in [
-        empty_append(0),
-        append_request(50, 1),
-        empty_append(51),
-        append_request(99, 1),
-        empty_append(100),
-        append_request(100, 1),
-    ] {
-        let responses = network.stream_append(futures::stream::iter([request]), rpc_option()).await;
-        let responses: Vec<_> = timeout(TEST_TIMEOUT, responses.unwrap().collect()).await.unwrap();
-        matched.extend(
-            responses.into_iter().map(|result| result.unwrap().unwrap().map(|id| id.index)),
-        );
+/// An older release sends no hint. That must not look like the hint of an empty log.
+#[test]
+fn conflict_keeps_its_hint_on_the_wire() {
+    for log_ids in [None, Some(vec![]), Some(vec![log_id(1, 2, 4), log_id(2, 1, 7)])] {
+        let hint = log_ids.map(ConflictHint::new);
+        let conflict = Err(AppendError::Conflict { log_id: log_id(3, 1, 9), hint });
+        assert_eq!(append_result_from_pb(append_result_to_pb(&conflict)).unwrap(), conflict);
     }
+}
 
-    assert_eq!(matched, [None, Some(50), Some(50), Some(99), Some(99), Some(100)]);
+#[test]
+fn append_near_the_highest_index_is_malformed() {
+    let mut high_commit = append_request(1, 1);
+    high_commit.leader_commit = Some(log_id(3, CLIENT, u64::MAX));
+    for request in [append_request(u64::MAX - 1, 1), append_request(u64::MAX, 1), high_commit] {
+        let error = append_from_pb(append_to_pb(&request)).unwrap_err();
+        assert!(error.to_string().contains("is too high"), "{error}");
+    }
+}
 
-    // The follower has received only entry 100, and the empty appends that check for the entries at
-    // distances of 1, 2, 4, … 64 before entry 100.
-    let mut received_appends = fixture.raft.appended.borrow().clone();
-    received_appends.sort_unstable();
-    assert_eq!(received_appends, [36, 68, 84, 92, 96, 98, 99, 100], "the probes and the new entry");
+#[tokio::test]
+async fn transfer_to_an_older_release_counts_as_requested_by_the_current_leader() {
+    let fixture = TestServer::with_running_node(0).await;
+    *fixture.handler.vote.lock() = Some(leader_vote());
+    let peers = peers();
+    let mut client = peers.raft_client(SERVER, &fixture.address, Lane::Liveness).unwrap();
+    for is_transfer in [false, true] {
+        let mut request = vote_request_to_pb(&VoteRequest::new(Vote::new(4, 3), None));
+        request.leadership_transfer = is_transfer;
+        let response = client.vote(peers.request_to(request, SERVER)).await.unwrap();
+        assert_eq!(response.into_inner().granted, !is_transfer, "see FakeRaft::vote");
+    }
 }
 
 #[tokio::test]
@@ -225,30 +215,6 @@ async fn server_shutdown_ends_an_open_append_stream_with_an_unreachable_error() 
     expect_unreachable(&retry.err().expect("the server has stopped"));
 }
 
-/// openraft backs off by delaying the first request of a replication session, so the session must
-/// not connect before that request.
-#[tokio::test]
-async fn replication_stream_does_not_connect_before_it_has_a_request_to_send() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let member = Member {
-        peer_addr: listener.local_addr().unwrap().to_string(),
-        client_addr: String::new(),
-    };
-    let mut network = peers().new_client(SERVER, &member).await;
-
-    let (sender, receiver) = futures::channel::mpsc::unbounded();
-    let mut session = network.stream_append(receiver, rpc_option());
-    assert!(futures::poll!(&mut session).is_pending());
-    assert!(futures::poll!(Box::pin(listener.accept())).is_pending());
-
-    sender.unbounded_send(append_request(0, 10)).unwrap();
-    tokio::select! {
-        biased;
-        _ = &mut session => panic!("the listener never responds, so the session can't open"),
-        accepted = timeout(TEST_TIMEOUT, listener.accept()) => drop(accepted.unwrap().unwrap()),
-    }
-}
-
 /// After a network partition, a TCP connection may stay open but deliver nothing for a long time.
 #[tokio::test]
 async fn unresponsive_connection_is_replaced() {
@@ -305,7 +271,7 @@ async fn peer_responds_to_heartbeat_vote_and_leadership_transfer() {
             && vote_response.vote == vote.vote
             && vote_response.last_log_id == previous_log_id(4)
     );
-    let transfer = VoteRequest { leadership_transfer: true, ..vote.clone() };
+    let transfer = VoteRequest { leadership_transfer_from: Some(leader_vote()), ..vote.clone() };
     assert!(!network.vote(transfer, rpc_option()).await.unwrap().vote_granted);
     let pre_vote_response = network.pre_vote(vote, rpc_option()).await.unwrap();
     assert!(!pre_vote_response.vote_granted && pre_vote_response.last_log_id.is_none());

@@ -66,28 +66,6 @@ async fn snapshot_is_received_verified_installed_and_cleaned_up() {
     assert!(fixture.handler.disk.list(&incoming_snapshot_dir()).unwrap().is_empty());
 }
 
-/// openraft ignores a snapshot whose entries are already in its log, but those entries may not be
-/// fsynced yet.
-#[tokio::test]
-async fn snapshot_is_acknowledged_only_after_log_fsync() {
-    let fixture = TestServer::with_running_node(0).await;
-    let disk = MemDisk::new();
-    let (snapshot, _) = write_base_file(&disk);
-
-    // The snapshot ends at index 41, so the transfer must not finish while only 40 is fsynced.
-    fixture.handler.synced.send_replace(40);
-    let mut send_future = std::pin::pin!(send(&fixture, &disk, &snapshot));
-    while fixture.raft.installed.lock().is_empty() {
-        let early_result = timeout(Duration::from_millis(10), &mut send_future).await;
-        assert!(early_result.is_err(), "{early_result:?}");
-    }
-    let early_result = timeout(Duration::from_millis(200), &mut send_future).await;
-    assert!(early_result.is_err(), "{early_result:?}");
-
-    fixture.handler.synced.send_replace(41);
-    send_future.await.unwrap();
-}
-
 /// Bytes that the receiver already has are not sent again. The test fills the receiver's partial
 /// file with different bytes than the sender's file, so the installed file shows where each byte
 /// came from.

@@ -1,0 +1,56 @@
+//! Detects a follower that has lost log entries after it acknowledged them, for example because its
+//! disk was restored from a snapshot.
+//!
+//! openraft assumes that this never happens, so it must not see such a follower's conflicts. They
+//! become failed calls instead, and the follower no longer counts towards the leader's lease.
+
+use std::sync::OnceLock;
+
+use openraft::RaftMetrics;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::raft::AppendError;
+use openraft::type_config::alias::WatchReceiverOf;
+
+use super::connect::PeerCallError;
+use crate::types::{AppendResult, LogId, NodeId, TypeConfig, Vote};
+
+type MetricsReceiver = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
+
+/// The entries that the followers have acknowledged to this leader.
+#[derive(Default)]
+pub(crate) struct Acknowledgements {
+    metrics: OnceLock<MetricsReceiver>,
+}
+
+impl Acknowledgements {
+    /// Sets the source of the acknowledgements, once openraft has started.
+    pub(crate) fn watch(&self, metrics: MetricsReceiver) {
+        self.metrics.get_or_init(|| metrics);
+    }
+
+    /// Returns the newest entry that `node` has acknowledged to the leader that `vote` elected.
+    pub(crate) fn newest(&self, node: NodeId, vote: Vote) -> Option<LogId> {
+        let metrics = self.metrics.get()?.borrow_watched();
+        if metrics.vote != vote {
+            return None;
+        }
+        *metrics.replication.as_ref()?.get(&node)?
+    }
+}
+
+/// Fails if `result` shows that the follower lacks the entry `acknowledged`, which it must have
+/// acknowledged before the request was sent.
+pub(super) fn check_nothing_lost(
+    address: &str,
+    acknowledged: Option<LogId>,
+    result: &AppendResult,
+) -> Result<(), PeerCallError> {
+    let Err(AppendError::Conflict { log_id, hint }) = result else { return Ok(()) };
+    let log_ends_early =
+        hint.as_ref().is_some_and(|hint| hint.log_ids.last().copied() < acknowledged);
+    if log_ends_early || Some(*log_id) <= acknowledged {
+        let reason = "it has lost log entries that it had acknowledged".to_owned();
+        return Err(PeerCallError::Refused { address: address.to_owned(), reason });
+    }
+    Ok(())
+}
