@@ -305,7 +305,7 @@ func TestProviderIssuesAndRevokesTokens(t *testing.T) {
 			t.Error("the device gets tokens twice")
 		}
 
-		jetontest.Command(t, endpoint, "reauthenticate", "anna")
+		jetontest.Command(t, endpoint, "reauthenticate", "anna", "--output=json")
 		if _, refused := one.refresh(t, "tv", tokens["refresh_token"]); refused["error"] != "invalid_grant" {
 			t.Errorf("after a required reauthentication: %v", refused)
 		}
@@ -341,7 +341,7 @@ func TestLoginWithoutAFamilyCanBeRevokedByItsAddress(t *testing.T) {
 	})
 	_, withAddress := provider.exchange(t, "web", provider.authorizeFor(t, "web", "anna", "openid"))
 
-	jetontest.Command(t, endpoint, "revoke", "--ip=127.0.0.1")
+	jetontest.Command(t, endpoint, "revoke", "--ip=127.0.0.1", "--output=json")
 	isActive := func(tokens map[string]any) bool {
 		status, _, _ := provider.call(t, "/userinfo", "", url.Values{"bearer": {tokens["access_token"].(string)}})
 		return status == http.StatusOK

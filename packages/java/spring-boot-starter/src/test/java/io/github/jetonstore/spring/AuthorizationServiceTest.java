@@ -59,6 +59,7 @@ import org.springframework.security.oauth2.server.authorization.OAuth2Authorizat
 import org.springframework.security.oauth2.server.authorization.OAuth2TokenType;
 import org.springframework.security.oauth2.server.authorization.client.InMemoryRegisteredClientRepository;
 import org.springframework.security.oauth2.server.authorization.client.RegisteredClient;
+import org.springframework.security.oauth2.server.authorization.settings.TokenSettings;
 import org.springframework.web.context.request.RequestContextHolder;
 import org.springframework.web.context.request.ServletRequestAttributes;
 import tools.jackson.databind.json.JsonMapper;
@@ -130,7 +131,9 @@ class AuthorizationServiceTest {
 
   @Test
   void refreshCanBeRetriedAfterTheGraceIfItsResponseHasFailed() throws Exception {
-    var clients = new InMemoryRegisteredClientRepository(CLIENT);
+    TokenSettings rotating = TokenSettings.builder().reuseRefreshTokens(false).build();
+    RegisteredClient registered = RegisteredClient.from(CLIENT).tokenSettings(rotating).build();
+    var clients = new InMemoryRegisteredClientRepository(registered);
     Duration grace = Duration.ofMillis(200);
     var brief = new JetonOAuth2AuthorizationService(tenant, clients, SECRET, grace);
     String first = random();
