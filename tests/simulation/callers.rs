@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use crate::control::FaultControl;
 use crate::invariants;
 use crate::network::SimulatedNetwork;
-use crate::node::{ClusterConfig, client_address, peer_address};
+use crate::node::{ClusterConfig, client_address};
 use crate::world::{choose, now};
 
 pub const TENANT: &str = "acme";
@@ -203,7 +203,7 @@ impl Callers {
     }
 
     fn node_number(&self, peer: &str) -> Option<usize> {
-        (1..=self.cluster.voters + 1).find(|node| peer_address(*node).to_string() == peer)
+        (1..=self.cluster.voters + 1).find(|node| self.cluster.advertised_address(*node) == peer)
     }
 
     /// If this simulation changes the membership, adds the spare node to the cluster, transfers the
@@ -214,7 +214,7 @@ impl Callers {
         }
 
         let spare_node = self.cluster.voters + 1;
-        let address = peer_address(spare_node).to_string();
+        let address = self.cluster.advertised_address(spare_node);
         let deadline = now() + CALL_TIMEOUT * 4;
         let id = loop {
             ensure!(now() < deadline, "the node is not added");

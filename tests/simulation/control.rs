@@ -25,6 +25,12 @@ pub enum FaultRequest {
     PowerCycleExcept(usize),
     /// Cuts the power of all nodes, except the given one, until `HealAll`.
     OutageExcept(Option<usize>),
+    /// Cuts the link between these two nodes, until `HealAll`.
+    CutLink(usize, usize),
+    /// Cuts the power of this node, until `Start` is requested.
+    Stop(usize),
+    /// Starts a node after `Stop`.
+    Start(usize),
 }
 
 #[derive(Default)]

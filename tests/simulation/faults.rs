@@ -127,6 +127,8 @@ pub struct FaultInjector {
     is_disabled: bool,
     /// Whether nodes are also frozen at random, and not only on request.
     pub has_random_freezes: bool,
+    /// Whether a node that a fault has stopped restarts without a request.
+    restarts_nodes: bool,
     pub counts: FaultCounts,
 }
 
@@ -163,8 +165,15 @@ impl FaultInjector {
             remaining_fault_kinds,
             is_disabled,
             has_random_freezes,
+            restarts_nodes: true,
             counts,
         }
+    }
+
+    /// Turns off random faults and automatic restarts.
+    pub fn act_only_on_request(&mut self) {
+        self.is_disabled = true;
+        self.restarts_nodes = false;
     }
 
     fn record_event(&self, event: fmt::Arguments<'_>) {
@@ -228,6 +237,12 @@ impl FaultInjector {
                 self.cut_power(sim, Some(spared), now())
             }
             Some(FaultRequest::OutageExcept(spared)) => self.cut_power(sim, spared, Duration::MAX),
+            Some(FaultRequest::CutLink(one, other)) => {
+                self.block_links(sim, vec![BlockedLink::Both(one, other)]);
+                self.counts.partitions += 1;
+            }
+            Some(FaultRequest::Stop(node)) => self.crash_with_loss(sim, node, CrashLoss::Unsynced),
+            Some(FaultRequest::Start(node)) => self.run_action(sim, ScheduledAction::Start(node)),
         }
 
         self.control.complete_request();
@@ -261,14 +276,16 @@ impl FaultInjector {
                 continue;
             }
 
-            let reason = machine.stop_reason.borrow_mut().take();
+            let reason = machine.stop_reason.borrow();
             let may_stop =
                 machine.may_stop.get() || self.control.removed.borrow().contains(&number);
             ensure!(may_stop, "node {number} stopped at {} ms: {reason:?}", now().as_millis());
 
             machine.is_down.set(true);
-            self.scheduled_actions
-                .push((now() + Duration::from_millis(200), ScheduledAction::Start(number)));
+            if self.restarts_nodes {
+                self.scheduled_actions
+                    .push((now() + Duration::from_millis(200), ScheduledAction::Start(number)));
+            }
         }
         Ok(())
     }
@@ -311,7 +328,7 @@ impl FaultInjector {
             FaultKind::Crash => self.crash(sim, node),
             FaultKind::StoppedDisk => {
                 let machine = self.machine(node);
-                machine.disk.stop_after(choose(|rng| rng.random_range(0..40)));
+                machine.disk().stop_after(choose(|rng| rng.random_range(0..40)));
                 machine.may_stop.set(true);
                 self.record_event(format_args!("the disk of node {node} stops soon"));
                 self.scheduled_actions
@@ -340,7 +357,7 @@ impl FaultInjector {
             FaultKind::FailingSyncs => {
                 self.record_event(format_args!("syncs of node {node} fail"));
                 let machine = self.machine(node);
-                machine.disk.fail_syncs(true);
+                machine.disk().fail_syncs(true);
                 machine.may_stop.set(true);
                 self.counts.disks += 1;
                 self.scheduled_actions.push((ends_at, ScheduledAction::RepairDisk(node)));
@@ -348,7 +365,7 @@ impl FaultInjector {
             FaultKind::FullDisk => {
                 let machine = self.machine(node);
                 let free_bytes = choose(|rng| rng.random_range(FULL_DISK_FREE_BYTES));
-                machine.disk.limit(Some(machine.disk.used() + free_bytes));
+                machine.disk().limit(Some(machine.disk().used() + free_bytes));
                 machine.may_stop.set(true);
                 self.record_event(format_args!(
                     "the disk of node {node} has {free_bytes} bytes left"
@@ -478,7 +495,7 @@ impl FaultInjector {
         self.record_event(format_args!("node {node} crashes: {loss:?}"));
         let machine = self.machine(node);
         // Crash the disk first, so that nothing is written while the process is dropped.
-        machine.disk.crash(loss);
+        machine.disk().crash(loss);
         machine.is_down.set(true);
         sim.crash(address(node));
         self.counts.crashes += 1;
@@ -493,7 +510,7 @@ impl FaultInjector {
                 if machine.is_down.replace(false) && !self.control.is_removed(node) {
                     machine.repair_disk();
                     machine.may_stop.set(false);
-                    machine.disk.crash(CrashLoss::Nothing);
+                    machine.disk().crash(CrashLoss::Nothing);
                     self.counts.upgrades += usize::from(chance(50) && machine.upgrade());
                     self.record_event(format_args!("node {node} starts"));
                     sim.bounce(address(node));

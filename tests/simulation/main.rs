@@ -7,7 +7,8 @@
 //!  faults.rs   what fails, and when                        network.rs   connections
 //!  callers.rs  what clients and operators do meanwhile     node.rs      a server and its machine
 //!  invariants  what must hold                              world.rs     time, choices, trace
-//!  regions.rs  distances between the nodes
+//!  regions.rs  distances between the nodes                 links.rs     slow and lossy links
+//!  partial_failures.rs  faults that last minutes
 //! ```
 //!
 //! Each seed runs in its own process, because `mad_turmoil` replaces the system's random generator
@@ -19,8 +20,10 @@ mod callers;
 mod control;
 mod faults;
 mod invariants;
+mod links;
 mod network;
 mod node;
+mod partial_failures;
 mod regions;
 mod seed;
 mod work;
@@ -28,6 +31,7 @@ mod world;
 
 use std::fmt;
 use std::num::NonZero;
+use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -50,6 +54,14 @@ const LOCAL_SEEDS: [u64; 3] = [1_000_012, 1_000_026, 1_000_001];
 /// The seeds that simulate long outages in every test run. They are also used to detect the
 /// deliberate bugs in the handling of outages.
 const OUTAGE_SEEDS: [u64; 1] = [2_000_000];
+/// The seeds of the scripted partial failures.
+const PARTIAL_FAILURE_SEEDS: Range<u64> = 3_000_000..3_000_024;
+/// The scripted partial failures that are simulated in every test run.
+const QUICK_PARTIAL_FAILURE_SEEDS: [u64; 2] = [3_000_000, 3_000_003];
+/// The deliberate bugs in the handling of partial failures that only the scheduled checks plant.
+/// Every test run plants the others, which cover each invariant of availability once.
+const SCHEDULED_FAULTS: [Fault; 3] =
+    [Fault::HastyReturn, Fault::ImpatientLink, Fault::UnfencedRollback];
 /// The deliberate bugs (planted faults) that a simulation with the first seed in [`SEEDS`] doesn't
 /// detect. Each bug is paired with a seed that is likely to detect it, which the test tries first.
 const LIKELY_SEEDS: [(Fault, u64); 7] = [
@@ -170,7 +182,8 @@ fn tests() -> Result<Vec<Test>> {
 
     let planted_bug_tests = Fault::ALL.iter().map(|fault| Test {
         check: PassCondition::Planted(*fault),
-        is_scheduled: LIKELY_SEEDS.iter().any(|(slow, _)| slow == fault),
+        is_scheduled: SCHEDULED_FAULTS.contains(fault)
+            || LIKELY_SEEDS.iter().any(|(slow, _)| slow == fault),
     });
 
     let seeds =
@@ -179,7 +192,11 @@ fn tests() -> Result<Vec<Test>> {
         check: PassCondition::Seed { seed, repeat: index < REPEATED_SEED_COUNT },
         is_scheduled: older_regressions.contains(&seed),
     });
-    Ok(planted_bug_tests.chain(seeds).collect())
+    let partial_failures = PARTIAL_FAILURE_SEEDS.map(|seed| Test {
+        check: PassCondition::Seed { seed, repeat: false },
+        is_scheduled: !QUICK_PARTIAL_FAILURE_SEEDS.contains(&seed),
+    });
+    Ok(planted_bug_tests.chain(seeds).chain(partial_failures).collect())
 }
 
 impl fmt::Display for Test {
@@ -217,6 +234,12 @@ impl PassCondition {
                     | Fault::ForgottenMember
                     | Fault::ForgottenSetting => &LOCAL_SEEDS,
                     Fault::UnnoticedOutage | Fault::MissingPulse => &OUTAGE_SEEDS,
+                    Fault::StuckLeader => &[3_000_002],
+                    Fault::HastyReturn => &[3_000_021],
+                    Fault::UnnoticedStall => &[3_000_005],
+                    Fault::StaleLinks => &[3_000_007],
+                    Fault::ImpatientLink => &[3_000_009],
+                    Fault::UnfencedRollback => &[3_000_011],
                     _ => &SEEDS,
                 };
 

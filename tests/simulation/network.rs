@@ -1,24 +1,50 @@
-//! Connections through the simulated network. Every write is added to the trace.
+//! Names and connections in the simulated network. Every write is added to the trace.
 
+use std::cell::Cell;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use jeton_raft::Incoming;
 use jeton_raft::peer::Connector;
+use jeton_raft::peer::resolver::Resolver;
 use jeton_tls::{Dialer, IncomingConnection, Network, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
+use tokio::time::sleep;
 use tonic::codegen::BoxFuture;
 use tonic::transport::{Channel, Endpoint};
 use turmoil::net::{TcpListener, TcpStream};
 
+use crate::links::{PACKET_BYTES, RETRANSMISSION_TIMEOUT, Route};
+use crate::node::{FOREIGN_HOST, address, peer_address};
 use crate::world::trace;
 
 /// The maximum number of connections that wait to be accepted.
 const ACCEPT_BACKLOG: usize = 64;
+
+thread_local! {
+    static REUSED_ADDRESS: Cell<Option<SocketAddr>> = const { Cell::new(None) };
+}
+
+/// Makes the peer address of `node` lead to the foreign cluster. `None` undoes that.
+pub fn reuse_address_of(node: Option<usize>) {
+    REUSED_ADDRESS.set(node.map(peer_address));
+}
+
+/// Returns the name that resolves to a node's IP address.
+pub fn host_name(number: usize) -> String {
+    format!("node-{number}.invalid")
+}
+
+fn resolve(host: &str) -> io::Result<IpAddr> {
+    match host.strip_prefix("node-").and_then(|rest| rest.strip_suffix(".invalid")) {
+        Some(number) => number.parse().map(address).map_err(io::Error::other),
+        None => host.parse().map_err(io::Error::other),
+    }
+}
 
 /// The simulated network, for both clients and peers.
 #[derive(Clone, Copy)]
@@ -27,10 +53,22 @@ pub struct SimulatedNetwork;
 impl Network for SimulatedNetwork {
     fn connect(&self, host: String, port: u16) -> BoxFuture<Box<dyn Stream>, io::Error> {
         Box::pin(async move {
-            let host: IpAddr = host.parse().map_err(io::Error::other)?;
-            let stream = TcpStream::connect((host, port)).await?;
-            Ok(Box::new(TracedStream(stream)) as Box<dyn Stream>)
+            let mut target = SocketAddr::new(resolve(&host)?, port);
+            if REUSED_ADDRESS.get() == Some(target) {
+                target = peer_address(FOREIGN_HOST);
+            }
+            SimulatedStream::boxed(TcpStream::connect(target).await?)
         })
+    }
+}
+
+impl Resolver for SimulatedNetwork {
+    fn resolve_host(&self, host: String, port: u16) -> BoxFuture<Vec<SocketAddr>, io::Error> {
+        Box::pin(async move { Ok(vec![SocketAddr::new(resolve(&host)?, port)]) })
+    }
+
+    fn resolve_srv(&self, _name: String) -> BoxFuture<Vec<(String, u16)>, io::Error> {
+        Box::pin(async { Err(io::ErrorKind::NotFound.into()) })
     }
 }
 
@@ -48,8 +86,8 @@ pub async fn listen(port: u16) -> io::Result<Incoming> {
     tokio::spawn(async move {
         loop {
             let next = listener.accept().await;
-            let next = next
-                .map(|(stream, _)| IncomingConnection::simulated(Box::new(TracedStream(stream))));
+            let next = next.and_then(|(stream, _)| SimulatedStream::boxed(stream));
+            let next = next.map(IncomingConnection::simulated);
             if sender.send(next).await.is_err() {
                 return;
             }
@@ -59,27 +97,74 @@ pub async fn listen(port: u16) -> io::Result<Incoming> {
     Ok(incoming)
 }
 
-struct TracedStream(TcpStream);
+/// A connection that traces what it writes, and delays what it reads from a faulty link.
+struct SimulatedStream {
+    stream: TcpStream,
+    incoming_route: Route,
+    /// The unread bytes of the current packet.
+    packet: Vec<u8>,
+    /// Completes when the current packet has passed the faulty link.
+    arrival: Option<futures::future::BoxFuture<'static, ()>>,
+}
 
-impl AsyncRead for TracedStream {
+impl SimulatedStream {
+    fn boxed(stream: TcpStream) -> io::Result<Box<dyn Stream>> {
+        let incoming_route =
+            Route { from: stream.peer_addr()?.ip(), to: stream.local_addr()?.ip() };
+        Ok(Box::new(Self { stream, incoming_route, packet: Vec::new(), arrival: None }))
+    }
+}
+
+/// Resends a packet until it has passed its link.
+async fn transmit(route: Route, bytes: usize) {
+    loop {
+        match route.send(bytes) {
+            Some(delay) if delay.is_zero() => return,
+            Some(delay) => return sleep(delay).await,
+            None => sleep(RETRANSMISSION_TIMEOUT).await,
+        }
+    }
+}
+
+impl AsyncRead for SimulatedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buf)
+        if self.packet.is_empty() {
+            if !self.incoming_route.is_faulty() {
+                return Pin::new(&mut self.stream).poll_read(cx, buf);
+            }
+            let mut bytes = [0; PACKET_BYTES];
+            let mut packet = ReadBuf::new(&mut bytes);
+            ready!(Pin::new(&mut self.stream).poll_read(cx, &mut packet))?;
+            if packet.filled().is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+            self.packet = packet.filled().to_vec();
+            self.arrival = Some(Box::pin(transmit(self.incoming_route, self.packet.len())));
+        }
+
+        if let Some(arrival) = &mut self.arrival {
+            ready!(arrival.as_mut().poll(cx));
+            self.arrival = None;
+        }
+        let len = self.packet.len().min(buf.remaining());
+        buf.put_slice(self.packet.drain(..len).as_slice());
+        Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for TracedStream {
+impl AsyncWrite for SimulatedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.0).poll_write(cx, bytes);
+        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
         if let (Poll::Ready(Ok(len)), Ok(from), Ok(to)) =
-            (&written, self.0.local_addr(), self.0.peer_addr())
+            (&written, self.stream.local_addr(), self.stream.peer_addr())
         {
             trace(&format_args!("{from} to {to}"), &bytes[..*len]);
         }
@@ -87,10 +172,10 @@ impl AsyncWrite for TracedStream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

@@ -16,7 +16,7 @@ use jeton_server::{App, Config};
 use jeton_storage::disk::MemDisk;
 use parking_lot::Mutex;
 
-use crate::network::{SimulatedNetwork, listen};
+use crate::network::{SimulatedNetwork, host_name, listen};
 use crate::regions::RegionRoundTrips;
 use crate::{work, world};
 
@@ -24,6 +24,10 @@ use crate::{work, world};
 const CLIENT_PORT: u16 = 7_401;
 /// The host number on which all callers run.
 pub const CALLERS_HOST: usize = 100;
+/// The host number of a node that forms an unrelated cluster by itself.
+pub const FOREIGN_HOST: usize = 50;
+/// The data directory of every node.
+pub const DATA_DIR: &str = "/data";
 /// The Unix time at which every simulation starts.
 const EPOCH_MS: u64 = 1_800_000_000_000;
 
@@ -31,12 +35,16 @@ const EPOCH_MS: u64 = 1_800_000_000_000;
 pub struct Machine {
     /// The node number, starting at 1.
     pub number: usize,
-    pub disk: MemDisk,
+    disk: RefCell<MemDisk>,
+    /// Whether all background jobs that need the disk wait.
+    pub is_disk_hung: Cell<bool>,
+    /// The setting `leader_priority`.
+    pub leader_priority: Cell<u32>,
     clock: Arc<SimulatedClock>,
     /// The highest level that the installed release supports.
     level: Cell<Level>,
     /// The maximum fsync latency, in milliseconds.
-    fsync_delay_ms: Rc<Cell<u64>>,
+    fsync_delay_ms: Cell<u64>,
     /// Whether the server is known to be down.
     pub is_down: Cell<bool>,
     /// Whether a disk fault was injected. If so, a server that stops by itself doesn't fail the
@@ -67,6 +75,25 @@ pub struct ClusterConfig {
     /// The minimum number of calls that the workloads make. Regardless of this number, each
     /// workload tests at least one object, such as a family or a lock.
     pub operations_min: usize,
+    /// Whether the nodes know each other by host names instead of IP addresses.
+    pub has_host_names: bool,
+    /// Whether even the smallest base files get an index file, and are written in turns.
+    pub treats_bases_as_large: bool,
+    /// Whether a disk may hang. Only compaction writes checkpoints then. Otherwise the simulated
+    /// applier would write them itself, and would fsync the log although the disk hangs.
+    pub may_hang_disks: bool,
+}
+
+impl ClusterConfig {
+    /// Returns the peer address that a node advertises.
+    pub fn advertised_address(&self, number: usize) -> String {
+        let address = peer_address(number);
+        if self.has_host_names {
+            format!("{}:{}", host_name(number), address.port())
+        } else {
+            address.to_string()
+        }
+    }
 }
 
 /// A node's view of simulated time, with injected skew, drift and freezes.
@@ -117,14 +144,25 @@ impl Machine {
     pub fn new(number: usize, level: Level, drift_percent: u32) -> Rc<Self> {
         Rc::new(Self {
             number,
-            disk: MemDisk::new(),
+            disk: RefCell::default(),
+            is_disk_hung: Cell::new(false),
+            leader_priority: Cell::new(1),
             clock: Arc::new(SimulatedClock { drift_percent, ..SimulatedClock::default() }),
             level: Cell::new(level),
-            fsync_delay_ms: Rc::default(),
+            fsync_delay_ms: Cell::new(0),
             is_down: Cell::new(false),
             may_stop: Cell::new(false),
             stop_reason: RefCell::new(None),
         })
+    }
+
+    pub fn disk(&self) -> MemDisk {
+        self.disk.borrow().clone()
+    }
+
+    /// Gives a stopped machine another disk.
+    pub fn replace_disk(&self, disk: MemDisk) {
+        self.disk.replace(disk);
     }
 
     /// Sets the wall clock's skew.
@@ -149,6 +187,10 @@ impl Machine {
         self.level.replace(Level::KNOWN) < Level::KNOWN
     }
 
+    pub fn fsync_delay_ms(&self) -> u64 {
+        self.fsync_delay_ms.get()
+    }
+
     pub fn set_fsync_delay(&self, fsync_delay_ms: u64) {
         self.fsync_delay_ms.set(fsync_delay_ms);
     }
@@ -156,13 +198,13 @@ impl Machine {
     /// Clears the disk faults: slow fsyncs, failing fsyncs and the space limit.
     pub fn repair_disk(&self) {
         self.fsync_delay_ms.set(0);
-        self.disk.fail_syncs(false);
-        self.disk.limit(None);
+        self.disk().fail_syncs(false);
+        self.disk().limit(None);
     }
 
     /// Runs a server until it fails or crashes. Nodes beyond the initial voters wait to be added.
     pub async fn serve(self: Rc<Self>, cluster: ClusterConfig) -> turmoil::Result {
-        work::register_fsync_delay(Rc::clone(&self.fsync_delay_ms));
+        work::register(Rc::clone(&self));
         let result = self.run(cluster).await;
         *self.stop_reason.borrow_mut() = Some(match result {
             Ok(()) => "the server stopped without an error".to_owned(),
@@ -172,24 +214,39 @@ impl Machine {
     }
 
     async fn run(&self, cluster: ClusterConfig) -> anyhow::Result<()> {
-        let is_initial_voter = self.number <= cluster.voters;
-        let seams = Seams {
-            disk: Arc::new(self.disk.clone()),
+        let mut seams = Seams {
+            disk: Arc::new(self.disk()),
             clock: self.clock.clone(),
             connector: Arc::new(SimulatedNetwork),
+            resolver: Arc::new(SimulatedNetwork),
             peer_connections: Some(listen(CLIENT_PORT + 1).await?),
             level: self.level.get(),
             ..Seams::default()
         };
+        if cluster.treats_bases_as_large {
+            seams.index_bytes_min = 0;
+            seams.permit_bytes_min = 0;
+        }
 
+        let clients = listen(CLIENT_PORT).await?;
+        let app = App::build_simulated(seams, clients, self.config(cluster)).await?;
+        Ok(app.run(std::future::pending()).await?)
+    }
+
+    fn config(&self, cluster: ClusterConfig) -> Config {
         let mut config = Config::default();
-        config.data_dir = PathBuf::from("/data");
+        config.data_dir = PathBuf::from(DATA_DIR);
         config.client_listen = client_address(self.number);
         config.peer_listen = peer_address(self.number);
         config.timing = cluster.timing;
-        if is_initial_voter {
+        config.peer_advertise = cluster.advertised_address(self.number);
+        config.leader_priority = self.leader_priority.get();
+        if self.number == FOREIGN_HOST {
+            config.bootstrap_expect = 1;
+        } else if self.number <= cluster.voters {
             config.bootstrap_expect = cluster.voters;
-            config.join = (1..=cluster.voters).map(|node| peer_address(node).to_string()).collect();
+            config.join =
+                (1..=cluster.voters).map(|node| cluster.advertised_address(node)).collect();
         } else {
             config.bootstrap_expect = 0;
         }
@@ -206,11 +263,11 @@ impl Machine {
         // Use small files, so that even a short run creates many log segments, checkpoints and base
         // files.
         config.log_segment_bytes = 256 << 10;
-        config.checkpoint_bytes = 128 << 10;
-        config.overlay_bytes_max = 4 << 20;
         config.base_bytes_min = 256 << 10;
-
-        let app = App::build_simulated(seams, listen(CLIENT_PORT).await?, config).await?;
-        Ok(app.run(std::future::pending()).await?)
+        if !cluster.may_hang_disks {
+            config.checkpoint_bytes = 128 << 10;
+            config.overlay_bytes_max = 4 << 20;
+        }
+        config
     }
 }

@@ -46,6 +46,20 @@ use the Redis protocol, one fault follows another. Each proves its effect, or th
   slow-disk  a disk stalls repeatedly; needs root
   power      one node loses power, or all at once, and what was not synced; needs root
 
+The following faults need root, and last from 20 seconds to minutes. Meanwhile writes must go on,
+no hand-over may leave fewer nodes serving, and if the check says OK, a node is killed to test that:
+
+  hung-disk      the leader's disk completes no write
+  disk-error     the leader's disk returns EIO
+  large-packets  the leader's large packets are lost
+  slow-link      a follower receives 2 Mbit/s
+  cut-link       one link is cut
+  packet-loss    all links lose 1 % of their packets
+  double         a disk hangs during a fault of the network
+
+With --faults none, or with packet-loss alone, any election or critical problem is a false alarm,
+and fails the run.
+
 Then every node is asked for each login, and the nodes' states are compared. All traffic stays on
 this machine. Everything that this command makes is removed when it ends. Only if a promise was
 broken, or the run failed, the history and the nodes' logs stay, and it prints where they are.

@@ -20,6 +20,7 @@ mod fault;
 mod inject;
 mod network;
 mod tool;
+mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -34,6 +35,7 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng as _, SeedableRng};
+use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep, timeout};
 
 pub use fault::Fault;
@@ -165,8 +167,9 @@ impl NodeResources {
         let mut resources =
             Self { network: None, disks: Vec::new(), skipped_faults: BTreeMap::new() };
         let mut skip_reasons = BTreeMap::new();
-        let is_required =
-            |requirement| plan.faults.iter().any(|fault| fault.requirement() == requirement);
+        let is_required = |requirement| {
+            plan.faults.iter().any(|fault| fault.requirements().contains(&requirement))
+        };
 
         if plan.from.is_none() {
             skip_reasons.insert(
@@ -190,6 +193,11 @@ impl NodeResources {
                     }
                 }
             }
+            if is_required(FaultRequirement::TrafficControl)
+                && let Err(error) = traffic::check_support()
+            {
+                skip_reasons.insert(FaultRequirement::TrafficControl, error.to_string());
+            }
             if is_required(FaultRequirement::Disks) {
                 match (1..=plan.nodes).map(|node| Disk::new(dir, node)).collect() {
                     Ok(disks) => resources.disks = disks,
@@ -201,7 +209,8 @@ impl NodeResources {
         }
 
         for fault in &plan.faults {
-            if let Some(reason) = skip_reasons.get(&fault.requirement()) {
+            let mut requirements = fault.requirements().iter();
+            if let Some(reason) = requirements.find_map(|needed| skip_reasons.get(needed)) {
                 resources.skipped_faults.insert(*fault, reason.clone());
             }
         }
@@ -289,6 +298,7 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         is_finished: AtomicBool::new(false),
         has_redis_subjects,
         timeline: Mutex::default(),
+        avoided_nodes: RwLock::default(),
     };
 
     let drill_plan = workload::Plan {
@@ -389,6 +399,9 @@ struct ChaosRun<'p> {
     has_redis_subjects: bool,
     /// Log lines with the start and end time of each fault.
     timeline: Mutex<Vec<String>>,
+    /// The nodes that have a long fault. Each object holds the read lock, so that such a fault
+    /// begins only when no object is bound to its nodes.
+    avoided_nodes: RwLock<BTreeSet<usize>>,
 }
 
 impl ChaosRun<'_> {
@@ -440,7 +453,6 @@ impl ChaosRun<'_> {
         nodes: &[String],
     ) {
         let tenant = TENANTS[0].name;
-        let redis_nodes = self.has_redis_subjects.then_some(nodes);
         while !self.is_finished.load(Relaxed) {
             // Older releases don't support all operations that these workloads use, so wait until
             // every node is upgraded.
@@ -448,6 +460,12 @@ impl ChaosRun<'_> {
                 sleep(UPGRADE_POLL_INTERVAL).await;
                 continue;
             }
+
+            let avoided_nodes = self.avoided_nodes.read().await;
+            let clients = &without_nodes(clients, &avoided_nodes);
+            let tenants = &without_nodes(tenants, &avoided_nodes);
+            let nodes = &without_nodes(nodes, &avoided_nodes);
+            let redis_nodes = self.has_redis_subjects.then_some(nodes.as_slice());
 
             let object_number = self.next_object.fetch_add(1, Relaxed);
             let workload = timeout(OBJECT_TIMEOUT, async {
@@ -496,7 +514,8 @@ impl ChaosRun<'_> {
     async fn inject_faults(&self, cluster: &mut Cluster, log: &impl Fn(&str)) -> Result<()> {
         let mut fault_kinds = self.resources.available_faults(self.plan);
         let mut injector = Injector {
-            binary: &self.plan.binary,
+            plan: self.plan,
+            avoided_nodes: &self.avoided_nodes,
             resources: self.resources,
             recorder: &self.recorder,
             rng: StdRng::seed_from_u64(self.plan.seed),
@@ -508,7 +527,7 @@ impl ChaosRun<'_> {
         };
         fault_kinds.retain(|fault| *fault != Fault::Upgrade);
 
-        let mut remaining_faults = Vec::new();
+        let mut remaining_faults: Vec<Fault> = Vec::new();
         let mut previous_fault = None;
         let deadline = Instant::now() + self.plan.duration;
         injector.run_without_faults(cluster).await?;
@@ -526,14 +545,13 @@ impl ChaosRun<'_> {
             // upgraded.
             let has_outdated_nodes = !injector.outdated_nodes.is_empty();
             let is_upgrade_due = has_outdated_nodes && previous_fault != Some(Fault::Upgrade);
-            let fault = match remaining_faults.pop() {
-                _ if is_upgrade_due => Fault::Upgrade,
-                // `Fault::Outage` checks that the grace of spent tokens pauses during an outage,
-                // which older releases don't implement. While any node runs an older release,
-                // upgrade a node instead.
-                Some(Fault::Outage) if has_outdated_nodes => Fault::Upgrade,
-                Some(fault) => fault,
-                None => {
+            let next_index = remaining_faults
+                .iter()
+                .rposition(|fault| !has_outdated_nodes || !fault.needs_current_release());
+            let fault = match next_index {
+                Some(index) if !is_upgrade_due => remaining_faults.remove(index),
+                _ if has_outdated_nodes => Fault::Upgrade,
+                _ => {
                     injector.run_without_faults(cluster).await?;
                     continue;
                 }
@@ -588,6 +606,12 @@ impl ChaosRun<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the items whose index is not in `nodes`.
+fn without_nodes<T: Clone>(items: &[T], nodes: &BTreeSet<usize>) -> Vec<T> {
+    let indexes = (0..items.len()).filter(|index| !nodes.contains(index));
+    indexes.map(|index| items[index].clone()).collect()
 }
 
 /// Logs a user in, logs the user out through two nodes, and checks that every node then refuses the

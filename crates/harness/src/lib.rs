@@ -34,6 +34,7 @@ pub mod cluster;
 pub mod survey;
 
 // Workloads.
+pub mod availability;
 pub mod checked_login;
 pub mod outage_logins;
 pub mod plays;

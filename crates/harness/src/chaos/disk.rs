@@ -1,4 +1,4 @@
-//! A loop-mounted file system for one node, which can lose power, fill up or stall.
+//! A loop-mounted file system for one node, which can lose power, fill up, stall or hang.
 //!
 //! This process must have a private mount namespace ([`Plan::isolated`]), so that the mounts
 //! disappear when the namespace's last process exits, even after a crash.
@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::tool::{ToolError, run};
 
@@ -51,6 +52,28 @@ for _ in 1 2 3 4 5 6 7 8; do
   sleep 0.1
 done
 "#;
+
+/// A shell script that freezes the file system of its standard output until its standard input is
+/// closed. That also happens if the harness is killed.
+const HANG_SCRIPT: &str = r#"
+trap "" HUP INT PIPE QUIT TERM
+fsfreeze --freeze /proc/self/fd/1 || exit 1
+echo frozen >&2
+read -r _
+fsfreeze --unfreeze /proc/self/fd/1
+"#;
+
+/// Keeps a disk frozen until it is resumed or dropped.
+pub(super) struct HungDisk(tokio::process::Child);
+
+impl HungDisk {
+    /// Lets the disk complete its writes.
+    pub async fn resume(mut self) -> Result<()> {
+        // Waiting closes the script's standard input.
+        ensure!(self.0.wait().await?.success(), ToolError::new("fsfreeze: can't unfreeze a disk"));
+        Ok(())
+    }
+}
 
 /// A mounted file system.
 pub(super) struct Disk {
@@ -156,13 +179,35 @@ impl Disk {
         self.create_file("ballast")?.sync_all().context("can't fsync the truncated ballast file")
     }
 
+    /// Returns whether the disk responds to a write with `EIO`, as it does after a power cut.
+    pub fn returns_io_errors(&self) -> bool {
+        let Err(error) = self.create_file("probe") else { return false };
+        error.downcast_ref().and_then(Errno::from_io_error) == Some(Errno::IO)
+    }
+
+    /// Opens the disk for a script that freezes it. After an unmount, a path would refer to the
+    /// host's file system, which a script must never freeze.
+    #[allow(clippy::disallowed_methods)] // this is not a node's file
+    fn open_root(&self) -> Result<File> {
+        File::open(&self.mount_point).context("can't open a disk")
+    }
+
+    /// Blocks all writes to the disk.
+    pub async fn hang(&self) -> Result<HungDisk> {
+        let mut shell = tokio::process::Command::new("sh");
+        shell.args(["-c", HANG_SCRIPT]).process_group(0);
+        shell.stdin(Stdio::piped()).stdout(self.open_root()?).stderr(Stdio::piped());
+        let mut script = shell.spawn().context("can't start sh")?;
+
+        let stderr = script.stderr.as_mut().context("sh has no standard error")?;
+        let message = BufReader::new(stderr).lines().next_line().await?.unwrap_or_default();
+        ensure!(message == "frozen", ToolError::new(&format!("fsfreeze: {message}")));
+        Ok(HungDisk(script))
+    }
+
     /// Stalls the disk repeatedly, for 2.4 s in total. Calls to fsync block during a stall.
     pub async fn stall(&self) -> Result<()> {
-        // Pass an open directory instead of a path. After an unmount, the path would refer to the
-        // host's file system, which the script must never freeze.
-        #[allow(clippy::disallowed_methods)] // this is not a node's file
-        let disk = File::open(&self.mount_point).context("can't open a disk")?;
-
+        let disk = self.open_root()?;
         let mut shell = tokio::process::Command::new("sh");
         shell.args(["-c", STALL_SCRIPT]).stdin(disk).stdout(Stdio::null()).stderr(Stdio::piped());
         // Run the script in its own process group, so that signals such as Ctrl-C don't interrupt

@@ -30,23 +30,40 @@ pub enum Fault {
     SlowDisk,
     /// One node or all nodes lose power, and with it all data that was not fsynced.
     Power,
+    /// The leader's disk completes no write.
+    HungDisk,
+    /// The disk of the running leader returns `EIO`.
+    DiskError,
+    /// The large packets that the leader sends to its peers are lost.
+    LargePackets,
+    /// A follower receives from its peers at a low rate.
+    SlowLink,
+    /// One link is cut for long enough that the leadership may move.
+    CutLink,
+    /// All links between nodes lose 1 % of their packets.
+    PacketLoss,
+    /// A disk hangs for minutes, during a fault of the network.
+    Double,
+    /// Nothing fails, so that any alarm is false.
+    None,
 }
 
 /// A resource that a fault requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FaultRequirement {
-    Nothing,
     /// The binary of an older release.
     Release,
     /// A network namespace for each node.
     Network,
+    /// The tool `tc`, and a kernel that can filter and shape packets.
+    TrafficControl,
     /// A separate disk for each node.
     Disks,
 }
 
 impl Fault {
-    /// All kinds of faults.
-    pub const ALL: [Self; 11] = [
+    /// All kinds of faults, without [`Self::None`].
+    pub const ALL: [Self; 18] = [
         Self::Kill,
         Self::Pause,
         Self::Outage,
@@ -58,6 +75,13 @@ impl Fault {
         Self::FullDisk,
         Self::SlowDisk,
         Self::Power,
+        Self::HungDisk,
+        Self::DiskError,
+        Self::LargePackets,
+        Self::SlowLink,
+        Self::CutLink,
+        Self::PacketLoss,
+        Self::Double,
     ];
 
     /// Returns the fault's name on the command line and in reports.
@@ -74,6 +98,14 @@ impl Fault {
             Self::FullDisk => "full-disk",
             Self::SlowDisk => "slow-disk",
             Self::Power => "power",
+            Self::HungDisk => "hung-disk",
+            Self::DiskError => "disk-error",
+            Self::LargePackets => "large-packets",
+            Self::SlowLink => "slow-link",
+            Self::CutLink => "cut-link",
+            Self::PacketLoss => "packet-loss",
+            Self::Double => "double",
+            Self::None => "none",
         }
     }
 
@@ -82,20 +114,51 @@ impl Fault {
     /// # Errors
     /// Fails for an unknown name, with a message that lists the valid names.
     pub fn from_name(name: &str) -> Result<Self, String> {
-        Self::ALL.into_iter().find(|fault| fault.name() == name).ok_or_else(|| {
-            let names = Self::ALL.map(Self::name).join(", ");
-            format!("unknown fault; choose from {names}")
-        })
+        Self::ALL.into_iter().chain([Self::None]).find(|fault| fault.name() == name).ok_or_else(
+            || {
+                let names = Self::ALL.map(Self::name).join(", ");
+                format!("unknown fault; choose from {names}, none")
+            },
+        )
     }
 
-    pub(super) fn requirement(self) -> FaultRequirement {
+    /// Returns whether the cluster must not react to this fault.
+    pub(super) fn is_harmless(self) -> bool {
+        matches!(self, Self::PacketLoss | Self::None)
+    }
+
+    /// Returns whether older releases can't pass this fault: they don't pause the grace during an
+    /// outage, and don't notice partial failures.
+    pub(super) fn needs_current_release(self) -> bool {
+        matches!(
+            self,
+            Self::Outage
+                | Self::HungDisk
+                | Self::DiskError
+                | Self::LargePackets
+                | Self::SlowLink
+                | Self::CutLink
+                | Self::Double
+        )
+    }
+
+    pub(super) fn requirements(self) -> &'static [FaultRequirement] {
+        use FaultRequirement::{Disks, Network, Release, TrafficControl};
         match self {
-            Self::Kill | Self::Pause | Self::Outage | Self::Clock | Self::Member | Self::Bit => {
-                FaultRequirement::Nothing
+            Self::Kill
+            | Self::Pause
+            | Self::Outage
+            | Self::Clock
+            | Self::Member
+            | Self::Bit
+            | Self::None => &[],
+            Self::Upgrade => &[Release],
+            Self::Partition | Self::CutLink => &[Network],
+            Self::FullDisk | Self::SlowDisk | Self::Power | Self::HungDisk | Self::DiskError => {
+                &[Disks]
             }
-            Self::Upgrade => FaultRequirement::Release,
-            Self::Partition => FaultRequirement::Network,
-            Self::FullDisk | Self::SlowDisk | Self::Power => FaultRequirement::Disks,
+            Self::LargePackets | Self::SlowLink | Self::PacketLoss => &[Network, TrafficControl],
+            Self::Double => &[Network, TrafficControl, Disks],
         }
     }
 }

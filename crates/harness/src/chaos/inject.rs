@@ -5,6 +5,8 @@
 //! observed, such as an exited process, lost packets or a full disk, to prove that the fault
 //! worked.
 
+mod partial;
+
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
 use std::io::Read as _;
@@ -20,11 +22,12 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use serde_json::Value;
+use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep};
 
-use super::NodeResources;
 use super::fault::Fault;
 use super::tool::ToolError;
+use super::{NodeResources, Plan};
 use crate::cluster::Cluster;
 use crate::outage_logins::OutageLogins;
 use crate::recorder::Recorder;
@@ -70,7 +73,9 @@ impl InjectedFault {
 
 /// Injects faults into one cluster.
 pub(super) struct Injector<'r> {
-    pub binary: &'r Path,
+    pub plan: &'r Plan,
+    /// The nodes that the object workloads must not call.
+    pub avoided_nodes: &'r RwLock<BTreeSet<usize>>,
     pub resources: &'r NodeResources,
     pub recorder: &'r Recorder,
     pub rng: StdRng,
@@ -93,6 +98,14 @@ impl Injector<'_> {
             Fault::FullDisk => self.fill_disks(cluster).await,
             Fault::SlowDisk => self.slow_disk(cluster).await,
             Fault::Power => self.cut_power(cluster).await,
+            Fault::HungDisk
+            | Fault::DiskError
+            | Fault::LargePackets
+            | Fault::SlowLink
+            | Fault::CutLink
+            | Fault::PacketLoss
+            | Fault::Double
+            | Fault::None => self.inject_partial_failure(fault, cluster).await,
         }
     }
 
@@ -106,16 +119,7 @@ impl Injector<'_> {
 
     async fn pause(&mut self, cluster: &mut Cluster) -> Result<InjectedFault> {
         let nodes = self.choose_nodes(cluster).await?;
-        for node in &nodes {
-            cluster.process(*node).freeze()?;
-        }
-
-        let deadline = Instant::now() + RECOVERY_TIMEOUT;
-        while nodes.iter().any(|node| cluster.process(*node).is_freezing()) {
-            ensure!(Instant::now() < deadline, ToolError::new("SIGSTOP did not stop a node"));
-            sleep(STATUS_POLL_INTERVAL).await;
-        }
-        sleep(SIGSTOP_DELAY).await;
+        freeze(cluster, &nodes).await?;
 
         // Verify the pause: the nodes must use no CPU time.
         let cpu_times_before = cluster.cpu_times(&nodes);
@@ -222,14 +226,14 @@ impl Injector<'_> {
 
         // Run `jeton inspect` on the undamaged files first. A flipped bit counts as detected if the
         // report then differs from this baseline.
-        let baseline = inspect(self.binary, &data_dir).await?;
+        let baseline = inspect(&self.plan.binary, &data_dir).await?;
         let mut flip_count = 0;
         let mut is_reported = true;
         let flipped_bit = loop {
             let flipped_bit = FileBit::choose(&data_dir, &mut self.rng)?;
             flipped_bit.flip()?;
             flip_count += 1;
-            is_reported &= inspect(self.binary, &data_dir).await? != baseline;
+            is_reported &= inspect(&self.plan.binary, &data_dir).await? != baseline;
             if flip_count == BIT_FLIP_COUNT || !is_reported {
                 break flipped_bit;
             }
@@ -261,11 +265,11 @@ impl Injector<'_> {
         let node = self.outdated_nodes.pop_first().context("all nodes are upgraded")?;
         cluster.stop(node, RECOVERY_TIMEOUT).await?;
         self.recorder.start_gap_measurement();
-        cluster.upgrade(node, self.binary)?;
+        cluster.upgrade(node, &self.plan.binary)?;
         cluster.wait_node_ready(node, Instant::now() + RECOVERY_TIMEOUT).await?;
 
         let program = cluster.process(node).program()?;
-        ensure!(program == self.binary, "the node still runs {}", program.display());
+        ensure!(program == self.plan.binary, "the node still runs {}", program.display());
         Ok(InjectedFault::new(vec![node], format!("runs {}", program.display())))
     }
 
@@ -443,6 +447,21 @@ impl Injector<'_> {
         }
         Ok(self.recorder.stop_gap_measurement())
     }
+}
+
+/// Sends SIGSTOP to nodes, and waits until all their threads have stopped.
+async fn freeze(cluster: &mut Cluster, nodes: &[usize]) -> Result<()> {
+    for node in nodes {
+        cluster.process(*node).freeze()?;
+    }
+
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+    while nodes.iter().any(|node| cluster.process(*node).is_freezing()) {
+        ensure!(Instant::now() < deadline, ToolError::new("SIGSTOP did not stop a node"));
+        sleep(STATUS_POLL_INTERVAL).await;
+    }
+    sleep(SIGSTOP_DELAY).await;
+    Ok(())
 }
 
 /// Kills nodes with SIGKILL. Fails if a node had already exited, which is a violation.

@@ -24,7 +24,7 @@ use anyhow::{Context, Result};
 use super::tool::{ToolError, run};
 
 /// A node index that is reserved for the switch, and determines its IP and MAC addresses.
-const SWITCH_INDEX: usize = 253;
+pub(super) const SWITCH_INDEX: usize = 253;
 
 /// The network namespaces of all nodes.
 pub(super) struct Network {
@@ -35,6 +35,11 @@ pub(super) struct Network {
 /// Returns the IP address of a node.
 pub(super) fn address(node: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 7, 0, u8::try_from(node + 1).unwrap_or(u8::MAX))
+}
+
+/// Returns the name of the switch's device that leads to a node.
+pub(super) fn switch_port(node: usize) -> String {
+    format!("port{node}")
 }
 
 fn mac_address(node: usize) -> String {
@@ -84,7 +89,7 @@ impl Network {
             network.namespaces.push(namespace.clone());
 
             // Connect the namespace to the switch with a pair of virtual Ethernet devices.
-            let port = format!("port{node}");
+            let port = switch_port(node);
             let mac = mac_address(node);
             let addr = address(node);
             let netns = namespace.display();

@@ -27,10 +27,19 @@ pub(super) type Argument<'a> = &'a dyn AsRef<OsStr>;
 
 /// Runs a tool with `input` on its standard input. Fails unless the tool exits successfully.
 pub(super) fn run(tool: &str, arguments: &[Argument<'_>], input: &str) -> Result<(), ToolError> {
+    output(tool, arguments, input).map(drop)
+}
+
+/// Runs a tool as [`run`] does, and returns its standard output.
+pub(super) fn output(
+    tool: &str,
+    arguments: &[Argument<'_>],
+    input: &str,
+) -> Result<Vec<u8>, ToolError> {
     let tool_error = |reason: String| ToolError(format!("{tool}: {reason}"));
     let mut command = Command::new(tool);
     command.args(arguments).env("LC_ALL", "C");
-    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
 
     let mut child = command.spawn().map_err(|error| tool_error(error.to_string()))?;
     if let Some(mut stdin) = child.stdin.take() {
@@ -40,7 +49,7 @@ pub(super) fn run(tool: &str, arguments: &[Argument<'_>], input: &str) -> Result
 
     let output = child.wait_with_output().map_err(|error| tool_error(error.to_string()))?;
     if output.status.success() {
-        return Ok(());
+        return Ok(output.stdout);
     }
     Err(tool_error(format!("{} {}", output.status, String::from_utf8_lossy(&output.stderr).trim())))
 }

@@ -7,6 +7,7 @@ use jeton_storage::disk::{Disk, RealDisk};
 use jeton_tls::{IncomingConnection, Port};
 use tokio::sync::mpsc;
 
+use crate::config::{LARGE_BASE_BYTES, PERMIT_BYTES_MIN};
 use crate::peer::resolver::{Resolver, SystemResolver};
 use crate::peer::{Connector, TcpConnector};
 use crate::store::state_machine::EventSink;
@@ -36,6 +37,11 @@ pub struct Seams {
     /// The highest level that this release can read and apply. Tests simulate older and newer
     /// releases.
     pub level: Level,
+    /// A base file of at least this size gets an index file. The simulation lowers the size.
+    pub index_bytes_min: u64,
+    /// Members take turns to write base files of at least this size. The simulation lowers the
+    /// size.
+    pub permit_bytes_min: u64,
 }
 
 impl Default for Seams {
@@ -51,6 +57,8 @@ impl Default for Seams {
             tls: None,
             resolver: Arc::new(SystemResolver),
             level: Level::KNOWN,
+            index_bytes_min: LARGE_BASE_BYTES,
+            permit_bytes_min: PERMIT_BYTES_MIN,
         }
     }
 }

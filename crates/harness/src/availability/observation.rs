@@ -1,0 +1,208 @@
+//! Judges the writes and statuses that were seen while the faults stayed the same.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use jeton_client::admin::ClusterStatus;
+use tokio::time::Instant;
+
+use super::{TimeLimits, Topology};
+
+/// A change of the leader this soon after a fault is a failover, and is not judged as a hand-over.
+const FAILOVER_PERIOD: Duration = Duration::from_secs(10);
+/// A node counts as serving before a hand-over if it has completed a write within this time.
+const SERVING_PERIOD: Duration = Duration::from_secs(5);
+/// A broken node that has lost the leadership must not get it back within this time.
+const RETURN_DELAY_MIN: Duration = Duration::from_secs(60);
+
+/// What a cluster did during one period of faults.
+#[derive(Debug)]
+pub struct Observation {
+    /// The longest time for which writes succeeded at no node.
+    longest_write_gap: Duration,
+    /// Whether `jeton cluster check` would have printed OK at some node, after the time to notice.
+    check_says_ok: bool,
+    /// The number of times that a leader was elected.
+    elections: usize,
+    critical_problems: BTreeSet<String>,
+
+    topology: Topology,
+    limits: TimeLimits,
+    started_at: Instant,
+    /// The start of the first write since the last successful one.
+    waiting_since: Option<Instant>,
+    /// For each working node, the start of its last successful write.
+    served_at: BTreeMap<usize, Instant>,
+    leader: Option<Leader>,
+    /// The time at which each broken node lost the leadership.
+    deposed_at: BTreeMap<usize, Instant>,
+    /// The hand-over after which too few nodes have served so far.
+    pending_hand_over: Option<HandOver>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Leader {
+    node: usize,
+    term: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct HandOver {
+    successor: usize,
+    seen_at: Instant,
+    serving_before: usize,
+}
+
+impl fmt::Display for Observation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let gap_ms = self.longest_write_gap.as_millis();
+        let verdict = if self.check_says_ok { "OK" } else { "not OK" };
+        write!(
+            f,
+            "longest wait for a write {gap_ms} ms, elections {}, check {verdict}",
+            self.elections
+        )
+    }
+}
+
+impl Observation {
+    pub(super) fn new(topology: Topology, limits: TimeLimits) -> Self {
+        Self {
+            longest_write_gap: Duration::ZERO,
+            check_says_ok: false,
+            elections: 0,
+            critical_problems: BTreeSet::new(),
+            topology,
+            limits,
+            started_at: Instant::now(),
+            waiting_since: None,
+            served_at: BTreeMap::new(),
+            leader: None,
+            deposed_at: BTreeMap::new(),
+            pending_hand_over: None,
+        }
+    }
+
+    /// Returns the nodes that a test may now stop, because writes must survive the loss of any one
+    /// of them. If the check says OK, these are the nodes that are most likely to disprove it.
+    pub fn nodes_to_stop(&self) -> Vec<usize> {
+        if self.has_doubtful_ok() {
+            return self.topology.indispensable_nodes();
+        }
+        let mut nodes = self.topology.working_nodes();
+        nodes.retain(|node| self.topology.can_lose(*node));
+        nodes
+    }
+
+    /// Describes the violation that writes have failed after `node` was stopped.
+    pub fn describe_failed_stop(&self, node: usize) -> String {
+        let premise = if self.check_says_ok { "the check says OK" } else { "a majority works" };
+        format!("{premise}, but writes fail without node {}", node + 1)
+    }
+
+    /// Fails if the cluster has elected a leader, or has reported a critical problem.
+    pub fn expect_no_alarm(&self) -> Result<()> {
+        let Self { elections, critical_problems, .. } = self;
+        ensure!(
+            *elections == 0 && critical_problems.is_empty(),
+            "false alarm: {elections} elections, and the critical problems {critical_problems:?}"
+        );
+        Ok(())
+    }
+
+    pub(super) fn record_attempt(&mut self) {
+        self.waiting_since.get_or_insert_with(Instant::now);
+    }
+
+    pub(super) fn record_write(&mut self, node: usize, started_at: Instant) {
+        self.update_write_gap();
+        self.waiting_since = None;
+        self.served_at.insert(node, started_at);
+    }
+
+    pub(super) fn record_status(&mut self, node: usize, status: &ClusterStatus) -> Result<()> {
+        if self.started_at.elapsed() >= self.limits.notice && status.is_healthy() {
+            self.check_says_ok = true;
+        }
+        for problem in status.problems.iter().filter(|problem| problem.critical) {
+            self.critical_problems.insert(problem.kind.clone());
+        }
+
+        let is_new_term = self.leader.is_none_or(|leader| leader.term < status.term);
+        if is_new_term && status.leader_id == Some(status.node_id) {
+            self.record_leader(Leader { node, term: status.term })?;
+        }
+        Ok(())
+    }
+
+    fn record_leader(&mut self, leader: Leader) -> Result<()> {
+        let Some(previous) = self.leader.replace(leader) else { return Ok(()) };
+        self.elections += 1;
+        let now = Instant::now();
+        if self.topology.broken_nodes.contains(&previous.node) {
+            self.deposed_at.insert(previous.node, now);
+            return Ok(());
+        }
+        if self.started_at.elapsed() < FAILOVER_PERIOD || !self.topology.has_working_majority() {
+            return Ok(());
+        }
+
+        if let Some(absence) = self.deposed_at.get(&leader.node).map(Instant::elapsed) {
+            ensure!(
+                absence >= RETURN_DELAY_MIN,
+                "a hand-over returns to the broken node {} after {absence:.1?}",
+                leader.node + 1
+            );
+        }
+        let serving_before = self.serving_since(now - SERVING_PERIOD);
+        let hand_over = HandOver { successor: leader.node, seen_at: now, serving_before };
+        self.pending_hand_over.get_or_insert(hand_over);
+        Ok(())
+    }
+
+    /// Fails if writes have paused for too long, at all nodes or after a hand-over.
+    pub(super) fn judge(&mut self) -> Result<()> {
+        self.update_write_gap();
+        let gap = self.longest_write_gap;
+        if gap > self.limits.write_gap && self.topology.has_working_majority() {
+            bail!("a majority works, but no write succeeds for {gap:.1?}");
+        }
+
+        if let Some(HandOver { successor, seen_at, serving_before }) = self.pending_hand_over {
+            let serving = self.serving_since(seen_at);
+            if serving >= serving_before {
+                self.pending_hand_over = None;
+            } else if seen_at.elapsed() > self.limits.notice {
+                bail!(
+                    "after a hand-over to node {}, {serving} nodes serve instead of \
+                     {serving_before}",
+                    successor + 1
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether `duration` has passed and all hand-overs are judged, or whether an OK must
+    /// be tested at once.
+    pub(super) fn is_complete(&self, duration: Duration) -> bool {
+        self.pending_hand_over.is_none()
+            && (self.started_at.elapsed() >= duration || self.has_doubtful_ok())
+    }
+
+    fn has_doubtful_ok(&self) -> bool {
+        self.check_says_ok && !self.topology.indispensable_nodes().is_empty()
+    }
+
+    fn update_write_gap(&mut self) {
+        if let Some(since) = self.waiting_since {
+            self.longest_write_gap = self.longest_write_gap.max(since.elapsed());
+        }
+    }
+
+    fn serving_since(&self, since: Instant) -> usize {
+        self.served_at.values().filter(|served_at| **served_at >= since).count()
+    }
+}

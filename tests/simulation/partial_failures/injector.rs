@@ -1,0 +1,313 @@
+//! Injects slow and partial failures, and repairs them as an operator would.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use futures::future::try_join_all;
+use jeton_client::admin::{ClusterStatus, SettingsChange};
+use jeton_client::{NewFamily, NewRecord, digest};
+use jeton_harness::availability::{TimeLimits, Topology};
+use jeton_storage::disk::{Disk as _, MemDisk};
+use rand::seq::IteratorRandom as _;
+use rand::{Rng as _, RngCore as _};
+use tokio::time::sleep;
+
+use super::scenario::{FaultKind, PartialFault, Target};
+use super::wait_until;
+use crate::callers::{CALL_TIMEOUT, Callers, TENANT, connect};
+use crate::control::FaultRequest;
+use crate::node::{DATA_DIR, FOREIGN_HOST, Machine};
+use crate::world::{choose, now};
+use crate::{links, network};
+
+/// The largest packet that passes a tunnel with a wrong MTU.
+const PACKET_BYTES_MAX: usize = 1_380;
+/// The rate of a slow link.
+const SLOW_LINK_BYTES_PER_S: Range<u32> = 50_000..100_000;
+/// The number and the size of the records that grow the log. Together they trigger a base file.
+const BULK_RECORDS: usize = 16;
+const BULK_RECORD_BYTES: usize = 30_000;
+/// The time for those records to pass the slowest link twice.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
+/// A leader whose disk hung must not get the leadership back within this time.
+const RETURN_DELAY_MIN: Duration = Duration::from_secs(60);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time in which a follower acknowledges a committed entry.
+const REPLICATION_DELAY: Duration = Duration::from_secs(1);
+
+/// The faults of a cluster. Nodes are given by their number, which starts at 1.
+pub struct PartialFaultInjector<'c> {
+    callers: &'c Callers,
+    machines: &'c [Rc<Machine>],
+    limits: TimeLimits,
+    pub topology: Topology,
+    nodes_to_restart: BTreeSet<usize>,
+    /// The node that has an older disk, and must be replaced.
+    outdated_member: Option<OutdatedMember>,
+}
+
+struct OutdatedMember {
+    node: usize,
+    id: u64,
+}
+
+impl<'c> PartialFaultInjector<'c> {
+    pub fn new(callers: &'c Callers, machines: &'c [Rc<Machine>], limits: TimeLimits) -> Self {
+        let topology = Topology::new(machines.len());
+        let nodes_to_restart = BTreeSet::new();
+        Self { callers, machines, limits, topology, nodes_to_restart, outdated_member: None }
+    }
+
+    pub async fn inject(&mut self, fault: PartialFault) -> Result<()> {
+        let (leader, _) = self.callers.leader_status().await?;
+        let node = match fault.target {
+            Target::Leader => leader,
+            Target::Follower => self.choose_node_except(&[leader]),
+        };
+        println!("{:>7} {:?}: node {node}; node {leader} leads", now().as_millis(), fault.kind);
+
+        match fault.kind {
+            FaultKind::HungDisk => {
+                self.machine(node).is_disk_hung.set(true);
+                self.mark_broken(node);
+            }
+            FaultKind::FailingDisk => {
+                self.machine(node).disk().fail_syncs(true);
+                self.machine(node).may_stop.set(true);
+                self.nodes_to_restart.insert(node);
+                self.mark_broken(node);
+            }
+            FaultKind::LargePacketsFrom => {
+                self.peers(node).for_each(|peer| lose_large_packets(node, peer));
+                self.mark_broken(node);
+            }
+            FaultKind::LargePacketsTo => {
+                self.peers(node).for_each(|peer| lose_large_packets(peer, node));
+                self.mark_broken(node);
+            }
+            FaultKind::SlowLinks => self.slow_down_links(node),
+            FaultKind::PacketLoss => self.lose_random_packets(),
+            FaultKind::CutLink => {
+                let peer = self.choose_node_except(&[leader, node]);
+                self.request(FaultRequest::CutLink(node, peer)).await;
+                self.topology.cut_links.push([node - 1, peer - 1]);
+            }
+            FaultKind::Stopped => self.stop(node).await,
+            FaultKind::SlowCatchUp => self.catch_up_slowly(node).await?,
+            FaultKind::BriefHang => self.hang_briefly(node).await?,
+            FaultKind::OlderDisk => self.set_disk_back(node).await?,
+            FaultKind::UnreadableSector => self.break_sector(node).await?,
+            FaultKind::ForeignCluster => self.reuse_address(node).await?,
+        }
+        Ok(())
+    }
+
+    /// Ends all faults, restarts the nodes that have stopped, and replaces an outdated node.
+    pub async fn repair(self) -> Result<()> {
+        links::repair_all();
+        network::reuse_address_of(None);
+        self.machines.iter().for_each(|machine| machine.is_disk_hung.set(false));
+        self.request(FaultRequest::HealAll).await;
+
+        let outdated_node = self.outdated_member.as_ref().map(|member| member.node);
+        for &node in self.nodes_to_restart.iter().filter(|node| Some(**node) != outdated_node) {
+            self.request(FaultRequest::Stop(node)).await;
+            self.request(FaultRequest::Start(node)).await;
+        }
+        match &self.outdated_member {
+            Some(member) => self.replace(member).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn stop(&mut self, node: usize) {
+        self.request(FaultRequest::Stop(node)).await;
+        self.nodes_to_restart.insert(node);
+        self.mark_broken(node);
+    }
+
+    fn slow_down_links(&self, node: usize) {
+        let rate = choose(|rng| rng.random_range(SLOW_LINK_BYTES_PER_S));
+        for peer in self.peers(node) {
+            links::impair(node, peer, |link| link.bytes_per_s = Some(rate));
+            links::impair(peer, node, |link| link.bytes_per_s = Some(rate));
+        }
+    }
+
+    fn lose_random_packets(&self) {
+        for node in 1..=self.machines.len() {
+            for peer in self.peers(node) {
+                links::impair(node, peer, |link| link.loss_percent = 1);
+            }
+        }
+    }
+
+    async fn catch_up_slowly(&self, node: usize) -> Result<()> {
+        self.request(FaultRequest::Stop(node)).await;
+        self.write_records(BULK_RECORDS).await?;
+        self.slow_down_links(node);
+        self.request(FaultRequest::Start(node)).await;
+
+        let has_caught_up = wait_until(CATCH_UP_TIMEOUT, async || self.is_ready(node).await).await;
+        ensure!(has_caught_up, "node {node} doesn't catch up over a slow link");
+        Ok(())
+    }
+
+    /// Makes the leader hand over, and checks that the leadership doesn't swing back.
+    async fn hang_briefly(&self, node: usize) -> Result<()> {
+        let leads = async || {
+            self.status(node).await.is_some_and(|status| status.leader_id == Some(status.node_id))
+        };
+        self.machine(node).is_disk_hung.set(true);
+        let has_successor =
+            async || self.callers.leader_status().await.is_ok_and(|(leader, _)| leader != node);
+        let has_handed_over = wait_until(self.limits.notice, has_successor).await;
+        ensure!(has_handed_over, "node {node} leads although its disk hangs");
+
+        self.machine(node).is_disk_hung.set(false);
+        sleep(REPLICATION_DELAY).await;
+        let has_returned = wait_until(RETURN_DELAY_MIN, leads).await;
+        ensure!(!has_returned, "a hand-over returns to node {node} soon after its disk hung");
+        Ok(())
+    }
+
+    /// Restores a snapshot of a running follower's disk, and checks that the follower is fenced.
+    async fn set_disk_back(&mut self, node: usize) -> Result<()> {
+        let machine = self.machine(node);
+        let id = self.status(node).await.context("the follower doesn't respond")?.node_id;
+        let older_disk = machine.disk().fork();
+        self.write_records(1).await?;
+        sleep(REPLICATION_DELAY).await;
+
+        self.request(FaultRequest::Stop(node)).await;
+        machine.replace_disk(older_disk);
+        self.request(FaultRequest::Start(node)).await;
+        machine.may_stop.set(true);
+
+        let is_fenced = async || {
+            let reason = match self.status(node).await {
+                Some(status) => status.not_ready,
+                None => machine.stop_reason.borrow().clone(),
+            };
+            reason.is_some_and(|reason| reason.contains("old copy"))
+        };
+        ensure!(
+            wait_until(self.limits.notice, is_fenced).await,
+            "node {node} has lost acknowledged entries, but is not fenced"
+        );
+        self.outdated_member = Some(OutdatedMember { node, id });
+        self.mark_broken(node);
+        Ok(())
+    }
+
+    /// Damages the newest base file of a node, and checks that the node starts nevertheless.
+    async fn break_sector(&self, node: usize) -> Result<()> {
+        self.write_records(BULK_RECORDS).await?;
+        let has_base =
+            async || self.status(node).await.is_some_and(|status| status.base_index.is_some());
+        ensure!(wait_until(CALL_TIMEOUT, has_base).await, "node {node} writes no base file");
+        self.request(FaultRequest::Stop(node)).await;
+
+        let disk = self.machine(node).disk();
+        let dir = Path::new(DATA_DIR).join("state");
+        let mut names = disk.list(&dir)?;
+        names.retain(|name| name.starts_with("base-") && !name.contains('.'));
+        let base = dir.join(names.iter().max().context("the base file is gone")?);
+        // A start reads the header even if the file has an index.
+        disk.break_sector(&base, 0);
+
+        self.request(FaultRequest::Start(node)).await;
+        let is_repaired = wait_until(self.limits.notice, async || self.is_ready(node).await).await;
+        ensure!(is_repaired, "node {node} doesn't recover from an unreadable sector");
+        Ok(())
+    }
+
+    async fn reuse_address(&mut self, node: usize) -> Result<()> {
+        // Only a cluster with logins could make another cluster yield.
+        let foreigner = connect([FOREIGN_HOST]).await?;
+        foreigner.admin().create_tenant(TENANT, SettingsChange::new(), CALL_TIMEOUT).await?;
+        for tenant in [foreigner.tenant(TENANT)?, self.callers.tenant()?] {
+            tenant.create_family(NewFamily::new("erin", "web"), CALL_TIMEOUT).await?;
+        }
+
+        self.stop(node).await;
+        network::reuse_address_of(Some(node));
+        Ok(())
+    }
+
+    /// Removes a member, and adds its machine again with an empty disk.
+    async fn replace(&self, member: &OutdatedMember) -> Result<()> {
+        let OutdatedMember { node, id } = *member;
+        let admin = self.callers.cluster_client.admin();
+        self.request(FaultRequest::Stop(node)).await;
+
+        // A call may take effect although it fails, so the status decides.
+        let is_removed = async || {
+            let _ = admin.remove_member(id, CALL_TIMEOUT).await;
+            let Ok((_, status)) = self.callers.leader_status().await else { return false };
+            status.members.iter().all(|member| member.node_id != id)
+        };
+        ensure!(wait_until(CALL_TIMEOUT, is_removed).await, "node {node} can't be removed");
+
+        self.machine(node).replace_disk(MemDisk::new());
+        self.request(FaultRequest::Start(node)).await;
+        let address = self.callers.cluster.advertised_address(node);
+        let is_voter = true;
+        let is_added = async || {
+            let _ = admin.add_member(&address, is_voter, CALL_TIMEOUT).await;
+            self.is_ready(node).await
+        };
+        ensure!(wait_until(CALL_TIMEOUT, is_added).await, "node {node} can't be added again");
+        self.callers.control.member_changes.set(2);
+        Ok(())
+    }
+
+    async fn write_records(&self, count: usize) -> Result<()> {
+        let tenant = self.callers.tenant()?;
+        let writes = (0..count).map(|number| {
+            let mut value = vec![0; BULK_RECORD_BYTES];
+            choose(|rng| rng.fill_bytes(&mut value));
+            let record = NewRecord::new("bulk", digest(number.to_string())).value(value);
+            tenant.put_record(record, CALL_TIMEOUT)
+        });
+        try_join_all(writes).await.context("can't write large records")?;
+        Ok(())
+    }
+
+    async fn status(&self, node: usize) -> Option<ClusterStatus> {
+        self.callers.clients[node - 1].admin().status(STATUS_TIMEOUT).await.ok()
+    }
+
+    async fn is_ready(&self, node: usize) -> bool {
+        self.status(node).await.is_some_and(|status| status.not_ready.is_none())
+    }
+
+    async fn request(&self, request: FaultRequest) {
+        self.callers.control.request(request).await;
+    }
+
+    fn mark_broken(&mut self, node: usize) {
+        self.topology.broken_nodes.insert(node - 1);
+    }
+
+    fn machine(&self, node: usize) -> &'c Machine {
+        &self.machines[node - 1]
+    }
+
+    fn peers(&self, node: usize) -> impl Iterator<Item = usize> {
+        (1..=self.machines.len()).filter(move |peer| *peer != node)
+    }
+
+    fn choose_node_except(&self, excluded: &[usize]) -> usize {
+        let nodes = (1..=self.machines.len()).filter(|node| !excluded.contains(node));
+        choose(|rng| nodes.choose(rng)).expect("a cluster has at least three nodes")
+    }
+}
+
+fn lose_large_packets(from: usize, to: usize) {
+    links::impair(from, to, |link| link.packet_bytes_max = Some(PACKET_BYTES_MAX));
+}
