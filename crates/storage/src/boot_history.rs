@@ -95,7 +95,11 @@ impl BootHistory {
     }
 }
 
-fn read(dir: &DataDir) -> io::Result<Option<BootHistory>> {
+/// Reads the directory's boot history. Returns `None` if it has none.
+///
+/// # Errors
+/// Fails if the file is unreadable or damaged.
+pub fn read(dir: &DataDir) -> io::Result<Option<BootHistory>> {
     let file = dir.path().join(LIVES);
     if !dir.disk().exists(&file)? {
         return Ok(None);

@@ -175,6 +175,17 @@ pub fn open(
     Ok(Arc::new(disk))
 }
 
+/// Checks that [`open`] would accept `dir` with these keys. Changes nothing.
+///
+/// # Errors
+/// Returns an [`EncryptionError`] whose message describes the remedy.
+pub fn check(dir: &DataDir, operator_keys: &OperatorKeys) -> Result<(), EncryptionError> {
+    let keys_file = KeysFile::read(dir, operator_keys)?;
+    let is_fully_encrypted = keys_file.is_some_and(|(file, _)| file.is_fully_encrypted);
+    check_plaintext_files(dir, operator_keys, is_fully_encrypted)?;
+    Ok(())
+}
+
 /// Returns whether plaintext files must be refused. Turning encryption off allows them again.
 fn refuses_plaintext(operator: &OperatorKeys, is_fully_encrypted: bool) -> bool {
     operator.required || (is_fully_encrypted && operator.current.is_some())

@@ -70,6 +70,7 @@ mod record;
 mod recovery;
 mod segment;
 mod segment_allocator;
+mod verification;
 mod writer;
 
 use std::fmt;

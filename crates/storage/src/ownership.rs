@@ -207,6 +207,21 @@ impl NodeDirs<'_> {
         Ok(self.dir.set_incarnation(incarnation)?)
     }
 
+    /// Runs the checks that need neither an open log nor an open state. Changes nothing.
+    ///
+    /// # Errors
+    /// [`OwnershipError`] if the log is lost, or if the state is not marked as this node's.
+    pub fn check_unopened(&self) -> Result<(), OwnershipError> {
+        self.check_log_exists()?;
+        let Some(stamp) = self.dir.current_stamp() else { return Ok(()) };
+        let Some(incarnation) = stamp.incarnation else { return Ok(()) };
+        let has_files = self.dir.disk().list(self.state).is_ok_and(|names| !names.is_empty());
+        if has_files && self.read_state_owner()? != Some(encode(stamp, incarnation)) {
+            return Err(self.exchanged_error(stamp, self.state));
+        }
+        Ok(())
+    }
+
     /// Reads the state's `OWNER` file, if it exists. The content is not validated.
     fn read_state_owner(&self) -> Result<Option<Bytes>, OwnershipError> {
         let disk: &dyn Disk = self.dir.disk().as_ref();

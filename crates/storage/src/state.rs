@@ -76,6 +76,7 @@ mod overlay;
 mod packed;
 mod recovery;
 mod redo;
+mod repair;
 mod row_file;
 mod rows;
 mod sled_engine;
@@ -99,6 +100,7 @@ pub use error::{RowsError, StateError};
 pub use install::ReceivedBase;
 pub use marker::{Marker, MarkerError};
 pub use recovery::{Finding, OpenReport};
+pub use repair::UnrepairedDamage;
 pub use view::View;
 pub use written_keys::{TouchedKeys, WriteFilter};
 
@@ -212,6 +214,8 @@ struct Inner {
     layers: RwLock<Layers>,
     backpressure_gate: Gate,
     sled: Mutex<SledEngine>,
+    /// See [`State::sled_error`]. It has its own lock, because `sled` is held during disk I/O.
+    sled_error: Mutex<Option<String>>,
     /// This lock is held while a base file is built or installed. Always acquire it before
     /// `durable_marker`.
     base_build_lock: Mutex<()>,
@@ -288,6 +292,7 @@ impl State {
             layers: RwLock::new(layers),
             backpressure_gate: Gate::default(),
             sled: Mutex::default(),
+            sled_error: Mutex::default(),
             base_build_lock: Mutex::new(()),
             is_installing_base: AtomicBool::new(false),
             is_overdue: AtomicBool::new(false),

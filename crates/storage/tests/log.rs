@@ -8,6 +8,7 @@ mod encrypted;
 mod faults;
 mod kill;
 mod model;
+mod verification;
 
 use std::cell::RefCell;
 use std::path::Path;

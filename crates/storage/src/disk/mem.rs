@@ -82,6 +82,8 @@ struct Inode {
     synced_content: Vec<u8>,
     /// The changes since the last fsync, oldest first.
     unsynced_changes: Vec<UnsyncedFileChange>,
+    /// An offset at which reads fail with `EIO`.
+    broken_offset: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -192,6 +194,16 @@ impl MemDisk {
         change(&mut state.inodes[inode].synced_content);
     }
 
+    /// Makes every read that includes `offset` of a file fail with `EIO`, also after a crash.
+    ///
+    /// # Panics
+    /// If there is no such file.
+    pub fn break_sector(&self, path: &Path, offset: u64) {
+        let state = &mut *self.state.lock();
+        let inode = state.find_inode(path).unwrap_or_else(|| panic!("no file {}", path.display()));
+        state.inodes[inode].broken_offset = Some(offset);
+    }
+
     /// Returns a file's content including unsynced writes, or `None` if the file doesn't exist.
     #[must_use]
     pub fn content(&self, path: &Path) -> Option<Vec<u8>> {
@@ -210,7 +222,7 @@ impl MemDisk {
                 .map(|inode| Inode {
                     content: inode.content.clone(),
                     synced_content: inode.content.clone(),
-                    unsynced_changes: Vec::new(),
+                    ..Inode::default()
                 })
                 .collect();
             copied_state.names.clone_from(&from.names);
@@ -470,6 +482,12 @@ impl MemFile {
 impl DiskFile for MemFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let state = self.state()?;
+        if let Some(broken_offset) = state.inodes[self.inode].broken_offset
+            && (offset..offset + buffer.len() as u64).contains(&broken_offset)
+        {
+            return Err(rustix::io::Errno::IO.into());
+        }
+
         let content = &state.inodes[self.inode].content;
         let rest = content.get(offset as usize..).unwrap_or(&[]);
         let count = rest.len().min(buffer.len());

@@ -24,6 +24,9 @@ static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
 /// Retry interval for opening a file while file descriptors are exhausted.
 const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How often a read is repeated after `EIO`, before the sector counts as damaged.
+const READ_RETRIES_MAX: u32 = 2;
+
 /// [`Disk::discard`] truncates a large file in steps of this size, and sleeps after each step.
 const TRUNCATE_STEP_BYTES: u64 = 4 << 20;
 const TRUNCATE_STEP_DELAY: Duration = Duration::from_millis(2);
@@ -208,8 +211,12 @@ impl Disk for RealDisk {
 
 impl DiskFile for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        let mut retries = 0;
         loop {
             match self.0.read_at(buffer, offset) {
+                Err(error) if super::is_device_error(&error) && retries < READ_RETRIES_MAX => {
+                    retries += 1;
+                }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 other => return other,
             }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::error::{EncryptionError, io_error};
 use super::keyring::{FILE_HEADER_BYTES, Keyring, finish_header, parse_file_id};
 use crate::data_dir::{AUDIT, DataDir};
-use crate::disk::Disk;
+use crate::disk::{Disk, is_device_error};
 
 /// The magic bytes of unencrypted state files.
 const PLAINTEXT_STATE_MAGICS: [&[u8]; 2] = [b"jetonbas", b"jetonred"];
@@ -66,10 +66,13 @@ fn is_plaintext(raw_disk: &dyn Disk, path: &Path, name: &str) -> io::Result<bool
             finish_header(&mut plaintext_header, None);
             Ok(header == plaintext_header)
         }
-        "base" | "redo" => {
-            let Some(header) = read_header(raw_disk, path)? else { return Ok(false) };
-            Ok(PLAINTEXT_STATE_MAGICS.iter().any(|magic| header.starts_with(magic)))
-        }
+        "base" | "redo" => match read_header(raw_disk, path) {
+            Ok(Some(header)) => {
+                Ok(PLAINTEXT_STATE_MAGICS.iter().any(|magic| header.starts_with(magic)))
+            }
+            Err(error) if !is_device_error(&error) => Err(error),
+            Ok(None) | Err(_) => Ok(false),
+        },
         _ => Ok(false),
     }
 }
@@ -100,9 +103,14 @@ pub(super) fn is_outdated(raw_disk: &dyn Disk, path: &Path, keyring: &Keyring) -
         return Ok(keyring.encrypts);
     }
 
-    // A file shorter than a header has no id, and counts as plaintext.
-    let Some(header) = read_header(raw_disk, path)? else { return Ok(false) };
-    Ok(keyring.is_outdated(parse_file_id(&header).as_ref()))
+    match read_header(raw_disk, path) {
+        // A file shorter than a header has no id, and counts as plaintext.
+        Ok(Some(header)) => Ok(keyring.is_outdated(parse_file_id(&header).as_ref())),
+        Ok(None) => Ok(false),
+        // The file may need an earlier key, so that key must stay until the file is replaced.
+        Err(error) if is_device_error(&error) => Ok(true),
+        Err(error) => Err(error),
+    }
 }
 
 /// Reads a file's header, padded with zeros. Returns `None` if the file is missing or empty.

@@ -52,7 +52,7 @@ pub struct Shared {
     write_queued: Condvar,
     /// Signals that a batch was synced, or that the log has failed.
     batch_synced: Condvar,
-    writer: Mutex<Writer>,
+    pub writer: Mutex<Writer>,
     pub index: Arc<Mutex<Index>>,
     /// Preallocates the next (spare) segment, removes old segments, and detects a full disk.
     pub spare: Arc<SegmentAllocator>,

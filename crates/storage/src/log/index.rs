@@ -5,6 +5,7 @@
 //! its first entry and a list of offsets.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use super::segment::SegmentFile;
 
@@ -168,6 +169,12 @@ impl Index {
         let closed_segments = self.segments.iter().rev().skip(1);
         let outdated_segments = closed_segments.filter(|segment| segment.file.outdated);
         outdated_segments.map(|segment| segment.next_index().saturating_sub(1)).max()
+    }
+
+    /// Returns the sequence numbers of the segments in use.
+    pub fn sequences(&self) -> Range<u64> {
+        let first = self.segments.front().map_or(0, |segment| segment.sequence);
+        first..first + self.segments.len() as u64
     }
 
     pub fn segment_count(&self) -> usize {

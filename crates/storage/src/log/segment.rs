@@ -167,7 +167,7 @@ pub fn create(
 }
 
 /// Returns the disk without its encryption wrapper, because segments encrypt their own records.
-fn raw_disk(disk: &dyn Disk) -> &dyn Disk {
+pub fn raw_disk(disk: &dyn Disk) -> &dyn Disk {
     disk.encryption().map_or(disk, |encrypted| encrypted.inner())
 }
 
@@ -179,7 +179,7 @@ pub fn open(
 ) -> Result<(SegmentFile, Vec<u8>), LogError> {
     let file = raw_disk(disk).open(path).map_err(LogError::io("open", path))?;
     let content = file.read_all().map_err(LogError::io("read", path))?;
-    check_header(path, &content, sequence)?;
+    check_header(path, &content, content.len() as u64, sequence)?;
 
     let id = parse_file_id(&content);
     let keyring = disk.encryption().map(|encrypted| encrypted.keyring());
@@ -217,7 +217,12 @@ fn encode_header(sequence: u64, bytes: u64, id: Option<&FileId>) -> [u8; FIRST_R
 
 /// Validates a segment's header: its checksum, magic and format, its sequence number, and the file
 /// length that it records.
-fn check_header(file: &Path, content: &[u8], expected_sequence: u64) -> Result<(), LogError> {
+pub fn check_header(
+    file: &Path,
+    content: &[u8],
+    actual_bytes: u64,
+    expected_sequence: u64,
+) -> Result<(), LogError> {
     let corruption_error = |reason: &str| LogError::damaged(file, 0, reason);
     let Some(header) = content.first_chunk::<FIRST_RECORD_OFFSET>() else {
         return Err(corruption_error("the file is shorter than a segment's header"));
@@ -244,8 +249,8 @@ fn check_header(file: &Path, content: &[u8], expected_sequence: u64) -> Result<(
     if sequence != expected_sequence {
         return Err(corruption_error("its header names another segment: the file was renamed"));
     }
-    if file_bytes != content.len() as u64 {
-        let reason = format!("its header names {file_bytes} bytes, it has {}", content.len());
+    if file_bytes != actual_bytes {
+        let reason = format!("its header names {file_bytes} bytes, it has {actual_bytes}");
         return Err(corruption_error(&reason));
     }
     Ok(())

@@ -26,7 +26,7 @@ const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Preallocates and removes segments. Shared by the flusher and the thread that runs [`Self::run`].
 pub struct SegmentAllocator {
-    disk: Arc<dyn Disk>,
+    pub disk: Arc<dyn Disk>,
     dir: PathBuf,
     segment_bytes: u64,
     /// Whether segments are created and removed on the calling thread instead of a background
@@ -116,6 +116,24 @@ impl SegmentAllocator {
             drop(state);
             self.wake();
         }
+    }
+
+    /// Returns the sequence number of the preallocated segment, if there is one.
+    pub fn blank_sequence(&self) -> Option<u64> {
+        self.state.lock().preallocated_segment.as_ref().map(|(sequence, _)| *sequence)
+    }
+
+    /// Creates the preallocated segment `sequence` again. Returns `false` and does nothing if the
+    /// writer has already taken that segment.
+    pub fn replace_blank(self: &Arc<Self>, sequence: u64) -> bool {
+        let mut state = self.state.lock();
+        if state.preallocated_segment.take_if(|(ready, _)| *ready == sequence).is_none() {
+            return false;
+        }
+        state.requested_sequence = Some(sequence);
+        drop(state);
+        self.wake();
+        true
     }
 
     /// Returns whether a background thread creates and removes the segments.
@@ -342,7 +360,11 @@ impl SegmentAllocator {
         }
 
         let path = segment::path(&self.dir, sequence);
-        if let Err(error) = self.disk.discard(&path).and_then(|()| self.disk.sync_dir(&self.dir)) {
+        let removal = match self.disk.discard(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            other => other,
+        };
+        if let Err(error) = removal.and_then(|()| self.disk.sync_dir(&self.dir)) {
             self.state.lock().removal_failed = true;
             tracing::warn!(
                 file = %path.display(),

@@ -101,6 +101,11 @@ impl Writer {
         writer
     }
 
+    /// Returns the offset up to which the segment `sequence` is synced, or `None` if it is sealed.
+    pub fn synced_offset(&self, sequence: u64) -> Option<usize> {
+        if sequence == self.tail.sequence { Some(self.synced_to) } else { None }
+    }
+
     /// Adds the records of `op` to the buffer. They are durable after [`Writer::sync`].
     pub fn write(&mut self, op: &WriteOperation) -> Result<(), LogError> {
         match op {

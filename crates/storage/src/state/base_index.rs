@@ -18,8 +18,8 @@
 //! | rename it, sync the directory | the index | uses it |
 //!
 //! After starting from an index, the node verifies the base's frames incrementally. Any reader that
-//! detects corruption removes the index. The next start then reads the whole base, detects the
-//! corruption too, and rebuilds the state.
+//! detects corruption removes the index. If the node stops before it has repaired the base, the
+//! next start therefore reads the whole base, and rebuilds the state.
 
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ impl State {
     /// while a base is being built.
     ///
     /// # Errors
-    /// Corruption and I/O errors stop the store. A full disk does not.
+    /// I/O errors and corruption that can't be repaired stop the store. A full disk does not.
     pub fn maintain_base(&self) -> Result<(), StateError> {
         let Some(_building) = self.inner.base_build_lock.try_lock() else { return Ok(()) };
         let base = self.layers().base();
@@ -70,6 +70,7 @@ impl State {
             }),
             None => Ok(()),
         };
+        let result = result.or_else(|error| self.repair_base_after(error));
         self.maintain_sled().and(result).map_err(|error| self.stop_on_error(error))
     }
 

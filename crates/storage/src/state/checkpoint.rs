@@ -168,8 +168,11 @@ impl State {
             return Ok(self.base());
         }
 
-        let is_built =
-            self.build_base_from_redo_files().map_err(|error| self.stop_on_error(error))?;
+        let result = self.build_base_from_redo_files().or_else(|error| {
+            self.repair_base_after(error)?;
+            self.build_base_from_redo_files()
+        });
+        let is_built = result.map_err(|error| self.stop_on_error(error))?;
         if is_built { Ok(self.base()) } else { Ok(None) }
     }
 

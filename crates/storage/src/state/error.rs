@@ -76,8 +76,8 @@ pub enum StateError {
     /// The node can't recover its state from any of its files, and must be replaced.
     #[error(
         "this node's state is lost: {rows}, and its base file can't be used. Remove the node from \
-         the cluster, empty its data directory and add it again as a new node; the other \
-         nodes hold everything that was acknowledged"
+         the cluster, move its data aside and add it again as a new node. If the other nodes \
+         have no majority, keep all data directories for jeton recover"
     )]
     Lost {
         /// The reason why the rows are unusable.
@@ -115,5 +115,15 @@ impl StateError {
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         matches!(self, Self::Disk { source, .. } if disk::is_full(source))
+    }
+
+    /// Whether the disk has returned `EIO`.
+    pub(super) fn is_device_error(&self) -> bool {
+        match self {
+            Self::Disk { source, .. } | Self::Rows(RowsError::Disk(source)) => {
+                disk::is_device_error(source)
+            }
+            _ => false,
+        }
     }
 }

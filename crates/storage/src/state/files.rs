@@ -156,6 +156,8 @@ pub(super) fn redo_bytes(
 }
 
 fn file_len(disk: &dyn Disk, path: &Path) -> Result<u64, StateError> {
+    // Bypass the encryption, which would fail on a file whose header is damaged.
+    let disk = disk.encryption().map_or(disk, |encrypted| encrypted.inner());
     disk.open(path).and_then(|file| file.len()).map_err(disk_error("measure", path))
 }
 

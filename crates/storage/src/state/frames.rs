@@ -127,6 +127,11 @@ impl Frames {
         Ok(())
     }
 
+    /// Returns whether all frames can be read through the open file, and match their checksums.
+    pub(super) fn is_readable(&self) -> bool {
+        self.frames.parts().all(|frame| self.read_stored_bytes(frame).is_ok())
+    }
+
     /// Returns whether an index file may be written: there is none yet, and the index has not been
     /// invalidated.
     pub(super) fn can_write_index(&self) -> bool {

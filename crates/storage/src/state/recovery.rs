@@ -10,6 +10,7 @@ use std::path::Path;
 use bytes::Bytes;
 use jeton_core::tables::PINNED_END;
 use jeton_core::tables::digest::row_digest;
+use jeton_core::text::error_chain;
 
 use super::error::{RowsError, StateError};
 use super::files::{self, StateFiles, base_path, incoming_path, index_path, remove};
@@ -109,7 +110,8 @@ pub(super) fn recover(
     let state_files = files::list_state_files(disk, dir)?;
     let report = OpenReport { findings, ..OpenReport::default() };
     let recovered_state =
-        Recovery { location, uses_index, disk, dir, state_files, report }.run()?;
+        Recovery { location, uses_index, disk, dir, state_files, report, read_error: None }
+            .run()?;
 
     for finding in &recovered_state.report.findings {
         tracing::warn!(?finding, "opening the state");
@@ -124,6 +126,8 @@ struct Recovery<'p> {
     dir: &'p Path,
     state_files: StateFiles,
     report: OpenReport,
+    /// The first `EIO` because of which a file was treated as damaged.
+    read_error: Option<StateError>,
 }
 
 impl Recovery<'_> {
@@ -133,6 +137,11 @@ impl Recovery<'_> {
         for base in self.state_files.base_indexes.clone().into_iter().rev() {
             match self.load_from_base(Some(base)) {
                 Ok((loaded, changes)) => return self.finish(loaded, changes),
+                Err(error) if error.is_device_error() => {
+                    let reason = error_chain(&error);
+                    self.report.findings.push(Finding::BaseDamaged { index: base, reason });
+                    self.read_error.get_or_insert(error);
+                }
                 Err(error) => {
                     let Some(reason) = describe_damage(&error) else { return Err(error) };
                     self.report.findings.push(Finding::BaseDamaged { index: base, reason });
@@ -146,7 +155,7 @@ impl Recovery<'_> {
         // redo files to be removed.
         let (loaded, changes) = self.load_from_base(None)?;
         match first_error {
-            Some(base_error) if loaded.marker.is_none() => {
+            Some(base_error) if loaded.marker.is_none() && self.read_error.is_none() => {
                 let rows = "the changes before it are missing".to_owned();
                 Err(StateError::Lost { rows, base: Box::new(base_error) })
             }
@@ -248,10 +257,15 @@ impl Recovery<'_> {
         }
     }
 
-    /// Records a finding if `error` reports that the redo file is corrupt. Returns any other error
-    /// to the caller.
+    /// Records a finding if `error` reports that the redo file is corrupt or unreadable. Returns
+    /// any other error to the caller.
     fn record_damaged_redo(&mut self, index: u64, error: StateError) -> Result<(), StateError> {
-        let finding = Finding::RedoDamaged { index, reason: describe_damage(&error).ok_or(error)? };
+        let finding = Finding::RedoDamaged { index, reason: error_chain(&error) };
+        if error.is_device_error() {
+            self.read_error.get_or_insert(error);
+        } else if describe_damage(&error).is_none() {
+            return Err(error);
+        }
         if !self.report.findings.contains(&finding) {
             self.report.findings.push(finding);
         }
@@ -305,6 +319,14 @@ impl Recovery<'_> {
         loaded_base: LoadedBase,
         changes: ReplayedChanges,
     ) -> Result<RecoveredState, StateError> {
+        // The log may begin only after the newest base. If the readable files don't reach that
+        // far, keep all files, because the disk may recover.
+        let applied_index = loaded_base.marker.as_ref().map(|marker| marker.index);
+        if applied_index < self.state_files.base_indexes.last().copied()
+            && let Some(error) = self.read_error.take()
+        {
+            return Err(error);
+        }
         self.remove_unused_files(&loaded_base)?;
 
         let opened_base = loaded_base.base.info().map(|info| info.marker.index);
@@ -441,5 +463,5 @@ pub(super) fn describe_damage(error: &StateError) -> Option<String> {
         | StateError::Marker(_) => true,
         _ => false,
     };
-    is_corruption.then(|| jeton_core::text::error_chain(error))
+    is_corruption.then(|| error_chain(error))
 }

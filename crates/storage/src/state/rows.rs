@@ -146,6 +146,11 @@ impl Rows {
         Arc::clone(&self.0.read().base)
     }
 
+    /// Returns the sequence number of the last write that the base file contains.
+    pub(super) fn last_base_write(&self) -> WriteNumber {
+        self.0.read().last_base_write
+    }
+
     /// Locks the table for writing.
     pub(super) fn table(&self) -> impl std::ops::DerefMut<Target = SortedTable> {
         RwLockWriteGuard::map(self.0.write(), |inner| &mut inner.table)

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use jeton_core::tables::ReadTables as _;
-use jeton_storage::state::{BaseReader, Finding, State, StateError};
+use jeton_storage::state::{BaseReader, Finding, State, StateError, UnrepairedDamage};
 
-use super::world::{DIR, Log, SimulatedMachine, bit_step, skip_log_sync};
+use super::world::{DIR, Log, SimulatedMachine, bit_step, run_encrypted, skip_log_sync};
 
 fn log() -> Log {
     let mut log = Log::default();
@@ -147,14 +147,14 @@ pub fn reading_a_corrupt_frame_returns_an_error() {
     assert!(state.view().get(&[0x50, 1]).is_err());
     assert!(state.view().scan(b"\x50", b"\x60", 9).is_err());
 
-    // Maintenance rechecks the frame and stops the store. A restart then rebuilds the state.
-    assert!(state.base_needs_maintenance() && state.maintain_base().is_err());
-    let message = state.check().unwrap_err().to_string();
-    assert!(message.contains(path.to_str().unwrap()), "{message}");
+    // Maintenance rechecks the frame, and repairs the file.
+    assert!(state.base_needs_maintenance());
+    state.maintain_base().unwrap();
+    log.assert_matches(&state);
     drop(state);
 
     let (state, report) = world.open().unwrap();
-    assert!(report.rebuilt);
+    assert!(!report.rebuilt);
     assert_eq!(report.applied, Some(log.marker(4)));
     log.assert_matches(&state);
 }
@@ -277,4 +277,98 @@ fn second_base_file_is_due_after_installing_a_snapshot() {
 
 fn base_file(world: &SimulatedMachine, base: u64) -> PathBuf {
     newest_file(world, &format!("base-{base:020}"))
+}
+
+/// The ways in which a file is lost: a flipped bit, `EIO` in its header or its end, and deletion.
+const FILE_FAULTS: [fn(&SimulatedMachine, &Path); 4] = [
+    |world, path| world.disk.flip_bit(path, file_bytes(world, path) * 6),
+    |world, path| world.disk.break_sector(path, 0),
+    |world, path| world.disk.break_sector(path, file_bytes(world, path) - 40),
+    |world, path| world.state_disk().remove(path).unwrap(),
+];
+
+fn file_bytes(world: &SimulatedMachine, path: &Path) -> u64 {
+    world.disk.content(path).unwrap().len() as u64
+}
+
+#[test]
+fn state_opens_after_the_loss_of_any_one_file() {
+    let log = log();
+    for name in populated_world(&log, &[1, 3]).0.files() {
+        for fault in FILE_FAULTS {
+            let (world, _) = populated_world(&log, &[1, 3]);
+            fault(&world, &Path::new(DIR).join(&name));
+            let (state, _) = world.open().unwrap();
+            assert!(state.checkpointed() >= 3, "{name}");
+            log.assert_matches(&state);
+        }
+    }
+}
+
+#[test]
+fn open_state_repairs_its_base_and_its_fallback() {
+    let log = log();
+    for name in [format!("base-{:020}", 1), format!("redo-{:020}", 2), format!("base-{:020}", 3)] {
+        for fault in FILE_FAULTS {
+            let (world, state) = populated_world(&log, &[1, 3]);
+            assert!(state.has_all_files());
+            log.apply(&state, 5).unwrap();
+            fault(&world, &Path::new(DIR).join(&name));
+            assert!(world.files().contains(&name) || !state.has_all_files(), "{name}");
+
+            state.verify_and_repair().unwrap();
+            assert_eq!(state.wants_base(), !name.ends_with('3'), "{name}");
+            BaseReader::verify(&*world.state_disk(), &base_file(&world, 3)).unwrap();
+            log.assert_matches(&state);
+
+            state.build_base().unwrap();
+            state.verify_and_repair().unwrap();
+            assert!(state.has_all_files() && !state.wants_base(), "{name}");
+        }
+    }
+}
+
+#[test]
+fn lost_files_are_repaired_with_encryption() {
+    run_encrypted(state_opens_after_the_loss_of_any_one_file);
+    run_encrypted(open_state_repairs_its_base_and_its_fallback);
+}
+
+#[test]
+fn power_cut_during_a_repair_loses_nothing() {
+    let log = log();
+    for calls in 0.. {
+        let (world, state) = populated_world(&log, &[1, 3]);
+        FILE_FAULTS[0](&world, &base_file(&world, 3));
+        world.disk.stop_after(calls);
+        let result = state.verify_and_repair();
+        drop(state);
+        world.crash(calls);
+
+        let (state, report) = world.open().unwrap();
+        assert_eq!(report.applied, Some(log.marker(4)));
+        log.assert_matches(&state);
+        if result.is_ok() {
+            break;
+        }
+    }
+}
+
+#[test]
+fn unreadable_files_are_reported_and_kept_if_nothing_replaces_them() {
+    let log = log();
+    let (world, state) = populated_world(&log, &[1, 3]);
+    let files = world.files();
+    let break_file = |name: String| FILE_FAULTS[2](&world, &Path::new(DIR).join(name));
+
+    break_file(format!("redo-{:020}", 4));
+    assert!(matches!(state.verify_and_repair(), Err(UnrepairedDamage::Redo(_))));
+    break_file(format!("redo-{:020}", 2));
+    break_file(format!("base-{:020}", 3));
+    assert!(matches!(state.verify_and_repair(), Err(UnrepairedDamage::Base(_))));
+    state.check().unwrap();
+
+    drop(state);
+    assert!(matches!(world.open(), Err(StateError::Disk { .. })));
+    assert_eq!(world.files(), files);
 }

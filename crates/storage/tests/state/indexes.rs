@@ -125,14 +125,15 @@ fn corrupt_or_mismatched_index_file_is_replaced() {
 }
 
 #[test]
-fn base_corruption_detected_at_run_time_is_repaired_at_next_start() {
+fn base_corruption_detected_at_run_time_is_repaired() {
     let log = log(1);
 
-    // Each of these operations must detect corruption that the startup has missed.
+    // Each of these operations must detect corruption that the startup has missed. The first two
+    // repair it at once, and the others leave that to the next start.
     let detectors: [fn(&State) -> bool; 4] = [
-        |state| state.maintain_base().is_err() && state.begin().is_err(),
+        |state| state.maintain_base().is_ok(),
+        |state| state.build_base().is_ok(),
         |state| state.view().scan(&key(0), &key(99), 99).is_err(),
-        |state| state.build_base().is_err(),
         |state| state.remove_older_files().is_err(),
     ];
 
@@ -143,12 +144,14 @@ fn base_corruption_detected_at_run_time_is_repaired_at_next_start() {
 
         let (mut state, mut report) = open(&machine);
         if !report.rebuilt {
-            assert!(detectors[late_detections % detectors.len()](&state), "bit {bit}");
+            let detector = late_detections % detectors.len();
+            assert!(detectors[detector](&state), "bit {bit}");
             late_detections += 1;
             (state, report) = open(&machine);
+            assert_eq!(report.rebuilt, detector >= 2, "bit {bit}");
         }
 
-        assert_eq!((report.rebuilt, report.applied), (true, Some(log.marker(4))), "bit {bit}");
+        assert_eq!(report.applied, Some(log.marker(4)), "bit {bit}");
         log.assert_matches(&state);
     }
 

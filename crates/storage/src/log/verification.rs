@@ -1,0 +1,150 @@
+//! Verifies the segment files of an open log. The log itself uses open handles and its cache, so it
+//! would notice a deleted or damaged file only at the next start.
+//!
+//! Only a blank segment is replaced here. The caller gets rid of any other by purging its entries.
+
+use std::io::{self, BufRead as _, BufReader, Read};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::record::{self, HEADER_BYTES, Kind};
+use super::segment::{self, FIRST_RECORD_OFFSET};
+use super::{LogError, RaftLog};
+use crate::background;
+use crate::disk::{Disk, DiskFile};
+
+const READ_BUFFER_BYTES: usize = 256 << 10;
+
+impl RaftLog {
+    /// Returns the path of the segment that is being written, if that file was deleted or moved.
+    /// Writes still succeed in that case, but a restart loses them.
+    #[must_use]
+    pub fn missing_live_segment(&self) -> Option<PathBuf> {
+        let shared = &self.inner.shared;
+        let sequence = shared.index.lock().sequences().next_back()?;
+        if self.is_missing(sequence) && self.is_in_use(sequence) {
+            return Some(segment::path(&shared.dir, sequence));
+        }
+        None
+    }
+
+    /// Returns whether all segment files are in place, without reading them.
+    #[must_use]
+    pub fn has_all_files(&self) -> bool {
+        let shared = &self.inner.shared;
+        if shared.spare.blank_sequence().is_some_and(|blank| self.is_missing(blank)) {
+            return false;
+        }
+        let mut sequences = shared.index.lock().sequences();
+        !sequences.any(|sequence| self.is_missing(sequence) && self.is_in_use(sequence))
+    }
+
+    /// Reads all segments, and compares the checksums of their synced records.
+    ///
+    /// # Errors
+    /// Fails if a segment that is in use is missing, unreadable or damaged. The log keeps running.
+    pub fn verify(&self) -> Result<(), LogError> {
+        let shared = &self.inner.shared;
+        if let Some(blank) = shared.spare.blank_sequence()
+            && self.verify_blank_segment(blank).is_err()
+            && shared.spare.replace_blank(blank)
+        {
+            tracing::warn!(segment = blank, "a damaged or missing blank log segment is replaced");
+        }
+
+        let sequences = shared.index.lock().sequences();
+        for sequence in sequences {
+            // A purge may remove the segment while it is being read.
+            if let Err(error) = self.verify_segment(sequence)
+                && self.is_in_use(sequence)
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    fn verify_segment(&self, sequence: u64) -> Result<(), LogError> {
+        let synced_offset = self.inner.shared.writer.lock().synced_offset(sequence);
+        let path = segment::path(&self.inner.shared.dir, sequence);
+        let mut reader = self.open_segment(sequence)?;
+        let mut offset = FIRST_RECORD_OFFSET;
+        let mut bytes = Vec::new();
+
+        while synced_offset.is_none_or(|end| offset < end) {
+            let damage = || LogError::damaged(&path, offset, "a record's checksum does not match");
+            bytes.resize(HEADER_BYTES, 0);
+            reader.read_exact(&mut bytes).map_err(LogError::io("read", &path))?;
+            let header = record::decode_header(&bytes).ok_or_else(damage)?;
+
+            bytes.resize(record::size(header.payload_bytes), 0);
+            reader.read_exact(&mut bytes[HEADER_BYTES..]).map_err(LogError::io("read", &path))?;
+            header.payload(&bytes).ok_or_else(damage)?;
+            if header.kind == Kind::Seal {
+                break;
+            }
+            offset += bytes.len();
+        }
+
+        // A start also reads the unused rest of the file.
+        io::copy(&mut reader, &mut io::sink()).map_err(LogError::io("read", &path))?;
+        Ok(())
+    }
+
+    fn verify_blank_segment(&self, sequence: u64) -> Result<(), LogError> {
+        let path = segment::path(&self.inner.shared.dir, sequence);
+        let mut reader = self.open_segment(sequence)?;
+        loop {
+            let bytes = reader.fill_buf().map_err(LogError::io("read", &path))?;
+            if bytes.is_empty() {
+                return Ok(());
+            }
+            if bytes.iter().any(|byte| *byte != 0) {
+                return Err(LogError::damaged(&path, FIRST_RECORD_OFFSET, "it is not blank"));
+            }
+            let bytes_read = bytes.len();
+            reader.consume(bytes_read);
+        }
+    }
+
+    /// Opens a segment by its name, checks its header, and returns a reader of its records.
+    fn open_segment(&self, sequence: u64) -> Result<BufReader<SequentialReader>, LogError> {
+        let path = segment::path(&self.inner.shared.dir, sequence);
+        let file = self.raw_disk().open(&path).map_err(LogError::io("open", &path))?;
+        let file_bytes = file.len().map_err(LogError::io("measure", &path))?;
+        let mut header = [0; FIRST_RECORD_OFFSET];
+        file.read_exact_at(&mut header, 0).map_err(LogError::io("read", &path))?;
+        segment::check_header(&path, &header, file_bytes, sequence)?;
+
+        let reader = SequentialReader { file, offset: FIRST_RECORD_OFFSET as u64 };
+        Ok(BufReader::with_capacity(READ_BUFFER_BYTES, reader))
+    }
+
+    fn is_missing(&self, sequence: u64) -> bool {
+        let path = segment::path(&self.inner.shared.dir, sequence);
+        matches!(self.raw_disk().exists(&path), Ok(false))
+    }
+
+    fn is_in_use(&self, sequence: u64) -> bool {
+        self.inner.shared.index.lock().sequences().contains(&sequence)
+    }
+
+    fn raw_disk(&self) -> &dyn Disk {
+        segment::raw_disk(self.inner.shared.spare.disk.as_ref())
+    }
+}
+
+/// Reads a file from `offset` on, and lets other threads run between the reads.
+struct SequentialReader {
+    file: Arc<dyn DiskFile>,
+    offset: u64,
+}
+
+impl Read for SequentialReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        background::maybe_yield();
+        let bytes_read = self.file.read_at(buffer, self.offset)?;
+        self.offset += bytes_read as u64;
+        Ok(bytes_read)
+    }
+}
