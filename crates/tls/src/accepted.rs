@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rustls::ServerConfig;
+use rustls::pki_types::UnixTime;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -21,7 +22,9 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{FallibleAccept, TlsAcceptor};
 use tonic::transport::server::Connected;
 
+use crate::caller_certificates::CallerCertificates;
 use crate::material::revoked::RevokedCertificates;
+use crate::material::validity::Validity;
 use crate::material::{Certificate, parse_peer_chain};
 use crate::mode::Callers;
 use crate::network;
@@ -69,6 +72,9 @@ pub struct IncomingConnection {
     callers: Callers,
     /// The port's current list of revoked certificates, which a reload replaces.
     revoked_certificates: Arc<ArcSwap<RevokedCertificates>>,
+    caller_certificates: Arc<CallerCertificates>,
+    /// Keeps the caller in `caller_certificates` while this connection is open.
+    caller_validity: Option<Arc<Validity>>,
 }
 
 enum ConnectionState {
@@ -99,6 +105,8 @@ impl IncomingConnection {
             handshake: Arc::default(),
             callers: Callers::Clients,
             revoked_certificates: Arc::default(),
+            caller_certificates: Arc::default(),
+            caller_validity: None,
         }
     }
 
@@ -110,6 +118,7 @@ impl IncomingConnection {
         required: bool,
         callers: Callers,
         revoked_certificates: Arc<ArcSwap<RevokedCertificates>>,
+        caller_certificates: Arc<CallerCertificates>,
     ) -> Self {
         Self {
             state: ConnectionState::Undecided { stream, server, required },
@@ -118,6 +127,8 @@ impl IncomingConnection {
             handshake: Arc::default(),
             callers,
             revoked_certificates,
+            caller_certificates,
+            caller_validity: None,
         }
     }
 
@@ -221,6 +232,13 @@ impl IncomingConnection {
             self.state = ConnectionState::Closed;
             let message = "a client's certificate, but only nodes may connect";
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+        }
+
+        if self.callers == Callers::Clients
+            && let Some(certificate) = &certificate
+        {
+            let now_s = UnixTime::now().as_secs();
+            self.caller_validity = self.caller_certificates.record(certificate, now_s);
         }
 
         // This can't fail: the cell is set only here.

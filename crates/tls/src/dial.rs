@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::http::Uri;
@@ -236,6 +236,38 @@ impl Dialer {
     }
 }
 
+/// A handshake with a member has failed because of a certificate. Contains the reason.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum HandshakeRefusal {
+    /// The member refuses this node's certificate.
+    ByMember(String),
+    /// This node refuses the member's certificate.
+    ByThisNode(String),
+}
+
+impl HandshakeRefusal {
+    /// Opens a new connection to the member at `address`, with the certificate of `local_port`.
+    /// Returns `None` if the handshake succeeds, or fails for another reason than a certificate.
+    /// The caller must set a timeout.
+    pub async fn probe(local_port: &Port, address: &str) -> Option<Self> {
+        let (host, port) = address.rsplit_once(':')?;
+        let host = host.trim_matches(['[', ']']);
+        let stream = addresses::connect(host, port.parse().ok()?).await.ok()?;
+        let error = match handshake(local_port.client_config()?, host, stream).await {
+            // In TLS 1.3, the member's alert arrives in place of its first HTTP/2 frame.
+            Ok(mut stream) => stream.read_u8().await.err()?,
+            Err(error) => error,
+        };
+
+        let reason = with_advice(&error).to_string();
+        match as_rustls_error(&error)? {
+            rustls::Error::AlertReceived(_) => Some(Self::ByMember(reason)),
+            rustls::Error::InvalidCertificate(_) => Some(Self::ByThisNode(reason)),
+            _ => None,
+        }
+    }
+}
+
 async fn handshake<S: Stream>(
     config: Arc<ClientConfig>,
     server_name: &str,
@@ -272,11 +304,14 @@ fn peer_lacks_tls(error: &io::Error) -> bool {
 /// error that explains the reason. In TLS 1.3, such an alert arrives after the handshake, with the
 /// first read.
 fn explain_refusal(error: &io::Error) -> Option<io::Error> {
-    use rustls::AlertDescription::{CertificateExpired, CertificateRevoked, UnknownCA};
+    use rustls::AlertDescription::{
+        CertificateExpired, CertificateRevoked, UnknownCA, UnsupportedCertificate,
+    };
     let reason = match as_rustls_error(error)? {
         rustls::Error::AlertReceived(CertificateRevoked) => "was revoked: get a new one",
         rustls::Error::AlertReceived(CertificateExpired) => "has expired: renew it",
         rustls::Error::AlertReceived(UnknownCA) => "is from an authority that it doesn't trust",
+        rustls::Error::AlertReceived(UnsupportedCertificate) => "doesn't allow clientAuth",
         _ => return None,
     };
     let message = format!("it refuses the caller's certificate, which {reason}");

@@ -28,11 +28,13 @@ mod verify;
 
 // Incoming and outgoing connections.
 mod accepted;
+mod caller_certificates;
 mod dial;
 mod port;
 
 pub use accepted::{ConnectionInfo, Handshake, IncomingConnection};
-pub use dial::{ClientTls, Dialer, OutgoingConnection, PeerVerifier};
+pub use dial::{ClientTls, Dialer, HandshakeRefusal, OutgoingConnection, PeerVerifier};
+pub use material::validity::Validity;
 pub use material::{Certificate, Files, TlsError};
 pub use mode::{Callers, Mode, Oldest};
 pub use names::Names;

@@ -6,6 +6,7 @@
 //! unreliable here, because mounted secrets are replaced by swapping symbolic links.
 
 pub(crate) mod revoked;
+pub(crate) mod validity;
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -20,6 +21,7 @@ use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
 use crate::material::revoked::RevokedCertificates;
+use crate::material::validity::{Validity, find_issuers};
 use crate::names::Names;
 
 /// The paths of the PEM files with a certificate, its private key, and the trusted CAs.
@@ -87,6 +89,8 @@ pub(crate) struct TlsMaterial {
     pub(crate) identity: Option<(Arc<CertifiedKey>, Certificate)>,
     pub(crate) authorities: Option<Arc<RootCertStore>>,
     pub(crate) revoked_certificates: RevokedCertificates,
+    /// The CAs on the path from the certificate to its root.
+    pub(crate) issuers: Vec<Validity>,
     pub(crate) digest: [u8; 32],
 }
 
@@ -113,6 +117,15 @@ impl TlsMaterial {
             _ => None,
         };
 
+        let mut issuers = Vec::new();
+        if let Some((key, _)) = &identity {
+            let mut certificates = key.cert.clone();
+            if let Some(text) = &authorities {
+                certificates.extend(parse_certificates(&files.authorities, text)?);
+            }
+            issuers = find_issuers(&certificates);
+        }
+
         let mut revoked_certificates = RevokedCertificates::default();
         let authorities = match authorities {
             Some(text) => {
@@ -122,7 +135,8 @@ impl TlsMaterial {
             None => None,
         };
 
-        Ok(Self { identity, authorities, revoked_certificates, digest: hasher.finalize().into() })
+        let digest = hasher.finalize().into();
+        Ok(Self { identity, authorities, revoked_certificates, issuers, digest })
     }
 }
 

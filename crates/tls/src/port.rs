@@ -2,16 +2,20 @@
 //! trusted CAs atomically. So CAs can be rotated at run time just like certificates, and a new
 //! certificate is never used with an old key.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use rustls::client::Resumption;
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
 use tokio::net::TcpStream;
 
 use crate::accepted::IncomingConnection;
+use crate::caller_certificates::CallerCertificates;
 use crate::material::revoked::RevokedCertificates;
+use crate::material::validity::Validity;
 use crate::material::{Certificate, Files, TlsError, TlsMaterial, provider, read_pem_file};
 use crate::mode::{Callers, Mode, Oldest};
 use crate::verify::AuthorityVerifier;
@@ -29,6 +33,7 @@ pub struct Port {
     revoked_certificates: Arc<ArcSwap<RevokedCertificates>>,
     /// The name that the other members expect in this node's certificate.
     expected_name: ArcSwapOption<String>,
+    caller_certificates: Arc<CallerCertificates>,
 }
 
 struct CurrentConfig {
@@ -36,6 +41,7 @@ struct CurrentConfig {
     /// The configuration for outgoing connections to other members. `None` on a client port.
     client: Option<Arc<ClientConfig>>,
     certificate: Certificate,
+    issuers: Vec<Validity>,
     digest: [u8; 32],
 }
 
@@ -64,6 +70,7 @@ impl Port {
             current_config,
             revoked_certificates,
             expected_name,
+            caller_certificates: Arc::default(),
         }))
     }
 
@@ -90,6 +97,11 @@ impl Port {
         let current_config =
             CurrentConfig::new(material, self.min_tls_version, self.callers, &self.files)?;
         self.check_name_in(&current_config.certificate)?;
+        // Never replace a working certificate by one that members would refuse. A change of the CAs
+        // alone always takes effect, because it may withdraw the trust in a compromised CA.
+        if current_config.certificate != self.certificate() && self.check_handshake().is_ok() {
+            current_config.check_handshake(&self.files)?;
+        }
         self.current_config.store(Arc::new(current_config));
         Ok(true)
     }
@@ -126,6 +138,27 @@ impl Port {
         Err(TlsError::Content { path: self.files.certificate.clone(), problem })
     }
 
+    /// Checks that a member with the same CAs would accept this port's certificate, as a server
+    /// and as a client. Always succeeds on a port for clients.
+    ///
+    /// # Errors
+    /// Returns a [`TlsError`] with the reason why the handshake fails.
+    pub fn check_handshake(&self) -> Result<(), TlsError> {
+        self.current_config.load().check_handshake(&self.files)
+    }
+
+    /// Returns the validity of the CAs behind the port's certificate, if its files contain them.
+    #[must_use]
+    pub fn issuers(&self) -> Vec<Validity> {
+        self.current_config.load().issuers.clone()
+    }
+
+    /// Returns the certificate of a recent client that expires next after `now_s`, a Unix time.
+    #[must_use]
+    pub fn next_caller_to_expire(&self, now_s: u64) -> Option<Validity> {
+        self.caller_certificates.next_to_expire(now_s)
+    }
+
     /// Returns the port's TLS mode.
     #[must_use]
     pub fn mode(&self) -> Mode {
@@ -149,6 +182,7 @@ impl Port {
             is_tls_required,
             self.callers,
             Arc::clone(&self.revoked_certificates),
+            Arc::clone(&self.caller_certificates),
         )
     }
 
@@ -220,12 +254,45 @@ impl CurrentConfig {
                     .dangerous()
                     .with_custom_certificate_verifier(Arc::new(verifier));
                 let mut client = client.with_client_cert_resolver(resolver);
+                // A resumed session would hide that a certificate is no longer accepted.
+                client.resumption = Resumption::disabled();
                 client.alpn_protocols = vec![b"h2".to_vec()];
                 Some(Arc::new(client))
             }
             _ => None,
         };
 
-        Ok(Self { server: Arc::new(server), client, certificate, digest: material.digest })
+        let TlsMaterial { issuers, digest, .. } = material;
+        Ok(Self { server: Arc::new(server), client, certificate, issuers, digest })
     }
+
+    fn check_handshake(&self, files: &Files) -> Result<(), TlsError> {
+        let Some(client) = &self.client else { return Ok(()) };
+        let client = ClientConnection::new(Arc::clone(client), Ipv4Addr::LOCALHOST.into())?;
+        let server = ServerConnection::new(Arc::clone(&self.server))?;
+        handshake_in_memory(client.into(), server.into()).map_err(|error| TlsError::Content {
+            path: files.certificate.clone(),
+            problem: format!(
+                "would be refused by other members ({error}): a node's certificate must allow both \
+                 serverAuth and clientAuth, and have a valid chain to a CA in {}",
+                files.authorities.display()
+            ),
+        })
+    }
+}
+
+/// Passes the handshake's messages back and forth, until one side fails or has nothing to send.
+fn handshake_in_memory(mut sender: Connection, mut receiver: Connection) -> std::io::Result<()> {
+    while sender.wants_write() {
+        let mut messages = Vec::new();
+        while sender.wants_write() {
+            sender.write_tls(&mut messages)?;
+        }
+        let mut unread = messages.as_slice();
+        while !unread.is_empty() && receiver.read_tls(&mut unread)? > 0 {
+            receiver.process_new_packets().map_err(std::io::Error::other)?;
+        }
+        std::mem::swap(&mut sender, &mut receiver);
+    }
+    Ok(())
 }

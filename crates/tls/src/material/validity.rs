@@ -1,0 +1,65 @@
+//! The validity periods of all certificates on which a connection depends.
+
+use rustls::pki_types::CertificateDer;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::ParsedExtension;
+
+/// The validity period of one certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Validity {
+    /// The name of the certificate's holder, for messages.
+    pub holder: String,
+    /// Start of the period, in seconds since the Unix epoch.
+    pub not_before: u64,
+    /// End of the period, in seconds since the Unix epoch.
+    pub not_after: u64,
+}
+
+/// Returns the validity of each CA on the path from the first of `certificates` to its root, as far
+/// as the other `certificates` contain that path. Of a renewed CA, the latest certificate counts.
+pub(super) fn find_issuers(certificates: &[CertificateDer<'_>]) -> Vec<Validity> {
+    let mut candidates = Vec::new();
+    for der in certificates {
+        if let Ok((_, parsed)) = x509_parser::parse_x509_certificate(der) {
+            candidates.push(parsed);
+        }
+    }
+    if candidates.is_empty() {
+        return Vec::new();
+    }
+
+    let mut issuers = Vec::new();
+    let mut current = candidates.remove(0);
+    // Each step removes its candidates, so the loop also ends if CAs have signed each other.
+    while !is_issued_by(&current, &current) {
+        let matches = candidates.extract_if(.., |candidate| is_issued_by(&current, candidate));
+        let Some(issuer) = matches.max_by_key(|issuer| issuer.validity().not_after) else { break };
+        issuers.push(Validity {
+            holder: issuer.subject().to_string(),
+            not_before: u64::try_from(issuer.validity().not_before.timestamp()).unwrap_or(0),
+            not_after: u64::try_from(issuer.validity().not_after.timestamp()).unwrap_or(0),
+        });
+        current = issuer;
+    }
+    issuers
+}
+
+/// Compares the issuer's name, and its key id if both certificates have one. An old CA and its
+/// replacement often have the same name.
+fn is_issued_by(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> bool {
+    let wanted_id = certificate.iter_extensions().find_map(|extension| {
+        let ParsedExtension::AuthorityKeyIdentifier(authority) = extension.parsed_extension()
+        else {
+            return None;
+        };
+        Some(authority.key_identifier.as_ref()?.0)
+    });
+    let actual_id = issuer.iter_extensions().find_map(|extension| {
+        let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() else {
+            return None;
+        };
+        Some(id.0)
+    });
+    certificate.issuer().as_raw() == issuer.subject().as_raw()
+        && (wanted_id.is_none() || actual_id.is_none() || wanted_id == actual_id)
+}
