@@ -1,6 +1,7 @@
 //! Health monitoring of this node and its cluster: member reports, problems and status.
 
 pub(crate) mod backlog;
+mod handshakes;
 mod members;
 pub(crate) mod other_clusters;
 pub(crate) mod problem;
@@ -8,6 +9,8 @@ pub(crate) mod reports;
 mod round_trips;
 pub(crate) mod stalls;
 pub(crate) mod status;
+mod symptoms;
+mod tolerance;
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,17 +18,20 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::maintenance::compaction::Compaction;
+use crate::maintenance::file_checks::FileChecks;
 use crate::membership::Membership;
 use crate::membership::introductions::Introductions;
 use crate::peer::member_names::MemberNames;
 use crate::read::Reads;
 use crate::replica::Replica;
-use crate::types::trouble::Trouble;
+use crate::types::trouble::{Trouble, TroubleKind};
 use crate::write::Writes;
 use crate::write::disk_space::DiskSpace;
 use backlog::BacklogMonitor;
+use other_clusters::sightings::Sightings;
 use stalls::StallPercentage;
 use status::Status;
+use symptoms::SymptomTracker;
 
 /// Collects the health of this node's components, and exchanges health reports with the other
 /// members.
@@ -41,8 +47,12 @@ pub(crate) struct HealthMonitor {
     /// The share of time in which the host didn't schedule this node.
     stall_percentage: StallPercentage,
     backlog: BacklogMonitor,
+    symptoms: Mutex<SymptomTracker>,
     /// The problems to report because other clusters were detected at the addresses in `--join`.
     other_clusters: Mutex<Vec<Trouble>>,
+    sightings: Mutex<Sightings>,
+    refused_handshakes: Mutex<Vec<Trouble>>,
+    pub(crate) file_checks: FileChecks,
     /// Problems that the server layer has reported.
     server_troubles: Mutex<Vec<Trouble>>,
     describe_node: OnceLock<DescribeNode>,
@@ -73,7 +83,11 @@ impl HealthMonitor {
             member_names: Arc::clone(names),
             stall_percentage: StallPercentage::default(),
             backlog: BacklogMonitor::default(),
+            symptoms: Mutex::default(),
             other_clusters: Mutex::default(),
+            sightings: Mutex::default(),
+            refused_handshakes: Mutex::default(),
+            file_checks: FileChecks::default(),
             server_troubles: Mutex::default(),
             describe_node: OnceLock::new(),
         }
@@ -95,9 +109,20 @@ impl HealthMonitor {
         let mut troubles = self.server_troubles.lock().clone();
         troubles.extend(self.replica.yield_state().trouble());
         troubles.extend(self.other_clusters.lock().clone());
+        troubles.extend(self.refused_handshakes.lock().clone());
+        troubles.extend(self.file_checks.troubles());
         troubles.extend(self.disk_space.low_space_problem());
         troubles.extend(self.stall_percentage.trouble());
         troubles.extend(self.backlog.trouble());
+        troubles.extend(self.sled_trouble());
         troubles
+    }
+
+    /// Returns a problem if this node should read its rows from sled, but can't.
+    fn sled_trouble(&self) -> Option<Trouble> {
+        let error = self.replica.state().sled_error()?;
+        let description = format!("it can't use sled, so the native engine serves reads ({error})");
+        let advice = "check its disk and its free space; the node rebuilds the database by itself";
+        Some(Trouble::new(TroubleKind::SledUnusable, description, advice))
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod backup;
 pub(crate) mod base_permit;
 pub(crate) mod clock_jumps;
 pub(crate) mod compaction;
+pub(crate) mod file_checks;
 pub(crate) mod level_upgrade;
 pub(crate) mod lock_expiry;
 pub(crate) mod revocation_sweep;

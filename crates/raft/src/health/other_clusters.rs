@@ -15,12 +15,20 @@
 //! A cluster never yields to a cluster without a majority, nor merely because the other cluster
 //! lists it in `--join`. A cluster with tenants doesn't yield to an empty one. Clusters that can't
 //! reach each other can't detect the conflict.
+//!
+//! Addresses are reused, so a cluster yields only if the [`Evidence`] shows that both clusters
+//! belong to one deployment. Any other cluster is only reported.
 
+mod evidence;
+pub(super) mod sightings;
+
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use jeton_core::ids::ClusterId;
+use jeton_core::ids::{ClusterId, DurationMs};
+use jeton_core::level::Level;
 use jeton_core::read;
 use tokio::time::{Instant, sleep};
 
@@ -30,6 +38,7 @@ use crate::peer::handler::ClusterView;
 use crate::peer::join_handler::ProbeResponse;
 use crate::types::cluster_age::ClusterAge;
 use crate::types::trouble::{Trouble, TroubleKind};
+use evidence::{AddressOwner, Evidence, Relation};
 
 /// The interval at which the nodes listed in `--join` are asked which cluster they belong to.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -45,8 +54,15 @@ const MISSED_PROBES_MAX: u32 = 3;
 const LOGIN_REFUSAL_DURATION: Duration = Duration::from_secs(5);
 /// Timeout for asking one node which cluster it belongs to.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a cluster counts as new after it was formed, restored or recovered.
+const NEW_CLUSTER_AGE_MAX: DurationMs = DurationMs::from_secs(3600);
 
 impl HealthMonitor {
+    /// Returns the other clusters at the addresses of this node's `--join` and of its members.
+    pub(crate) fn clusters_seen(&self) -> Vec<ClusterId> {
+        self.sightings.lock().clusters()
+    }
+
     /// Searches for other clusters as long as the node runs.
     pub(crate) async fn run_cluster_search(&self) {
         let client = self.introductions.new_client();
@@ -160,20 +176,83 @@ impl HealthMonitor {
             && matches!(self.replica.with_view(|rows, _| read::has_logins(rows)), Ok(Ok(false)))
     }
 
+    fn has_no_tenants(&self) -> bool {
+        let has_served = self.has_served();
+        let tenants = self.replica.with_view(|rows, _| read::tenants(rows, None, 1));
+        has_served && matches!(tenants, Ok(Ok(found)) if found.is_empty())
+    }
+
+    fn own_age(&self) -> ClusterAge {
+        let position_base = self.replica.progress().position_base.load(Ordering::Acquire);
+        ClusterAge::new(self.replica.cluster(), position_base)
+    }
+
+    /// Returns whether this cluster was created recently, or has no tenants.
+    fn is_new_cluster(&self) -> bool {
+        let now = self.replica.wall_clock();
+        let created_at = self.own_age().created_at();
+        created_at.is_some_and(|time| now.since(time) < NEW_CLUSTER_AGE_MAX)
+            || self.has_no_tenants()
+    }
+
+    /// Returns a problem for each address in `--join` at which another cluster responds.
     async fn probe_join_addresses(&self, client: &JoinClient) -> Vec<Trouble> {
-        let addresses = self.introductions.join_addresses().await;
-        let members = self.replica.peers().addresses().all();
-        let responses = addresses.iter().map(async |address| {
-            let mut response = client.probe(address, PROBE_TIMEOUT).await.ok()?;
-            if members.contains(address) {
-                // If another cluster responds at the address of one of this cluster's members,
-                // report the problem, but don't refuse logins. Logins are refused only in favour of
-                // an older cluster, and a cluster without `begins_at` never counts as older.
-                response.view.begins_at = None;
+        let (listed, members) =
+            join(self.introductions.join_addresses(), self.introductions.member_addresses()).await;
+        // Probe the members, too: a cluster that was recovered on a member's host must learn that
+        // this cluster leads to it.
+        let addresses: Vec<&String> = listed.union(&members).collect();
+        let responses =
+            join_all(addresses.iter().map(|address| client.probe(address, PROBE_TIMEOUT))).await;
+
+        let mut found_clusters = BTreeMap::new();
+        let mut troubles = Vec::new();
+        for (address, response) in addresses.into_iter().zip(responses) {
+            let Ok(response) = response else { continue };
+            let Some(identity) = response.identity else { continue };
+            let cluster = identity.cluster;
+            found_clusters.insert(address.clone(), cluster);
+            let is_expected = cluster == self.replica.cluster()
+                || self.replica.config().other_clusters.contains(&cluster);
+            if is_expected || !response.formed || !listed.contains(address) {
+                continue;
             }
-            self.evaluate_probe(address, &response)
-        });
-        join_all(responses).await.into_iter().flatten().collect()
+
+            let owner = if members.contains(address) {
+                AddressOwner::Member
+            } else if self.sightings.lock().was_own_address(address) {
+                AddressOwner::FormerMember
+            } else {
+                AddressOwner::Unknown
+            };
+            let relation = self.relation_to(cluster, owner, &response);
+            troubles.push(self.evaluate_probe(address, cluster, relation, &response.view));
+        }
+        self.sightings.lock().record(self.replica.cluster(), found_clusters);
+        troubles
+    }
+
+    fn relation_to(
+        &self,
+        cluster: ClusterId,
+        address: AddressOwner,
+        response: &ProbeResponse,
+    ) -> Relation {
+        // Earlier releases don't report which clusters they see, so assume the worst.
+        let is_mutual = response.level < Level::RELEASE_0_4
+            || response.view.clusters_seen.contains(&self.replica.cluster());
+        let searches = self.sightings.lock().streak(cluster).saturating_add(1);
+        let is_new_cluster = self.is_new_cluster();
+        let relation = Evidence { address, is_mutual, is_new_cluster, searches }.relation();
+
+        // A cluster that yields must not resume merely because it is no longer new.
+        if relation == Relation::Unrelated
+            && address == AddressOwner::Unknown
+            && !self.older_clusters().is_empty()
+        {
+            return Relation::ProbableDouble;
+        }
+        relation
     }
 
     /// Returns whether this node's cluster must stop accepting logins in favour of the other
@@ -186,37 +265,27 @@ impl HealthMonitor {
         // A node of an older release doesn't report `begins_at`, so the ages of the two clusters
         // can't be compared.
         let Some(begins_at) = other.begins_at else { return false };
-        let position_base = self.replica.progress().position_base.load(Ordering::Acquire);
-        let own_age = ClusterAge::new(self.replica.cluster(), position_base);
-
-        let has_served = self.has_served();
-        let tenants = self.replica.with_view(|rows, _| read::tenants(rows, None, 1));
-        let is_empty = has_served && matches!(tenants, Ok(Ok(found)) if found.is_empty());
-
-        own_age.is_younger_than(ClusterAge::new(cluster, begins_at))
-            && (other.serves || (is_empty && other.leader.is_some()))
+        self.own_age().is_younger_than(ClusterAge::new(cluster, begins_at))
+            && (other.serves || (self.has_no_tenants() && other.leader.is_some()))
     }
 
-    /// Examines the response of the node at `address`, and returns a problem if that node belongs
-    /// to an unexpected other cluster. If this node's cluster turns out to have been formed by
-    /// accident beside the other cluster, also makes this node refuse all calls.
-    fn evaluate_probe(&self, address: &str, response: &ProbeResponse) -> Option<Trouble> {
-        if !response.formed {
-            return None;
-        }
-        let cluster = response.identity?.cluster;
-        if cluster == self.replica.cluster()
-            || self.replica.config().other_clusters.contains(&cluster)
-        {
-            return None;
-        }
-
-        let must_defer = self.must_defer_to(cluster, &response.view);
+    /// Returns the problem to report because the node at `address` belongs to another `cluster`. If
+    /// this node's cluster turns out to have been formed by accident beside the other cluster, also
+    /// makes this node refuse all calls.
+    fn evaluate_probe(
+        &self,
+        address: &str,
+        cluster: ClusterId,
+        relation: Relation,
+        other: &ClusterView,
+    ) -> Trouble {
+        let must_defer = relation != Relation::Unrelated && self.must_defer_to(cluster, other);
         // Only a cluster that was neither restored nor recovered can be an accidental duplicate. In
         // such a cluster `position_base`, the offset of all positions, is 0.
         let is_duplicate = must_defer
+            && relation == Relation::Double
             && self.replica.progress().position_base.load(Ordering::Acquire) == 0
-            && (response.view.has_logins || self.has_no_logins());
+            && (other.has_logins || self.has_no_logins());
         if is_duplicate {
             self.replica.yield_state().yield_to(cluster);
         }
@@ -225,7 +294,7 @@ impl HealthMonitor {
             let message =
                 format!("{address}, listed in join, belongs to another cluster, {cluster}");
             let advice = "stop the unwanted cluster, or correct join";
-            return Some(Trouble::new(TroubleKind::OtherCluster, message, advice));
+            return Trouble::new(TroubleKind::OtherCluster, message, advice);
         }
 
         let message = format!(
@@ -236,6 +305,6 @@ impl HealthMonitor {
             "stop the cluster that lacks your newest logins and logouts, which is the older one if \
              this one replaces it; to keep both, set other_clusters to {cluster}"
         );
-        Some(Trouble::new(TroubleKind::OlderCluster, message, &advice))
+        Trouble::new(TroubleKind::OlderCluster, message, &advice)
     }
 }

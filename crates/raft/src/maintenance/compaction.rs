@@ -46,8 +46,6 @@ const REPLAYED_LOG_BYTES: u64 = 512 * 1024 * 1024;
 /// a new base file due only once the log has grown by at least the size of the current base file
 /// divided by this number.
 const REPLAYED_LOG_DIVISOR: u64 = 8;
-/// Base files below this size are written quickly, so a member doesn't wait for the [`BasePermit`].
-const PERMIT_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// How long a manual compaction waits for the next log segment to be ready, and then for the
 /// entries of the closed segment to be applied.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,19 +56,26 @@ pub(crate) struct Compaction {
     replica: Arc<Replica>,
     disk_space: Arc<DiskSpace>,
     pub(crate) permit: BasePermit,
+    /// The size of the smallest base file for which a member waits for the [`BasePermit`].
+    permit_bytes_min: u64,
     base_files_built: AtomicU64,
     /// The total time spent building base files, in microseconds.
     base_micros: AtomicU64,
 }
 
 impl Compaction {
-    pub(crate) fn new(replica: &Arc<Replica>, space: &Arc<DiskSpace>) -> Arc<Self> {
+    pub(crate) fn new(
+        replica: &Arc<Replica>,
+        space: &Arc<DiskSpace>,
+        permit_bytes_min: u64,
+    ) -> Arc<Self> {
         let replica = Arc::clone(replica);
         let disk_space = Arc::clone(space);
         Arc::new(Self {
             replica,
             disk_space,
             permit: BasePermit::default(),
+            permit_bytes_min,
             base_files_built: 0.into(),
             base_micros: 0.into(),
         })
@@ -206,7 +211,7 @@ impl Compaction {
             self.permit.release();
         }
 
-        if base_bytes < PERMIT_BYTES_MIN {
+        if base_bytes < self.permit_bytes_min {
             return true;
         }
         if !is_lagging && self.permit.try_acquire() {
@@ -241,6 +246,23 @@ impl Compaction {
     /// data disappears from the disk. Log entries that lagging members still need are kept until
     /// those members have caught up.
     pub(crate) async fn rebase_and_forget(&self) -> io::Result<()> {
+        self.replace_log_by_base().await?;
+        let replica = Arc::clone(&self.replica);
+        worker::run("jeton-forget", move || remove_older_files(&replica)).await?
+    }
+
+    /// Purges all current log segments, also those that lagging members need. Those members receive
+    /// the new base file instead.
+    pub(super) async fn purge_damaged_log(&self) -> io::Result<()> {
+        self.replace_log_by_base().await?;
+        let Some(base) = self.replica.state().base() else { return Ok(()) };
+        let purge_result = self.replica.raft().trigger().purge_log(base.marker.index).await;
+        purge_result.map_err(|error| io::Error::other(error.to_string()))
+    }
+
+    /// Builds a base file that covers all current log segments, and purges those that no lagging
+    /// member needs.
+    async fn replace_log_by_base(&self) -> io::Result<()> {
         // Close the current log segment, because only whole segments can be deleted.
         let log = self.replica.log();
         let deadline = Instant::now() + SEAL_TIMEOUT;
@@ -267,9 +289,7 @@ impl Compaction {
             tracing::warn!("entries are not applied yet: their segment stays until the next base");
         }
 
-        self.build_base_and_purge_log().await?;
-        let replica = Arc::clone(&self.replica);
-        worker::run("jeton-forget", move || remove_older_files(&replica)).await?
+        self.build_base_and_purge_log().await
     }
 
     /// Builds a base file, and purges the log entries that the file covers.

@@ -61,6 +61,11 @@ impl MemberNames {
         ))))
     }
 
+    /// Returns the TLS settings of the peer port, or `None` if TLS is off.
+    pub(crate) fn port(&self) -> Option<&Port> {
+        self.port.as_deref()
+    }
+
     /// Accepts an incoming connection from a member.
     pub(crate) fn accept(&self, stream: TcpStream) -> IncomingConnection {
         match &self.port {

@@ -39,6 +39,11 @@ impl ClusterAge {
         Self { created_at, cluster }
     }
 
+    /// Returns when the cluster was formed, restored or recovered, if that is known.
+    pub(crate) fn created_at(self) -> Option<UnixMs> {
+        self.created_at
+    }
+
     /// Whether this cluster was created after `other`. Returns false if this cluster's age is
     /// unknown, so that an upgrade from an older release never makes a cluster refuse logins.
     pub(crate) fn is_younger_than(self, other: Self) -> bool {

@@ -22,6 +22,10 @@ pub enum TroubleKind {
     OtherCluster,
     /// The node's disk has little free space.
     DiskLow,
+    /// A file in the data directory is damaged or missing, and a restart would repair it.
+    FileDamaged,
+    /// A member refuses the base file that this node sends to it.
+    SnapshotRefused,
     /// The node fails to create its scheduled backups.
     BackupFailed,
     /// The leader knows of no readable backup.
@@ -36,17 +40,25 @@ pub enum TroubleKind {
     ReceiverFails,
     /// The leader can't sweep rows as fast as they expire or are revoked.
     SweepBacklog,
+    /// The other members would refuse this node's certificate on a new connection.
+    CertificateRefused,
+    /// The node runs, but would fail at its next start.
+    RestartFails,
+    /// The node is configured to read its rows from sled, but can't.
+    SledUnusable,
 }
 
 impl TroubleKind {
     /// All kinds that this release knows.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 18] = [
         Self::CertificateEnded,
         Self::CertificateEnds,
         Self::CertificateAddress,
         Self::OlderCluster,
         Self::OtherCluster,
         Self::DiskLow,
+        Self::FileDamaged,
+        Self::SnapshotRefused,
         Self::BackupFailed,
         Self::BackupMissing,
         Self::BackupKeyMissing,
@@ -54,6 +66,9 @@ impl TroubleKind {
         Self::HostStalls,
         Self::ReceiverFails,
         Self::SweepBacklog,
+        Self::CertificateRefused,
+        Self::RestartFails,
+        Self::SledUnusable,
     ];
 
     /// Returns the stable, machine-readable name.
@@ -66,6 +81,8 @@ impl TroubleKind {
             Self::OlderCluster => "older_cluster",
             Self::OtherCluster => "other_cluster",
             Self::DiskLow => "disk_low",
+            Self::FileDamaged => "file_damaged",
+            Self::SnapshotRefused => "snapshot_refused",
             Self::BackupFailed => "backup_failed",
             Self::BackupMissing => "backup_missing",
             Self::BackupKeyMissing => "backup_key_missing",
@@ -73,6 +90,9 @@ impl TroubleKind {
             Self::HostStalls => "host_stalls",
             Self::ReceiverFails => "receiver_fails",
             Self::SweepBacklog => "sweep_backlog",
+            Self::CertificateRefused => "certificate_refused",
+            Self::RestartFails => "restart_fails",
+            Self::SledUnusable => "sled_unusable",
         }
     }
 

@@ -2,8 +2,9 @@
 //! (`health/other_clusters.rs`). This cluster may hold the more valuable data, so the operator must
 //! decide which of the two to keep.
 //!
-//! Until then, this cluster refuses logins. It applies logouts, but returns an error for them,
-//! because the affected logins are still active in the older cluster.
+//! Until then, this cluster refuses logins, and requests for locks, which the older cluster grants,
+//! too. It applies logouts, but returns an error for them, because the affected logins are still
+//! active in the older cluster.
 
 use std::sync::Arc;
 
@@ -26,8 +27,8 @@ impl Writes {
     }
 
     /// Restricts a command if a member has detected an older cluster at an address in `--join`. If
-    /// the command is a login, fails it and returns `None`. For any other command, returns the sink
-    /// for its reply. The sink for a logout replaces the reply with an error.
+    /// the command is a login or acquires a lock, fails it and returns `None`. Otherwise returns
+    /// the sink for its reply. The sink for a logout replaces the reply with an error.
     pub(super) fn check_older_cluster(
         &self,
         command: &Command,
@@ -41,7 +42,7 @@ impl Writes {
         }
 
         let Some(reason) = self.login_refusal_reason.lock().clone() else { return Some(sink) };
-        if is_login(&command.operation) {
+        if is_login(&command.operation) || matches!(command.operation, Operation::Acquire(_)) {
             sink.reply(tag, Err(ProposeError::OlderCluster { why: reason }));
             None
         } else if command.operation.ending() >= Ending::Removal {

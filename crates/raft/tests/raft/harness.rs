@@ -13,7 +13,7 @@ use jeton_core::ids::{
 use jeton_core::level::Level;
 use jeton_core::read::FamilyView;
 use jeton_core::reply::{Done, Refusal, Reply};
-use jeton_raft::{Consistency, Node, NodeConfig, ProposeError, Seams, StartError};
+use jeton_raft::{Consistency, Node, NodeConfig, ProposeError, Seams, StartError, TroubleKind};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -203,6 +203,19 @@ async fn wait_for_latest_level(node: &Node) {
     }
 }
 
+/// Waits until `node` reports a problem of this kind about itself, and returns its description.
+pub async fn wait_for_trouble(node: &Node, kind: TroubleKind) -> String {
+    let deadline = test_deadline();
+    loop {
+        for (reporter, trouble) in node.status().troubles {
+            if reporter == node.id() && trouble.kind == kind {
+                return trouble.description;
+            }
+        }
+        poll_delay(deadline).await;
+    }
+}
+
 /// Sleeps for one polling interval. Panics if the deadline has passed.
 pub async fn poll_delay(deadline: Instant) {
     assert!(Instant::now() < deadline, "the condition did not come true in time");
@@ -228,7 +241,7 @@ pub fn new_request_name() -> RequestName {
 }
 
 pub fn command(operation: Operation) -> Command {
-    Command { tenant: Some(tenant()), request: Some(new_request_name()), operation }
+    Command { tenant: Some(tenant()), request: Some(new_request_name()), operation, caller: None }
 }
 
 /// Returns a command that creates the test tenant. A rate of 0 disables its rate limit.

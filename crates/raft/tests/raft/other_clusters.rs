@@ -1,13 +1,15 @@
 //! Tests of a cluster that has formed while an older cluster still exists.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_raft::{NodeConfig, ProposeError};
+use jeton_core::ids::UnixMs;
+use jeton_raft::{Clock, Node, NodeConfig, ProposeError, Seams, SystemClock, TroubleKind};
 use tokio::time::Instant;
 
 use crate::harness::{
-    Cluster, Family, create_tenant, create_tenant_and_family, poll_delay, propose_ok,
-    start_single_node, test_deadline,
+    Cluster, Family, create_tenant, create_tenant_and_family, new_family, poll_delay, propose_ok,
+    propose_with_retry, start_single_node, test_deadline, wait_for_trouble,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,4 +86,65 @@ async fn duplicate_cluster_keeps_refusing_logins_while_a_member_restarts() {
 
     older.shutdown().await;
     second_cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn older_cluster_at_the_host_name_of_a_member_is_only_reported() {
+    let (slot, stranger) = start_single_node().await;
+    create_tenant_and_family(&stranger).await;
+    stranger.shutdown().await;
+    let cluster = Cluster::start_with_config(3, |_, config, _| {
+        for address in config.join.iter_mut().chain([&mut config.peer_addr]) {
+            *address = address.replace("127.0.0.1", "localhost");
+        }
+    })
+    .await;
+    create_tenant_and_family(&cluster.nodes[0]).await;
+
+    cluster.nodes[2].shutdown().await;
+    let mut config = slot.config();
+    config.peer_listen = cluster.slots[2].addr.parse().unwrap();
+    let stranger = Node::start(config, slot.seams(None)).await.unwrap();
+    for node in &cluster.nodes[..2] {
+        wait_for_trouble(node, TroubleKind::OtherCluster).await;
+        assert_eq!(node.duplicate_cluster_reason(), None);
+        propose_with_retry(node, Family::new().create()).await;
+    }
+    stranger.shutdown().await;
+    cluster.stop().await;
+}
+
+/// A clock that is two hours ahead, so that a cluster no longer counts as new.
+#[derive(Debug)]
+struct LaterClock;
+
+impl Clock for LaterClock {
+    fn wall(&self) -> UnixMs {
+        UnixMs(SystemClock.wall().0 + 2 * 3_600_000)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn established_cluster_yields_only_once_the_older_cluster_names_it_too() {
+    let mut older = Cluster::start(1).await;
+    let mut younger = Cluster::start(1).await;
+    create_tenant_and_family(&older.nodes[0]).await;
+    create_tenant_and_family(&younger.nodes[0]).await;
+
+    let name_older = |config: &mut NodeConfig, seams: &mut Seams| {
+        config.join = older.peer_addresses();
+        seams.clock = Arc::new(LaterClock);
+    };
+    younger.try_restart_with_config(0, name_older).await.unwrap();
+    let node = &younger.nodes[0];
+    node.wait_ready(test_deadline()).await.unwrap();
+    wait_for_trouble(node, TroubleKind::OtherCluster).await;
+    new_family(node).await;
+
+    let name_younger = |config: &mut NodeConfig, _: &mut _| config.join = younger.peer_addresses();
+    older.try_restart_with_config(0, name_younger).await.unwrap();
+    wait_for_trouble(node, TroubleKind::OlderCluster).await;
+    assert_eq!(node.duplicate_cluster_reason(), None, "one sighting is not final");
+    older.stop().await;
+    younger.stop().await;
 }

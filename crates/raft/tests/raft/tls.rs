@@ -8,14 +8,16 @@ use jeton_core::ids::{ClusterId, Position};
 use jeton_pki::{Authority, CertificatePurpose};
 use jeton_raft::peer::handler::Identity;
 use jeton_raft::peer::{Connector, Peers, TcpConnector};
-use jeton_raft::{Member, Node, NodeId, StartError};
+use jeton_raft::{Member, Node, NodeId, StartError, TroubleKind};
 use jeton_storage::disk::MemDisk;
 use jeton_tls::{Callers, Dialer, Files, Mode, Names, Oldest, PeerVerifier, Port};
 use tempfile::TempDir;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::harness::{Cluster, create_tenant, new_family, poll_delay, propose_ok, test_deadline};
+use crate::harness::{
+    Cluster, create_tenant, new_family, poll_delay, propose_ok, test_deadline, wait_for_trouble,
+};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -233,5 +235,28 @@ async fn tls_can_be_required_only_after_all_members_present_certificates() {
     while !wait_for_member_names(&cluster).await.contains(&"other.example".to_owned()) {
         poll_delay(deadline).await;
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn certificate_that_members_refuse_is_reported_while_old_connections_still_work() {
+    let ca = TestCa::new();
+    let ports = ["a.example", "b.example"].map(|name| ca.create_tls_port(name, Mode::Require));
+    let cluster = Cluster::start_with_seams(2, |index, seams| {
+        seams.tls = Some(Arc::clone(&ports[index]));
+    })
+    .await;
+
+    // Only the first node learns of a new CA, and gets a certificate from it.
+    let new_ca = TestCa { authority: Authority::new("new", DAY).unwrap().0, dir: ca.dir };
+    new_ca.create_tls_port("a.example", Mode::Require);
+    let both = [ca.authority.certificate(), new_ca.authority.certificate()].concat();
+    jeton_pki::write(&new_ca.dir.path().join("ca.pem"), &both, true, "").unwrap();
+    assert!(ports[0].reload().unwrap());
+
+    let refused = wait_for_trouble(&cluster.nodes[0], TroubleKind::CertificateRefused).await;
+    assert!(refused.contains("an authority that it doesn't trust"), "{refused}");
+    let refusing = wait_for_trouble(&cluster.nodes[1], TroubleKind::RestartFails).await;
+    assert!(refusing.contains("not trusted here"), "{refusing}");
     cluster.stop().await;
 }

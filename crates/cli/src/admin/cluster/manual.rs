@@ -17,16 +17,23 @@ pub fn page(kind: &str) -> &'static str {
         "stopping" => "docs/operate/configure.md#stop-a-node",
         "failed" | "fenced" => "docs/operate/members.md#replace-a-node",
         "removed" | "host_stalls" | "few_voters" => "docs/operate/members.md#add-or-remove-a-node",
-        "behind" | "writes_refused" | "disk_full" | "disk_low" => {
+        "behind" | "writes_refused" | "disk_full" | "disk_low" | "sled_unusable" => {
             "docs/operate/resources.md#full-disks"
         }
-        "member_behind" | "sweep_backlog" => "docs/operate/resources.md#slow-disks",
-        "certificate_ended" | "certificate_ends" | "certificate_address" => {
-            "docs/operate/tls.md#renew-certificates"
+        "commits_stalled" | "member_behind" | "member_not_ready" | "member_cut_off" => {
+            "docs/reference/health.md#failure-tolerance"
         }
+        "settings_differ" => "docs/reference/health.md#settings-that-must-agree",
+        "restart_fails" => "docs/reference/health.md#check-before-you-stop-a-node",
+        "sweep_backlog" => "docs/operate/resources.md#slow-disks",
+        "certificate_ended"
+        | "certificate_ends"
+        | "certificate_address"
+        | "certificate_refused" => "docs/operate/tls.md#renew-certificates",
         "older_cluster" | "other_cluster" => {
             "docs/operate/lost-majority.md#two-clusters-where-one-should-be"
         }
+        "file_damaged" | "snapshot_refused" => "docs/contributors/storage.md#damaged-files",
         "catching_up" => "docs/reference/health.md#readiness",
         "connections_exhausted" => "docs/reference/health.md#a-node-full-of-clients",
         "clock_skewed" | "member_clock" | "clocks_apart" => {

@@ -96,6 +96,9 @@ async fn newer_of_two_clusters_serves_reads_while_only_it_has_logins() {
         assert!(error_text.contains("only one of two clusters"), "{command}: {error_text}");
     }
 
+    let lock = jeton("lock run job --timeout 3s -- true", &production_node.address).await;
+    assert!(stderr_text(&lock).contains("an older cluster"), "{lock:?}");
+
     // Once both clusters contain logins, the newer cluster stops serving even reads.
     json("token create --subject bob --client web", &stray_node.address).await;
     wait_until("the newer cluster stops serving", async || {

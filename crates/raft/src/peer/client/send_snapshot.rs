@@ -51,6 +51,13 @@ pub(crate) enum TransferError {
     Read(#[source] std::io::Error),
 }
 
+impl TransferError {
+    /// Returns whether a damaged base file on this node may be the cause.
+    pub(super) fn may_be_damage(&self) -> bool {
+        matches!(self, Self::Refused { .. } | Self::Read(_))
+    }
+}
+
 /// Returns a unique name for a snapshot file, from its log id, its length, and the node that wrote
 /// it.
 pub(crate) fn snapshot_name(snapshot: &Snapshot, node: NodeId) -> String {

@@ -1,0 +1,44 @@
+//! Tests new TLS connections to the other members. Open connections survive a change of
+//! certificates, so a refused certificate would otherwise be noticed only at the next restart.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use jeton_tls::{HandshakeRefusal, Port};
+use tokio::time::{sleep, timeout};
+
+use super::HealthMonitor;
+use crate::types::NodeId;
+use crate::types::trouble::{Trouble, TroubleKind};
+
+const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+const ADVICE: &str = "restart no node until both have valid certificates, from a CA that both have \
+                      in peer_tls_authorities";
+
+impl HealthMonitor {
+    /// Repeats the handshakes as long as the node runs. Returns at once if peers don't use TLS.
+    pub(crate) async fn run_handshakes(&self) {
+        let Some(port) = self.member_names.port() else { return };
+        loop {
+            sleep(HANDSHAKE_INTERVAL).await;
+            let mut handshakes = Vec::new();
+            for (node, member) in self.replica.leadership().members.iter() {
+                if *node != self.replica.id() {
+                    handshakes.push(try_handshake(port, *node, member.peer_addr.clone()));
+                }
+            }
+            let troubles = join_all(handshakes).await.into_iter().flatten().collect();
+            *self.refused_handshakes.lock() = troubles;
+        }
+    }
+}
+
+async fn try_handshake(port: &Port, node: NodeId, address: String) -> Option<Trouble> {
+    let refusal = timeout(HANDSHAKE_TIMEOUT, HandshakeRefusal::probe(port, &address)).await.ok()?;
+    let (kind, reason) = match refusal? {
+        HandshakeRefusal::ByMember(reason) => (TroubleKind::CertificateRefused, reason),
+        HandshakeRefusal::ByThisNode(reason) => (TroubleKind::RestartFails, reason),
+    };
+    Some(Trouble::new(kind, format!("new connections to node {node} fail: {reason}"), ADVICE))
+}

@@ -1,0 +1,78 @@
+//! Decides whether another cluster is a double of this deployment, or an unrelated cluster that has
+//! inherited an address.
+
+/// A conclusion that rests on addresses alone needs this many consecutive searches, about a minute.
+/// That outlasts the usual lifetime of a stale DNS record.
+const CONFIRMING_SEARCHES: u32 = 12;
+
+/// What a node knows about another cluster at one address of its `--join`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Evidence {
+    pub(super) address: AddressOwner,
+    /// The other cluster's `--join` or members lead to this cluster, too.
+    pub(super) is_mutual: bool,
+    /// This cluster is new or empty, so its `--join` can hardly be outdated.
+    pub(super) is_new_cluster: bool,
+    /// The number of consecutive searches that have found the other cluster.
+    pub(super) searches: u32,
+}
+
+/// How this cluster has used the address at which another cluster responds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AddressOwner {
+    Member,
+    /// A member has responded there, and has since moved or been removed.
+    FormerMember,
+    Unknown,
+}
+
+/// How another cluster is related to this one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Relation {
+    /// The other cluster is only reported.
+    Unrelated,
+    /// The younger cluster yields while it sees the other.
+    ProbableDouble,
+    /// The younger cluster may yield permanently.
+    Double,
+}
+
+impl Evidence {
+    pub(super) fn relation(self) -> Relation {
+        let is_confirmed = self.is_mutual && self.searches >= CONFIRMING_SEARCHES;
+        match self.address {
+            AddressOwner::FormerMember if is_confirmed => Relation::Double,
+            AddressOwner::Unknown if is_confirmed || self.is_new_cluster => Relation::Double,
+            AddressOwner::Unknown if self.is_mutual => Relation::ProbableDouble,
+            _ => Relation::Unrelated,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LASTING: Evidence = Evidence {
+        address: AddressOwner::Unknown,
+        is_mutual: true,
+        is_new_cluster: false,
+        searches: CONFIRMING_SEARCHES,
+    };
+
+    #[test]
+    fn established_cluster_yields_only_to_a_cluster_that_leads_back_to_it() {
+        assert_eq!(Evidence { is_mutual: false, ..LASTING }.relation(), Relation::Unrelated);
+        assert_eq!(Evidence { searches: 1, ..LASTING }.relation(), Relation::ProbableDouble);
+        assert_eq!(LASTING.relation(), Relation::Double);
+    }
+
+    #[test]
+    fn reused_address_does_not_stop_a_new_cluster() {
+        let new = Evidence { is_new_cluster: true, searches: 1, ..LASTING };
+        assert_eq!(Evidence { is_mutual: false, ..new }.relation(), Relation::Double);
+        for address in [AddressOwner::Member, AddressOwner::FormerMember] {
+            assert_eq!(Evidence { address, ..new }.relation(), Relation::Unrelated);
+        }
+    }
+}
