@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use clap::Args;
 use jeton_client::UnixMs;
 use jeton_client::admin::HeldKey;
@@ -48,15 +49,12 @@ impl KeyOptions {
 
 /// Writes a new key to `file`, if one is given, and then awaits its `registration` with the
 /// cluster. In this order, a failed write can't leave a registered key that nobody knows. Deletes
-/// the file if the registration fails.
-pub async fn store_then_register<T, E>(
+/// the file only if the key has certainly not been registered.
+pub async fn store_then_register<T>(
     file: Option<&Path>,
     text: &str,
-    registration: impl Future<Output = Result<T, E>>,
-) -> anyhow::Result<T>
-where
-    anyhow::Error: From<E>,
-{
+    registration: impl Future<Output = Result<T, jeton_client::Error>>,
+) -> anyhow::Result<T> {
     if let Some(path) = file {
         let advice = "choose another file, or remove it";
         let may_overwrite = false;
@@ -64,9 +62,13 @@ where
     }
 
     let result = registration.await;
-    if result.is_err()
+    if let Err(error) = &result
         && let Some(path) = file
     {
+        if error.outcome_unknown() {
+            let note = format!("{} was kept, because its key may be registered", path.display());
+            return result.context(note);
+        }
         jeton_pki::remove(path);
     }
     Ok(result?)
@@ -115,4 +117,23 @@ pub fn describe_keys(keys: &[HeldKey]) -> String {
 
 fn add_duration(now: UnixMs, duration: Duration) -> UnixMs {
     UnixMs(now.0.saturating_add(duration.as_millis() as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    use jeton_client::Error;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn key_file_is_kept_if_the_key_may_be_registered() {
+        for outcome_unknown in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let file = dir.path().join("web.key");
+            let timeout = Error::DeadlineExceeded { outcome_unknown, attempts: 1, last: None };
+            let result = store_then_register::<()>(Some(&file), "key", async { Err(timeout) });
+            assert!(result.await.unwrap_err().is::<Error>());
+            assert_eq!(file.exists(), outcome_unknown);
+        }
+    }
 }

@@ -41,7 +41,7 @@ pub(super) enum Job {
 
 /// An event about the audit log itself, for which the writer thread adds a line.
 pub(super) enum WriterEvent {
-    /// The number of lines before this one that could not be written.
+    /// The number of lines that could not be written since the previous gap was recorded.
     Gap(u64),
     /// The lines up to this sequence number were removed because of the retention limit.
     Removed(u64),
@@ -178,10 +178,11 @@ fn run(mut log: AuditFiles, inbox: &Receiver<Job>, shared: &WriterState) {
 
     // Write in batches, beginning with the buffered jobs.
     let mut early_jobs = early_jobs.into_iter();
+    let mut recorded_losses = 0;
     while let Some(first) = early_jobs.next().or_else(|| inbox.recv().ok()) {
         let mut jobs = vec![first];
         jobs.extend(early_jobs.by_ref().chain(inbox.try_iter()).take(BATCH_LINES_MAX - 1));
-        write_batch(&mut log, jobs, shared);
+        write_batch(&mut log, jobs, shared, &mut recorded_losses);
         if let Err(error) = prune_files(&mut log, shared) {
             warn!(%error, "an old file of the audit log can't be removed");
         }
@@ -201,7 +202,13 @@ fn prune_files(log: &mut AuditFiles, shared: &WriterState) -> std::io::Result<()
     Ok(())
 }
 
-fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
+/// Writes the lines of `jobs`. `recorded_losses` counts the lost lines that the log has recorded.
+fn write_batch(
+    log: &mut AuditFiles,
+    jobs: Vec<Job>,
+    shared: &WriterState,
+    recorded_losses: &mut u64,
+) {
     let mut lines = Vec::new();
     let mut waiters = Vec::new();
     for job in jobs {
@@ -218,9 +225,9 @@ fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
     let line_count = lines.len() as u64;
     let lost = shared.counters.lines_lost.load(Ordering::Relaxed);
     let failing = shared.failing.load(Ordering::Relaxed);
-    if failing {
+    if failing || lost > *recorded_losses {
         // Add a line that reports the lost lines, so that readers of the audit log see the gap.
-        lines.insert(0, (shared.format_event)(WriterEvent::Gap(lost)));
+        lines.insert(0, (shared.format_event)(WriterEvent::Gap(lost - *recorded_losses)));
     }
     if lines.is_empty() {
         return;
@@ -229,6 +236,7 @@ fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
     let result = log.append(&lines);
     match &result {
         Ok(()) => {
+            *recorded_losses = lost;
             *shared.head.lock() = log.head().clone();
             shared.counters.lines_written.fetch_add(lines.len() as u64, Ordering::Relaxed);
             // Clear the failure state only if no more lines were lost during this write. Otherwise
@@ -263,14 +271,11 @@ mod tests {
     use super::super::files::AuditFileSettings;
     use super::*;
 
-    #[test]
-    fn audit_lines_dropped_before_the_cluster_forms_are_counted_and_reported() {
-        let disk = MemDisk::new();
+    fn open_log(disk: &MemDisk, path: &Path) -> (AuditFiles, WriterState) {
         disk.create_dir_all(Path::new("/data")).unwrap();
-        let path = Path::new("/logs/audit.jsonl");
         let key = Path::new("/data/AUDIT");
         let limits = AuditFileSettings { file_bytes: u64::MAX, files: 0, encrypt: false };
-        let log = AuditFiles::open(Arc::new(disk.clone()), path, &disk, key, limits).unwrap();
+        let log = AuditFiles::open(Arc::new(disk.clone()), path, disk, key, limits).unwrap();
 
         let head = log.head().clone();
         let failing = AtomicBool::new(false);
@@ -287,6 +292,33 @@ mod tests {
             chain,
             format_event: Box::new(formatter),
         };
+        (log, shared)
+    }
+
+    #[test]
+    fn each_gap_line_counts_only_its_own_lost_lines() {
+        let disk = MemDisk::new();
+        let path = Path::new("/logs/audit.jsonl");
+        let (mut log, shared) = open_log(&disk, path);
+        let mut recorded_losses = 0;
+        for lost in [3, 2] {
+            disk.limit(Some(0));
+            let jobs = (0..lost).map(|_| Job::Line("{\"a\":1".to_owned(), None)).collect();
+            write_batch(&mut log, jobs, &shared, &mut recorded_losses);
+            disk.limit(None);
+            write_batch(&mut log, vec![Job::Retry], &shared, &mut recorded_losses);
+
+            let content = String::from_utf8(disk.content(path).unwrap()).unwrap();
+            let last_line = content.lines().last().unwrap();
+            assert!(last_line.starts_with(&format!("{{\"lost\":{lost},")), "{last_line}");
+        }
+    }
+
+    #[test]
+    fn audit_lines_dropped_before_the_cluster_forms_are_counted_and_reported() {
+        let disk = MemDisk::new();
+        let path = Path::new("/logs/audit.jsonl");
+        let (log, shared) = open_log(&disk, path);
 
         // Send three lines more than the writer buffers before `Job::Begin`.
         let (jobs, inbox) = sync_channel(QUEUED_LINES_MAX + 4);
