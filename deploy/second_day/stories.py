@@ -148,7 +148,7 @@ def upgrade_with_mistakes(release: Release, load: Load) -> None:
     release.refuses("settings.log_fromat=json", "jeton-check")
     wait_for_log("jeton-check-*", "log-fromat")
     load.verify("a mistyped setting is refused")
-    # `jeton config check` opens no files.
+    # Without `--strict`, `jeton config check` only warns of unusable files.
     release.upgrade("settings.audit_log=/missing/audit.jsonl")
     wait_for_log("jeton-2", "/missing")
     release.wait_for_ready(0, 1)

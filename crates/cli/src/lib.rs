@@ -118,8 +118,12 @@ pub fn main() -> ExitCode {
         }
     };
 
-    match runtime.block_on(confirm_and_run(cli, &matches, warnings)) {
+    let result = runtime.block_on(confirm_and_run(cli, &matches, warnings));
+    let can_print = jeton_server::logging::flush();
+    match result {
         Ok(exit) => exit.into(),
+        // A failed node must exit even if nothing reads its standard error.
+        Err(error) if !can_print => errors::exit_code(&error),
         Err(error) => print_error(&add_tenant_context(error, &matches), format),
     }
 }
@@ -182,7 +186,7 @@ async fn run(cli: Cli, warnings: Vec<String>) -> anyhow::Result<Exit> {
         Command::Recover(args) => node::recover::run(&args, format),
         Command::Inspect(args) => node::inspect::run(&args, format),
         Command::Bench(args) => bench::run(args, format).await,
-        Command::Config(args) => node::config::run(&args, warnings, format),
+        Command::Config(args) => node::config::run(&args, warnings, format).await,
         Command::Completions(args) => completions::run(&args, Cli::command()),
     }
 }

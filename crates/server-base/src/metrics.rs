@@ -13,6 +13,7 @@ mod operations;
 mod over_limit;
 mod page;
 mod redis;
+pub mod shared_settings;
 mod status;
 mod tally;
 pub mod traffic;
@@ -25,7 +26,9 @@ use jeton_core::ids::UnixMs;
 use jeton_core::release;
 use jeton_raft::{Status as NodeStatus, Trouble};
 use jeton_tls::Certificate;
+use jeton_wire::pb::admin_v1::MemberSecurity;
 use parking_lot::Mutex;
+use prost::Message as _;
 
 use crate::connections::limit::ConnectionLimit;
 use crate::logins::counts::LoginCounts;
@@ -37,6 +40,7 @@ pub use over_limit::{OverLimitCounters, REQUEST_SIZE};
 pub use page::CONTENT_TYPE;
 use page::Page;
 pub(crate) use redis::RedisCommands;
+use shared_settings::SharedSettings;
 pub(crate) use tally::Tally;
 pub(crate) use watching::WatchMetrics;
 
@@ -88,6 +92,9 @@ pub type ServedCertificate = (&'static str, Certificate, bool);
 pub struct SecurityStatus {
     /// The protections that are off, each with its metric label and a description for operators.
     pub missing: Vec<(&'static str, &'static str)>,
+    pub has_access_control: bool,
+    pub has_audit_log: bool,
+    pub shared_settings: SharedSettings,
     /// Returns the certificates that are served now.
     pub served_certificates: Box<dyn Fn() -> Vec<ServedCertificate> + Send + Sync>,
 }
@@ -130,6 +137,8 @@ pub struct Metrics {
     pub logins: Arc<LoginCounts>,
     /// The number of events that could not be recorded in the history of logins.
     pub login_events_lost: Arc<AtomicU64>,
+    /// Log lines that were dropped because standard error was not read.
+    pub log_lines_lost: AtomicU64,
     /// Spans that did not reach the collector of traces.
     pub spans_lost: Arc<AtomicU64>,
     /// Whether a Redis client has sent a password while access control is off.
@@ -197,6 +206,25 @@ impl Metrics {
         }
     }
 
+    /// Encodes this node's protection and shared settings, for its member report.
+    pub fn security_report(&self) -> Vec<u8> {
+        let Some(protection) = self.protection.get() else { return Vec::new() };
+        let certificates = (protection.served_certificates)();
+        let certificate_end_ms = |name: &str| {
+            let (_, certificate, _) = certificates.iter().find(|(port, ..)| *port == name)?;
+            Some(certificate.not_after.saturating_mul(1_000))
+        };
+
+        let security = MemberSecurity {
+            access_control: Some(protection.has_access_control),
+            audit_log: protection.has_audit_log,
+            audit_lines_lost: self.audit.lines_lost.load(Ordering::Relaxed),
+            client_certificate_ends_at_unix_ms: certificate_end_ms("client_tls"),
+            peer_certificate_ends_at_unix_ms: certificate_end_ms("peer_tls"),
+        };
+        [security.encode_to_vec(), protection.shared_settings.encode_to_vec()].concat()
+    }
+
     /// Renders the metrics page. Tenant and client names appear only with `include_names`.
     pub fn page(&self, status: &NodeStatus, include_names: bool) -> String {
         let mut page = Page::default();
@@ -224,6 +252,7 @@ impl Metrics {
         page.write_labeled(&list::AUDIT_LINES, lines);
         let lost_event_count = self.login_events_lost.load(Ordering::Relaxed);
         page.scalar(&list::LOGIN_EVENTS_LOST, lost_event_count);
+        page.scalar(&list::LOG_LINES_LOST, self.log_lines_lost.load(Ordering::Relaxed));
         page.scalar(&list::SPANS_LOST, self.spans_lost.load(Ordering::Relaxed));
 
         page.scalar(&list::CONNECTIONS, usage(Resource::Connections));

@@ -35,6 +35,7 @@ use tokio::sync::watch;
 use crate::backups::Backups;
 use crate::certificates::Certificates;
 use crate::config::Config;
+use crate::health::restart_check::{ConfigLoader, RestartCheck};
 use crate::process::clock;
 use crate::start_error::StartError;
 
@@ -59,6 +60,8 @@ struct Components {
     backups: Option<Backups>,
     limits: Arc<Limits>,
     certificates: Certificates,
+    restart_check: Arc<RestartCheck>,
+    config_loader: Option<ConfigLoader>,
     /// The public keys that verify signed access tokens.
     token_keys: TokenVerifier,
     /// The public keys that verify the assertions with which OAuth clients authenticate.
@@ -140,22 +143,30 @@ impl App {
 
     /// Returns a function that reloads certificates and keys. Given a configuration, it also
     /// applies the [`RELOADABLE_SETTINGS`].
-    pub fn reloader(&self) -> impl Fn(Option<&Config>) + Send + Sync + 'static {
+    pub fn reloader(&self) -> impl Fn(Option<&Config>) + Send + Sync + use<> {
         let certificates = self.components.certificates.clone();
         let token_keys = self.components.token_keys.clone();
         let client_keys = self.components.client_keys.clone();
         let limits = Arc::clone(&self.components.limits);
         let access = Arc::clone(&self.components.access);
+        let restart_check = Arc::clone(&self.components.restart_check);
 
         move |config| {
             certificates.reload();
             token_keys.reload();
             client_keys.reload();
+            restart_check.request();
             if let Some(config) = config {
                 limits.set(&config.limits);
                 access.set_operators(&config.access_operators);
             }
         }
+    }
+
+    /// Makes the running node report a problem whenever a start with the configuration from `load`
+    /// would fail.
+    pub fn enable_restart_check(&mut self, load: ConfigLoader) {
+        self.components.config_loader = Some(load);
     }
 
     /// Returns the bound client address, with the actual port if port 0 was configured.

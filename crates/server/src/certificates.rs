@@ -4,11 +4,11 @@
 pub(crate) mod checks;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use jeton_core::text::error_chain;
 use jeton_server_base::files::reread;
 use jeton_tls::{Callers, Certificate, Files, Mode, Oldest, Port, TlsError};
+use parking_lot::Mutex;
 use tracing::{error, info};
 
 /// The settings of TLS for both ports.
@@ -30,8 +30,8 @@ struct PortTls {
     /// The setting: `client_tls` or `peer_tls`.
     key: &'static str,
     port: Option<Arc<Port>>,
-    /// Whether the last reload failed, leaving the old certificate in use.
-    is_stale: AtomicBool,
+    /// The error of the last reload, if it failed and left the old certificate in use.
+    reload_error: Mutex<Option<String>>,
 }
 
 impl Certificates {
@@ -45,7 +45,7 @@ impl Certificates {
                 let opened = Port::open(mode, settings.min_version, callers, files);
                 Some(opened.map_err(|error| (key, error))?)
             };
-            Ok(PortTls { key, port, is_stale: AtomicBool::new(false) })
+            Ok(PortTls { key, port, reload_error: Mutex::default() })
         };
 
         Ok(Self(Arc::new([
@@ -70,7 +70,7 @@ impl Certificates {
             let Some(port) = &tls.port else { continue };
             match port.reload() {
                 Ok(changed) => {
-                    tls.is_stale.store(false, Ordering::Release);
+                    *tls.reload_error.lock() = None;
                     if changed {
                         let names = port.certificate().names.to_list_text();
                         info!(port = tls.key, names, "the new certificate is in use");
@@ -79,7 +79,7 @@ impl Certificates {
                 Err(error) => {
                     let error = error_chain(&error);
                     // Log only the first of several consecutive failures.
-                    if !tls.is_stale.swap(true, Ordering::AcqRel) {
+                    if tls.reload_error.lock().replace(error.clone()).is_none() {
                         error!(
                             port = tls.key,
                             error, "the new certificate can't be used, so the old one stays in use"
@@ -97,11 +97,29 @@ impl Certificates {
         }
     }
 
+    /// Checks that other members would accept the peer port's certificate, if there is one.
+    pub(crate) fn check_peer_handshake(&self) -> Result<(), TlsError> {
+        match self.peer_port() {
+            Some(port) => port.check_handshake(),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether the last reload has failed for the port with the setting `key`.
+    pub(crate) fn is_stale(&self, key: &str) -> bool {
+        self.0.iter().any(|tls| tls.key == key && tls.reload_error.lock().is_some())
+    }
+
     /// Returns each TLS port's setting name, its certificate, and whether its last reload failed.
+    /// The certificate's `not_after` is the earliest expiry in its chain.
     pub(crate) fn in_use(&self) -> impl Iterator<Item = (&'static str, Certificate, bool)> {
         self.0.iter().filter_map(|tls| {
-            let certificate = tls.port.as_ref()?.certificate();
-            Some((tls.key, certificate, tls.is_stale.load(Ordering::Acquire)))
+            let port = tls.port.as_ref()?;
+            let mut certificate = port.certificate();
+            for issuer in port.issuers() {
+                certificate.not_after = certificate.not_after.min(issuer.not_after);
+            }
+            Some((tls.key, certificate, tls.reload_error.lock().is_some()))
         })
     }
 }

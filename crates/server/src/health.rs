@@ -1,7 +1,10 @@
 //! Monitors the node's health, and publishes it through `grpc.health.v1`. It combines the Raft
 //! node's [`Problem`]s with those that the server detects.
 
+pub(crate) mod restart_check;
+
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -21,7 +24,9 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_health::server::{HealthReporter, HealthService};
 use tracing::{info, warn};
 
-use crate::certificates::checks;
+use crate::certificates::{Certificates, checks};
+use crate::process::logging;
+use restart_check::RestartCheck;
 
 /// How often the node's status is checked.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -126,6 +131,8 @@ impl Outage {
 pub(crate) async fn monitor(
     services: Arc<Services>,
     transmitter: Arc<Transmitter>,
+    certificates: Certificates,
+    restart_check: Arc<RestartCheck>,
     reporter: HealthReporter,
     not_ready_reason: watch::Sender<Option<String>>,
 ) {
@@ -142,14 +149,12 @@ pub(crate) async fn monitor(
 
         // Collect the problems outside of Raft, such as those of certificates, backups and event
         // delivery. Pass them to the Raft node, which includes them in its status.
-        if let Some(protection) = services.metrics.protection.get() {
-            let now = SystemClock.wall();
-            let mut troubles =
-                checks::find_problems(&(protection.served_certificates)(), &status, now);
-            troubles.extend(services.metrics.backup_troubles.lock().clone());
-            troubles.extend(transmitter.trouble());
-            services.node.set_troubles(troubles);
-        }
+        let mut troubles = checks::find_problems(&certificates, &status, SystemClock.wall());
+        troubles.extend(restart_check.troubles());
+        troubles.extend(services.metrics.backup_troubles.lock().clone());
+        troubles.extend(transmitter.trouble());
+        services.node.set_troubles(troubles);
+        services.metrics.log_lines_lost.store(logging::lost_lines(), Ordering::Relaxed);
         log_problem_changes(&status, &mut logged_problems);
 
         let blocker = status.why_not_ready();

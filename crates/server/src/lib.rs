@@ -15,12 +15,17 @@ mod certificates;
 mod port;
 mod process;
 
-// The modules that cover all features: configuration and health.
+// The configuration of all features.
 pub mod config;
-mod health;
 
 // Startup errors.
 mod start_error;
+
+// Finds what would fail a start, without starting.
+pub mod start_check;
+
+// The problems of a running node.
+mod health;
 
 // The server's lifecycle: startup, serving and graceful shutdown.
 mod app;
@@ -28,6 +33,7 @@ mod app;
 pub use app::{App, RELOADABLE_SETTINGS, RunError};
 pub use backups::{offline, passphrase};
 pub use config::Config;
+pub use health::restart_check::ConfigLoader;
 #[doc(hidden)]
 pub use jeton_server_api::http::fuzzing;
 pub use jeton_server_api::http::{Comments, openapi};

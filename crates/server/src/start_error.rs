@@ -39,8 +39,14 @@ pub enum StartError {
     #[error(transparent)]
     EncryptionKey(#[from] KeyError),
     /// A file with public keys for verifying JWTs is unreadable or invalid.
-    #[error("access_token_keys can't be used")]
-    TokenKeys(#[from] KeysError),
+    #[error("{key} can't be used")]
+    TokenKeys {
+        /// The setting that names the file.
+        key: &'static str,
+        /// The error, which names the file.
+        #[source]
+        source: KeysError,
+    },
     /// The audit log can't be written.
     #[error(
         "the audit log {file:?} can't be written: let this user write there, or set another \
@@ -111,8 +117,8 @@ impl StartError {
             }
             Self::EncryptionKey(_) => (EX_CONFIG, "ENCRYPTION_KEY_UNUSABLE"),
             Self::Node(jeton_raft::StartError::Key(_)) => (EX_CONFIG, "ENCRYPTION_KEY_UNUSABLE"),
-            Self::TokenKeys(KeysError::Read { .. }) => (EX_IOERR, "KEYS_UNUSABLE"),
-            Self::TokenKeys(_) => (EX_CONFIG, "KEYS_UNUSABLE"),
+            Self::TokenKeys { source: KeysError::Read { .. }, .. } => (EX_IOERR, "KEYS_UNUSABLE"),
+            Self::TokenKeys { .. } => (EX_CONFIG, "KEYS_UNUSABLE"),
             Self::Audit { .. } => (EX_IOERR, "AUDIT_LOG_UNWRITABLE"),
             Self::PortInUse { .. } => (EX_TEMPFAIL, "PORT_IN_USE"),
             Self::Listen { .. } => (EX_IOERR, "CANNOT_LISTEN"),

@@ -195,6 +195,11 @@ pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
         suggest_diagnosis(error);
     }
 
+    exit_code(error)
+}
+
+/// Returns the exit code of a process that fails with `error`.
+pub fn exit_code(error: &anyhow::Error) -> ExitCode {
     match server_exit_code(error) {
         Some(code) => ExitCode::from(code),
         None => Exit::from_error(error).into(),

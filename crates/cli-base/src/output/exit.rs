@@ -24,6 +24,8 @@ pub enum Exit {
     /// The checked configuration is invalid. A server that is started with it exits with the same
     /// code.
     Configuration,
+    /// A server with the checked configuration would fail to start, with this exit code.
+    Start(u8),
     /// The result of a monitoring check, which has its own exit codes.
     Monitoring(CheckStatus),
 }
@@ -80,6 +82,7 @@ impl Exit {
             Self::Unknown => 4,
             // `EX_CONFIG` of sysexits.h.
             Self::Configuration => 78,
+            Self::Start(code) => code,
             Self::Monitoring(check_status) => check_status as u8,
         }
     }
@@ -92,7 +95,7 @@ impl Exit {
             Self::Usage => "USAGE",
             Self::Failed => "FAILED",
             Self::Unknown => "UNKNOWN",
-            Self::Configuration => "CONFIGURATION",
+            Self::Configuration | Self::Start(_) => "CONFIGURATION",
             Self::Monitoring(check_status) => check_status.name(),
         }
     }

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use jeton_server::StartError;
 use jeton_server::config::{ConfigError, ConfigReport, SettingWithOrigin};
+use jeton_server::start_check::{self, KeyCommands};
 
 use crate::node::server::ServerArgs;
 use jeton_cli_base::output::errors::full_message;
@@ -12,7 +14,10 @@ use jeton_cli_base::output::{self, Format, Json, Printout};
 
 const NOTES: &str = "\
 check and explain read what a server would: the file, JETON_… in this environment, and flags.
-They open no other file. Exit code 0 if a server would start with it, 78 if not.";
+Exit code 0 if the settings are valid, 78 if not.
+
+check also tests the certificates, keys, addresses and directories that the settings name, and
+prints a note for each that would fail a start here. It changes nothing, so the node may run.";
 
 /// The arguments of `jeton config`.
 #[derive(Debug, Args)]
@@ -29,7 +34,15 @@ pub enum ConfigCommand {
     /// Print the documented configuration file with all defaults.
     Default,
     /// Check the configuration that a server would have here, and print its errors.
-    Check(Box<ConfigSourceArgs>),
+    Check {
+        /// Fail as a start would on this machine, with its exit code. Also runs the commands in
+        /// `encryption_keys`. Use it as the node's user.
+        #[arg(long)]
+        strict: bool,
+        /// The options of the server.
+        #[command(flatten)]
+        source: Box<ConfigSourceArgs>,
+    },
     /// Show every setting that a server would have here, and where it comes from.
     Explain(Box<ConfigSourceArgs>),
 }
@@ -46,29 +59,50 @@ pub struct ConfigSourceArgs {
 }
 
 impl ConfigSourceArgs {
-    fn to_server_args(&self) -> ServerArgs {
+    fn read(&self) -> ConfigReport {
         let config = self.file.clone().or_else(|| self.server.config.clone());
-        ServerArgs { config, settings: self.server.settings.clone() }
+        let server = ServerArgs { config, settings: self.server.settings.clone() };
+        match server.layers() {
+            Ok(layers) => layers.explain(),
+            Err(error) => ConfigReport::from_error(error),
+        }
     }
 }
 
 /// Runs a `jeton config` subcommand. `check` and `explain` also print `warnings`, which concern
 /// environment variables.
-pub fn run(args: &ConfigArgs, warnings: Vec<String>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(
+    args: &ConfigArgs,
+    mut warnings: Vec<String>,
+    format: Format,
+) -> anyhow::Result<Exit> {
     match &args.command {
         ConfigCommand::Default => {
             output::write(&jeton_server::Config::default_file())?;
             Ok(Exit::Ok)
         }
-        ConfigCommand::Check(server) => {
+        ConfigCommand::Check { strict, source } => {
+            let report = source.read();
+            let mut start_errors = Vec::new();
+            if report.faults.is_empty() {
+                let key_commands = if *strict { KeyCommands::Run } else { KeyCommands::Skip };
+                start_errors = start_check::find_errors(report.config.clone(), key_commands).await;
+            }
+            if !strict {
+                for error in start_errors.drain(..) {
+                    let reason = start_check::describe(&error);
+                    warnings.push(format!("a start on this machine would fail: {reason}"));
+                }
+            }
+
             let ConfigCheckOutput { result, exit, diagnostics, .. } =
-                explain(&server.to_server_args(), warnings);
+                explain(report, &start_errors, warnings);
             format.print(&Printout::result(result).and(diagnostics))?;
             Ok(exit)
         }
-        ConfigCommand::Explain(server) => {
+        ConfigCommand::Explain(source) => {
             let ConfigCheckOutput { settings, result, exit, diagnostics } =
-                explain(&server.to_server_args(), warnings);
+                explain(source.read(), &[], warnings);
             format.print(&settings.json("result", result).and(diagnostics))?;
             Ok(exit)
         }
@@ -85,18 +119,23 @@ struct ConfigCheckOutput {
     diagnostics: Printout,
 }
 
-fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> ConfigCheckOutput {
-    let report = match server.layers() {
-        Ok(layers) => layers.explain(),
-        Err(error) => ConfigReport::from_error(error),
-    };
+fn explain(
+    report: ConfigReport,
+    start_errors: &[StartError],
+    mut warnings: Vec<String>,
+) -> ConfigCheckOutput {
     let settings = report.sources().into_iter().map(setting_printout);
     let settings = Printout::listing("settings", ["SETTING", "VALUE", "FROM"], settings);
 
     warnings.extend(report.warnings());
-    let problems: Vec<_> = report.faults.into_iter().flat_map(error_messages).collect();
-    let (result, exit) =
-        if problems.is_empty() { ("GOOD", Exit::Ok) } else { ("WRONG", Exit::Configuration) };
+    let mut problems: Vec<_> = report.faults.into_iter().flat_map(error_messages).collect();
+    problems.extend(start_errors.iter().map(|error| (None, start_check::describe(error))));
+    let result = if problems.is_empty() { "GOOD" } else { "WRONG" };
+    let exit = match start_errors.first() {
+        Some(error) => Exit::Start(error.exit_code()),
+        None if problems.is_empty() => Exit::Ok,
+        None => Exit::Configuration,
+    };
 
     // A syntax error's message has several lines, because it quotes the configuration file. Mark
     // only the first line as an error, and indent the other lines.

@@ -252,7 +252,7 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
         info!("nothing to reload: this node has no configuration file");
         None
     };
-    let result = serve(config, stop_signals, &logging, reload).await;
+    let result = serve(config, None, stop_signals, &logging, reload).await;
     setup_task.abort();
     result
 }

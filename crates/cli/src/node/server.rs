@@ -11,7 +11,7 @@ use jeton_harness::process::ENDS_WITH_STDIN;
 use jeton_server::config::{ConfigError, KEYS, Layers};
 use jeton_server::logging::FilterHandle;
 use jeton_server::waiting::run_detached;
-use jeton_server::{App, Config, RELOADABLE_SETTINGS, StartError};
+use jeton_server::{App, Config, ConfigLoader, RELOADABLE_SETTINGS, StartError};
 use tokio::net::unix::pipe;
 use tracing::{error, info, warn};
 
@@ -61,8 +61,9 @@ pub async fn run(args: ServerArgs, warnings: Vec<String>) -> anyhow::Result<Exit
 
     let reloader = Arc::new(ConfigReloader { args, logging, startup_config: config.clone() });
     let shared_reloader = Arc::clone(&reloader);
-    serve(config, UnixSignals::shutdown()?, &reloader.logging, move || shared_reloader.reload())
-        .await
+    let reload = move || shared_reloader.reload();
+    let loader = Arc::clone(&reloader).into_loader();
+    serve(config, Some(loader), UnixSignals::shutdown()?, &reloader.logging, reload).await
 }
 
 impl ServerArgs {
@@ -87,6 +88,16 @@ struct ConfigReloader {
 }
 
 impl ConfigReloader {
+    /// Returns a function that loads the configuration of the next start, without applying it.
+    fn into_loader(self: Arc<Self>) -> ConfigLoader {
+        let is_pipe = self.args.config.as_ref().is_some_and(|path| !path.is_file());
+        if is_pipe {
+            // A pipe can be read only once.
+            return Arc::new(move || Ok(self.startup_config.clone()));
+        }
+        Arc::new(move || self.args.layers()?.load())
+    }
+
     /// Reloads and returns the configuration. Applies the log filter, and logs the changes that
     /// need a restart. Returns `None` and changes nothing if the configuration is invalid.
     fn reload(&self) -> Option<Config> {
@@ -122,8 +133,10 @@ impl ConfigReloader {
 
 /// Runs a node until a signal stops it, which also works while the node is still waiting for its
 /// cluster to form. On SIGHUP, calls `reload` and applies the configuration that it returns.
+/// With `next_config`, the node reports what would fail its next start.
 pub async fn serve(
     config: Config,
+    next_config: Option<ConfigLoader>,
     mut stop_signals: UnixSignals,
     logging: &FilterHandle,
     reload: impl Fn() -> Option<Config> + Send + Sync + 'static,
@@ -159,11 +172,14 @@ pub async fn serve(
     };
 
     let serve_future = async {
-        let app = tokio::select! {
+        let mut app = tokio::select! {
             biased;
             _ = stop_signals.next() => return Ok(Exit::Ok),
             app = App::build(config) => app?,
         };
+        if let Some(load) = next_config {
+            app.enable_restart_check(load);
+        }
 
         // No other code sets `apply_config`, so `set` can't fail.
         let _ = apply_config.set(Box::new(app.reloader()));

@@ -141,3 +141,39 @@ async fn jeton_dev_applies_the_settings_given_with_the_set_flag() {
         jeton(&format!("import redis redis://{listen_address} --once"), &listen_address).await;
     assert!(stderr_text(&import).contains("is Jeton, not Redis"), "{}", stderr_text(&import));
 }
+
+#[tokio::test]
+async fn unusable_file_is_a_note_and_fails_only_a_strict_check() {
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = dir.path().join("data");
+    let variables = [("JETON_DATA_DIR", data_dir.to_str().unwrap())];
+    assert_eq!(run_config(&["check", "--strict"], &variables).await.1, 0);
+
+    let settings = "client_tls = 'require'\n\
+                    client_tls_certificate = '/nonexistent/cert.pm'\n\
+                    client_tls_key = '/nonexistent/key.pem'\n\
+                    encryption_keys = ['file:/nonexistent/disk.key']\n\
+                    gateway_clients = [{ id = 'web', tenant = 'acme', revoke = 'own', \
+                    keys = '/nonexistent/a' }]\n\
+                    audit_log = '/dev/null/audit'\n";
+    let path = file(dir.path(), "jeton.toml", settings.as_bytes());
+    let (lenient, exit) = run_config(&["check", &path], &variables).await;
+    assert_eq!((exit, &lenient["result"]), (0, &json!("GOOD")), "{lenient}");
+    let (strict, exit) = run_config(&["check", "--strict", &path], &variables).await;
+    assert_eq!((exit, &strict["result"]), (74, &json!("WRONG")), "{strict}");
+
+    for culprit in ["cert.pm", "disk.key", "gateway_clients", "audit log"] {
+        assert!(lenient["doubts"].to_string().contains(culprit), "{lenient}");
+        assert!(strict["problems"].to_string().contains(culprit), "{strict}");
+    }
+    assert!(!data_dir.exists());
+}
+
+#[tokio::test]
+async fn only_a_strict_check_runs_key_commands() {
+    let dir = tempfile::tempdir().unwrap();
+    let variables = [("JETON_DATA_DIR", dir.path().to_str().unwrap())];
+    let keys = "--encryption-keys=command:false";
+    assert_eq!(run_config(&["check", keys], &variables).await.0["doubts"], json!([]));
+    assert_eq!(run_config(&["check", "--strict", keys], &variables).await.1, 74);
+}

@@ -2,6 +2,8 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -127,4 +129,34 @@ async fn graceful_shutdown_logs_no_errors() {
         let shutdown_log = log.split("stopping: new requests").nth(1).unwrap_or_default();
         assert!(!shutdown_log.contains("openraft"), "{shutdown_log}");
     }
+}
+
+#[tokio::test]
+async fn node_serves_and_stops_while_nothing_reads_its_log() {
+    // Fill a socket, like that of a stalled journal, so that the next write blocks.
+    let (mut log, _stalled_reader) = UnixStream::pair().unwrap();
+    log.set_nonblocking(true).unwrap();
+    while log.write(b"\n").is_ok() {}
+    log.set_nonblocking(false).unwrap();
+
+    let dir = tempfile::tempdir().unwrap();
+    let [client, peer] =
+        [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
+    let data_dir = dir.path().to_str().unwrap();
+    let args =
+        ["server", "--data-dir", data_dir, "--client-listen", &client, "--peer-listen", &peer];
+    let mut node = command(&args, &[]).stderr(OwnedFd::from(log)).spawn().unwrap();
+
+    let scenario = async {
+        while !jeton("health", &client).await.status.success() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        for call in ["tenant create default", "revoke --subject ann"] {
+            assert!(jeton(call, &client).await.status.success(), "{call}");
+        }
+        let pid = rustix::process::Pid::from_raw(node.id().unwrap().cast_signed()).unwrap();
+        rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+        assert!(node.wait().await.unwrap().success());
+    };
+    tokio::time::timeout(TEST_TIMEOUT, scenario).await.expect("the node is not blocked");
 }

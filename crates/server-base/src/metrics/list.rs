@@ -161,6 +161,8 @@ metrics! {
     /// Events that are missing in this node's history of logins, because it was too busy or could
     /// not write them.
     Counter LOGIN_EVENTS_LOST = "jeton_login_events_lost_total", [], "events";
+    /// Log lines that the node has dropped, because the reader of its standard error was too slow.
+    Counter LOG_LINES_LOST = "jeton_log_lines_lost_total", [], "lines";
     /// Trace spans that the collector has refused or not received, or that were dropped because the
     /// node's queue was full.
     Counter SPANS_LOST = "jeton_trace_spans_lost_total", [], "spans";
@@ -186,7 +188,8 @@ metrics! {
     /// clients of a tenant have an empty client. The names are only shown to callers who may list
     /// tenants. Every node counts all: take the largest over the nodes, not the sum.
     Gauge ACTIVE_FAMILIES = "jeton_active_families", ["tenant", "client"], "families";
-    /// Active sessions. Tenant names are only shown to callers who may list tenants. Every node
+    /// Active sessions, including the login records that have an owner.
+    /// Tenant names are only shown to callers who may list tenants. Every node
     /// counts all sessions: take the largest over the nodes, not the sum.
     Gauge ACTIVE_SESSIONS = "jeton_active_sessions", ["tenant"], "sessions";
     /// When jeton_active_families and jeton_active_sessions were last counted, as Unix time.
@@ -213,6 +216,15 @@ metrics! {
     /// Learners.
     Gauge LEARNERS = "jeton_raft_learners", [], "members",
         |s| s.members.iter().filter(|member| !member.voter).count();
+    /// How many more voters can fail before the cluster stops. Missing while this node is not ready
+    /// or has no leader.
+    Gauge FAILURE_TOLERANCE = "jeton_cluster_failure_tolerance", [], "members";
+    /// Whether the cluster can rely on a member when another one fails: 1, or 0. Only on the
+    /// leader.
+    Gauge MEMBER_HEALTHY = "jeton_raft_member_healthy", ["member"], "none";
+    /// The age of the oldest entry that a member has not synced, to about a second. Only on the
+    /// leader.
+    Gauge LAG_TIME = "jeton_raft_member_lag_seconds", ["member"], "seconds";
     /// How many entries a member lacks. Only on the leader.
     Gauge LAG = "jeton_raft_member_lag_entries", ["member"], "entries";
     /// Whether the leader can reach a member: 1, or 0. Only on the leader; other nodes report
@@ -242,7 +254,8 @@ metrics! {
     /// redis_user once a Redis client has sent a user name that is not a tenant. Alert on it unless
     /// the network is private.
     Gauge UNPROTECTED = "jeton_unprotected", ["what"], "none";
-    /// When the certificate of a port expires, as Unix time. The problem certificate_ends reports
+    /// When the certificate of a port or one of its CAs expires, as Unix time.
+    /// The problem certificate_ends reports
     /// when to renew it.
     Gauge CERTIFICATE_END = "jeton_certificate_end_seconds", ["port"], "seconds since 1970";
     /// Whether a port's TLS files have been replaced with ones that can't be used: 1, or 0. Alert

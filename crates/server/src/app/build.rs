@@ -23,6 +23,7 @@ use super::{App, Components};
 use crate::backups::Backups;
 use crate::certificates::Certificates;
 use crate::config::{self, Config};
+use crate::start_check::{read_certificates, read_client_keys, read_token_keys};
 use crate::start_error::StartError;
 
 impl App {
@@ -145,6 +146,8 @@ impl App {
             backups,
             limits,
             certificates,
+            restart_check: Arc::default(),
+            config_loader: None,
             token_keys,
             client_keys,
             access,
@@ -162,6 +165,9 @@ fn report_settings(config: &Config, certificates: &Certificates, metrics: &Metri
     for warning in config.short_timer_warnings() {
         warn!("{warning}");
     }
+    if let Err(error) = certificates.check_peer_handshake() {
+        warn!("{error}");
+    }
     let missing = config::missing_protections::find_missing_protections(config);
     for (what, message) in &missing {
         warn!(what, "not protected: {message}");
@@ -170,18 +176,19 @@ fn report_settings(config: &Config, certificates: &Certificates, metrics: &Metri
     let certificates = certificates.clone();
     let served_certificates = Box::new(move || certificates.in_use().collect());
     // No other code sets these two values, so neither `set` can fail.
-    let _ = metrics.protection.set(SecurityStatus { missing, served_certificates });
+    let _ = metrics.protection.set(SecurityStatus {
+        missing,
+        has_access_control: config.access_control,
+        has_audit_log: !config.audit_log.as_os_str().is_empty(),
+        shared_settings: config.shared_settings(),
+        served_certificates,
+    });
     let _ = metrics.settings.set(config.without_secrets());
 }
 
 /// Reads the certificates, and the public keys of access tokens and of OAuth clients.
 fn read_keys(config: &Config) -> Result<(Certificates, TokenVerifier, TokenVerifier), StartError> {
-    let certificates = Certificates::open(config.tls_settings())
-        .map_err(|(key, source)| StartError::Tls { key, source })?;
-    let token_keys = TokenVerifier::open(&config.access_token_keys)?;
-    let keys: Vec<_> =
-        config.gateway_clients.iter().filter_map(|client| client.token_keys()).collect();
-    Ok((certificates, token_keys, TokenVerifier::open(&keys)?))
+    Ok((read_certificates(config)?, read_token_keys(config)?, read_client_keys(config)?))
 }
 
 /// Returns the configured trace collector. Invalid OpenTelemetry environment variables cause only a

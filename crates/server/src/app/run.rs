@@ -150,9 +150,14 @@ impl App {
         tasks.spawn(health::monitor(
             Arc::clone(&services),
             Arc::clone(&transmitter),
+            certificates.clone(),
+            Arc::clone(&components.restart_check),
             reporter.clone(),
             not_ready_reason,
         ));
+        if let Some(load) = components.config_loader.clone() {
+            tasks.spawn(Arc::clone(&components.restart_check).run(load, certificates.clone()));
+        }
         components.start_tasks(&mut tasks, &services, transmitter, disk);
 
         // Serve until the server is asked to stop, or until the port or the node fails.

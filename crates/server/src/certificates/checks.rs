@@ -1,13 +1,14 @@
-//! Finds problems with the certificates that this node serves: those that expire soon, and those
-//! that don't contain the address that clients use.
+//! Finds problems with the certificates on which this node's connections depend: an expiry anywhere
+//! in a chain, files that can't be reloaded, and a missing address.
 
 use std::time::Duration;
 
 use jeton_core::ids::UnixMs;
 use jeton_core::text::rounded_duration;
 use jeton_raft::{Status, Trouble, TroubleKind};
-use jeton_server_base::metrics::ServedCertificate;
-use jeton_tls::Certificate;
+use jeton_tls::{Certificate, Validity};
+
+use super::Certificates;
 
 /// A certificate's expiry is reported at most this long in advance.
 const EXPIRY_WARNING_WINDOW: Duration = Duration::from_secs(14 * 24 * 3600);
@@ -18,7 +19,7 @@ const RENEWAL_ADVICE: &str = "replace its files: the node reads them within 30 s
 
 /// Checks the expiry of all certificates, and the host name in the client port's certificate.
 pub(crate) fn find_problems(
-    served_certificates: &[ServedCertificate],
+    certificates: &Certificates,
     status: &Status,
     now: UnixMs,
 ) -> Vec<Trouble> {
@@ -26,33 +27,52 @@ pub(crate) fn find_problems(
     let address = local_member.map_or("", |local| local.member.client_addr.as_str());
 
     let mut problems = Vec::new();
-    for (port, certificate, _) in served_certificates {
-        problems.extend(check_expiry(port, certificate, now));
-    }
-    for (port, certificate, _) in served_certificates {
-        if *port == "client_tls" {
-            problems.extend(check_host_name(certificate, address));
+    for tls in certificates.0.iter() {
+        let Some(port) = &tls.port else { continue };
+        let key = tls.key;
+        problems.extend(check_own_expiry(key, &port.certificate(), now));
+        for issuer in port.issuers() {
+            let name = format!("the certificate of its CA for {key}, {},", issuer.holder);
+            let advice = "renew or replace the certificate authority, on all nodes and callers";
+            problems.extend(check_expiry(&name, &issuer, advice, now));
         }
+        if let Some(caller) = port.next_caller_to_expire(now.0 / 1_000) {
+            let name = format!("the certificate of the caller {}", caller.holder);
+            problems.extend(check_expiry(&name, &caller, "give that caller a new one", now));
+        }
+        if let Some(error) = &*tls.reload_error.lock() {
+            let message = format!("its certificate files for {key} can't be used: {error}");
+            let advice = "correct the files before you restart the node: it reads them within 30 s";
+            problems.push(Trouble::new(TroubleKind::RestartFails, message, advice));
+        }
+    }
+    if let Some(port) = certificates.client() {
+        problems.extend(check_host_name(&port.certificate(), address));
     }
     problems
 }
 
-fn check_expiry(port: &str, certificate: &Certificate, now: UnixMs) -> Option<Trouble> {
+fn check_own_expiry(port: &str, certificate: &Certificate, now: UnixMs) -> Option<Trouble> {
     let Certificate { not_before, not_after, .. } = *certificate;
+    let validity = Validity { holder: certificate.names.to_list_text(), not_before, not_after };
+    check_expiry(&format!("its certificate for {port}"), &validity, RENEWAL_ADVICE, now)
+}
+
+/// Reports a certificate that has expired or expires soon. The message begins with `name`.
+fn check_expiry(name: &str, validity: &Validity, advice: &str, now: UnixMs) -> Option<Trouble> {
+    let Validity { not_before, not_after, .. } = *validity;
     let time_until_expiry = Duration::from_secs(not_after.saturating_sub(now.0 / 1_000));
     if time_until_expiry.is_zero() {
-        let message =
-            format!("its certificate for {port} has expired: no client can connect any more");
-        return Some(Trouble::new(TroubleKind::CertificateEnded, message, RENEWAL_ADVICE));
+        let message = format!("{name} has expired, so new connections fail");
+        return Some(Trouble::new(TroubleKind::CertificateEnded, message, advice));
     }
 
     let lifetime = Duration::from_secs(not_after.saturating_sub(not_before));
     if time_until_expiry >= EXPIRY_WARNING_WINDOW.min(lifetime / EXPIRY_WARNING_DIVISOR) {
         return None;
     }
-    let message =
-        format!("its certificate for {port} expires in {}", rounded_duration(time_until_expiry));
-    Some(Trouble::new(TroubleKind::CertificateEnds, message, RENEWAL_ADVICE))
+    let message = format!("{name} expires in {}", rounded_duration(time_until_expiry));
+    Some(Trouble::new(TroubleKind::CertificateEnds, message, advice))
 }
 
 fn check_host_name(certificate: &Certificate, address: &str) -> Option<Trouble> {
@@ -90,7 +110,7 @@ mod tests {
     #[test]
     fn warning_starts_shortly_before_a_certificate_expires() {
         let problem_kind_at = |days, now: u64| {
-            check_expiry("peer_tls", &certificate(days), UnixMs(now * 1_000))
+            check_own_expiry("peer_tls", &certificate(days), UnixMs(now * 1_000))
                 .map(|trouble| trouble.kind)
         };
 

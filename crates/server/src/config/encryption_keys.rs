@@ -124,6 +124,18 @@ pub(super) fn is_enabled(entries: &[String]) -> bool {
     entries.first().is_some_and(|entry| entry != ENCRYPTION_OFF_ENTRY)
 }
 
+/// Returns whether reading the keys has no side effects: it runs no command, and empties no pipe.
+pub(crate) async fn can_reread(entries: &[String]) -> bool {
+    let entries = entries.to_vec();
+    let can_reread_entry = |entry: &String| match KeySource::parse(entry) {
+        Some(KeySource::Command(_)) => false,
+        Some(KeySource::File(path)) => path.is_file() || path.is_dir() || !path.exists(),
+        Some(KeySource::Variable(_)) | None => true,
+    };
+    let check = run_detached("checking the keys", move || entries.iter().all(can_reread_entry));
+    check.await.unwrap_or(false)
+}
+
 /// Validates the entries for [`super::Config::check`].
 pub(super) fn validation_errors(entries: &[String]) -> impl Iterator<Item = String> {
     entries.iter().enumerate().filter_map(|(index, entry)| match entry.as_str() {

@@ -1,6 +1,8 @@
 //! Sets up logging: where lines go, and in which format. No line contains a token, digest, seal,
 //! payload or key: types that hold one leave it out of their `Debug` output.
 
+mod queue;
+
 use std::collections::VecDeque;
 use std::io;
 
@@ -10,6 +12,9 @@ use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
+
+pub use queue::flush;
+pub(crate) use queue::lost_lines;
 
 /// An error setting up logging.
 #[derive(Debug, thiserror::Error)]
@@ -21,6 +26,9 @@ pub enum LoggingError {
     /// Logging was already set up in this process.
     #[error("logging is set up already")]
     AlreadyInitialized(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The thread that writes the log could not be started.
+    #[error("the thread that writes the log could not be started")]
+    Thread(#[source] io::Error),
     /// The filter could not be replaced.
     #[error("the filter could not be changed")]
     ReloadFailed(#[source] tracing_subscriber::reload::Error),
@@ -198,15 +206,16 @@ impl io::Write for LogLine {
         if self.should_record {
             record_warning(line);
         }
-        io::stderr().write_all(line)
+        queue::write(line)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        Ok(())
     }
 }
 
-/// Installs the global logger, which writes to standard error. Call it once per process.
+/// Installs the global logger, which writes to standard error. Call it once per process, and call
+/// [`flush`] before the process exits.
 ///
 /// # Errors
 /// Fails if the filter is invalid, or logging is already set up.
@@ -233,6 +242,7 @@ pub fn init(log_filter: &str, format: LogFormat) -> Result<FilterHandle, Logging
         }
     };
 
+    queue::start().map_err(LoggingError::Thread)?;
     Ok(FilterHandle { replace_filter, filter: Mutex::new(log_filter.to_owned()) })
 }
 

@@ -42,6 +42,7 @@ mod reference {
 }
 mod reference_tokens;
 mod reflection;
+mod restart_problems;
 mod rig;
 mod signals;
 mod signed;

@@ -1,0 +1,165 @@
+//! Finds the errors with which a start would fail on this machine, for this user.
+//!
+//! The checks change no file, take no lock and don't occupy the node's ports, so they can run
+//! beside the node. They don't read the log or the state, which a running node verifies itself.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use jeton_core::text::error_chain;
+use jeton_raft::StartError as NodeError;
+use jeton_server_base::connections::accept;
+use jeton_server_oauth::jwt::verify::TokenVerifier;
+use jeton_storage::boot_history;
+use jeton_storage::data_dir::{DataDir, DataDirError};
+use jeton_storage::disk::RealDisk;
+use jeton_storage::encryption::{self, OperatorKeys};
+use jeton_storage::ownership::NodeDirs;
+use jeton_tls::waiting::run_detached;
+use rustix::fs::{Access, access};
+
+use crate::backups::Backups;
+use crate::certificates::Certificates;
+use crate::config::{Config, ConfigError, InvalidSetting, encryption_keys};
+use crate::start_error::StartError;
+
+/// Whether a check runs the commands in `encryption_keys`, and reads keys from pipes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyCommands {
+    /// Get all keys, as a start does.
+    Run,
+    /// If any key comes from a command or a pipe, leave the keys unchecked.
+    Skip,
+}
+
+/// Returns the errors that a start with this valid configuration would meet. A certificate that
+/// other members would refuse counts as an error, too.
+pub async fn find_errors(config: Config, key_commands: KeyCommands) -> Vec<StartError> {
+    let mut errors = Vec::new();
+    let mut keys = None;
+    if key_commands == KeyCommands::Run
+        || encryption_keys::can_reread(&config.encryption_keys).await
+    {
+        match encryption_keys::read(&config.encryption_keys).await {
+            Ok(read) => keys = Some(OperatorKeys { required: config.encryption_required, ..read }),
+            Err(error) => errors.push(error.into()),
+        }
+    }
+
+    let check_files = move || {
+        [
+            check_certificates(&config).err(),
+            read_token_keys(&config).err(),
+            read_client_keys(&config).err(),
+            check_address(config.client_listen, "client_listen").err(),
+            check_address(config.peer_listen, "peer_listen").err(),
+            check_backup_destination(&config).err(),
+            check_data_dir(&config.data_dir, keys.as_ref()).err().map(StartError::from),
+            check_audit_log(&config.audit_log).err(),
+        ]
+    };
+    match run_detached("checking the files", check_files).await {
+        Ok(results) => errors.extend(results.into_iter().flatten()),
+        Err(error) => errors.push(NodeError::Thread(error).into()),
+    }
+    errors
+}
+
+/// Describes an error of [`find_errors`] with all its causes.
+#[must_use]
+pub fn describe(error: &StartError) -> String {
+    match error {
+        // Leave out "the node did not start", since no start was attempted.
+        StartError::Node(cause) => error_chain(cause),
+        _ => error_chain(error),
+    }
+}
+
+/// Reads the certificates of both ports.
+pub(crate) fn read_certificates(config: &Config) -> Result<Certificates, StartError> {
+    Certificates::open(config.tls_settings())
+        .map_err(|(key, source)| StartError::Tls { key, source })
+}
+
+/// Reads the public keys that verify signed access tokens.
+pub(crate) fn read_token_keys(config: &Config) -> Result<TokenVerifier, StartError> {
+    TokenVerifier::open(&config.access_token_keys)
+        .map_err(|source| StartError::TokenKeys { key: "access_token_keys", source })
+}
+
+/// Reads the public keys with which OAuth clients authenticate.
+pub(crate) fn read_client_keys(config: &Config) -> Result<TokenVerifier, StartError> {
+    let keys: Vec<_> =
+        config.gateway_clients.iter().filter_map(|client| client.token_keys()).collect();
+    TokenVerifier::open(&keys)
+        .map_err(|source| StartError::TokenKeys { key: "gateway_clients", source })
+}
+
+fn check_certificates(config: &Config) -> Result<(), StartError> {
+    let result = read_certificates(config)?.check_peer_handshake();
+    result.map_err(|source| StartError::Tls { key: "peer_tls", source })
+}
+
+/// Checks that the IP address belongs to this machine. The node may be using the port.
+fn check_address(address: SocketAddr, key: &'static str) -> Result<(), StartError> {
+    let mut any_port = address;
+    any_port.set_port(0);
+    accept::bind(any_port).map_err(|source| StartError::Listen { address, key, source })?;
+    Ok(())
+}
+
+fn check_backup_destination(config: &Config) -> Result<(), StartError> {
+    let settings = config.backup_settings();
+    Backups::new(&settings, &config.data_dir, OperatorKeys::default(), &Arc::default()).map_err(
+        |(key, problem)| ConfigError::Invalid { faults: vec![InvalidSetting { key, problem }] },
+    )?;
+    Ok(())
+}
+
+fn check_data_dir(path: &Path, keys: Option<&OperatorKeys>) -> Result<(), NodeError> {
+    if let Err(source) = check_writable(path) {
+        let error = DataDirError::Io { operation: "write to", path: path.to_owned(), source };
+        return Err(NodeError::DataDir(error.into()));
+    }
+    if !path.exists() {
+        return Ok(());
+    }
+
+    let dir = DataDir::open_to_read(Arc::new(RealDisk), path)
+        .map_err(|error| NodeError::DataDir(error.into()))?;
+    if dir.is_outdated().map_err(|error| NodeError::DataDir(error.into()))? {
+        let message = format!("{} is an old copy: replace the node", path.display());
+        return Err(NodeError::DataDir(message.into()));
+    }
+    if let Some(keys) = keys {
+        match encryption::check(&dir, keys) {
+            Ok(()) => {}
+            Err(error) if error.is_key_error() => return Err(NodeError::Key(error.into())),
+            Err(error) => return Err(NodeError::DataDir(error.into())),
+        }
+    }
+    boot_history::read(&dir).map_err(|error| NodeError::DataDir(error.into()))?;
+    let node_dirs = NodeDirs { dir: &dir, log: &path.join("log"), state: &path.join("state") };
+    node_dirs.check_unopened().map_err(|error| NodeError::Ownership(error.into()))
+}
+
+fn check_audit_log(file: &Path) -> Result<(), StartError> {
+    if file.as_os_str().is_empty() {
+        return Ok(());
+    }
+    let result =
+        if file.is_dir() { Err(io::ErrorKind::IsADirectory.into()) } else { check_writable(file) };
+    result.map_err(|source| StartError::Audit { file: file.to_owned(), source })
+}
+
+/// Checks that this user may write to `path`, or may create it together with its missing parents.
+fn check_writable(path: &Path) -> io::Result<()> {
+    for ancestor in std::path::absolute(path)?.ancestors() {
+        if ancestor.try_exists()? {
+            return Ok(access(ancestor, Access::WRITE_OK)?);
+        }
+    }
+    Ok(())
+}

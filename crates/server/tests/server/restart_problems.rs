@@ -1,0 +1,111 @@
+//! Tests that a running node reports what would fail its next start, or new connections.
+
+#![allow(clippy::unwrap_used, reason = "a test that can't go on should say where")]
+#![allow(clippy::disallowed_methods, reason = "a test writes and removes an operator's files")]
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jeton_server::{App, Config};
+use jeton_tls::Mode;
+use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, date_time_ymd};
+use tempfile::TempDir;
+use tokio::time::{Instant, sleep};
+
+use crate::rig::{Rig, config};
+
+type Authority = CertifiedIssuer<'static, KeyPair>;
+
+/// Creates a CA. All CAs have the same name.
+fn authority(expiry_year: i32) -> Authority {
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.not_after = date_time_ymd(expiry_year, 1, 1);
+    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+}
+
+fn issue(dir: &Path, authority: &Authority, usages: &[ExtendedKeyUsagePurpose]) {
+    let mut params = CertificateParams::new(["node.example".to_owned()]).unwrap();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "node.example");
+    params.use_authority_key_identifier_extension = true;
+    params.extended_key_usages = usages.to_vec();
+    let key = KeyPair::generate().unwrap();
+    fs::write(dir.join("cert.pem"), params.signed_by(&key, authority).unwrap().pem()).unwrap();
+    fs::write(dir.join("key.pem"), key.serialize_pem()).unwrap();
+}
+
+/// Starts a node. Also returns a function that acts like SIGHUP.
+async fn start(dir: TempDir, config: Config) -> (Rig, impl Fn()) {
+    let mut app = App::build(config.clone()).await.unwrap();
+    app.enable_restart_check(Arc::new(move || Ok(config.clone())));
+    let reload = app.reloader();
+    (Rig::run(app, dir, None).await, move || reload(None))
+}
+
+/// Waits until the text of the node's problems meets `condition`.
+async fn wait_for_problems(rig: &Rig, condition: impl Fn(&str) -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(25);
+    loop {
+        let problems = format!("{:?}", rig.status().await.problems);
+        if condition(&problems) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{problems}");
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_ca_and_renewal_that_members_would_refuse_are_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let expired_ca = authority(2001);
+    let valid_ca = authority(2999);
+    fs::write(dir.path().join("ca.pem"), expired_ca.pem() + &valid_ca.pem()).unwrap();
+    issue(dir.path(), &expired_ca, &[ServerAuth, ClientAuth]);
+
+    let mut config = config(&dir.path().join("data"));
+    config.peer_tls = Mode::Require;
+    config.peer_tls_certificate = dir.path().join("cert.pem");
+    config.peer_tls_key = dir.path().join("key.pem");
+    config.peer_tls_authorities = dir.path().join("ca.pem");
+    let (rig, reload) = start(dir, config).await;
+    wait_for_problems(&rig, |problems| problems.contains("certificate_ended")).await;
+
+    for usage in [ServerAuth, ClientAuth] {
+        // The expired CA is still trusted, but the node no longer depends on it.
+        issue(rig.dir.path(), &valid_ca, &[ServerAuth, ClientAuth]);
+        reload();
+        wait_for_problems(&rig, |problems| !problems.contains("certificate")).await;
+
+        issue(rig.dir.path(), &valid_ca, &[usage]);
+        reload();
+        wait_for_problems(&rig, |problems| problems.contains("refused by other members")).await;
+    }
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overwritten_key_or_file_of_the_data_directory_is_reported_until_it_is_put_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let key_file = dir.path().join("disk.key");
+    fs::write(&key_file, "a".repeat(40)).unwrap();
+    let mut config = config(&dir.path().join("data"));
+    config.encryption_keys = vec![format!("file:{}", key_file.display())];
+    let (rig, reload) = start(dir, config).await;
+
+    for name in ["disk.key", "data/STAMP", "data/KEYS", "data/state/OWNER"] {
+        let path = rig.dir.path().join(name);
+        let content = fs::read(&path).unwrap();
+        fs::write(&path, "b".repeat(40)).unwrap();
+        reload();
+        wait_for_problems(&rig, |problems| problems.contains("restart_fails")).await;
+
+        fs::write(&path, content).unwrap();
+        reload();
+        wait_for_problems(&rig, |problems| !problems.contains("restart_fails")).await;
+    }
+    rig.stop().await;
+}
