@@ -94,3 +94,24 @@ tests:
           - exp_labels: { severity: warning, job: production, limit: rotations }
             exp_annotations:
               summary: "a caller has reached the limit rotations: the nodes' logs name it"
+
+  # Production loses its spare node after five minutes. A cluster of one node never had one.
+  - interval: 1m
+    input_series:
+      - series: 'jeton_cluster_failure_tolerance{job="production", instance="a"}'
+        values: "1x5 0x10"
+      - series: 'jeton_raft_voters{job="production", instance="a"}'
+        values: "3x15"
+      - series: 'jeton_cluster_failure_tolerance{job="single", instance="b"}'
+        values: "0x15"
+      - series: 'jeton_raft_voters{job="single", instance="b"}'
+        values: "1x15"
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: JetonNoFailureTolerance
+      - eval_time: 12m
+        alertname: JetonNoFailureTolerance
+        exp_alerts:
+          - exp_labels: { severity: warning, job: production }
+            exp_annotations:
+              summary: "production stops if one more node fails: jeton cluster check names the cause"

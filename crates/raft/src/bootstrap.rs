@@ -250,8 +250,8 @@ pub enum BootstrapError {
     /// ever took part in consensus.
     #[error(
         "cluster {cluster} runs at {address}, and this node formed it, but its log is empty: its \
-         data was lost. Empty the data directory, remove node 1 from the cluster and add this \
-         node as a new one"
+         data was lost. Remove node 1 from the cluster, move this node's data aside, and add \
+         it as a new node"
     )]
     LostLog { cluster: ClusterId, address: String },
     /// Another node refused the cluster id and node id that this node offered to it.

@@ -8,6 +8,7 @@ import { overview } from "./overview.js";
 import { people } from "./people.js";
 import { login, person } from "./person.js";
 import { revoke } from "./revoke.js";
+import { security } from "./security.js";
 import { settings } from "./settings.js";
 import { name, trouble, visible, ZONE } from "./text.js";
 
@@ -42,6 +43,7 @@ function pages(viewer, tenant) {
     inTenant("suspensions", suspensions, "Suspensions"),
     tenant?.mayEndMany && inTenant("revoke", revoke, "Mass logout"),
     viewer.mayReadSettings && { path: "settings", title: "Settings", show: settings },
+    viewer.mayReadSettings && { path: "security", title: "Security", show: security },
   ].filter((page) => !!page);
 }
 

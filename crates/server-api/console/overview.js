@@ -5,7 +5,7 @@ import { browse, call } from "./api.js";
 import { chart, SAMPLE_MS } from "./chart.js";
 import { badge, banner, fill, h, heading } from "./dom.js";
 import { table } from "./table.js";
-import { exact, name, number, rounded, span, trouble, visible } from "./text.js";
+import { count, exact, name, number, rounded, span, trouble, visible } from "./text.js";
 import { topology } from "./topology.js";
 
 /** @typedef {import("./api.js").Message} Message */
@@ -83,6 +83,23 @@ const withCommands = (advice) =>
     .split(/(jeton [\w -]+)(?=\)|$)/)
     .map((part, nth) => (nth % 2 ? h("code.whole", {}, part) : part));
 
+/**
+ * Describes how many more nodes the cluster can lose, and which voters reduce that number.
+ * @param {number | undefined} tolerance
+ * @param {Message[]} members
+ * @returns {string[]} One sentence, or none if the number is unknown or there is only one node.
+ */
+function describeTolerance(tolerance, members) {
+  // The status reports a member that has just failed only after a few seconds.
+  const isOutdated = members.some((member) => member.healthy && !member.counted);
+  if (tolerance === undefined || members.length === 1 || isOutdated) return [];
+
+  const unhealthy = members.filter((member) => member.voter && !member.healthy);
+  const causes = unhealthy.map((member) => `node ${member.nodeId}`).join(" and ");
+  const margin = tolerance > 0 ? `can lose ${count(tolerance, "node")}` : "can't lose another node";
+  return [causes ? `It ${margin}, because of ${causes}.` : `It ${margin}.`];
+}
+
 async function look() {
   const [status, overview] = await Promise.all([
     call("admin/v1/ClusterService/GetStatus"),
@@ -123,7 +140,12 @@ async function look() {
       "Cluster",
       `These figures cover all tenants, on the nodes that answered at ${exact(overview.atUnixMs)}.`,
     ),
-    banner(tone(overview.severity), overview.summary, ...status.problems.map(problem)),
+    banner(
+      tone(overview.severity),
+      overview.summary,
+      ...describeTolerance(status.failureTolerance, members),
+      ...status.problems.map(problem),
+    ),
     status.unprotected.length > 0 &&
       banner("warn", "This node is not protected", ...status.unprotected),
     tiles(overview),

@@ -13,7 +13,7 @@ use crate::access::Access;
 use crate::admission::Admission;
 use crate::calls::failures::state_unreadable;
 use crate::logins::history::History;
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, shared_settings};
 use crate::resources::accounts::{Account, Resource, UsageGuard};
 use crate::resources::read_pacing::ReadPacer;
 use crate::resources::threads::BlockingTaskRunner;
@@ -62,7 +62,7 @@ impl Services {
     }
 
     /// Returns the Raft node's status, with added problems if the server is draining or is over its
-    /// connection limit.
+    /// connection limit, or if the members' settings differ.
     pub fn status(&self) -> Status {
         let mut status = self.node.status();
         if self.admission.is_draining() && !status.problems.contains(&Problem::Stopping) {
@@ -73,6 +73,7 @@ impl Services {
         let to_exhaustion_problem =
             |connections_max| Problem::ConnectionsExhausted { connections_max };
         status.problems.extend(exceeded_limit.map(to_exhaustion_problem));
+        status.problems.extend(shared_settings::find_problems(&status));
         status
     }
 }

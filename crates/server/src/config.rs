@@ -20,6 +20,7 @@ mod limits;
 pub(crate) mod missing_protections;
 mod redact;
 mod setting;
+mod shared;
 mod subject_issuers;
 mod timing;
 mod token_keys;

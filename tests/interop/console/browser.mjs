@@ -230,6 +230,7 @@ for (const name of process.env.SCREENSHOTS ? ["People", "Thefts", "Revocations",
 await button("Sign out").click();
 await signIn(root);
 await waitForText(/The cluster (is healthy|serves)/);
+await waitForText("It can lose 1 node.");
 await checkPage("cluster");
 const countCalls = async (endpoint) => {
   const request = { method: "POST", headers: { "Content-Type": "application/json", Authorization: `Bearer ${root}` }, body: "{}" };
@@ -242,6 +243,10 @@ for (const deadline = Date.now() + TIMEOUT_MS; (await countCalls(addresses[2])) 
 await visit("Settings");
 await row(/^acme/).waitFor();
 await checkPage("settings");
+await visit("Security");
+await row(/^1 on no TLS no TLS off/i).waitFor();
+await row(/ support in acme Key 1 never expires/).waitFor();
+await checkPage("security");
 assert.equal(await link("People").count(), 0, "operators see no people");
 
 // The nodes fail, one after the other.
@@ -250,6 +255,7 @@ await signIn(helpdesk);
 await visit("Cluster");
 nodes[2].kill("SIGKILL");
 await waitForText("The cluster serves, but needs attention.");
+await waitForText(/It can't lose another node, because of node \d\./);
 await row(/unreachable/i).waitFor();
 await waitForText("jeton cluster remove");
 await checkPage("degraded");

@@ -40,7 +40,7 @@ pub enum AccessCommand {
         /// The role to grant. Without one, the identity can read the cluster's status and metrics.
         #[arg(value_name = "ROLE", value_parser = parse_role)]
         role: Option<Role>,
-        /// The tenant that the role applies to. Default: all tenants.
+        /// The tenant that the role applies to. Default: all tenants, even with JETON_TENANT.
         #[arg(long, value_name = "TENANT", requires = "role")]
         tenant: Option<String>,
         /// A DNS name or URI in the identity's certificate; may be repeated.
@@ -123,7 +123,7 @@ pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::
             let printout = Printout::default()
                 .json("name", caller.name.clone())
                 .row("you are", caller.name.unwrap_or_else(describe_anonymous))
-                .field("roles", format_roles(&caller.grants));
+                .and(roles_printout(&caller.grants));
             format.print(&printout)?;
         }
         AccessCommand::Grant { name, role, tenant, certificates } => {
@@ -153,7 +153,7 @@ pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::
             let mut identity = get_identity(&admin, &name, timeout).await?;
             let grant = Grant { role, tenant: parse_tenant(tenant)? };
             if !identity.grants.contains(&grant) {
-                let current_roles = format_roles(&identity.grants).join(", ");
+                let current_roles = describe_roles(&identity.grants);
                 return Err(UsageError::error(format!(
                     "{name} has no such role; it has: {current_roles}"
                 )));
@@ -249,18 +249,38 @@ async fn get_identity(admin: &Admin, name: &str, timeout: Duration) -> anyhow::R
     Ok(identity)
 }
 
-fn format_roles(grants: &[Grant]) -> Vec<String> {
-    let format_grant = |grant: &Grant| match &grant.tenant {
+fn format_grant(grant: &Grant) -> String {
+    match &grant.tenant {
         Some(tenant) => format!("{} in {tenant}", grant.role.name()),
         None => grant.role.name().to_owned(),
+    }
+}
+
+/// Lists roles for people, and points out those that could be limited to a tenant but aren't.
+fn describe_roles(grants: &[Grant]) -> String {
+    let describe_grant = |grant: &Grant| {
+        let is_cluster_role = matches!(grant.role, Role::Operator | Role::Backup);
+        if grant.tenant.is_none() && !is_cluster_role {
+            format!("{} in all tenants", grant.role.name())
+        } else {
+            format_grant(grant)
+        }
     };
-    grants.iter().map(format_grant).collect()
+    if grants.is_empty() {
+        return "–".to_owned();
+    }
+    grants.iter().map(describe_grant).collect::<Vec<_>>().join(", ")
+}
+
+fn roles_printout(grants: &[Grant]) -> Printout {
+    let roles: Vec<String> = grants.iter().map(format_grant).collect();
+    Printout::default().row("roles", describe_roles(grants)).json("roles", roles)
 }
 
 fn printout(identity: Identity) -> Printout {
     Printout::default()
         .field("name", identity.name)
-        .field("roles", format_roles(&identity.grants))
+        .and(roles_printout(&identity.grants))
         .field("certificates", identity.certificates)
         .json("keys", key_options::list(&identity.keys))
         .row("keys", key_options::describe_keys(&identity.keys))

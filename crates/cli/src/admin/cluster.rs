@@ -1,6 +1,7 @@
 //! `jeton cluster`: shows the cluster and changes its members.
 
 mod bundle;
+mod can_stop;
 mod check;
 mod local_checks;
 mod manual;
@@ -40,7 +41,12 @@ pub enum ClusterCommand {
     /// Print in one line what is wrong and what to do, for monitoring. Exit code 0 for OK, 1 for a
     /// warning, 2 if the cluster doesn't serve, rejects writes, or has lost its automatic backups,
     /// 3 if that can't be found out. Asks all endpoints, each for at most 5 s.
-    Check,
+    Check {
+        /// Check only whether this node can be stopped or restarted now. Exit code 0 if it can, 1
+        /// if it would not come back, 2 if the other nodes could not serve without it.
+        #[arg(long, value_name = "NODE")]
+        can_stop: Option<u64>,
+    },
     /// Collect what helps to find the cause of a problem: status, settings, metrics, and newest
     /// warnings of all nodes. Without secrets and names of users, but with names of hosts. Needs
     /// the role operator.
@@ -106,8 +112,13 @@ pub async fn run(args: ClusterScoped<ClusterCommand>, format: Format) -> anyhow:
     let timeout = args.connection.timeout;
     let printout = match args.command {
         ClusterCommand::Status => status::printout(connect_admin().await?.status(timeout).await?),
-        // These two commands query each node separately.
-        ClusterCommand::Check => return check::run(&args.connection, format).await,
+        // These commands query each node separately.
+        ClusterCommand::Check { can_stop: None } => {
+            return check::run(&args.connection, format).await;
+        }
+        ClusterCommand::Check { can_stop: Some(node) } => {
+            return can_stop::run(&args.connection, node, format).await;
+        }
         ClusterCommand::Bundle { to } => return bundle::run(&args.connection, &to, format).await,
         ClusterCommand::Init { members } => {
             let response = connect_admin().await?.init(&members, timeout).await?;

@@ -135,8 +135,12 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
                 .iter()
                 .any(|peer| peer.node_id == member.node_id && peer.silent.is_none())
     });
-    let unreported_notes = unreported_members
-        .map(|member| format!("Node {} has not answered. Check whether it runs.", member.node_id));
+    let unreported_notes: Vec<String> = unreported_members
+        .map(|member| format!("Node {} has not answered. Check whether it runs.", member.node_id))
+        .collect();
+    // The tolerance doesn't reflect these members yet.
+    let tolerance_note =
+        if unreported_notes.is_empty() { status::tolerance_note(status) } else { None };
 
     let has_leader = status.members.iter().any(|member| member.leader);
     let is_electing = !has_leader && status.problems.is_empty();
@@ -150,6 +154,7 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
 
     member_table(status, overview)
         .note(format!("\n{}", overview.summary))
+        .notes(tolerance_note)
         .notes(unreported_notes)
         .notes(election_note)
         .notes(active_logins_note(overview))

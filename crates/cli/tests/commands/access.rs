@@ -48,6 +48,8 @@ async fn identity_can_be_created_without_role() {
 
     let (identity, _) = json("access grant monitor auditor", &endpoints).await;
     assert_eq!(identity["roles"], serde_json::json!(["auditor"]));
+    let table = String::from_utf8(jeton("access list", &endpoints).await.stdout).unwrap();
+    assert!(table.contains("auditor in all tenants"), "{table}");
 
     let output_without_role = jeton("access grant monitor --tenant acme", &endpoints).await;
     assert_eq!(

@@ -1,5 +1,7 @@
 //! Tests automatic cluster formation and the `jeton cluster` commands.
 
+use std::io::Write as _;
+
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 
 use super::{TEST_TIMEOUT, cluster, exit_code, jeton, json};
@@ -148,6 +150,62 @@ async fn cluster_check_and_cluster_status_report_nodes_that_are_down() {
     );
 }
 
+#[tokio::test]
+async fn node_can_be_stopped_only_while_the_others_are_a_healthy_majority() {
+    let mut cluster = cluster(3).await;
+    let leader = cluster.leader(TEST_TIMEOUT).await.unwrap();
+    let victim = (leader + 1) % 3;
+    let leader_id = cluster.status(leader).await.unwrap().node_id;
+    let victim_id = cluster.status(victim).await.unwrap().node_id;
+    let endpoint = &cluster.endpoints()[leader];
+    let can_stop =
+        async |node: u64| json(&format!("cluster check --can-stop {node}"), endpoint).await;
+
+    let (healthy, _) = wait_for_result(endpoint, "OK").await;
+    assert_eq!(healthy["failure_tolerance"], 1, "{healthy}");
+    assert_eq!(can_stop(leader_id).await.1, 0);
+    assert_eq!(can_stop(99).await.1, 3);
+
+    // The refusal must not wait until the leader reports the killed node.
+    cluster.kill(victim).await.unwrap();
+    let (refusal, exit) = can_stop(leader_id).await;
+    assert_eq!(exit, 2, "{refusal}");
+    assert!(refusal["summary"].as_str().unwrap().contains(&format!("; node {victim_id}: ")));
+    assert_eq!(can_stop(victim_id).await.1, 0, "the cluster already serves without it");
+
+    // Removing the failed node leaves two voters, which can't lose a node either.
+    let (removal, exit) = json(&format!("cluster remove {victim_id}"), endpoint).await;
+    assert_eq!(exit, 0, "{removal}");
+    let (warning, exit) =
+        wait_for_report(endpoint, |report| report["problems"][0]["kind"] == "few_voters").await;
+    assert_eq!((exit, warning["failure_tolerance"].as_u64()), (1, Some(0)), "{warning}");
+    assert_eq!(can_stop(leader_id).await.1, 2);
+}
+
+#[tokio::test]
+async fn other_nodes_report_a_member_with_different_access_control() {
+    let settings = tempfile::NamedTempFile::new().unwrap();
+    let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 3);
+    spec.flags = vec!["--config".into(), settings.path().into()];
+    let mut cluster = Cluster::start(spec).unwrap();
+    cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
+    let id = cluster.status(2).await.unwrap().node_id;
+
+    cluster.kill(2).await.unwrap();
+    settings.as_file().write_all(b"access_control = true").unwrap();
+    cluster.restart(2).unwrap();
+
+    for endpoint in &cluster.endpoints()[..2] {
+        let (report, exit) =
+            wait_for_report(endpoint, |report| report["problems"][0]["kind"] == "settings_differ")
+                .await;
+        let summary = report["summary"].as_str().unwrap();
+        assert_eq!(exit, 1, "{summary}");
+        assert!(summary.contains("access_control: false on nodes"), "{summary}");
+        assert!(summary.contains(&format!("true on node {id}")), "{summary}");
+    }
+}
+
 /// Returns the version that `jeton --version` prints.
 async fn release_version() -> String {
     let stdout = String::from_utf8(jeton("--version", "").await.stdout).expect("UTF-8");
@@ -171,6 +229,7 @@ async fn wait_for_report(
             return (report, exit);
         }
         assert!(tokio::time::Instant::now() < deadline, "{report}");
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
 }
 

@@ -53,6 +53,9 @@ pub struct ClusterStatus {
     /// The node's problems, and the cluster's problems that the node knows of. The most severe
     /// problem comes first.
     pub problems: Vec<Problem>,
+    /// How many more voters can fail before the cluster stops. `None` if the node is not ready, has
+    /// no leader, or runs a release before 0.4.
+    pub failure_tolerance: Option<u32>,
     /// Version of the node's binary.
     pub version: String,
     /// When the node started.
@@ -116,6 +119,11 @@ pub struct Member {
     pub leader: bool,
     /// The member's replication lag in log entries. `None` if no leader has reported it.
     pub lag_entries: Option<u64>,
+    /// The age of the oldest log entry that the member has not synced, if it is known.
+    pub lag: Option<Duration>,
+    /// Whether the cluster can rely on the member when another one fails. It is known whenever
+    /// [`ClusterStatus::failure_tolerance`] is.
+    pub healthy: Option<bool>,
     /// The offset of the member's wall clock from the cluster's median, in milliseconds. `None` if
     /// no leader has reported it.
     pub clock_skew_ms: Option<i64>,
@@ -173,6 +181,13 @@ impl Problem {
 }
 
 impl ClusterStatus {
+    /// Whether the node serves, has a leader, and knows of no problem. `jeton cluster check` prints
+    /// `OK` for such a status.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.not_ready.is_none() && self.leader_id.is_some() && self.problems.is_empty()
+    }
+
     pub(super) fn decode(status: pb::GetStatusResponse) -> Result<Self, Error> {
         let cluster = match &status.cluster_id[..] {
             [] => None,
@@ -199,6 +214,7 @@ impl ClusterStatus {
             state: NodeState::from_pb(status.state),
             missing_members: status.missing_members,
             problems: status.problems.into_iter().map(Problem::decode).collect(),
+            failure_tolerance: status.failure_tolerance,
             not_ready: if status.ready { None } else { Some(status.why_not_ready) },
             version: status.version,
             started_at: UnixMs(status.started_at_unix_ms),
@@ -225,6 +241,8 @@ impl Member {
             voter: member.voter,
             leader: member.leader,
             lag_entries: member.lag_entries,
+            lag: member.lag_ms.map(Duration::from_millis),
+            healthy: member.healthy,
             clock_skew_ms: member.clock_skew_ms,
             level: member.level,
             reachable: member.reachable,

@@ -7,6 +7,7 @@
 //! | `UNAVAILABLE`, `DEADLINE_EXCEEDED`, `CANCELLED` | if it has a request id or is a read | yes |
 //! | the family's rotation limit | after an attempt with an unknown outcome | – |
 //! | one of the above, with a leader hint | at once, at the leader (see below) | as above |
+//! | the node's release lacks the method | a read, once for each other endpoint | no |
 //! | anything else | no | only if an earlier attempt may have, or for `INTERNAL` |
 //!
 //! Once an attempt may have taken effect, no later failure rules that out: the first request may
@@ -223,6 +224,13 @@ impl<'a> RetryState<'a> {
             return RetryDecision { redirect, next: next_action, fail_over: is_transient };
         }
 
+        // During an upgrade, another node may already have the method.
+        let has_untried_endpoint = (self.attempts as usize) < self.config.endpoints.len();
+        if self.policy == RetryPolicy::Read && is_unknown_method(&failure) && has_untried_endpoint {
+            let next = self.schedule_retry(None, failure.message.into_owned(), now);
+            return RetryDecision { redirect: None, next, fail_over: true };
+        }
+
         RetryDecision {
             redirect: None,
             next: RetryAction::Stop(self.convert_failure(failure)),
@@ -344,6 +352,16 @@ impl<'a> RetryState<'a> {
             message,
             outcome_unknown: self.outcome_unknown,
         }
+    }
+}
+
+/// Whether a call has failed because the node's release lacks its method. A node with access
+/// control denies such a call, and only its message differs from that of other denials.
+fn is_unknown_method(failure: &Failure) -> bool {
+    match failure.code {
+        Code::Unimplemented => true,
+        Code::PermissionDenied => failure.message.contains("is not available to any client"),
+        _ => false,
     }
 }
 

@@ -349,3 +349,17 @@ async fn client_discovers_a_leader_that_is_not_among_its_endpoints() {
     };
     tokio::time::timeout(CALL_TIMEOUT, reach_leader).await.unwrap();
 }
+
+#[tokio::test]
+async fn read_tries_each_endpoint_once_if_a_release_lacks_its_method() {
+    let nodes = [start_node().await, start_node().await];
+    let admin = Client::connect(config(&nodes).prefer_leader(false)).await.unwrap().admin();
+    let message = "/jeton.admin.v1.ClusterService/GetStatus is not available to any client";
+    for node in &nodes {
+        node.admin.queue_failures([Failure::new(Code::PermissionDenied, "DENIED", message)]);
+    }
+
+    let result = admin.status(CALL_TIMEOUT).await;
+    assert!(matches!(result, Err(Error::Denied { .. })), "{result:?}");
+    assert!(nodes.iter().all(|node| node.admin.0.lock().failures.is_empty()));
+}

@@ -45,7 +45,7 @@ pub enum JoinError {
     /// The node was removed from this cluster.
     #[error(
         "{address} was node {node} of this cluster and was removed, and ids are never reused: \
-         empty its data directory, then add it as a new node"
+         move its data aside, then add it as a new node"
     )]
     WasMember { address: String, node: NodeId },
     /// The node advertises another address than the given one.

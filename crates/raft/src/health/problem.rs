@@ -6,20 +6,23 @@
 //! [`crate::read`]), and stops being ready when the last successful one is older than an ordinary
 //! election takes.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jeton_core::ids::{DurationMs, millis};
+use jeton_core::planted::Fault;
 
-use super::status::Status;
+use super::status::{MemberStatus, Status};
 use crate::config::NodeConfig;
 use crate::types::NodeId;
 use crate::types::node_health::Health;
 use crate::types::severity::Severity;
 use crate::types::trouble::{Trouble, TroubleKind};
 
-/// A member that lags by more entries than this is reported as behind.
-const LAG_ENTRIES_MAX: u64 = 10_000;
+/// A member's lag or broken link is a problem once it has lasted this many readiness timeouts. That
+/// is longer than a failover, a reconnection or a slow fsync takes.
+const SYMPTOM_READINESS_TIMEOUTS: u32 = 3;
 /// Offset between the hosts' clocks and the cluster's clock at which a problem is reported.
 const CLOCK_OFFSET_THRESHOLD_MS: u64 = 10_000;
 
@@ -73,6 +76,9 @@ pub enum Problem {
     /// majority can be formed without that node.
     #[error("all writes but revocations are refused: the disk of node {0} is full")]
     WritesRefused(NodeId),
+    /// A majority of the voters responds, but no majority syncs new log entries.
+    #[error("no write can commit: a majority of the voters responds, but doesn't sync the log")]
+    CommitsStalled,
     /// A member has been down or unreachable for the duration `silent`. `has_majority` is set if a
     /// majority of the voters is still reachable.
     #[error("node {node} at {addr} is unreachable for {} s", silent.as_secs())]
@@ -80,17 +86,26 @@ pub enum Problem {
     /// A member's disk is full.
     #[error("the disk of node {0} is full")]
     DiskFull(NodeId),
-    /// A member's log is `lag` entries behind the leader's.
-    #[error("node {node} is {lag} entries behind")]
-    MemberBehind { node: NodeId, lag: u64 },
+    /// A member has not synced an entry that the leader wrote `lag` ago.
+    #[error("the log on the disk of node {node} is {} s behind", lag.as_secs())]
+    MemberBehind { node: NodeId, lag: Duration },
+    /// A member responds to the leader, but reports that it is not ready.
+    #[error("node {0} runs, but doesn't serve")]
+    MemberNotReady(NodeId),
+    /// A voter can't reach the voter `peer`, although the leader reaches both.
+    #[error("node {node} can't reach node {peer}")]
+    MemberCutOff { node: NodeId, peer: NodeId },
     /// A member's clock is too far from the median of the voters' clocks. `skew_ms` is positive if
     /// it is ahead.
     #[error("the clock of node {node} is {skew_ms} ms from the voters' median")]
     MemberClock { node: NodeId, skew_ms: i64 },
-    /// The cluster has at least three members but fewer than three voters, so it stops if one voter
-    /// fails.
-    #[error("only {voters} of {members} members vote, so the cluster stops if one of these fails")]
+    /// The cluster has several members but fewer than three voters, so it stops if one voter fails.
+    #[error("the cluster has only {voters} of the 3 voters that it needs to survive a failure")]
     FewVoters { voters: usize, members: usize },
+    /// The members differ in a setting on which they must agree. `values` describes who has which
+    /// value. The server layer reports this problem, because this crate doesn't know its settings.
+    #[error("the members differ in the setting {setting}: {values}")]
+    SettingsDiffer { setting: String, values: String },
     /// The node has reached its limit of client connections. The server layer reports this problem,
     /// because this crate doesn't see client connections.
     #[error("all {connections_max} client connections are in use, and more clients wait")]
@@ -136,11 +151,15 @@ impl Problem {
             Self::Behind { .. } => ("behind", UNREADY),
             Self::ClockSkewed { .. } => ("clock_skewed", UNREADY),
             Self::WritesRefused(_) => ("writes_refused", READY),
+            Self::CommitsStalled => ("commits_stalled", READY),
             Self::MemberSilent { .. } => ("member_silent", READY),
             Self::DiskFull(_) => ("disk_full", READY),
             Self::MemberBehind { .. } => ("member_behind", READY),
+            Self::MemberNotReady(_) => ("member_not_ready", READY),
+            Self::MemberCutOff { .. } => ("member_cut_off", READY),
             Self::MemberClock { .. } => ("member_clock", READY),
             Self::FewVoters { .. } => ("few_voters", READY),
+            Self::SettingsDiffer { .. } => ("settings_differ", READY),
             Self::ConnectionsExhausted { .. } => ("connections_exhausted", READY),
             Self::SelfReported { trouble, .. } if trouble.kind == TroubleKind::OlderCluster => {
                 (trouble.kind.name(), UNREADY)
@@ -169,7 +188,7 @@ impl Problem {
         if let Self::SelfReported { trouble, .. } = self {
             return trouble.kind.severity();
         }
-        if self.makes_unready() || matches!(self, Self::WritesRefused(_)) {
+        if self.makes_unready() || matches!(self, Self::WritesRefused(_) | Self::CommitsStalled) {
             Severity::Critical
         } else {
             Severity::Warning
@@ -186,6 +205,8 @@ impl Problem {
             | Self::DiskFull(node)
             | Self::MemberSilent { node, .. }
             | Self::MemberBehind { node, .. }
+            | Self::MemberNotReady(node)
+            | Self::MemberCutOff { node, .. }
             | Self::MemberClock { node, .. } => Some(*node),
             Self::SelfReported { node, .. } => *node,
             _ => None,
@@ -198,10 +219,13 @@ impl Problem {
         let advice = match self {
             Self::Stopping => "use another node",
             Self::Failed(_) => "check its disk and its log, then restart or replace it",
-            Self::Fenced(_) => "replace it: remove it, empty its data directory, and add it again",
+            Self::Fenced(_) => {
+                "replace it, but keep its data directory: if another node was restored from a \
+                 copy, this node may be the only one with some acknowledged writes"
+            }
             Self::Removed => {
-                "stop it; to have it back, empty its data directory, start it, and add it \
-                 (jeton cluster add --voter)"
+                "stop it; to have it back, move its data aside, start it, and add it (jeton \
+                 cluster add --voter)"
             }
             Self::NoLeader | Self::NoMajority | Self::LeaderAlone(_) => {
                 "start the members that are down, and check the network between them; if the \
@@ -210,7 +234,20 @@ impl Problem {
             Self::LeaderSilent(_) => "check that node, and the network between the two",
             Self::CatchingUp => "wait",
             Self::Behind { disk_full: true } | Self::WritesRefused(_) => "make room on it",
-            Self::Behind { disk_full: false } | Self::MemberBehind { .. } => {
+            Self::CommitsStalled => {
+                "check the members' disks, and whether large packets from the leader arrive"
+            }
+            Self::MemberBehind { .. } => {
+                "unless it is catching up, check its disk, its load, and its link to the leader"
+            }
+            Self::MemberNotReady(_) => "ask that node for the reason (jeton health)",
+            Self::MemberCutOff { .. } => {
+                "check the network between their peer addresses, and their certificates"
+            }
+            Self::SettingsDiffer { .. } => {
+                "set the same value on all nodes, and restart the changed nodes one at a time"
+            }
+            Self::Behind { disk_full: false } => {
                 "wait; if that doesn't help, check its load, disk and network"
             }
             Self::ClockSkewed { .. } | Self::MemberClock { .. } => "check its time service",
@@ -225,6 +262,9 @@ impl Problem {
                 );
             }
             Self::DiskFull(_) => "free space on it, before it falls behind",
+            Self::FewVoters { members, .. } if *members < VOTERS_MIN => {
+                "add a node (jeton cluster add --voter)"
+            }
             Self::FewVoters { .. } => "let others vote, too (jeton cluster promote)",
             Self::ConnectionsExhausted { .. } => {
                 "raise connections_max, or let clients close idle connections"
@@ -251,9 +291,14 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
     }
 
     let mut problems = Vec::new();
+    let is_ready = not_ready_problem.is_none();
     problems.extend(not_ready_problem);
     problems.extend(status.writes_refused.map(Problem::WritesRefused));
     problems.extend(member_problems(status, config));
+    // To a node that doesn't serve, its own failure can look like that of the other members.
+    if is_ready && !Fault::UnnoticedStall.is_planted() {
+        add_partial_failures(&mut problems, status, config);
+    }
 
     for (node, trouble) in &status.troubles {
         let node = if *node == status.node { None } else { Some(*node) };
@@ -270,7 +315,7 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
     }
 
     // Problems that make the node unready come first. The sort is stable.
-    problems.sort_by_key(|problem| !problem.makes_unready());
+    problems.sort_by_key(|problem| (!problem.makes_unready(), Reverse(problem.severity())));
     problems
 }
 
@@ -288,10 +333,6 @@ fn member_problems(status: &Status, config: &NodeConfig) -> Vec<Problem> {
             let addr = member.member.peer_addr.clone();
             let silent = Duration::from_millis(silent_ms);
             problems.push(Problem::MemberSilent { node, addr, silent, has_majority });
-        } else if let Some(lag) = member.health.lag_entries
-            && lag > LAG_ENTRIES_MAX
-        {
-            problems.push(Problem::MemberBehind { node, lag });
         } else if let Some(skew_ms) = member.health.clock_skew_ms
             && skew_ms.unsigned_abs() > millis(config.clock_skew_max)
         {
@@ -307,10 +348,58 @@ fn member_problems(status: &Status, config: &NodeConfig) -> Vec<Problem> {
     }
 
     let member_count = status.members.len();
-    if member_count >= VOTERS_MIN && voter_count < VOTERS_MIN {
+    if member_count > 1 && voter_count < VOTERS_MIN {
         problems.push(Problem::FewVoters { voters: voter_count, members: member_count });
     }
     problems
+}
+
+/// Adds the problems of members that respond, but whose symptoms have lasted too long. Skips the
+/// members that `problems` already names, because their symptoms are only consequences.
+fn add_partial_failures(problems: &mut Vec<Problem>, status: &Status, config: &NodeConfig) {
+    let readiness_timeout = config.timers.readiness_timeout();
+    let symptom_timeout = readiness_timeout * SYMPTOM_READINESS_TIMEOUTS;
+    let is_named = |problems: &[Problem], node: NodeId| {
+        problems.iter().any(|problem| problem.node() == Some(node))
+    };
+
+    for member in &status.members {
+        let node = member.id;
+        let Some(symptoms) = &member.health.symptoms else { continue };
+        if is_named(problems, node) {
+            continue;
+        }
+
+        let lag = Duration::from_millis(symptoms.lag_ms);
+        if lag >= symptom_timeout {
+            problems.push(Problem::MemberBehind { node, lag });
+        } else if node != status.node && symptoms.unready_ms >= millis(readiness_timeout) {
+            problems.push(Problem::MemberNotReady(node));
+        }
+    }
+
+    // A broken link counts against only one of its ends, because the other end can still form a
+    // majority with the remaining voters. The end with more broken links is the likelier cause.
+    let voters = || status.members.iter().filter(|member| member.voter);
+    let mut suspects: Vec<_> = voters().collect();
+    suspects.sort_by_key(|voter| {
+        Reverse(voter.health.symptoms.as_ref().map(|symptoms| symptoms.broken_links.len()))
+    });
+    for voter in suspects {
+        let Some(symptoms) = &voter.health.symptoms else { continue };
+        for link in &symptoms.broken_links {
+            let is_explained = is_named(problems, voter.id) || is_named(problems, link.node_id);
+            if link.broken_ms >= millis(symptom_timeout) && !is_explained {
+                problems.push(Problem::MemberCutOff { node: voter.id, peer: link.node_id });
+            }
+        }
+    }
+
+    let is_behind = |voter: &MemberStatus| voter.lag().is_some_and(|lag| lag >= symptom_timeout);
+    let behind_count = voters().filter(|voter| is_behind(voter)).count();
+    if behind_count > 0 && behind_count * 2 >= voters().count() {
+        problems.push(Problem::CommitsStalled);
+    }
 }
 
 /// Returns why the node is not ready, or `None` if it is ready. The node must have served a
@@ -375,7 +464,11 @@ mod tests {
             | Problem::WritesRefused(_)
             | Problem::MemberSilent { .. }
             | Problem::DiskFull(_)
+            | Problem::CommitsStalled
             | Problem::MemberBehind { .. }
+            | Problem::MemberNotReady(_)
+            | Problem::MemberCutOff { .. }
+            | Problem::SettingsDiffer { .. }
             | Problem::MemberClock { .. }
             | Problem::FewVoters { .. }
             | Problem::ConnectionsExhausted { .. }
@@ -402,6 +495,7 @@ mod tests {
             Problem::Behind { disk_full: true },
             Problem::ClockSkewed { skew_ms: 1 },
             Problem::WritesRefused(1),
+            Problem::CommitsStalled,
             Problem::MemberSilent {
                 node: 1,
                 addr: String::new(),
@@ -409,15 +503,27 @@ mod tests {
                 has_majority: true,
             },
             Problem::DiskFull(1),
-            Problem::MemberBehind { node: 1, lag: 1 },
+            Problem::MemberBehind { node: 1, lag: Duration::ZERO },
+            Problem::MemberNotReady(1),
+            Problem::MemberCutOff { node: 1, peer: 2 },
             Problem::MemberClock { node: 1, skew_ms: 1 },
             Problem::FewVoters { voters: 1, members: 3 },
+            Problem::SettingsDiffer { setting: String::new(), values: String::new() },
             Problem::ConnectionsExhausted { connections_max: 1 },
         ];
         all_problems.extend(self_reported);
         all_problems
             .extend([Problem::ClocksApart { ahead_ms: 1 }, Problem::ClockJumped(DurationMs(1))]);
         all_problems
+    }
+
+    #[test]
+    fn no_advice_erases_data() {
+        for advice in one_of_each().iter().map(Problem::advice) {
+            for verb in ["empty", "delete", "erase", "wipe"] {
+                assert!(!advice.contains(verb), "{advice}");
+            }
+        }
     }
 
     #[test]

@@ -13,6 +13,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::HealthMonitor;
 use super::backlog::Backlog;
 use super::problem::{self, Problem};
+use super::tolerance;
 use crate::peer::handler::MemberHealth;
 use crate::read::local_checks::LocalCheckStatus;
 use crate::types::durations::StageLatencies;
@@ -54,6 +55,9 @@ pub struct Status {
     pub health: Health,
     /// Problems of the node and its cluster, the most severe first.
     pub problems: Vec<Problem>,
+    /// How many more voters can fail before the cluster stops. `None` if this node is not ready, or
+    /// has no recent information from a leader.
+    pub failure_tolerance: Option<u32>,
     /// Problems that members have reported about themselves, this node's first.
     pub troubles: Vec<(NodeId, Trouble)>,
     /// How long this process has been running the node.
@@ -142,6 +146,17 @@ pub struct MemberStatus {
     pub reachable: Option<bool>,
     /// The member's health as the leader knows it, including how long it has been unreachable.
     pub health: MemberHealth,
+    /// Whether the cluster can rely on the member when another one fails. It is known whenever
+    /// [`Status::failure_tolerance`] is.
+    pub healthy: Option<bool>,
+}
+
+impl MemberStatus {
+    /// Returns the age of the oldest entry that the member has not synced, if it is known.
+    #[must_use]
+    pub fn lag(&self) -> Option<Duration> {
+        self.health.symptoms.as_ref().map(|symptoms| Duration::from_millis(symptoms.lag_ms))
+    }
 }
 
 impl Status {
@@ -207,6 +222,7 @@ impl HealthMonitor {
             digests,
             health,
             problems: Vec::new(),
+            failure_tolerance: None,
             troubles: self.troubles(&leadership),
             uptime: self.replica.liveness().uptime(),
             read_proof_age: last_read_at.map(|instant| instant.elapsed()),
@@ -243,6 +259,11 @@ impl HealthMonitor {
 
         // The problems and the server's description are derived from the rest of the status.
         status.problems = problem::find_problems(&status, self.replica.config());
+        let knows_members =
+            leadership.is_leader() || self.replica.liveness().leader_report().is_some();
+        if status.ready() && knows_members {
+            tolerance::assess(&mut status, &leadership.voter_sets);
+        }
         let report = self.describe_node.get().map(|describe| describe(&status));
         let own_status = status.members.iter_mut().find(|member| member.id == self.replica.id());
         if let (Some(own_status), Some(report)) = (own_status, report) {

@@ -126,13 +126,13 @@ pub enum StartError {
     /// The state is gone, and the log does not reach back far enough to rebuild it.
     #[error(
         "the state is at {applied:?}, but the log begins after {purged}: this node's data is \
-         lost. Remove it from the cluster, empty its directory, and add it as a new node"
+         lost. Remove it from the cluster, move its data aside, and add it as a new node"
     )]
     StateLost { applied: Option<u64>, purged: u64 },
     /// The log is missing or truncated, so votes and entries that other nodes rely on are lost.
     #[error(
         "the state is at {applied}, but the log ends at {last:?}: its log, and the votes in \
-         it, are lost. Remove it from the cluster, empty its directory, and add it as a new node"
+         it, are lost. Remove it from the cluster, move its data aside, and add it as a new node"
     )]
     LogLost { applied: u64, last: Option<u64> },
     /// The node can't listen on its peer port.

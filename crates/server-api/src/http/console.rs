@@ -29,7 +29,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "text/css": "style.css" "figures.css";
     "text/javascript": "api.js" "cells.js" "chart.js" "dom.js" "events.js" "logout.js"
         "main.js" "overview.js" "people.js" "person.js" "revoke.js" "settings.js"
-        "table.js" "text.js" "topology.js";
+        "security.js" "table.js" "text.js" "topology.js";
 };
 
 /// Returns a router that serves the console's embedded files.

@@ -44,6 +44,11 @@ impl OperationCounters {
         }
     }
 
+    /// Returns the number of operations that have succeeded or were refused by the rules.
+    pub(super) fn completed(&self) -> u64 {
+        self.outcome_counters.iter().map(|count| count.load(Ordering::Relaxed)).sum()
+    }
+
     pub(super) fn failures(&self) -> u64 {
         self.failures.total()
     }

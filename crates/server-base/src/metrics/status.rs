@@ -10,11 +10,16 @@ use super::page::Page;
 /// Writes all metrics of a node's status.
 pub(super) fn render(page: &mut Page, status: &Status) {
     list::render(page, status);
+    page.write_optional(&list::FAILURE_TOLERANCE, status.failure_tolerance);
 
     // Only the leader reports metrics about the individual members.
     let is_leader = status.leader == Some(status.node);
     let reported_members = if is_leader { status.members.as_slice() } else { &[] };
     let members = || reported_members.iter().map(|member| (member.id.to_string(), member));
+    let healthy = members().filter_map(|(id, member)| Some((id, u8::from(member.healthy?))));
+    page.write_labeled(&list::MEMBER_HEALTHY, healthy);
+    let lag_time = members().filter_map(|(id, member)| Some((id, member.lag()?.as_secs_f64())));
+    page.write_labeled(&list::LAG_TIME, lag_time);
     let lag = members().filter_map(|(id, member)| Some((id, member.health.lag_entries?)));
     page.write_labeled(&list::LAG, lag);
     let reachable = members().filter_map(|(id, member)| Some((id, u8::from(member.reachable?))));

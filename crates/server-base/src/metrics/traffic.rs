@@ -89,8 +89,11 @@ pub fn sum(samples: Vec<TrafficSample>, now: UnixMs) -> Vec<TrafficSample> {
 
 /// Returns the cumulative counts since the node started.
 fn totals(metrics: &Metrics) -> TrafficSample {
+    // The latency histograms lack the calls that fail before they start, such as denied calls.
+    let failures = metrics.operations.failures();
     let mut total = TrafficSample {
-        failures: metrics.operations.failures(),
+        calls: metrics.operations.completed() + failures + metrics.redis.latencies.count(),
+        failures,
         active_logins: metrics
             .logins
             .newest()
@@ -107,8 +110,7 @@ fn totals(metrics: &Metrics) -> TrafficSample {
         // percentiles.
         let calls_by_duration =
             if may_wait { Vec::new() } else { buckets.chain([calls]).collect() };
-        let histogram_sample =
-            TrafficSample { calls, calls_by_duration, ..TrafficSample::default() };
+        let histogram_sample = TrafficSample { calls_by_duration, ..TrafficSample::default() };
         combine(&mut total, &histogram_sample, u64::saturating_add);
     }
     total
@@ -152,7 +154,19 @@ fn percentile(cumulative_counts: &[u64], quantile: f64) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use jeton_wire::pb::v1;
+
     use super::*;
+
+    #[test]
+    fn denied_call_counts_as_a_call_and_as_a_failure() {
+        let metrics = Metrics::default();
+        let denial = v1::operation_result::Response::Failure(v1::Failure::default());
+        metrics.operations.count(&[v1::OperationResult { tag: 1, response: Some(denial) }]);
+
+        let total = totals(&metrics);
+        assert_eq!((total.calls, total.failures), (1, 1));
+    }
 
     #[test]
     fn latency_percentiles_are_computed_over_the_calls_of_all_nodes_together() {

@@ -92,7 +92,7 @@ type Alert = (&'static str, &'static str, &'static str, &'static str, &'static s
 
 /// The alerting rules. Each `job` is one cluster, and is evaluated separately. A node that is down
 /// has no series, so alerts on missing data compare against earlier samples.
-const ALERTS: [Alert; 16] = [
+const ALERTS: [Alert; 17] = [
     (
         "JetonDown",
         "group by (job) (last_over_time(jeton_ready[7d])) unless group by (job) (jeton_ready)",
@@ -127,6 +127,14 @@ const ALERTS: [Alert; 16] = [
         "15m",
         "warning",
         "{{ $labels.job }}, {{ $labels.problem }}: jeton cluster check says what to do",
+    ),
+    (
+        "JetonNoFailureTolerance",
+        "min by (job) (jeton_cluster_failure_tolerance) == 0 and max by (job) (jeton_raft_voters) \
+         > 1",
+        "5m",
+        "warning",
+        "{{ $labels.job }} stops if one more node fails: jeton cluster check names the cause",
     ),
     (
         "JetonNoLeader",

@@ -45,6 +45,7 @@ impl RelayHandler for RelayedCalls {
         // Append the other components' reports. Concatenated protobuf messages parse as one
         // message, from which each component on the receiving node decodes only its own fields.
         report.extend(local_checks::report(status).encode_to_vec());
+        report.extend(dispatcher.services().metrics.security_report());
         report.extend(transmitter.report());
         report.into()
     }

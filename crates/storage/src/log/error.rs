@@ -51,7 +51,7 @@ pub enum LogError {
     },
     /// A required segment is missing.
     #[error(
-        "{} is missing: {reason}; restore this node's directory, or replace it by a new one",
+        "{} is missing: {reason}; move this node's data aside, and replace the node",
         file.display()
     )]
     Missing {

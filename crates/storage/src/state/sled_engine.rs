@@ -96,6 +96,13 @@ impl State {
         if self.layers().sled().is_some() { StateEngine::Sled } else { StateEngine::Native }
     }
 
+    /// Returns the error that has made sled unusable, until sled serves reads again. A routine
+    /// rebuild of the database is not an error.
+    #[must_use]
+    pub fn sled_error(&self) -> Option<String> {
+        self.inner.sled_error.lock().clone()
+    }
+
     /// Closes the sled database and writes a checksum of its files, so that the next start can
     /// reuse the database instead of rebuilding it. Call this after the final checkpoint. Reads
     /// still work afterwards. A failure is only logged.
@@ -236,6 +243,7 @@ impl State {
         let exact_from = self.marker().map_or(0, |marker| marker.index);
         engine.database = Some((database, DatabasePhase::Serving { exact_from }));
         self.update_accounting();
+        *self.inner.sled_error.lock() = None;
         tracing::info!("sled serves the rows");
     }
 
@@ -258,6 +266,7 @@ impl State {
     fn discard_on_error(&self, engine: &mut SledEngine, result: io::Result<()>) {
         let Err(error) = result else { return };
         tracing::warn!(%error, "sled is unusable: reads use the base file until it is rebuilt");
+        *self.inner.sled_error.lock() = Some(error.to_string());
 
         engine.backoff_steps = 1 << engine.failure_count.min(BACKOFF_DOUBLINGS_MAX);
         engine.failure_count += 1;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use jeton_client::admin::{ClusterStatus, Member};
 
-use super::status::ProblemReport;
+use super::status::{ProblemReport, describe_tolerance};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::Connection;
 use jeton_cli_base::output::exit::{CheckStatus, Exit};
@@ -18,7 +18,7 @@ use jeton_cli_base::output::numbers::format_count;
 use jeton_cli_base::output::{Format, Json, Printout};
 
 /// Timeout for each node's status. Most monitoring systems give up after ten seconds.
-const STATUS_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+pub const STATUS_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// Returns whether a command line that failed to parse was meant to be `jeton cluster check`. That
 /// command needs its own exit code for usage errors, because monitoring systems would read the
@@ -37,8 +37,7 @@ pub async fn run(connection: &Connection, format: Format) -> anyhow::Result<Exit
 
 /// Queries all endpoints concurrently, and returns the overall status with its report.
 pub async fn check_endpoints(connection: &Connection) -> (CheckStatus, Printout) {
-    let requests = connection.endpoints.iter().map(|endpoint| fetch_status(connection, endpoint));
-    let statuses = join_all(requests).await;
+    let statuses = fetch_statuses(connection).await;
 
     // Warnings about missing protections, such as TLS, are printed but don't affect the exit code,
     // because a private network may make the protections unnecessary.
@@ -46,9 +45,9 @@ pub async fn check_endpoints(connection: &Connection) -> (CheckStatus, Printout)
     let unprotected: BTreeSet<String> =
         received_statuses.flat_map(|status| status.unprotected.clone()).collect();
 
-    let (check_status, problems, healthy_summary) = evaluate_statuses(statuses);
-    let messages: Vec<String> = problems.iter().map(ProblemReport::sentence).collect();
-    let summary = if messages.is_empty() { healthy_summary } else { messages.join("; ") };
+    let evaluation = evaluate_statuses(statuses);
+    let summary = evaluation.summary();
+    let Evaluation { result: check_status, problems, source } = evaluation;
 
     let printout = Printout::default()
         .json("result", check_status.name())
@@ -56,19 +55,52 @@ pub async fn check_endpoints(connection: &Connection) -> (CheckStatus, Printout)
         .note(format!("{}: {summary}", check_status.name()))
         .notes(unprotected.iter().map(|warning| format!("Not protected: {warning}")))
         .json("summary", summary)
+        .json("failure_tolerance", source.and_then(|(_, status)| status.failure_tolerance))
         .json("unprotected", Vec::from_iter(unprotected))
         .json("problems", problems.into_iter().map(ProblemReport::printout).collect::<Json>());
     (check_status, printout)
 }
 
+/// The combined result of all endpoints.
+pub struct Evaluation {
+    pub result: CheckStatus,
+    problems: Vec<ProblemReport>,
+    /// The most authoritative endpoint and its status, if the endpoints lead to one cluster.
+    pub source: Option<(String, ClusterStatus)>,
+}
+
+impl Evaluation {
+    /// Describes the problems or the healthy cluster in one line, followed by the tolerance.
+    pub fn summary(&self) -> String {
+        let mut parts: Vec<String> = self.problems.iter().map(ProblemReport::sentence).collect();
+        if let Some((_, status)) = &self.source {
+            if parts.is_empty() {
+                let members = format_count(status.members.len() as u64, "member");
+                let leader = status.leader_id.unwrap_or_default();
+                parts.push(format!("{members}, led by node {leader}"));
+            }
+            // If only this command has noticed a problem so far, the tolerance may be outdated.
+            if self.problems.is_empty() || !status.is_healthy() {
+                parts.extend(describe_tolerance(status));
+            }
+        }
+        parts.join("; ")
+    }
+}
+
 /// An endpoint with its node's status, or the reason why there is none.
-type EndpointStatus = (String, Result<ClusterStatus, StatusError>);
+pub type EndpointStatus = (String, Result<ClusterStatus, StatusError>);
 
 /// A failure to fetch a node's status.
-struct StatusError {
+pub struct StatusError {
     reason: String,
     /// Whether the node responded, but denied this caller access.
     is_access_denied: bool,
+}
+
+/// Queries all endpoints concurrently.
+pub async fn fetch_statuses(connection: &Connection) -> Vec<EndpointStatus> {
+    join_all(connection.endpoints.iter().map(|endpoint| fetch_status(connection, endpoint))).await
 }
 
 async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus {
@@ -95,8 +127,8 @@ async fn fetch_status(connection: &Connection, endpoint: &str) -> EndpointStatus
     (endpoint.to_owned(), result)
 }
 
-/// Returns the worst status, the problems, and the summary to print if there are no problems.
-fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<ProblemReport>, String) {
+/// Combines the responses of all endpoints.
+pub fn evaluate_statuses(responses: Vec<EndpointStatus>) -> Evaluation {
     let mut reachable_nodes = Vec::new();
     let mut failures = Vec::new();
     for (endpoint, result) in responses {
@@ -106,12 +138,14 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
         }
     }
 
-    // Sort the most reliable status first: prefer ready nodes, then the leader, then nodes that
-    // know a leader, then the latest term.
+    // Sort the most reliable status first: prefer ready nodes, then nodes whose release measures
+    // the tolerance, then the leader, then nodes that know a leader, then the latest term.
     reachable_nodes.sort_by_key(|(_, status)| {
         let is_leader = status.leader_id == Some(status.node_id);
         let knows_leader = status.leader_id.is_some();
-        std::cmp::Reverse((status.not_ready.is_none(), is_leader, knows_leader, status.term))
+        let is_ready = status.not_ready.is_none();
+        let knows_tolerance = status.failure_tolerance.is_some();
+        std::cmp::Reverse((is_ready, knows_tolerance, is_leader, knows_leader, status.term))
     });
     let mut reachable_nodes = reachable_nodes.into_iter();
     let Some((endpoint, best_status)) = reachable_nodes.next() else {
@@ -125,7 +159,7 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
         let problems = failures
             .into_iter()
             .map(|(endpoint, failure)| no_response_problem("CRITICAL", &endpoint, failure));
-        return (check_status, problems.collect(), String::new());
+        return Evaluation { result: check_status, problems: problems.collect(), source: None };
     };
 
     // Collect the problems of the other endpoints, except for problems that `best_status` already
@@ -139,11 +173,8 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
     let mut other_endpoint_problems = Vec::new();
     for (other_endpoint, status) in reachable_nodes {
         if status.cluster != best_status.cluster && status.cluster.is_some() {
-            return (
-                CheckStatus::Unknown,
-                vec![cluster_mismatch_problem(&endpoint, &other_endpoint)],
-                String::new(),
-            );
+            let problems = vec![cluster_mismatch_problem(&endpoint, &other_endpoint)];
+            return Evaluation { result: CheckStatus::Unknown, problems, source: None };
         }
         // If the node that returned `best_status` is ready, that status lists all cluster-wide
         // problems. So if another node is not ready, it has a local problem or is stopping. Report
@@ -155,6 +186,8 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
                 &other_endpoint,
                 node_problem.unwrap_or_else(|| not_started_problem(reason)),
             ));
+        } else if is_ready {
+            other_endpoint_problems.extend(unrelayed_problems(status, &best_status));
         }
     }
 
@@ -165,13 +198,7 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
         failures.map(|(endpoint, failure)| no_response_problem("WARNING", &endpoint, failure)),
     );
 
-    let leader = best_status.leader_id.unwrap_or_default();
-    let healthy_summary = format!(
-        "{}, led by node {leader}",
-        format_count(best_status.members.len() as u64, "member")
-    );
-
-    let mut problems = list_problems(&endpoint, best_status, &unreachable_endpoints);
+    let mut problems = list_problems(&endpoint, best_status.clone(), &unreachable_endpoints);
     problems.extend(other_endpoint_problems);
 
     let check_status = if problems.iter().any(|problem| problem.severity == "CRITICAL") {
@@ -181,7 +208,25 @@ fn evaluate_statuses(responses: Vec<EndpointStatus>) -> (CheckStatus, Vec<Proble
     } else {
         CheckStatus::Warning
     };
-    (check_status, problems, healthy_summary)
+    Evaluation { result: check_status, problems, source: Some((endpoint, best_status)) }
+}
+
+/// Returns a node's own problems of the kinds that `best_status` lacks. A leader of an older
+/// release passes on only the kinds that it knows.
+fn unrelayed_problems(status: ClusterStatus, best_status: &ClusterStatus) -> Vec<ProblemReport> {
+    let mut problems = Vec::new();
+    if best_status.leader_id == Some(best_status.node_id) {
+        return problems;
+    }
+
+    for problem in status.problems {
+        let is_known = best_status.problems.iter().any(|known| known.kind == problem.kind);
+        if problem.node_id.is_none() && !is_known {
+            let what = format!("node {}: {}", status.node_id, problem.what);
+            problems.push(ProblemReport { what, node_id: Some(status.node_id), ..problem.into() });
+        }
+    }
+    problems
 }
 
 /// Lists the problems in the most authoritative status. If a problem prevents its node from
@@ -316,9 +361,9 @@ mod tests {
     fn cluster_check_reports_unknown_when_access_is_denied() {
         let evaluate = |is_access_denied| {
             let failure = StatusError { reason: "why".to_owned(), is_access_denied };
-            let (check_status, problems, _) =
+            let Evaluation { result, problems, .. } =
                 evaluate_statuses(vec![("a:1".to_owned(), Err(failure))]);
-            (check_status as u8, problems[0].what.clone())
+            (result as u8, problems[0].what.clone())
         };
 
         assert_eq!(evaluate(false), (2, "a:1 does not answer (why)".to_owned()));

@@ -8,6 +8,7 @@ use jeton_core::text::rounded_duration;
 
 use super::local_checks;
 use super::manual::page;
+use jeton_cli_base::output::numbers::format_count;
 use jeton_cli_base::output::{Json, Printout, or_dash};
 
 /// A problem of the cluster or a node.
@@ -78,6 +79,8 @@ pub fn printout(status: ClusterStatus) -> Printout {
             .json("peer_address", &*member.peer_address)
             .json("client_address", &*member.client_address)
             .json("lag_entries", member.lag_entries)
+            .json("lag_ms", member.lag.map(|lag| lag.as_millis() as u64))
+            .json("healthy", member.healthy)
             .json("clock_skew_ms", member.clock_skew_ms)
             .json("level", member.level)
             .json("reachable", member.reachable)
@@ -111,6 +114,7 @@ pub fn printout(status: ClusterStatus) -> Printout {
         .json("ready", why_not_ready.is_none())
         .json("why_not_ready", why_not_ready)
         .json("problems", problems.collect::<Json>())
+        .json("failure_tolerance", status.failure_tolerance)
         .json("missing_members", status.missing_members)
         .json("position", status.position.to_string())
         .json("last_log_index", status.last_log_index)
@@ -141,6 +145,34 @@ pub fn role(member: &Member) -> &'static str {
     } else {
         "learner"
     }
+}
+
+/// Describes how many more nodes the cluster can lose, and which voters reduce that number. Returns
+/// `None` if the number is unknown, and for a single node.
+pub fn describe_tolerance(status: &ClusterStatus) -> Option<String> {
+    if status.members.len() == 1 {
+        return None;
+    }
+    let tolerance = match status.failure_tolerance? {
+        0 => "the cluster can't lose another node".to_owned(),
+        count => format!("the cluster can lose {}", format_count(u64::from(count), "node")),
+    };
+
+    let unhealthy: Vec<String> = status
+        .members
+        .iter()
+        .filter(|member| member.voter && member.healthy == Some(false))
+        .map(|member| format!("node {}", member.node_id))
+        .collect();
+    if unhealthy.is_empty() {
+        return Some(tolerance);
+    }
+    Some(format!("{tolerance}, because of {}", unhealthy.join(" and ")))
+}
+
+/// Returns the result of [`describe_tolerance`] as a sentence.
+pub fn tolerance_note(status: &ClusterStatus) -> Option<String> {
+    describe_tolerance(status).map(|text| format!("{}.", capitalized(&text)))
 }
 
 /// Formats the known round-trip times between reachable members.
@@ -326,6 +358,7 @@ fn member_table(status: &ClusterStatus) -> Printout {
             status.version,
             status.level,
         ))
+        .notes(tolerance_note(status))
         .notes(round_trips_note(&status.members))
         .notes(priorities_note(&status.members))
         .notes(local_checks::notes(status))

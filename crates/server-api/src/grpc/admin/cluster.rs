@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jeton_core::ids::millis;
 use jeton_core::release;
 use jeton_raft::{Member, MemberStatus, MembersError, Problem, Severity, Status};
 use jeton_server_base::calls::failures::{from_members_error, unexecuted};
@@ -84,6 +85,7 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> MethodResult<pb::GetSta
         level: status.level.0,
         cluster_clock_ahead_ms: status.cluster_clock_ahead_ms,
         clock_jump_ms: status.clock_jump.0,
+        failure_tolerance: status.failure_tolerance,
         problems: status.problems.iter().map(problem_to_pb).collect(),
         unprotected: missing_protections.iter().map(|(_, message)| (*message).to_owned()).collect(),
         local_checks: local_checks_setting
@@ -300,6 +302,8 @@ fn member_to_pb(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
         client_address: status.member.client_addr.clone(),
         voter: status.voter,
         leader: leader == Some(status.id),
+        healthy: status.healthy,
+        lag_ms: status.lag().map(millis),
         lag_entries: health.lag_entries,
         clock_skew_ms: health.clock_skew_ms,
         reachable: status.reachable,
@@ -308,8 +312,10 @@ fn member_to_pb(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
         disk_full: health.disk_full,
         name: status.name.as_ref().map_or_else(String::new, ToString::to_string),
         version: health.release,
-        // The same bytes are decoded twice: here for the statistics on local checks, and below for
-        // the rest of the member's report.
+        // The member's report contains three messages, whose field numbers don't overlap.
+        security: decode_message(health.report.clone())
+            .ok()
+            .filter(|security: &pb::MemberSecurity| security.access_control.is_some()),
         checks: decode_message(health.report.clone())
             .ok()
             .filter(|checks: &pb::MemberChecks| checks.checks_local.is_some()),

@@ -170,6 +170,8 @@ fn summarize_health(status: &Status, members: &[pb::MemberState]) -> (pb::Severi
         (Critical, "Logins, refreshes and logouts fail here, and at every node within reach.")
     } else if has_problem(|problem| matches!(problem, Problem::WritesRefused(_))) {
         (Critical, "New logins and refreshes fail: the cluster refuses writes.")
+    } else if status.problems.contains(&Problem::CommitsStalled) {
+        (Critical, "Logins, refreshes and logouts fail: no majority of the nodes syncs the log.")
     } else if !status.ready() {
         (Critical, "This node doesn't serve, but another one does.")
     } else if has_problem(|problem| problem.severity() == Severity::Critical) {

@@ -231,8 +231,10 @@ fn reads_and_writes_continue_after_sled_panics_or_reports_a_full_disk() {
 
         node.write(5..20, Some(b"the second value"));
         node.checkpoint();
+        assert!(node.state.sled_error().is_some());
         node.run_maintenance(2);
         node.assert_served_by(Sled);
+        assert_eq!(node.state.sled_error(), None);
     }
 }
 

@@ -1,0 +1,136 @@
+//! `jeton cluster check --can-stop NODE`: whether the cluster would serve without a node.
+//!
+//! The status reports a failed member only after a few seconds, which is too late for a script that
+//! restarts one node after another. So a voter counts only if it is healthy, and also confirms
+//! during this command that it is ready.
+
+use jeton_client::admin::{ClusterStatus, Member, Overview, Problem};
+
+use super::check::{self, EndpointStatus, STATUS_TIMEOUT_MAX};
+use super::status::ProblemReport;
+use jeton_cli_base::input::connect;
+use jeton_cli_base::input::flags::Connection;
+use jeton_cli_base::output::exit::{CheckStatus, Exit};
+use jeton_cli_base::output::{Format, Printout};
+
+/// The problems with which a stopped node would not start, or not rejoin its cluster.
+const RESTART_BLOCKERS: [&str; 3] = ["restart_fails", "certificate_refused", "certificate_ended"];
+
+/// Whether a node can be stopped, and why.
+struct StopDecision {
+    result: CheckStatus,
+    summary: String,
+}
+
+/// Checks whether `node` can be stopped, and prints the result.
+pub async fn run(connection: &Connection, node: u64, format: Format) -> anyhow::Result<Exit> {
+    let StopDecision { result, summary } = decide(connection, node).await;
+    let printout = Printout::default()
+        .json("result", result.name())
+        .json("exit_code", result as u8)
+        .note(format!("{}: {summary}", result.name()))
+        .json("summary", summary);
+    format.print(&printout)?;
+    Ok(Exit::Monitoring(result))
+}
+
+async fn decide(connection: &Connection, node: u64) -> StopDecision {
+    let unknown = |summary| StopDecision { result: CheckStatus::Unknown, summary };
+    let responses = check::fetch_statuses(connection).await;
+    let blocker = find_restart_blocker(&responses, node);
+
+    let evaluation = check::evaluate_statuses(responses);
+    let (endpoint, status) = match &evaluation.source {
+        Some((endpoint, status)) if status.not_ready.is_none() && status.leader_id.is_some() => {
+            (endpoint, status)
+        }
+        _ if matches!(evaluation.result, CheckStatus::Unknown) => {
+            return unknown(evaluation.summary());
+        }
+        _ => return refusal(CheckStatus::Critical, node, &evaluation.summary()),
+    };
+    if status.members.iter().all(|member| member.node_id != node) {
+        return unknown(format!("there is no node {node}: jeton cluster status lists the members"));
+    }
+
+    let overview = match fetch_overview(connection, endpoint).await {
+        Ok(overview) => overview,
+        Err(error) => return unknown(format!("{endpoint} can't ask the members: {error:#}")),
+    };
+    if let Some(reason) = why_no_majority_remains(status, &overview, node) {
+        return refusal(CheckStatus::Critical, node, &reason);
+    }
+    if let Some(problem) = blocker {
+        let reason = format!("it would not come back: {}", ProblemReport::from(problem).sentence());
+        return refusal(CheckStatus::Warning, node, &reason);
+    }
+    StopDecision { result: CheckStatus::Ok, summary: format!("node {node} can be stopped") }
+}
+
+fn refusal(result: CheckStatus, node: u64, reason: &str) -> StopDecision {
+    StopDecision { result, summary: format!("don't stop node {node}: {reason}") }
+}
+
+/// Makes the node at `endpoint` ask all members whether they are ready.
+async fn fetch_overview(connection: &Connection, endpoint: &str) -> anyhow::Result<Overview> {
+    let timeout = connection.timeout.min(STATUS_TIMEOUT_MAX);
+    let connection = Connection { timeout, ..connection.with_endpoint(endpoint) };
+    Ok(connect::client(&connection).await?.admin().overview(timeout).await?)
+}
+
+fn find_restart_blocker(responses: &[EndpointStatus], node: u64) -> Option<Problem> {
+    for (_, response) in responses {
+        let Ok(status) = response else { continue };
+        for problem in &status.problems {
+            let concerns_node = problem.node_id.unwrap_or(status.node_id) == node;
+            if concerns_node && RESTART_BLOCKERS.contains(&&*problem.kind) {
+                return Some(problem.clone());
+            }
+        }
+    }
+    None
+}
+
+/// Returns why the other voters could not serve without `node`, or `None` if they could.
+fn why_no_majority_remains(
+    status: &ClusterStatus,
+    overview: &Overview,
+    node: u64,
+) -> Option<String> {
+    let voters = || status.members.iter().filter(|member| member.voter);
+    let mut remaining = 0;
+    let mut causes = String::new();
+    for voter in voters().filter(|voter| voter.node_id != node) {
+        match unreliable_state(voter, overview) {
+            Some(state) => causes += &format!("; node {}: {state}", voter.node_id),
+            None => remaining += 1,
+        }
+    }
+
+    let majority = voters().count() / 2 + 1;
+    if remaining < majority {
+        return Some(format!(
+            "the cluster would have {remaining} of the {majority} healthy voters that it \
+             needs{causes}"
+        ));
+    }
+
+    // The list of members doesn't show the two voter sets of a change, but the tolerance does.
+    let is_counted = voters().any(|voter| voter.node_id == node && voter.healthy == Some(true));
+    if is_counted && status.failure_tolerance == Some(0) {
+        return Some("a change of the members needs its vote".to_owned());
+    }
+    None
+}
+
+/// Returns the state of a voter on which the cluster can't rely now, or `None` if it can.
+fn unreliable_state<'a>(voter: &Member, overview: &'a Overview) -> Option<&'a str> {
+    let Some(current) = overview.members.iter().find(|state| state.node_id == voter.node_id) else {
+        return Some("removed");
+    };
+
+    let is_ready = current.counted && current.state != "not serving";
+    // An older release doesn't report which members are healthy, so any problem counts.
+    let is_healthy = voter.healthy.unwrap_or(current.state == "healthy");
+    if is_ready && is_healthy { None } else { Some(&current.state) }
+}

@@ -1,0 +1,68 @@
+//! Computes the failure tolerance: how many more voters can fail before the cluster stops.
+
+use std::collections::BTreeSet;
+
+use super::problem::Problem;
+use super::status::Status;
+use crate::types::NodeId;
+use crate::types::trouble::TroubleKind;
+
+/// Derives from the problems in `status` which members are healthy, and the failure tolerance.
+pub(super) fn assess(status: &mut Status, voter_sets: &[BTreeSet<NodeId>]) {
+    let mut unhealthy = BTreeSet::new();
+    for problem in &status.problems {
+        if makes_member_unhealthy(problem) {
+            unhealthy.insert(problem.node().unwrap_or(status.node));
+        }
+    }
+
+    for member in &mut status.members {
+        member.healthy = Some(!unhealthy.contains(&member.id));
+    }
+    status.failure_tolerance = failure_tolerance(voter_sets, &unhealthy);
+}
+
+/// Whether the cluster can't rely on the member with this problem when another member fails.
+fn makes_member_unhealthy(problem: &Problem) -> bool {
+    match problem {
+        Problem::MemberSilent { .. }
+        | Problem::MemberBehind { .. }
+        | Problem::MemberNotReady(_)
+        | Problem::MemberCutOff { .. }
+        | Problem::MemberClock { .. }
+        | Problem::DiskFull(_)
+        | Problem::WritesRefused(_) => true,
+        // Open connections still work, but a change of leader needs new ones.
+        Problem::SelfReported { trouble, .. } => {
+            matches!(trouble.kind, TroubleKind::CertificateEnded | TroubleKind::CertificateRefused)
+        }
+        _ => false,
+    }
+}
+
+/// Returns the number of healthy voters beyond a majority. During a change of members, the weaker
+/// of the two voter sets decides.
+fn failure_tolerance(voter_sets: &[BTreeSet<NodeId>], unhealthy: &BTreeSet<NodeId>) -> Option<u32> {
+    let spare_voters = |voters: &BTreeSet<NodeId>| {
+        let majority = voters.len() / 2 + 1;
+        voters.difference(unhealthy).count().saturating_sub(majority) as u32
+    };
+    voter_sets.iter().map(spare_voters).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_tolerance_is_the_number_of_healthy_voters_beyond_a_majority() {
+        let voters = |count| BTreeSet::from_iter(1..=count);
+        for (count, expected) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)] {
+            assert_eq!(failure_tolerance(&[voters(count)], &[].into()), Some(expected));
+        }
+        assert_eq!(failure_tolerance(&[voters(5)], &[2].into()), Some(1));
+        assert_eq!(failure_tolerance(&[voters(3)], &[2, 3].into()), Some(0));
+        assert_eq!(failure_tolerance(&[voters(3)], &[9].into()), Some(1), "9 is a learner");
+        assert_eq!(failure_tolerance(&[voters(3), voters(2)], &[].into()), Some(0));
+    }
+}
