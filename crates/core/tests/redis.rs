@@ -308,8 +308,8 @@ proptest! {
                 state.now = state.now.plus(DurationMs(*delay));
             }
 
-            let maintenance = Command {
-                tenant: None, request: None, operation: Operation::Sweep(Sweep { rows_max }), caller: None };
+            let operation = Operation::Sweep(Sweep { rows_max });
+            let maintenance = Command { tenant: None, request: None, operation, caller: None };
             swept_state.apply_entry(vec![Arc::new(maintenance)]);
             unswept_state.execute(Operation::DigestAt).unwrap();
             if !writes {

@@ -156,10 +156,15 @@ impl UserPair {
             let is_login = [AccessKind::RefreshToken, AccessKind::OpaqueToken, AccessKind::Session]
                 .contains(&access_kind);
             let is_bound = [AccessKind::Code, AccessKind::ReferenceToken].contains(&access_kind);
-            let has_ended = method.ends(access_kind) && !event.revives(access_kind, method)
-                || event.ends(access_kind)
-                || event == Event::Erasure && EndMethod::Erase.ends(access_kind)
-                || event == Event::DaysPass && (is_login || is_bound);
+            // Releases before 0.4.0 store no address with a record.
+            let lacks_address = event == Event::Upgrade
+                && method == EndMethod::RevokeAddress
+                && matches!(access_kind, AccessKind::PythonSession | AccessKind::AuthJsSession);
+            let has_ended =
+                method.ends(access_kind) && !lacks_address && !event.revives(access_kind, method)
+                    || event.ends(access_kind)
+                    || event == Event::Erasure && EndMethod::Erase.ends(access_kind)
+                    || event == Event::DaysPass && (is_login || is_bound);
             compare(
                 "the victim's",
                 access_kind,
