@@ -152,7 +152,11 @@ async fn cluster_check_and_cluster_status_report_nodes_that_are_down() {
 
 #[tokio::test]
 async fn node_can_be_stopped_only_while_the_others_are_a_healthy_majority() {
-    let mut cluster = cluster(3).await;
+    // No node can be stopped during an election, so long timers rule out elections by chance.
+    let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 3);
+    spec.flags = vec!["--timing".into(), "regions".into()];
+    let mut cluster = Cluster::start(spec).unwrap();
+    cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
     let leader = cluster.leader(TEST_TIMEOUT).await.unwrap();
     let victim = (leader + 1) % 3;
     let leader_id = cluster.status(leader).await.unwrap().node_id;

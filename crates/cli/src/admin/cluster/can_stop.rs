@@ -49,6 +49,9 @@ async fn decide(connection: &Connection, node: u64) -> StopDecision {
         }
         _ => return refusal(CheckStatus::Critical, node, &evaluation.summary()),
     };
+    if check::lacks_leader_report(status) {
+        return unknown(evaluation.summary());
+    }
     if status.members.iter().all(|member| member.node_id != node) {
         return unknown(format!("there is no node {node}: jeton cluster status lists the members"));
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use jeton_client::admin::{ClusterStatus, Member};
+use jeton_core::level::Level;
 
 use super::status::{ProblemReport, describe_tolerance};
 use jeton_cli_base::input::connect;
@@ -236,6 +237,12 @@ fn list_problems(
     best_status: ClusterStatus,
     unreachable_endpoints: &[String],
 ) -> Vec<ProblemReport> {
+    if best_status.is_healthy() && lacks_leader_report(&best_status) {
+        let description = format!("{endpoint} has no recent report from the leader");
+        let advice = "look again in a few seconds, or ask the other nodes";
+        return vec![ProblemReport::new("WARNING", "leader_silent", description, advice)];
+    }
+
     let mut problems = Vec::new();
     let mut node_problems: Vec<_> =
         best_status.problems.into_iter().map(ProblemReport::from).collect();
@@ -263,6 +270,14 @@ fn list_problems(
     }
     problems.extend(node_problems);
     problems
+}
+
+/// Whether a ready node doesn't know the failure tolerance, although its release measures it. Such
+/// a node doesn't know the other members' problems either.
+pub fn lacks_leader_report(status: &ClusterStatus) -> bool {
+    let own_entry = status.members.iter().find(|member| member.node_id == status.node_id);
+    let level = own_entry.and_then(|member| member.level);
+    status.failure_tolerance.is_none() && level >= Some(Level::RELEASE_0_4.0)
 }
 
 /// Builds the report for a node that hasn't started yet. Such a node is waiting for its cluster or
