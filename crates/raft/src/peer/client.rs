@@ -6,6 +6,7 @@ pub(crate) mod commit_notice;
 pub(crate) mod connect;
 pub(crate) mod forward;
 pub(crate) mod log_recipients;
+mod member_channel;
 pub(crate) mod network;
 pub(crate) mod replicate;
 pub(crate) mod send_snapshot;
@@ -53,6 +54,7 @@ use acknowledgements::Acknowledgements;
 use connect::{Connections, Connector, Lane, PeerCallError};
 use forward::ForwardLink;
 use log_recipients::LogRecipients;
+use member_channel::MemberChannel;
 use network::PeerNetwork;
 use vote_stream::{PersistedVote, VoteStreams};
 
@@ -181,8 +183,8 @@ impl Peers {
         to: NodeId,
         address: &str,
         lane: Lane,
-    ) -> PeerResult<RaftServiceClient<Channel>> {
-        let channel = self.connections.channel(address, Some(to), lane)?;
+    ) -> PeerResult<RaftServiceClient<MemberChannel>> {
+        let channel = MemberChannel::new(&self.connections, address, to, lane)?;
         Ok(RaftServiceClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
@@ -193,8 +195,8 @@ impl Peers {
         to: NodeId,
         address: &str,
         lane: Lane,
-    ) -> PeerResult<LeaderServiceClient<Channel>> {
-        let channel = self.connections.channel(address, Some(to), lane)?;
+    ) -> PeerResult<LeaderServiceClient<MemberChannel>> {
+        let channel = MemberChannel::new(&self.connections, address, to, lane)?;
         Ok(LeaderServiceClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX))

@@ -17,7 +17,7 @@ use jeton_storage::state::{State, StateOptions};
 use super::apply_watch::ApplyWatchdog;
 use super::older_cluster::OlderClusterState;
 use super::skipped_commands::SkippedCommands;
-use crate::config::{LARGE_BASE_BYTES, NodeConfig};
+use crate::config::NodeConfig;
 use crate::host::random::random;
 use crate::host::worker;
 use crate::types::errors::{StartError, boxed};
@@ -43,6 +43,7 @@ pub(crate) async fn open(
     config: &NodeConfig,
     disk: &Arc<dyn Disk>,
     dir: &Arc<DataDir>,
+    index_bytes_min: u64,
 ) -> Result<Stores, StartError> {
     let disk = Arc::clone(disk);
     let config = config.clone();
@@ -80,7 +81,7 @@ pub(crate) async fn open(
             checkpoint_stagger_percent: dir
                 .current_stamp()
                 .map_or(0, |stamp| (stamp.node % 7 * 4) as usize),
-            indexed_bytes_min: Some(LARGE_BASE_BYTES),
+            indexed_bytes_min: Some(index_bytes_min),
         };
         let (state, report) =
             State::open(disk, &state_dir, options).map_err(boxed(StartError::State))?;

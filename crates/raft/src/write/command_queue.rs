@@ -610,6 +610,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn batch_of_large_commands_fits_into_the_smallest_log_segment() {
+        for queue in [CommandQueue::default(), queue_after_costly_rotation("loud")] {
+            for tag in 10..20 {
+                let mut large_command = pending_command(revocation("loud"), tag, LONG_TIMEOUT);
+                large_command.bytes = 256 << 10;
+                queue.push(large_command, true);
+            }
+            let (batch, _) = queue.take_paced(Instant::now(), || false);
+            let bytes: usize = batch.iter().map(|pending| pending.bytes).sum();
+            assert!((256 << 10..1_020 << 10).contains(&bytes), "{bytes}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn costly_commands_wait_while_their_tenant_is_rate_limited() {
         let queue = queue_after_costly_rotation("quiet");
         let now = Instant::now();

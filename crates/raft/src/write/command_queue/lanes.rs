@@ -15,11 +15,14 @@ use jeton_core::ids::TenantId;
 use jeton_core::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX};
 use tokio::time::Instant;
 
-use super::{PendingCommand, is_urgent};
+use super::{COMMAND_BYTES_MAX, PendingCommand, is_urgent};
 use crate::types::NodeId;
 use crate::write::apply_speed::ApplySpeed;
 use crate::write::pacing::Pacer;
 
+/// The size limit of a proposed batch. With all headers, its entry must fit into the smallest log
+/// segment that a member may have, which has 1 MiB.
+const PROPOSAL_BYTES_MAX: usize = BATCH_BYTES_MAX - 4 * 1024;
 /// The number of commands per batch that is reserved for costly commands, so that cheap commands
 /// can't starve them.
 const COSTLY_SLOTS: usize = BATCH_COMMANDS_MAX / 8;
@@ -204,8 +207,10 @@ impl Lanes {
 
         // Decide how many revocations, ordinary commands and costly commands the batch may hold.
         let mut free_slots = BATCH_COMMANDS_MAX;
+        let mut free_bytes = PROPOSAL_BYTES_MAX;
         if self.has_commands(CommandClass::Costly) {
             free_slots -= COSTLY_SLOTS;
+            free_bytes -= COMMAND_BYTES_MAX;
         }
         let mut urgent_slots = free_slots;
         if self.pacer.has_multiple_active_tenants(now) {
@@ -221,7 +226,7 @@ impl Lanes {
             [(CommandClass::Urgent, urgent_slots), (CommandClass::Ordinary, free_slots)]
         {
             while let Some(pending) =
-                self.pop_if(class, |next| batch.has_capacity(next, slots, BATCH_BYTES_MAX))
+                self.pop_if(class, |next| batch.has_capacity(next, slots, free_bytes))
             {
                 match self.pacer.estimate_work(&pending) {
                     // This command was queued as cheap, but similar commands have since turned out
@@ -276,14 +281,13 @@ impl Lanes {
                 continue;
             }
 
-            // Add the batch's first costly command even if the batch then exceeds its byte limit.
-            let bytes_max = if work == Work::NONE { usize::MAX } else { BATCH_BYTES_MAX };
-            let fits_in_batch =
-                |next: &PendingCommand| batch.has_capacity(next, BATCH_COMMANDS_MAX, bytes_max);
+            let fits_in_batch = |next: &PendingCommand| {
+                batch.has_capacity(next, BATCH_COMMANDS_MAX, PROPOSAL_BYTES_MAX)
+            };
             let Some(mut pending) = self.pop_if(CommandClass::Costly, fits_in_batch) else { break };
 
             self.pacer.charge_estimated_work(&mut pending, now);
-            // Count at least one row, so that `work` is `NONE` only before the first command.
+            // Count at least one row for each command.
             work += pending.prepaid_work.max(Work::rows(1));
             skipped_lanes = 0;
             batch.push(pending);
