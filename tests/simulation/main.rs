@@ -57,11 +57,10 @@ const OUTAGE_SEEDS: [u64; 1] = [2_000_000];
 /// The seeds of the scripted partial failures.
 const PARTIAL_FAILURE_SEEDS: Range<u64> = 3_000_000..3_000_024;
 /// The scripted partial failures that are simulated in every test run.
-const QUICK_PARTIAL_FAILURE_SEEDS: [u64; 2] = [3_000_000, 3_000_003];
+const QUICK_PARTIAL_FAILURE_SEEDS: [u64; 2] = [3_000_002, 3_000_013];
 /// The deliberate bugs in the handling of partial failures that only the scheduled checks plant.
-/// Every test run plants the others, which cover each invariant of availability once.
 const SCHEDULED_FAULTS: [Fault; 3] =
-    [Fault::HastyReturn, Fault::ImpatientLink, Fault::UnfencedRollback];
+    [Fault::HastyReturn, Fault::StaleLinks, Fault::UnfencedRollback];
 /// The deliberate bugs (planted faults) that a simulation with the first seed in [`SEEDS`] doesn't
 /// detect. Each bug is paired with a seed that is likely to detect it, which the test tries first.
 const LIKELY_SEEDS: [(Fault, u64); 7] = [

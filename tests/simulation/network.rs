@@ -26,12 +26,15 @@ use crate::world::trace;
 const ACCEPT_BACKLOG: usize = 64;
 
 thread_local! {
-    static REUSED_ADDRESS: Cell<Option<SocketAddr>> = const { Cell::new(None) };
+    static DISPLACED_NODE: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
 /// Makes the peer address of `node` lead to the foreign cluster. `None` undoes that.
+///
+/// A host name resolves to the foreign host, as with a stale DNS record, so its connections stay
+/// open afterwards. An IP address moves to the foreign host, so its connections break afterwards.
 pub fn reuse_address_of(node: Option<usize>) {
-    REUSED_ADDRESS.set(node.map(peer_address));
+    DISPLACED_NODE.set(node);
 }
 
 /// Returns the name that resolves to a node's IP address.
@@ -41,7 +44,10 @@ pub fn host_name(number: usize) -> String {
 
 fn resolve(host: &str) -> io::Result<IpAddr> {
     match host.strip_prefix("node-").and_then(|rest| rest.strip_suffix(".invalid")) {
-        Some(number) => number.parse().map(address).map_err(io::Error::other),
+        Some(number) => {
+            let node = number.parse().map_err(io::Error::other)?;
+            Ok(address(if DISPLACED_NODE.get() == Some(node) { FOREIGN_HOST } else { node }))
+        }
         None => host.parse().map_err(io::Error::other),
     }
 }
@@ -53,11 +59,11 @@ pub struct SimulatedNetwork;
 impl Network for SimulatedNetwork {
     fn connect(&self, host: String, port: u16) -> BoxFuture<Box<dyn Stream>, io::Error> {
         Box::pin(async move {
-            let mut target = SocketAddr::new(resolve(&host)?, port);
-            if REUSED_ADDRESS.get() == Some(target) {
-                target = peer_address(FOREIGN_HOST);
-            }
-            SimulatedStream::boxed(TcpStream::connect(target).await?)
+            let target = SocketAddr::new(resolve(&host)?, port);
+            let is_redirected = DISPLACED_NODE.get().map(peer_address) == Some(target);
+            let target = if is_redirected { peer_address(FOREIGN_HOST) } else { target };
+            let stream = SimulatedStream::new(TcpStream::connect(target).await?)?;
+            Ok(Box::new(SimulatedStream { is_redirected, ..stream }) as Box<dyn Stream>)
         })
     }
 }
@@ -86,8 +92,8 @@ pub async fn listen(port: u16) -> io::Result<Incoming> {
     tokio::spawn(async move {
         loop {
             let next = listener.accept().await;
-            let next = next.and_then(|(stream, _)| SimulatedStream::boxed(stream));
-            let next = next.map(IncomingConnection::simulated);
+            let next = next.and_then(|(stream, _)| SimulatedStream::new(stream));
+            let next = next.map(|stream| IncomingConnection::simulated(Box::new(stream)));
             if sender.send(next).await.is_err() {
                 return;
             }
@@ -101,6 +107,8 @@ pub async fn listen(port: u16) -> io::Result<Incoming> {
 struct SimulatedStream {
     stream: TcpStream,
     incoming_route: Route,
+    /// Whether the foreign host has accepted this connection at a member's IP address.
+    is_redirected: bool,
     /// The unread bytes of the current packet.
     packet: Vec<u8>,
     /// Completes when the current packet has passed the faulty link.
@@ -108,10 +116,10 @@ struct SimulatedStream {
 }
 
 impl SimulatedStream {
-    fn boxed(stream: TcpStream) -> io::Result<Box<dyn Stream>> {
+    fn new(stream: TcpStream) -> io::Result<Self> {
         let incoming_route =
             Route { from: stream.peer_addr()?.ip(), to: stream.local_addr()?.ip() };
-        Ok(Box::new(Self { stream, incoming_route, packet: Vec::new(), arrival: None }))
+        Ok(Self { stream, incoming_route, is_redirected: false, packet: Vec::new(), arrival: None })
     }
 }
 
@@ -162,6 +170,9 @@ impl AsyncWrite for SimulatedStream {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        if self.is_redirected && DISPLACED_NODE.get().is_none() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        }
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
         if let (Poll::Ready(Ok(len)), Ok(from), Ok(to)) =
             (&written, self.stream.local_addr(), self.stream.peer_addr())

@@ -46,13 +46,16 @@ pub async fn run(callers: &Callers, machines: &[Rc<Machine>], scenario: &Scenari
     }
 
     let ends_at = now() + scenario.duration;
-    while now() <= ends_at {
+    loop {
         let observation = probe.observe(&faults.topology, ends_at - now()).await?;
         println!("{:>7} {observation}", now().as_millis());
         if scenario.is_harmless() {
             observation.expect_no_alarm()?;
         }
         restart_dispensable_node(callers, &probe, &observation).await?;
+        if now() >= ends_at {
+            break;
+        }
     }
 
     faults.repair().await?;

@@ -59,9 +59,10 @@ impl TimeLimits {
     pub const REGIONS: Self =
         Self { write_gap: Duration::from_secs(15), notice: Duration::from_secs(30) };
 
-    /// Returns the limits for two faults at once, which may need several elections.
+    /// Lets writes pause for the whole time to notice. For example, two faults at once may need
+    /// several elections.
     #[must_use]
-    pub fn for_two_faults(self) -> Self {
+    pub fn with_slow_failover(self) -> Self {
         Self { write_gap: self.notice, ..self }
     }
 

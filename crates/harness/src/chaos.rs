@@ -35,7 +35,7 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng as _, SeedableRng};
-use tokio::sync::RwLock;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 pub use fault::Fault;
@@ -298,7 +298,7 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         is_finished: AtomicBool::new(false),
         has_redis_subjects,
         timeline: Mutex::default(),
-        avoided_nodes: RwLock::default(),
+        avoided_nodes: watch::Sender::default(),
     };
 
     let drill_plan = workload::Plan {
@@ -399,9 +399,8 @@ struct ChaosRun<'p> {
     has_redis_subjects: bool,
     /// Log lines with the start and end time of each fault.
     timeline: Mutex<Vec<String>>,
-    /// The nodes that have a long fault. Each object holds the read lock, so that such a fault
-    /// begins only when no object is bound to its nodes.
-    avoided_nodes: RwLock<BTreeSet<usize>>,
+    /// The nodes that have a long fault. Objects use only the other nodes.
+    avoided_nodes: watch::Sender<BTreeSet<usize>>,
 }
 
 impl ChaosRun<'_> {
@@ -461,7 +460,7 @@ impl ChaosRun<'_> {
                 continue;
             }
 
-            let avoided_nodes = self.avoided_nodes.read().await;
+            let avoided_nodes = self.avoided_nodes.borrow().clone();
             let clients = &without_nodes(clients, &avoided_nodes);
             let tenants = &without_nodes(tenants, &avoided_nodes);
             let nodes = &without_nodes(nodes, &avoided_nodes);
@@ -490,7 +489,13 @@ impl ChaosRun<'_> {
                 }
             });
 
-            let result = workload.await.unwrap_or_else(|_| {
+            // Abandon the object if one of its nodes gets a long fault.
+            let mut changes = self.avoided_nodes.subscribe();
+            let result = tokio::select! {
+                result = workload => result,
+                _ = changes.wait_for(|nodes| !nodes.is_subset(&avoided_nodes)) => continue,
+            };
+            let result = result.unwrap_or_else(|_| {
                 Err(anyhow::anyhow!("object {object_number}: timed out after {OBJECT_TIMEOUT:?}"))
             });
 

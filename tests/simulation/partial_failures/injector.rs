@@ -7,7 +7,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use futures::future::try_join_all;
 use jeton_client::admin::{ClusterStatus, SettingsChange};
 use jeton_client::{NewFamily, NewRecord, digest};
 use jeton_harness::availability::{TimeLimits, Topology};
@@ -268,13 +267,13 @@ impl<'c> PartialFaultInjector<'c> {
 
     async fn write_records(&self, count: usize) -> Result<()> {
         let tenant = self.callers.tenant()?;
-        let writes = (0..count).map(|number| {
+        // Concurrent records would form a batch that exceeds the small log segments.
+        for number in 0..count {
             let mut value = vec![0; BULK_RECORD_BYTES];
             choose(|rng| rng.fill_bytes(&mut value));
             let record = NewRecord::new("bulk", digest(number.to_string())).value(value);
-            tenant.put_record(record, CALL_TIMEOUT)
-        });
-        try_join_all(writes).await.context("can't write large records")?;
+            tenant.put_record(record, CALL_TIMEOUT).await.context("can't write a large record")?;
+        }
         Ok(())
     }
 

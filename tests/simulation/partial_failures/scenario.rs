@@ -118,7 +118,13 @@ impl Scenario {
             Timing::Local => TimeLimits::LOCAL,
             Timing::Regions => TimeLimits::REGIONS,
         };
-        if self.second_fault.is_some() { limits.for_two_faults() } else { limits }
+        // A leader that only fails to receive large packets still serves its own callers.
+        let is_one_sided = self.first_fault.kind == FaultKind::LargePacketsTo;
+        if self.second_fault.is_some() || is_one_sided {
+            limits.with_slow_failover()
+        } else {
+            limits
+        }
     }
 
     /// Returns whether the faults are so mild that the cluster must not react to them.

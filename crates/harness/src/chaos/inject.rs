@@ -22,7 +22,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use serde_json::Value;
-use tokio::sync::RwLock;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::fault::Fault;
@@ -75,7 +75,7 @@ impl InjectedFault {
 pub(super) struct Injector<'r> {
     pub plan: &'r Plan,
     /// The nodes that the object workloads must not call.
-    pub avoided_nodes: &'r RwLock<BTreeSet<usize>>,
+    pub avoided_nodes: &'r watch::Sender<BTreeSet<usize>>,
     pub resources: &'r NodeResources,
     pub recorder: &'r Recorder,
     pub rng: StdRng,

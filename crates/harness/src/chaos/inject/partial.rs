@@ -59,7 +59,7 @@ impl Injector<'_> {
         // Calls that are bound to an impaired node would only time out.
         let mut nodes = topology.broken_nodes.clone();
         nodes.extend(topology.cut_links.iter().flatten());
-        self.avoided_nodes.write().await.clone_from(&nodes);
+        self.avoided_nodes.send_replace(nodes.clone());
 
         let clients = cluster.pinned_clients()?;
         let limits = self.time_limits(fault);
@@ -81,7 +81,7 @@ impl Injector<'_> {
 
         self.recorder.start_gap_measurement();
         self.wait_all_ready(cluster).await?;
-        *self.avoided_nodes.write().await = BTreeSet::new();
+        self.avoided_nodes.send_replace(BTreeSet::new());
         if nodes.is_empty() {
             nodes.extend(0..cluster.len());
         }
@@ -127,7 +127,7 @@ impl Injector<'_> {
     fn time_limits(&self, fault: Fault) -> TimeLimits {
         let has_regions = self.plan.round_trips.is_some();
         let limits = if has_regions { TimeLimits::REGIONS } else { TimeLimits::LOCAL };
-        if fault == Fault::Double { limits.for_two_faults() } else { limits }
+        if fault == Fault::Double { limits.with_slow_failover() } else { limits }
     }
 
     fn duration(&self, fault: Fault) -> Duration {
