@@ -47,10 +47,16 @@ pub(crate) struct LoadedFamily {
 }
 
 impl LoadedFamily {
-    /// Returns the family's state. Its expiry is checked at `at`, the time of the request's first
-    /// attempt. The end of its retention is checked at `now`.
-    pub(crate) fn liveness(&self, now: UnixMs, at: UnixMs) -> Liveness {
-        liveness(self.row.expires_at, self.row.idle_expires_at, self.revoked.as_ref(), now, at)
+    /// Returns the family's state at `now`: active, suspended, revoked, expired or gone.
+    pub(crate) fn liveness(&self, now: UnixMs) -> Liveness {
+        self.liveness_for_request(now, now)
+    }
+
+    /// Returns the family's state for a request whose first attempt was at `sent_at`. Expiry is
+    /// evaluated at that time, so that a delay doesn't fail the request. Retention uses `now`.
+    pub(crate) fn liveness_for_request(&self, now: UnixMs, sent_at: UnixMs) -> Liveness {
+        let revoked_by = self.revoked.as_ref();
+        liveness(self.row.expires_at, self.row.idle_expires_at, revoked_by, now, sent_at)
     }
 
     /// Returns the family as if it were not suspended. A revocation in `revoked` is kept.
@@ -62,7 +68,7 @@ impl LoadedFamily {
 /// Whether a family exists and has not ended. A suspended family has not ended.
 pub(crate) fn is_open(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<bool> {
     let loaded_family = load(rows, family)?.map(LoadedFamily::without_suspension);
-    Ok(loaded_family.is_some_and(|loaded| loaded.liveness(rows.now, rows.now) == Liveness::Active))
+    Ok(loaded_family.is_some_and(|loaded| loaded.liveness(rows.now) == Liveness::Active))
 }
 
 /// Decodes a family's row. If an active predicate matches, the family counts as revoked even before

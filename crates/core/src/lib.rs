@@ -17,6 +17,9 @@
 //!                         context: rows and their digest ──► Tables
 //! ```
 //!
+//! Read "Data and revocation" in `ARCHITECTURE.md` first. It introduces the terms that all modules
+//! use: position, root, origin, cutoff, predicate, liveness, retention, sweep, feed and level.
+//!
 //! Where to start: [`machine`], then `family/rotate.rs` (what happens when a spent token is
 //! presented again), then [`read`]. Basic types: [`command`], [`mod@reply`], [`ids`].
 

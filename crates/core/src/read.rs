@@ -114,7 +114,7 @@ pub fn family(
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let rows = loaded_tenant.rows(tables, now);
     let loaded = family::load(rows, family)?;
-    let loaded = loaded.filter(|loaded| loaded.liveness(now, now) != Liveness::Gone);
+    let loaded = loaded.filter(|loaded| loaded.liveness(now) != Liveness::Gone);
     Ok(family::view(family, loaded.ok_or(Refusal::NotFound)?, now))
 }
 
@@ -231,7 +231,7 @@ pub fn validate(
     let loaded_tenant = Tenant::require(tables, tenant)?;
     let rows = loaded_tenant.rows(tables, now);
     let (token, loaded) = opaque::resolve(rows, token)?.ok_or(Refusal::NotFound)?;
-    loaded.liveness(now, now).require_active()?;
+    loaded.liveness(now).require_active()?;
 
     let row = &loaded.row;
     if client.is_some_and(|client| *client != row.client) {

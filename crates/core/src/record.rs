@@ -1,6 +1,9 @@
 //! One-time and keyed records: codes, pushed requests, device codes, clients, consents, and any
 //! other data that a server stores under a key.
 //!
+//! A record's *kind* names a group of records with the same settings. Its *roots* are what it
+//! belongs to and ends with, such as its subject or session.
+//!
 //! A put creates an active record, which can then be replaced or updated. Consuming the record
 //! leaves a *tombstone*: a row that remembers the consumption until its retention ends. An active
 //! record also ends if it is deleted, if it expires, or if one of its roots is revoked.

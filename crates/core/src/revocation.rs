@@ -1,5 +1,14 @@
 //! Cutoffs: a single row revokes all older logins of a root, regardless of their number.
 //!
+//! A *root* is something that logins belong to, such as a subject. A login's *origin* is the
+//! position in the log at which it began.
+//!
+//! ```text
+//!  position 10  Alice signs in on her phone and her laptop
+//!  position 20  cutoff for (Alice, phone)    revokes the phone's login only
+//!  position 30  Alice signs in on her phone  active: origin 30 is after the cutoff
+//! ```
+//!
 //! A cutoff names any combination of subject, client, device and session. Its *mask* has one bit
 //! for each name that is set. A cutoff without any name applies to the whole tenant. It revokes the
 //! matching logins whose origin is strictly before its position. Every command has its own
@@ -106,7 +115,8 @@ impl Cutoff {
 /// Tells the sweep whether to remove a cutoff, or when to check it again. A tenant-wide cutoff is
 /// never removed, because it also revokes records without roots, which may never expire.
 pub(crate) fn visit(ctx: &Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
-    if ctx.level >= Level::OF_LASTING_CUTOFFS && keys::parse_cutoff_names(key) == Some([None; 4]) {
+    let no_names = [None; 4];
+    if ctx.level >= Level::OF_LASTING_CUTOFFS && keys::parse_cutoff_names(key) == Some(no_names) {
         return Ok(VisitResult::Later(ctx.now.plus(CUTOFF_LIFETIME), None));
     }
     Ok(VisitResult::from_expiry(decode_row::<Cutoff>(bytes)?.ends_at(), ctx.now))
@@ -161,7 +171,8 @@ pub fn last_logout(
     id: &ids::TenantId,
     subject: &ids::SubjectId,
 ) -> RowsResult<Option<(Position, UnixMs)>> {
-    let key = keys::cutoff(id, SUBJECT, ids::cutoff_keys(Some(subject), None, None, None));
+    let subject_only = ids::cutoff_keys(Some(subject), None, None, None);
+    let key = keys::cutoff(id, SUBJECT, subject_only);
     let cutoff = read_row::<Cutoff>(tables, &key)?;
     Ok(cutoff
         .filter(|cutoff| cutoff.spared.to_except() == Except::default())

@@ -3,9 +3,10 @@
 //! Revoking a session's subject, device or tenant ends the session, and with it all bound families.
 //! The `index` module records the OAuth clients to notify when the session ends.
 //!
-//! A session is a root. Ending it writes only the session's own row, because checking a bound
-//! family or record also reads that row. No bound family outlives the session's absolute lifetime,
-//! so the session's row exists as long as any reply may need it.
+//! A session is a *root*: the families and records that are *bound* to it end when it ends.
+//! Ending it writes only the session's own row, because checking a bound family or record also
+//! reads that row. No bound family outlives the session's absolute lifetime, so the session's row
+//! exists as long as any reply may need it.
 
 pub(crate) mod create;
 pub(crate) mod devices;
@@ -84,7 +85,8 @@ pub(crate) fn load(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<Opti
     // Don't use `roots::revoked_by`. The roots include this session, so that cutoffs can match its
     // id, and that function would load the session again.
     let revoking_cutoff = revocation::find_cutoff(rows, &row.roots(session))?;
-    let suspended_by = suspension::suspended_by(rows, Some(row.subject.as_str()), None)?;
+    let client = None;
+    let suspended_by = suspension::suspended_by(rows, Some(row.subject.as_str()), client)?;
     let revoked = roots::earliest(roots::earliest(row.dead.clone(), revoking_cutoff), suspended_by);
     Ok(Some(LoadedSession { key, bytes, row, revoked }))
 }
@@ -142,6 +144,13 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
 /// Returns why a session has ended (logout, revocation, expiry or removal), or `None` if it hasn't.
 /// `bound_at` is the position at which a family or record was bound to the session. A session
 /// created after it merely reuses the id, so the original session counts as removed.
+///
+/// ```text
+///  position 10  session S is created
+///  position 20  record R is bound to S       bound_at = 20
+///  position 30  S has ended, and is removed
+///  position 40  a new session gets S's id    R stays ended, because 40 is after bound_at
+/// ```
 pub(crate) fn ended(
     rows: TenantRows<'_>,
     session: &SessionId,

@@ -203,7 +203,7 @@ fn member_state_at(
 
     // A suspended family counts towards the cap, because it may be resumed.
     let loaded = loaded.without_suspension();
-    Ok(match loaded.liveness(rows.now, rows.now) {
+    Ok(match loaded.liveness(rows.now) {
         Liveness::Gone | Liveness::Revoked(_) => CappedFamilyState::Ended,
         Liveness::Expired { idle, .. } if idle.passed(limits::REQUEST_TTL, rows.now) => {
             CappedFamilyState::Ended

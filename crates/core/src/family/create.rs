@@ -4,6 +4,14 @@
 //! position that the caller read when it checked the user's credentials. The creation is refused if
 //! one of the family's roots was revoked after that origin.
 //!
+//! The *roots* are what the family ends with, such as its subject, client and device:
+//!
+//! ```text
+//!  position 10  the caller checks Alice's password
+//!  position 20  Alice is revoked
+//!  position 30  CreateFamily, authenticated at 10   refused: origin 10 is before 20
+//! ```
+//!
 //! A family that results from a token exchange (RFC 8693) has the family of the exchanged token as
 //! its *parent*. When the parent is revoked or expires, all its descendants end with it.
 

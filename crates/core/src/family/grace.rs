@@ -1,5 +1,8 @@
 //! Pauses the grace during outages and suspensions, when no caller can retry.
 //!
+//! The *grace* is the period after a rotation in which the spent token may be presented again
+//! without counting as stolen.
+//!
 //! If an interruption begins during a grace, the grace starts again when the interruption ends,
 //! because callers need time to notice that they can retry. However many interruptions follow, a
 //! spent token is accepted for at most twice the grace in uninterrupted time. A grace that has

@@ -1,5 +1,7 @@
 //! Indexes of families by their roots: one row for each root of a family, in the order of creation.
 //!
+//! A *root* is something that a family belongs to, such as its subject, client, device or session.
+//!
 //! The entries are written by the same command as the family's row. They are removed together with
 //! the row, or earlier, once the family has been inactive for longer than the retention period.
 //! Reads no longer return such a family, so the early removal changes no reply. Rotations write no

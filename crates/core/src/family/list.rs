@@ -143,7 +143,7 @@ pub fn families(
             continue;
         }
 
-        let is_listed = match loaded.liveness(now, now) {
+        let is_listed = match loaded.liveness(now) {
             Liveness::Gone => false,
             Liveness::Active => true,
             _ => query.include_dead,

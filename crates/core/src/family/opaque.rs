@@ -1,6 +1,9 @@
 //! Opaque refresh tokens, which an authorization server generates in its own format. The store
 //! knows only their digests.
 //!
+//! A *native* token, in contrast, has Jeton's own format. A token's *generation* counts the
+//! rotations before it, and the *head* is the family's newest token.
+//!
 //! ```text
 //!  digest ──► (family, created, generation)    one row per token: finds a token's family
 //!  (family, created, generation) ──► digest    one row per token: finds the digests to remove

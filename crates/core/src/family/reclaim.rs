@@ -1,4 +1,14 @@
 //! Garbage collection of families: the sweep removes the data that no reply will ever need again.
+//!
+//! The sweep visits a family several times, and removes its data in stages:
+//!
+//! | when | what is removed |
+//! |---|---|
+//! | the last rotation can't be retried any more | the *seal*: the encrypted newest token |
+//! | [`limits::RETENTION`] after the family ended | its payload, attributes and index entries |
+//! | at [`FamilyRow::forgotten_at`] | the row |
+//!
+//! The last two stages wait while the family's access tokens still need the row.
 
 use bytes::Bytes;
 

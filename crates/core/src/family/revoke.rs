@@ -1,4 +1,8 @@
 //! The commands that revoke one family: `RevokeFamily`, and `RevokeToken` (RFC 7009).
+//!
+//! Both store the revocation in the family's own row (the field `dead`). A family can also be
+//! revoked indirectly, through a *root* such as its subject or session, which leaves its row
+//! unchanged. *Views* are the resource servers' local copies of the revocations.
 
 use super::{ChainLocation, LoadedFamily, import, opaque};
 use crate::command::{Presented, RevokeFamily, RevokeToken};
@@ -66,11 +70,11 @@ pub(crate) fn revoke_family(
 ) -> Outcome {
     command.check()?;
 
+    // `rows.now` may be in the past, to find an ended login whose access tokens are still valid.
     let rows = outliving::revocable_rows(ctx, tenant)?;
     let loaded = super::load(rows, command.family)?;
     let as_of = rows.now;
-    let Some(loaded) = loaded.filter(|loaded| loaded.liveness(as_of, as_of) != Liveness::Gone)
-    else {
+    let Some(loaded) = loaded.filter(|loaded| loaded.liveness(as_of) != Liveness::Gone) else {
         return Ok(Done::NothingToRevoke);
     };
 
@@ -96,6 +100,7 @@ pub(crate) fn revoke_token(
     tenant: &Tenant,
     command: &RevokeToken,
 ) -> Outcome {
+    // `rows.now` may be in the past, to find an ended login whose access tokens are still valid.
     let rows = outliving::revocable_rows(ctx, tenant)?;
     let token_lookup = opaque::resolve(rows, &command.token)?;
     let as_of = rows.now;
@@ -108,7 +113,7 @@ pub(crate) fn revoke_token(
     };
 
     let family = token.family;
-    if loaded.liveness(as_of, as_of) == Liveness::Gone {
+    if loaded.liveness(as_of) == Liveness::Gone {
         return Ok(Done::NothingToRevoke);
     }
 
@@ -179,7 +184,7 @@ pub(crate) fn needs_revocation(
     family: FamilyId,
     loaded: &LoadedFamily,
 ) -> RowsResult<bool> {
-    Ok(match loaded.liveness(rows.now, rows.now) {
+    Ok(match loaded.liveness(rows.now) {
         Liveness::Gone => false,
         Liveness::Revoked(by) => {
             let has_lasting_revocations = level >= Level::OF_LASTING_REVOCATIONS;

@@ -1,6 +1,9 @@
 //! `Rotate`: exchanges a refresh token for its successor. It implements the table in
 //! docs/reference/tokens.md, in the same order.
 //!
+//! A *family* is the chain of refresh tokens of one login. A rotated token is *spent*. During a
+//! short *grace* period, presenting it again counts as a retry, and returns the same successor.
+//!
 //! [`apply_table`] only decides and writes nothing, so both commands and reads use it. It evaluates
 //! grace, expiry and the comparison with the head (the family's newest token) at the time when the
 //! token was first presented: the clock minus the request's age. A request that waited in a queue
@@ -136,7 +139,9 @@ pub(crate) fn apply_table(
 
     // Rows 1 to 3 of the rotation table: the family is revoked or suspended, has expired, or ended
     // so long ago that it counts as unknown.
-    if let Some(refusal) = inputs.loaded.liveness(rotation_request.now, presented_at).refusal() {
+    if let Some(refusal) =
+        inputs.loaded.liveness_for_request(rotation_request.now, presented_at).refusal()
+    {
         return RotationDecision::Refused(refusal);
     }
 

@@ -496,7 +496,7 @@ pub(super) fn new(
 
 /// Returns the public view of a family, including its revocation or suspension.
 pub(crate) fn view(family: FamilyId, loaded: LoadedFamily, now: UnixMs) -> FamilyView {
-    let refusal = loaded.liveness(now, now).refusal();
+    let refusal = loaded.liveness(now).refusal();
     let row = loaded.row;
     FamilyView {
         family,

@@ -28,7 +28,7 @@ pub(crate) fn touch(
     let token_lookup = opaque::resolve(ctx.tenant_rows(tenant), &command.token)?;
     let (token, mut loaded) = token_lookup.ok_or(Refusal::NotFound)?;
     let presented_at = ctx.now.minus(request.age);
-    loaded.liveness(ctx.now, presented_at).require_active()?;
+    loaded.liveness_for_request(ctx.now, presented_at).require_active()?;
 
     let newest_generation = loaded.row.head.generation;
     match loaded.row.locate(&token) {

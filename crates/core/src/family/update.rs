@@ -18,7 +18,7 @@ pub(crate) fn update(
     let loaded = super::load(ctx.tenant_rows(tenant), command.family)?;
     let mut loaded = loaded.ok_or(Refusal::NotFound)?;
     let requested_at = ctx.now.minus(request.age);
-    loaded.liveness(ctx.now, requested_at).require_active()?;
+    loaded.liveness_for_request(ctx.now, requested_at).require_active()?;
 
     let row = &mut loaded.row;
     Refusal::check_version(Some(command.version), row.version)?;

@@ -8,6 +8,14 @@
 //! expired.
 //!
 //! The entries of the expiry index are rescheduled together with their rows.
+//!
+//! For example, the clock jumps from 09:00 to 15:00, and is then set back by six hours:
+//!
+//! ```text
+//!  session  created  expires      corrected: created  expires
+//!  A        08:30    20:30                   08:30    20:30
+//!  B        15:10    16:10                   09:10    10:10
+//! ```
 
 use std::collections::BTreeSet;
 

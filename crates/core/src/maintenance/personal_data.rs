@@ -3,7 +3,7 @@
 //! Exports and erasures both search a list of key ranges and indexes for the subject's rows. A
 //! cursor records where the search continues in the next request.
 //!
-//! An erasure begins with a cutoff, which revokes all logins of the subject. The rows that are
+//! An erasure begins with a *cutoff*: one row that revokes all the subject's logins. Rows that are
 //! older than the cutoff are then erased in steps. Records are removed. The rows of families and
 //! sessions are anonymized and marked as revoked, and stay until they expire. Requests about them
 //! or their access tokens therefore get the same replies as before.
@@ -263,7 +263,8 @@ pub fn list_erasures(
 
 /// Returns the key of the cutoff that starts a subject's erasure.
 fn erasure_cutoff_key(id: &TenantId, subject: &SubjectId) -> Vec<u8> {
-    keys::cutoff(id, revocation::SUBJECT, [Some(subject.as_str()), None, None, None])
+    let subject_only = [Some(subject.as_str()), None, None, None];
+    keys::cutoff(id, revocation::SUBJECT, subject_only)
 }
 
 /// Decides what the sweep does with an [`ErasureMark`], the row that records an erasure. The row is

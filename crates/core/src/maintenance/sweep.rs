@@ -7,6 +7,9 @@
 //!
 //! A sweep is an ordinary command in the log. It visits a limited number of rows, in the order of
 //! their due times. It is atomic, and safe to repeat after a crash.
+//!
+//! In this file, an `entry` is a key of the expiry index, and its `target` is the key of the row
+//! that is due. The sweep in `revocation/sweep.rs` is a separate task, which marks revoked rows.
 
 use bytes::Bytes;
 

@@ -9,7 +9,7 @@
 //!
 //! The tombstone reserves the tenant's name. Otherwise, a new tenant with that name would accept
 //! the old tenant's access tokens and delayed requests. Only [`reuse_name`] removes the tombstone,
-//! and it writes a cutoff for the new tenant instead.
+//! and it writes a cutoff for the new tenant instead: a row that revokes everything older.
 
 use bytes::Bytes;
 

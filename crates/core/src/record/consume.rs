@@ -1,5 +1,8 @@
 //! `Consume`: returns a record's value exactly once.
 //!
+//! A consumed record leaves a *tombstone*: a row that remembers the consumption, and the family of
+//! refresh tokens that was issued for it.
+//!
 //! | # | case | reply | state |
 //! |---|---|---|---|
 //! | 1 | no such record, or deleted | `NOT_FOUND` | a miss, in kinds that count them |

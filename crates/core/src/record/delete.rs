@@ -3,6 +3,12 @@
 //! Such a bulk deletion writes a single row, called a *cut*. Reads immediately treat all records
 //! that already had the index key as deleted. The sweep later removes those records through the
 //! index, and then removes the cut, so cuts don't accumulate.
+//!
+//! ```text
+//!  position 10  put A with index key K
+//!  position 20  DeleteRecords for K      A counts as deleted: it has had K since 10
+//!  position 30  put B with index key K   B is unaffected, even if the sweep is still running
+//! ```
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

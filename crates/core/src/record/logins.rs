@@ -1,9 +1,24 @@
 //! Decides which records count as logins, and are therefore revoked by a logout of all users.
 //!
-//! That logout is stored as an ordinary cutoff of the tenant, and so overwrites the tenant's
-//! previous cutoff. Records that are not logins must ignore the logout, but not an earlier
-//! revocation of the whole tenant. The tenant's row therefore keeps the position of the last such
-//! revocation.
+//! A record is a value under a key, and its *kind* is the group that it belongs to. Some kinds hold
+//! web sessions. Others hold data that must survive a logout, such as OAuth clients.
+//!
+//! A logout of all users and a revocation of the whole tenant write the same row: the tenant's
+//! *cutoff*, which revokes everything that began before its position in the log. Records that are
+//! not logins must ignore the logout, but not the revocation that the logout has overwritten.
+//! [`TenantCutoffs`] therefore keeps the two positions apart:
+//!
+//! ```text
+//!  position  command                      result
+//!  10        put client A
+//!  20        revoke the whole tenant      whole_tenant = 20: A is revoked
+//!  30        put client B, web session S
+//!  40        log out all users            all_users = 40: S is revoked, B survives,
+//!                                         and A stays revoked because 10 < whole_tenant
+//! ```
+//!
+//! The first matching rule classifies a record. A caller can *declare* whether a kind holds logins
+//! (`SetRecordKind`), and *mark* a single record as a login (`PutRecord`).
 //!
 //! | # | a record | is a login |
 //! |---|---|---|
@@ -63,10 +78,19 @@ pub(crate) struct TenantCutoffs {
 }
 
 /// Declares whether a kind holds logins, and preserves the effect of earlier logouts and restores.
+///
+/// ```text
+///  10  put record R, a login by default
+///  20  log out all users                   R is revoked
+///  30  declare: the kind has no logins     since = 30, logins_ended = 20: R stays revoked
+///  40  put record S
+///  50  log out all users                   S survives: the kind's last logout is still 20
+/// ```
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct LoginDeclaration {
-    /// Whether the records of this kind count as logins. If `None`, the default rules in this
-    /// module's table classify each record.
+    /// `Some(true)` if the kind is declared to hold logins, and `Some(false)` if it is declared to
+    /// hold none. `None` if it is undeclared, so that the default rules 3 and 4 classify each
+    /// record.
     pub(super) logins: Option<bool>,
     /// The position at which this declaration took effect. It only applies to later logouts of all
     /// users, and to later restores.
@@ -87,11 +111,12 @@ impl LoginDeclaration {
     /// the position `since`. The result preserves the effects of all earlier logouts and restores,
     /// so the change neither revokes nor reactivates a record.
     pub(super) fn redeclare(&self, tenant: &Tenant, logins: bool, since: Position) -> Self {
+        let login_by_default = true;
         Self {
             logins: Some(logins),
             since,
-            logins_ended: self.last_logout(tenant, true),
-            others_ended: self.last_logout(tenant, false),
+            logins_ended: self.last_logout(tenant, login_by_default),
+            others_ended: self.last_logout(tenant, !login_by_default),
             restored: self.last_restore(tenant),
         }
     }
@@ -141,9 +166,8 @@ pub(crate) fn record_cutoff(
         None if command.all_users => {
             // This is the first logout of all users. Save the position of the cutoff that it will
             // overwrite.
-            let previous_cutoff =
-                read_row::<Cutoff>(ctx.tables, &keys::cutoff(&tenant.id, 0, [None; 4]))?;
-            let whole_tenant = previous_cutoff.map(|cutoff| cutoff.position).unwrap_or_default();
+            let old_cutoff = read_row::<Cutoff>(ctx.tables, &keys::tenant_cutoff(&tenant.id))?;
+            let whole_tenant = old_cutoff.map(|cutoff| cutoff.position).unwrap_or_default();
             TenantCutoffs { all_users: ctx.position, whole_tenant, previous: Position::default() }
         }
         None => return Ok(None),
@@ -177,20 +201,30 @@ pub(crate) fn stored_roots<'a>(
     roots_since(rows, kind, row, row.rooted)
 }
 
-/// Returns the roots against which `row` is checked for revocation before it is written. `previous`
+/// Returns the roots against which `row` is checked for revocation before it is written. `replaced`
 /// is the active record that `row` replaces, if any.
 ///
 /// If all users were logged out after the row's origin, that logout normally revokes the row, so
 /// that a delayed write can't recreate a login. The logout is ignored if `row` only updates a
 /// record that survived the logout.
+///
+/// `origin` is the position at which the record began, and `rooted` is that of its latest write:
+///
+/// ```text
+///  10  put R, which is not a login       origin 10, rooted 10
+///  20  log out all users                R survives
+///  30  put R again, now as a login       origin 10, rooted 30: accepted, no logout since 30
+///  40  put login S, authenticated at 15  origin 15, rooted 40: refused, a logout since 15
+/// ```
 pub(super) fn new_roots<'a>(
     rows: TenantRows<'_>,
     kind: &RecordKind,
     row: &'a RecordRow,
-    previous: Option<&RecordRow>,
+    replaced: Option<&RecordRow>,
 ) -> RowsResult<Roots<'a>> {
-    let is_new_version = previous.is_some_and(|previous| previous.origin == row.origin);
-    roots_since(rows, kind, row, if is_new_version { row.rooted } else { row.origin })
+    let is_new_version = replaced.is_some_and(|replaced| replaced.origin == row.origin);
+    let logouts_since = if is_new_version { row.rooted } else { row.origin };
+    roots_since(rows, kind, row, logouts_since)
 }
 
 /// Returns whether a restore has invalidated this record because it could be a login. That is
@@ -228,15 +262,17 @@ fn roots_since<'a>(
         roots.authenticated_at = Some(row.origin);
     }
 
-    if let Some(TenantCutoffs { all_users, whole_tenant, previous }) = rows.tenant.cutoffs
-        && row.origin < all_users
+    if let Some(cutoffs) = rows.tenant.cutoffs
+        && row.origin < cutoffs.all_users
         && !is_bound_to_login(row)
     {
         let by_default = is_login_by_default(kind, row);
-        if declaration(rows, kind)?.last_logout(rows.tenant, by_default) <= since {
+        let last_logout = declaration(rows, kind)?.last_logout(rows.tenant, by_default);
+        if last_logout <= since {
             // The record survived the logout, so only revocations of the whole tenant apply. Use
             // the earlier of the last two if it already covered the record.
-            let whole_tenant = if row.origin < previous { previous } else { whole_tenant };
+            let whole_tenant =
+                if row.origin < cutoffs.previous { cutoffs.previous } else { cutoffs.whole_tenant };
             roots.owner = RootsOwner::KeptRecord { whole_tenant };
         }
     }

@@ -2,6 +2,9 @@
 //!
 //! The answer is for counts and listings. Revocations apply to all records by their roots, and a
 //! logout of all users has [wider rules](super::logins), which also cover codes and access tokens.
+//!
+//! A record's *owner* is its subject. A record is *marked* if the caller of `PutRecord` stated that
+//! it is a login or an anonymous session. Unmarked records are classified by their kind.
 
 use super::RecordRow;
 use crate::codec::Form;

@@ -1,5 +1,15 @@
 //! `PutRecord`: creates a record, replaces it if it has the expected version, or writes it
 //! unconditionally.
+//!
+//! A put first checks the caller's conditions, then builds the new row, and writes it unless it
+//! would already be revoked. That depends on the row's *origin*: the oldest position in the log
+//! among its creation, its authentication, its session's authentication and its source's origin.
+//!
+//! ```text
+//!  10  Alice's password is checked
+//!  20  Alice is revoked
+//!  30  put for Alice, with authenticated_at = 10   refused: origin 10 is before 20
+//! ```
 
 use super::{IndexKey, LoadedRecord, LoginMark, RecordPath, RecordRow, history, kind, logins};
 use crate::command::{OnExpiry, PutRecord, PutWhen, RecordKey};

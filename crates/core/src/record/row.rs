@@ -1,5 +1,19 @@
 //! The row of a record, and its index entries.
 //!
+//! A record's *roots* are the subject, client, device, session, family and grant that it ends with.
+//! The row stores three positions in the log:
+//!
+//! ```text
+//!  position  event                            origin  created  rooted
+//!  10        the user's password is checked
+//!  20        put, with authenticated_at = 10  10      20       20
+//!  30        another put under the same key   10      20       30
+//! ```
+//!
+//! A revocation of the subject applies if it is later than `origin`. `created` distinguishes the
+//! record from others that have used its key. `rooted` advances with each put, and with each
+//! update that changes a field. The roots were active at that position.
+//!
 //! A record has an index entry for each of its index keys, and an entry in the expiry index for the
 //! time when the sweep may remove it. If the record is kept after its expiry, another entry lets
 //! `CollectExpired` find it. The subject index lists the record under its subject, session and
@@ -45,7 +59,7 @@ pub(crate) struct RecordRow {
     /// The record's index keys, in ascending order.
     pub(crate) index: Vec<IndexKey>,
     pub(crate) roots: RecordRoots,
-    /// The position since which the record has had its `roots`. A session or family that is created
+    /// The position of the latest put, or update of a field. A session or family that is created
     /// after this position is not a root of the record, even if it reuses a root's id.
     pub(crate) rooted: Position,
     /// The family that the record belongs to, or that was created from the record.

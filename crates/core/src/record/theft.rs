@@ -3,6 +3,9 @@
 //! A tenant's list of thefts contains no subjects, since an erasure doesn't reach that list. The
 //! victim is looked up in the state instead. A stolen record is deleted, so a tombstone of the kind
 //! [`VICTIM_KIND`] keeps its subject. Exports, erasures and the sweep treat it like any record.
+//!
+//! In this file, an [`Origin`] is the device and address from which the stolen token was presented.
+//! It is unrelated to a row's `origin`, which is a position in the log.
 
 use bytes::Bytes;
 

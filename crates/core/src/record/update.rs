@@ -4,6 +4,15 @@
 //! An update without any fields only signals that the record is in use. It restarts the idle
 //! lifetime but keeps the version, so that other callers' conditional updates don't fail. A
 //! consumed record is never changed.
+//!
+//! The row stores the log positions of its last change (`rooted`) and, if that differs, of the
+//! command that set its expiry (`end_set`):
+//!
+//! ```text
+//!  position 10  put with a lifetime   rooted = 10, end_set = None
+//!  position 20  update the value      rooted = 20, end_set = 10
+//!  position 30  update the lifetime   rooted = 30, end_set = None
+//! ```
 
 use super::put::{ends_at, index_keys};
 use super::{LoadedRecord, RecordPath};

@@ -1,5 +1,9 @@
 //! An index that finds the families created by token exchange, given a root of any ancestor.
 //!
+//! In a token exchange (RFC 8693), the presented token's family becomes the new family's parent. If
+//! A is exchanged for B, and B for C, the index lists C under A and B, and under their *roots*:
+//! their subjects, clients, devices and sessions.
+//!
 //! An exchanged family is revoked when any of its ancestors is, but its access tokens name none of
 //! them. The feed must therefore list the family itself. A [report](super::report) finds the family
 //! through this index, however many exchanges lie between it and the ancestor.

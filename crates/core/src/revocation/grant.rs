@@ -42,6 +42,13 @@ pub(crate) fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, command: &RevokeGra
 ///
 /// Does nothing if the grant was already revoked after that origin. The grant's current logins are
 /// then unrelated to the code, and replaying a spent code must not revoke them again and again.
+///
+/// ```text
+///  position 10  the code is issued, and then consumed
+///  position 20  the code is replayed        the grant is revoked
+///  position 30  a new login uses the grant
+///  position 40  the code is replayed again  nothing happens: the cutoff at 20 is after 10
+/// ```
 pub(crate) fn revoke_for_replay(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
@@ -64,6 +71,7 @@ fn revoke_with_cause(
     cause: RevocationCause,
 ) -> RowsResult<()> {
     let index = keys::family_index(&tenant.id, keys::index::GRANT, &[grant.as_str()]);
+    // Evaluate the families at a time at which all with unexpired access tokens are still known.
     let as_of = outliving::revocable_rows(ctx, tenant)?.now;
 
     for entry in index::scan(ctx.tables, &index, None, limits::GRANT_FAMILIES_MAX)? {
@@ -83,7 +91,7 @@ fn revoke_with_cause(
         let revocation = ctx.revocation(cause, reason.cloned());
         if family::revoke::needs_revocation(rows, ctx.level, entry.family, &loaded)? {
             family::revoke::mark_revoked(ctx, &tenant.id, entry.family, &mut loaded, revocation);
-        } else if loaded.liveness(as_of, as_of) != Liveness::Gone {
+        } else if loaded.liveness(as_of) != Liveness::Gone {
             family::revoke::notify_views(ctx, &tenant.id, entry.family, loaded, revocation)?;
         }
     }

@@ -1,6 +1,9 @@
 //! Determines which access tokens are too old for a view to check, and whether the feed still lacks
 //! events.
 //!
+//! The *feed* is a tenant's ordered list of revocations. A *view* is a resource server's local copy
+//! of it, against which the server checks access tokens.
+//!
 //! A view discards a feed entry once all access tokens issued before it should have expired,
 //! according to `access_ttl_max`. From then on, the view can't tell whether such a token was
 //! revoked. The *horizon* is the start of the history that a view retains: the newest feed entry
@@ -8,6 +11,14 @@
 //!
 //! Each entry stores its expiry, computed from the settings at the time, so no history of settings
 //! is needed. An entry with a later position never expires earlier.
+//!
+//! For example, with an `access_ttl_max` of one hour, and ignoring clock skew:
+//!
+//! ```text
+//!  09:00  Alice is revoked at position 20   views deny her older tokens
+//!  10:00  that feed entry expires           the horizon moves to position 20, and every
+//!                                           token from before it is too old to check
+//! ```
 
 use serde::{Deserialize, Serialize};
 

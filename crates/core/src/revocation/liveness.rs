@@ -1,7 +1,8 @@
 //! Decides whether a family or a session is active. This check precedes all their other rules.
 //!
 //! A family or session ends at its first revocation or at its expiry, whichever is earlier. Its
-//! retention period starts then. A login that has ended never becomes active again.
+//! *retention* starts then: the period in which replies still explain why it ended.
+//! A login that has ended never becomes active again.
 
 use crate::ids::UnixMs;
 use crate::limits;
@@ -44,14 +45,14 @@ impl Liveness {
 }
 
 /// Computes a login's state from its absolute expiry, its idle expiry, and the revocation or
-/// suspension that applies to it. The expiry times are compared with `at`, the time of the
+/// suspension that applies to it. The expiry times are compared with `sent_at`, the time of the
 /// request's first attempt. The end of the retention period is compared with `now`.
 pub(crate) fn liveness(
     expires_at: UnixMs,
     idle_expires_at: UnixMs,
     revoked_by: Option<&RevokedBy>,
     now: UnixMs,
-    at: UnixMs,
+    sent_at: UnixMs,
 ) -> Liveness {
     let permanent_revocation = revoked_by.filter(|by| by.is_permanent());
     let ended_at = match permanent_revocation {
@@ -65,7 +66,7 @@ pub(crate) fn liveness(
         Liveness::Revoked(by.clone())
     } else if let Some(by) = revoked_by {
         Liveness::Suspended(by.clone())
-    } else if at >= idle_expires_at || at >= expires_at {
+    } else if sent_at >= idle_expires_at || sent_at >= expires_at {
         Liveness::Expired { absolute: expires_at, idle: idle_expires_at }
     } else {
         Liveness::Active

@@ -10,6 +10,10 @@
 //! | revocations still find it | [`revocable_rows`] |
 //! | a denial takes the place of its row if it was revoked | [`store_denial`] |
 //! | no new login gets its id | [`is_id_reserved`] |
+//!
+//! A *denial* is an entry in the deny-list of access tokens. For example, a family is revoked on
+//! Monday, and its last access token lasts until Friday. If the sweep removes the family's row on
+//! Wednesday, it leaves a denial until Friday.
 
 use crate::context::level::{self, Level};
 use crate::context::{Context, clock, expiry};
@@ -133,7 +137,11 @@ pub(crate) fn denial(
 
     let revocation = match root {
         Root::Family(family) => family::find_revocation(rows, family)?,
-        Root::Session(session) => session::permanent_revocation(rows, session, Position(u64::MAX))?,
+        Root::Session(session) => {
+            // Accept the session with this id, whenever it was created.
+            let bound_at = Position(u64::MAX);
+            session::permanent_revocation(rows, session, bound_at)?
+        }
     };
     let Some(revoked_by) = revocation else { return Ok(None) };
 

@@ -10,6 +10,13 @@
 //! matching row is read as if it were already marked as revoked. The sweep later stores the same
 //! revocation in the row, so its progress never affects a reply.
 //!
+//! ```text
+//!  position 10  family A is used from 192.0.2.1, and family B from another network
+//!  position 20  predicate for 192.0.2.0/24   A is revoked, although its row is unchanged
+//!  position 30  B is rotated from 192.0.2.1  B stays active: it didn't match at 20
+//!  position 40  the sweep marks A's row      reads no longer need the predicate
+//! ```
+//!
 //! A predicate is *active* until its sweep has finished. The rows of active predicates are pinned
 //! in memory, and the tenant's row counts them. Unless that count is 0, they are loaded together
 //! with the tenant's row, once for each command.

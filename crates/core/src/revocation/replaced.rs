@@ -10,6 +10,13 @@
 //!
 //! Archived rows contain no names, and can only be found through the newest cutoff of their series.
 //! An erasure begins a new series, so that the older rows can no longer be linked to the user.
+//!
+//! ```text
+//!  position 10  Alice signs in
+//!  position 20  revoke Alice         her cutoff row holds 20
+//!  position 30  revoke Alice again   the row holds 30, and 20 is archived in series 20
+//!  afterwards   check the login      30 shows that it is revoked; the reply names 20
+//! ```
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,8 @@
 //! Reports: background scans that write to the feed which logins a revocation has ended.
 //!
+//! The *feed* is a tenant's ordered list of revocations. A *view* is a resource server's local copy
+//! of it, against which the server checks access tokens.
+//!
 //! A revocation's own feed entry contains only the names that were revoked. That is not enough for
 //! a view, because a token's claims name neither the login's device nor its ancestors. Nor is it
 //! enough for the receivers of logouts, which need the id of each session.
@@ -7,6 +10,15 @@
 //! A report scans one index. It starts in the revoking command, and usually finishes there. A
 //! longer report is saved with its cursor, and the revocation sweep continues it. Each step is
 //! atomic across crashes. A report never changes whether a login is active.
+//!
+//! Revocations that need the same scan share one report:
+//!
+//! ```text
+//!  position 10  a revocation starts a long scan   span = 10..=10
+//!  position 20  another needs the same rows       next_span = 20..=20
+//!  position 30  and a third                       next_span = 20..=30
+//!  position 40  the scan ends, and starts again   span = 20..=30
+//! ```
 
 mod visit;
 
@@ -286,6 +298,7 @@ fn descendant_prefixes(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
             Suspendable::Family(family) => AncestorRoot::Family(*family),
             Suspendable::Tenant => return Vec::new(),
         },
+        // These changes revoke no family: they deny one access token, or only inform receivers.
         Change::AccessTokenRevoked { .. }
         | Change::Signal(_)
         | Change::Ended(_)

@@ -1,6 +1,8 @@
 //! Stores a root's past suspensions for a day. A client can't retry a refresh while it is
 //! suspended, so that time must not count towards the grace period of its spent token.
 //!
+//! A *root* here is whatever can be suspended: a subject, client, family or tenant.
+//!
 //! `Resume` writes one row, however many families it affects. Its key has a digest instead of the
 //! root's name. The row never grants or ends access by itself.
 

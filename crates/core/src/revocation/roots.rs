@@ -1,5 +1,8 @@
 //! Finds the first revocation that applies to a family, session or record through its roots.
 //!
+//! A *root* is something that a login belongs to and ends with, such as its subject. A *cutoff* is
+//! a row that revokes everything of a root that began before the cutoff's position in the log.
+//!
 //! Cutoffs of the tenant, subject, client, device and grant are compared with the origin of the
 //! login or record. A required reauthentication is compared with its `authenticated_at`. If a root
 //! is a session or a family, that root's row is loaded, and its own roots are checked in turn.
@@ -71,6 +74,9 @@ pub(crate) enum RootsOwner {
 impl Roots<'_> {
     /// Returns the origin to compare with a cutoff's position, or `None` if the cutoff can't apply.
     /// `mask` specifies which kinds of roots the cutoff names; 0 means the whole tenant.
+    ///
+    /// For example, a kept record has origin 10, all users are logged out at 20, and the whole
+    /// tenant is revoked at 30. The result is 29, so only the cutoff at 30 revokes the record.
     pub(crate) fn origin_for(&self, mask: u8) -> Option<Position> {
         match self.owner {
             RootsOwner::KeptRecord { whole_tenant } if mask == 0 => {
@@ -130,6 +136,7 @@ pub(crate) fn suspended_by(
 }
 
 /// Returns why a root family is inactive (revoked, suspended, expired or forgotten), or `None`.
+/// `bound_at` is the position at which the dependent record or family got this root.
 fn family_ended_by(
     rows: TenantRows<'_>,
     family: FamilyId,
@@ -151,7 +158,7 @@ fn family_ended_by(
         return Ok(Some(expiry_at(UnixMs::default())));
     };
 
-    Ok(match loaded_family.liveness(rows.now, rows.now).refusal() {
+    Ok(match loaded_family.liveness(rows.now).refusal() {
         None => None,
         Some(Refusal::Revoked(by)) => Some(by),
         Some(Refusal::Expired { idle, .. }) => Some(expiry_at(idle)),

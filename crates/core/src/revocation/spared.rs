@@ -6,6 +6,12 @@
 //! A newer cutoff with the same names replaces the older cutoff, including its exceptions. That
 //! can't revive a login which the older cutoff revoked: the login is no longer active, so it never
 //! becomes an exception of the newer cutoff.
+//!
+//! ```text
+//!  position 10  Alice has the families A and B
+//!  position 20  revoke Alice, except A   B is revoked, and A is spared
+//!  position 30  revoke Alice, except B   A is revoked, and B stays revoked
+//! ```
 
 use serde::{Deserialize, Serialize};
 
@@ -101,8 +107,7 @@ impl Spared {
             }
 
             let loaded_family = loaded_family.without_suspension();
-            if loaded_family.liveness(now, now) != Liveness::Active
-                || exempt_logins.has_family(*family)
+            if loaded_family.liveness(now) != Liveness::Active || exempt_logins.has_family(*family)
             {
                 continue;
             }

@@ -1,4 +1,4 @@
-//! `Suspend` and `Resume`: deactivate a root for a while.
+//! `Suspend` and `Resume`: deactivate a *root* (a subject, client, family or tenant) for a while.
 //!
 //! A suspension is evaluated like a revocation, with three differences. It applies to all logins of
 //! the root regardless of their origin, it doesn't start their retention period, and it can be
@@ -173,7 +173,7 @@ fn set_family_suspension(
 ) -> Outcome {
     let loaded_family = family::load(ctx.tenant_rows(tenant), family)?;
     let mut loaded_family = loaded_family.ok_or(Refusal::NotFound)?.without_suspension();
-    loaded_family.liveness(ctx.now, ctx.now).require_active()?;
+    loaded_family.liveness(ctx.now).require_active()?;
 
     let already = loaded_family.row.suspended.is_some() == new_suspension.is_some();
     let is_suspending = new_suspension.is_some();

@@ -1,5 +1,9 @@
 //! The sweep of a predicate: marks every matching row as revoked, in limited steps.
 //!
+//! A *predicate* revokes by criteria such as an address range. It applies at once, because every
+//! read compares logins with it. The sweep stores the result in the rows, so that these comparisons
+//! can stop. One *pass* scans in three stages: families, sessions, and login records.
+//!
 //! The oldest predicate of a tenant is swept first. If it needs a full scan, the same pass also
 //! serves all other predicates that are active when the pass begins. A burst of 64 predicates
 //! therefore needs two passes, not 64. A row that several predicates match is marked with the

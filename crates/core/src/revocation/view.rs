@@ -1,4 +1,8 @@
 //! Queries for a revocation's status, and for the number of logins that it matches.
+//!
+//! A revocation is identified by its position in the log. It is either a *cutoff*, which names a
+//! subject, client, device or session (or none, for the whole tenant), or a *predicate*, which has
+//! other criteria, such as an address range.
 
 use super::predicate::{Predicate, matches_now};
 use super::spared::Spared;
@@ -328,7 +332,7 @@ impl LoginMatchCounter {
                 continue;
             }
 
-            let liveness = loaded_family.liveness(rows.now, rows.now);
+            let liveness = loaded_family.liveness(rows.now);
             let is_live = matches!(liveness, Liveness::Active | Liveness::Suspended(_));
             self.add(
                 &row.roots(family),

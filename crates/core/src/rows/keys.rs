@@ -275,6 +275,13 @@ pub(crate) fn cutoff(tenant: &TenantId, mask: u8, names: [Option<&str>; 4]) -> V
     key
 }
 
+/// The key of the tenant-wide cutoff, which names no subject, client, device or session.
+pub(crate) fn tenant_cutoff(tenant: &TenantId) -> Vec<u8> {
+    let empty_mask = 0;
+    let no_names = [None; 4];
+    cutoff(tenant, empty_mask, no_names)
+}
+
 /// Returns the names in the key of a cutoff, in the order subject, client, device, session.
 pub(crate) fn parse_cutoff_names(key: &[u8]) -> Option<[Option<&str>; 4]> {
     let (mask, mut rest) = split_tenant(key)?.1.split_first()?;

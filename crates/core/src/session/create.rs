@@ -1,4 +1,8 @@
 //! `CreateSession`: starts a session after a user signed in.
+//!
+//! The session counts as beginning at `authenticated_at`: the position in the log at which the
+//! user's credentials were checked. If that is 10, and the user is revoked at 20, a creation at 30
+//! is refused. A slow sign-in therefore can't escape a revocation.
 
 use super::row::{SessionRow, next_visit};
 use super::{devices, index};
@@ -17,7 +21,8 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
     admission::check_authenticated_at(command.authenticated_at, ctx.position)?;
 
     let subject = Some(command.subject.as_str());
-    if let Some(by) = suspension::suspended_by(ctx.tenant_rows(tenant), subject, None)? {
+    let client = None;
+    if let Some(by) = suspension::suspended_by(ctx.tenant_rows(tenant), subject, client)? {
         return Err(Refusal::Suspended(by).into());
     }
 

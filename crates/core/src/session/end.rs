@@ -1,5 +1,8 @@
 //! `EndSession`: logs a user out. It writes one row, which ends the session and revokes everything
 //! that is bound to it. Returns the clients to notify (OpenID Connect Back-Channel Logout 1.0).
+//!
+//! The logout also enters the *feed*, the tenant's ordered list of revocations. The feed updates
+//! *views* (resource servers' local copies of it) and the receivers of logout events.
 
 use super::index;
 use crate::codec::encode;
@@ -20,6 +23,7 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
     let id = &tenant.id;
     command.check()?;
 
+    // `rows.now` may be in the past, to find an ended login whose access tokens are still valid.
     let rows = outliving::revocable_rows(ctx, tenant)?;
     let loaded_session = super::load(rows, &command.session)?;
     let Some(mut loaded) = loaded_session else { return Ok(Done::NothingToRevoke) };
@@ -28,8 +32,9 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
     }
 
     let clients_max = limits::NOTIFIED_CLIENTS_MAX;
+    let cursor = None;
     let (clients, more) =
-        index::clients(ctx.tables, id, &command.session, loaded.row.created, None, clients_max)?;
+        index::clients(ctx.tables, id, &command.session, loaded.row.created, cursor, clients_max)?;
 
     // A suspended session doesn't count as already ended, because the suspension can be lifted.
     let ended_by = loaded.ended(ctx.now);

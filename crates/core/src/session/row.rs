@@ -5,6 +5,9 @@
 //! at its absolute expiry. One retention period after the absolute expiry it is *forgotten*, and
 //! its row can be removed. `EndSession` stores its revocation in the field `dead`. Cutoffs and
 //! suspensions of the session's roots are looked up separately.
+//!
+//! A session's *roots* are its subject, device and tenant. A *cutoff* is a row that revokes all
+//! logins of a root that began before the cutoff's position in the log.
 
 use std::sync::Arc;
 
@@ -107,7 +110,8 @@ impl SessionRow {
     /// Returns the session's state at `now`. Unlike for families, a request's age is not taken into
     /// account. Otherwise a delayed request could revive a session that a read reported as expired.
     pub(crate) fn liveness(&self, revoked: Option<&RevokedBy>, now: UnixMs) -> Liveness {
-        liveness(self.expires_at, self.idle_expires_at, revoked, now, now)
+        let sent_at = now;
+        liveness(self.expires_at, self.idle_expires_at, revoked, now, sent_at)
     }
 
     /// Returns the session's first revocation or expiry, as reported for its bound families and

@@ -1,5 +1,9 @@
 //! Keeps the entries of the feed that a stream has yet to receive, for up to a week.
 //!
+//! The *feed* is a tenant's list of revocations, ordered by position. A *stream* delivers it to one
+//! receiver. If two streams have acknowledged the positions 20 and 50, the sweep (the garbage
+//! collector) removes an expired entry at 10, but keeps one at 30.
+//!
 //! When the sweep removes a feed entry, it records the entry's position in the same command. A
 //! receiver is therefore only notified of missed events if an entry that it had not received was
 //! actually removed.

@@ -1,14 +1,22 @@
 //! A status list: one bit for each of its access tokens, set if `CheckAccess` would deny the token.
 //! See [`crate::signals::tracked`].
 //!
-//! Each token has a *slot*, which is allocated in the order of issue and determines its bit. An
-//! update has three phases: it reads the feed since the last update, checks the affected tokens
-//! again, and adds the new tokens.
+//! Each token has a *slot*, which is allocated in the order of issue and determines its bit. Its
+//! *identifiers* are its subject, client, device, session, family and `jti`. The list keeps their
+//! hashes, to find the tokens that a revocation may affect without reading all rows.
 //!
-//! An update only checks new tokens, and those older tokens that a change in the feed may affect.
-//! To find the affected tokens without reading all rows, the list keeps hashes of each token's
-//! *names*: its subject, client, device, session, family and `jti`. A token that depends on a root
-//! which its claims don't name is checked after every change.
+//! The caller repeats [`StatusList::update_step`] until an update is complete. Each call does one
+//! batch of the first phase that has work left:
+//!
+//! | phase | work | is finished when |
+//! |---|---|---|
+//! | 1 | collect the identifiers in new entries of the revocation feed | `feed_cursor` is `None` |
+//! | 2 | recheck the known tokens with those identifiers | `next_slot` reaches `known_slots` |
+//! | 3 | check and add the newly issued tokens | a batch is not full |
+//!
+//! The first update knows no tokens, so it begins with phase 3. Some tokens can be revoked through
+//! something that their claims don't name, such as a parent family. Phase 2 rechecks those tokens
+//! after every change.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -35,12 +43,13 @@ pub struct StatusList {
     bits: Vec<u8>,
     /// How often a bit of the status list has changed so far.
     bit_change_count: u64,
-    /// The hashed claims of each token that is already in the list, indexed by slot.
+    /// The hashed identifiers of each token that is already in the list, indexed by slot.
     identifier_hashes: Vec<IdentifierHashes>,
     /// The cluster's position, time and predicates when the last completed update began. The next
     /// update reads the revocation feed from that position. `None` until the first update
     /// completes.
     last_update: Option<UpdateStart>,
+    /// The update in progress. Each step takes it out, and puts it back if work remains.
     update: Option<ListUpdate>,
 }
 
@@ -59,8 +68,8 @@ struct UpdateStart {
 struct ListUpdate {
     start: UpdateStart,
     changed_identifiers: ChangedIdentifiers,
-    /// The feed cursor, or `None` once the feed has been read to its end.
-    after: Option<Position>,
+    /// The position after which phase 1 continues to read the feed, or `None` if it is finished.
+    feed_cursor: Option<Position>,
     /// The number of slots that the list already contained when this update started.
     known_slots: usize,
     /// The next slot whose token must be compared with the recent changes in the revocation feed.
@@ -73,9 +82,6 @@ const TOKENS_COMPARED_PER_STEP: usize = 8 * 1_024;
 
 impl StatusList {
     /// Creates an empty list that has not been updated yet.
-    ///
-    /// # Panics
-    /// If the number is too large for any list.
     #[must_use]
     pub fn new(number: u64) -> Self {
         let bytes = (STATUS_LIST_LEN / 8) as usize;
@@ -131,13 +137,13 @@ impl StatusList {
 
         // Phase 1: read the revocation feed since the last update, and collect the subjects,
         // clients and other identifiers that its entries affect.
-        if let Some(after) = update.after {
+        if let Some(after) = update.feed_cursor {
             let entries = feed::entries(tables, id, after, rows_max)?;
             for entry in &entries {
                 update.changed_identifiers.add(entry);
             }
             let last_position = entries.last().map(|entry| entry.position);
-            update.after = if entries.len() == rows_max { last_position } else { None };
+            update.feed_cursor = if entries.len() == rows_max { last_position } else { None };
             // If the feed contained no relevant change, skip phase 2, which rechecks the tokens in
             // the list.
             update.next_slot =
@@ -257,11 +263,11 @@ impl StatusList {
                 !is_feed_complete || previous.predicates_hash != predicates_hash;
         }
 
-        let after = self.last_update.map(|previous| previous.position);
+        let feed_cursor = self.last_update.map(|previous| previous.position);
         ListUpdate {
             start,
             changed_identifiers,
-            after,
+            feed_cursor,
             known_slots: self.identifier_hashes.len(),
             next_slot: self.identifier_hashes.len(),
         }
@@ -291,23 +297,23 @@ enum TokenIdentifier<'a> {
 }
 
 impl TokenIdentifier<'_> {
-    /// Returns the index of the name's type, and the name's hash. A hash collision only causes an
+    /// Returns the index of the identifier's kind, and its hash. A hash collision only causes an
     /// unnecessary check.
     fn kind_and_hash(self) -> (usize, u32) {
-        fn hash_name(name: &impl Hash) -> u32 {
+        fn hash_identifier(identifier: &impl Hash) -> u32 {
             let mut hasher = DefaultHasher::new();
-            name.hash(&mut hasher);
-            // 0 is reserved for a missing name.
+            identifier.hash(&mut hasher);
+            // 0 is reserved for a missing identifier.
             (hasher.finish() as u32).max(1)
         }
 
         match self {
-            Self::Subject(id) => (0, hash_name(id)),
-            Self::Client(id) => (1, hash_name(id)),
-            Self::Device(id) => (2, hash_name(id)),
-            Self::Session(id) => (3, hash_name(id)),
-            Self::Family(id) => (4, hash_name(id)),
-            Self::Token(id) => (5, hash_name(id)),
+            Self::Subject(id) => (0, hash_identifier(id)),
+            Self::Client(id) => (1, hash_identifier(id)),
+            Self::Device(id) => (2, hash_identifier(id)),
+            Self::Session(id) => (3, hash_identifier(id)),
+            Self::Family(id) => (4, hash_identifier(id)),
+            Self::Token(id) => (5, hash_identifier(id)),
         }
     }
 }
@@ -318,13 +324,14 @@ struct IdentifierHashes {
     /// The hashes of the token's subject, client, device, session, family and `jti`. A hash is 0 if
     /// the token lacks that claim.
     hashes: [u32; 6],
-    /// Whether the token can be revoked through a root that its claims don't contain. See
-    /// [`Tracked`].
+    /// Whether the token can be revoked through a root that its claims don't contain. Its
+    /// stored name is [`Tracked::hangs_elsewhere`].
     has_unnamed_roots: bool,
 }
 
 impl IdentifierHashes {
-    fn from_token(Tracked { claims, hangs_elsewhere, .. }: &Tracked) -> Self {
+    fn from_token(token: &Tracked) -> Self {
+        let claims = &token.claims;
         let identifiers = [
             claims.subject.as_ref().map(TokenIdentifier::Subject),
             claims.client.as_ref().map(TokenIdentifier::Client),
@@ -333,8 +340,9 @@ impl IdentifierHashes {
             claims.family.as_ref().map(TokenIdentifier::Family),
             claims.jti.as_ref().map(TokenIdentifier::Token),
         ];
-        let hashes = identifiers.map(|name| name.map_or(0, |name| name.kind_and_hash().1));
-        Self { hashes, has_unnamed_roots: *hangs_elsewhere }
+        let hashes =
+            identifiers.map(|claim| claim.map_or(0, |identifier| identifier.kind_and_hash().1));
+        Self { hashes, has_unnamed_roots: token.hangs_elsewhere }
     }
 }
 
@@ -343,7 +351,7 @@ impl IdentifierHashes {
 struct ChangedIdentifiers {
     /// Whether every token must be checked again, regardless of its claims.
     affects_all: bool,
-    /// One set for each type of identifier, in the same order as in `IdentifierHashes`.
+    /// One set for each kind of identifier, in the same order as in `IdentifierHashes`.
     hashes: [HashSet<u32>; 6],
 }
 
@@ -380,7 +388,11 @@ impl ChangedIdentifiers {
                     self.affects_all = true;
                     return;
                 }
+                // These changes only serve event receivers, and revoke nothing. `Ended` lists the
+                // logins of a cutoff that has its own change. `WasOver` only annotates the next
+                // change.
                 Change::Signal(_) | Change::Ended(_) | Change::WasOver { .. } => continue,
+                // An unknown change may affect any token.
                 _ => {
                     self.affects_all = true;
                     return;
@@ -392,10 +404,10 @@ impl ChangedIdentifiers {
         }
     }
 
-    fn may_affect(&self, names: &IdentifierHashes) -> bool {
-        let mut hashes_by_kind = self.hashes.iter().zip(&names.hashes);
+    fn may_affect(&self, token: &IdentifierHashes) -> bool {
+        let mut hashes_by_kind = self.hashes.iter().zip(&token.hashes);
         self.affects_all
-            || names.has_unnamed_roots
-            || hashes_by_kind.any(|(changed, name)| !changed.is_empty() && changed.contains(name))
+            || token.has_unnamed_roots
+            || hashes_by_kind.any(|(changed, hash)| !changed.is_empty() && changed.contains(hash))
     }
 }

@@ -7,6 +7,8 @@
 //!
 //! A slot is never reused. Its row contains the token's claims until the token expires. So its bit
 //! can always be computed again, by the same rule as for `CheckAccess`.
+//!
+//! The stored and public types call a slot a *place*, and a list's base URL its *home*.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -79,8 +79,9 @@ fn is_comparison_met(
             // Check expiry at the time when the request was first sent, so that a family does not
             // expire while the request waits in a queue.
             let sent_at = ctx.now.minus(request.age);
-            loaded_family
-                .is_some_and(|loaded| loaded.liveness(ctx.now, sent_at).refusal().is_none())
+            loaded_family.is_some_and(|loaded| {
+                loaded.liveness_for_request(ctx.now, sent_at).refusal().is_none()
+            })
         }
         Comparison::LockHeld { lock, fence } => {
             lock::is_held(ctx.tables, &tenant.id, lock, *fence, ctx.lease_now)?

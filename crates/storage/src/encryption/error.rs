@@ -42,8 +42,8 @@ pub enum EncryptionError {
     },
     /// The file with the data keys is corrupt, or was written by a newer release.
     #[error(
-        "{} can't be read, and nothing in this directory without it: put back a copy of this very \
-         file, or replace this node by a new one with an empty directory",
+        "{} can't be read, so nothing in this directory can be decrypted: restore a copy of the \
+         same file, or replace this node by a new one with an empty directory",
         file.display()
     )]
     Damaged {

@@ -8,6 +8,8 @@
 //! A *one-time kind* is a kind of records that can be used only once, such as authorization codes,
 //! or that hold logins. [`BackupSummary::add`] passes each row to the `add_*` methods here, which
 //! collect those kinds. The `restorable_*` methods are valid once all rows have been added.
+//!
+//! A record's *roots* are what it belongs to and is revoked with, such as a subject or a session.
 
 use std::collections::BTreeSet;
 

@@ -8,6 +8,8 @@
 //! Each step is one command, which updates the index and the cursor atomically. Rows may safely
 //! change between steps: writes keep the entries of rows before the cursor up to date, and rows
 //! after the cursor will still be visited.
+//!
+//! The *level* is the cluster's feature version. It rises once all members have been upgraded.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -144,8 +144,8 @@ fn ranges(id: &TenantId, subject: &SubjectId, kind: u8) -> Vec<KeyRange> {
             // A cutoff's key has a bit mask of the roots that it names. Search under every mask
             // that includes the subject.
             let masks = (0..revocation::MASK_COUNT).filter(|mask| mask & revocation::SUBJECT != 0);
-            let names = [Some(name), None, None, None];
-            masks.map(|mask| range(keys::cutoff(id, mask, names))).collect()
+            let subject_only = [Some(name), None, None, None];
+            masks.map(|mask| range(keys::cutoff(id, mask, subject_only))).collect()
         }
         kind::EXPIRY => vec![keys::all(kind::EXPIRY)],
         // For all other row kinds, scan the whole tenant. A kind that the table of row kinds

@@ -69,7 +69,8 @@ impl LoginCounter {
     }
 
     pub(super) fn forget_record(&mut self, key: &[u8]) {
-        self.active_rows.set(hash(key), None, false);
+        let is_independent = false;
+        self.active_rows.set(hash(key), None, is_independent);
         self.grant_records.remove(key);
     }
 
@@ -91,7 +92,8 @@ impl LoginCounter {
             ends_s: row.expires_at.map_or(u32::MAX, ceil_seconds),
             owner: self.owner_index(rows.id(), group),
         };
-        self.active_rows.set(hash(&key), Some(active), false);
+        let is_independent = false;
+        self.active_rows.set(hash(&key), Some(active), is_independent);
         if let Some(grant) = &row.roots.grant {
             self.grant_records.insert(&keys::grant_cut(rows.id(), grant), key);
         }

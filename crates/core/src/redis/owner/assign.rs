@@ -1,12 +1,15 @@
 //! Assigns an owner to each changed key, based on its value after all commands of a log entry.
 //!
+//! An *owner rule* is a setting that specifies which Redis keys are web sessions, and where they
+//! contain the user id. That user is the key's *owner*, and revoking the user ends the key.
+//!
 //! | the value | the key |
 //! |---|---|
 //! | names a user | belongs to that user |
 //! | names no user, or is not a session | has no owner |
 //! | can't be read | keeps its owner |
 //! | continues a session that has ended | stays as it is: the write is dropped |
-//! | continues it by a create-only command | refused: the caller would rely on a lock |
+//! | continues an ended session by `SETNX` or similar | refused: success would imply a lock |
 //! | belongs to a suspended user | refused: nobody could read it |
 //! | is a hash that has outgrown a session's size | refused: its user could not be checked |
 //!
@@ -112,6 +115,12 @@ impl OwnerAssignment<'_> {
     }
 
     /// Sets the owner of a key. Returns `false` if the key must not be written.
+    ///
+    /// It finds the user in the new value, returns early if that user already owns the key, checks
+    /// that a new session is not a late save, and finally sets the owner. Three earlier owners
+    /// occur: the *former* owner had this key name before the log entry, the *carried* owner came
+    /// with an edited, renamed or copied value, and the *stored* owner is read from the key's row,
+    /// even if a suspension hides the key.
     fn assign(
         &self,
         name: &[u8],
@@ -149,13 +158,14 @@ impl OwnerAssignment<'_> {
             return Err(RedisError::ValueTooLarge { bytes: key.bytes() as u64 }.into());
         }
 
+        let no_subject = None;
         let content = match owner_lookup {
             OwnerFinding::Read(content) if is_hash || content != PathContent::Nothing => content,
             // The value names no user. If the key's session was just revoked, drop the write: it
             // typically comes from the request that logged the user out everywhere, and then saves
             // its emptied session. Storing it would leave the browser with a session id under which
             // the user can't log in again.
-            OwnerFinding::Read(_) if rules.has_unique_name(None) => {
+            OwnerFinding::Read(_) if rules.has_unique_name(no_subject) => {
                 return Ok(!self.was_just_revoked(name)?);
             }
             _ => return Ok(true),
@@ -270,14 +280,14 @@ impl OwnerAssignment<'_> {
     /// If the user was revoked and the session is already stored without an owner, returns `false`,
     /// and the caller deletes the session. For any other revoked session, refuses the write.
     fn survives_adoption(&self, name: &[u8], owner: &KeyOwner) -> Result<bool, CommandAbort> {
-        let Some(since) = self.adopted.get(name) else { return Ok(true) };
+        let Some(began_at) = self.adopted.get(name) else { return Ok(true) };
         let is_new_owner = owner.since == self.position;
         if !is_new_owner {
             return Ok(true);
         }
 
         self.charge(Work::rows(4))?;
-        if find_cutoff_since(self.rows.rows, &owner.roots(), *since)?.is_none() {
+        if find_cutoff_since(self.rows.rows, &owner.roots(), *began_at)?.is_none() {
             return Ok(true);
         }
 

@@ -1,6 +1,10 @@
 //! Tombstones of revoked web sessions. They prevent a *late save*, in which a request that was
 //! still running at the revocation writes the session back.
 //!
+//! An *owner rule* specifies which Redis keys are sessions, and how to find their users. Its option
+//! `names=unique` (`closes_name` in the code) declares that no later login reuses a key's name. A
+//! key's *head* is its metadata, such as its owner and expiry.
+//!
 //! As long as a revoked key still has its row, the row and the revocation show that the session has
 //! ended. The tombstone is written by the same command that replaces or removes the row, so a crash
 //! can't lose it. From then on, the tombstone alone blocks late saves. It contains digests and a
@@ -11,6 +15,13 @@
 //! save is dropped if a revocation covers that position. If the owner rule has `names=unique`, this
 //! tombstone blocks writes to the key name even without a revocation, and an expired session leaves
 //! a tombstone, too.
+//!
+//! ```text
+//!  position 10  Alice signs in under key K
+//!  position 20  the app deletes K           tombstone with logged_out = 10, the session's start
+//!  position 30  Alice is revoked            there is no key to revoke
+//!  position 40  a slow request saves K      dropped: 10 is before the revocation at 30
+//! ```
 //!
 //! A session can also switch to another user and back, as in an impersonation. If the first user is
 //! revoked in between, the revocation finds no key of that user. Under `names=unique`, the

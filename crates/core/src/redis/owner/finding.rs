@@ -1,5 +1,8 @@
 //! Determines a key's owner from its name and value.
 //!
+//! An *owner rule* is a setting that specifies which Redis keys are web sessions, and where they
+//! contain the user id. That user is the key's *owner*, and revoking the user ends the key.
+//!
 //! A rule with a prefix declares that matching keys are sessions. A rule without a prefix uses
 //! heuristics to exclude keys that a logout must never remove: deny-lists, locks, and hashes with
 //! entries of several users. Lists, sets and sorted sets never belong to a user.

@@ -1,4 +1,7 @@
 //! Reports the owner of a key to an operator.
+//!
+//! An *owner rule* is a setting that specifies which Redis keys are web sessions, and where they
+//! contain the user id. That user is the key's *owner*, and revoking the user ends the key.
 
 use super::ended::EndedKey;
 use super::finding::{KeyRules, OwnerFinding};
