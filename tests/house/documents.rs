@@ -113,7 +113,7 @@ fn documentation_links_resolve() {
     let mut checked_count = 0;
 
     for document in super::files(&root, "md") {
-        let text = read(&document);
+        let text = prose(&read(&document)).collect::<Vec<_>>().join("\n");
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             if link.contains("://") || link.contains(' ') {
                 continue;
