@@ -11,7 +11,7 @@
 
 use std::fs::File;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -103,11 +103,16 @@ fn enter_network(_namespace: &File) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "network namespaces need Linux"))
 }
 
+/// What identifies a node as the source of a connection.
+struct SourceNode {
+    ip: IpAddr,
+    pid: Arc<AtomicU32>,
+}
+
 /// The TCP proxies that delay the peer traffic of a cluster. Dropping this value stops them.
 pub(crate) struct Relays {
     round_trips: RoundTrips,
-    /// The process id of each node.
-    pids: Arc<Mutex<Vec<Arc<AtomicU32>>>>,
+    sources: Arc<Mutex<Vec<SourceNode>>>,
     shutdown_senders: Vec<oneshot::Sender<()>>,
     /// The partitioned node, whose messages are held back in both directions.
     pub cut_off: watch::Sender<Option<usize>>,
@@ -117,7 +122,7 @@ impl Relays {
     pub fn new(round_trips: RoundTrips) -> Self {
         Self {
             round_trips,
-            pids: Arc::default(),
+            sources: Arc::default(),
             shutdown_senders: Vec::new(),
             cut_off: watch::Sender::default(),
         }
@@ -134,11 +139,16 @@ impl Relays {
     ) -> Result<()> {
         let network = network.map(File::open).transpose().context("can't open a node's network")?;
         let round_trips = self.round_trips.clone();
-        let pids = Arc::clone(&self.pids);
+        let sources = Arc::clone(&self.sources);
         let cut_off = self.cut_off.subscribe();
-        let relay =
-            Relay { node: self.shutdown_senders.len(), node_address, round_trips, pids, cut_off };
-        self.pids.lock().push(pid);
+        let relay = Relay {
+            node: self.shutdown_senders.len(),
+            node_address,
+            round_trips,
+            sources,
+            cut_off,
+        };
+        self.sources.lock().push(SourceNode { ip: node_address.ip(), pid });
 
         let (shutdown_tx, shutdown_rx) = oneshot::channel();
         let (bound_tx, bound_rx) = std::sync::mpsc::channel();
@@ -175,7 +185,7 @@ struct Relay {
     node: usize,
     node_address: SocketAddr,
     round_trips: RoundTrips,
-    pids: Arc<Mutex<Vec<Arc<AtomicU32>>>>,
+    sources: Arc<Mutex<Vec<SourceNode>>>,
     cut_off: watch::Receiver<Option<usize>>,
 }
 
@@ -188,16 +198,26 @@ impl Relay {
         }
     }
 
-    async fn connect(self, caller: TcpStream) -> io::Result<()> {
-        // The delay depends on the source node, so find the process that owns the connection.
-        let ports = (caller.peer_addr()?.port(), caller.local_addr()?.port());
+    /// Returns the node that has opened a connection.
+    async fn find_source_node(&self, caller: &TcpStream) -> io::Result<Option<usize>> {
+        let address = caller.peer_addr()?;
+        if !address.ip().is_loopback() {
+            return Ok(self.sources.lock().iter().position(|source| source.ip == address.ip()));
+        }
+
+        // On loopback, find the process that owns the connection. That costs much more CPU time.
+        let ports = (address.port(), caller.local_addr()?.port());
         let pids: Vec<u32> =
-            self.pids.lock().iter().map(|pid| pid.load(Ordering::Relaxed)).collect();
-        let find_source_node =
+            self.sources.lock().iter().map(|source| source.pid.load(Ordering::Relaxed)).collect();
+        let find_owner =
             move || pids.into_iter().position(|pid| has_connection(pid, ports) == Some(true));
+        Ok(tokio::task::spawn_blocking(find_owner).await?)
+    }
+
+    async fn connect(self, caller: TcpStream) -> io::Result<()> {
         // If no node process has this connection open, the source node has already closed it, so
         // there is nothing to relay.
-        let Some(source_node) = tokio::task::spawn_blocking(find_source_node).await? else {
+        let Some(source_node) = self.find_source_node(&caller).await? else {
             return Ok(());
         };
         let round_trip = self.round_trips.between(source_node, self.node);
