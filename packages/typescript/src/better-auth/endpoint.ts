@@ -17,10 +17,15 @@ export interface EndpointContext {
   readonly request?: Request | undefined;
 }
 
+/** A function that better-auth calls with a user whom it has updated in its database. */
+type UserHook = (user: { readonly id: string } | null) => Promise<void>;
+
 /** A plugin for the `plugins` option of better-auth. */
 export interface JetonPlugin {
   id: "jeton";
-  init: (context: object) => void;
+  init: (context: object) => {
+    options: { databaseHooks: { user: { update: { after: UserHook } } } };
+  };
   hooks: { before: { matcher: () => boolean; handler: (endpoint: object) => Promise<object> }[] };
 }
 
@@ -51,10 +56,14 @@ export function currentAuthentication(): Authentication | undefined {
 }
 
 /** Creates the plugin of a storage. */
-export function createPlugin(tenant: Tenant, owners: Owners): JetonPlugin {
+export function createPlugin(
+  tenant: Tenant,
+  owners: Owners,
+  afterUserUpdate: UserHook,
+): JetonPlugin {
   Authentication.locateWith(currentAuthentication);
 
-  const init = (context: object): void => {
+  const init: JetonPlugin["init"] = (context) => {
     const readsDatabase =
       valueAt(context, "options.session.storeSessionInDatabase") === true &&
       valueAt(context, "options.session.preserveSessionInDatabase") !== true;
@@ -64,6 +73,7 @@ export function createPlugin(tenant: Tenant, owners: Owners): JetonPlugin {
           "Remove session.storeSessionInDatabase, or also set session.preserveSessionInDatabase",
       );
     }
+    return { options: { databaseHooks: { user: { update: { after: afterUserUpdate } } } } };
   };
 
   const handler = async (endpoint: object): Promise<object> => {

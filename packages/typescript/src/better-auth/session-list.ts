@@ -32,6 +32,11 @@ export function isSessionList(key: string): boolean {
   return key.startsWith(PREFIX);
 }
 
+/** Returns the key of a user's session list. */
+export function sessionListKey(userId: string): string {
+  return PREFIX + userId;
+}
+
 /**
  * Remembers that the current request is reading a session list. Call this function before any
  * `await`. When the read completes, store the list in `text` of the returned object.
@@ -65,7 +70,8 @@ export function mergeSessionList(
   return ttl > 0 ? { text: JSON.stringify(list), ttl } : undefined;
 }
 
-function entriesOf(text: string | undefined): ReadonlyMap<string, Entry> {
+/** Parses a session list, and returns its entries by token. */
+export function entriesOf(text: string | undefined): ReadonlyMap<string, Entry> {
   const list = JSON.parse(text ?? "[]") as readonly Entry[];
   return new Map(list.map((entry) => [entry.token, entry]));
 }

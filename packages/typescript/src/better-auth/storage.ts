@@ -29,7 +29,13 @@ import {
   LoginRefusedError,
   type JetonPlugin,
 } from "./endpoint.js";
-import { trackListRead, isSessionList, mergeSessionList } from "./session-list.js";
+import {
+  entriesOf,
+  isSessionList,
+  mergeSessionList,
+  sessionListKey,
+  trackListRead,
+} from "./session-list.js";
 
 /**
  * The lifetime of a tombstone: the empty value that replaces a deleted value. It is longer than the
@@ -85,7 +91,11 @@ export class JetonStorage {
     previous: PreviousStorage | undefined,
     owners: Owners,
   ) {
-    this.trackLogins = createPlugin(tenant, owners);
+    this.trackLogins = createPlugin(tenant, owners, async (user) => {
+      if (user) {
+        await this.#endSuspendedSessions(user.id);
+      }
+    });
     this.#tenant = tenant.strict();
     this.#owners = owners;
     this.#records = new SealedRecords(tenant, kind, secrets);
@@ -225,6 +235,23 @@ export class JetonStorage {
     if (acceptedOr(put, ...LOGIN_REFUSED_CODES) === undefined) {
       throw new LoginRefusedError();
     }
+  }
+
+  /**
+   * Ends the suspended sessions of a user who was updated. Each session contains a copy of its user,
+   * and can't be written during a suspension. It would otherwise resume with the user's former role.
+   */
+  async #endSuspendedSessions(userId: string): Promise<void> {
+    const list = await this.#readList(sessionListKey(userId));
+    const endIfSuspended = async (token: string): Promise<void> => {
+      // In this order, a session that is created between the two reads doesn't look suspended.
+      const stored = await this.#records.findToEnd(token);
+      const { text, suspendedText } = await this.#sessions.read(token);
+      if (text === undefined && (suspendedText ?? stored) !== undefined) {
+        await this.delete(token);
+      }
+    };
+    await Promise.all([...entriesOf(list.text).keys()].map(endIfSuspended));
   }
 
   async #flushBatch(key: string, ttl: number, batch: Batch): Promise<number> {

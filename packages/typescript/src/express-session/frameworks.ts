@@ -20,6 +20,11 @@ interface ExpressRequest {
   readonly res?: { readonly headersSent: boolean };
 }
 
+/** The part of a Fastify reply that deletes cookies. */
+export interface FastifyReply {
+  clearCookie(name: string, options?: unknown): unknown;
+}
+
 /** The field in which `@fastify/session` 11.2 and later stores a session's generation. */
 export const FASTIFY_METADATA = "__fastifySessionMetadata";
 
@@ -45,6 +50,18 @@ export function storeIdOf(request: SessionRequest): unknown {
  */
 export function generationOf(session: unknown, id: string): unknown {
   return valueAt(session, `${FASTIFY_METADATA}.generation`) ?? id;
+}
+
+/**
+ * Prevents Fastify from deleting the cookie of a request whose session has ended meanwhile. By now,
+ * the browser may have the cookie of a newer login under the same name.
+ */
+export function preventCookieDeletion(request: SessionRequest, reply: FastifyReply): void {
+  const endedCookie = String(valueAt(request.session, "encryptedSessionId"));
+  const cookies = valueAt(request, "cookies") as Readonly<Record<string, string>> | undefined;
+  const clearCookie = reply.clearCookie.bind(reply);
+  reply.clearCookie = (name, options) =>
+    cookies?.[name]?.endsWith(endedCookie) ? reply : clearCookie(name, options);
 }
 
 /**

@@ -35,8 +35,10 @@ import {
   changeId,
   FASTIFY_METADATA,
   generationOf,
+  preventCookieDeletion,
   requestOf,
   storeIdOf,
+  type FastifyReply,
   type SessionRequest,
 } from "./frameworks.js";
 
@@ -83,6 +85,7 @@ export class JetonStore extends Store {
   readonly #idleMs: number;
   readonly #previous: PreviousStorage | undefined;
   readonly #authentications = new WeakMap<SessionRequest, Authentication>();
+  readonly #responses = new WeakMap<SessionRequest, unknown>();
   /** The session objects whose cookie was generated in their own request, and so can't be planted. */
   readonly #freshSessions = new WeakSet<SessionData>();
 
@@ -100,6 +103,7 @@ export class JetonStore extends Store {
     this.#owners = new Owners(tenant, "JetonStore", USUAL_PLACES, options);
     this.#sessions = new ReadSessions(this.#records, this.#previous, {
       owners: this.#owners,
+      isHidden: (text) => this.#hasInvalidOwner(text),
       lifetimeOf: (text) => this.#lifetimeOf(JSON.parse(text) as SessionData),
     });
     this.#idleMs = idleMs;
@@ -110,7 +114,8 @@ export class JetonStore extends Store {
    * middleware. It notes when a request begins, so that a logout also ends a login whose password
    * is being checked at that moment.
    */
-  readonly trackLogins = (request: SessionRequest, _response: unknown, next: () => void): void => {
+  readonly trackLogins = (request: SessionRequest, response: unknown, next: () => void): void => {
+    this.#responses.set(request, response);
     if (!this.#owners.areNamed) {
       next();
       return;
@@ -254,10 +259,17 @@ export class JetonStore extends Store {
           ? isRegenerating && this.#authenticationOf(session)?.hasLoggedOut
           : generationOf(JSON.parse(stored), id) === generation;
       if (!isExpected) {
+        const request = requestOf(session);
+        if (request !== undefined && this.#responses.has(request)) {
+          preventCookieDeletion(request, this.#responses.get(request) as FastifyReply);
+        }
         throw Object.assign(new Error("the session has ended or changed"), { code: "ENOENT" });
       }
 
-      const keepsOwner = stored !== undefined && subject === this.#sessions.subjectOf(stored);
+      const keepsOwner =
+        stored !== undefined &&
+        !this.#hasInvalidOwner(stored) &&
+        subject === this.#sessions.subjectOf(stored);
       const isRewrite = keepsOwner && !isRegenerating;
       if (!isRewrite && !this.#freshSessions.has(session)) {
         await this.#refuseOwnerChange(id, subject);
@@ -331,6 +343,14 @@ export class JetonStore extends Store {
       throw invalid({ field: "session", problem });
     }
     await this.#end(id);
+  }
+
+  /**
+   * Returns whether a stored session's user has no valid id. Reading such a session must not fail,
+   * because its browser could then reach no route, not even the login or the logout.
+   */
+  #hasInvalidOwner(text: string): boolean {
+    return this.#owners.areNamed && this.#owners.hasInvalidOwner(JSON.parse(text));
   }
 
   #authenticationOf(session: SessionData): Authentication | undefined {

@@ -6,7 +6,7 @@
 import { isIP } from "node:net";
 
 import { isMissing, isName, isText } from "../arguments.js";
-import { invalid } from "../error.js";
+import { invalid, JetonError } from "../error.js";
 import type { Origin } from "../operations/origin.js";
 import type { RecordLogin } from "../operations/records.js";
 import type { Tenant } from "../tenant.js";
@@ -107,6 +107,25 @@ export class Owners {
       );
     }
     return subject;
+  }
+
+  /** Returns whether a value has a user who can't be stored as its owner, and warns if so. */
+  hasInvalidOwner(value: unknown): boolean {
+    try {
+      if (isName(this.subjectOf(value) ?? "")) {
+        return false;
+      }
+    } catch (error) {
+      if (!(error instanceof JetonError)) {
+        throw error;
+      }
+    }
+
+    this.warnOnce(
+      "treats a stored session as empty, because its user has no valid id. Set subject to a " +
+        "function that returns an id of at most 256 bytes, without control characters",
+    );
+    return true;
   }
 
   /** Returns the `login` of a session's record. */

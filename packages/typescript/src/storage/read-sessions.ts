@@ -34,7 +34,7 @@ export interface CurrentValue {
    * record.
    */
   readonly found?: StoredValue | undefined;
-  /** The value, if `text` is unset because a suspension prevents storing its owner. */
+  /** The value, if `text` is unset because its owner is suspended or invalid. */
   readonly suspendedText?: string;
   /** The log position that the read reflects. */
   readonly position: bigint;
@@ -45,6 +45,8 @@ export interface SessionFormat {
   readonly owners: Owners;
   /** Returns whether a value is a session in JSON. Default: every value is. */
   readonly isSession?: (text: string) => boolean;
+  /** Returns whether to treat a session like a suspended one. Default: never. */
+  readonly isHidden?: (text: string) => boolean;
   /** Returns the remaining lifetime of a session that is in the previous store. */
   readonly lifetimeOf: (text: string) => WriteOptions;
 }
@@ -125,6 +127,9 @@ export class ReadSessions {
       const { text, found, position } = current;
       if (text === undefined) {
         return current;
+      }
+      if (this.#format.isHidden?.(text)) {
+        return { text: undefined, suspendedText: text, position };
       }
 
       const subject = this.subjectOf(text);

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { randomBytes, randomUUID } from "node:crypto";
-import { once } from "node:events";
+import { EventEmitter, once } from "node:events";
 import { createServer, type RequestListener } from "node:http";
 import type { AddressInfo } from "node:net";
 import { after, before, test, type TestContext } from "node:test";
@@ -111,6 +111,9 @@ interface TestRequest {
   };
 }
 
+/** Emits `paused` with a function that continues the paused request. */
+const pauses = new EventEmitter();
+
 /** Performs the actions in the query string in order, and returns the session's user. */
 async function act(request: TestRequest): Promise<string> {
   for (const [action, user] of new URLSearchParams(request.url.slice(1))) {
@@ -118,6 +121,8 @@ async function act(request: TestRequest): Promise<string> {
       await promisify(request.session.regenerate.bind(request.session))();
     } else if (action === "logOut") {
       await tenant.logOut(user);
+    } else if (action === "pause") {
+      await new Promise((resolve) => pauses.emit("paused", resolve));
     } else if (action === "user") {
       request.session.user = user;
     } else {
@@ -193,6 +198,21 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
     assert.equal((await visit("", cookie)).text, "");
   });
 
+  test(`${name}: an older session with an invalid user looks empty, and allows a login`, async (t) => {
+    const visitOlder = await serve(t, await make(newStore({ subject: false })));
+    const subject = ({ user }: { user?: string }): unknown => (user === "object" ? {} : user);
+    const visit = await serve(t, await make(newStore({ subject })));
+    for (const user of ["object", "x".repeat(257)]) {
+      const { cookie } = await visitOlder(`user=${user}`);
+      assert.equal((await visit("visit", cookie)).text, "");
+      assert.equal((await visitOlder("", cookie)).text, user);
+
+      const login = await visit("regenerate&user=erin", cookie);
+      assert.equal((await visit("", login.cookie)).text, "erin");
+      assert.equal((await visitOlder("", cookie)).text, "");
+    }
+  });
+
   test(`${name}: a session keeps its device, and survives a visit during a suspension`, async (t) => {
     const visit = await serve(t, await make(newStore({ origin: () => ({ device: "phone" }) })));
     const { cookie } = await visit("user=carol");
@@ -204,6 +224,39 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
     assert.equal((await visit("", cookie)).text, "");
   });
 }
+
+test("fastify: a slow request doesn't delete the cookie of a newer login", async (t) => {
+  const make = APPLICATIONS["fastify"] ?? assert.fail();
+  const visit = await serve(t, await make(newStore()));
+  for (const actions of ["pause", "pause&regenerate&user=frank"]) {
+    const { cookie } = await visit("visit");
+    const slow = visit(actions, cookie);
+    const [proceed] = (await once(pauses, "paused")) as [() => void];
+    const login = await visit("regenerate&user=frank", cookie);
+    proceed();
+    assert.equal((await slow).cookie, cookie, actions);
+    assert.equal((await visit("", login.cookie)).text, "frank");
+  }
+});
+
+test("better-auth: a session doesn't resume with an outdated copy of its user", async () => {
+  const storage = jetonStorage(tenant, { secret, subject: true });
+  const { internalAdapter } = await betterAuth({
+    baseURL: "http://127.0.0.1:3000",
+    secret,
+    database: memoryAdapter({ user: [{ id: "grace", name: "guest" }], session: [] }),
+    secondaryStorage: storage,
+    plugins: [storage.trackLogins],
+  }).$context;
+  const { token } = await internalAdapter.createSession("grace");
+  await internalAdapter.updateUser("grace", { name: "admin" });
+  assert.match((await storage.get(token)) ?? "", /"admin"/u);
+
+  await tenant.revocations.suspend({ subject: "grace" });
+  await internalAdapter.updateUser("grace", { name: "guest" });
+  await tenant.revocations.resume({ subject: "grace" });
+  assert.equal(await storage.get(token), null);
+});
 
 test("better-auth: a request can log its user out everywhere, and then in again", async () => {
   const storage = jetonStorage(tenant, { secret, subject: true });
