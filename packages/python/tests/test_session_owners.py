@@ -58,6 +58,8 @@ def open_browser(acme: Tenant, **options: Any) -> Any:
         if "new_password" in flask.request.args:
             acme.log_out(name)
             flask.session.clear()
+        if "only_here" in flask.request.args:
+            acme.log_out(name)
         if "concurrent_logout" in flask.request.args:
             with ThreadPoolExecutor(1) as pool:
                 pool.submit(acme.log_out, name).result()
@@ -68,6 +70,16 @@ def open_browser(acme: Tenant, **options: Any) -> Any:
     def log_out_everywhere() -> str:
         acme.log_out(flask_login.current_user.id)
         flask.flash("You are logged out.")
+        return ""
+
+    @app.post("/logout")
+    def log_out() -> str:
+        flask_login.logout_user()
+        return ""
+
+    @app.post("/clear")
+    def clear() -> str:
+        flask.session.clear()
         return ""
 
     @app.get("/me")
@@ -108,8 +120,8 @@ def test_older_session_gets_its_owner_and_earlier_revocations(acme: Tenant, comm
 def test_only_the_request_that_logged_the_user_out_may_log_them_in(acme: Tenant) -> None:
     name = token_hex()
     browser = open_browser(acme, user=True)
-    for _ in range(2):
-        browser.post(f"/login/{name}?new_password")
+    for query in ("new_password", "new_password", "only_here"):
+        browser.post(f"/login/{name}?{query}")
         assert browser.get("/me").text == name
     browser.post("/logout-everywhere")
     assert browser.get("/me").text == ""
@@ -141,6 +153,58 @@ def test_remember_me_cookie_follows_suspensions_and_logouts(
     browser.post("/logout-everywhere")
     assert browser.get("/me").text == ""
     assert browser.get_cookie("remember_token") is None
+
+
+@pytest.mark.parametrize("is_suspended", [False, True])
+@pytest.mark.parametrize("logout", ["/logout", "/clear"])
+def test_late_request_cannot_restore_a_remembered_login(
+    acme: Tenant, logout: str, is_suspended: bool
+) -> None:
+    name = token_hex()
+    browser, late_tab, phone = (open_browser(acme, user=True) for _ in range(3))
+    phone.post(f"/login/{name}?remember")
+    phone.delete_cookie("session")
+    browser.post(f"/login/{name}?remember")
+    for cookie in ("session", "remember_token", "remember_token_position"):
+        late_tab.set_cookie(cookie, browser.get_cookie(cookie).value)
+
+    if is_suspended:
+        acme.suspend(subject=name)
+    browser.post(logout)
+    acme.resume(subject=name)
+    assert browser.get("/me").text == ""
+    late = late_tab.get("/me")
+    assert late.text == ""
+    # A new session cookie would overwrite the cookie of the browser's next login.
+    assert not any(header.startswith("session=") for header in late.headers.getlist("Set-Cookie"))
+    assert phone.get("/me").text == name
+
+
+def test_refused_login_is_not_remembered(acme: Tenant) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=True)
+    acme.suspend(subject=name)
+    browser.post(f"/login/{name}?remember")
+    acme.resume(subject=name)
+    assert browser.get("/me").text == ""
+
+
+def test_older_session_with_an_invalid_owner_looks_empty(acme: Tenant) -> None:
+    browser = open_browser(acme, user=False)
+    browser.post(f"/login/{'x' * 257}")
+    browser.application.session_interface = JetonSessions(acme, user=True)
+    assert browser.get("/me").text == ""
+
+
+def test_removing_the_last_value_keeps_the_values_of_other_tabs(acme: Tenant) -> None:
+    browser, other_tab = (open_browser(acme) for _ in range(2))
+    browser.post("/set?message=welcome")
+    other_tab.set_cookie("session", browser.get_cookie("session").value)
+    with browser.session_transaction() as session:
+        other_tab.post("/set?cart=tea")
+        del session["message"]
+    with browser.session_transaction() as session:
+        assert session == {"cart": "tea"}
 
 
 def test_session_keeps_its_device(acme: Tenant) -> None:

@@ -24,10 +24,10 @@ import django
 import flask
 import httpx
 from django.conf import settings
-from django.contrib.auth import SESSION_KEY
+from django.contrib.auth import SESSION_KEY, user_logged_in
 from django.contrib.sessions.exceptions import SessionInterrupted
 from django.core.handlers.wsgi import WSGIHandler
-from django.http import JsonResponse
+from django.http import HttpRequest, JsonResponse
 from django.urls import path
 from starlette.applications import Starlette
 from starlette.requests import Request
@@ -310,6 +310,36 @@ def test_suspended_session_works_again_after_resume_unless_the_user_logged_out(
         assert user(site.visit(f"/{action}", dict(browser))) is None
         jeton.unwrap(acme.resume(subject=name))
     assert user(site.visit("/me", browser)) == (name if action == "me" else None)
+
+
+def test_django_deletes_the_cookie_of_a_missing_session_only_at_a_logout(
+    nodes: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
+        django_app(client.tenant("acme"))
+        monkeypatch.setattr(settings, "MIDDLEWARE", ["jeton.django.SessionMiddleware"])
+        site = ThreadedSite(WSGIHandler())
+        browser = {"sessionid": "suspended-or-ended"}
+        assert "set-cookie" not in site.ask("/me", browser).headers
+        assert "Max-Age=0" in site.ask("/logout", browser).headers["set-cookie"]
+
+
+def test_django_request_may_log_in_after_its_own_logout(nodes: Cluster) -> None:
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
+        django_app(client.tenant("acme"))
+        from jeton.django import SessionStore
+
+        request = HttpRequest()
+        request.session = SessionStore()
+        name = request.session[SESSION_KEY] = jeton.OpaqueToken().expose()
+        request.session.create()
+        old_key = request.session.session_key
+
+        client.tenant("acme").log_out(name)
+        user_logged_in.send(None, request=request)
+        request.session.save()
+        assert SessionStore(request.session.session_key)[SESSION_KEY] == name
+        assert SESSION_KEY not in SessionStore(old_key)
 
 
 def test_flask_session_cookie_has_the_configured_attributes(nodes: Cluster) -> None:

@@ -1,41 +1,51 @@
 """Applies logouts to the "remember me" cookie of Flask-Login.
 
 That cookie holds only the user's ID, so it would log the user in again after any logout. A second,
-signed cookie therefore holds the log position of the login that set the first cookie.
+signed cookie therefore holds the log position of the login that set the first cookie. It also
+holds a random ID, under which a logout of only this browser is recorded.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from secrets import token_urlsafe
 
 from flask import Flask, Request, Response
 from itsdangerous import BadData, URLSafeSerializer
 from werkzeug.datastructures import ImmutableMultiDict
 
+from jeton._adapters import LIFETIME_MAX
+from jeton._documents import result_or_none
 from jeton._owners import Owners
 from jeton._web_sessions import Session, Values
 from jeton.errors import InvalidRequest
-from jeton.model import Refusal, RefusalCode, Roots
+from jeton.model import Refusal, RefusalCode, Roots, unwrap
 from jeton.sync import Tenant
 from jeton.tokens import OpaqueToken
 
 _PROBE_KIND = "web/remembered"
+_ENDED_KIND = "web/forgotten"
+"""The kind of the records that mark a remembered login whose browser has logged out."""
 _BEFORE_ALL_LOGOUTS = 1
 """The position of a remembered login whose second cookie is missing or invalid."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class RememberedLogin:
     """The login that set a "remember me" cookie."""
 
     subject: str
-    position: int
+    position: int = _BEFORE_ALL_LOGOUTS
+    id: str = ""
+    """The random ID in the second cookie, or "" without that cookie."""
+    refusal: RefusalCode | None = None
+    """Why Flask-Login may not restore the login, or None if it may."""
 
 
 def check(
     app: Flask, request: Request, session: Values, tenant: Tenant, owners: Owners
 ) -> RememberedLogin | None:
-    """Returns the login that Flask-Login may restore in this request, if any.
+    """Returns the login of the request's "remember me" cookie, if any.
 
     Hides the cookie from Flask-Login if its login is revoked or suspended.
     """
@@ -51,33 +61,67 @@ def check(
     if not subject:
         return None
 
-    login = RememberedLogin(subject, _read_position(app, request, subject))
+    login = _read_login(app, request, subject)
     if user == str(session.get("_user_id", "")):
         # The user is logged in anyway, so the cookie needs no check.
         return login
-    refusal = _probe(tenant, login)
-    if refusal is None:
-        return login
-    # Keep the cookie's name, so that `logout_user` still deletes the cookie during a suspension.
-    request.cookies = ImmutableMultiDict({**request.cookies.to_dict(flat=False), name: [""]})
-    if refusal is RefusalCode.REVOKED:
-        session["_remember"] = "clear"
-    return None
+    login.refusal = RefusalCode.REVOKED if has_ended(tenant, login) else _probe(tenant, login)
+    if login.refusal is not None:
+        # Keep the cookie's name, so that `logout_user` still deletes the cookie.
+        request.cookies = ImmutableMultiDict({**request.cookies.to_dict(flat=False), name: [""]})
+    return login
 
 
-def set_position(app: Flask, response: Response, session: Session | None) -> None:
-    """Sets or deletes the second cookie whenever Flask-Login sets or deletes its cookie."""
-    if not hasattr(app, "login_manager"):
-        return
-    name = _cookie_name(app)
-    for header in response.headers.getlist("Set-Cookie"):
-        if not header.startswith(f"{name}="):
-            continue
+def end(tenant: Tenant, login: RememberedLogin) -> None:
+    """Ends a remembered login, so that a concurrent request with its cookies can't restore it."""
+    if login.id and login.refusal is not RefusalCode.REVOKED:
+        unwrap(tenant.put_record(_ENDED_KIND, login.id, lifetime=LIFETIME_MAX))
+    login.refusal = RefusalCode.REVOKED
+
+
+def has_ended(tenant: Tenant, login: RememberedLogin) -> bool:
+    """Returns whether the login's browser has logged out."""
+    return bool(login.id) and result_or_none(tenant.get_record(_ENDED_KIND, login.id)) is not None
+
+
+def withhold_cookie(app: Flask, response: Response) -> None:
+    """Removes Flask-Login's cookie from the response to a refused login."""
+    prefix = f"{_cookie_name(app)}="
+    headers = response.headers.getlist("Set-Cookie")
+    kept = [header for header in headers if not header.startswith(prefix)]
+    response.headers.setlist("Set-Cookie", kept)
+
+
+def delete_cookie(app: Flask, response: Response) -> None:
+    """Deletes Flask-Login's cookie, unless the response already sets or deletes it."""
+    if not _cookie_headers(app, response):
+        response.delete_cookie(
+            _cookie_name(app),
+            domain=app.config.get("REMEMBER_COOKIE_DOMAIN"),
+            path=app.config.get("REMEMBER_COOKIE_PATH", "/"),
+            secure=app.config.get("REMEMBER_COOKIE_SECURE", False),
+        )
+
+
+def set_position(
+    app: Flask, response: Response, session: Session | None, continued: RememberedLogin | None
+) -> None:
+    """Sets or deletes the second cookie whenever the response sets or deletes the first one.
+
+    `continued` is the remembered login whose cookie Flask-Login merely renews, if any.
+    """
+    id = continued.id if continued and continued.id else token_urlsafe(16)
+    for header in _cookie_headers(app, response):
         signed = ""
         if session is not None and session.roots.subject:
-            signed = _serializer(app).dumps([session.roots.subject, session.position])
+            signed = _serializer(app).dumps([session.roots.subject, session.position, id])
         attributes = header.partition(";")[2]
-        response.headers.add("Set-Cookie", f"{name}_position={signed};{attributes}")
+        response.headers.add("Set-Cookie", f"{_cookie_name(app)}_position={signed};{attributes}")
+
+
+def _cookie_headers(app: Flask, response: Response) -> list[str]:
+    headers = response.headers.getlist("Set-Cookie")
+    return [header for header in headers if header.startswith(f"{_cookie_name(app)}=")]
 
 
 def _probe(tenant: Tenant, login: RememberedLogin) -> RefusalCode | None:
@@ -96,13 +140,13 @@ def _probe(tenant: Tenant, login: RememberedLogin) -> RefusalCode | None:
     return written.code if isinstance(written, Refusal) else None
 
 
-def _read_position(app: Flask, request: Request, subject: str) -> int:
+def _read_login(app: Flask, request: Request, subject: str) -> RememberedLogin:
     signed = request.cookies.get(f"{_cookie_name(app)}_position", "")
     try:
-        signed_subject, position = _serializer(app).loads(signed)
+        login = RememberedLogin(*_serializer(app).loads(signed))
     except BadData:
-        return _BEFORE_ALL_LOGOUTS
-    return int(position) if signed_subject == subject else _BEFORE_ALL_LOGOUTS
+        return RememberedLogin(subject)
+    return login if login.subject == subject else RememberedLogin(subject)
 
 
 def _cookie_name(app: Flask) -> str:

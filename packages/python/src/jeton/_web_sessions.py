@@ -15,6 +15,7 @@ session fixation. An older session that lacks its owner gets the owner when it i
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -25,6 +26,7 @@ from jeton._authentication import Authentication
 from jeton._operations.base import outcome_or_refusal
 from jeton._owners import Owners, usual_users
 from jeton._wire import messages as m
+from jeton.errors import InvalidRequest
 from jeton.model import (
     Origin,
     ReadMark,
@@ -77,6 +79,8 @@ class Values(dict[str, Any]):
         super().__init__(values)
         self.is_logged_out = False
         self.is_cleared = False
+        self.is_logged_in = False
+        """Whether the framework has reported a fresh login in this request."""
         self._user_keys = user_keys
 
     def clear(self) -> None:
@@ -114,6 +118,11 @@ class Sessions:
         self.current: Session | None = None
         """The session that `open` has read, or that `save` has created."""
 
+    @property
+    def owner(self) -> str:
+        """The subject that owns the current session, or "" if there is none."""
+        return "" if self.current is None else self.current.roots.subject
+
     async def open(self, cookie: str | None, method: str) -> dict[str, Any]:
         """Begins the request, and returns the values of the cookie's session."""
         self._cookie = cookie
@@ -140,7 +149,12 @@ class Sessions:
                 return session
 
             roots = replace(record.roots, subject=owner)
-            written = await self._set_roots(record, roots)
+            try:
+                written = await self._set_roots(record, roots)
+            except InvalidRequest as error:
+                # No logout could reach this session. An exception would fail all its requests.
+                logging.getLogger("jeton").warning("a session's owner is invalid: %s", error)
+                return None
             if not isinstance(written, Refusal):
                 return replace(session, version=written.version, roots=roots)
             if written.code is RefusalCode.REVOKED:
@@ -215,8 +229,14 @@ class Sessions:
                 await self.end(self._cookie)
             return await self._start(parts) if parts else None
         if not parts:
+            if not (values.is_logged_out or self.owner or usual_users(self.decode(session.parts))):
+                # Removing the last value is no logout, so keep what other requests have added.
+                merged = await self.change(session, parts)
+                if merged is None or merged.parts:
+                    return None
             return "" if await self.end(session.id) else None
-        if values.is_cleared and self.authentication.has_logged_out(session.roots.subject):
+        is_restarted = values.is_cleared or values.is_logged_in
+        if is_restarted and self.authentication.has_logged_out(session.roots.subject):
             # The request has logged its user out everywhere, and has then begun a new session.
             await self.end(session.id)
             return await self._start(parts)

@@ -20,11 +20,12 @@ from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from django.contrib.auth import SESSION_KEY
+from django.contrib.auth import SESSION_KEY, user_logged_in
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 from django.contrib.sessions.exceptions import SessionInterrupted
 from django.contrib.sessions.middleware import SessionMiddleware as _SessionMiddleware
-from django.http import HttpRequest
+from django.dispatch import receiver
+from django.http import HttpRequest, HttpResponse
 
 from jeton._adapters import origin_of
 from jeton._owners import Owners
@@ -50,6 +51,15 @@ class SessionMiddleware(_SessionMiddleware):
             sessions = request.session._sessions
             sessions.origin = partial(origin_of, getattr(settings, "JETON_ORIGIN", False), request)
             run(sessions.begin(request.method or ""))
+
+    def process_response(self, request: HttpRequest, response: HttpResponse) -> HttpResponse:
+        """Saves the session. Keeps the cookie of a missing session, unless the user logs out."""
+        response = super().process_response(request, response)
+        session = getattr(request, "session", None)
+        if isinstance(session, SessionStore) and session._missing_key and session.is_empty():
+            # The session may only be suspended, or another tab may have received a new cookie.
+            response.cookies.pop(settings.SESSION_COOKIE_NAME, None)
+        return response
 
 
 class SessionStore(SessionBase):
@@ -145,7 +155,23 @@ class SessionStore(SessionBase):
         key = (self.session_key or self._missing_key) if session_key is None else session_key
         if key is not None:
             run(self._sessions.end(key))
+        if key == self._missing_key:
+            self._missing_key = None
 
     @classmethod
     def clear_expired(cls) -> None:
         """Does nothing, because the cluster removes expired sessions."""
+
+
+@receiver(user_logged_in)
+def _restart_after_own_logout(request: HttpRequest | None = None, **_: object) -> None:
+    """Starts a new session if a request logs its user out everywhere, and then in again.
+
+    Django's `login` would keep the revoked session, unless the user's password has changed.
+    """
+    session = getattr(request, "session", None)
+    if not isinstance(session, SessionStore) or session.session_key is None:
+        return
+    if session._sessions.authentication.has_logged_out(session.get(SESSION_KEY, "")):
+        session.delete()
+        session.create()

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta, timezone
-from functools import partial
+from functools import cache, partial
 
+import flask
 from flask import Flask, Request, Response
 from flask.json.tag import TaggedJSONSerializer
 from flask.sessions import SessionInterface, SessionMixin
@@ -15,6 +16,7 @@ from jeton._authentication import Authentication
 from jeton._owners import Owners, UserOption
 from jeton._transport.blocking import run
 from jeton._web_sessions import Sessions, Values
+from jeton.model import RefusalCode
 from jeton.sync import Tenant
 
 _json = TaggedJSONSerializer()
@@ -60,6 +62,8 @@ class JetonSessions(SessionInterface):
 
         Raises `Error` if the call fails.
         """
+        if hasattr(app, "login_manager"):
+            _connect_to_flask_login()
         cookie = request.cookies.get(self.get_cookie_name(app))
         sessions = Sessions(
             self._tenant._inner,
@@ -80,16 +84,32 @@ class JetonSessions(SessionInterface):
         sessions = session.sessions
         remembered = session.remembered
         is_fresh = session.get("_fresh", True)
-        if remembered and not is_fresh and remembered.subject == self._owners.find(session):
+        owner = self._owners.find(session)
+        continued = None
+        if remembered and remembered.subject != owner:
+            if session.is_logged_out:
+                remember_me.end(self._tenant, remembered)
+        elif remembered and remembered.refusal is None and not session.is_logged_in:
+            continued = remembered
+
+        if continued and not is_fresh:
             # Flask-Login has restored a login from its cookie, and has checked no credentials.
-            sessions.authentication = Authentication(self._tenant._inner, remembered.position)
+            if sessions.owner != owner and remember_me.has_ended(self._tenant, continued):
+                remember_me.withhold_cookie(app, response)
+                return
+            sessions.authentication = Authentication(self._tenant._inner, continued.position)
 
         # Resend the cookie when `permanent` changes, because its expiry changes, too.
         name = "_permanent"
         before = {} if sessions.current is None else sessions.current.parts
         renew = parts.get(name) != before.get(name)
         new = run(sessions.save(session, parts, renew=renew))
-        remember_me.set_position(app, response, sessions.current)
+        if hasattr(app, "login_manager"):
+            if owner and sessions.owner != owner:
+                remember_me.withhold_cookie(app, response)
+            if remembered and remembered.refusal is RefusalCode.REVOKED:
+                remember_me.delete_cookie(app, response)
+            remember_me.set_position(app, response, sessions.current, continued)
         if before or parts:
             response.vary.add("Cookie")
 
@@ -111,3 +131,22 @@ class JetonSessions(SessionInterface):
             samesite=self.get_cookie_samesite(app),
             **({"partitioned": True} if partitioned else {}),
         )
+
+
+@cache
+def _connect_to_flask_login() -> None:
+    """Subscribes to logins and logouts, because neither always changes the session's values."""
+    from flask_login import user_logged_in, user_logged_out  # type: ignore[import-untyped]
+
+    user_logged_in.connect(_note_login)
+    user_logged_out.connect(_note_logout)
+
+
+def _note_login(app: Flask, **_: object) -> None:
+    if isinstance(flask.session, _FlaskSession) and flask.session.get("_fresh"):
+        flask.session.is_logged_in = True
+
+
+def _note_logout(app: Flask, **_: object) -> None:
+    if isinstance(flask.session, _FlaskSession):
+        flask.session.is_logged_out = True

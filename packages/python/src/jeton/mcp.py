@@ -39,6 +39,7 @@ from functools import partial
 from math import inf
 from time import time
 from typing import Any, TypeVar
+from uuid import UUID
 
 from mcp.server.auth import provider as sdk
 from mcp.server.auth.provider import AuthorizationParams, TokenError, construct_redirect_uri
@@ -378,7 +379,7 @@ class JetonProvider(
             _attempt.reset(before)
 
     async def approve(
-        self, request: str, subject: str | int, *, scopes: list[str] | None = None
+        self, request: str, subject: str | int | UUID, *, scopes: list[str] | None = None
     ) -> str | None:
         """Approves a request for `subject`, and returns the URL to redirect the browser to.
 
@@ -386,7 +387,7 @@ class JetonProvider(
         has expired or was already decided. The URL reports `access_denied` if the user is
         suspended, or was logged out during the login.
         """
-        subject = str(subject) if isinstance(subject, int) else subject
+        subject = str(subject) if isinstance(subject, int | UUID) else subject
         attempt = _attempt.get() or _LoginAttempt(Authentication(self._tenant), Origin())
         position = await attempt.authentication.position_for(subject)
         login = await self._consume_request(request)
