@@ -82,6 +82,11 @@ public final class JetonAuthorizationServerAutoConfiguration {
   }
 
   @Bean
+  static SingleUseRegistryReplacer jetonSingleUseRegistryReplacer() {
+    return new SingleUseRegistryReplacer();
+  }
+
+  @Bean
   OutageFilter jetonOutageFilter() {
     return new OutageFilter();
   }
