@@ -32,13 +32,11 @@ class Node:
         sandbox.run(binary, "pki", "node", "node.test", "127.0.0.1", "--to=node")
         sandbox.run(binary, "pki", "client", "operator.test", "--to=operator")
         self._start()
+        for role in ("auth-server", "support"):
+            self._operator.jeton("access", "grant", "staff", role, "--certificate=operator.test")
 
     def create_tenant(self, tenant: str, grace_s: int) -> Operator:
-        jeton = self._operator.jeton
-        jeton("tenant", "create", tenant, f"--grace={grace_s}s")
-        for role in ("auth-server", "support"):
-            scope = [f"--tenant={tenant}", "--certificate=operator.test"]
-            jeton("access", "grant", "staff", role, *scope)
+        self._operator.jeton("tenant", "create", tenant, f"--grace={grace_s}s")
         return replace(self._operator, tenant=tenant)
 
     def create_api_key(self, tenant: str) -> str:
