@@ -37,6 +37,13 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }}, {{ $labels.problem }}: jeton cluster check says what to do"
+      - alert: JetonNoFailureTolerance
+        expr: "min by (job) (jeton_cluster_failure_tolerance) == 0 and max by (job) (jeton_raft_voters) > 1"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} stops if one more node fails: jeton cluster check names the cause"
       - alert: JetonNoLeader
         expr: "sum by (job) (jeton_raft_is_leader) == 0"
         for: 1m
