@@ -411,6 +411,13 @@ impl Node {
         self.inner.components.replica.yield_state().trouble().map(|trouble| trouble.description)
     }
 
+    /// Returns a function that gives the error for callers that wait for a lock, while this cluster
+    /// yields to an older one. The function doesn't keep the node alive.
+    #[must_use]
+    pub fn lock_refusal(&self) -> Box<dyn Fn() -> Option<ProposeError> + Send + Sync> {
+        self.inner.components.writes.lock_refusal()
+    }
+
     /// Replaces the list of problems that the server layer has detected. They appear in
     /// [`Status::problems`] on all nodes.
     pub fn set_troubles(&self, troubles: Vec<Trouble>) {

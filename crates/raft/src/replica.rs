@@ -14,6 +14,7 @@ pub(crate) mod seams;
 mod serving;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -80,6 +81,8 @@ pub(crate) struct Replica {
     digests: Mutex<ReportedDigests>,
     leadership: watch::Sender<Leadership>,
     health: watch::Sender<Health>,
+    /// Whether a leader has found that this node has lost acknowledged entries.
+    is_outdated: AtomicBool,
     liveness: Liveness,
     round_trip_times: RoundTripTimes,
     response_times: ResponseTimes,
@@ -189,6 +192,7 @@ impl Replica {
             commit_promises: CommitPromises::default(),
             chosen_leader: ChosenLeader::default(),
             fitness: LeaderFitness::default(),
+            is_outdated: AtomicBool::new(false),
             heartbeat_vote: watch::Sender::default(),
             yield_state,
             stage_latencies,

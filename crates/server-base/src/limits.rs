@@ -54,7 +54,7 @@ pub(crate) struct LimitRefusal {
 /// Counts an operation as in flight for its caller and its tenant, until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct InFlightGuard {
-    _guards: [Option<UsageGuard>; 2],
+    _guards: [Option<UsageGuard>; 3],
 }
 
 /// The limits and current usage of either all identities or all tenants, by name.
@@ -172,16 +172,27 @@ impl Limits {
 
         let now = Instant::now();
         let multiplier = if is_revocation { 2 } else { 1 };
+        let mut connection_guard = None;
         if let Some(share) = &caller_share.share
             && !try_use_connection(share, connection)
         {
-            return Err(self.refuse(share, LimitKind::Connections, now));
+            // Count an excess connection only during the revocation. Otherwise one logout would
+            // admit the connection for all other operations.
+            if is_revocation && let Some(max) = share.limit.connections {
+                let max = max.saturating_mul(multiplier) as usize;
+                connection_guard = share.account.try_acquire_one(Resource::Connections, max);
+            }
+            if connection_guard.is_none() {
+                return Err(self.refuse(share, LimitKind::Connections, now));
+            }
         }
 
         let identity_guard =
             self.count_operation(caller_share.share.as_deref(), multiplier, now)?;
         let tenant_guard = self.count_operation(tenant.as_deref(), multiplier, now)?;
-        Ok(Some(Arc::new(InFlightGuard { _guards: [identity_guard, tenant_guard] })))
+        Ok(Some(Arc::new(InFlightGuard {
+            _guards: [connection_guard, identity_guard, tenant_guard],
+        })))
     }
 
     /// Counts an operation against one share, or refuses it. Returns a guard if the share limits
@@ -406,6 +417,12 @@ mod tests {
                 .contains("1 connections")
         );
         assert!(acquire("other", &second_connection).is_ok());
+
+        let revocation = limits.try_acquire(&web, &second_connection, "a", true);
+        assert!(revocation.is_ok(), "revocations may use twice the limit");
+        assert!(limits.try_acquire(&web, &Mutex::default(), "a", true).is_err());
+        drop(revocation);
+        assert!(acquire("web", &second_connection).is_err(), "other operations may not");
 
         drop(first_connection);
         assert!(

@@ -15,6 +15,7 @@
 //!                see [`crate::boot_history`]
 //! <data>/SKIPPED only after an operator has skipped commands: their ids
 //! <data>/YIELDED while the node refuses all calls because of an older cluster: that cluster's id
+//! <data>/DOUBLES once the node has met older clusters of its deployment: their ids
 //! <data>/OUTDATED only if the directory lacks entries that the node has acknowledged
 //! <data>/APPLIED the node's progress in applying its log, also beyond the last checkpoint
 //! <data>/APPLYING only while the node replays its log at startup: the current command
@@ -65,6 +66,8 @@ const OUTDATED: &str = "OUTDATED";
 /// File that exists while the node refuses all calls because it has discovered an older cluster,
 /// which takes precedence over its own. The file contains that cluster's id.
 pub const YIELDED: &str = "YIELDED";
+/// File with the ids of the older clusters that belong to the same deployment, one on each line.
+pub const DOUBLES: &str = "DOUBLES";
 /// File with the data keys of an encrypted directory.
 pub(crate) const KEYS: &str = "KEYS";
 /// File with the plan of a `cluster init`.
@@ -523,6 +526,18 @@ impl DataDir {
         let _guard = self.write_guard().map_err(io_error("write", &file))?;
         let result =
             disk::replace(self.disk.as_ref(), &file, format!("{older_cluster}\n").as_bytes());
+        result.map_err(io_error("write", &file))
+    }
+
+    /// Durably records the older clusters that belong to the same deployment as this node.
+    ///
+    /// # Errors
+    /// [`DataDirError::Io`].
+    pub fn record_doubles(&self, clusters: &[ClusterId]) -> Result<(), DataDirError> {
+        let file = self.path.join(DOUBLES);
+        let _guard = self.write_guard().map_err(io_error("write", &file))?;
+        let lines: Vec<String> = clusters.iter().map(|cluster| format!("{cluster}\n")).collect();
+        let result = disk::replace(self.disk.as_ref(), &file, lines.concat().as_bytes());
         result.map_err(io_error("write", &file))
     }
 

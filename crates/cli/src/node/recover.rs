@@ -77,7 +77,8 @@ pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
 
     progress(&format!("reading all of {}", args.dir.display()));
     let recovery_report = offline::recover(&args.dir, scratch.path(), &restore_options, args.cut)?;
-    if let Some(warning) = &recovery_report.plaintext_warning {
+    for warning in recovery_report.plaintext_warning.iter().chain(&recovery_report.outdated_warning)
+    {
         jeton_cli_base::output::errors::warn(warning, format);
     }
 

@@ -28,7 +28,6 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use jeton_core::ids::{ClusterId, DurationMs};
-use jeton_core::level::Level;
 use jeton_core::read;
 use tokio::time::{Instant, sleep};
 
@@ -226,7 +225,11 @@ impl HealthMonitor {
                 AddressOwner::Unknown
             };
             let relation = self.relation_to(cluster, owner, &response);
-            troubles.push(self.evaluate_probe(address, cluster, relation, &response.view));
+            let trouble = self.evaluate_probe(address, cluster, relation, &response.view);
+            if relation == Relation::Double && trouble.kind == TroubleKind::OlderCluster {
+                self.replica.yield_state().remember_double(cluster).await;
+            }
+            troubles.push(trouble);
         }
         self.sightings.lock().record(self.replica.cluster(), found_clusters);
         troubles
@@ -238,9 +241,8 @@ impl HealthMonitor {
         address: AddressOwner,
         response: &ProbeResponse,
     ) -> Relation {
-        // Earlier releases don't report which clusters they see, so assume the worst.
-        let is_mutual = response.level < Level::RELEASE_0_4
-            || response.view.clusters_seen.contains(&self.replica.cluster());
+        // Earlier releases don't report which clusters they see, so they never count as mutual.
+        let is_mutual = response.view.clusters_seen.contains(&self.replica.cluster());
         let searches = self.sightings.lock().streak(cluster).saturating_add(1);
         let is_new_cluster = self.is_new_cluster();
         let relation = Evidence { address, is_mutual, is_new_cluster, searches }.relation();
@@ -248,7 +250,8 @@ impl HealthMonitor {
         // A cluster that yields must not resume merely because it is no longer new.
         if relation == Relation::Unrelated
             && address == AddressOwner::Unknown
-            && !self.older_clusters().is_empty()
+            && (self.replica.yield_state().is_known_double(cluster)
+                || !self.older_clusters().is_empty())
         {
             return Relation::ProbableDouble;
         }

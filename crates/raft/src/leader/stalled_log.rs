@@ -3,14 +3,15 @@
 //! Heartbeats are small and need no disk. So a leader keeps its lease even if its network loses all
 //! large packets, or its disk hangs. This module watches the commit index and the fsyncs instead.
 //!
-//! Three rules prevent false alarms:
+//! Four rules prevent false alarms:
 //!
 //! - Any progress restarts a timer, so a busy leader has not stalled, however long its queue is.
 //! - A pause of the whole process counts for at most [`SAMPLE_GAP_MAX`].
 //! - A leader hands over only if the other voters could commit without it.
+//! - A leader waits for voters that are catching up, because its successor would have to, too.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -53,11 +54,31 @@ impl StallTimer {
     }
 }
 
+/// Measures for each follower how long it has lacked entries without catching up.
+#[derive(Default)]
+struct FollowerTimers(BTreeMap<NodeId, StallTimer>);
+
+impl FollowerTimers {
+    /// `progress` is a counter that changes whenever `node` receives entries or a part of a base.
+    fn sample(&mut self, node: NodeId, is_behind: bool, progress: u64, elapsed: Duration) {
+        self.0.entry(node).or_default().sample(progress + u64::from(is_behind), progress, elapsed);
+    }
+
+    /// Whether a majority of `voters` has the whole log or is catching up. The leader, which has
+    /// no timer, is part of that majority.
+    fn has_advancing_majority(&self, voters: &BTreeSet<NodeId>, timeout: Duration) -> bool {
+        is_majority(voters, |voter: &NodeId| {
+            self.0.get(voter).is_none_or(|timer| timer.stalled_for < timeout)
+        })
+    }
+}
+
 /// Watches the progress of this node's log for as long as the node runs.
 pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
     let timeout = replica.config().timers.readiness_timeout();
     let mut syncs = StallTimer::default();
     let mut commits = StallTimer::default();
+    let mut followers = FollowerTimers::default();
     loop {
         transfer
             .is_commit_stalled
@@ -75,12 +96,25 @@ pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
         let successors = possible_successors(replica, &metrics);
         if successors.is_empty() || Fault::StuckLeader.is_planted() {
             commits = StallTimer::default();
+            followers = FollowerTimers::default();
             continue;
         }
         let commit_index = metrics.local_committed.map_or(0, |id| id.index());
         commits.sample(metrics.last_log_index.unwrap_or(0), commit_index, elapsed);
 
-        let has_stalled = syncs.stalled_for >= timeout || commits.stalled_for >= timeout;
+        let voter_sets = replica.leadership().voter_sets.clone();
+        let voters: BTreeSet<NodeId> = voter_sets.iter().flatten().copied().collect();
+        let acknowledgements = replica.peers().acknowledgements();
+        for node in voters.into_iter().filter(|node| *node != replica.id()) {
+            let index = acknowledgements.newest(node, metrics.vote).map_or(0, |id| id.index());
+            let progress = index + acknowledgements.snapshot_steps(node);
+            followers.sample(node, index < metrics.last_log_index.unwrap_or(0), progress, elapsed);
+        }
+        let is_catching_up =
+            voter_sets.iter().all(|voters| followers.has_advancing_majority(voters, timeout));
+
+        let has_stalled =
+            syncs.stalled_for >= timeout || (commits.stalled_for >= timeout && !is_catching_up);
         if !has_stalled || transfer.step_down_backoff.is_active() {
             continue;
         }
@@ -186,5 +220,23 @@ mod tests {
 
         timer.sample(1_900, 8, Duration::from_secs(60));
         assert_eq!(timer.stalled_for, SAMPLE_GAP_MAX, "the process was paused");
+    }
+
+    #[test]
+    fn leader_waits_only_while_enough_voters_catch_up() {
+        let voters = BTreeSet::from([1, 2, 3, 4, 5]);
+        // Node 1 leads, and nodes 4 and 5 receive nothing.
+        for (is_second_stuck, third_speed, waits) in
+            [(false, 1, true), (false, 0, false), (true, 1, false)]
+        {
+            let mut followers = FollowerTimers::default();
+            for step in 0..10 {
+                followers.sample(2, is_second_stuck, 900, SAMPLE_INTERVAL);
+                followers.sample(3, true, step * third_speed, SAMPLE_INTERVAL);
+                followers.sample(4, true, 0, SAMPLE_INTERVAL);
+                followers.sample(5, true, 0, SAMPLE_INTERVAL);
+            }
+            assert_eq!(followers.has_advancing_majority(&voters, SAMPLE_INTERVAL * 5), waits);
+        }
     }
 }

@@ -26,6 +26,8 @@ const VERIFICATION_PAUSE_FACTOR: u32 = 20;
 const VERIFICATION_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// The minimum time between attempts to purge a damaged log, each of which begins a new segment.
 const LOG_REPAIR_INTERVAL: Duration = Duration::from_secs(3600);
+/// How long further refusals of a base file that was found intact cause no verification.
+const INTACT_BASE_TRUST_DURATION: Duration = Duration::from_secs(3600);
 
 const REPLACEMENT_ADVICE: &str = "don't restart the node. Free space if its disk is full; \
                                   otherwise check the disk, and replace the node";
@@ -45,6 +47,19 @@ pub(crate) async fn watch_live_segment(replica: &Replica) {
     replica.fail(format!("its log file {} was deleted or moved while it ran", path.display()));
     if let Err(error) = replica.raft().shutdown().await {
         tracing::error!(%error, "consensus did not stop cleanly");
+    }
+}
+
+/// A base file that was found intact after a refusal, so the cause lies with the receiver.
+#[derive(Clone, Copy)]
+struct IntactBase {
+    index: Option<u64>,
+    verified_at: Instant,
+}
+
+impl IntactBase {
+    fn covers(self, index: Option<u64>, now: Instant) -> bool {
+        self.index == index && now < self.verified_at + INTACT_BASE_TRUST_DURATION
     }
 }
 
@@ -69,12 +84,21 @@ impl FileChecks {
     ) {
         let mut verify_at = Instant::now() + FIRST_VERIFICATION_DELAY;
         let mut log_repair_at = Instant::now();
+        let mut intact_base: Option<IntactBase> = None;
+        let mut has_damage = false;
         loop {
             sleep(PRESENCE_CHECK_INTERVAL).await;
             let refusal = replica.peers().take_snapshot_refusal();
-            let is_due =
-                refusal.is_some() || Instant::now() >= verify_at || !self.troubles().is_empty();
+            let refusal = refusal.map(|reason| {
+                let advice = "if this lasts, check the disk and the log of the receiving node";
+                Trouble::new(TroubleKind::SnapshotRefused, reason, advice)
+            });
+            let index = replica.state().base().map(|base| base.marker.index);
+            let now = Instant::now();
+            let is_base_intact = intact_base.is_some_and(|base| base.covers(index, now));
+            let is_due = (refusal.is_some() && !is_base_intact) || now >= verify_at || has_damage;
             if !is_due && has_all_files(replica).await {
+                *self.troubles.lock() = Vec::from_iter(refusal);
                 continue;
             }
 
@@ -84,6 +108,9 @@ impl FileChecks {
             let Ok(damage) = result else { continue };
             verify_at = Instant::now() + VERIFICATION_INTERVAL;
             let pause = started_at.elapsed() * VERIFICATION_PAUSE_FACTOR;
+            has_damage = damage.is_some();
+            intact_base = (refusal.is_some() && !has_damage)
+                .then(|| IntactBase { index, verified_at: Instant::now() });
 
             let is_beyond_repair =
                 damage.as_ref().is_some_and(|damage| damage.kind == TroubleKind::RestartFails);
@@ -91,12 +118,7 @@ impl FileChecks {
                 hand_over().await;
             }
 
-            let mut troubles = Vec::from_iter(damage);
-            if let Some(refusal) = refusal {
-                let advice = "if this lasts, check the disk and the log of the receiving node";
-                troubles.push(Trouble::new(TroubleKind::SnapshotRefused, refusal, advice));
-            }
-            *self.troubles.lock() = troubles;
+            *self.troubles.lock() = damage.into_iter().chain(refusal).collect();
             sleep(pause.min(VERIFICATION_PAUSE_MAX)).await;
         }
     }
@@ -150,4 +172,18 @@ async fn verify_and_repair(
             restart_fails(&error, advice)
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_base_is_verified_again_only_if_it_changed_or_much_later() {
+        let now = Instant::now();
+        let base = IntactBase { index: Some(7), verified_at: now };
+        assert!(base.covers(Some(7), now + VERIFICATION_PAUSE_MAX));
+        assert!(!base.covers(Some(8), now));
+        assert!(!base.covers(Some(7), now + INTACT_BASE_TRUST_DURATION));
+    }
 }

@@ -81,8 +81,6 @@ pub(crate) struct Introductions {
     /// Whether the leader has accepted this node's last health report, and knows this node's
     /// current address.
     known_to_leader: AtomicBool,
-    /// Whether a leader has found that this node has lost acknowledged entries.
-    is_outdated: AtomicBool,
 }
 
 impl Introductions {
@@ -105,7 +103,6 @@ impl Introductions {
             boot_history: Mutex::new(boot_history),
             dir: Arc::downgrade(join_handler.dir()),
             known_to_leader: AtomicBool::new(false),
-            is_outdated: AtomicBool::new(false),
         })
     }
 
@@ -420,24 +417,31 @@ impl Introductions {
     /// Stops this node for good, because it has lost entries that it had acknowledged. Its vote
     /// could elect a leader that lacks those entries, which would undo acknowledged writes.
     pub(crate) async fn stop_as_outdated(&self) {
-        if Fault::UnfencedRollback.is_planted() || self.is_outdated.swap(true, Ordering::AcqRel) {
+        if Fault::UnfencedRollback.is_planted() || !self.replica.record_outdated() {
             return;
         }
         let reason = old_copy_message(self.replica.id());
         self.replica.fence(reason.clone());
 
-        // Mark the directory before the node fails, because the failure ends the process.
-        if let Some(dir) = self.dir.upgrade() {
-            let mark = move || dir.mark_outdated().map_err(std::io::Error::other);
-            if let Err(error) = worker::run("jeton-outdated", mark).await.flatten() {
-                tracing::error!(%error, "the data directory could not be marked as outdated");
+        // Stop voting at once: the marker's fsync may take longer than an election.
+        let stop_consensus = async {
+            if let Err(error) = self.replica.raft().shutdown().await {
+                tracing::warn!(%error, "consensus did not stop cleanly");
             }
-        }
+        };
 
-        self.replica.fail(reason);
-        if let Err(error) = self.replica.raft().shutdown().await {
-            tracing::warn!(%error, "consensus did not stop cleanly");
-        }
+        // Mark the directory before the node fails, because the failure ends the process.
+        let mark_and_fail = async {
+            if let Some(dir) = self.dir.upgrade() {
+                let mark = move || dir.mark_outdated().map_err(std::io::Error::other);
+                if let Err(error) = worker::run("jeton-outdated", mark).await.flatten() {
+                    tracing::error!(%error, "the data directory could not be marked as outdated");
+                }
+            }
+
+            self.replica.fail(reason);
+        };
+        futures::future::join(stop_consensus, mark_and_fail).await;
     }
 
     /// Marks this node as removed from its cluster, which stops its calls to the other members.

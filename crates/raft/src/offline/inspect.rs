@@ -40,6 +40,10 @@ const PAGE_ROWS: usize = 1_000;
 const LOG_READ_BYTES_MAX: usize = 4 << 20;
 /// An upper bound for scans that sorts after the key of every row.
 const KEY_UPPER_BOUND: [u8; 1] = [0xff];
+/// The problem of a directory that a leader has found to be an old copy.
+const OUTDATED_PROBLEM: &str = "the directory is marked OUTDATED: it is an old copy that lacks \
+                                acknowledged writes, so no node starts in it. Use the directory \
+                                of another member if one is left";
 
 /// Why a directory can't be inspected.
 #[derive(Debug, thiserror::Error)]
@@ -285,6 +289,10 @@ impl Inspection {
             Err(error) => inspection.problems.push(error.to_string()),
         }
 
+        if locked_dir.is_outdated()? {
+            inspection.problems.push(OUTDATED_PROBLEM.to_owned());
+        }
+
         // The messages must name the original files, not their copies.
         for text in inspection.problems.iter_mut().chain(&mut inspection.notes) {
             *text = text.replace(&*scratch.to_string_lossy(), &dir.to_string_lossy());
@@ -417,9 +425,17 @@ impl Inspection {
         &self.problems
     }
 
+    /// Removes and returns the problem that the directory is marked as outdated.
+    pub(super) fn take_outdated_problem(&mut self) -> Option<String> {
+        let index = self.problems.iter().position(|problem| problem == OUTDATED_PROBLEM)?;
+        Some(self.problems.remove(index))
+    }
+
     /// Returns whether no data was lost: either no problem was detected, or all were repaired.
     pub(crate) fn is_complete(&self) -> bool {
-        self.problems.len() == self.repaired_count
+        // The files of an outdated directory are intact, and its log can be applied.
+        let damage = self.problems.iter().filter(|problem| problem.as_str() != OUTDATED_PROBLEM);
+        damage.count() == self.repaired_count
     }
 
     /// Returns findings that are not damage, such as leftovers of a crash that the next start

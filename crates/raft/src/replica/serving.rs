@@ -1,6 +1,7 @@
 //! Whether this node may serve. All changes of its [`Health`] are in this file.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use jeton_core::ids::millis;
 use tokio::sync::watch;
@@ -37,8 +38,17 @@ impl Replica {
         self.health.send_replace(Health::Failed(reason.into()));
     }
 
-    /// Marks this node as failed, unless it is stopping or has already failed.
+    /// Records that this node has lost acknowledged entries. Returns `true` to the first caller,
+    /// which must call [`Self::fail`], because the end of consensus no longer fails the node.
+    pub(crate) fn record_outdated(&self) -> bool {
+        !self.is_outdated.swap(true, Ordering::AcqRel)
+    }
+
+    /// Marks this node as failed, unless it is stopping, is outdated or has already failed.
     pub(super) fn record_consensus_stopped(&self, reason: &str) {
+        if self.is_outdated.load(Ordering::Acquire) {
+            return;
+        }
         self.health.send_if_modified(|health| {
             let is_new_failure = !matches!(health, Health::Stopping | Health::Failed(_));
             if is_new_failure {

@@ -10,6 +10,9 @@
 //! |---|---|
 //! | before the file is in place | no file: a member or the older cluster informs the node again |
 //! | before its removal is synced | the file, which the next start with the setting removes |
+//!
+//! A cluster that may have the better data yields only while it sees the older cluster.
+//! `<data>/DOUBLES` lists such older clusters, so that a restarted node still recognises them.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +20,8 @@ use std::sync::{Arc, OnceLock};
 
 use jeton_core::ids::ClusterId;
 use jeton_core::text::hex;
-use jeton_storage::data_dir::{DataDir, YIELDED};
+use jeton_storage::data_dir::{DOUBLES, DataDir, YIELDED};
+use parking_lot::Mutex;
 
 use crate::host::worker;
 use crate::types::trouble::{Trouble, TroubleKind};
@@ -28,6 +32,8 @@ pub(crate) struct OlderClusterState {
     dir: Arc<DataDir>,
     older_cluster: OnceLock<ClusterId>,
     is_stored: AtomicBool,
+    /// The content of the `DOUBLES` file.
+    doubles: Mutex<Vec<ClusterId>>,
 }
 
 impl OlderClusterState {
@@ -56,6 +62,7 @@ impl OlderClusterState {
         Ok(Self {
             dir: Arc::clone(dir),
             is_stored: older_cluster.get().is_some().into(),
+            doubles: Mutex::new(read_doubles(dir)?),
             older_cluster,
         })
     }
@@ -88,6 +95,27 @@ impl OlderClusterState {
         }
     }
 
+    /// Returns whether `cluster` is on record as an older cluster of this deployment.
+    pub(crate) fn is_known_double(&self, cluster: ClusterId) -> bool {
+        self.doubles.lock().contains(&cluster)
+    }
+
+    /// Adds `cluster` to the `DOUBLES` file. After a failure, the next call tries again.
+    pub(crate) async fn remember_double(&self, cluster: ClusterId) {
+        if self.is_known_double(cluster) {
+            return;
+        }
+        let mut doubles = self.doubles.lock().clone();
+        doubles.push(cluster);
+
+        let dir = Arc::clone(&self.dir);
+        let write = move || dir.record_doubles(&doubles).map_err(io::Error::other);
+        match worker::run("jeton-yield", write).await.flatten() {
+            Ok(()) => self.doubles.lock().push(cluster),
+            Err(error) => tracing::warn!(%error, "a restart would forget the older cluster"),
+        }
+    }
+
     /// Returns a problem report for operators if this node refuses all calls because its cluster is
     /// an accidental duplicate of an older cluster.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
@@ -101,6 +129,21 @@ impl OlderClusterState {
         );
         Some(Trouble::new(TroubleKind::OlderCluster, description, &advice))
     }
+}
+
+fn read_doubles(dir: &DataDir) -> io::Result<Vec<ClusterId>> {
+    let file = dir.path().join(DOUBLES);
+    if !dir.disk().exists(&file)? {
+        return Ok(Vec::new());
+    }
+    let bytes = dir.disk().open_to_read(&file)?.read_all()?;
+    let text = String::from_utf8_lossy(&bytes);
+    let doubles: Option<Vec<ClusterId>> =
+        text.lines().map(|line| hex::decode_array(line).map(ClusterId)).collect();
+    doubles.ok_or_else(|| {
+        let message = format!("{} is damaged: remove it if no older cluster runs", file.display());
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    })
 }
 
 #[cfg(test)]
@@ -154,5 +197,15 @@ mod tests {
         disk.damage(Path::new("/d/YIELDED"), Vec::clear);
         let error = reopen_after_power_cut(&disk, &[]).err().unwrap();
         assert!(error.to_string().contains("YIELDED is damaged"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn double_is_recognised_after_a_restart() {
+        let disk = MemDisk::new();
+        reopen_after_power_cut(&disk, &[]).unwrap().remember_double(OLDER).await;
+        let state = reopen_after_power_cut(&disk, &[]).unwrap();
+        assert!(state.is_known_double(OLDER));
+        assert!(!state.is_known_double(ClusterId([8; 16])));
+        assert_eq!(state.older_cluster(), None);
     }
 }

@@ -26,9 +26,15 @@ impl Writes {
         self.login_refusal_reason.lock().take().is_some()
     }
 
+    /// Returns a function that reports why locks are currently refused, if they are.
+    pub(crate) fn lock_refusal(&self) -> Box<dyn Fn() -> Option<ProposeError> + Send + Sync> {
+        let reason = Arc::clone(&self.login_refusal_reason);
+        Box::new(move || reason.lock().clone().map(|why| ProposeError::OlderCluster { why }))
+    }
+
     /// Restricts a command if a member has detected an older cluster at an address in `--join`. If
-    /// the command is a login or acquires a lock, fails it and returns `None`. Otherwise returns
-    /// the sink for its reply. The sink for a logout replaces the reply with an error.
+    /// the command is a login, or acquires or renews a lock, fails it and returns `None`. Otherwise
+    /// returns the sink for its reply. The sink for a logout replaces the reply with an error.
     pub(super) fn check_older_cluster(
         &self,
         command: &Command,
@@ -42,7 +48,9 @@ impl Writes {
         }
 
         let Some(reason) = self.login_refusal_reason.lock().clone() else { return Some(sink) };
-        if is_login(&command.operation) || matches!(command.operation, Operation::Acquire(_)) {
+        if is_login(&command.operation)
+            || matches!(command.operation, Operation::Acquire(_) | Operation::Renew(_))
+        {
             sink.reply(tag, Err(ProposeError::OlderCluster { why: reason }));
             None
         } else if command.operation.ending() >= Ending::Removal {

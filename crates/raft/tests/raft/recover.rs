@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use jeton_core::backup::DEFAULT_PROOF_LIFETIME;
-use jeton_core::command::RevokeFamily;
+use jeton_core::command::{Operation, Renew, RevokeFamily};
 use jeton_core::ids::Generation;
 use jeton_core::reply::{Done, Refusal};
 use jeton_raft::offline::{OfflineError, OperatorKeys, RecoveryReport, RestoreOptions, recover};
@@ -91,10 +91,13 @@ async fn crashed_cluster() -> (Cluster, Family, NodeConfig) {
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_creates_new_cluster_without_modifying_source() {
     let (cluster, mut family, source) = crashed_cluster().await;
+    // An outdated directory may be the last copy, so it causes only a warning.
+    std::fs::File::create_new(source.data_dir.join("OUTDATED")).unwrap();
     let files_before = read_tree(&source.data_dir);
 
     let (_slot, recovery, node) = recover_and_start(&source, false).await;
     assert!(read_tree(&source.data_dir) == files_before, "the source directory was modified");
+    assert!(recovery.outdated_warning.is_some());
     assert_ne!(recovery.restored.cluster, recovery.cluster);
     assert_eq!(node.cluster(), recovery.restored.cluster);
     assert!(
@@ -156,6 +159,13 @@ async fn recovering_twice_creates_a_duplicate_cluster_that_refuses_logins() {
             .iter()
             .any(|reported| reported.kind() == "older_cluster")
     );
+
+    // Locks are neither renewed nor passed to waiting callers.
+    let renew = command(Operation::Renew(Renew { leases: Vec::new() }));
+    let renewal = second_cluster_node.propose(renew, test_deadline()).await;
+    assert!(matches!(renewal, Err(ProposeError::OlderCluster { .. })), "{renewal:?}");
+    assert!(second_cluster_node.lock_refusal()().is_some());
+    assert!(older.lock_refusal()().is_none());
 
     // Rotations still work. A logout takes effect, but returns an error.
     propose_ok(&second_cluster_node, family.rotate().0).await;

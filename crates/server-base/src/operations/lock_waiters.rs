@@ -16,7 +16,7 @@
 //! retried at another node.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use jeton_core::command::{Command, Operation, Withdraw};
@@ -46,6 +46,9 @@ const WITHDRAW_DELAY: Duration = Duration::from_secs(2);
 const UNREADY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the command that withdraws a queue entry.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// See [`Node::lock_refusal`].
+type LockRefusal = Box<dyn Fn() -> Option<ProposeError> + Send + Sync>;
 
 /// Identifies an `Acquire` operation across its retries.
 #[derive(Clone)]
@@ -227,6 +230,7 @@ impl WaiterTables {
 pub struct LockWaiters {
     inner: Mutex<WaiterTables>,
     wakeup: Notify,
+    lock_refusal: OnceLock<LockRefusal>,
 }
 
 impl LockWaiters {
@@ -293,6 +297,17 @@ impl LockWaiters {
     fn reply_to_waiters(&self, queued_at: Position, reply: &Reply) {
         let mut inner = self.inner.lock();
         for waiter in inner.acquire_waiters.remove(&queued_at).unwrap_or_default() {
+            // An older cluster may grant the same lock, so refuse the caller and release the lock.
+            if reply.outcome.is_ok()
+                && let Some(error) = self.lock_refusal.get().and_then(|refusal| refusal())
+            {
+                if let Some(queue) = waiter.caller.queue() {
+                    queue.reply(waiter.caller.slot.0, Err(error));
+                }
+                inner.schedule_withdrawal(waiter);
+                continue;
+            }
+
             match waiter.caller.queue() {
                 Some(queue) => queue.reply(waiter.caller.slot.0, Ok(reply.clone())),
                 // The lock was granted to a caller that has disconnected, so schedule its release.
@@ -439,6 +454,7 @@ impl LockWaiters {
 
     /// Serves this node's waiting callers until the server ends.
     pub async fn run(self: Arc<Self>, node: Node) {
+        self.lock_refusal.get_or_init(|| node.lock_refusal());
         let mut next_scan_at = Instant::now();
         let mut last_ready_at = Instant::now();
         loop {

@@ -4,12 +4,14 @@
 //! openraft assumes that this never happens, so it must not see such a follower's conflicts. They
 //! become failed calls instead, and the follower no longer counts towards the leader's lease.
 
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::AppendError;
 use openraft::type_config::alias::WatchReceiverOf;
+use parking_lot::Mutex;
 
 use super::connect::PeerCallError;
 use crate::types::{AppendResult, LogId, NodeId, TypeConfig, Vote};
@@ -20,12 +22,23 @@ type MetricsReceiver = WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>;
 #[derive(Default)]
 pub(crate) struct Acknowledgements {
     metrics: OnceLock<MetricsReceiver>,
+    snapshot_steps: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl Acknowledgements {
     /// Sets the source of the acknowledgements, once openraft has started.
     pub(crate) fn watch(&self, metrics: MetricsReceiver) {
         self.metrics.get_or_init(|| metrics);
+    }
+
+    /// Records that `node` has received more of a base file, or is installing it.
+    pub(super) fn record_snapshot_step(&self, node: NodeId) {
+        *self.snapshot_steps.lock().entry(node).or_default() += 1;
+    }
+
+    /// Returns a counter that rises while the transfer of a base file to `node` makes progress.
+    pub(crate) fn snapshot_steps(&self, node: NodeId) -> u64 {
+        self.snapshot_steps.lock().get(&node).copied().unwrap_or(0)
     }
 
     /// Returns the newest entry that `node` has acknowledged to the leader that `vote` elected.

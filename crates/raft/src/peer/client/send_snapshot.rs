@@ -102,7 +102,8 @@ pub(crate) async fn send(
     let responses = call_with_timeout(STALL_TIMEOUT, address, call).await?;
 
     let address = address.to_owned();
-    SnapshotSender { address, file, bytes_total, requests: Some(requests), responses }.run().await
+    let sender = SnapshotSender { address, file, bytes_total, requests: Some(requests), responses };
+    sender.run(|| peers.acknowledgements().record_snapshot_step(target)).await
 }
 
 fn step_request(step: Step) -> pb::SnapshotRequest {
@@ -129,8 +130,8 @@ async fn wait_for_capacity(requests: Option<&mpsc::Sender<pb::SnapshotRequest>>)
 
 impl SnapshotSender {
     /// Sends chunks and processes the peer's progress reports, until the transfer succeeds or
-    /// fails.
-    async fn run(mut self) -> Result<Vote, TransferError> {
+    /// fails. Calls `on_progress` for each report that proves that chunks have arrived.
+    async fn run(mut self, on_progress: impl Fn()) -> Result<Vote, TransferError> {
         // The offset of the next chunk. `None` until the peer has reported how many bytes it
         // already has.
         let mut offset = None;
@@ -170,10 +171,18 @@ impl SnapshotSender {
                 Some(Progress::Refused(reason)) => {
                     return Err(TransferError::Refused { address: self.address, reason });
                 }
-                Some(Progress::Installing(_)) => stall_deadline = Instant::now() + STALL_TIMEOUT,
+                Some(Progress::Installing(_)) => {
+                    stall_deadline = Instant::now() + STALL_TIMEOUT;
+                    if self.requests.is_none() {
+                        on_progress();
+                    }
+                }
                 Some(Progress::ReceivedBytes(acked_bytes)) => {
                     if acked_bytes > previous_acked_bytes || offset.is_none() {
                         stall_deadline = Instant::now() + STALL_TIMEOUT;
+                    }
+                    if acked_bytes > previous_acked_bytes && offset.is_some() {
+                        on_progress();
                     }
                     previous_acked_bytes = acked_bytes;
                     // The peer's first progress report states how many bytes it already has. Resume
