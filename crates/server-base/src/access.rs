@@ -17,8 +17,8 @@
 //! from the leader. Methods that are missing from the permission table are refused.
 //!
 //! The OAuth endpoints authenticate OAuth clients themselves, and store the authenticated client in
-//! the [`Caller`]. A call without credentials is anonymous. Protocols use this module only through
-//! `admission`.
+//! the [`Caller`]. A call without credentials is anonymous. Protocols get their permission to act
+//! from `admission`, which calls this module.
 
 mod directory;
 pub mod leader;
@@ -247,7 +247,7 @@ impl Access {
         Actor { name: self.name(caller), from: caller.remote.from, trace: caller.trace }
     }
 
-    /// Returns the caller's name, if the caller is authenticated.
+    /// Returns the name of the caller's OAuth client or identity, if the caller is authenticated.
     fn name(&self, caller: &Caller) -> Option<Arc<str>> {
         if let Some(client) = &caller.client {
             return Some(Arc::clone(&client.name));
@@ -482,11 +482,11 @@ impl Access {
         let Some(directory) = self.directory() else { return Ok(None) };
 
         let (from_leader, invalidations) = {
-            let identity = caller.identity.lock();
-            if let Some(resolved) = &identity.lookup_result {
+            let cache = caller.identity.lock();
+            if let Some(resolved) = &cache.lookup_result {
                 return resolved.clone().map(Some);
             }
-            (identity.from_leader.clone(), identity.invalidations)
+            (cache.from_leader.clone(), cache.invalidations)
         };
 
         // The leader's response counts only as long as this node lags.
@@ -497,11 +497,11 @@ impl Access {
         let lookup_result = directory.find_identity(&caller.credentials(), leader_response);
 
         // Cache the result, unless the cache was invalidated during the lookup.
-        let mut identity = caller.identity.lock();
-        if identity.invalidations == invalidations {
-            identity.lookup_result = Some(lookup_result.clone());
+        let mut cache = caller.identity.lock();
+        if cache.invalidations == invalidations {
+            cache.lookup_result = Some(lookup_result.clone());
         }
-        drop(identity);
+        drop(cache);
 
         if lookup_result.is_ok() {
             caller.remote.mark_identified();

@@ -170,7 +170,8 @@ impl Metrics {
     /// it may be a password: a URL that lacks the colon in `redis://:password@host` sends it as the
     /// user name.
     pub fn report_unknown_redis_user(&self, from: Option<std::net::SocketAddr>) {
-        if !self.has_unknown_redis_user.swap(true, Ordering::Relaxed) {
+        let was_reported = self.has_unknown_redis_user.swap(true, Ordering::Relaxed);
+        if !was_reported {
             let (what, message) = UNKNOWN_REDIS_USER;
             let from = from.map(tracing::field::display);
             tracing::warn!(what, from, "not protected: {message}");
@@ -179,7 +180,8 @@ impl Metrics {
 
     /// Reports that a Redis client relies on a password, although any password is accepted.
     pub fn report_unchecked_password(&self) {
-        if !self.has_unchecked_password.swap(true, Ordering::Relaxed) {
+        let was_reported = self.has_unchecked_password.swap(true, Ordering::Relaxed);
+        if !was_reported {
             let (what, message) = UNCHECKED_PASSWORD;
             tracing::warn!(what, "not protected: {message}");
         }

@@ -8,6 +8,10 @@
 //!
 //! These requests contain whole tokens. A token is never logged and never part of a response, and
 //! its memory is erased when the request ends. Buffers of the HTTP library are not erased.
+//!
+//! A *client* is an OAuth client, represented by [`GatewayClient`] whether it comes from the
+//! settings or from the cluster's state. Admission control works with a `Caller`, to which
+//! `client_caller` attaches the authenticated client's rights.
 
 pub mod admin;
 mod assertion;
@@ -272,15 +276,14 @@ async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> Auth
             // credentials again. Allow at least `CATCH_UP_TIMEOUT`, even past the caller's
             // deadline. Otherwise a caller could use a short deadline to abort the check without
             // leaving an audit record.
-            if let Err(failure) =
-                catch_up(node, deadline.max(Instant::now() + CATCH_UP_TIMEOUT)).await
-            {
+            let catch_up_deadline = deadline.max(Instant::now() + CATCH_UP_TIMEOUT);
+            if let Err(failure) = catch_up(node, catch_up_deadline).await {
                 audit_and_throttle_failure(incoming).await;
                 return Err(failure.into());
             }
             check_credentials()
         }
-        client => client,
+        result => result,
     }
 }
 
@@ -330,13 +333,16 @@ fn client_caller(client: &GatewayClient, request: &Parts, is_revocation: bool) -
         rights.push(ClientRight::Introspect);
     }
     let name = format!("{}/{}", client.tenant, client.id).into();
-    let client = AuthenticatedClient { name, rights };
-    access::caller(&request.extensions).for_oauth_endpoint(Some(client), is_revocation)
+    let authenticated = AuthenticatedClient { name, rights };
+    access::caller(&request.extensions).for_oauth_endpoint(Some(authenticated), is_revocation)
 }
 
 impl ClientRequest {
     /// Parses the form's token as a native or opaque token, keeping only its digest. Returns `None`
     /// if it can't be a token of this tenant.
+    ///
+    /// A native token has Jeton's own format, and begins with `PREFIX`. Any other text is treated
+    /// as an opaque token.
     fn token(&self) -> Result<Option<v1::PresentedToken>, OAuthError> {
         let text = self.form.get("token").ok_or_else(|| OAuthError::missing_parameter("token"))?;
         if !text.starts_with(PREFIX) {

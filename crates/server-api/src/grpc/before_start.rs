@@ -54,6 +54,7 @@ fn status(progress: &StartProgress, started_at: UnixMs) -> pb::GetStatusResponse
         StartupPhase::Waiting => pb::NodeState::Waiting,
         _ => pb::NodeState::Starting,
     };
+    // These are the node's cluster id and node id, if it has them yet.
     let identity = startup.identity;
     pb::GetStatusResponse {
         cluster_id: identity.map_or_else(Bytes::new, |p| Bytes::copy_from_slice(&p.cluster.0)),

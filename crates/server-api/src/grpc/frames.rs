@@ -36,6 +36,7 @@ pub(crate) struct MessageReader {
     unread_bytes: Bytes,
     bytes_max: usize,
     memory_budget: Arc<RequestMemory>,
+    /// The id of the caller to which reserved memory is charged.
     caller: u64,
 }
 

@@ -1,5 +1,9 @@
 //! `SubjectService.GetLoginHistory`: queries all members for a subject's login history, and
 //! combines it with the logins in the replicated state.
+//!
+//! A *subject* is a user. A *family* is the chain of refresh tokens of one login. A *reuse event*
+//! records that a spent refresh token was presented again. Each member keeps its own history
+//! outside the replicated state, and may have gaps.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -50,7 +54,7 @@ pub(super) async fn get_login_history(
     };
 
     let subject = match &selector {
-        // This selector requests the thefts of the whole tenant, so it has no subject.
+        // This selector requests the reuse events of the whole tenant, so it has no subject.
         Whose::Reuses(_) => {
             let mut merged_history = query_all_members(
                 &call.services,

@@ -1,6 +1,11 @@
 //! The table of gRPC methods that don't go through the dispatcher of operations, such as the admin
 //! methods. The table handles their size limits, deadlines and admission, and relays their reads to
 //! the leader if this node lags.
+//!
+//! A service adds its handlers with `method`, `method_in_tenant` or `stream`. A handler runs only
+//! after admission, and must propose its commands through `Call::permit`. Each method also needs an
+//! entry in the permission table (`access::permissions` in `jeton-server-base`), or access control
+//! refuses its calls.
 
 use std::collections::HashMap;
 use std::sync::Arc;

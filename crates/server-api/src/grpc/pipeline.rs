@@ -5,6 +5,9 @@
 //! operations per stream. If too many operations are outstanding, the next message is not read
 //! until results have been sent, so HTTP/2 flow control slows the caller down. An invalid message
 //! closes the stream, after the results of all earlier operations have been sent.
+//!
+//! A *result* is an operation's response or failure, with the tag that the caller gave the
+//! operation. Results may be sent in any order.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -178,9 +181,9 @@ async fn write_responses(
         let mut reservation = std::mem::take(&mut ready.memory);
         let mut results = dispatcher.results(ready, &queue).into_iter().peekable();
         while results.peek().is_some() {
-            let (results, bytes) = take_result_batch(&mut results);
-            let capacity = bytes + results.len() * FIELD_HEADER_BYTES_MAX;
-            let response = v1::PipelineResponse { results };
+            let (batch, bytes) = take_result_batch(&mut results);
+            let capacity = bytes + batch.len() * FIELD_HEADER_BYTES_MAX;
+            let response = v1::PipelineResponse { results: batch };
             let message =
                 Ok(frames::encode_frame(capacity, |out| pipeline::encode_response(&response, out)));
             drop(response);

@@ -1,6 +1,9 @@
 //! `SubjectService`: exports and erases the personal data of a subject.
 //!
 //! Each call runs for a limited time, a few rows per step, and returns a cursor for the next call.
+//!
+//! A *subject* is a user. The API carries the encoded cursor as a page token. The caller must
+//! repeat the call until the returned token is empty.
 
 use std::time::Duration;
 

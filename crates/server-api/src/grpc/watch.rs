@@ -8,6 +8,11 @@
 //! To check that it is up to date, a watcher sends a heartbeat request (a *probe*). The node waits
 //! for a read barrier, sends all events up to that barrier, and then sends the heartbeat response
 //! (an *echo*).
+//!
+//! A *position* numbers a command in the order in which the cluster applies commands. An *event*
+//! lists the `changes`, such as revocations, that one command made. A *snapshot* here is the list
+//! of all revocations in force, not a Raft snapshot. A *sweep* is the background scan that marks
+//! the logins that match a revocation by criteria.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -360,6 +365,8 @@ impl Watcher {
     }
 
     /// Sends all events that this node has applied, at least up to `min_position`.
+    ///
+    /// Unlike the free function `catch_up`, this method waits for no read barrier.
     async fn catch_up(&mut self, min_position: Position) -> Result<(), Failure> {
         // The caller's permissions may have changed since the stream began.
         self.caller.invalidate_identity();

@@ -61,6 +61,7 @@ pub(crate) struct JsonMethodHandler {
     /// The method's gRPC path.
     path: PathAndQuery,
     request_schema: &'static MessageSchema,
+    /// The schema of the response.
     output: &'static MessageSchema,
     route: Route,
 }
@@ -150,7 +151,8 @@ impl JsonMethodHandler {
         // A small body needs no memory reservation.
         let content_length = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
         let mut body = BodyReader::new(body, *max, deadline);
-        if !body.read_beyond(SMALL_REQUEST_BYTES).await.map_err(to_problem)? {
+        let is_large = body.read_beyond(SMALL_REQUEST_BYTES).await.map_err(to_problem)?;
+        if !is_large {
             return Ok((body.bytes, None));
         }
 

@@ -1,6 +1,9 @@
 //! Looks up identities by certificate or API key, in a cached index of the cluster's identities.
 //! The state counts changes to identities, and the index is rebuilt when that counter has changed.
 //! A lookup therefore reads only one row, from memory.
+//!
+//! An *identity* is a named account with certificates, API keys and grants. A *grant* gives it a
+//! role in one tenant or in the whole cluster.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -82,11 +85,11 @@ impl IdentityDirectory {
         let index = self.index.load_full();
 
         let update = node.view(|rows, _| {
-            let changes = identity::change_count(rows)?;
-            if changes == index.change_count {
+            let change_count = identity::change_count(rows)?;
+            if change_count == index.change_count {
                 return Ok(None);
             }
-            identity::identities(rows).map(|identities| Some((changes, identities)))
+            identity::identities(rows).map(|identities| Some((change_count, identities)))
         });
         let Some((change_count, identities)) = update.map_err(|error| state_unreadable(&error))?
         else {

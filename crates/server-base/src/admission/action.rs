@@ -132,7 +132,7 @@ impl Action {
 }
 
 /// Returns whether this module classifies `request` as [`CoreOperation::is_revocation`] does. For a
-/// transaction, each part is compared.
+/// transaction, each of its operations is compared.
 ///
 /// Admission runs before a request is decoded, so it needs its own list of the requests that are
 /// revocations. Debug builds call this function for every request, to check that list.

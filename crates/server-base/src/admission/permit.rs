@@ -1,5 +1,9 @@
 //! The [`Permit`] that a caller gets when its action is admitted. Commands can be proposed only
 //! through a permit.
+//!
+//! A *reply* is what the state machine returns for a command. A *refusal* is a negative outcome
+//! under the state machine's rules, such as "not found". A *failure* is an error of the call
+//! itself, such as a timeout.
 
 use std::sync::Arc;
 
@@ -73,7 +77,7 @@ impl Permit {
         let Some(entry) = &self.entry else { return };
 
         let mut request = request.clone();
-        // Log only the parts of a transaction that revoke a login.
+        // Log only the operations of a transaction that revoke a login.
         if let Request::Transact(transaction) = &mut request {
             transaction.compare.clear();
             transaction.then.retain(ends_login);

@@ -18,7 +18,7 @@
 //!   and the next start creates another key.
 //! - If it crashed while writing a batch, only some of the lines may be in the file. An incomplete
 //!   last line is truncated, because it was never acknowledged. Any other invalid content is left
-//!   in place, and `verify` reports it.
+//!   in place, and verification reports it.
 //! - If it crashed right after a rotation, there is no current file. Sequence numbers continue
 //!   after the last line of the rotated file.
 //!
@@ -170,6 +170,9 @@ impl AuditFiles {
     }
 
     /// Appends lines and fsyncs them. On an error, none of them counts as written.
+    ///
+    /// Each line must be a JSON object without its closing brace, as `line::format_line` returns
+    /// it.
     pub(super) fn append(&mut self, lines: &[String]) -> io::Result<()> {
         let (mut file, mut offset) = self.open_current()?;
         if self.head.sequence == 0 && offset > 0 {

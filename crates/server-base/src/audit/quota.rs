@@ -1,6 +1,9 @@
 //! Rate-limits the audit lines that callers can cause in any number: lines for refused calls, and
 //! for the logouts of individual logins. Beyond the per-second quota, identical events are
 //! aggregated into one line.
+//!
+//! The quota has no clock. `Audit::flush_aggregated` replaces it with an empty one each second, and
+//! writes its aggregates.
 
 use std::collections::HashMap;
 

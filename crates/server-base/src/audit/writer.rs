@@ -1,4 +1,6 @@
 //! The audit log's writer thread. Lines that arrive during a write share one fsync (group commit).
+//!
+//! The thread writes nothing until `Audit::run_reporter` sends it `Job::Begin`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -125,7 +127,8 @@ impl AuditWriter {
     pub(super) fn send(&self, job: Job) {
         if let Err(TrySendError::Full(_)) = self.jobs.try_send(job) {
             self.shared.counters.lines_lost.fetch_add(1, Ordering::Relaxed);
-            if !self.shared.failing.swap(true, Ordering::Relaxed) {
+            let was_failing = self.shared.failing.swap(true, Ordering::Relaxed);
+            if !was_failing {
                 error!("the audit log can't keep up: some lines are missing");
             }
         }
@@ -159,14 +162,15 @@ fn run(mut log: AuditFiles, inbox: &Receiver<Job>, shared: &WriterState) {
     loop {
         match inbox.recv() {
             Ok(Job::Begin(cluster_head)) => {
-                if let Some((sequence, code)) = cluster_head {
-                    log.reconcile_with_cluster(sequence, code);
+                if let Some((sequence, mac)) = cluster_head {
+                    log.reconcile_with_cluster(sequence, mac);
                 }
                 break;
             }
             Ok(Job::Line(..)) if early_jobs.len() >= QUEUED_LINES_MAX => {
                 shared.counters.lines_lost.fetch_add(1, Ordering::Relaxed);
-                if !shared.failing.swap(true, Ordering::Relaxed) {
+                let was_failing = shared.failing.swap(true, Ordering::Relaxed);
+                if !was_failing {
                     error!("the audit log waits for the cluster: some lines are missing");
                 }
             }
@@ -248,7 +252,8 @@ fn write_batch(
         }
         Err(error) => {
             shared.counters.lines_lost.fetch_add(line_count, Ordering::Relaxed);
-            if !shared.failing.swap(true, Ordering::Relaxed) {
+            let was_failing = shared.failing.swap(true, Ordering::Relaxed);
+            if !was_failing {
                 error!(%error, "the audit log can't be written: lines are lost");
             }
         }

@@ -12,6 +12,9 @@ use tokio::time::Instant;
 use crate::calls::failures::{self, state_unreadable};
 
 /// Reads the state that this node has applied.
+///
+/// The state may be stale unless [`catch_up`] was called first. No command is applied while `read`
+/// runs, so it must read only a few rows, and must not call this function again.
 pub fn read_state<T>(
     node: &Node,
     read: impl FnOnce(&View<'_>, &Meta) -> Result<T, TablesError>,
@@ -29,7 +32,8 @@ pub async fn wait_for_read_point(
     point.map_err(|error| failures::from_read_error(&error, failures::leader_address(node)))
 }
 
-/// Waits until this node has applied all acknowledged changes, and returns the cluster's clock.
+/// Waits until this node has applied all acknowledged writes, and returns the cluster's clock.
+/// Other modules call this wait a *read barrier*.
 pub async fn catch_up(node: &Node, deadline: Instant) -> Result<UnixMs, Failure> {
     wait_for_read_point(node, Consistency::Linearizable, deadline).await.map(|point| point.now)
 }

@@ -77,7 +77,7 @@ pub async fn call_other_members<Q: UnaryRequest>(
     let Some(call) = encode_request(Q::PATH, &message.encode_to_vec()) else { return Vec::new() };
     let responses = node.query_peers(call, deadline).await.into_iter();
     let decode = |response| decode_response(response).and_then(decode_message).ok();
-    responses.map(|(node, response)| (node, response.and_then(decode))).collect()
+    responses.map(|(member_id, response)| (member_id, response.and_then(decode))).collect()
 }
 
 fn encode_request(path: &str, message: &[u8]) -> Option<Bytes> {
@@ -105,11 +105,11 @@ pub fn decode_request(request: &Bytes) -> Option<(&'static str, Bytes)> {
 
 /// Encodes the response to a relayed call.
 pub fn encode_response(result: Result<Bytes, Failure>) -> Bytes {
-    let (kind, message) = match result {
+    let (marker, message) = match result {
         Ok(message) => (SUCCESS_MARKER, message),
         Err(failure) => (FAILURE_MARKER, v1::Failure::from(failure).encode_to_vec().into()),
     };
-    [&[kind][..], &message].concat().into()
+    [&[marker][..], &message].concat().into()
 }
 
 #[cfg(test)]

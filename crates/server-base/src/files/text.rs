@@ -31,7 +31,8 @@ pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     let _wait = Wait::for_file(path);
     let mut bytes = Vec::new();
     let file = std::fs::OpenOptions::new().read(true).open(path)?;
-    if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+    let bytes_read = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes_read as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other("it has more than 16 MiB: check that it is the right file"));
     }
     Ok(bytes)

@@ -160,6 +160,9 @@ impl Share {
     }
 
     /// Counts an operation, or fails with the limit that the operation would exceed.
+    ///
+    /// `multiplier` scales the limits. It is 2 for revocations, so that a throttled caller can
+    /// still log users out.
     pub(super) fn try_acquire(
         &self,
         now: Instant,

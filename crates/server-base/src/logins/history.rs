@@ -105,7 +105,7 @@ pub struct HistoryResult {
 
 impl History {
     /// Creates a history in `data_dir` that keeps events for `retention_days`. Events are only
-    /// queued until [`Self::start`] is called. Dropped events are counted in `lost`.
+    /// queued until [`Self::start`] is called. Dropped events are counted in `lost_event_count`.
     pub fn new(
         data_dir: &Path,
         retention_days: u64,

@@ -1,6 +1,10 @@
 //! Counts the outcomes of operations when their results are sent. Counting an operation takes at
 //! most two atomic additions, and no lock or allocation. Failures are rare, and are counted in a
 //! [`Tally`].
+//!
+//! A *refusal* is a negative outcome under the state machine's rules, such as "not found". A
+//! *failure* is an error of the call itself, such as a timeout. The API calls the responses to a
+//! transaction's operations `answers`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -11,8 +11,9 @@ use prost::Message;
 /// A node's values of the settings on which all members must agree.
 #[derive(Clone, PartialEq, Message)]
 pub struct SharedSettings {
-    /// The values by the settings' names. Any identity can read them in a problem, so they must not
-    /// contain secrets. Their format must be the same in all releases.
+    /// The values by the settings' names. Any identity can read them in the cluster's status if
+    /// they differ, so they must not contain secrets. Their format must be the same in all
+    /// releases.
     #[prost(btree_map = "string, string", tag = "101")]
     pub values: BTreeMap<String, String>,
 }

@@ -246,6 +246,9 @@ impl Dispatcher {
         }
     }
 
+    /// Decodes an admitted operation. Submits a write, or appends a read to `reads`, which the
+    /// calling function must then serve. On an error, nothing has been queued, so the calling
+    /// function must respond.
     fn dispatch_one(
         self: &Arc<Self>,
         operation: v1::Operation,
@@ -386,6 +389,8 @@ impl Dispatcher {
         Ok(combined_mac_check)
     }
 
+    /// Submits a command. Its tag at the node is the queue's `slot`, not the tag that the caller
+    /// chose.
     fn submit(&self, permit: &Permit, command: Command, slot: Slot, call: OperationContext) {
         let OperationContext { received_at, deadline, queue, .. } = call;
         // An `Acquire` may have to wait for its lock. Send its reply to `LockWaiters`, which delays

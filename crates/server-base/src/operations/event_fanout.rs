@@ -43,10 +43,12 @@ impl EventSink for EventFanout {
         }
     }
 
+    /// Called once readers can see the effects of the applied commands.
     fn visible(&self) {
         self.feeds.wake_touched();
     }
 
+    /// Passes on a notice that a lock has changed, or that a queued request for it was decided.
     fn lease(&self, notice: LeaseNotice) {
         self.lock_waiters.handle_notice(notice);
     }

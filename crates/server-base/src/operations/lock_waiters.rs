@@ -14,6 +14,10 @@
 //! If a caller disconnects or times out, its entry is withdrawn after [`WITHDRAW_DELAY`]. The state
 //! machine ignores the withdrawal if the entry has a newer request, which means that the caller has
 //! retried at another node.
+//!
+//! Two kinds of queues appear here: a lock's replicated queue of requests, and the in-memory
+//! `ResponseQueue` through which a caller gets its response. Variables named `queue` are response
+//! queues.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock, Weak};

@@ -10,6 +10,10 @@
 //! token get the same successor: the first rotation returns the successor that was minted for it,
 //! and concurrent or retried rotations get that successor from its seal. The first token of a
 //! family is derived from the request id, so that a retry returns the same token.
+//!
+//! A *family* is the chain of refresh tokens of one login. A *seal* is a successor's secret,
+//! encrypted so that only the presented token can decrypt it. A *native* token has Jeton's format,
+//! with a family id and a MAC, whereas an *opaque* token has no structure.
 
 use std::sync::Arc;
 
@@ -75,6 +79,7 @@ fn mint_first_token(
         return Err(Violation::new("secret_digest", problem).into());
     }
 
+    // A `RequestName` holds the request id, by which the cluster recognizes a retry.
     let request_name = create.request.as_mut();
     let request_name =
         request_name.ok_or_else(|| Violation::new("request", "is missing: name the request"))?;

@@ -1,5 +1,8 @@
 //! The state of an in-flight operation: its caller's tag, and the data needed to build its response
 //! from the node's reply.
+//!
+//! A *reply* comes from the state machine, and a *response* goes to the caller. In type names, a
+//! *part* is one operation of a transaction.
 
 use std::sync::Arc;
 

@@ -1,5 +1,9 @@
 //! Serves the reads of one message. Reads with the same consistency share one read barrier, and are
 //! then served from this node's rows.
+//!
+//! The dispatcher has already admitted each read, and has registered it in a *slot* of the caller's
+//! `ResponseQueue`. This module completes that slot, or hands it to `LockWaiters`. A `ReadPoint` is
+//! the position and time that a read barrier returns.
 
 pub(crate) mod local;
 pub(crate) mod queries;
@@ -136,9 +140,9 @@ impl ReadExecutor {
                 }
                 started_count += 1;
 
-                let reads = self.paced_reads(pending, queue);
-                let plan = match reads.acquire(pending.deadline).await {
-                    Ok(_permit) => self.plan_read(pending, reads, read_point, queue),
+                let paced_reads = self.paced_reads(pending, queue);
+                let plan = match paced_reads.acquire(pending.deadline).await {
+                    Ok(_permit) => self.plan_read(pending, paced_reads, read_point, queue),
                     Err(failure) => ReadPlan::Ready(Err(failure.into())),
                 };
 

@@ -505,6 +505,8 @@ pub(crate) fn operation_result(tag: u64, result: Result<Response, Failure>) -> v
 }
 
 impl ReplySink for ResponseQueue {
+    /// Queues the state machine's reply. Here `tag` is the operation's `Slot`, not the tag that the
+    /// caller chose.
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
         let mut inner = self.inner.lock();
         let Some(pending) = inner.close_slot(Slot(tag)) else { return };

@@ -1,5 +1,9 @@
 //! Converts replies of the node into responses, and adds the MACs of the tokens that were issued. A
 //! transaction may issue several.
+//!
+//! A *reply* comes from the state machine, and a *response* goes to the caller. A *part* is one
+//! operation of a transaction. The functions named `write_…` only build responses, and send
+//! nothing.
 
 use std::sync::Arc;
 

@@ -82,6 +82,8 @@ pub async fn execute(
 }
 
 /// Executes operations, and waits for all results, which are in any order.
+///
+/// `queue` must have no other operations, because this function takes every result from it.
 pub async fn execute_all(
     dispatcher: &Arc<Dispatcher>,
     operations: Vec<v1::Operation>,

@@ -80,6 +80,7 @@ impl Account {
         (previous_usage < max).then_some(guard)
     }
 
+    /// Adds `amount` to this account and to the node's. Returns this account's previous usage.
     fn add(&self, resource: Resource, amount: usize) -> usize {
         if let Some(node) = &self.node {
             node.add(resource, amount);
@@ -168,8 +169,8 @@ pub(crate) fn evict_if_full<K, V>(callers: &mut HashMap<K, V>, is_needed: impl F
     }
 }
 
-/// Returns when to send the next delayed refusal. That is `last + interval`, but no sooner than
-/// `delay_min` and no later than [`REFUSAL_DELAY_MAX`] from now.
+/// Returns when to send the next delayed refusal. That is `last_refusal_at + interval`, but no
+/// sooner than `delay_min` and no later than [`REFUSAL_DELAY_MAX`] from now.
 pub(crate) fn next_refusal_time(
     last_refusal_at: Instant,
     interval: Duration,

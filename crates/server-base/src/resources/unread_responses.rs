@@ -14,6 +14,9 @@
 //!
 //! These rules also apply to pipelines. Other streams have their own limits, such as a watch's send
 //! timeout.
+//!
+//! This module closes no connection itself. `connections::accept` polls `reader_state`, and closes
+//! a stalled connection.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -7,6 +7,10 @@
 //!
 //! This cache of a feed's newest entries is called the *tail*. A watcher that needs older entries
 //! reads them directly from the state.
+//!
+//! A *feed* is a tenant's replicated list of revocations, ordered by the position of their
+//! commands. A watcher must keep its `Arc<Feed>` while it waits, because `Feeds` holds only weak
+//! references.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Weak};

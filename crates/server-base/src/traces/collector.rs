@@ -67,10 +67,10 @@ impl Collector {
                 .or_else(|| read_variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
         };
 
-        let is_set = |(name, off)| {
+        let disables_tracing = |(name, off)| {
             read_variable(name).is_some_and(|(_, value)| value.eq_ignore_ascii_case(off))
         };
-        if DISABLING_VARIABLES.into_iter().any(is_set) {
+        if DISABLING_VARIABLES.into_iter().any(disables_tracing) {
             return Ok(None);
         }
 

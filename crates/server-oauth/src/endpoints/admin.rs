@@ -1,4 +1,7 @@
 //! `OauthClientService`: manages clients of the OAuth endpoints, for operators.
+//!
+//! Updates use optimistic concurrency: a request contains the client's current `version`, or 0 for
+//! a new client. `Call::change` proposes the update, and returns the new version.
 
 use jeton_core::command::{Operation, SetOauthClient};
 use jeton_core::ids::ClientId;
@@ -42,9 +45,9 @@ async fn set_oauth_client(
         version,
     };
     let operation = Operation::SetOauthClient(Box::new(update));
-    let version = call.change(operation).await?;
+    let new_version = call.change(operation).await?;
 
-    let client = wire::to_pb(&tenant, &id, &KeptOauthClient { client, version });
+    let client = wire::to_pb(&tenant, &id, &KeptOauthClient { client, version: new_version });
     Ok(pb::SetOauthClientResponse { client: Some(client) })
 }
 

@@ -49,6 +49,9 @@ pub(super) struct Assertion {
 
 /// Verifies an assertion for the request's path. Each assertion is accepted only once across all
 /// endpoints.
+///
+/// The caller must pass the outcome to `record_authentication`, which audits and throttles
+/// failures.
 pub(super) async fn verify(
     incoming: UnauthenticatedRequest<'_>,
     assertion: &str,
@@ -134,13 +137,12 @@ fn validity_if_current(claims: &Claims, now: f64) -> Option<Range<f64>> {
 /// Records the assertion's `jti` in the cluster to prevent replay. Fails if the client has used
 /// this `jti` before, at any node.
 async fn consume_jti(
-    unauthenticated: UnauthenticatedRequest<'_>,
+    incoming: UnauthenticatedRequest<'_>,
     client: &GatewayClient,
     jti: &str,
     validity: Range<f64>,
 ) -> Result<(), OAuthError> {
-    let UnauthenticatedRequest { endpoints, request, is_revocation, deadline, .. } =
-        unauthenticated;
+    let UnauthenticatedRequest { endpoints, request, is_revocation, deadline, .. } = incoming;
     let seen_once = v1::SeenOnceRequest {
         tenant: client.tenant.clone(),
         request: Some(random_request_name()?),

@@ -65,8 +65,8 @@ impl ClientCredentials {
         (client.id == *self.id) & is_valid
     }
 
-    /// Returns whether the credentials match a stored client. The caller has already compared the
-    /// id.
+    /// Returns whether the credentials match a stored client. The id is not compared, because the
+    /// client was looked up by it.
     fn matches_stored(&self, client: &OauthClient, now: UnixMs) -> bool {
         let Some(presented) = &self.secret else { return client.kind == OauthKind::Public };
         let is_active = |secret: &&ApiKey| secret.ends_at.is_none_or(|at| at > now);
@@ -156,13 +156,13 @@ impl Clients {
                 break;
             }
             let Ok(id) = ClientId::new(&credentials.id) else { break };
-            for (client_tenant, _, client) in find_stored(&id)? {
-                let is_match = tenant.is_none_or(|tenant| client_tenant.as_str() == tenant);
-                if is_match && credentials.matches_stored(&client.client, now) {
+            for (client_tenant, _, stored) in find_stored(&id)? {
+                let is_in_tenant = tenant.is_none_or(|tenant| client_tenant.as_str() == tenant);
+                if is_in_tenant && credentials.matches_stored(&stored.client, now) {
                     matching_clients.push(Arc::new(from_stored(
                         &client_tenant,
                         id.as_str(),
-                        client.client,
+                        stored.client,
                     )));
                 }
             }

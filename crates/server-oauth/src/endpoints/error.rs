@@ -18,6 +18,7 @@ const RETRY_AFTER_S: u64 = 1;
 pub(super) struct OAuthError {
     status: StatusCode,
     error: &'static str,
+    /// Must contain only characters that `is_allowed_in_description` accepts.
     description: String,
     retry_after_s: Option<u64>,
 }
@@ -69,10 +70,12 @@ impl OAuthError {
         Self::invalid_request("the body did not arrive in time, or was cut off")
     }
 
+    /// The deadline header is malformed.
     pub(super) fn deadline() -> Self {
         Self::invalid_request("the header Jeton-Deadline-Ms is malformed: send milliseconds")
     }
 
+    /// The token has surrounding characters, such as quotes or the prefix `Bearer`.
     pub(super) fn pasted() -> Self {
         Self::invalid_request(
             "the parameter token has more than a token: send it without quotes, blanks, line end \
@@ -80,6 +83,7 @@ impl OAuthError {
         )
     }
 
+    /// The request uses two authentication methods, or contains two different client ids.
     pub(super) fn two_methods() -> Self {
         Self::invalid_request(
             "the client authenticates in two ways, or under two names: use the header \
@@ -87,6 +91,7 @@ impl OAuthError {
         )
     }
 
+    /// The credentials match clients of several tenants.
     pub(super) fn which_tenant() -> Self {
         Self::invalid_request(
             "several tenants have a client of this name: call /t/ and the tenant's name, and then \

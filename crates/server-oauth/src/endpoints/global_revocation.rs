@@ -141,6 +141,9 @@ pub(super) async fn handle_request(
 }
 
 /// Authenticates the caller as an identity with an API key, or as an OAuth client.
+///
+/// Returns the caller for admission control, and the details that decide which identity provider's
+/// users it may log out.
 async fn authenticate_caller(
     incoming: UnauthenticatedRequest<'_>,
     tenant: &TenantId,
@@ -159,7 +162,7 @@ async fn authenticate_caller(
     }
 
     let mut issuer = None;
-    let client = if is_bearer {
+    let auth_result = if is_bearer {
         assertion::verify(incoming, credential, AssertionSource::AsBearer).await.map(|assertion| {
             issuer = assertion.provider;
             assertion.client
@@ -168,8 +171,8 @@ async fn authenticate_caller(
         authenticate(incoming, &Form::default()).await
     };
 
-    let client = record_authentication(incoming, client).await;
-    let client = client.map_err(OAuthError::into_failure)?;
+    let client =
+        record_authentication(incoming, auth_result).await.map_err(OAuthError::into_failure)?;
     Ok((
         client_caller(&client, incoming.request, incoming.is_revocation),
         GlobalRevocationCaller { client: Some(client), issuer },

@@ -9,6 +9,9 @@
 //! - for a resource server, everything except access tokens for its audience.
 //!
 //! Callers that accept only signed responses get them from the tenant's issuer (RFC 9701).
+//!
+//! A *family* is the chain of refresh tokens of one login. A *reference token* is an opaque access
+//! token that is stored as a record. *Members* are the fields of the JSON response.
 
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};

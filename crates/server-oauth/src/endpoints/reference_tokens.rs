@@ -6,9 +6,10 @@
 //!  record (the client's `access_token_kind`, digest of the text) = {"client_id":"web","scope":…}
 //! ```
 //!
-//! A token is active while its record exists, is not expired or consumed, and has no revoked root.
-//! Its `nbf` and `exp` claims must allow its use, too. A record only counts as a token if its value
-//! is a JSON object with a `client_id`; a sealed record, for instance, does not.
+//! A token is active while its record exists and is neither expired nor consumed, and while no
+//! revocation covers it. Its `nbf` and `exp` claims must allow its use, too. A record only counts
+//! as a token if its value is a JSON object with a `client_id`; a sealed record, for instance, does
+//! not.
 
 use bytes::Bytes;
 use jeton_core::command::{Command, Operation, SetLocalChecks};
@@ -33,6 +34,7 @@ pub(super) struct ReferenceToken {
     /// The client to which the token was issued.
     pub(super) client: String,
     record: Box<v1::Record>,
+    /// The position of the state that was read. The response reports it as `jeton_position`.
     position: u64,
 }
 

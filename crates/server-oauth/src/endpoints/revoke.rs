@@ -12,6 +12,10 @@
 //! | a reference access token | 200: its record is deleted |
 //! | a signed access token | 200: its `jti` is denied |
 //! | no quorum | 503, `Retry-After` (§2.2.1) |
+//!
+//! A *family* is the chain of refresh tokens of one login. A token is *spent* once it has been
+//! rotated, and *swept* once cleanup has removed its rows. A client's `Reach` states whose tokens
+//! it may revoke.
 
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
@@ -136,7 +140,8 @@ fn hidden_family_owner(
     Ok(client.ok().map(|client| client.to_string()))
 }
 
-/// Generates a random request id. OAuth callers send none, and may safely repeat a request.
+/// Generates a random request id, in the message that the API calls `RequestName`. OAuth callers
+/// send none, and may safely repeat a request.
 pub(super) fn random_request_name() -> Result<v1::RequestName, OAuthError> {
     Ok(v1::RequestName { id: Bytes::copy_from_slice(&random::<16>()?), age_ms: 0 })
 }

@@ -39,6 +39,9 @@ impl GatewayClient {
     }
 
     /// Returns the source of the client's keys, if it has any.
+    ///
+    /// The field `tenant` of the result holds `keys_name`, because the verifier looks up keys by
+    /// that field.
     pub fn token_keys(&self) -> Option<TokenKeys> {
         let file = self.keys.clone()?;
         Some(TokenKeys { tenant: self.keys_name(), file, issuer: None })

@@ -1,6 +1,9 @@
 //! Verifies tenants' signed access tokens (JWT) with public keys from files. The files are read at
 //! startup and reloaded periodically, since authorization servers rotate their keys. If a reload
 //! fails, the error is logged once, and the previous keys stay in use.
+//!
+//! A second `TokenVerifier` verifies the assertions of OAuth clients. There, each `tenant` is the
+//! lookup key from `GatewayClient::keys_name` instead of a tenant's name.
 
 use std::io;
 use std::path::PathBuf;
@@ -188,7 +191,8 @@ impl TokenVerifier {
                     source.has_reload_failed.store(false, Ordering::Release);
                 }
                 Err(error) => {
-                    if !source.has_reload_failed.swap(true, Ordering::AcqRel) {
+                    let had_failed = source.has_reload_failed.swap(true, Ordering::AcqRel);
+                    if !had_failed {
                         let reason = error_chain(&error);
                         error!(tenant, why = reason, "the keys of access tokens can't be reloaded");
                     }
@@ -226,10 +230,10 @@ impl TokenVerifier {
                     &key.public_key,
                     &validation,
                 ) {
-                    Ok(token) if source.config.matches_issuer(&token.claims) => {
+                    Ok(decoded) if source.config.matches_issuer(&decoded.claims) => {
                         return Verification::Signed {
-                            kind: token.header.typ,
-                            claims: token.claims,
+                            kind: decoded.header.typ,
+                            claims: decoded.claims,
                         };
                     }
                     Ok(_) => is_other_issuer = true,

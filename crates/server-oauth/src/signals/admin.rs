@@ -1,4 +1,8 @@
 //! `SignalService`: the admin methods that manage tenants' issuers and event streams.
+//!
+//! An *issuer* holds the URL and the keys with which a tenant's events are signed. A *stream* is
+//! one receiver's subscription to a tenant's security events. An update contains the `version` that
+//! was read, or 0 if nothing was stored, so it fails after a concurrent update.
 
 use std::sync::Arc;
 
@@ -114,9 +118,9 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
 
     let set_command = SetIssuer { tenant: tenant.clone(), issuer: Some(issuer.clone()), version };
     let operation = Operation::SetIssuer(Box::new(set_command));
-    let version = call.change(operation).await?;
+    let new_version = call.change(operation).await?;
 
-    let issuer = wire::issuer_to_pb(&tenant, &StoredIssuer { issuer, version });
+    let issuer = wire::issuer_to_pb(&tenant, &StoredIssuer { issuer, version: new_version });
     Ok(pb::SetIssuerResponse { issuer: Some(issuer) })
 }
 

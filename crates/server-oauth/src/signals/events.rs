@@ -15,6 +15,10 @@
 //! | a user suspended, resumed | `account-disabled`, `account-enabled` | user |
 //! | something else suspended | `session-revoked` | what was suspended |
 //! | a signal | the signal's event type | user, and perhaps a device |
+//!
+//! A feed entry lists the changes that one command made. A *signal* is an event that was submitted
+//! with `SendSignal`. "Subject" has two meanings: a `SubjectId` is a user, whereas an event's
+//! subject is the JSON object that identifies what the event is about.
 
 use std::sync::Arc;
 

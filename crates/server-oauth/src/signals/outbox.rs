@@ -4,6 +4,14 @@
 //! A receiver acknowledges events one by one (RFC 8936 §2.4), and not always in order. So its
 //! progress has two parts: the position `through` which all events are acknowledged, and the short
 //! list `ahead` of later events that were acknowledged out of order.
+//!
+//! The *feed* is the tenant's replicated list of revocations. A `Position` identifies a command in
+//! it. One command may cause several events, so an `EventPosition` adds `part`, a hash that
+//! distinguishes and orders them.
+//!
+//! Push delivery and polling use an outbox in the same way: they `read` it, send its `due_events`,
+//! and pass the result of `progress_after` to `store_progress`. That last call doesn't update the
+//! outbox in memory.
 
 use std::collections::HashSet;
 
@@ -109,6 +117,7 @@ pub(crate) struct ReadLimit {
 }
 
 impl ReadLimit {
+    /// Limits only the number of new events.
     pub(crate) const fn items(new_events_max: usize) -> Self {
         Self { new_events_max, refused_events: 0, feed_entries_max: usize::MAX }
     }
@@ -222,14 +231,16 @@ impl Outbox {
         }
 
         let cursor = cursor.unwrap_or_default();
-        if outbox.rescan(node, &cursor.pending_positions)? {
+        let is_rescan_complete = outbox.rescan(node, &cursor.pending_positions)?;
+        if is_rescan_complete {
             outbox.scanned_to = outbox.scanned_to.max(cursor.scanned_to);
         }
 
         while outbox.pending_events.len() < events_max
             && outbox.entries_read < limit.feed_entries_max
         {
-            if !outbox.scan_next(node)? {
+            let has_more = outbox.scan_next(node)?;
+            if !has_more {
                 break;
             }
             // Let other tasks run, because the feed may hold a whole day of entries.
@@ -258,7 +269,8 @@ impl Outbox {
                 events.collect::<Result<Vec<_>, _>>()
             })?;
 
-            if !self.add_pending_events(command_events) {
+            let has_added_all = self.add_pending_events(command_events);
+            if !has_added_all {
                 return Ok(false);
             }
         }
@@ -327,7 +339,8 @@ impl Outbox {
         if self.pending_events.is_empty() {
             self.skipped_entries += command_events.len();
         }
-        if !self.add_pending_events(command_events) {
+        let has_added_all = self.add_pending_events(command_events);
+        if !has_added_all {
             return Ok(false);
         }
         // `end` is set if the scan reached the end of the feed. The scan then covers everything up

@@ -10,6 +10,10 @@
 //!
 //! The node waits for a read barrier before each scan, so a partitioned former leader sends nothing
 //! that the new leader has already sent.
+//!
+//! Each *stream*, which is one receiver's subscription, has one worker. In each *round*, the worker
+//! reads the stream's undelivered events (its `Outbox`) and sends them. A *call* is one HTTP
+//! request to the receiver. An event is *settled* once it was accepted or given up.
 
 use std::collections::{HashMap, HashSet};
 use std::pin::Pin;
@@ -392,7 +396,7 @@ impl PushDelivery {
     async fn send_due(
         &self,
         stream_key: &StreamKey,
-        health: &mut ReceiverDeliveryState,
+        delivery_state: &mut ReceiverDeliveryState,
     ) -> Result<DeliveryRoundResult, String> {
         let (tenant, id, version) = stream_key;
         let retries = &self.transmitter.retry_schedules;
@@ -406,10 +410,10 @@ impl PushDelivery {
 
         let refused_count = retries.with_receiver(stream_key, |refused| refused.count());
         let limit = ReadLimit {
-            refused_events: refused_count + health.slow_calls.len(),
+            refused_events: refused_count + delivery_state.slow_calls.len(),
             ..ReadLimit::items(EVENTS_PER_SCAN)
         };
-        let outbox = Outbox::read(node, tenant, id, limit, health.cursor.take()).await;
+        let outbox = Outbox::read(node, tenant, id, limit, delivery_state.cursor.take()).await;
         let mut round = DeliveryRoundResult::default();
         let Some(outbox) = outbox.map_err(|error| error.to_string())? else { return Ok(round) };
         if outbox.stored.version != *version {
@@ -419,8 +423,8 @@ impl PushDelivery {
         }
 
         round.is_paused = outbox.stored.stream.status != Status::Enabled;
-        health.cursor = Some(outbox.cursor());
-        health.accepted_events.retain(|event| outbox.find(*event).is_some());
+        delivery_state.cursor = Some(outbox.cursor());
+        delivery_state.accepted_events.retain(|event| outbox.find(*event).is_some());
 
         // Forget the scheduled retries of events that no longer need delivery. Skip this if
         // `is_full`: the outbox then lists only its oldest event, so the other events would wrongly
@@ -433,24 +437,25 @@ impl PushDelivery {
             });
         }
 
-        if outbox.needs_renewal() || !health.accepted_events.is_empty() {
-            self.store_progress(&outbox, health).await?;
+        if outbox.needs_renewal() || !delivery_state.accepted_events.is_empty() {
+            self.store_progress(&outbox, delivery_state).await?;
         }
 
         // Handle the responses of slow calls that have completed in the background.
-        while let Some(late) = health.slow_call_tasks.try_join_next() {
-            health.late_responses.extend(late.ok());
+        while let Some(late) = delivery_state.slow_call_tasks.try_join_next() {
+            delivery_state.late_responses.extend(late.ok());
         }
-        for LateResponse { event, response } in std::mem::take(&mut health.late_responses) {
-            let slow_call = health.slow_calls.remove(&event);
+        for LateResponse { event, response } in std::mem::take(&mut delivery_state.late_responses) {
+            let slow_call = delivery_state.slow_calls.remove(&event);
             let Some(item) = outbox.find(event) else { continue };
             // If the receiver accepted other events during the call, a failure is specific to this
             // event.
             let fails_alone =
-                slow_call.is_some_and(|call| call.accepted_before < health.accepted_count);
-            match self.handle_response(&outbox, item, now(), response, fails_alone, health) {
+                slow_call.is_some_and(|call| call.accepted_before < delivery_state.accepted_count);
+            match self.handle_response(&outbox, item, now(), response, fails_alone, delivery_state)
+            {
                 Ok(is_settled) => round.settled_count += usize::from(is_settled),
-                Err(backoff) => round.failure = Some(backoff),
+                Err(failure) => round.failure = Some(failure),
             }
         }
 
@@ -459,44 +464,45 @@ impl PushDelivery {
             _ => PROGRESS_BATCH_SIZE,
         };
 
-        let queue = self.events_to_send(stream_key, &outbox, health);
+        let queue = self.events_to_send(stream_key, &outbox, delivery_state);
 
         // How many of this round's settled events the stored progress already covers.
         let mut stored_count = 0;
         for item in queue {
             if round.failure.is_some()
-                || health.accepted_events.len() >= outbox.remaining_ack_capacity().max(1)
+                || delivery_state.accepted_events.len() >= outbox.remaining_ack_capacity().max(1)
             {
                 // Stop if the receiver has failed, or if the stream has no space to record another
                 // accepted event. In the second case, the worker reads the pending events again at
                 // once.
                 break;
             }
-            if !self.is_ready(&outbox, item, health) {
+            if !self.is_ready(&outbox, item, delivery_state) {
                 continue;
             }
-            if health.slow_calls.len() >= SLOW_CALLS_PER_RECEIVER_MAX {
+            if delivery_state.slow_calls.len() >= SLOW_CALLS_PER_RECEIVER_MAX {
                 // Too many calls to this receiver are still running in the background. Delivery
                 // continues when one of them completes.
                 break;
             }
 
-            let response = self.send_event(&outbox, item, now(), health).await?;
+            let response = self.send_event(&outbox, item, now(), delivery_state).await?;
             let Some(response) = response else { continue };
             let fails_alone = false;
-            match self.handle_response(&outbox, item, now(), response, fails_alone, health) {
+            match self.handle_response(&outbox, item, now(), response, fails_alone, delivery_state)
+            {
                 Ok(is_settled) => round.settled_count += usize::from(is_settled),
-                Err(backoff) => round.failure = Some(backoff),
+                Err(failure) => round.failure = Some(failure),
             }
 
             if round.settled_count - stored_count >= batch_size {
-                self.store_progress(&outbox, health).await?;
+                self.store_progress(&outbox, delivery_state).await?;
                 stored_count = round.settled_count;
             }
         }
 
         if round.settled_count > stored_count {
-            self.store_progress(&outbox, health).await?;
+            self.store_progress(&outbox, delivery_state).await?;
         }
         Ok(round)
     }
@@ -506,7 +512,7 @@ impl PushDelivery {
         &self,
         stream_key: &StreamKey,
         outbox: &'o Outbox,
-        health: &mut ReceiverDeliveryState,
+        delivery_state: &mut ReceiverDeliveryState,
     ) -> Vec<&'o PendingEvent> {
         // Send new events before events that the receiver has refused earlier. A failing receiver
         // may be called only once a minute, and retries of many refused events could use up all of
@@ -516,21 +522,21 @@ impl PushDelivery {
             retries.with_receiver(stream_key, |refused| refused.contains_event(item.position))
         });
         let mut queue: Vec<&PendingEvent> = new.into_iter().chain(retried).collect();
-        if !health.is_down() {
+        if !delivery_state.is_down() {
             return queue;
         }
 
-        queue.retain(|item| self.is_ready(outbox, item, health));
-        health.pick_trial_event(&queue)
+        queue.retain(|item| self.is_ready(outbox, item, delivery_state));
+        delivery_state.pick_trial_event(&queue)
     }
 
     /// Stores which events the receiver has accepted.
     async fn store_progress(
         &self,
         outbox: &Outbox,
-        health: &ReceiverDeliveryState,
+        delivery_state: &ReceiverDeliveryState,
     ) -> Result<(), String> {
-        let progress = outbox.progress_after(&health.accepted_events);
+        let progress = outbox.progress_after(&delivery_state.accepted_events);
         let deadline = Instant::now() + CLUSTER_TIMEOUT;
         let permit = Permit::internal();
         let node = &self.transmitter.services.node;
@@ -545,15 +551,15 @@ impl PushDelivery {
         &self,
         outbox: &Outbox,
         item: &PendingEvent,
-        health: &ReceiverDeliveryState,
+        delivery_state: &ReceiverDeliveryState,
     ) -> bool {
         let retries = &self.transmitter.retry_schedules;
         let is_backing_off = retries
             .with_receiver(&outbox.stream_key(), |refused| refused.is_backing_off(item.position));
         let user = item.subject_key();
-        !health.accepted_events.contains(&item.position)
+        !delivery_state.accepted_events.contains(&item.position)
             && (!is_backing_off || outbox.is_full())
-            && health.slow_calls.values().all(|call| call.user != user)
+            && delivery_state.slow_calls.values().all(|call| call.user != user)
     }
 
     /// Returns whether the stream is unchanged since `outbox` was read, and its owner may still
@@ -570,19 +576,22 @@ impl PushDelivery {
 
     /// Sends one event. Returns `None` if the call continues in the background, or if the event
     /// must no longer be sent.
+    ///
+    /// The outer error means that this node could not read its state or sign the event. The inner
+    /// error means that the call got no HTTP response.
     async fn send_event(
         &self,
         outbox: &Outbox,
         item: &PendingEvent,
         now: UnixMs,
-        health: &mut ReceiverDeliveryState,
+        delivery_state: &mut ReceiverDeliveryState,
     ) -> Result<Option<Result<HttpResponse, String>>, String> {
         let Some(url) = outbox.stored.stream.delivery.url() else { return Ok(None) };
         let host_permits = self.limiter.host_permits(url);
         // Acquire the host's permit before the global permit, so that a call that waits for a slow
         // host doesn't hold up calls to other hosts.
-        let host_permit = host_permits.acquire(health.is_failing()).await;
-        let global_permit = self.limiter.global_permits.acquire(health.is_failing()).await;
+        let host_permit = host_permits.acquire(delivery_state.is_failing()).await;
+        let global_permit = self.limiter.global_permits.acquire(delivery_state.is_failing()).await;
 
         if !self.is_current(outbox).map_err(|error| error.to_string())? {
             return Ok(None);
@@ -606,7 +615,7 @@ impl PushDelivery {
         let transmitter = Arc::clone(&self.transmitter);
         let url = url.to_owned();
         let mut call = Box::pin(async move { transmitter.http_client.post(&url, &message).await });
-        let slow_call_threshold = if health.slow_calls.is_empty() {
+        let slow_call_threshold = if delivery_state.slow_calls.is_empty() {
             SLOW_CALL_THRESHOLD
         } else {
             REPEATED_SLOW_CALL_THRESHOLD
@@ -622,11 +631,11 @@ impl PushDelivery {
         drop((host_permit, global_permit));
 
         let event = item.position;
-        health.slow_calls.insert(
+        delivery_state.slow_calls.insert(
             event,
-            SlowCall { user: item.subject_key(), accepted_before: health.accepted_count },
+            SlowCall { user: item.subject_key(), accepted_before: delivery_state.accepted_count },
         );
-        health.slow_call_tasks.spawn(async move {
+        delivery_state.slow_call_tasks.spawn(async move {
             let response = call.await;
             drop(slow_permit);
             LateResponse { event, response }
@@ -647,7 +656,7 @@ impl PushDelivery {
         now: UnixMs,
         response: Result<HttpResponse, String>,
         fails_alone: bool,
-        health: &mut ReceiverDeliveryState,
+        delivery_state: &mut ReceiverDeliveryState,
     ) -> Result<bool, ReceiverWideFailure> {
         let stream_key = outbox.stream_key();
         let retries = &self.transmitter.retry_schedules;
@@ -661,13 +670,13 @@ impl PushDelivery {
                     // are never sent after it.
                     for event in outbox.superseded_by(item) {
                         refused.forget(event);
-                        health.accepted_events.insert(event);
+                        delivery_state.accepted_events.insert(event);
                     }
-                    if health.is_down() {
+                    if delivery_state.is_down() {
                         refused.retry_all_now();
                     }
                 });
-                health.accept(item.position);
+                delivery_state.accept(item.position);
                 return Ok(true);
             }
             Ok(HttpResponse { status, body_excerpt, retry_delay }) => {
@@ -678,9 +687,9 @@ impl PushDelivery {
 
         // Decide whether the failure is specific to this event. If not, all events back off.
         let is_refused = status.is_some_and(|status| !is_unavailable(status));
-        let is_repeated_failure =
-            health.last_failed_event.replace(item.position) == Some(item.position);
-        let is_down = health.is_down() || outbox.is_full();
+        let is_repeated_failure = delivery_state.last_failed_event == Some(item.position);
+        delivery_state.last_failed_event = Some(item.position);
+        let is_down = delivery_state.is_down() || outbox.is_full();
         let was_postponed =
             retries.with_receiver(&stream_key, |refused| refused.contains_event(item.position));
         let should_postpone =
@@ -694,22 +703,23 @@ impl PushDelivery {
         }
 
         // Postpone only this event, so that later events can be sent.
-        health.last_failed_event = None;
+        delivery_state.last_failed_event = None;
         if !was_postponed {
-            health.consecutive_failures += 1;
-            health.failed_users.insert(item.subject_key());
+            delivery_state.consecutive_failures += 1;
+            delivery_state.failed_users.insert(item.subject_key());
         }
 
         let code = status.map_or("unavailable".to_owned(), |status| status.as_str().to_owned());
         let cause = RefusalCause { code, message, is_refused };
-        if !record_refusal(&self.transmitter, outbox, item, now, &cause) {
+        let will_retry = record_refusal(&self.transmitter, outbox, item, now, &cause);
+        if !will_retry {
             // The event has failed its last attempt and is given up. Treat it as accepted, so that
             // the stream's position advances past it.
-            health.accepted_events.insert(item.position);
+            delivery_state.accepted_events.insert(item.position);
             return Ok(true);
         }
 
-        let all_wait = health.is_down();
+        let all_wait = delivery_state.is_down();
         retries.with_receiver(&stream_key, |refused| refused.is_blocked = all_wait);
         if all_wait {
             let reason = format!("it accepts no event, the last failed with {}", cause.message);

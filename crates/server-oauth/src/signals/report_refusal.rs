@@ -43,7 +43,8 @@ impl RefusalCause {
 }
 
 /// Schedules a retry for an event that a receiver did not accept, and reports the failure to
-/// operators. Returns `false` if this was the last attempt, so that the event is dropped.
+/// operators. Returns `false` if this was the last attempt, in which case the caller must store the
+/// event as acknowledged, so that it is not sent again.
 pub(crate) fn record_refusal(
     transmitter: &Transmitter,
     outbox: &Outbox,
@@ -57,7 +58,7 @@ pub(crate) fn record_refusal(
     // If the stream can store no more out-of-order acknowledgements (`is_full`), give up on the
     // event only if the receiver actually refused it. Keep it if the receiver was merely
     // unavailable.
-    let is_last_attempt =
+    let is_out_of_attempts =
         outbox.is_last_attempt(item, now) && (cause.is_refused || !outbox.is_full());
 
     // Limit how many refused events are kept for retry if the receiver polls. Otherwise a receiver
@@ -65,7 +66,8 @@ pub(crate) fn record_refusal(
     let is_polled = outbox.stored.stream.delivery.url().is_none();
     let refused_count =
         transmitter.retry_schedules.with_receiver(&stream_key, |refused| refused.count());
-    let is_last_attempt = is_last_attempt || (is_polled && refused_count >= ACKNOWLEDGED_AHEAD_MAX);
+    let is_last_attempt =
+        is_out_of_attempts || (is_polled && refused_count >= ACKNOWLEDGED_AHEAD_MAX);
 
     let is_first_failure = transmitter.retry_schedules.with_receiver(&stream_key, |refused| {
         let is_first_failure = !refused.contains_event(position);
@@ -99,8 +101,9 @@ pub(crate) fn record_refusal(
         let action = if is_last_attempt { "GiveUpEvent" } else { "RefuseEvent" };
         let tenant = Some(tenant.as_str());
         let request = Some(&details);
-        let event = AuditEvent { tenant, request, ..AuditEvent::new(&actor, action, outcome) };
-        transmitter.services.access.audit.record(&event);
+        let audit_event =
+            AuditEvent { tenant, request, ..AuditEvent::new(&actor, action, outcome) };
+        transmitter.services.access.audit.record(&audit_event);
     }
 
     !is_last_attempt

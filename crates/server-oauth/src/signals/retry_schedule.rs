@@ -162,6 +162,8 @@ impl RefusedEvents {
 impl RetrySchedules {
     /// Runs `work` on a receiver's retry state. Creates the state if needed, and removes it once no
     /// problem remains.
+    ///
+    /// `work` runs under the lock of all schedules, so it must not call `RetrySchedules` again.
     pub(crate) fn with_receiver<T>(
         &self,
         stream_key: &StreamKey,

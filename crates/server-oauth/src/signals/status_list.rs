@@ -82,6 +82,8 @@ struct SignedList {
     gzipped_token: Bytes,
     /// The `iat` claim.
     issued_at: UnixMs,
+    /// The value of `StatusList::changes` at signing. The token is reused only while that counter
+    /// stays the same.
     change_count: u64,
     issuer: Issuer,
 }

@@ -1,4 +1,9 @@
 //! `AccessService`: manages identities, for operators.
+//!
+//! An *identity* is a named account with certificates, API keys and roles. An update contains the
+//! identity's current `version`, or 0 for a new identity. `Call::change` proposes the update, and
+//! returns the new version. The method table has checked the caller's permission before a handler
+//! runs.
 
 use jeton_core::command::{Operation, SetIdentity};
 use jeton_core::identity::{self, ApiKey, Identity, KeptIdentity};
@@ -55,12 +60,13 @@ async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::Se
         // streams to which the identity had already lost access.
         streams = release_identity_streams(&call, &requested_identity.name).await?;
     }
-    let version = call.change(operation).await?;
+    let new_version = call.change(operation).await?;
     if changes_roles {
         streams.extend(release_identity_streams(&call, &requested_identity.name).await?);
     }
 
-    let identity = wire::to_pb(&requested_identity.name, &KeptIdentity { identity, version });
+    let identity =
+        wire::to_pb(&requested_identity.name, &KeptIdentity { identity, version: new_version });
     Ok(pb::SetIdentityResponse { identity: Some(identity), streams })
 }
 

@@ -121,11 +121,14 @@ fn send_log(
             } else {
                 buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |newline| newline + 1)
             };
-            let data = decrypt_lines(&buffer[..complete_len], key);
+            let plaintext = decrypt_lines(&buffer[..complete_len], key);
             buffer.drain(..complete_len);
-            if !data.is_empty()
-                && sender.blocking_send(Ok(pb::ReadAuditLogResponse { data })).is_err()
-            {
+            if plaintext.is_empty() {
+                continue;
+            }
+            let send_result =
+                sender.blocking_send(Ok(pb::ReadAuditLogResponse { data: plaintext }));
+            if send_result.is_err() {
                 return Ok(());
             }
         }

@@ -1,4 +1,7 @@
 //! `ClusterService`: the cluster and its members, for operators.
+//!
+//! The method table has checked the caller's permission before a handler runs. A *member report* is
+//! the encoded status that each node shares with the other members.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -312,7 +315,7 @@ fn member_to_pb(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
         disk_full: health.disk_full,
         name: status.name.as_ref().map_or_else(String::new, ToString::to_string),
         version: health.release,
-        // The member's report contains three messages, whose field numbers don't overlap.
+        // The member's report concatenates several messages, whose field numbers don't overlap.
         security: decode_message(health.report.clone())
             .ok()
             .filter(|security: &pb::MemberSecurity| security.access_control.is_some()),

@@ -70,7 +70,8 @@ async fn release_matching<Q: UnaryRequest>(
             let mut to_release = Vec::new();
             // If the page is full, more streams may follow, so continue the scan after its last
             // stream.
-            let next_cursor = page.get(SCAN_BATCH_ROWS - 1).map(|(name, _)| name.clone());
+            let next_cursor =
+                page.get(SCAN_BATCH_ROWS - 1).map(|(tenant_and_id, _)| tenant_and_id.clone());
             for entry in page {
                 if should_release(rows, &entry)? {
                     to_release.push(entry);

@@ -1,4 +1,8 @@
 //! `TenantService`: tenants, their settings and keys, for operators.
+//!
+//! The method table has checked the caller's permission before a handler runs. A `TenantView` is a
+//! tenant as a read returns it. Its login counts are not replicated, so the handlers add them from
+//! this node's metrics.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
 //! Lists a tenant's events: thefts, revocations and suspensions. A *theft* is the reuse of a spent
 //! refresh token. The console calls this as `BrowseService/ListEvents`.
+//!
+//! An *ending* is a revocation or a suspension. A *release* is the version of the client
+//! application, not of Jeton.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,5 +1,9 @@
 //! Lists a tenant's current subjects, logins, sessions and locks for the console. A response's
 //! `gap` is a notice that explains why its list is incomplete.
+//!
+//! A *subject* is a user. A *family* is the chain of refresh tokens of one login. A *session* is
+//! created through `SessionService`, whereas a *web session* is stored by an application as a
+//! record or a Redis key.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Reads a tenant's rows for the console in a series of short queries. These queries count against
-//! the same rate limit as the tenant's other reads.
+//! Reads a tenant's rows for the console in a series of short queries. These queries are throttled
+//! if they are expensive, like the tenant's other reads.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -31,7 +31,10 @@ pub(super) struct TenantReader {
     pub(super) tenant: TenantId,
     pub(super) now: UnixMs,
     pub(super) deadline: Instant,
+    /// This node's applied position when the reader was opened. Later queries may see a newer
+    /// state.
     position: Position,
+    /// The caller's id for fair scheduling.
     caller: u64,
 }
 
@@ -52,7 +55,7 @@ impl TenantReader {
         Ok(Self { services, tenant, now, deadline: call.deadline, position, caller })
     }
 
-    /// Yields to other tasks, waits until the tenant's rate limit allows a read, and runs `query`.
+    /// Yields to other tasks, waits until throttling allows a read, and runs `query`.
     pub(super) async fn read_step<T>(
         &self,
         query: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
@@ -82,6 +85,9 @@ impl TenantReader {
 
     /// Collects one page of a list that is sorted newest first, by calling `step` repeatedly for
     /// more items. Returns the items, and the token for the next page.
+    ///
+    /// `step` must keep its own cursor. It returns its items and the position at which to continue,
+    /// or `None` at the end of the list.
     pub(super) async fn fill_page<T>(
         &self,
         mut step: impl FnMut(&MeteredRows<'_, '_>) -> Result<(Vec<T>, Option<Position>), Error>,
@@ -96,7 +102,8 @@ impl TenantReader {
 
             // Return a partial page only once the cursor has moved, so that paging always makes
             // progress.
-            let has_moved = *first_cursor.get_or_insert(cursor) != cursor;
+            let initial_cursor = *first_cursor.get_or_insert(cursor);
+            let has_moved = cursor != initial_cursor;
             let is_out_of_time = has_moved && started_at.elapsed() >= PAGE_TIME_LIMIT;
             if items.len() >= PAGE_ITEMS || is_out_of_time {
                 return Ok((items, cursor.0.to_string()));

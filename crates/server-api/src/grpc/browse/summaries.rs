@@ -1,4 +1,8 @@
 //! Builds human-readable summaries of logins, revocations and suspensions.
+//!
+//! A `FamilyView` or `SessionView` is a stored login as a read returns it. `RevokedBy` describes a
+//! revocation or a suspension, and the *revoker* is the identity that made it. In a summary,
+//! `cause` is Jeton's explanation, and `reason` is the text that was sent with the revocation.
 
 use std::sync::Arc;
 
@@ -206,6 +210,7 @@ pub(super) fn with_login(event: EventSummary, login: &FamilyView) -> EventSummar
     EventSummary { subject, client, family: login.family.to_string(), ..event }
 }
 
+/// Summarizes a revocation or suspension, with the login or the criteria that it applies to.
 pub(super) fn summarize_ending(
     RevocationOrSuspension { by, target }: RevocationOrSuspension,
 ) -> EventSummary {

@@ -149,7 +149,7 @@ async fn read_login_records(
 ) -> Result<Vec<LoginRecord>, Failure> {
     let mut logins = Vec::new();
     for skipped in (0..WEB_SESSIONS_MAX).step_by(PAGE_ITEMS) {
-        let has_more = reader.read_step(|rows, _| {
+        let query = reader.read_step(|rows, _| {
             let owner = (&reader.tenant, subject);
             let range = (skipped, PAGE_ITEMS);
             let (sessions, has_more) =
@@ -173,7 +173,8 @@ async fn read_login_records(
             }
             Ok(has_more)
         });
-        if !has_more.await? {
+        let has_more = query.await?;
+        if !has_more {
             break;
         }
     }

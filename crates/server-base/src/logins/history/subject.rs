@@ -42,6 +42,9 @@ pub(super) fn find_events(
 
 /// Removes each erased subject's events, up to the position of its erasure, by rewriting the blocks
 /// that contain them. The old versions of the blocks remain in the files until the next compaction.
+///
+/// The caller must first make the `BlockWriter` sort its buffered events. Otherwise the writer
+/// would store erased events again.
 pub(super) fn erase(
     store: &mut history::History,
     secrets: &HistoryKeys,

@@ -2,6 +2,9 @@
 //!
 //! It wakes up for each job, such as a query, and at least once a second. Each time, it writes the
 //! queued events, applies the queued erasures, answers the job, and then compacts for a short time.
+//!
+//! An *erasure* removes the events of one subject (user). Their bytes stay in the files until a
+//! *compaction* rewrites those files.
 
 use std::io;
 use std::path::PathBuf;
@@ -77,7 +80,8 @@ impl HistoryThread {
 
             must_clear |= is_invalidated;
             if must_clear && now >= erase_not_before {
-                if self.clear(&mut store) {
+                let is_cleared = self.clear(&mut store);
+                if is_cleared {
                     must_clear = false;
                 } else {
                     erase_not_before = now.plus(ERASE_BACKOFF);

@@ -34,6 +34,7 @@ pub(super) struct BlockWriter {
     /// replaced when their events are sorted into buckets.
     unsorted_keys: Vec<Vec<u8>>,
     next_sort: UnixMs,
+    /// The number that follows the prefix in the newest block's storage key.
     last_key: u64,
     /// The number of events that could not be written.
     pub(super) lost_event_count: u64,
@@ -52,6 +53,7 @@ impl BlockWriter {
         }
     }
 
+    /// Buffers an event in memory until the next call of `write`.
     pub(super) fn add(
         &mut self,
         secrets: &HistoryKeys,

@@ -79,8 +79,9 @@ impl ReadExecutor {
         match &pending.read.query {
             Query::Access(tokens) => {
                 // If a token's family is about to expire, fall back to a read barrier. Local checks
-                // rely on revocations waiting until all nodes have applied them. But a cap revokes
-                // expired families without reporting it, and so without that wait.
+                // rely on revocations waiting until all nodes have applied them. But a cap on the
+                // number of logins revokes expired families without reporting it, and so without
+                // that wait.
                 for family in tokens.iter().filter_map(|token| token.family) {
                     match rows
                         .paced_step(|tables| read::family(tables, after_margin, tenant, family))

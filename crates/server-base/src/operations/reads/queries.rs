@@ -1,4 +1,9 @@
 //! Executes the queries: each function reads rows, and converts them into a response.
+//!
+//! These functions wait for no read barrier: the calling code must ensure that the state is fresh
+//! enough. `rows` is a `RowReader`, which carries the tenant and the time. A *step* is one short
+//! access to the state, and the state may change between the steps of an async function. A type
+//! named `…View` is a stored item as a read returns it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,8 +68,8 @@ pub(super) fn validate(
     Ok(Response::Validate(validate::encode_response(rows.read_mark, family)?))
 }
 
-pub(super) fn family(rows: &RowReader<'_>, family: FamilyId) -> ReadResult {
-    let family = rows.read_rows(|tables, _| read::family(tables, rows.now, rows.tenant, family))?;
+pub(super) fn family(rows: &RowReader<'_>, id: FamilyId) -> ReadResult {
+    let family = rows.read_rows(|tables, _| read::family(tables, rows.now, rows.tenant, id))?;
     Ok(Response::GetFamily(get_family::encode_response(rows.read_mark, family)?))
 }
 
@@ -219,9 +224,8 @@ pub(super) async fn count_families(rows: RowReader<'_>, query: &FamilyQuery) -> 
     Ok(Response::CountFamilies(count_families::encode_response(rows.read_mark, count)))
 }
 
-pub(super) fn session(rows: &RowReader<'_>, session: &SessionId) -> ReadResult {
-    let session =
-        rows.read_rows(|tables, _| read::session(tables, rows.now, rows.tenant, session))?;
+pub(super) fn session(rows: &RowReader<'_>, id: &SessionId) -> ReadResult {
+    let session = rows.read_rows(|tables, _| read::session(tables, rows.now, rows.tenant, id))?;
     Ok(Response::GetSession(get_session::encode_response(rows.read_mark, session)?))
 }
 

@@ -124,7 +124,7 @@ impl<'a> RowReader<'a> {
             // Fetch only as many rows as still fit into the page, so that no row has to be read
             // twice.
             let limit = ROWS_PER_STEP.min(rows_max - rows.len() as u32);
-            let batch = self.next_step(|rows| fetch(rows, after.as_ref(), limit)).await?;
+            let batch = self.next_step(|tables| fetch(tables, after.as_ref(), limit)).await?;
 
             bytes += batch.rows.iter().map(&row_size).sum::<usize>();
             if bytes > limits::PAGE_BYTES_MAX && !rows.is_empty() {

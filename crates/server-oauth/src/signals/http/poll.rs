@@ -1,5 +1,9 @@
 //! Poll-based event delivery (RFC 8936). In one request, a receiver acknowledges earlier events and
 //! fetches the next ones from its stream's [`Outbox`].
+//!
+//! An event is *settled* once it need not be sent again: it was acknowledged, superseded, or given
+//! up. An outbox is *full* if its stream can store no more out-of-order acknowledgements. Its
+//! oldest event is then sent even during its backoff.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -85,7 +89,8 @@ pub(super) async fn poll(mut receiver: ReceiverRequest) -> HttpResult {
             continue;
         };
         let cause = RefusalCause::from_report(error);
-        if !record_refusal(&transmitter, &outbox, item, receiver.now, &cause) {
+        let will_retry = record_refusal(&transmitter, &outbox, item, receiver.now, &cause);
+        if !will_retry {
             settled_events.insert(item.position);
         }
     }

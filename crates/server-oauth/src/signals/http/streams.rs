@@ -1,4 +1,9 @@
 //! Stream management endpoints for receivers (OpenID Shared Signals 1.0 §8).
+//!
+//! A *stream* is one receiver's subscription to a tenant's security events. The router authorizes
+//! each request before its handler runs. A handler must still look up a stream with `find_stream`,
+//! or filter with `owns`, to hide other receivers' streams. A receiver's `name` is the owner of its
+//! streams, and is empty if access control is off.
 
 use std::sync::Arc;
 
