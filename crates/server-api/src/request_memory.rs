@@ -32,6 +32,7 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The memory for large requests, and each caller's share of it.
 pub struct RequestMemory {
     free_kib: Arc<Semaphore>,
+    /// Each caller's share in KiB, keyed by `Requester::caller_id`.
     callers: PerOwnerSemaphores<u64>,
 }
 

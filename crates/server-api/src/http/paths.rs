@@ -44,8 +44,8 @@ pub fn to_grpc_path(path: &str) -> Option<String> {
         Some(method) => ("jeton.v1", method),
         None => ("jeton.admin.v1", path.strip_prefix("/admin/v1/")?),
     };
-    let method = format!("/{package}.{method}");
-    access::is_method(&method).then_some(method)
+    let grpc_path = format!("/{package}.{method}");
+    access::is_method(&grpc_path).then_some(grpc_path)
 }
 
 #[cfg(test)]

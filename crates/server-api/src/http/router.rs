@@ -42,8 +42,8 @@ impl HttpRouter {
         }
 
         for (path, method) in paths::methods() {
-            let method = json::JsonMethodHandler::new(&method, &api);
-            let handler = move |request: Request| method.handle(request);
+            let json_handler = json::JsonMethodHandler::new(&method, &api);
+            let handler = move |request: Request| json_handler.handle(request);
             router = router.route(&path, post(handler));
         }
 

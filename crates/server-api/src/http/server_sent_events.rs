@@ -327,7 +327,7 @@ impl EventWatch {
 
         let started_at = Instant::now();
         // Send the first heartbeat request at once. Its response becomes the first `fresh` event,
-        // and the caller's view can't check tokens until that event arrives.
+        // and the caller can't rely on its copy of the revocations until that event arrives.
         Ok((
             cursor,
             Self { requests, responses, started_at, next_probe_at: started_at, has_sent: true },
@@ -352,7 +352,9 @@ impl EventWatch {
                     // If the channel is full, drop this heartbeat request: enough earlier ones are
                     // still waiting.
                     let _ = self.requests.try_send(v1::WatchRequest { request });
-                    if !std::mem::take(&mut self.has_sent) {
+                    let needs_keep_alive = !self.has_sent;
+                    self.has_sent = false;
+                    if needs_keep_alive {
                         return Ok(": keep-alive\n\n".to_owned());
                     }
                     continue;

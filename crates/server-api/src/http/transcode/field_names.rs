@@ -16,8 +16,8 @@ pub(in super::super) fn as_json_names(text: &str) -> Cow<'_, str> {
     let mut renamed_text = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(start) = rest.find(is_word) {
-        let (before, word) = rest.split_at(start);
-        let (word, after) = word.split_at(word.find(|c| !is_word(c)).unwrap_or(word.len()));
+        let (before, tail) = rest.split_at(start);
+        let (word, after) = tail.split_at(tail.find(|c| !is_word(c)).unwrap_or(tail.len()));
         renamed_text.push_str(before);
 
         let is_quoted = before.ends_with(['\'', '"']);
