@@ -11,8 +11,10 @@
 //! durable. After a write or fsync has failed, every later write fails with the same error, and
 //! nothing is retried. Records are never overwritten, and files are never reused.
 //!
-//! Entries, votes and log ids are opaque bytes to the log. The *live* segment is the one that is
-//! being written. It is *sealed* by a final record when the log moves on to the next segment.
+//! Entries, votes and log ids are opaque bytes to the log. A *truncation* drops the newest entries,
+//! and a *purge* drops the oldest. A batch is *torn* if a crash left only part of it. The *live*
+//! segment is the one that is being written. It is *sealed* by a final record when the log moves on
+//! to the next segment.
 //!
 //! # What a crash leaves
 //!

@@ -2,15 +2,26 @@
 //! writes the overlay to a *redo file*. From time to time, the redo files are merged into a new
 //! *base file*, which holds all rows in compressed blocks called *frames*.
 //!
-//! The writer collects the writes of one log entry in `Changes`. Committing them updates both the
-//! overlay and an in-memory table of rows. Readers use that table through a `View`, and the table
-//! loads missing frames from the base file on demand. The base file is also the source of backups,
-//! and of the snapshots that followers receive.
+//! The *writer* is the thread that applies a log entry; there is only one at a time. It collects
+//! the entry's writes in a transaction, [`Changes`]. Committing the transaction updates both the
+//! overlay and an in-memory table of rows. Readers use that table through a [`View`], which holds a
+//! read lock. The table loads missing frames from the base file on demand. The base file is also
+//! the source of backups, and of the snapshots that followers receive.
 //!
 //! The files contain the state at some index *i*: a base, and the redo files that continue it.
 //! Everything after *i* is only in the Raft log, which is replayed at start. So writes never wait
 //! for these files, and losing all of them costs a replay, not data. This module must never know
 //! what a row means.
+//!
+//! # Terms
+//!
+//! * To *freeze* the overlay is to make it read-only, and to start an empty one for later writes. A
+//!   checkpoint does this first, so that the writer can continue while the file is written.
+//! * The *changed rows* are all rows written or removed since the base file. `changes_bytes` and
+//!   `ChangeSize` measure these rows, and have nothing to do with [`Changes`].
+//! * A [`Marker`] identifies a state by its log index and its *digest*, a checksum of all rows.
+//! * *Pinned* rows, such as tenants, always stay in memory.
+//! * The store *stops* after a fatal error: it accepts no more writes until it is opened again.
 //!
 //! # What a crash leaves, step by step
 //!
@@ -18,7 +29,7 @@
 //!
 //! | after the step | a crash leaves | opening then |
 //! |---|---|---|
-//! | freeze; wait for the log | files up to *m* | uses them |
+//! | freeze the overlay; wait for the log | files up to *m* | uses them |
 //! | write `redo-i.tmp`, sync | an unfinished file | removes it; the state is at *m* |
 //! | rename to `redo-i`, sync the directory | files up to *i* | uses them |
 //!
@@ -211,7 +222,9 @@ struct Inner {
     /// The memory taken by the rows that have changed since the base file was built, as of the last
     /// checkpoint. The value is copied from `layers`, so that it can be read without that lock.
     changes_bytes: AtomicUsize,
+    /// The table of rows, the overlays and the marker. A commit updates them under this one lock.
     layers: RwLock<Layers>,
+    /// Blocks the writer while the overlays are full, and wakes the checkpointer.
     backpressure_gate: Gate,
     sled: Mutex<SledEngine>,
     /// See [`State::sled_error`]. It has its own lock, because `sled` is held during disk I/O.
@@ -334,7 +347,8 @@ impl State {
 
     /// Starts applying a log entry on a thread that must not block. Returns `None` if the writer
     /// would have to wait, or a checkpoint is due. The entry's reads fail if they would block or
-    /// exceed a row budget ([`Changes::would_block`]).
+    /// exceed a row budget ([`Changes::would_block`]). In all these cases, the caller must apply
+    /// the entry from the start with [`State::begin`], on a thread that may block.
     ///
     /// # Panics
     /// If another entry is being applied.
@@ -355,7 +369,9 @@ impl State {
         Changes::new(self.clone(), may_block)
     }
 
-    /// Returns a read view of the state after the last committed entry.
+    /// Returns a read view of the state after the last committed entry. No entry can be committed
+    /// while the view exists, so drop it soon. Taking a second view on the same thread can
+    /// deadlock.
     #[must_use]
     pub fn view(&self) -> View<'_> {
         View { layers: self.layers() }
@@ -412,6 +428,7 @@ impl State {
         self.inner.layers.read()
     }
 
+    /// Unregisters the writer. [`Changes`] calls this when it is dropped, with or without a commit.
     fn end_writing(&self) {
         self.inner.is_applying_entry.store(false, Ordering::Release);
     }
@@ -466,11 +483,13 @@ impl State {
             // sled serves the reads, so cache frames of the base only while sled's database is
             // being rebuilt.
             let half_memory_bytes = self.inner.options.memory_bytes / 2;
-            rows.set_memory(if layers.sled().is_some() { 0 } else { half_memory_bytes });
+            let memory_limit = if layers.sled().is_some() { 0 } else { half_memory_bytes };
+            rows.set_memory(memory_limit);
         }
         drop(layers);
 
         self.inner.is_overdue.store(self.base_due_percent() >= OVERDUE_PERCENT, Ordering::Relaxed);
+        // The table of rows may use its memory limit minus `reserved_memory`. This call evicts.
         rows.reserve_memory(reserved_memory);
     }
 }

@@ -1,4 +1,7 @@
 //! Client-side types and decoders that the responses of all operations share.
+//!
+//! An *answer* is a protobuf response after the client has decoded it. It holds either a result or
+//! a *refusal*, such as "the token is revoked". [`crate::reply`] is the server's counterpart.
 
 use std::time::Duration;
 
@@ -10,7 +13,7 @@ use crate::field::{Wire, decode_field, unknown_enum_value};
 use crate::pb::v1;
 use crate::refusal;
 
-/// The outcome of a mutation.
+/// The outcome of a write.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WriteOutcome<T> {
     /// Position of the command that decided the outcome.

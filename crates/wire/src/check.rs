@@ -42,7 +42,7 @@ pub fn has_paste_artifacts(token: &str) -> bool {
 /// Decodes a family's id.
 ///
 /// # Errors
-/// Returns a [`Violation`] if `field` is invalid.
+/// Returns a [`Violation`] of `field` unless there are exactly 16 bytes.
 pub fn family(field: &str, bytes: &[u8]) -> Result<FamilyId, Violation> {
     FamilyId::from_slice(bytes).map_err(|e| id_violation(field, &e))
 }
@@ -50,7 +50,7 @@ pub fn family(field: &str, bytes: &[u8]) -> Result<FamilyId, Violation> {
 /// Decodes a request id.
 ///
 /// # Errors
-/// Returns a [`Violation`] if `field` is invalid.
+/// Returns a [`Violation`] of `field` unless there are exactly 16 bytes.
 pub fn request_id(field: &str, bytes: &[u8]) -> Result<RequestId, Violation> {
     RequestId::from_slice(bytes).map_err(|e| id_violation(field, &e))
 }
@@ -59,7 +59,7 @@ pub fn request_id(field: &str, bytes: &[u8]) -> Result<RequestId, Violation> {
 /// empty.
 ///
 /// # Errors
-/// Returns a [`Violation`] if `field` is invalid.
+/// Returns a [`Violation`] of `field` if `text` contains a control character.
 pub fn text_opt(field: &str, text: &str) -> Result<Option<Arc<str>>, Violation> {
     if let Some((index, _)) = text.char_indices().find(|(_, c)| c.is_control()) {
         let problem = format!("contains a control character at byte {index}: remove it");

@@ -1,6 +1,10 @@
 //! Decodes and validates the fields that many requests share: tenant, request id, presented token
 //! and consistency. Each operation decodes its other fields in its own module.
 //!
+//! A *presented* token is a refresh token that the caller sends. A *native* token has Jeton's
+//! format and carries a MAC, which this module decodes and the server must verify. An *opaque*
+//! token is identified by its digest alone. A *part* is one operation of a transaction.
+//!
 //! A [`Violation`] names the first invalid field. No input can cause a panic here.
 
 use std::time::Duration;
@@ -38,6 +42,7 @@ pub struct Write {
 }
 
 impl Write {
+    /// Creates a write without a tenant and a request id, which [`Self::with_header`] adds.
     pub(crate) fn new(operation: impl Into<Operation>) -> Self {
         let command =
             Command { tenant: None, request: None, operation: operation.into(), caller: None };
@@ -59,24 +64,33 @@ impl Write {
     /// The opaque tokens of a transaction are omitted, because they may not exist yet: an earlier
     /// operation of the same transaction may create them.
     pub fn presented_tokens(&self) -> impl Iterator<Item = (&Presented, Option<&Mac>)> {
-        let (token, parts) = match &self.command.operation {
-            Operation::Rotate(rotate) => (Some(&rotate.token), None),
-            Operation::Touch(touch) => (Some(&touch.token), None),
-            Operation::RevokeToken(revoke) => (Some(&revoke.token), None),
-            Operation::Transact(command) => (None, Some(command.parts().zip(&self.part_macs))),
-            _ => (None, None),
+        let operation = &self.command.operation;
+        let own_token = match operation {
+            Operation::Rotate(rotate) => Some((&rotate.token, self.mac.as_ref())),
+            Operation::Touch(touch) => Some((&touch.token, self.mac.as_ref())),
+            Operation::RevokeToken(revoke) => Some((&revoke.token, self.mac.as_ref())),
+            _ => None,
         };
 
-        let part_tokens = parts.into_iter().flatten().filter_map(|(part, mac)| {
+        // Only a transaction has parts. For any other command, `parts` is empty.
+        let transaction = match operation {
+            Operation::Transact(transaction) => Some(transaction),
+            _ => None,
+        };
+        let parts = transaction.into_iter().flat_map(|transaction| transaction.parts());
+        let part_tokens = parts.zip(&self.part_macs).filter_map(|(part, mac)| {
             let token = match part {
                 Part::Rotate(rotate) => &rotate.token,
                 Part::Touch(touch) => &touch.token,
                 _ => return None,
             };
-            matches!(token, Presented::Native(_)).then_some((token, mac.as_ref()))
+            match token {
+                Presented::Native(_) => Some((token, mac.as_ref())),
+                Presented::Opaque(_) => None,
+            }
         });
 
-        token.map(|token| (token, self.mac.as_ref())).into_iter().chain(part_tokens)
+        own_token.into_iter().chain(part_tokens)
     }
 }
 
@@ -109,7 +123,8 @@ pub enum Consistency {
     Bounded(Duration),
 }
 
-/// Decodes the *name* of a write request, which consists of its request id and its age.
+/// Decodes the *name* of a write request, which consists of its request id and the time since the
+/// client's first attempt.
 pub(crate) fn name(name: Option<v1::RequestName>) -> Result<RequestName, Violation> {
     let name = check::required("request", name)?;
     Ok(RequestName { id: decode_field("request.id", name.id)?, age: DurationMs(name.age_ms) })
@@ -181,7 +196,8 @@ fn decode_token_text(token: &v1::PresentedToken) -> Result<(Presented, Option<Ma
 /// Decodes a consistency level. Unset means linearizable.
 ///
 /// # Errors
-/// Returns a [`Violation`] if `consistency.linearizable` is invalid.
+/// Returns a [`Violation`] if `linearizable` is `false`, or if `bounded_max_age_ms` exceeds
+/// [`limits::BOUNDED_AGE_MAX`].
 pub fn consistency(consistency: Option<v1::Consistency>) -> Result<Consistency, Violation> {
     use v1::consistency::Level;
     match consistency.and_then(|c| c.level) {
@@ -200,7 +216,7 @@ pub fn consistency(consistency: Option<v1::Consistency>) -> Result<Consistency, 
     }
 }
 
-/// Rows per page, if the request doesn't name a size.
+/// Rows per page, if the request doesn't set a size.
 pub const PAGE_SIZE_DEFAULT: u32 = 100;
 
 /// Validates a requested page size, and replaces 0 with [`PAGE_SIZE_DEFAULT`].
@@ -218,10 +234,10 @@ pub fn page_size(requested: u32) -> Result<u32, Violation> {
     }
 }
 
-/// Decodes the time that is left for an operation.
+/// Decodes the time that is left for an operation, and caps it at [`DEADLINE_MS_MAX`].
 ///
 /// # Errors
-/// Returns a [`Violation`] if `deadline_ms` is invalid.
+/// Returns a [`Violation`] if `ms` is 0.
 pub fn deadline(ms: u64) -> Result<Duration, Violation> {
     if ms == 0 {
         let problem = "is 0: send the time that is left for the operation, in milliseconds";

@@ -20,7 +20,8 @@ pub struct Header<'a> {
 }
 
 impl<'a> Header<'a> {
-    /// Creates a header without MACs.
+    /// Creates a header without MACs. `name` holds the request id, which every retry must repeat,
+    /// and the time since the first attempt.
     #[must_use]
     pub fn new(tenant: &'a TenantId, name: RequestName) -> Self {
         Self { tenant_and_request: Some((tenant, name)), ..Self::default() }

@@ -257,7 +257,7 @@ impl Wire<Option<v1::Binding>> for Binding {
     }
 }
 
-/// Converts the device and IP address of a request. The field is unset if both are unknown.
+/// Converts the device and IP address of a request.
 impl Wire<v1::Origin> for Origin {
     fn to_wire(&self) -> v1::Origin {
         v1::Origin { device: self.device.to_wire(), ip: self.ip.to_wire() }
@@ -268,6 +268,7 @@ impl Wire<v1::Origin> for Origin {
     }
 }
 
+/// Leaves the field unset if both the device and the IP address are unknown.
 impl Wire<Option<v1::Origin>> for Origin {
     fn to_wire(&self) -> Option<v1::Origin> {
         (*self != Self::default()).then(|| self.to_wire())

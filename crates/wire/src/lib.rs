@@ -3,8 +3,11 @@
 //!
 //! ```text
 //! client  command ──encode_request───▶ request  ═══▶ decode_request ──▶ command  server
-//!         outcome ◀──decode_response── response ◀═══ encode_response ◀─ reply
+//!         answer  ◀──decode_response── response ◀═══ encode_response ◀─ reply
 //! ```
+//!
+//! A result has three forms: the state machine's *reply*, the protobuf *response*, and the
+//! *answer* that the client decodes from the response.
 //!
 //! * [`operation`] is the table of all operations. Each has a file with its conversions, in the
 //!   folder of its service: [`token`], [`revocation`], [`session`], [`lock`], [`record`],
@@ -15,7 +18,7 @@
 //!   `google.rpc` messages.
 //! * [`resp`] reads requests of the Redis protocol, and writes the replies.
 //! * [`rpc`] sends messages as bytes, in the same way for all calls.
-//! * A *refusal* (the answer "no") is not a failure. [`refusal`] defines which is which.
+//! * A *refusal* (a regular "no") is not a failure. [`refusal`] defines which is which.
 //!
 //! This crate validates all external input, and reports the invalid field. It contains none of the
 //! state machine's rules, and uses no socket and no clock.

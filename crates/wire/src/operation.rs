@@ -9,7 +9,8 @@
 //! `$writes` handles both `parts` and `writes`. `$service::$module` is the row's module.
 //!
 //! A *reply* comes from the state machine. The server encodes it as a protobuf *response*, which
-//! the client decodes into the operation's `Answer`.
+//! the client decodes into the operation's `Answer`. `done` is the result in a successful reply. A
+//! write request's *name* is its request id together with the time since its first attempt.
 
 pub mod transaction;
 
@@ -48,7 +49,7 @@ mod command {
 macro_rules! operations {
     ($with:ident) => {
         $with! {
-            // Mutations that can be part of a transaction.
+            // Writes that can be part of a transaction.
             parts {
                 Rotate token::rotate rotate_response;
                 CreateFamily token::create_family create_family_response;
@@ -65,7 +66,7 @@ macro_rules! operations {
                 Consume record::consume consume_response;
                 SeenOnce record::seen_once field;
             }
-            // The other mutations.
+            // The other writes.
             writes {
                 RevokeToken revocation::revoke_token revoke_token_response;
                 RevokeWhere revocation::revoke_where field;
@@ -166,7 +167,7 @@ macro_rules! set_position {
     };
 }
 
-/// Returns the request id of a mutation. Reads have none.
+/// Returns the request id of a write. Reads have none.
 macro_rules! request_name {
     (reads $request:ident) => {{
         let _ = $request;
@@ -201,7 +202,7 @@ macro_rules! decode_checked {
     }};
 }
 
-/// Builds the response to a mutation.
+/// Builds the response to a write.
 macro_rules! encode_done {
     (reads $name:ident $service:ident $module:ident $position:ident $done:ident $mac:ident) => {{
         let _ = ($position, $done, $mac);
@@ -317,7 +318,7 @@ macro_rules! table {
             }
         }
 
-        /// Returns the request id field of a mutation; `None` for a read.
+        /// Returns the request id field of a write; `None` for a read.
         pub fn name(request: &mut Request) -> Option<&mut Option<v1::RequestName>> {
             match request {
                 $($(Request::$name(r) => request_name!($section r),)*)*

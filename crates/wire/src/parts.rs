@@ -1,4 +1,5 @@
-//! Limits the number of *parts* in a request, which are the entries of all its lists and maps.
+//! Limits the number of *parts* in a request, which are the entries of all its lists and maps. The
+//! term is wider here than in a transaction, whose parts are only its operations.
 //!
 //! An empty entry takes two bytes on the wire, but hundreds of bytes after decoding. A message
 //! within the size limit could hold a million entries, and exhaust a node's memory before

@@ -1,4 +1,7 @@
 //! Server-side encoders and errors that the responses of all operations share.
+//!
+//! A *reply* is the state machine's result, and a *response* is the protobuf message that carries
+//! it. [`crate::answer`] decodes responses on the client.
 
 use bytes::Bytes;
 use jeton_types::ids::Mac;

@@ -3,6 +3,9 @@
 //! The benchmark writes revocations to one node with fsync enabled, builds a view of them as a
 //! resource server would, and queries the view in random order. It verifies every result. The
 //! baseline is a lookup in a plain hash map.
+//!
+//! A *view* ([`RevocationView`]) is the client's in-memory copy of the revocations. A *cutoff* of a
+//! subject revokes all tokens that were issued to it earlier.
 
 use std::collections::HashMap;
 use std::hint::black_box;

@@ -85,7 +85,7 @@ impl Nodes for RemoteNodes {
 
 /// Runs the benchmark.
 pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
-    let ClusterArgs { connection, rate, in_flight, seconds, families } = args;
+    let ClusterArgs { connection, rate: rates, in_flight, seconds, families } = args;
     if in_flight > families {
         return Err(UsageError::error(
             "--families must be at least --in-flight: one for each caller",
@@ -108,7 +108,7 @@ pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
 
     let mut families_to_rotate = Family::from_fill(fill_result);
     let mut steps = Vec::new();
-    for rate in rate.into_iter().map(Some) {
+    for rate in rates.into_iter().map(Some) {
         let callers = Caller::distribute(&tenants, families_to_rotate, in_flight);
         let duration = Duration::from_secs(seconds);
         let (callers, measurement) = load::measure(&nodes, callers, WARMUP, duration, rate).await?;

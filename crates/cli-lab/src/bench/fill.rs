@@ -99,21 +99,19 @@ impl FillResult {
 fn first_and_last_tenth_rates(mut completions: Vec<Duration>) -> (f64, f64) {
     completions.sort_unstable();
     let tenth_of_count = completions.len().div_ceil(10);
+    // Returns the time at which `count` responses had arrived.
     let time_after = |count: usize| match count {
         0 => Duration::ZERO,
         count => completions[count - 1],
     };
-    let rate_between = |from, to| {
-        rounded_ratio(
-            as_f64(tenth_of_count as u64),
-            (time_after(to) - time_after(from)).as_secs_f64(),
-        )
-    };
+    let total_count = completions.len();
+    let first_tenth_time = time_after(tenth_of_count);
+    let last_tenth_time = time_after(total_count) - time_after(total_count - tenth_of_count);
 
-    (
-        rate_between(0, tenth_of_count),
-        rate_between(completions.len() - tenth_of_count, completions.len()),
-    )
+    let responses = as_f64(tenth_of_count as u64);
+    let first_rate = rounded_ratio(responses, first_tenth_time.as_secs_f64());
+    let last_rate = rounded_ratio(responses, last_tenth_time.as_secs_f64());
+    (first_rate, last_rate)
 }
 
 #[cfg(test)]

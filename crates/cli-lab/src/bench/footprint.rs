@@ -43,9 +43,13 @@ impl Footprint {
 
     fn set_final_usage(&mut self, memory: Vec<Option<u64>>, disk: Vec<u64>, families: usize) {
         let per_family = |bytes: u64| rounded_ratio(as_f64(bytes), as_f64(families as u64)).round();
-        let growth = memory.iter().zip(&self.memory_empty_bytes);
-        let growth = growth.filter_map(|(end, empty)| Some((*end)?.saturating_sub((*empty)?)));
-        self.memory_bytes_per_family = growth.max().map(per_family);
+        let mut growth_per_node = Vec::new();
+        for (end, empty) in memory.iter().zip(&self.memory_empty_bytes) {
+            if let (Some(end), Some(empty)) = (end, empty) {
+                growth_per_node.push(end.saturating_sub(*empty));
+            }
+        }
+        self.memory_bytes_per_family = growth_per_node.into_iter().max().map(per_family);
         self.disk_bytes_per_family = per_family(disk.iter().copied().max().unwrap_or_default());
 
         self.memory_end_bytes = memory;

@@ -1,5 +1,5 @@
-//! A load generator. Each caller has one request in flight, and sends the next either immediately
-//! or on a schedule.
+//! A load generator. Each *caller* is a task that has one request in flight, and sends the next
+//! either immediately or on a schedule.
 
 use std::future::Future;
 use std::time::Duration;
@@ -56,7 +56,8 @@ struct CallerResult<W> {
 }
 
 impl<W: Workload> LoadGenerator<W> {
-    /// Starts the callers. `rate` is their combined number of requests per second.
+    /// Starts the callers. `rate` is their combined number of requests per second. With `None`,
+    /// they send as fast as they can.
     pub fn start(callers: Vec<W>, rate: Option<u32>) -> Self {
         let stage = watch::Sender::new(Stage::Unmeasured);
         let count = callers.len();

@@ -1,7 +1,8 @@
 //! Measures the nodes' activity and resource usage over an interval.
 //!
 //! Most values are counters, which are read at the start and the end. Nodes don't count their
-//! checkpoints and base files, so this module polls each node's status to detect every new file.
+//! checkpoints and base files, so this module polls each node's status to detect new files. A
+//! *checkpoint* stores a node's recent writes, and a *base file* is a snapshot of its state.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,8 +19,8 @@ use tokio::time::{Instant, sleep};
 use super::nodes::STEP_TIMEOUT;
 use super::probe::StallProbe;
 
-/// Interval for polling a node's status for new checkpoints. Writing a checkpoint takes longer than
-/// this interval, so polling misses no checkpoint.
+/// Interval for polling a node's status for new checkpoints. Several checkpoints between two polls
+/// count as one.
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Access to the nodes under test, which are either local processes or an existing cluster.
@@ -132,38 +133,39 @@ impl UsageMeter {
         })
     }
 
-    /// Ends the measurement.
+    /// Ends the measurement. `nodes` must be the nodes that were passed to [`Self::start`].
     pub async fn stop(self, nodes: &impl Nodes) -> Result<ResourceUsage> {
         let elapsed = self.started_at.elapsed();
-        let cpu = nodes.cpu_time();
+        // Read local nodes' CPU time first, so that it excludes the status requests below.
+        let local_cpu_time = nodes.cpu_time();
         let max_stall = self.probe.stop()?;
         let max_disk_stall = self.disk_probe.map(StallProbe::stop).transpose()?;
         let file_counts = self.file_counts.lock().clone();
 
         let final_statuses = fetch_statuses(&self.clients).await?;
-        let final_cpu_time = match cpu {
+        let final_cpu_time = match local_cpu_time {
             Some(cpu_time) => cpu_time,
             None => reported_cpu_time(&final_statuses)?,
         };
-        let cpu = final_cpu_time.saturating_sub(self.initial_cpu_time);
 
-        let status_pairs = || self.initial_statuses.iter().zip(&final_statuses);
-        let counter_deltas = |counter: fn(&ClusterStatus) -> u64| {
-            status_pairs()
-                .map(move |(before, after)| counter(after).saturating_sub(counter(before)))
-        };
-        let first_node_delta = |counter| counter_deltas(counter).next().unwrap_or_default();
-
-        Ok(ResourceUsage {
+        let mut usage = ResourceUsage {
             time: elapsed,
-            cpu,
+            cpu: final_cpu_time.saturating_sub(self.initial_cpu_time),
             max_stall,
             max_disk_stall,
-            log_syncs: counter_deltas(|status| status.log_syncs).sum(),
-            entries: first_node_delta(|status| status.log_entries),
-            commands: first_node_delta(|status| status.commands_applied),
             file_counts,
-        })
+            ..ResourceUsage::default()
+        };
+        for (node, before) in self.initial_statuses.iter().enumerate() {
+            let after = &final_statuses[node];
+            usage.log_syncs += after.log_syncs.saturating_sub(before.log_syncs);
+            // All nodes replicate the same log, so count entries and commands on only one.
+            if node == 0 {
+                usage.entries = after.log_entries.saturating_sub(before.log_entries);
+                usage.commands = after.commands_applied.saturating_sub(before.commands_applied);
+            }
+        }
+        Ok(usage)
     }
 }
 

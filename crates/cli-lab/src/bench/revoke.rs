@@ -2,7 +2,8 @@
 //! takes effect exactly at its position.
 //!
 //! After a warm-up, the benchmark measures three periods: before it revokes 10.0.0.0/8, from then
-//! until the revocation's sweep ends, and afterwards. Finally it checks every family.
+//! until the revocation's sweep ends, and afterwards. Finally it checks every family. The *sweep*
+//! is the background scan that marks the matching families as revoked.
 //!
 //! Half of the families were last used from inside 10.0.0.0/8, and half from outside. Only a
 //! family's address at the time of the revocation may matter:
@@ -164,7 +165,7 @@ async fn measure(
     let spawn_outside_caller = |share| {
         tokio::spawn(load::rotate_outside_families(tenant.clone(), share, Arc::clone(&state)))
     };
-    let callers: Vec<_> = distribute(families_outside_range, args.in_flight as usize)
+    let outside_callers: Vec<_> = distribute(families_outside_range, args.in_flight as usize)
         .into_iter()
         .map(spawn_outside_caller)
         .collect();
@@ -200,7 +201,7 @@ async fn measure(
     let mut samples = Vec::new();
     let mut families_in_range = Vec::new();
     let mut families_outside_range = Vec::new();
-    for caller in callers {
+    for caller in outside_callers {
         let caller_result = caller.await.context("a caller panicked")??;
         samples.extend(caller_result.samples);
         families_outside_range.extend(caller_result.families);
@@ -268,15 +269,15 @@ async fn check_families(tenant: &Tenant, result: &RunResult) -> Result<Verificat
         .iter()
         .map(|family| load::verify_revoked(tenant, family, result.revocation));
     let mut checks = futures::stream::iter(checks).buffer_unordered(CONCURRENCY);
-    while let Some(error) = checks.next().await {
-        findings.record_inside(error?);
+    while let Some(check_result) = checks.next().await {
+        findings.record_inside(check_result?);
     }
 
     let checks =
         result.families_outside_range.iter().map(|family| load::verify_active(tenant, family));
     let mut checks = futures::stream::iter(checks).buffer_unordered(CONCURRENCY);
-    while let Some(error) = checks.next().await {
-        findings.record_outside(error?);
+    while let Some(check_result) = checks.next().await {
+        findings.record_outside(check_result?);
     }
 
     // Add 1 per family for the refused rotation that `verify_revoked` has just attempted.

@@ -1,7 +1,7 @@
 //! `jeton bench sizes`: the same load on clusters with more and more families.
 //!
 //! 1. For each size, the benchmark starts a cluster and fills it with families.
-//! 2. It measures rotations on one cluster after another, for several rounds.
+//! 2. It measures rotations on one cluster after another, for several rounds (`--turns`).
 //! 3. In each cluster, it times the restart of a killed node, and a new node's join under load.
 //! 4. It verifies the families of each cluster.
 //!
@@ -172,14 +172,16 @@ async fn wait_until_idle(clusters: &[SizedCluster]) {
     let mut previous_cpu_times = all_cpu_times();
     while started_at.elapsed() < IDLE_TIMEOUT {
         sleep(IDLE_SAMPLE_INTERVAL).await;
-        let now = all_cpu_times();
+        let cpu_times = all_cpu_times();
         let idle_cpu_max = IDLE_SAMPLE_INTERVAL / 5;
-        let are_all_idle =
-            now.iter().zip(previous_cpu_times).all(|(now, before)| *now < before + idle_cpu_max);
+        let are_all_idle = cpu_times
+            .iter()
+            .zip(previous_cpu_times)
+            .all(|(now, before)| *now < before + idle_cpu_max);
         if are_all_idle {
             return;
         }
-        previous_cpu_times = now;
+        previous_cpu_times = cpu_times;
     }
     print_stderr(&format!("the nodes were still busy after {} s", IDLE_TIMEOUT.as_secs()));
 }
@@ -211,10 +213,10 @@ impl SizedCluster {
         let (_, last_tenth_per_s) = fill_result.first_and_last_tenth_per_s();
         let creation_summary =
             LoadSummary::new(&Measurement { latencies: fill_result.latencies()?, usage });
-        let callers = args.in_flight.min(u32::try_from(count)?);
+        let caller_count = args.in_flight.min(u32::try_from(count)?);
 
         Ok(Self {
-            callers: Caller::distribute(&tenants, Family::from_fill(fill_result), callers),
+            callers: Caller::distribute(&tenants, Family::from_fill(fill_result), caller_count),
             cluster,
             tenants,
             family_count: count,

@@ -104,7 +104,7 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
     cluster.stop_all(Duration::from_secs(20)).await?;
 
     let tracked_per_s = (tokens as f64 / tracked_s).round();
-    let delays = delays.iter().map(|(scope, delay_s)| {
+    let delay_rows = delays.iter().map(|(scope, delay_s)| {
         let delay_s = round_seconds(*delay_s);
         Printout::default()
             .row(scope, format!("published after {delay_s:.2} s"))
@@ -124,7 +124,7 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
         .row("list at the end", format!("{last_bytes} B"))
         // For each kind of revocation: the seconds from sending it until a fetched status list
         // contained it.
-        .parts("shown", delays)
+        .parts("shown", delay_rows)
         .json("bytes_before", initial_bytes)
         .json("bytes", last_bytes)
         .json_if("resident_bytes", resident_bytes);
@@ -255,17 +255,17 @@ impl ListEndpoint {
 
         let mut response = String::new();
         stream.read_to_string(&mut response).await?;
-        let (head, token) = response.split_once("\r\n\r\n").context("the response has no body")?;
+        let (head, jwt) = response.split_once("\r\n\r\n").context("the response has no body")?;
         ensure!(head.starts_with("HTTP/1.1 200"), "the list was not served: {response}");
 
         // The body is a JWT. Its claim `status_list.lst` holds the compressed bits.
-        let claims = token.split('.').nth(1).context("the status list is not a JWT")?;
+        let claims = jwt.split('.').nth(1).context("the status list is not a JWT")?;
         let claims: serde_json::Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims)?)?;
         let compressed_list =
             claims["status_list"]["lst"].as_str().context("the JWT has no list")?;
         let mut bits = Vec::new();
         ZlibDecoder::new(&URL_SAFE_NO_PAD.decode(compressed_list)?[..]).read_to_end(&mut bits)?;
-        Ok((token.len(), bits))
+        Ok((jwt.len(), bits))
     }
 }
 

@@ -1,6 +1,12 @@
-//! Tracks a change of a directory's encryption: turning it on, rotating its key, or turning it off.
-//! The change is complete once no *outdated* file, which uses the previous encryption, is left. The
-//! parent module describes crash recovery.
+//! Tracks a *migration* of a directory's encryption: turning it on, rotating its key, or turning it
+//! off. The migration is complete once no *outdated* file, which uses the previous encryption, is
+//! left. The parent module describes crash recovery.
+//!
+//! This module re-encrypts no data. The log, the state and the history of logins replace their own
+//! files. The node must call [`EncryptionMigration::finish`] until it returns `true`.
+//!
+//! The *data keys*, from which each file's key is derived, are stored in the file `KEYS`. The
+//! *operator's key* encrypts that file.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -45,9 +51,8 @@ impl EncryptionMigration {
         let outdated_file_count = AtomicUsize::new(0);
         let is_complete = AtomicBool::new(false);
         let migration = Self { dir, operator_keys, keyring, outdated_file_count, is_complete };
-        migration
-            .is_complete
-            .store(migration.count_outdated()? == 0 && keys_are_final, Ordering::Release);
+        let has_outdated_files = migration.count_outdated()? > 0;
+        migration.is_complete.store(!has_outdated_files && keys_are_final, Ordering::Release);
         Ok(migration)
     }
 
@@ -76,7 +81,9 @@ impl EncryptionMigration {
     /// complete.
     ///
     /// # Errors
-    /// [`EncryptionError`]. A later call tries again.
+    /// [`EncryptionError::Io`] if a file can't be read, written or removed, and
+    /// [`EncryptionError::DataDir`] if the directory can't be marked as unencrypted. A later call
+    /// tries again.
     pub fn finish(&self) -> Result<bool, EncryptionError> {
         if self.is_complete() {
             return Ok(true);
@@ -91,12 +98,12 @@ impl EncryptionMigration {
             self.dir.disk().sync_dir(&subdir).map_err(io_error("sync", &subdir))?;
         }
 
-        if let Some(operator) = &self.operator_keys.current {
+        if let Some(operator_key) = &self.operator_keys.current {
             // Keep only the newest data key, and mark the directory as fully encrypted.
             let file = KeysFile { keys: self.keyring.keys[..1].to_vec(), is_fully_encrypted: true };
             file.write(
                 &self.dir,
-                operator,
+                operator_key,
                 self.operator_keys.cost,
                 self.keyring.random.next_bytes(),
             )?;
@@ -115,6 +122,8 @@ impl EncryptionMigration {
         Ok(true)
     }
 
+    /// Counts the outdated files, and stores the count for [`Self::outdated`]. The history of
+    /// logins counts as one file.
     fn count_outdated(&self) -> Result<usize, EncryptionError> {
         let mut outdated_file_count = usize::from(self.history_is_outdated()?);
         for subdir in data_subdirs(&self.dir)? {

@@ -56,8 +56,9 @@ impl EncryptedDisk {
         Self { inner, keyring, migration: None }
     }
 
-    pub(crate) fn with_change(self, change: EncryptionMigration) -> Self {
-        Self { migration: Some(change), ..self }
+    /// Attaches the migration that [`Self::change`] returns.
+    pub(crate) fn with_change(self, migration: EncryptionMigration) -> Self {
+        Self { migration: Some(migration), ..self }
     }
 
     /// Returns the underlying disk, which holds the encrypted files.

@@ -67,9 +67,9 @@ impl DataKey {
         &self.0
     }
 
-    /// Derives the marker that is appended to the `KEYS` file once all files are encrypted. The
-    /// marker looks like a data key. Release 0.2.0, which doesn't know the marker, therefore reads
-    /// it as an old key that no file uses.
+    /// Derives the *proof*, the marker that is appended to the `KEYS` file once all files are
+    /// encrypted. The marker looks like a data key. Release 0.2.0, which doesn't know the marker,
+    /// therefore reads it as an old key that no file uses.
     pub(super) fn fully_encrypted_marker(&self) -> Self {
         Self::new(derive(&self.0, b"jeton/no-clear-files/1", &[]))
     }

@@ -36,6 +36,7 @@ impl Cache {
         self.bytes
     }
 
+    /// Adds entries that start at `index`. They must directly follow the cached entries, if any.
     pub fn append(&mut self, index: u64, entries: &[Bytes], ticket: u64) {
         if self.entries.is_empty() {
             self.first_index = index;

@@ -53,12 +53,13 @@ pub struct Shared {
     /// Signals that a batch was synced, or that the log has failed.
     batch_synced: Condvar,
     pub writer: Mutex<Writer>,
+    /// The file offset of each entry.
     pub index: Arc<Mutex<Index>>,
     /// Preallocates the next (spare) segment, removes old segments, and detects a full disk.
     pub spare: Arc<SegmentAllocator>,
 }
 
-/// The write queue, and the in-memory view of the log that includes the queued writes.
+/// The write queue, and the in-memory state of the log that includes the queued writes.
 #[derive(Default)]
 struct WriteQueueState {
     /// The log's metadata as callers see it, including the effects of queued writes.
@@ -159,7 +160,8 @@ impl Shared {
         Ok(vec![flusher, allocator_thread])
     }
 
-    /// Queues a write, and makes it visible to readers.
+    /// Queues a write, and makes it visible to readers. If the write is rejected, `on_complete`
+    /// receives the error at once, on the calling thread.
     pub fn submit(self: &Arc<Self>, op: WriteOperation, on_complete: Option<WriteCallback>) {
         let mut queue_state = self.queue_state.lock();
         if let Err(error) = queue_state.accept_write(&op, self.entry_bytes_max) {
@@ -334,9 +336,9 @@ impl Shared {
             }
 
             // Read older entries from their segment, without holding the lock during the I/O.
-            let to = to.min(queue_state.cache.first());
+            let uncached_end = to.min(queue_state.cache.first());
             let remaining_bytes = bytes_max.saturating_sub(collected_entries.bytes);
-            let run = self.index.lock().find_run(next_index, to, remaining_bytes);
+            let run = self.index.lock().find_run(next_index, uncached_end, remaining_bytes);
             drop(queue_state);
             let run = run.ok_or(LogError::Absent { index: next_index })?;
             for (index, entry) in (next_index..).zip(read_run(&self.dir, &run)?) {
@@ -400,7 +402,7 @@ impl Shared {
         self.finish();
     }
 
-    /// Writes and syncs one batch, calls its callbacks, and returns whether more items are queued.
+    /// Writes and syncs one batch, calls its callbacks, and returns whether more writes are queued.
     fn flush(&self) -> bool {
         let mut writer = self.writer.lock();
         let (batch, committed) = self.queue_state.lock().next_batch(self.options.batch_bytes_max);

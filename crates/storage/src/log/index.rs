@@ -1,4 +1,6 @@
-//! An in-memory index of each entry's file offset, by segment. It takes four bytes per entry.
+//! An in-memory index of each entry's file offset, by segment. It takes four bytes per entry. A
+//! parameter named `index` is a *log index*, the number of an entry. A `sequence` is the number of
+//! a segment file.
 //!
 //! Entries are only appended at the end and only dropped from either end. So the remaining entries
 //! of one segment have consecutive indexes and ascending offsets. A segment needs only the index of
@@ -46,6 +48,7 @@ impl Segment {
 }
 
 impl Index {
+    /// Adds an empty segment as the newest. `next` is the log index of the next entry.
     pub fn add_segment(&mut self, sequence: u64, file: SegmentFile, next: u64) {
         let segment =
             Segment { sequence, file, end_offset: 0, first_index: next, offsets: Vec::new() };
@@ -63,6 +66,8 @@ impl Index {
         }
     }
 
+    /// Records the offset at which the newest segment's records end. Call this after [`Self::add`],
+    /// because a read of the last entry stops at that offset.
     pub fn set_end(&mut self, end: u32) {
         if let Some(segment) = self.segments.back_mut() {
             segment.end_offset = end;

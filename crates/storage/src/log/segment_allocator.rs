@@ -1,4 +1,5 @@
 //! Creates the next segment in advance and removes old ones, so that writes don't wait for either.
+//! A *segment* is one file of the log. A preallocated segment without records is *blank*.
 //!
 //! Writing 64 MiB of zeros takes a tenth of a second or more. So a thread creates the next segment
 //! as soon as the one before is in use.
@@ -173,7 +174,8 @@ impl SegmentAllocator {
         self.inline || self.state.lock().preallocated_segment.is_some()
     }
 
-    /// Returns the requested segment, waiting until it is ready.
+    /// Returns the requested segment, waiting until it is ready. Call [`Self::prepare`] with the
+    /// same `sequence` first, or this may wait forever.
     pub fn take(&self, sequence: u64) -> Result<SegmentFile, LogError> {
         let mut state = self.state.lock();
         loop {

@@ -1,5 +1,8 @@
 //! Writes records to the log's newest segment file. Only the flusher, which performs the group
 //! commits, uses this module.
+//!
+//! A *record* stores one entry, vote or other item. A `sequence` is the number of a segment file,
+//! and `tail` is the segment that is being written.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -63,13 +66,18 @@ pub struct Writer {
     has_sync_marker: bool,
     may_have_obsolete_segments: bool,
     metadata: LogMetadata,
+    /// The file offset of each entry, shared with readers.
     index: Arc<Mutex<Index>>,
     segment_allocator: Arc<SegmentAllocator>,
+    /// Number of fsyncs since the log was opened.
     pub syncs: u64,
+    /// Bytes of records written since the log was opened.
     pub bytes: u64,
 }
 
 impl Writer {
+    /// Continues the log at `tail.offset`, and requests the next segment. Recovery must have
+    /// fsynced everything before that offset.
     pub fn new(
         dir: PathBuf,
         tail: ActiveSegment,
@@ -106,7 +114,8 @@ impl Writer {
         if sequence == self.tail.sequence { Some(self.synced_to) } else { None }
     }
 
-    /// Adds the records of `op` to the buffer. They are durable after [`Writer::sync`].
+    /// Adds the records of `op` to the buffer. They are durable after [`Writer::sync`]. The caller
+    /// must have checked that each payload fits into an empty segment.
     pub fn write(&mut self, op: &WriteOperation) -> Result<(), LogError> {
         match op {
             WriteOperation::Entries { first, entries } => {

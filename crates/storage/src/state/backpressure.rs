@@ -1,6 +1,6 @@
-//! Backpressure between the writer and the checkpointer. The writer blocks while the overlays,
-//! which hold the writes since the last checkpoint, take too much memory. The checkpointer sleeps
-//! until a checkpoint is due.
+//! Backpressure between the writer and the checkpointer. The writer, which applies log entries,
+//! blocks while the overlays, which hold the writes since the last checkpoint, take too much
+//! memory. The checkpointer sleeps until a checkpoint is due.
 
 use std::time::Duration;
 

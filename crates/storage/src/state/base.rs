@@ -7,6 +7,8 @@
 //! A new base is built from the previous base and the later redo files, so the build needs no lock
 //! and no copy of the rows in memory. Unchanged frames (compressed blocks of rows) are copied
 //! verbatim. The sum of all row digests must equal the sum that the state machine has maintained.
+//!
+//! In this file, a *change* is the latest write or removal of one key in the redo files.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,9 +1,12 @@
 //! Index files cache a base file's frame summaries, so that startup need not read the whole base.
 //!
+//! A *frame* is a compressed block of rows. "Index" alone means the index file here, while a *log
+//! index* is the number of a log entry.
+//!
 //! An index is a [file of rows](super::row_file) with one row for each frame of its base:
 //!
 //! ```text
-//!   head    the base's index and digest, and its last frame, which has a checksum of all others
+//!   head    the base's log index and digest, and its last frame, with a checksum of all others
 //!   row     first key → offset u64 ‖ stored u32 ‖ raw u32 ‖ rows u64 ‖ digest u128 ‖ filter
 //! ```
 //!

@@ -1,4 +1,5 @@
-//! Counts the bytes of the changes: the rows and removals that the base file doesn't have yet.
+//! Counts the bytes of the *changed rows*: the writes and removals that the base file doesn't have
+//! yet.
 //!
 //! The base file is the state's latest full snapshot, and a checkpoint stores only the writes since
 //! the previous checkpoint. The state uses these sizes to decide when a new base file is due.
@@ -37,8 +38,8 @@ impl ChangeSize {
     }
 }
 
-/// Tracks the size of the changes since the base file. It counts each checkpoint separately, so
-/// that it can drop the checkpoints that a new base file includes.
+/// Tracks the size of the rows that have changed since the base file. It counts each checkpoint
+/// separately, so that it can drop the checkpoints that a new base file includes.
 #[derive(Default)]
 pub(super) struct ChangeSizeTracker {
     /// The sequence number of the last write that the base file contains.
@@ -98,6 +99,7 @@ impl ChangeSizeTracker {
         });
     }
 
+    /// Records that the checkpoint that began at the last [`Self::record_freeze`] is durable.
     pub(super) fn record_checkpoint(&mut self) {
         for checkpoint in &mut self.checkpoint_sizes {
             checkpoint.size_on_disk = checkpoint.size_at_checkpoint_start;

@@ -1,4 +1,7 @@
 //! Buffers the writes of one log entry until the entry is committed to the state.
+//!
+//! To *commit* means here to make the writes visible to readers, which is a separate step from
+//! Raft's commit. It writes no file: a later checkpoint does.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -49,7 +52,9 @@ impl Changes {
         Self { state, writes: Writes::new(), rows_left }
     }
 
-    /// Returns whether a read failed because it would have blocked or exceeded the row budget.
+    /// Returns whether a read failed because it would have blocked or exceeded the row budget. If
+    /// so, the caller must drop this transaction, and apply the entry again with [`State::begin`].
+    /// The commit methods don't check this.
     #[must_use]
     pub fn would_block(&self) -> bool {
         self.rows_left.as_ref().is_some_and(|left| left.get() == 0)

@@ -45,9 +45,8 @@ const MEMORY_PER_REDO_FILE: usize = 1 << 20;
 const REDO_FILES_MIN: usize = 32;
 
 impl State {
-    /// Writes the changes since the last checkpoint to a redo file, and frees their overlay.
-    /// Returns the log index and digest of the state on disk, or `None` if no entry was ever
-    /// applied.
+    /// Stores the writes since the last checkpoint in a redo file, and frees their overlay. Returns
+    /// the log index and digest of the state on disk, or `None` if no entry was ever applied.
     ///
     /// `wait_for_log` must block until the log is durable up to the given index, because the state
     /// on disk must never be ahead of the log. Readers and the writer continue during the
@@ -114,7 +113,7 @@ impl State {
     pub fn base_due_percent(&self) -> usize {
         let layers = self.layers();
         let base_raw_bytes = layers.base().raw_bytes();
-        let changes = layers.checkpointed_change_size();
+        let changed_rows = layers.checkpointed_change_size();
         let redo_bytes = self.inner.redo_bytes.load(Ordering::Acquire) as usize;
         let memory_bytes = self.inner.options.memory_bytes;
 
@@ -127,15 +126,15 @@ impl State {
 
         // A base file is due as soon as any of the four limits is reached.
         let percent = |amount: usize, limit: usize| amount * 100 / limit.max(1);
-        percent(changes.cold_bytes, cold_bytes_limit)
-            .max(percent(changes.bytes, changed_bytes_limit))
+        percent(changed_rows.cold_bytes, cold_bytes_limit)
+            .max(percent(changed_rows.bytes, changed_bytes_limit))
             .max(percent(layers.checkpoint_count(), redo_files_limit))
             .max(percent(redo_bytes, redo_bytes_limit))
     }
 
-    /// Returns whether changes accumulate faster than checkpoints and base builds flush them. Large
-    /// writes should then wait, or else all writes will stall or the changes will exceed the memory
-    /// limit.
+    /// Returns whether writes accumulate faster than checkpoints and base builds flush them. Large
+    /// writes should then wait, or else all writes will stall or the changed rows will exceed the
+    /// memory limit.
     #[must_use]
     pub fn is_backlogged(&self) -> bool {
         let options = &self.inner.options;
@@ -247,18 +246,19 @@ impl State {
     /// Recomputes two totals: the size of the older files that are kept in case the base file is
     /// corrupt, and the size of the redo files that a restart would read.
     pub(super) fn measure_files(&self) -> Result<(), StateError> {
-        let bytes = self.fallback_files()?.iter().map(|(_, bytes)| bytes).sum();
-        self.inner.fallback_bytes.store(bytes, Ordering::Release);
+        let fallback_bytes = self.fallback_files()?.iter().map(|(_, bytes)| bytes).sum();
+        self.inner.fallback_bytes.store(fallback_bytes, Ordering::Release);
 
         let location = &self.inner.location;
         let base = self.base().map(|base| base.marker.index);
-        let bytes = files::redo_bytes(location.disk.as_ref(), &location.dir, base)?;
-        self.inner.redo_bytes.store(bytes, Ordering::Release);
+        let redo_bytes = files::redo_bytes(location.disk.as_ref(), &location.dir, base)?;
+        self.inner.redo_bytes.store(redo_bytes, Ordering::Release);
         Ok(())
     }
 
     /// Builds a new base from the current base and the redo files up to the last checkpoint.
-    /// Returns `false` if there is no checkpoint, or if an install has aborted the build.
+    /// Returns `false` if there is no checkpoint, or if an install has aborted the build. The
+    /// caller must hold `base_build_lock`.
     fn build_base_from_redo_files(&self) -> Result<bool, StateError> {
         self.ensure_free_space()?;
         // Hold `durable_marker`, so that no checkpoint completes while these values are read.
@@ -282,8 +282,8 @@ impl State {
 
         let old_base_index = self.base().map(|base| base.marker.index);
         let redo_chain = redo::find_chain(disk, dir, old_base_index, marker.index)?;
-        let changes = RedoFiles::open(disk, dir, &redo_chain)?;
-        let new_base = base::write(disk, dir, &marker, &rows.base(), changes, &should_continue)?;
+        let redo_files = RedoFiles::open(disk, dir, &redo_chain)?;
+        let new_base = base::write(disk, dir, &marker, &rows.base(), redo_files, &should_continue)?;
         let Some(new_base) = new_base else { return Ok(false) };
 
         // Switch reads over to the new base.
@@ -304,9 +304,9 @@ impl State {
         Ok(true)
     }
 
-    /// Makes the buffer of recent writes read-only, and returns it for a checkpoint. If a failed
-    /// checkpoint has left such a read-only buffer behind, returns that buffer instead. Returns
-    /// `None` if nothing has changed.
+    /// Makes the overlay read-only, and returns it for a checkpoint. If a failed checkpoint has
+    /// left a frozen overlay behind, returns that overlay instead. Returns `None` if nothing has
+    /// changed.
     fn freeze(&self, durable: Option<&Marker>) -> Option<Arc<FrozenOverlay>> {
         let mut layers = self.inner.layers.write();
         if let Some(frozen) = layers.frozen_overlay() {
@@ -318,6 +318,8 @@ impl State {
         layers.freeze()
     }
 
+    /// Waits for the log, and writes `frozen` to a redo file that continues from the log index
+    /// `previous`. Returns the file's size in bytes.
     fn write_redo(
         &self,
         previous: Option<u64>,
@@ -329,8 +331,8 @@ impl State {
 
         let disk = self.inner.location.disk.as_ref();
         let dir = self.inner.location.dir.as_path();
-        // Require twice the size of the changes as additional free space: once for the redo file,
-        // and once because the changes enlarge the next base file, which must still fit on the
+        // Require twice the size of the frozen overlay as additional free space: once for the redo
+        // file, and once because its rows enlarge the next base file, which must still fit on the
         // disk.
         let next_base_size = self.inner.reserved_disk_bytes.load(Ordering::Acquire);
         let bytes = redo::estimate_bytes(frozen);

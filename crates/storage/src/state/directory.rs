@@ -1,5 +1,6 @@
 //! A cache-friendly index over a large table that is split into key ranges, called *parts*. It
-//! finds the part that contains a given key.
+//! finds the part that contains a given key. A [`Directory`] exists only in memory, and is not a
+//! directory of the file system.
 //!
 //! Parts are stored in groups, so an insertion shifts only its neighbours. A search compares
 //! *hints*, which are a few bytes of each key stored as integers. It reads a full key only to break

@@ -23,8 +23,8 @@ use crate::encryption::outdated_files;
 /// would keep those rows on disk, even after an erasure.
 pub(super) const SLED_DIR: &str = "rows-999999";
 
-/// The files in the state's directory, by kind. Each list is in ascending order, and most hold the
-/// log index from the file's name.
+/// The files in the state's directory, by kind. All lists except `indexes` and `unfinished_files`
+/// are in ascending order. Most hold the log index from the file's name.
 #[derive(Debug, Default)]
 pub(super) struct StateFiles {
     pub(super) redo_indexes: Vec<u64>,
@@ -108,9 +108,9 @@ pub(super) fn list_state_files(disk: &dyn Disk, dir: &Path) -> Result<StateFiles
     Ok(files)
 }
 
-/// Removes the files that a new base file makes obsolete. These are the index files of earlier base
-/// files, all base files except the newest two, and the redo files that the second-newest base file
-/// already includes.
+/// Removes the files that a new base file makes obsolete. Call this before the new base gets an
+/// index file. It removes all index files, all base files except the newest two, and the redo files
+/// that the second-newest base file already includes.
 pub(super) fn remove_obsolete(disk: &dyn Disk, dir: &Path) -> Result<(), StateError> {
     let files = list_state_files(disk, dir)?;
     for index in &files.indexes {

@@ -110,8 +110,9 @@ impl Frame {
         variants[usize::from(self.cache_state.load(Ordering::Relaxed))]
     }
 
-    pub(super) fn set_presence(&self, presence: FrameCacheState) {
-        self.cache_state.store(presence as u8, Ordering::Relaxed);
+    /// Sets the cache state. The caller must hold the table's write lock.
+    pub(super) fn set_presence(&self, cache_state: FrameCacheState) {
+        self.cache_state.store(cache_state as u8, Ordering::Relaxed);
     }
 
     pub(super) fn is_loaded(&self) -> bool {

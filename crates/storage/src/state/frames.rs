@@ -108,6 +108,7 @@ impl Frames {
         Self { verification_cursor: Mutex::new(self.frames.find(b"")), ..self }
     }
 
+    /// Returns whether [`Frames::check_next`] has frames left to verify.
     pub(super) fn is_unchecked(&self) -> bool {
         self.verification_cursor.lock().is_some()
     }

@@ -69,8 +69,9 @@ impl State {
     ///
     /// # Errors
     /// [`StateError::NotNewer`] if the file is not ahead of the current state;
-    /// [`StateError::Damaged`] or [`StateError::Digest`] if the file is corrupt. Any other error
-    /// stops the store.
+    /// [`StateError::Damaged`] or [`StateError::Digest`] if the file is corrupt; and I/O errors.
+    /// An error while switching to the verified file stops the store, unless it reports a full
+    /// disk.
     ///
     /// # Panics
     /// If an entry is being applied at the same time.

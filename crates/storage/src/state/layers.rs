@@ -1,6 +1,9 @@
 //! The layers that a log entry updates atomically: the rows, the overlay for the next checkpoint,
 //! and the pinned rows.
 //!
+//! The *active* overlay buffers new writes. A checkpoint *freezes* it: the overlay becomes
+//! read-only until it is stored in a redo file, and an empty overlay becomes the active one.
+//!
 //! Pinned rows are the rows that always stay in memory, such as tenants. They are written to the
 //! table and the overlay like all other rows, because checkpoints and base files need them. But
 //! reads get them from a separate map, from which nothing is evicted.
@@ -29,11 +32,10 @@ use super::written_keys::TouchedKeyCollector;
 /// The writes of one log entry, by key. A value of `None` removes the row.
 pub(super) type Writes = BTreeMap<Vec<u8>, Option<Bytes>>;
 
-/// A buffer of recent writes that has become read-only, so that a checkpoint can write it to a redo
-/// file.
+/// An overlay that has become read-only, so that a checkpoint can write it to a redo file.
 pub(super) struct FrozenOverlay {
     pub(super) overlay: Overlay,
-    /// The state's log index and digest at the moment when this buffer became read-only.
+    /// The state's log index and digest at the moment when the overlay was frozen.
     pub(super) marker: Marker,
 }
 
@@ -127,7 +129,7 @@ impl Layers {
         self.last_checkpointed_write
     }
 
-    /// Returns the size of the changes between the base file and the last checkpoint.
+    /// Returns the size of the rows that changed between the base file and the last checkpoint.
     pub(super) fn checkpointed_change_size(&self) -> ChangeSize {
         self.size_tracker.checkpointed_size()
     }
@@ -157,6 +159,7 @@ impl Layers {
             + self.frozen_overlay.as_ref().map_or(0, |frozen| frozen.overlay.bytes())
     }
 
+    /// Returns the number of writes in the active overlay.
     pub(super) fn writes_since_freeze(&self) -> usize {
         self.active_overlay.write_count()
     }
@@ -195,9 +198,9 @@ impl Layers {
         self.marker = Some(marker);
     }
 
-    /// Makes the buffer of recent writes read-only for a checkpoint, and starts a new buffer. The
-    /// previous checkpoint must have released its buffer. Returns `None` if no log entry has been
-    /// applied yet.
+    /// Makes the active overlay read-only for a checkpoint, and starts a new one. The previous
+    /// checkpoint must have called [`Self::release_frozen`]. Returns `None` if no log entry has
+    /// been applied yet.
     pub(super) fn freeze(&mut self) -> Option<Arc<FrozenOverlay>> {
         assert!(self.frozen_overlay.is_none(), "one overlay is frozen at a time");
         let marker = self.marker.clone()?;
@@ -212,9 +215,9 @@ impl Layers {
         self.frozen_overlay.as_ref()
     }
 
-    /// Releases the read-only buffer of writes that a checkpoint has stored in a redo file, and
-    /// reuses its memory for new writes. The caller should drop `written` after unlocking the
-    /// layers, because that frees the remaining memory.
+    /// Releases the frozen overlay that a checkpoint has stored in a redo file, and reuses its
+    /// memory for new writes. The caller should drop `written` after unlocking the layers, because
+    /// that frees the remaining memory.
     pub(super) fn release_frozen(&mut self, written: &mut Arc<FrozenOverlay>) {
         self.frozen_overlay = None;
         self.last_checkpointed_write = written.overlay.last_write();

@@ -2,7 +2,9 @@
 //! lists the files that a crash can leave.
 //!
 //! Each file is identified by the log index in its name. Log indexes are often compared as
-//! `Option<u64>`, where `None` stands for the empty state and is less than any index.
+//! `Option<u64>`, where `None` stands for the empty state and is less than any index. An *index
+//! file* is something else: it lists the blocks of a base, so that the base can be opened without
+//! reading all rows.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,8 +1,9 @@
 //! Redo files: the changes between two checkpoints.
 //!
-//! Each checkpoint writes one redo file. The file's header holds the log indexes of the state
-//! before and after the changes. Applying all later redo files to a base file gives the state of
-//! the last checkpoint.
+//! Each checkpoint writes one redo file. It has one *change* for each key that was written: the
+//! latest value, or a removal. The file's header holds the log indexes of the state before and
+//! after the changes. Applying all later redo files to a base file gives the state of the last
+//! checkpoint.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -67,11 +68,12 @@ pub(super) fn read_head(disk: &dyn Disk, dir: &Path, index: u64) -> Result<FileH
     Ok(reader.file_header().clone())
 }
 
-/// Returns the indexes of the redo files that lead from log index `from` to `to`.
+/// Returns the indexes of the redo files that lead from log index `from` to `to`. `None` stands for
+/// the empty state. Fails with [`StateError::Damaged`] if a file in between is missing.
 pub(super) fn find_chain(
     disk: &dyn Disk,
     dir: &Path,
-    mut from: Option<u64>,
+    from: Option<u64>,
     to: u64,
 ) -> Result<Vec<u64>, StateError> {
     let mut redos = list_state_files(disk, dir)?.redo_indexes;
@@ -80,16 +82,17 @@ pub(super) fn find_chain(
     let missing_file_error =
         |index| StateError::Damaged { path: redo_path(dir, index), reason: "it is missing".into() };
     // Check for gaps: each file must start at or before the index where the previous file ends.
+    let mut chain_end = from;
     for &redo in &redos {
         if let Some(previous) = read_head(disk, dir, redo)?.previous_index
-            && from.is_none_or(|from| previous > from)
+            && chain_end.is_none_or(|end| previous > end)
         {
             return Err(missing_file_error(previous));
         }
-        from = Some(redo);
+        chain_end = Some(redo);
     }
 
-    let is_complete = from.is_some_and(|reached| reached >= to);
+    let is_complete = chain_end.is_some_and(|end| end >= to);
     if is_complete { Ok(redos) } else { Err(missing_file_error(to)) }
 }
 

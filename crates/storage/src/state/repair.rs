@@ -1,5 +1,8 @@
 //! Verifies the files of an open state, and repairs them while reads and writes continue.
 //!
+//! A *base* is a snapshot of all rows, and *redo files* hold later writes. The *fallback* is the
+//! previous base with the redo files that lead from it to the newest base.
+//!
 //! | missing or damaged | repair |
 //! |---|---|
 //! | the newest base | It is written again, from the open file or from the fallback. |

@@ -1,5 +1,8 @@
 //! All rows of the state: an in-memory table that caches the base file and holds newer writes.
 //!
+//! The base file is a snapshot of all rows, in compressed blocks called *frames*. A *tombstone*
+//! records the removal of a row that the base file may still contain.
+//!
 //! Writes go straight into the table. A read that needs a frame of the base file adds that frame's
 //! rows to the same table. So memory holds only one copy of each row, and a read needs only one
 //! lookup. Two invariants keep reads correct:
@@ -35,9 +38,9 @@ const MIN_CACHE_DIVISOR: usize = 16;
 /// The uncompressed size up to which a base file counts as small. For a small base file, even
 /// rarely read rows stay cached in memory.
 const SMALL_BASE_BYTES: usize = if cfg!(test) { 32 << 10 } else { 32 << 20 };
-/// The memory limit for caching those blocks (frames) of the base file that contain only rarely
-/// read rows. Above this limit, reading such a row no longer caches its block. Otherwise the sweep,
-/// which reads these rows in random order, would load all of them into memory.
+/// The memory limit for caching those frames of the base file that contain only rarely read rows.
+/// Above this limit, reading such a row no longer caches its frame. Otherwise the sweep, which
+/// reads these rows in random order, would load all of them into memory.
 const COLD_BYTES_MAX: usize = 4 * SMALL_BASE_BYTES;
 
 /// Whether a read may wait for the disk.
@@ -50,7 +53,7 @@ pub(super) enum ReadMode {
 }
 
 /// All rows of the state, in memory or in the base file. While reading, the caller must prevent
-/// concurrent writes.
+/// concurrent writes, by holding the lock around `Layers`.
 pub(super) struct Rows(RwLock<Inner>);
 
 #[derive(Default)]
@@ -161,8 +164,8 @@ impl Rows {
         RwLockReadGuard::map(self.0.read(), |inner| &inner.table)
     }
 
-    /// Changes the memory limit. The next [`Rows::reserve_memory`] unloads frames that no longer
-    /// fit.
+    /// Sets the total memory limit, including the reserved part. Evicts nothing itself: the next
+    /// [`Rows::reserve_memory`] evicts the frames that no longer fit.
     pub(super) fn set_memory(&self, bytes: usize) {
         self.0.write().memory_bytes = bytes;
     }
@@ -258,7 +261,8 @@ impl Rows {
         Some(inner)
     }
 
-    /// Reserves `bytes` of memory for other uses, and evicts frames that no longer fit.
+    /// Sets the part of the memory limit that the table must leave for overlays and pinned rows,
+    /// replacing the previous reservation. Evicts frames that no longer fit.
     pub(super) fn reserve_memory(&self, bytes: usize) {
         self.0.write().reserved_bytes = bytes;
         self.evict(usize::MAX);

@@ -1,4 +1,5 @@
-//! Converts [`RecordView`] to and from its protobuf message.
+//! Converts [`RecordView`] to and from its protobuf message. A *view* is the data of a record that
+//! is returned to callers.
 
 use jeton_types::reply::RecordView;
 

@@ -1,4 +1,5 @@
-//! Converts [`SessionView`] to and from its protobuf message.
+//! Converts [`SessionView`] to and from its protobuf message. A *view* is the data of a session
+//! that is returned to callers.
 
 use std::mem::take;
 
