@@ -143,7 +143,8 @@ pub enum DecodeError {
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     // Reserve the first byte for the encoding's version (its form), which is known only after the
     // value has been encoded.
-    let mut encoded = write::write::<Vec<u8>>(value, 1);
+    let header_len = 1;
+    let mut encoded = write::write::<Vec<u8>>(value, header_len);
     encoded.bytes[0] = encoded.form as u8;
     encoded.bytes
 }
@@ -192,7 +193,8 @@ impl CommandRequirements {
     /// Computes the requirements of a command.
     #[must_use]
     pub fn new(command: &Command) -> Self {
-        let encoded = write::write::<ByteCounter>(command, 0);
+        let header_len = 0;
+        let encoded = write::write::<ByteCounter>(command, header_len);
         let level = encoded.level.max(command.operation.level());
         Self { bytes: encoded.bytes.bytes, level }
     }

@@ -61,7 +61,8 @@ impl Context<'_> {
         tenant.rows(self.tables, self.now)
     }
 
-    /// Writes a row. `old` is its current value, which the caller has already read.
+    /// Writes a row. `old` is its current value, or `None` if the row doesn't exist. It must be
+    /// exact, because the digest of all rows is updated from it.
     pub(crate) fn put(&mut self, key: Vec<u8>, old: Option<&Bytes>, value: Vec<u8>) {
         self.debug_assert_old_value(&key, old);
         // Charge the write to the command's work budget.

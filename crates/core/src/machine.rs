@@ -191,6 +191,8 @@ impl Machine {
 
         let mut ctx = self.ctx(tables, replies);
         let reply = apply_command(&mut ctx, command)?;
+        // Store who made a revocation, and write the changes that the command has queued for the
+        // revocation feed.
         revoker::record(&mut ctx, command, &reply)?;
         feed::record(&mut ctx)?;
 

@@ -4,6 +4,8 @@
 //! The parameter `now` is the later of the machine's clock and the timestamp of a confirmed read
 //! index. A read may therefore report an expiry earlier than a command would, by at most the
 //! permitted clock skew, but never later.
+//!
+//! A *view*, such as [`FamilyView`], is the form in which a read returns a row to its caller.
 
 pub mod browse;
 pub mod login_counter;
@@ -514,7 +516,7 @@ pub fn try_rotation(
 
     let rotation_request = RotationRequest { command: rotate, request, now };
     let rows = tenant.rows(tables, now);
-    let (case, decision) = rotate::decide(rows, &rotation_request)?;
+    let (inputs, decision) = rotate::decide(rows, &rotation_request)?;
 
     if matches!(decision, RotationDecision::Reuse(_)) {
         return Ok(RotationDryRun::Reuse);
@@ -522,5 +524,5 @@ pub fn try_rotation(
     if rotate::needs_entry(&decision) {
         return Ok(RotationDryRun::NeedsEntry);
     }
-    Ok(RotationDryRun::Settled(rotate::build_reply(case.as_ref(), decision, new_reply)))
+    Ok(RotationDryRun::Settled(rotate::build_reply(inputs.as_ref(), decision, new_reply)))
 }

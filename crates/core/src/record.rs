@@ -62,7 +62,7 @@ pub(crate) struct LoadedRecord {
     is_past_retention: bool,
     /// Whether the record was restored from a backup. It may have been consumed after the backup
     /// was taken, so it must not be consumed now.
-    may_be_consumed: bool,
+    may_have_been_consumed: bool,
 }
 
 impl LoadedRecord {
@@ -107,7 +107,7 @@ impl LoadedRecord {
 
     /// Returns the row if the record can be consumed. The caller must still check its expiry.
     pub(crate) fn unspent_row(&self) -> Option<&RecordRow> {
-        let is_available = !self.is_gone && !self.is_past_retention && !self.may_be_consumed;
+        let is_available = !self.is_gone && !self.is_past_retention && !self.may_have_been_consumed;
         let is_present = is_available && self.suspension.is_none();
         if is_present && self.row.consumed_at.is_none() { Some(&self.row) } else { None }
     }
@@ -146,7 +146,7 @@ pub(crate) fn load(
 
     let is_bulk_deleted = delete::is_bulk_deleted(tables, id, kind, &row.index)?;
     let is_gone = is_revoked || ended_by_restore || row.deleted || is_bulk_deleted;
-    let may_be_consumed = last_restore.is_some_and(|restored| restored.revokes(row.rooted));
+    let may_have_been_consumed = last_restore.is_some_and(|restored| restored.revokes(row.rooted));
     let suspension = if is_revoked { None } else { root_revocation };
     Ok(Some(LoadedRecord {
         bytes,
@@ -155,7 +155,7 @@ pub(crate) fn load(
         is_bulk_deleted,
         suspension,
         is_past_retention,
-        may_be_consumed,
+        may_have_been_consumed,
     }))
 }
 
@@ -188,7 +188,8 @@ pub(crate) struct RecordPath<'a> {
     pub(crate) key: &'a KeyDigest,
 }
 
-/// Writes or removes a record together with all its index entries. `old` is the current row.
+/// Writes a record, or removes it if `new` is `None`. Also updates all its index entries, including
+/// the one that schedules the sweep. `old` is the current row, encoded and decoded.
 pub(crate) fn write(
     ctx: &mut Context<'_>,
     path: RecordPath<'_>,
@@ -216,6 +217,7 @@ pub(crate) fn write(
     }
 
     let row_key = keys::record(id, kind, key);
+    // The entries in the index by subject depend only on these three values.
     if old.map(|(_, row)| (&row.roots, row.family, row.login.is_some()))
         != new.map(|row| (&row.roots, row.family, row.login.is_some()))
     {

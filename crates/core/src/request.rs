@@ -17,6 +17,8 @@
 //!
 //! A rotation must need only one read and one write. So its request id is only compared with other
 //! rotations of the same family, not with other types of requests.
+//!
+//! A [`RequestName`] is a request's id together with its age: the time since its first attempt.
 
 pub(crate) mod admission;
 
@@ -229,13 +231,14 @@ pub(crate) fn store_reply(
     ctx: &mut Context<'_>,
     id: &TenantId,
     request_name: RequestName,
-    request: u128,
+    request_digest: u128,
     operation: &Operation,
     reply: &Reply,
     old_row: Option<&Bytes>,
 ) -> RowsResult<()> {
     let alive = reported_alive(ctx, id, operation, reply)?;
-    let stored_reply = Remembered { request, alive, reply: reply.clone(), kept_until: UnixMs(0) };
+    let stored_reply =
+        Remembered { request: request_digest, alive, reply: reply.clone(), kept_until: UnixMs(0) };
     let key = keys::reply(id, request_name.id);
     expiry::put(ctx, key, old_row, &stored_reply, stored_reply.expires_at())
 }

@@ -394,6 +394,8 @@ fn write_cutoff(
     let mask = cutoff_mask(root_names);
     let has_exceptions = except != Except::default();
 
+    // If the tenant has event streams, the feed must list the logins that this cutoff ends. That
+    // listing is prepared before the cutoff is written, and finished afterwards.
     let listing = ended::prepare_listing(ctx, tenant, &command.matching, has_exceptions)?;
     put(ctx, tenant, keys::cutoff(id, mask, root_names), command.reason.as_ref(), spared)?;
 
@@ -405,7 +407,8 @@ fn write_cutoff(
     }
 
     let Criteria { subject, client, device, session, .. } = command.matching.clone();
-    ctx.event(id, None, EventKind::Cutoff { subject, client, device, session, except });
+    let no_family = None;
+    ctx.event(id, no_family, EventKind::Cutoff { subject, client, device, session, except });
     ended::finish_listing(ctx, id, listing)
 }
 
@@ -429,7 +432,8 @@ pub(crate) fn require_reauthentication(
         tenant::store(ctx, id, &TenantRow { reauthentications: true, ..tenant.row.clone() })?;
     }
 
-    ctx.event(id, None, EventKind::Reauthentication { subject: command.subject.clone() });
+    let no_family = None;
+    ctx.event(id, no_family, EventKind::Reauthentication { subject: command.subject.clone() });
     ended::finish_listing(ctx, id, listing)?;
     // `Cut` is the reply for a cutoff that has been written.
     Ok(Done::Cut)

@@ -137,7 +137,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         return Ok(VisitResult::Remove);
     }
 
-    let changed_row = clear_expired_data(&mut row, ctx.now).then(|| encode(&row));
+    let has_changed = clear_expired_data(&mut row, ctx.now);
+    let changed_row = has_changed.then(|| encode(&row));
     Ok(VisitResult::Later(next_visit(&row, ctx.now), changed_row))
 }
 

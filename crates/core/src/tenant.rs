@@ -388,7 +388,8 @@ pub(crate) fn mark_compromised(
         let mut updated_row = tenant.row.clone();
         updated_row.compromised.insert(index, command.kid);
         store(ctx, &tenant.id, &updated_row)?;
-        ctx.event(&tenant.id, None, EventKind::KeyCompromised { kid: command.kid });
+        let no_family = None;
+        ctx.event(&tenant.id, no_family, EventKind::KeyCompromised { kid: command.kid });
     }
     Ok(Done::KeyMarkedCompromised)
 }

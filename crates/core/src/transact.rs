@@ -15,6 +15,9 @@
 //!
 //! All operations share the transaction's position. The transaction's reply is stored for retries,
 //! like any other reply. Each rotation in it is also recorded among its family's recent requests.
+//!
+//! [`Part`] is the type of an operation within a transaction, and [`RequestName`] is a request's id
+//! together with its age.
 
 mod compare;
 mod overlay;
@@ -62,12 +65,12 @@ pub(crate) fn transact(
             }
             draft.commit(ctx);
         }
-        TransactionRun::Stopped { operation, answer } => {
-            let index = *operation as usize;
+        TransactionRun::Stopped { operation: refused_index, answer: refused_reply } => {
+            let index = *refused_index as usize;
             // If the operation was invalid or rate-limited, refuse the whole request, because the
             // operation was never evaluated. A rate-limited request may then be retried with the
             // same request id.
-            match &answer.outcome {
+            match &refused_reply.outcome {
                 Err(Refusal::Invalid { field, problem }) => {
                     return Err(branch_operations[index]
                         .violation(conditions_met, index, field, problem)
@@ -80,11 +83,11 @@ pub(crate) fn transact(
             // Discard the transaction's changes. Then run the refused operation alone, so that the
             // side effects of its refusal are kept, such as revoking a family after token reuse.
             drop(draft);
-            let part = &branch_operations[index];
+            let operation = &branch_operations[index];
             let (isolated_reply, draft) = overlay::run_on_overlay(ctx, |draft_ctx| {
-                Ok(apply_operation(draft_ctx, tenant, request_name, part)?)
+                Ok(apply_operation(draft_ctx, tenant, request_name, operation)?)
             })?;
-            if isolated_reply == **answer {
+            if isolated_reply == **refused_reply {
                 draft.commit(ctx);
             }
         }
@@ -98,37 +101,37 @@ fn run_operations(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     request_name: RequestName,
-    parts: &[Part],
+    operations: &[Part],
 ) -> Result<TransactionRun, Error> {
-    let mut replies = Vec::with_capacity(parts.len());
+    let mut replies = Vec::with_capacity(operations.len());
     let mut rotated_families = BTreeSet::new();
-    for (operation, part) in (0_u32..).zip(parts) {
+    for (index, operation) in (0_u32..).zip(operations) {
         let ignores_suspensions = tenant.suspensions != 0
             && ctx.level >= Level::OF_SUSPENDED_TOMBSTONES
-            && stores_tombstone(parts, operation as usize);
+            && stores_tombstone(operations, index as usize);
 
-        let presented_token = match part {
+        let presented_token = match operation {
             Part::Rotate(command) => opaque::resolve(ctx.tenant_rows(tenant), &command.token)?,
             _ => None,
         };
         // A transaction may rotate each family only once. Validation can't check that for an opaque
         // token, whose family is only known after the lookup above.
-        let reply = if let Some((token, _)) = presented_token
-            && !rotated_families.insert(token.family)
-        {
+        let is_rotated_twice =
+            presented_token.is_some_and(|(token, _)| !rotated_families.insert(token.family));
+        let reply = if is_rotated_twice {
             ctx.reply(Err(Refusal::invalid("token", ROTATED_TWICE)))
         } else if ignores_suspensions {
             // Bypass suspensions by using a copy of the tenant that appears never to have had
             // any.
             let mut unsuspended_tenant = tenant.clone();
             unsuspended_tenant.row.suspensions = 0;
-            apply_operation(ctx, &unsuspended_tenant, request_name, part)?
+            apply_operation(ctx, &unsuspended_tenant, request_name, operation)?
         } else {
-            apply_operation(ctx, tenant, request_name, part)?
+            apply_operation(ctx, tenant, request_name, operation)?
         };
 
         if matches!(reply.outcome, Err(_) | Ok(Done::Superseded { .. })) {
-            return Ok(TransactionRun::Stopped { operation, answer: Box::new(reply) });
+            return Ok(TransactionRun::Stopped { operation: index, answer: Box::new(reply) });
         }
         if ctx.tables.is_spent() {
             return Err(Refusal::too_costly().into());
@@ -142,8 +145,8 @@ fn run_operations(
 /// record and `Consume` immediately consumes it. Such a pair is allowed during a suspension,
 /// because it only leaves a tombstone. The tombstone prevents a request that is still running from
 /// saving the record again.
-fn stores_tombstone(parts: &[Part], index: usize) -> bool {
-    let is_tombstone_write_at = |first: usize| match &parts[first..] {
+fn stores_tombstone(operations: &[Part], index: usize) -> bool {
+    let is_tombstone_write_at = |first: usize| match &operations[first..] {
         [Part::PutRecord(put), Part::Consume(consume), ..] => {
             put.value.is_empty() && put.kind == consume.kind && put.key == consume.key
         }
@@ -158,9 +161,9 @@ fn apply_operation(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     request_name: RequestName,
-    part: &Part,
+    operation: &Part,
 ) -> RowsResult<Reply> {
-    let outcome = match part {
+    let outcome = match operation {
         Part::PutRecord(command) => record::put::put(ctx, tenant, command),
         Part::UpdateRecord(command) => record::update::update(ctx, tenant, command),
         Part::DeleteRecord(command) => record::delete::delete(ctx, tenant, command),

@@ -9,6 +9,8 @@
 //!  [IDENTITY] 0 0            a counter that lets nodes detect that an identity has changed
 //!  [IDENTITY] 0 0 name       the identity
 //! ```
+//!
+//! In this file, a *grant* is a role that an identity has. It is unrelated to OAuth grants.
 
 use crate::codec::{read_row, read_rows};
 use crate::context::Context;
@@ -64,6 +66,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
 
     let key = keys::identity(&command.name);
     let stored_identity: Option<KeptIdentity> = read_row(ctx.tables, &key)?;
+    // Version 0 means that the identity doesn't exist, in the command and in the reply.
     let version = stored_identity.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(command.version), version)?;
 

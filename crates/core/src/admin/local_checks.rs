@@ -56,6 +56,7 @@ impl LocalCheckSetting {
     }
 }
 
+/// Applies `SetLocalChecks`. Writes the setting only if it differs from the stored one.
 pub(crate) fn set(ctx: &mut Context<'_>, command: &SetLocalChecks) -> Outcome {
     let old = LocalCheckSetting::load(ctx.tables)?;
     let (is_on, mut kinds) = match command {

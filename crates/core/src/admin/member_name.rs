@@ -23,6 +23,8 @@ pub fn member_names(tables: &dyn ReadTables) -> Result<BTreeMap<u64, Arc<str>>, 
     Ok(read_rows(tables, range, limits::MEMBERS_MAX, keys::parse_member)?.into_iter().collect())
 }
 
+/// Sets a member's certificate name, or removes it if the command has none. Refuses a name that
+/// another member has.
 pub(crate) fn set(ctx: &mut Context<'_>, command: &NameMember) -> Outcome {
     let key = keys::member_name(command.member);
     let Some(name) = &command.name else {

@@ -70,6 +70,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
     let SetOauthClient { tenant, id, client, version } = command;
     let key = keys::oauth_client(tenant, id);
     let stored_client: Option<KeptOauthClient> = read_row(ctx.tables, &key)?;
+    // Version 0 means that the client doesn't exist, in the command and in the reply.
     let stored_version = stored_client.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(*version), stored_version)?;
 
@@ -94,6 +95,8 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
     Ok(Done::OauthClientSet { version: updated_client.version })
 }
 
+/// Decrements the client count. Any code that removes a client's row must call this function,
+/// including the deletion of a tenant.
 pub(crate) fn decrement_count(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     let key = keys::oauth_client_count();
     let old_count: u64 = read_row(ctx.tables, &key)?.unwrap_or_default();

@@ -1,5 +1,10 @@
 //! The serde deserializer for values that [`super::write`] has encoded, in this or an earlier
 //! release.
+//!
+//! A *form* is a version of the encoding. The forms differ in how they store *added fields*, which
+//! newer releases have appended to a structure, and which [`later_fields`] lists. Form 1 omits
+//! them, form 2 puts them in a *trailer* after the value, and form 3 begins each structure with its
+//! field count. In forms 1 and 2, some enum variants can have a trailer of their own: see [`old`].
 
 use serde::de::value::U32Deserializer;
 use serde::de::{self, Deserialize, DeserializeSeed, IntoDeserializer as _, Visitor};

@@ -1,4 +1,9 @@
 //! The serde serializer for stored values. It uses bincode only to encode individual numbers.
+//!
+//! A *form* is a version of the encoding. The forms differ in how they store *added fields*, which
+//! newer releases have appended to a structure, and which [`later_fields`] lists. Form 1 omits
+//! them, form 2 puts them in a *trailer* after the value, and form 3 begins each structure with its
+//! field count. In forms 1 and 2, some enum variants can have a trailer of their own: see [`old`].
 
 use serde::ser::{self, Impossible, Serialize};
 
@@ -24,10 +29,12 @@ pub(super) fn write<O: Output>(
 ) -> EncodedValue<O> {
     // Try the legacy encodings (forms 1 and 2) first. If they can't represent a field, encode the
     // value again in form 3, which stores field counts.
-    let mut writer = Writer::<O>::new(header_len, false);
+    let has_field_counts = false;
+    let mut writer = Writer::<O>::new(header_len, has_field_counts);
     let mut result = value.serialize(&mut writer);
     if let Err(CodecError::NeedsFieldCounts) = result {
-        writer = Writer::new(header_len, true);
+        let has_field_counts = true;
+        writer = Writer::new(header_len, has_field_counts);
         result = value.serialize(&mut writer);
     }
     result.expect("stored types use only supported serde features");
@@ -295,9 +302,9 @@ impl<O: Output> Fields<'_, O> {
         if added_field.is_none() && !writer.has_field_counts {
             // If this field is an optional structure that has an added field, and is `None` (a
             // single zero byte), the trailer still gets a zero byte as a placeholder.
-            let has_later_field =
+            let has_added_field =
                 !self.added_fields.is_empty() && old::contains_later_field(self.struct_name, name);
-            if has_later_field && writer.bytes.zeros_since(start) == Some(1) {
+            if has_added_field && writer.bytes.zeros_since(start) == Some(1) {
                 writer.trailer.push(0);
             }
             return Ok(());

@@ -72,6 +72,7 @@ pub(crate) fn schedule(ctx: &mut Context<'_>, target: &[u8], due: UnixMs) -> Row
         if ctx.tables.get(&entry)?.is_some() {
             return Ok(());
         }
+        // The entry's key may contain a subject, so an erasure must be able to find the entry.
         subject_index::update(ctx, &entry, &[], NameDigest::from_expiry_entry(&entry).as_slice())?;
     }
 
@@ -93,12 +94,12 @@ pub(crate) enum VisitResult {
     /// The sweep keeps the row, and visits it again at the given time. The optional bytes replace
     /// the row's value.
     Later(UnixMs, Option<Vec<u8>>),
-    /// The visit has removed other rows that depend on the visited row. The sweep removes the
-    /// visited row, too, unless `next` is set.
+    /// The visit has run one step of a longer task, such as removing the rows that depend on the
+    /// visited row. The sweep removes the visited row, unless `next` is set.
     Bulk {
         /// Number of removed dependent rows.
         rows: u32,
-        /// When to visit the row again, if more dependent rows remain.
+        /// When to visit the row again, or `None` to remove it.
         next: Option<UnixMs>,
     },
 }

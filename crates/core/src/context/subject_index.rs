@@ -19,6 +19,8 @@
 //! The index exists from [`Level::OF_SUBJECT_INDEX`] on. Older rows have no entries until
 //! `personal_data/backfill.rs` has reached them. So a row may lack its entry, but no entry lacks
 //! its row.
+//!
+//! A *name* is the id of a subject, session or family. A [`NameDigest`] is its hash.
 
 use crate::codec::FORMAT;
 use crate::context::Context;

@@ -44,27 +44,27 @@ pub(crate) struct Roster {
     given_up: bool,
 }
 
-/// Whether a family in a cap's list of families is still active.
+/// Whether a family in a roster is still active.
 enum CappedFamilyState {
     Active(LoadedFamily),
     /// The family has expired, but so recently that a delayed request, which was sent before the
     /// expiry, could still rotate it.
     RecentlyExpired(LoadedFamily),
-    /// The family has expired only because the clock jumped. It stays in the cap's list of
-    /// families, because it becomes active again if the clock is set back.
+    /// The family has expired only because the clock jumped. It stays in the roster,
+    /// because it becomes active again if the clock is set back.
     ExpiredByJump,
     Ended,
 }
 
-/// A cap's list of families, with the row key and the old value that are needed to write it back.
+/// A roster, with the row key and the old value that are needed to write it back.
 struct LoadedRoster {
     key: Vec<u8>,
     old_row_bytes: Option<Bytes>,
     roster: Roster,
 }
 
-/// The planned effects of a new family on its cap: the families to evict, and the updated lists of
-/// counted families. Nothing has been written yet.
+/// The planned effects of a new family on its cap: the families to evict, and the updated
+/// rosters. Nothing has been written yet.
 #[derive(Default)]
 pub(crate) struct EvictionPlan {
     rosters: Vec<LoadedRoster>,
@@ -105,7 +105,7 @@ pub(crate) fn plan_evictions(
     command: &CreateFamily,
 ) -> Result<EvictionPlan, Error> {
     let mut plan = EvictionPlan::default();
-    // Caps keep one list of families per subject, and one per subject and client. Each list that
+    // Caps keep one roster per subject, and one per subject and client. Each roster that
     // exists must include the new family, whichever scope its own cap has.
     for scope in [CapScope::Subject, CapScope::SubjectClient] {
         let cap = command.cap.filter(|cap| cap.scope == scope);
@@ -140,9 +140,8 @@ pub(crate) fn plan_evictions(
     Ok(plan)
 }
 
-/// Builds a roster, the list of the families that count towards a cap, from the families in `index`
-/// that have not ended. This is needed when a cap is first used, and after its list has grown too
-/// long and was cleared.
+/// Builds a roster from the families in `index` that have not ended. This is needed when a cap is
+/// first used, and after its roster has grown too long and was cleared.
 fn build_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
     let mut roster = Roster::default();
     let mut scanned_count = 0;
@@ -278,9 +277,8 @@ fn check_budget(rows: TenantRows<'_>, work: Work) -> Result<(), Error> {
     }
 }
 
-/// Removes ended families from the list of a cap's families, until the command's budget is spent.
-/// Stopping early is harmless, because each listed family is checked before it counts towards the
-/// cap.
+/// Removes ended families from a roster, until the command's budget is spent. Stopping early is
+/// harmless, because each listed family is checked before it counts towards the cap.
 fn prune_roster(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
     let mut surviving_families = Vec::new();
     for &(created, family) in &roster.members {
@@ -295,15 +293,16 @@ fn prune_roster(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
 }
 
 impl EvictionPlan {
-    /// Revokes the evicted families, and adds the new family to the lists of families that count
-    /// towards caps. Returns the ids of the evicted families, oldest first.
+    /// Revokes the evicted families, and adds the new family to the rosters. Returns the ids of the
+    /// evicted families, oldest first.
     pub(crate) fn apply(
         self,
         ctx: &mut Context<'_>,
         id: &TenantId,
         family: FamilyId,
     ) -> RowsResult<Vec<FamilyId>> {
-        let revocation = ctx.revocation(RevocationCause::Evicted, None);
+        let reason = None;
+        let revocation = ctx.revocation(RevocationCause::Evicted, reason);
         let evicted_ids = self.evicted_families.iter().map(|(family, _)| *family).collect();
         for (family, mut loaded) in self.evicted_families.into_iter().chain(self.recently_expired) {
             super::revoke::mark_revoked(ctx, id, family, &mut loaded, revocation.clone());
@@ -314,6 +313,7 @@ impl EvictionPlan {
             if roster.members.len() > limits::ROSTER_MEMBERS_MAX {
                 roster = Roster { members: Vec::new(), given_up: true };
             }
+            // For a new roster, this also schedules the sweep, which calls `visit`.
             expiry::put(ctx, key, old_row_bytes.as_ref(), &roster, next_visit(ctx.now))?;
         }
         Ok(evicted_ids)

@@ -48,9 +48,9 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     };
     let session = match &command.session {
         None => None,
-        Some(name) => Some((
-            name,
-            session::load_for_binding(ctx.tenant_rows(tenant), name, &command.subject)?,
+        Some(session_id) => Some((
+            session_id,
+            session::load_for_binding(ctx.tenant_rows(tenant), session_id, &command.subject)?,
         )),
     };
 
@@ -89,7 +89,8 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     if let Some(grant) = &row.links.grant {
         let index = keys::family_index(id, keys::index::GRANT, &[grant.as_str()]);
         let max = limits::GRANT_FAMILIES_MAX;
-        if index::scan(ctx.tables, &index, None, max)?.len() >= max {
+        let after = None;
+        if index::scan(ctx.tables, &index, after, max)?.len() >= max {
             return Err(Refusal::limit("GRANT_FAMILIES_MAX", max).into());
         }
     }
@@ -114,8 +115,8 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
 
     // Binding the session is the last step that may refuse the command. All writes come after its
     // checks, because a refusal doesn't roll them back.
-    if let Some((name, loaded)) = session {
-        session::bind(ctx, id, name, loaded, &command.client)?;
+    if let Some((session_id, loaded)) = session {
+        session::bind(ctx, id, session_id, loaded, &command.client)?;
     }
     if let Some((code, loaded)) = code {
         consume::spend(ctx, id, code, loaded, Some(command.family))?;

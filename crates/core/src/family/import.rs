@@ -59,6 +59,7 @@ impl UnknownTokens {
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
 pub fn is_importing(tables: &dyn ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
+    // The sweep removes this row when it expires, so its existence is enough.
     Ok(tables.get(&keys::unknown_tokens(tenant, LAST_IMPORT_GROUP))?.is_some())
 }
 

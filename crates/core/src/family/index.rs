@@ -132,7 +132,8 @@ pub(crate) fn increment_count(
     let quota = settings.families_max_soft;
     // A quota of 0 means no quota. Emit the event only when the count crosses the quota.
     if quota != 0 && total == quota.saturating_add(1) {
-        ctx.event(id, None, EventKind::SoftQuota { kept: total });
+        let no_family = None;
+        ctx.event(id, no_family, EventKind::SoftQuota { kept: total });
     }
     Ok(quota != 0 && total > quota)
 }

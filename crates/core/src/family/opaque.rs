@@ -9,6 +9,8 @@
 //!  (family, created, generation) ──► digest    one row per token: finds the digests to remove
 //! ```
 //!
+//! A row of the first type is an [`Ancestor`], even for the head. A row of the second is a *link*.
+//!
 //! These rows are separate from the family's row, which stays as small as for native tokens. A
 //! native token can always be authenticated by its MAC. An opaque token is only recognized as long
 //! as its row exists. The store keeps the head, the newest `ancestors_max` generations before it,
@@ -153,8 +155,9 @@ pub(crate) fn start_chain(
     // This empty row exists only so that the sweep visits it, and then removes the family's
     // digests.
     let chain = keys::chain(id, family, row.created);
-    expiry::schedule_new(ctx, &chain, None, row.ends_at().plus(limits::RETENTION))?;
-    ctx.put(chain, None, vec![FORMAT]);
+    let old_value = None;
+    expiry::schedule_new(ctx, &chain, old_value, row.ends_at().plus(limits::RETENTION))?;
+    ctx.put(chain, old_value, vec![FORMAT]);
     Ok(())
 }
 
@@ -185,7 +188,8 @@ pub(crate) fn record_rotation(
     }
 
     if let Some(oldest) = generation_to_remove {
-        remove_generation(ctx, id, family, creation_position, Generation(oldest), None)?;
+        let retained_digest = None;
+        remove_generation(ctx, id, family, creation_position, Generation(oldest), retained_digest)?;
     }
     insert_digest(ctx, id, family, creation_position, head.generation, head.digest)
 }

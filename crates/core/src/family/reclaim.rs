@@ -39,6 +39,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
 
     if ctx.now >= row.forgotten_at() {
         index::remove(ctx, &id, family, &row)?;
+        // If the family was revoked, a deny-list entry keeps its unexpired access tokens revoked.
         outliving::store_denial(ctx, &id, Root::Family(family), row.idle_expires_at)?;
         index::decrement_count(ctx, &id)?;
         return Ok(VisitResult::Remove);

@@ -18,7 +18,8 @@ use crate::revocation::{ended, outliving};
 use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
-/// Marks a family as revoked. It must not be revoked already.
+/// Marks a family as revoked, writes its row, and emits its events. It must not be revoked already.
+/// This takes `loaded.key`, so the caller can't write the row again.
 pub(crate) fn mark_revoked(
     ctx: &mut Context<'_>,
     id: &TenantId,
@@ -57,6 +58,7 @@ pub(crate) fn notify_views(
         ended::record_already_notified(ctx, id);
     }
 
+    // `ctx.changes` goes to the revocation feed, which views read, when the command finishes.
     ctx.changes.push((id.clone(), Change::FamilyRevoked { family, cause: revocation.cause }));
     loaded.row.mark_revoked(revocation);
     ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
@@ -148,7 +150,8 @@ pub(crate) fn revoke_token(
         }
     }
 
-    let revocation = ctx.revocation(RevocationCause::Token, None);
+    let reason = None;
+    let revocation = ctx.revocation(RevocationCause::Token, reason);
     revoke_loaded(ctx, tenant, as_of, family, loaded, revocation)
 }
 

@@ -73,9 +73,9 @@ pub(crate) struct RotationInputs {
 
 impl RotationInputs {
     /// Compares the request's device and IP address with those stored in the family.
-    fn origin_match(&self, presentation: &RotationRequest<'_>) -> OriginMatch {
+    fn origin_match(&self, rotation_request: &RotationRequest<'_>) -> OriginMatch {
         let row = &self.loaded.row;
-        let origin = &presentation.command.origin;
+        let origin = &rotation_request.command.origin;
         let device_pair = row.device.as_ref().zip(origin.device.as_ref());
         let ip_pair = row.ip.as_ref().zip(origin.ip.as_ref());
         OriginMatch {
@@ -337,9 +337,9 @@ pub(crate) fn satisfies_binding(bound: &Binding, proved: &Binding) -> bool {
 /// Returns whether the request is a retry of the rotation that spent this token. The request id is
 /// honoured only for [`REPLY_RETENTION`], so that an attacker can't resend a captured request
 /// later.
-fn is_retry(spent: &Spent, presentation: &RotationRequest<'_>) -> bool {
-    spent.request == presentation.request.id
-        && !spent.rotated_at.passed(REPLY_RETENTION, presentation.now)
+fn is_retry(spent: &Spent, rotation_request: &RotationRequest<'_>) -> bool {
+    spent.request == rotation_request.request.id
+        && !spent.rotated_at.passed(REPLY_RETENTION, rotation_request.now)
 }
 
 /// Whether this request's id was already used to rotate another token of the family.
@@ -567,7 +567,8 @@ fn apply_decision(
             inputs.loaded.row.emit_reuse(ctx, id, inputs.token.family, reuse, origin);
 
             if reuse.revoked {
-                let revocation = ctx.revocation(RevocationCause::Reuse, None);
+                let reason = None;
+                let revocation = ctx.revocation(RevocationCause::Reuse, reason);
                 super::revoke::mark_revoked(
                     ctx,
                     id,

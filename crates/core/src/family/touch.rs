@@ -31,6 +31,8 @@ pub(crate) fn touch(
     loaded.liveness_for_request(ctx.now, presented_at).require_active()?;
 
     let newest_generation = loaded.row.head.generation;
+    // `Head` is the newest token, and `Ring(0)` its predecessor. Other `Ring` tokens and `Older`
+    // ones were spent earlier. A `Foreign` token doesn't match the family's stored tokens.
     match loaded.row.locate(&token) {
         ChainLocation::Foreign => {
             let presented_generation = token.generation;

@@ -12,8 +12,10 @@
 //! | | held | `QUEUED` |
 //!
 //! The reply is cached under its request id, like other replies. While the request waits, the
-//! cached reply contains its position in the queue. Granting the lock replaces the cached reply.
+//! cached reply has the log position at which it was queued. Granting the lock replaces that reply.
 //! The queue is part of the replicated state, so it survives a crash.
+//!
+//! A [`RequestName`] is a request's id together with its age: the time since its first attempt.
 
 use super::row::Waiter;
 use super::transitions::LoadedLock;
@@ -66,11 +68,12 @@ pub(crate) fn acquire(
     // request.
     let cached =
         if is_retry { request::stored_reply(ctx.tables, id, request_name.id)? } else { None };
-    if let Some(reply) = cached
-        && let Some(retry_reply) = reply_to_retry(ctx, id, command, &mut lock, reply)?
-    {
-        lock.store(ctx);
-        return Ok(retry_reply);
+    if let Some(reply) = cached {
+        let retry_reply = reply_to_retry(ctx, id, command, &mut lock, reply)?;
+        if let Some(retry_reply) = retry_reply {
+            lock.store(ctx);
+            return Ok(retry_reply);
+        }
     }
 
     let reply = grant_or_queue(ctx, request_name, command, &mut lock);
@@ -81,8 +84,8 @@ pub(crate) fn acquire(
     Ok(reply)
 }
 
-/// Returns the reply to a retried `Acquire`, given its cached `reply`. Returns `None` if the
-/// request was waiting, but has since been removed from the queue.
+/// Records the new attempt of a retried `Acquire`, and returns its reply, given the cached `reply`.
+/// Returns `None` if the request was waiting, but has since been removed from the queue.
 fn reply_to_retry(
     ctx: &mut Context<'_>,
     id: &TenantId,

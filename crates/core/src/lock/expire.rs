@@ -54,7 +54,7 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             ctx.delete(entry, value);
             continue;
         };
-        // Skip the rows of a deleted tenant.
+        // For a deleted tenant, remove only the entry. The tenant's deletion removes the row.
         if tenant::is_leftover(ctx, key)? {
             ctx.delete(entry, value);
             continue;
@@ -133,6 +133,7 @@ fn visit_waiter(
     Ok(true)
 }
 
+/// Removes an expired result and its entry in the lease index. Returns whether the result existed.
 fn visit_result(ctx: &mut Context<'_>, due_at: LeaseMs, key: &[u8]) -> RowsResult<bool> {
     unschedule(ctx, due_at, key);
     let Some(bytes) = ctx.tables.get(key)? else { return Ok(false) };

@@ -25,6 +25,8 @@ pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, command: &Renew) -> Ou
         if !lock.is_held_by(ctx, lease) {
             lost_leases.push(index);
         } else if let Some(held) = &mut lock.row.held {
+            // The lease index keeps the old due time. `ExpireLeases` moves the entry when it finds
+            // that the lease was renewed.
             held.expires = held.expires.max(ctx.lease_now.plus(held.ttl));
         }
         lock.store(ctx);

@@ -1,5 +1,8 @@
 //! State transitions of a lock: release, grant and enqueue. A command writes the lock's row once,
 //! at the end.
+//!
+//! `schedule` and `unschedule` maintain the lease index, from which `ExpireLeases` learns when a
+//! lease or a wait ends. Each held lock and each waiter must have exactly one entry there.
 
 use bytes::Bytes;
 
@@ -133,6 +136,7 @@ impl<'a> LoadedLock<'a> {
         self.remove_waiter(ctx, key, bytes, &waiter);
         let waited = true;
         let reply = self.grant(ctx, waiter, waited);
+        // Replace the cached `Queued` reply, so that a retry of the request also gets the grant.
         request::replace_reply(ctx, self.id, request, &reply)?;
         self.send_reply(ctx, key, reply);
         Ok(())

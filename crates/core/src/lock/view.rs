@@ -1,5 +1,8 @@
 //! Reads of locks and single flights. They use the lease time of the last applied entry, so they
 //! may report a lease as held shortly after its expiry, but never report an expiry too early.
+//!
+//! In a *single flight*, the holder of a lock does some work once, and publishes the result for all
+//! other callers.
 
 use super::row::{FlightResult, LockRow};
 use crate::codec::read_row;

@@ -75,6 +75,8 @@ const ONE_TIME_KINDS_MAX: usize = 256;
 const HEADER_BYTES_MAX: usize = 64 * 1024;
 /// The number of rows per scan.
 const PAGE_ROWS: usize = 64;
+/// The offset of the first command in a log entry, whose position the restore takes.
+const FIRST_COMMAND: usize = 0;
 
 /// The header of a backup, before its rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -252,7 +254,7 @@ pub fn check_restorable(
     backup_summary: &BackupSummary,
     plan: &Plan,
 ) -> Result<(), RestoreError> {
-    let new = Position::new(plan.base, plan.index, 0);
+    let new = Position::new(plan.base, plan.index, FIRST_COMMAND);
     let backup_position = header.meta.position;
     if new <= backup_position || plan.base <= header.meta.base {
         return Err(RestoreError::PositionTooLow { new, old: backup_position });
@@ -298,7 +300,7 @@ pub fn restore(
         base: plan.base,
         clock: header.meta.clock.max(plan.now),
         rows: backup_summary.digest,
-        position: Position::new(plan.base, plan.index, 0),
+        position: Position::new(plan.base, plan.index, FIRST_COMMAND),
         ..header.meta.clone()
     };
     let level = level::in_force(tables)?;
@@ -315,7 +317,8 @@ pub fn restore(
         changes: Vec::new(),
     };
 
-    if backup_summary.tenants != plan.keep {
+    let revokes_logins = backup_summary.tenants != plan.keep;
+    if revokes_logins {
         // The restore will set the field `ends_records` in tenants' rows, which older releases
         // can't decode. Raise the level, so that nodes of those releases can't join the cluster.
         let outcome = level::raise(&mut ctx, Level::KNOWN);
@@ -346,6 +349,7 @@ fn mark_restored(
     plan: &Plan,
 ) -> Result<(), TablesError> {
     let keeps_logins = plan.keep.contains(id);
+    // The kinds of records that can be used only once. `None` means all kinds.
     let one_time = match backup_summary.one_time_kinds.get(id) {
         Some(kinds) => kinds.clone().map(Vec::from_iter),
         None => Some(Vec::new()),

@@ -16,6 +16,10 @@
 //!  A        08:30    20:30                   08:30    20:30
 //!  B        15:10    16:10                   09:10    10:10
 //! ```
+//!
+//! `dispatch::correct` selects the `correct_*` method for each kind of row. A *new* row is one that
+//! was created after the jump. The `shift*` methods change timestamps in place, and return whether
+//! they did. Their results are combined with `|`, because `||` would skip the second call.
 
 use std::collections::BTreeSet;
 
@@ -127,7 +131,8 @@ impl ClockCorrection {
             let needs_rescheduling = rescheduled_keys.contains(target)
                 || self.is_new_untimed_row(target)
                 || clock::must_outlast_jump(self.level, target);
-            if needs_rescheduling && self.shift(&mut due) {
+            let has_shifted = self.shift(&mut due);
+            if needs_rescheduling && has_shifted {
                 expiry::remove(ctx, entry, value)?;
                 expiry::schedule(ctx, target, due)?;
             }
@@ -355,8 +360,8 @@ impl ClockCorrection {
             }
         }
 
-        let Some(name) = &row.session else { return Ok(false) };
-        let session: Option<SessionRow> = read_row(tables, &keys::session(&id, name))?;
+        let Some(session_id) = &row.session else { return Ok(false) };
+        let session: Option<SessionRow> = read_row(tables, &keys::session(&id, session_id))?;
         Ok(session
             .is_some_and(|root| !self.is_new(root.created) && root.expires_at == row.expires_at))
     }
@@ -373,10 +378,13 @@ impl ClockCorrection {
 
         if self.is_new(row.created) {
             has_changed |= self.shift(&mut row.created_at);
-            has_changed |= !keeps_expiry && self.shift(&mut row.expires_at);
+            if !keeps_expiry {
+                has_changed |= self.shift(&mut row.expires_at);
+            }
         }
 
-        if self.shift(&mut row.head.made_at) {
+        let was_issued_after_jump = self.shift(&mut row.head.made_at);
+        if was_issued_after_jump {
             row.idle_expires_at = row.head.made_at.plus(row.idle).min(row.expires_at);
             has_changed = true;
         }
@@ -393,7 +401,8 @@ impl ClockCorrection {
             has_changed |= self.shift(&mut row.created_at) | self.shift(&mut row.expires_at);
         }
 
-        if self.shift(&mut row.touched_at) {
+        let was_touched_after_jump = self.shift(&mut row.touched_at);
+        if was_touched_after_jump {
             row.idle_expires_at = row.touched_at.plus(row.idle).min(row.expires_at);
             has_changed = true;
         }
@@ -404,7 +413,7 @@ impl ClockCorrection {
 
     /// Corrects a record and its index entries, which also contain its expiry.
     fn correct_record(&self, ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<()> {
-        let Some((id, kind, name)) = keys::record::parse_record(key) else { return Ok(()) };
+        let Some((id, kind, key_digest)) = keys::record::parse_record(key) else { return Ok(()) };
         let old: RecordRow = decode_row(bytes)?;
         let mut new = old.clone();
 
@@ -418,7 +427,7 @@ impl ClockCorrection {
         }
 
         if new != old {
-            let path = RecordPath { id: &id, kind: &kind, key: &name };
+            let path = RecordPath { id: &id, kind: &kind, key: &key_digest };
             record::write(ctx, path, Some((bytes, &old)), Some(&new))?;
         }
         Ok(())

@@ -67,7 +67,7 @@ macro_rules! clock {
         $correction.$method($($argument),*)
     };
     ([moves |$by:ident, $row:ident| $moved:expr] [$type:ty] $correction:ident
-        ($tables:ident $key:ident $bytes:ident $whole:ident)) => {
+        ($tables:ident $key:ident $bytes:ident $moves_expiry_entry:ident)) => {
         change($bytes, |$row: &mut $type| {
             let $by = $correction;
             $moved
@@ -166,16 +166,19 @@ macro_rules! dispatch {
         }
 
         /// Returns the row with its timestamps corrected for a clock jump, or `None` if the row
-        /// doesn't change. Sets `is_new` to `false` if the row was created before the jump.
+        /// doesn't change. Clears `moves_expiry_entry` if the row's entry in the expiry index must
+        /// keep its time.
         pub(crate) fn correct(
             correction: &ClockCorrection,
             tables: &dyn ReadTables,
             key: &[u8],
             bytes: &Bytes,
-            is_new: &mut bool,
+            moves_expiry_entry: &mut bool,
         ) -> RowsResult<Option<Vec<u8>>> {
             match key[0] {
-                $(kind::$name => clock!($clock $value correction (tables key bytes is_new)),)*
+                $(kind::$name => {
+                    clock!($clock $value correction (tables key bytes moves_expiry_entry))
+                })*
                 _ => Ok(None),
             }
         }

@@ -94,12 +94,12 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
         return Err(Refusal::invalid("subject", problem).into());
     }
 
-    let EraseSubject { tenant: id, subject, place, .. } = command;
+    let EraseSubject { tenant: id, subject, place: cursor, .. } = command;
     let tenant = ctx.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
     let mark_key = keys::erased(id, subject);
 
     // The first step, which has no cursor, revokes the subject's logins and records the erasure.
-    if place.is_none() {
+    if cursor.is_none() {
         ctx.is_erasure = true;
         let subject_criteria = Criteria { subject: Some(subject.clone()), ..Criteria::default() };
         revocation::revoke_exact(ctx, &tenant, subject_criteria)?;
@@ -110,6 +110,7 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
         let retention_end = feed::retention_end(ctx.now, tokens_expire_at);
         let open = ctx.level >= Level::OF_LASTING_REVOCATIONS;
         let erasure_mark = ErasureMark { cutoff: ctx.position, until: retention_end, open };
+        // For a new mark, this also schedules the sweep, which calls `visit` at `retention_end`.
         expiry::write(ctx, mark_key.clone(), &erasure_mark, retention_end)?;
     }
 
@@ -120,12 +121,15 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
 
     let (erased, next) = if ctx.level < Level::OF_SUBJECT_INDEX {
         unindexed::erase(ctx, command, cutoff)?
-    } else if backfill::resume(ctx, command.rows_max)? {
-        // The index by subject is incomplete, so this step has worked on the index and erased
-        // nothing.
-        (0, Some(SubjectCursor::default()))
     } else {
-        erase_indexed(ctx, command, cutoff)?
+        let ran_backfill_step = backfill::resume(ctx, command.rows_max)?;
+        if ran_backfill_step {
+            // The index by subject is incomplete, so this step has worked on the index and
+            // erased nothing.
+            (0, Some(SubjectCursor::default()))
+        } else {
+            erase_indexed(ctx, command, cutoff)?
+        }
     };
 
     if open && next.is_none() {
@@ -138,14 +142,15 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
 /// of erased rows, and the cursor at which to continue.
 fn erase_indexed(
     ctx: &mut Context<'_>,
-    EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,
+    EraseSubject { tenant: id, subject, place: cursor, rows_max }: &EraseSubject,
     cutoff: Position,
 ) -> Result<(u32, Option<SubjectCursor>), TablesError> {
     let budget = StepBudget::new(*rows_max as usize);
-    let mut scan = SubjectScan::for_erasure(id, subject, place.as_ref());
+    let mut scan = SubjectScan::for_erasure(id, subject, cursor.as_ref());
     let mut erased_count = 0;
     while let Some((key, bytes)) = &scan.next(ctx.tables, &budget)? {
-        if erase_row(ctx, Candidate { id, subject, key, bytes }, cutoff)? {
+        let was_erased = erase_row(ctx, Candidate { id, subject, key, bytes }, cutoff)?;
+        if was_erased {
             // Charge the write to the budget. The old row's size is an upper bound, because
             // anonymizing never makes a row larger.
             budget.count_bytes(bytes.len() + INDEX_ENTRIES_COST_BYTES);
@@ -173,12 +178,14 @@ fn restate_suspension(
         && suspension::has_row(ctx.tables, &tenant.id, &suspension_target)?
     {
         suspension::renew(ctx, &tenant.id, &suspension_target)?;
-        ctx.event(&tenant.id, None, EventKind::Suspended { what: suspension_target });
+        let no_family = None;
+        ctx.event(&tenant.id, no_family, EventKind::Suspended { what: suspension_target });
     } else {
         // In release 0.2.0, an erasure lifts the subject's suspension. Do the same below
         // `Level::OF_LASTING_SUSPENSIONS`, so that replicas of both releases agree.
         ctx.remove(&keys::suspension(&tenant.id, suspension::SUBJECT, subject.as_str()))?;
-        ctx.event(&tenant.id, None, EventKind::Resumed { what: suspension_target });
+        let no_family = None;
+        ctx.event(&tenant.id, no_family, EventKind::Resumed { what: suspension_target });
     }
     Ok(())
 }
@@ -231,9 +238,9 @@ fn erase_row(
             ctx.delete(row.key, row.bytes);
         }
         RowErasureAction::Replace(redacted) => {
-            let old_names = indexed_names(ctx.tables, row.key, row.bytes)?;
-            let new_names = indexed_names(ctx.tables, row.key, &redacted)?;
-            subject_index::update(ctx, row.key, &old_names, &new_names)?;
+            let old_digests = indexed_names(ctx.tables, row.key, row.bytes)?;
+            let new_digests = indexed_names(ctx.tables, row.key, &redacted)?;
+            subject_index::update(ctx, row.key, &old_digests, &new_digests)?;
             ctx.put(row.key.to_vec(), Some(row.bytes), redacted);
         }
     }
@@ -243,7 +250,7 @@ fn erase_row(
 /// An erased subject, and the position of its erasure.
 pub type Erasure = ((TenantId, SubjectId), Position);
 
-/// Lists up to `rows_max` erasures that follow the cursor `after`. Only erasures whose records have
+/// Lists up to `rows_max` erasures that follow the cursor `after`. Only erasures whose marks have
 /// not expired yet are included.
 ///
 /// # Errors

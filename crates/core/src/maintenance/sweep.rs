@@ -124,6 +124,7 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             continue;
         }
 
+        // Remove the entry before the visit. If the row stays, it gets a new entry below.
         expiry::remove(ctx, entry, value)?;
         let Some(target) = target else { continue };
         let Some(row) = ctx.tables.get(target)? else { continue };

@@ -118,6 +118,7 @@ fn begin_deletion(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
     let id = &tenant.id;
     // Empty criteria match everything in the tenant.
     revocation::revoke_exact(ctx, tenant, Criteria::default())?;
+    // Write the revocation to the feed now, while the tenant's row still exists.
     feed::record(ctx)?;
     identity::withdraw_grants_in(ctx, id)?;
 
@@ -129,6 +130,8 @@ fn begin_deletion(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
     }
     ctx.tenants.remove(id);
 
+    // The tombstone's cursor, `next`, starts at the empty key. `expiry::write` makes the tombstone
+    // due at once, so that the sweep continues the deletion by calling `visit`.
     let last_state = (ctx.level >= Level::OF_REUSED_TENANT_NAMES).then_some((tenant.kid, ctx.now));
     let tombstone = DeletedTenant { position: ctx.position, next: Some(Bytes::new()), last_state };
     expiry::write(ctx, keys::deleted_tenant(id), &tombstone, ctx.now)
@@ -187,11 +190,11 @@ fn remove(ctx: &mut Context<'_>, key: &[u8], value: &Bytes) -> RowsResult<()> {
     if key[0] == kind::OAUTH_CLIENT {
         oauth_client::decrement_count(ctx)?;
     } else if key[0] == kind::LOCK_WAITER
-        && let Some((.., Some(place))) = keys::parse_lock(key)
+        && let Some((.., Some(queued_at))) = keys::parse_lock(key)
     {
         // Refuse the request that is still waiting for this lock.
         let reply = ctx.reply(Err(Refusal::TenantUnknown));
-        ctx.replies.lease(LeaseNotice::Settled { place, reply });
+        ctx.replies.lease(LeaseNotice::Settled { place: queued_at, reply });
     }
     Ok(())
 }

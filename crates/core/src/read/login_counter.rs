@@ -1,5 +1,5 @@
 //! Counts the active families and sessions of each tenant and client, outside the apply path.
-//! Login records count as sessions if they have an owner. The others are counted by their kind.
+//! Login records count as sessions if they have a subject. Others are counted by their kind.
 //!
 //! The counter queues the key of each row that is written. It later checks each queued family or
 //! session as a read would, and remembers the active logins with their expiry times. For a queued
@@ -54,7 +54,7 @@ pub struct LoginCounter {
     tenants: DecodedTenants,
     /// Families and sessions that nothing has revoked or suspended, by the hash of their key.
     active_rows: ActiveRows,
-    /// The number assigned to each owner. An *owner* is a group that is counted separately.
+    /// The number assigned to each owner. Here, an *owner* is a [`LoginGroup`], not a user.
     owner_indexes: BTreeMap<(TenantId, LoginGroup), u32>,
     /// The active login records that belong to a grant.
     grant_records: records::GrantRecords,
@@ -103,8 +103,8 @@ fn ceil_seconds(at: UnixMs) -> u32 {
 
 impl LoginCounter {
     /// Returns `None` if writing or removing this row can't affect the counts. Otherwise returns
-    /// the hint for [`Self::record_write`]: a rotated family's new expiry in Unix seconds, or 0 if
-    /// the row must be read again.
+    /// the hint for [`Self::record_write`]: a rotated family's new expiry in Unix seconds, 0 if
+    /// the row must be read again, or 1 for a record that was removed or is certainly no login.
     #[must_use]
     pub fn write_hint(key: &[u8], value: Option<&[u8]>) -> Option<u32> {
         if key.first() == Some(&kind::FAMILY)

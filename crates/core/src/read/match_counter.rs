@@ -195,7 +195,8 @@ impl MatchCounter {
     fn matches_redis_key(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {
         let head = redis::KeyHead::decode(rows.tables, row)?;
         let Some(owner) = &head.owner else { return Ok(false) };
-        Ok(self.matches_roots(rows, &owner.roots(), None, head.end.map(|end| end.at))?
+        let by_predicate = None;
+        Ok(self.matches_roots(rows, &owner.roots(), by_predicate, head.end.map(|end| end.at))?
             && !redis::flush::is_flushed(rows.tables, key, &head)?)
     }
 

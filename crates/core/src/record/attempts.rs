@@ -38,7 +38,7 @@ pub(crate) struct AdmittedLookup<'a> {
 }
 
 /// Refuses a lookup if its guesser or the tenant has too many recent failed lookups. Returns the
-/// guard to pass to [`record_miss`], or `None` if the kind has no limits.
+/// value to pass to [`record_miss`], or `None` if the kind has no limits.
 pub(crate) fn check_limits<'a>(
     rows: TenantRows<'_>,
     kind: &RecordKind,
@@ -77,6 +77,7 @@ pub(crate) fn record_miss(
     admitted_lookup: Option<AdmittedLookup<'_>>,
 ) -> RowsResult<()> {
     let Some(AdmittedLookup { limits, guesser }) = admitted_lookup else { return Ok(()) };
+    // The scope `None` selects the tenant's counter.
     for scope in [Some(guesser), None] {
         let key = keys::record::attempts(id, kind, scope);
         let earlier_misses: Option<Misses> = read_row(ctx.tables, &key)?;
@@ -111,10 +112,17 @@ fn first_by_index(
     kind: &RecordKind,
     index: &KeyDigest,
 ) -> Result<Option<RecordView>, Error> {
+    let rows_max = 1;
     let mut page_cursor = None;
     for _ in 0..limits::NEWEST_RECORDS_MAX.div_ceil(limits::FIND_ROWS_MAX) {
-        let page =
-            view::page(ctx.tenant_rows(tenant), kind, index, page_cursor.as_ref(), 1, view::get)?;
+        let page = view::page(
+            ctx.tenant_rows(tenant),
+            kind,
+            index,
+            page_cursor.as_ref(),
+            rows_max,
+            view::get,
+        )?;
         page_cursor = page.next;
         let record = page.records.into_iter().next();
         if record.is_some() || page_cursor.is_none() || ctx.level < Level::OF_LASTING_REVOCATIONS {

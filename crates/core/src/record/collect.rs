@@ -52,7 +52,8 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
         count += u32::from(loaded.existing_row(ctx.now).is_some());
         let bytes = &loaded.bytes;
         let row: RecordRow = decode_row(bytes)?;
-        super::write(ctx, RecordPath { id, kind, key: &key }, Some((bytes, &row)), None)?;
+        let new_row = None;
+        super::write(ctx, RecordPath { id, kind, key: &key }, Some((bytes, &row)), new_row)?;
     }
     Ok(Done::Collected { count, more: has_more })
 }

@@ -122,11 +122,14 @@ fn revoke_issued_tokens(
     let is_revoked = loaded.revoked.as_ref().is_some_and(RevokedBy::is_permanent);
     let needs_revocation =
         !is_revoked || family::revoke::needs_revocation(rows, ctx.level, family, &loaded)?;
-    let revocation = ctx.revocation(RevocationCause::CodeReplay, None);
+    let reason = None;
+    let revocation = ctx.revocation(RevocationCause::CodeReplay, reason);
     if loaded.row.dead.is_none() && needs_revocation {
         family::revoke::mark_revoked(ctx, &tenant.id, family, &mut loaded, revocation);
         return Ok(());
     }
+    // The family is already revoked, but views (resource servers' local copies of the revocations)
+    // may not know that.
     family::revoke::notify_views(ctx, &tenant.id, family, loaded, revocation)
 }
 

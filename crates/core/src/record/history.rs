@@ -47,7 +47,8 @@ pub(super) fn emit_put(
 /// Emits the event that the application has ended a record, if the record is a login.
 pub(super) fn emit_end(ctx: &mut Context<'_>, path: RecordPath<'_>, row: &RecordRow) {
     if let Some(subject) = marked_owner(path, row) {
-        let revocation = ctx.revocation(RevocationCause::Session, None);
+        let reason = None;
+        let revocation = ctx.revocation(RevocationCause::Session, reason);
         let event = new_event(ctx, path, row, LoginEventKind::Revoked(revocation));
         ctx.replies.login(path.id, subject, event);
     }
@@ -75,6 +76,7 @@ pub(super) fn new_event(
     }
 }
 
+/// Returns the record's subject, if the record is a login and `PutRecord` has marked it as one.
 fn marked_owner<'a>(path: RecordPath<'_>, row: &'a RecordRow) -> Option<&'a SubjectId> {
     let is_marked_login =
         row.login.is_some() && owner::classify(path.kind, row) == Some(Ownership::Owned);

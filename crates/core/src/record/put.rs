@@ -41,8 +41,8 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
         inherit(ctx, tenant, source, &mut row)?;
     }
 
-    if let Some(name) = &command.roots.session
-        && let Some(session) = session::load(ctx.tenant_rows(tenant), name)?
+    if let Some(session_id) = &command.roots.session
+        && let Some(session) = session::load(ctx.tenant_rows(tenant), session_id)?
     {
         // A record that belongs to a session inherits the session's origin.
         let session_auth = session.row.authenticated_at;

@@ -52,7 +52,8 @@ fn reclaim_record(ctx: &mut Context<'_>, entry: &[u8], target: &[u8]) -> RowsRes
     }
 
     let path = RecordPath { id: &id, kind: &kind, key: &key };
-    super::write(ctx, path, Some((&bytes, &row)), None)?;
+    let new_row = None;
+    super::write(ctx, path, Some((&bytes, &row)), new_row)?;
     Ok(SweepCounts { scanned_rows: 0, reclaimed_rows: 1 })
 }
 

@@ -52,6 +52,7 @@ pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOn
 /// Returns whether a single-use proof may have been presented after a backup was taken and before
 /// it was restored. The restored state has no row for such a proof, so it could be a replay.
 fn may_predate_restore(tenant: &Tenant, proof: &SeenOnce, now: UnixMs) -> bool {
+    // `kept` means that the operator has exempted the tenant from the restore's revocation.
     let Some(last_restore) = tenant.restored.as_ref().filter(|last_restore| !last_restore.kept)
     else {
         return false;

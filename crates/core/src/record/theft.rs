@@ -55,10 +55,12 @@ pub(super) fn report(
     row: &RecordRow,
     origin: &Origin,
 ) -> RowsResult<()> {
-    let revocation = ctx.revocation(RevocationCause::Reuse, None);
+    let reason = None;
+    let revocation = ctx.revocation(RevocationCause::Reuse, reason);
     let end = history::new_event(ctx, path, row, LoginEventKind::Revoked(revocation));
     let reuse = describe(origin, end.device.as_ref(), end.ip.as_deref());
-    ctx.event(path.id, None, EventKind::Reuse(reuse.clone()));
+    let no_family = None;
+    ctx.event(path.id, no_family, EventKind::Reuse(reuse.clone()));
 
     let Some(subject) = &row.roots.subject else { return Ok(()) };
     store_victim(ctx, path.id, end.family, subject)?;

@@ -1,4 +1,5 @@
-//! Commands on keys of any type.
+//! Runs the Redis commands on keys of any type, such as `DEL`, `EXPIRE` and `RENAME`, on a
+//! [`Draft`]: the in-memory copy of the keys. In the commands, `end` means the key's expiry.
 
 use super::draft::{CommandResult, Draft, RunnableCommand};
 use crate::command::{AnyCommand, EndChange, EndWhen, RedisError};
@@ -29,7 +30,8 @@ impl RunnableCommand for AnyCommand {
             }
             Self::Delete { names } => {
                 // Validate all names first, so that a refused command deletes nothing.
-                names.iter().try_for_each(|name| keys.check_sizes(name, 0))?;
+                let value_bytes = 0;
+                names.iter().try_for_each(|name| keys.check_sizes(name, value_bytes))?;
                 let mut count = 0;
                 for name in names {
                     count += usize::from(keys.delete(name)?);
@@ -56,12 +58,16 @@ impl RunnableCommand for AnyCommand {
                 )?
             }
             Self::SetEnd { name, end, when } => {
+                // An expiry in the past also deletes a key that only appears missing, because it
+                // has expired or its owner is suspended.
                 keys.delete_hidden_if_expiring(name, EndChange::Set(*end))?;
                 let Some(key) = keys.get(name)? else { return Ok(false.into()) };
 
-                let old_expiry = key.end.map(|end| end.at);
+                let old_end = key.end;
+                let old_expiry = old_end.map(|end| end.at);
                 let change = EndChange::Set(*end);
-                let new_expiry = keys.resolve_expiry(change, None).map_or(UnixMs(0), |end| end.at);
+                let new_expiry =
+                    keys.resolve_expiry(change, old_end).map_or(UnixMs(0), |end| end.at);
                 if !should_replace_expiry(*when, old_expiry, new_expiry) {
                     return Ok(false.into());
                 }
@@ -69,7 +75,10 @@ impl RunnableCommand for AnyCommand {
             }
             Self::Persist { name } => {
                 let has_expiry = keys.get(name)?.is_some_and(|key| key.end.is_some());
-                (has_expiry && keys.set_expiry(name, EndChange::Remove)?).into()
+                if !has_expiry {
+                    return Ok(false.into());
+                }
+                keys.set_expiry(name, EndChange::Remove)?.into()
             }
             Self::Rename { from, to, only_new } => {
                 if keys.get(from)?.is_none() {
@@ -82,10 +91,11 @@ impl RunnableCommand for AnyCommand {
                     return Ok(false.into());
                 }
 
-                if from != to
-                    && let Some(key) = keys.take(from)?
-                {
-                    keys.put(to, key)?;
+                if from != to {
+                    let removed_key = keys.take(from)?;
+                    if let Some(key) = removed_key {
+                        keys.put(to, key)?;
+                    }
                 }
                 if *only_new { true.into() } else { RedisAnswer::Ok }
             }

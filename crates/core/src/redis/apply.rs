@@ -1,5 +1,8 @@
 //! Applies `RunKeys`: runs a batch of Redis commands on an in-memory draft, and then writes the
 //! changed keys to their rows.
+//!
+//! `RunKeys` is one command of the log. Its `steps` are the Redis commands, and the `answers` in
+//! its result are their replies.
 
 use super::draft::{BatchResult, CommandAbort, Draft, FlushScope};
 use super::owner::{OwnedChanges, OwnerAssignment};
@@ -19,7 +22,7 @@ use crate::tenant::Tenant;
 pub(crate) fn run(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    name: RequestName,
+    request: RequestName,
     command: &RunKeys,
 ) -> Outcome {
     if ctx.level < command.level() {
@@ -29,7 +32,7 @@ pub(crate) fn run(
     if command.db >= limits::KEY_DATABASES && command.db != RunKeys::SCRIPTS_DB {
         return Err(Refusal::invalid("db", "is out of range").into());
     }
-    if name.age > limits::KEYS_TTL {
+    if request.age > limits::KEYS_TTL {
         return Err(Refusal::StaleRequest.into());
     }
 

@@ -85,7 +85,9 @@ impl CachedKey {
     fn mark_changed(&mut self, name: &Bytes) -> Work {
         let added_bytes = self.bytes.saturating_sub(self.bytes_charged);
         self.bytes_charged += added_bytes;
-        if std::mem::replace(&mut self.is_changed, true) {
+        let was_changed = self.is_changed;
+        self.is_changed = true;
+        if was_changed {
             Work::written(added_bytes)
         } else {
             // The first change also pays for reading the old row again, and for updating the expiry
@@ -396,7 +398,8 @@ impl<'a> Draft<'a> {
 
     /// Returns the cached state of a key, and loads the key from storage on first access.
     fn load_key(&mut self, name: &Bytes) -> Result<&mut CachedKey, CommandAbort> {
-        self.check_sizes(name, 0)?;
+        let value_bytes = 0;
+        self.check_sizes(name, value_bytes)?;
         // Charging nothing only checks that the budget isn't exhausted yet.
         self.charge(Work::NONE)?;
 
@@ -607,7 +610,8 @@ impl<'a> Draft<'a> {
         Ok(true)
     }
 
-    /// Returns the expiry that results from applying `change` to `old`.
+    /// Returns the expiry that results from applying `change` to `old`. Only [`EndChange::Keep`]
+    /// uses `old`, so a caller that only needs a newly set expiry passes `None`.
     pub(super) fn resolve_expiry(&self, change: EndChange, old: Option<KeyEnd>) -> Option<KeyEnd> {
         match change {
             EndChange::Keep => old,

@@ -68,11 +68,11 @@ impl FieldChange {
         }
 
         keys.edit(name, Hash, [], |hash| {
-            reply_for_each(fields, |name| {
-                let Some(field) = hash.get(name)?.cloned() else {
+            reply_for_each(fields, |field_name| {
+                let Some(field) = hash.get(field_name)?.cloned() else {
                     // Also delete a field that appears missing: it may be expired but still stored.
                     if self == Self::Delete {
-                        hash.remove(name)?;
+                        hash.remove(field_name)?;
                     }
                     return Ok(absent.clone());
                 };

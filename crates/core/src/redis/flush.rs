@@ -49,6 +49,7 @@ pub(super) fn begin(ctx: &mut Context<'_>, id: &TenantId, db: u8) -> RowsResult<
     }
 
     let flush = Flush { position: ctx.position, swept: None };
+    // For a new row, this also schedules the sweep, which calls `visit` to remove the keys.
     expiry::write(ctx, keys::redis::flush(id, db), &flush, ctx.now)
 }
 

@@ -1,5 +1,9 @@
 //! Runs the Redis commands on hashes, such as `HGET`, `HSET` and `HSCAN`, on a [`Draft`]: the
 //! in-memory copy of the keys. `field.rs` has the commands on the expiry of fields.
+//!
+//! [`Draft::members`] reads a missing key as empty. [`Draft::edit`] creates a missing key, and
+//! deletes a key that becomes empty. Its third argument lists the strings that the edit may add,
+//! for the size check, so it is `[]` for a removal.
 
 use bytes::Bytes;
 
@@ -62,7 +66,8 @@ impl RunnableCommand for HashCommand {
                 let new_field_count = keys.edit(name, Hash, added_strings, |hash| {
                     let mut new_field_count = 0;
                     for pair in pairs {
-                        if hash.put(Member::from_hash_field(pair.clone()))? {
+                        let is_new = hash.put(Member::from_hash_field(pair.clone()))?;
+                        if is_new {
                             new_field_count += 1;
                         }
                     }
@@ -74,7 +79,10 @@ impl RunnableCommand for HashCommand {
             Self::SetNew { name, field, value } => {
                 keys.edit(name, Hash, [field, value], |hash| {
                     let new = Member::from_hash_field((field.clone(), value.clone()));
-                    Ok((!hash.has(field)? && hash.put(new)?).into())
+                    if hash.has(field)? {
+                        return Ok(false.into());
+                    }
+                    Ok(hash.put(new)?.into())
                 })?
             }
             Self::Delete { name, fields } => {

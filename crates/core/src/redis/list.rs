@@ -1,5 +1,9 @@
 //! Runs the Redis commands on lists, such as `LPUSH`, `LRANGE` and `LMOVE`, on a [`Draft`]: the
 //! in-memory copy of the keys.
+//!
+//! [`Draft::members`] reads a missing key as empty. [`Draft::edit`] creates a missing key, and
+//! deletes a key that becomes empty. Its third argument lists the strings that the edit may add,
+//! for the size check, so it is `[]` for a removal.
 
 use std::ops::Range;
 

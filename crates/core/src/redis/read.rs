@@ -1,4 +1,7 @@
 //! Reads Redis keys from their rows, both in the state machine and for a node's reads and scripts.
+//!
+//! A key's *head* is its row decoded without the value. *Page* has two meanings: [`find_page`]
+//! reads one row of a large collection, and [`page`] returns one batch of a scan over keys.
 
 use bytes::Bytes;
 

@@ -1,5 +1,9 @@
 //! Runs the Redis commands on sets, such as `SADD`, `SMEMBERS` and `SUNION`, on a [`Draft`]: the
 //! in-memory copy of the keys.
+//!
+//! [`Draft::members`] reads a missing key as empty. [`Draft::edit`] creates a missing key, and
+//! deletes a key that becomes empty. Its third argument lists the strings that the edit may add,
+//! for the size check, so it is `[]` for a removal.
 
 use bytes::Bytes;
 
@@ -54,7 +58,8 @@ impl RunnableCommand for SetCommand {
             Self::Add { name, members } => keys.edit(name, Set, members, |set| {
                 let mut added_count = 0;
                 for member in members {
-                    if add(set, member)? {
+                    let is_new = add(set, member)?;
+                    if is_new {
                         added_count += 1;
                     }
                 }
@@ -99,5 +104,8 @@ impl RunnableCommand for SetCommand {
 
 /// Adds a member unless it exists, and returns whether it was added.
 fn add(set: &mut Members<'_>, member: &Bytes) -> Result<bool, CommandAbort> {
-    Ok(!set.has(member)? && set.put(Member::from_name(member.clone()))?)
+    if set.has(member)? {
+        return Ok(false);
+    }
+    set.put(Member::from_name(member.clone()))
 }

@@ -2,6 +2,10 @@
 //! in-memory copy of the keys.
 //!
 //! Members are sorted by score, and then by name. A member's *rank* is its index in that order.
+//!
+//! [`Draft::members`] reads a missing key as empty. [`Draft::edit`] creates a missing key, and
+//! deletes a key that becomes empty. Its third argument lists the strings that the edit may add,
+//! for the size check, so it is `[]` for a removal.
 
 use std::ops::{Bound, Range, RangeBounds as _};
 
@@ -146,7 +150,8 @@ impl SelectedMembers {
         }
 
         let reverse = false;
-        let removed_members = self.read(sorted, 0, u64::MAX, reverse)?;
+        let skip = 0;
+        let removed_members = self.read(sorted, skip, u64::MAX, reverse)?;
         sorted.remove_all(removed_members.iter().map(|(name, _)| name))
     }
 }
@@ -203,7 +208,8 @@ impl RunnableCommand for SortedCommand {
                 }
             }
             Self::CountRange { name, span } => {
-                RedisAnswer::count(select(span, &keys.members(name, Sorted)?, false)?.len())
+                let reverse = false;
+                RedisAnswer::count(select(span, &keys.members(name, Sorted)?, reverse)?.len())
             }
             Self::Range(SortedRange { name, span, reverse, skip, max, with_scores }) => {
                 let sorted_set = keys.members(name, Sorted)?;
@@ -241,7 +247,7 @@ impl RunnableCommand for SortedCommand {
                 members.sort_by_key(|(_, score)| encode_score(*score));
                 members_reply(members, combination.with_scores)
             }
-            Self::Add { name, pairs, when, changes } => {
+            Self::Add { name, pairs, when, changes: counts_updates } => {
                 keys.edit(name, Sorted, pairs.iter().map(|(_, member)| member), |sorted| {
                     let mut count = 0;
                     for (score, member) in pairs {
@@ -249,8 +255,8 @@ impl RunnableCommand for SortedCommand {
                         if old_score != Some(*score) && replaces_score(*when, old_score, *score) {
                             let is_new =
                                 sorted.put(Member::with_score((member.clone(), *score)))?;
-                            // With the option CH (`changes`), updated members count, too.
-                            count += usize::from(is_new || *changes);
+                            // With the option CH, updated members count, too.
+                            count += usize::from(is_new || *counts_updates);
                         }
                     }
                     Ok(RedisAnswer::count(count))
@@ -278,15 +284,18 @@ impl RunnableCommand for SortedCommand {
                 )
             }
             Self::RemoveRange { name, span } => keys.edit(name, Sorted, [], |sorted| {
-                select(span, sorted, false)?.remove(sorted).map(RedisAnswer::count)
+                let reverse = false;
+                select(span, sorted, reverse)?.remove(sorted).map(RedisAnswer::count)
             })?,
             Self::Pop { name, count, max } => keys.edit(name, Sorted, [], |sorted| {
                 let all_members = SelectedMembers::Ranks(0..sorted.len()?);
+                let skip = 0;
                 // `max` selects `ZPOPMAX`, which starts at the highest score.
-                let popped_members = all_members.read(sorted, 0, count.unwrap_or(1), *max)?;
+                let popped_members = all_members.read(sorted, skip, count.unwrap_or(1), *max)?;
                 sorted.remove_all(popped_members.iter().map(|(member, _)| member))?;
+                let with_scores = true;
                 Ok(match count {
-                    Some(_) => members_reply(popped_members, true),
+                    Some(_) => members_reply(popped_members, with_scores),
                     None => {
                         RedisAnswer::List(popped_members.into_iter().flat_map(pair_reply).collect())
                     }

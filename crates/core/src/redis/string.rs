@@ -45,11 +45,14 @@ impl RunnableCommand for TextCommand {
                 // Validate all pairs first, so that a refused command changes nothing.
                 pairs.iter().try_for_each(|(name, value)| keys.check_sizes(name, value.len()))?;
                 for (name, value) in pairs {
-                    keys.put(name, Key::new(value.clone().into(), None))?;
+                    let no_expiry = None;
+                    keys.put(name, Key::new(value.clone().into(), no_expiry))?;
                 }
                 if *only_new { true.into() } else { RedisAnswer::Ok }
             }
             Self::GetDelete { name } => {
+                // Also delete a key that only appears missing, because it has expired or its owner
+                // is suspended. It could otherwise reappear.
                 keys.delete_hidden(name)?;
                 let text = RedisAnswer::text(keys.text(name)?);
                 if text != RedisAnswer::Nil {

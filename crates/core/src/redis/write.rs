@@ -3,6 +3,9 @@
 //! A key that can expire has one entry in the expiry index. Extending the expiry doesn't move the
 //! entry; only the sweep does. So a session that each request renews costs one row write per
 //! request.
+//!
+//! A key's `name` is what the Redis client calls it. A `key` of type `&[u8]` is the key of its row,
+//! and its `head` is that row decoded without the value.
 
 use std::collections::BTreeSet;
 
@@ -172,9 +175,9 @@ fn change_owner(
         return Ok(());
     }
 
-    let old_owner_name = old_owner.map(KeyOwner::name);
-    let new_owner_name = new.map(KeyOwner::name);
-    subject_index::update(ctx, key, old_owner_name.as_slice(), new_owner_name.as_slice())
+    let old_owner_digest = old_owner.map(KeyOwner::name);
+    let new_owner_digest = new.map(KeyOwner::name);
+    subject_index::update(ctx, key, old_owner_digest.as_slice(), new_owner_digest.as_slice())
 }
 
 /// Returns when the sweep must next visit a key, or `None` if never.
@@ -201,7 +204,8 @@ fn schedule_sweep_visit(ctx: &mut Context<'_>, key: &[u8], row: &mut StoredKey) 
         return Ok(());
     }
 
-    if let Some(due) = row.due.replace(visit_at) {
+    let old_due = row.due.replace(visit_at);
+    if let Some(due) = old_due {
         ctx.remove(&keys::expiry(due, key))?;
     }
     expiry::schedule(ctx, key, visit_at)
@@ -236,7 +240,8 @@ fn remove_row(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes, head: &KeyHead) 
     if let Some(due) = head.due {
         ctx.remove(&keys::expiry(due, key))?;
     }
-    change_owner(ctx, key, head.owner.as_ref(), None)?;
+    let new_owner = None;
+    change_owner(ctx, key, head.owner.as_ref(), new_owner)?;
     ctx.delete(key, bytes);
     Ok(())
 }
@@ -315,9 +320,8 @@ pub(crate) fn correct_field_expiries(
         let expiring_fields = hash.ranked(0..pages.ordered.members as usize)?;
         for field in Vec::from_iter(expiring_fields.into_iter().cloned()) {
             let (mut end, set) = field.field_expiry();
-            if correct(&mut end, set)
-                && let Some(value) = hash.value(&field.name)?.cloned()
-            {
+            let was_corrected = correct(&mut end, set);
+            if was_corrected && let Some(value) = hash.value(&field.name)?.cloned() {
                 hash.put_field((field.name, value), end, set)?;
             }
         }
@@ -353,7 +357,9 @@ fn edit_fields<A: Default>(
     })?;
 
     if is_changed {
-        row.pages = Some(pages::write(ctx, &id, hash, 0)?);
+        // The index only serves to give new pages an id, and this hash already has one.
+        let unused_index = 0;
+        row.pages = Some(pages::write(ctx, &id, hash, unused_index)?);
         row.changed = ctx.position;
     }
     Ok(result)

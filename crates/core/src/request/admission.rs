@@ -8,14 +8,14 @@ use crate::reply::Refusal;
 
 /// Returns a request's id and age. Refuses a request without an id, and a request that is so old
 /// that the reply to an earlier attempt may no longer be stored.
-pub(crate) fn request(name: Option<&RequestName>) -> Result<RequestName, Refusal> {
-    let Some(name) = name else {
+pub(crate) fn request(request: Option<&RequestName>) -> Result<RequestName, Refusal> {
+    let Some(request) = request else {
         return Err(Refusal::invalid("request_id", "missing: give 16 random bytes"));
     };
-    if name.age > limits::REQUEST_TTL {
+    if request.age > limits::REQUEST_TTL {
         return Err(Refusal::StaleRequest);
     }
-    Ok(*name)
+    Ok(*request)
 }
 
 /// Returns the request id and tenant of a mutation, and refuses it if either is missing.

@@ -125,6 +125,7 @@ pub(crate) fn revoke_access_token(
 
     let jti = command.jti.clone();
     let client = command.client.clone();
-    ctx.event(&tenant.id, None, EventKind::AccessTokenRevoked { jti, client, until });
+    let no_family = None;
+    ctx.event(&tenant.id, no_family, EventKind::AccessTokenRevoked { jti, client, until });
     Ok(Done::Revoked { already: unexpired_denial.is_some() })
 }

@@ -6,6 +6,9 @@
 //! the feed. Normally a background scan, called a [report](super::report), writes that list. This
 //! module writes a list of limited length instead in two cases: at levels without reports, and for
 //! an erasure, which removes the sessions before a report could find them.
+//!
+//! The *feed* is a tenant's ordered list of revocations. A command queues its additions to the feed
+//! in `ctx.changes`. *Views* are the resource servers' local copies of the feed.
 
 use crate::command::Criteria;
 use crate::context::Context;

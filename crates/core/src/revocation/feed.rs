@@ -6,13 +6,16 @@
 //! ```
 //!
 //! Every command that revokes something writes one row with its own position, together with its
-//! other changes. Rotations write none. So the feed is part of the replicated state, and a reader
+//! other writes. Rotations write none. So the feed is part of the replicated state, and a reader
 //! can continue at any node from its last position. A row is kept for at least
 //! [`limits::FEED_RETENTION`], and until all access tokens that were issued before it have expired.
 //! So the kept rows and the suspensions are a complete snapshot of everything in force.
 //!
 //! Whether a reader can resume from a position depends only on the time of that position, and not
 //! on which rows still exist. The sweep's progress therefore never affects a response.
+//!
+//! A [`Change`] is one item of the feed, such as a cutoff. A command queues its changes in
+//! `ctx.changes`, and the state machine calls `record` when the command has run.
 
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +50,7 @@ impl FeedRow {
         retention_end(self.at, self.until)
     }
 
-    /// Returns the names under which the subject index lists this entry.
+    /// Returns the digests of the entry's subjects, under which the subject index lists it.
     pub(crate) fn names(&self) -> Vec<NameDigest> {
         let subjects = self.changes.iter().filter_map(Change::subject);
         let mut subject_digests: Vec<_> = subjects.map(NameDigest::from_subject).collect();
@@ -99,7 +102,8 @@ pub(crate) fn write(
     let key = keys::feed(id, ctx.position);
     let row = FeedRow { at: ctx.now, until, changes };
     subject_index::update(ctx, &key, &[], &row.names())?;
-    expiry::put(ctx, key, None, &row, row.ends_at())
+    let old_value = None;
+    expiry::put(ctx, key, old_value, &row, row.ends_at())
 }
 
 /// Returns whether a reader can resume the feed without a gap. `at` is the time of the last

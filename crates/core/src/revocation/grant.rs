@@ -59,7 +59,8 @@ pub(crate) fn revoke_for_replay(
     if cutoff.is_some_and(|cutoff| cutoff.position > origin) {
         return Ok(());
     }
-    revoke_with_cause(ctx, tenant, grant, None, RevocationCause::CodeReplay)
+    let reason = None;
+    revoke_with_cause(ctx, tenant, grant, reason, RevocationCause::CodeReplay)
 }
 
 /// Revokes a grant. `cause` is the cause that its families report.
@@ -74,7 +75,8 @@ fn revoke_with_cause(
     // Evaluate the families at a time at which all with unexpired access tokens are still known.
     let as_of = outliving::revocable_rows(ctx, tenant)?.now;
 
-    for entry in index::scan(ctx.tables, &index, None, limits::GRANT_FAMILIES_MAX)? {
+    let after = None;
+    for entry in index::scan(ctx.tables, &index, after, limits::GRANT_FAMILIES_MAX)? {
         if ctx.tables.is_spent() {
             ctx.event(&tenant.id, Some(entry.family), EventKind::FamilyRevoked { cause });
             continue;

@@ -31,10 +31,10 @@ fn last_issued_at(ended_at: UnixMs) -> UnixMs {
     ended_at.plus(limits::REQUEST_TTL)
 }
 
-/// Returns when a login last ended: at `ended_at`, or at the time of `mark` if that is later.
-/// `mark` is the revocation stored in the login's own row.
-pub(crate) fn last_end(mark: Option<&RevokedBy>, ended_at: UnixMs) -> UnixMs {
-    mark.map_or(ended_at, |by| by.at.max(ended_at))
+/// Returns when a login last ended: at `ended_at`, or at the time of `revoked_by` if that is later.
+/// `revoked_by` is the revocation stored in the login's own row.
+pub(crate) fn last_end(revoked_by: Option<&RevokedBy>, ended_at: UnixMs) -> UnixMs {
+    revoked_by.map_or(ended_at, |by| by.at.max(ended_at))
 }
 
 /// Returns the time until which an ended login must be kept beyond its normal retention, because

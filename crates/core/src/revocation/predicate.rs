@@ -292,6 +292,7 @@ pub(super) fn begin(
     }
     tenant::store(ctx, id, &tenant_row)?;
 
-    ctx.event(id, None, EventKind::Predicate { matching: Box::new(command.matching.clone()) });
+    let no_family = None;
+    ctx.event(id, no_family, EventKind::Predicate { matching: Box::new(command.matching.clone()) });
     Ok(())
 }

@@ -53,7 +53,8 @@ pub(super) fn save(
 
     let series = cutoff.series.unwrap_or(cutoff.position);
     let key = keys::replaced_cutoff(&tenant.id, series, cutoff.position);
-    expiry::put(ctx, key, None, &ReplacedCutoff { cutoff, until }, until)?;
+    let old_value = None;
+    expiry::put(ctx, key, old_value, &ReplacedCutoff { cutoff, until }, until)?;
     Ok(Some(series))
 }
 

@@ -164,7 +164,11 @@ fn begin(
             // revocation for that scan's next pass.
             running.next_span.get_or_insert(report.span).last = ctx.position;
             ctx.write(key, &running)?;
-        } else if !report.advance(ctx, &tenant, &mut rows_left)? {
+            continue;
+        }
+
+        let is_finished = report.advance(ctx, &tenant, &mut rows_left)?;
+        if !is_finished {
             ctx.write(key, &report)?;
         }
     }
@@ -367,9 +371,11 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
         // If the scan is unfinished, save its progress. If it has finished but further revocations
         // are queued, restart it for them. Otherwise remove its row. For a deleted tenant, the scan
         // counts as finished immediately.
-        if let Some(tenant) = &tenant
-            && !report.advance(ctx, tenant, &mut rows_left)?
-        {
+        let is_finished = match &tenant {
+            Some(tenant) => report.advance(ctx, tenant, &mut rows_left)?,
+            None => true,
+        };
+        if !is_finished {
             ctx.write(key, &report)?;
         } else if let Some(span) = report.next_span.take() {
             ctx.write(key, &PendingReport { span, after: None, at: ctx.now, ..report })?;
@@ -380,7 +386,8 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
     }
 
     if !ctx.changes.is_empty() {
-        ctx.event(id, None, EventKind::EndsReported);
+        let no_family = None;
+        ctx.event(id, no_family, EventKind::EndsReported);
     }
     // Write the changes without starting further scans for the descendants of the reported
     // families. The token exchange index lists descendants at every depth, so this scan has covered
@@ -394,6 +401,7 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
         rows_left = rows_left.max(1);
     }
     let visited_count = rows_max - rows_left as u32;
+    // A report removes no logins, so it reclaims nothing.
     Ok(Done::Swept {
         visited: visited_count,
         reclaimed: 0,

@@ -56,5 +56,6 @@ pub(crate) fn record(ctx: &mut Context<'_>, command: &Command, reply: &Reply) ->
     }
 
     let row = Revoker { identity: Arc::clone(identity), at: ctx.now };
-    expiry::put(ctx, keys::revoker(id, ctx.position), None, &row, row.ends_at())
+    let old_value = None;
+    expiry::put(ctx, keys::revoker(id, ctx.position), old_value, &row, row.ends_at())
 }

@@ -67,24 +67,24 @@ impl Spared {
 
         // Process the sessions first, because whether a family can be spared depends on whether its
         // session is spared.
-        for name in &except.sessions {
-            let Some(loaded_session) = session::load(rows, name)? else { continue };
-            if loaded_session.ended(now).is_some() || exempt_logins.has_session(name) {
+        for session_id in &except.sessions {
+            let Some(loaded_session) = session::load(rows, session_id)? else { continue };
+            if loaded_session.ended(now).is_some() || exempt_logins.has_session(session_id) {
                 continue;
             }
 
             let authenticated_at = loaded_session.row.authenticated_at;
             if let Some(cutoff) = &earlier_cutoff
                 && authenticated_at < cutoff.position
-                && !cutoff.spared.has_session(name)
+                && !cutoff.spared.has_session(session_id)
             {
                 // The cutoff that is being replaced revoked part of this session, such as one
                 // client's families. Sparing the whole session would reactivate that part. So spare
                 // only the families that the earlier cutoff spared, too.
-                partly_revoked.push(name);
+                partly_revoked.push(session_id);
                 carried_over = cutoff.spared.families.iter().map(|(family, _)| *family).collect();
             } else {
-                exempt_logins.sessions.push((name.clone(), loaded_session.row.created));
+                exempt_logins.sessions.push((session_id.clone(), loaded_session.row.created));
             }
         }
 
@@ -183,7 +183,7 @@ impl Spared {
             self.families.iter().any(|(family, created)| *family == wanted && accepts(*created))
         };
         let spares_session = |accepts: &dyn Fn(Position) -> bool| {
-            let is_same_session = |name: &SessionId| Some(name) == roots.session;
+            let is_same_session = |session_id: &SessionId| Some(session_id) == roots.session;
             self.sessions
                 .iter()
                 .any(|(session, created)| is_same_session(session) && accepts(*created))

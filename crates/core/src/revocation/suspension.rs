@@ -96,7 +96,8 @@ pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend)
         tenant::store(ctx, &tenant.id, &TenantRow { suspensions, ..tenant.row.clone() })?;
     }
 
-    ctx.event(&tenant.id, None, EventKind::Suspended { what: command.what.clone() });
+    let no_family = None;
+    ctx.event(&tenant.id, no_family, EventKind::Suspended { what: command.what.clone() });
     Ok(Done::Suspended { already: false })
 }
 
@@ -105,7 +106,8 @@ pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend)
 pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -> Outcome {
     let key = match &command.what {
         Suspendable::Family(family) => {
-            return set_family_suspension(ctx, tenant, *family, &command.what, None);
+            let new_suspension = None;
+            return set_family_suspension(ctx, tenant, *family, &command.what, new_suspension);
         }
         target => kind_and_key(&tenant.id, target).1,
     };
@@ -120,7 +122,8 @@ pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -
         &command.what,
         decode_row::<Suspended>(&old_row)?.at,
     )?;
-    ctx.event(&tenant.id, None, EventKind::Resumed { what: command.what.clone() });
+    let no_family = None;
+    ctx.event(&tenant.id, no_family, EventKind::Resumed { what: command.what.clone() });
     Ok(Done::Resumed { already: false })
 }
 

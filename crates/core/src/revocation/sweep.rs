@@ -70,7 +70,7 @@ impl CandidateSource {
     }
 
     /// Returns the range of row keys that remains to be scanned after the cursor `after`. For a
-    /// scan without an index, `kind` selects families or sessions.
+    /// scan without an index, `kind` selects families, sessions or records.
     pub(crate) fn range(
         &self,
         id: &TenantId,
@@ -281,7 +281,8 @@ fn finish_pass(ctx: &mut Context<'_>, tenant: &Tenant, pass: SweepPass) -> RowsR
 
         let revocation = predicate.position;
         let progress = predicate.progress;
-        ctx.event(&tenant.id, None, EventKind::PredicateSwept { revocation, progress });
+        let no_family = None;
+        ctx.event(&tenant.id, no_family, EventKind::PredicateSwept { revocation, progress });
     }
 
     tenant::store(ctx, &tenant.id, &TenantRow { predicates, ..tenant.row.clone() })
@@ -427,7 +428,8 @@ fn mark_session(
     row.dead = Some(revoked_by);
     ctx.put(key, Some(&bytes), encode(&row));
     let subject = row.subject;
-    ctx.event(id, None, EventKind::SessionEnded { session, subject });
+    let no_family = None;
+    ctx.event(id, no_family, EventKind::SessionEnded { session, subject });
     Ok(true)
 }
 
@@ -445,6 +447,7 @@ fn mark_record(
         return Ok(false);
     };
     let Some(predicate) = pass.predicate_at(revoked_by.position) else { return Ok(false) };
+    // The progress counts login records as sessions.
     predicate.progress.sessions += 1;
 
     // No index entry depends on this field.

@@ -3,6 +3,8 @@
 //! A revocation is identified by its position in the log. It is either a *cutoff*, which names a
 //! subject, client, device or session (or none, for the whole tenant), or a *predicate*, which has
 //! other criteria, such as an address range.
+//!
+//! *View* here means the result of a query, not a resource server's local copy of the revocations.
 
 use super::predicate::{Predicate, matches_now};
 use super::spared::Spared;
@@ -270,7 +272,8 @@ impl LoginMatchCounter {
             let total = match source {
                 CandidateSource::All => index::family_count(rows.tables, rows.id())?,
                 CandidateSource::Index(_) => {
-                    let (from, to) = source.range(rows.id(), kind::FAMILY, None);
+                    let after = None;
+                    let (from, to) = source.range(rows.id(), kind::FAMILY, after);
                     rows.tables.scan(&from, &to, INDEX_COUNTED_MAX)?.len() as u64
                 }
             };
@@ -352,10 +355,10 @@ impl LoginMatchCounter {
     fn scan_sessions(&mut self, rows: TenantRows<'_>, rows_max: usize) -> RowsResult<usize> {
         let source = CandidateSource::for_sessions(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::SESSION, self.after.as_ref());
-        let (names, scanned) = match &self.matching.session {
+        let (session_ids, scanned) = match &self.matching.session {
             // The criteria name one session, so no scan is needed. A count of 0 scanned rows
             // signals to the caller that no more sessions follow.
-            Some(name) => (vec![name.clone()], 0),
+            Some(session) => (vec![session.clone()], 0),
             None => {
                 let scanned_rows = rows.tables.scan(&from, &to, rows_max)?;
                 self.after = scanned_rows.last().map(|(key, _)| key.to_vec());
@@ -366,13 +369,13 @@ impl LoginMatchCounter {
         };
         self.scanned_count += scanned as u64;
 
-        for name in names {
-            let Some(loaded_session) = session::load(rows, &name)? else { continue };
+        for session_id in session_ids {
+            let Some(loaded_session) = session::load(rows, &session_id)? else { continue };
             let row = &loaded_session.row;
-            if matches_now(&self.matching, rows, &row.matched_fields(&name))? {
+            if matches_now(&self.matching, rows, &row.matched_fields(&session_id))? {
                 let is_live = loaded_session.ended(rows.now).is_none();
                 self.add(
-                    &row.roots(&name),
+                    &row.roots(&session_id),
                     is_live,
                     loaded_session.revoked.as_ref(),
                     row.idle_expires_at,

@@ -16,6 +16,9 @@
 //!
 //! In a column, `by` names a custom handler, for cases that no keyword covers. The kinds that the
 //! store always keeps in memory are called *pinned* elsewhere in the code.
+//!
+//! In a `moves` closure, however, `by` is the clock correction. `maintenance/dispatch.rs` explains
+//! the other keywords.
 
 /// Invokes the macro `$then` with the table of all row kinds as its input.
 macro_rules! every_kind {

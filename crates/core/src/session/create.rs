@@ -56,6 +56,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
         devices::remove(ctx, &tenant.id, &command.session, old)?;
     }
     devices::insert(ctx, &tenant.id, &command.session, &row)?;
+    // For a new row, this also schedules the sweep, which calls `session::visit`.
     expiry::put(ctx, key, bytes.as_ref(), &row, next_visit(&row, ctx.now))?;
     index::insert_entry(
         ctx,

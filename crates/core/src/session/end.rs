@@ -66,7 +66,8 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
         ctx.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));
 
         if is_first_revocation {
-            ctx.event(id, None, EventKind::SessionEnded { session, subject });
+            let no_family = None;
+            ctx.event(id, no_family, EventKind::SessionEnded { session, subject });
         } else {
             notify_views(ctx, id, session)?;
         }

@@ -88,7 +88,8 @@ pub(crate) fn bind(
     mut loaded: LoadedSession,
     client: &ClientId,
 ) -> Result<(), Error> {
-    if add_client(ctx, id, session, &mut loaded.row, client)? {
+    let is_new_client = add_client(ctx, id, session, &mut loaded.row, client)?;
+    if is_new_client {
         ctx.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));
     }
     Ok(())

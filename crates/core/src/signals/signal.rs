@@ -13,6 +13,7 @@ pub use crate::command::signals::signal::{
 
 pub(crate) fn send(ctx: &mut Context<'_>, id: &TenantId, signal: &Signal) -> Outcome {
     signal.check()?;
-    ctx.event(id, None, EventKind::Signal(Box::new(signal.clone())));
+    let no_family = None;
+    ctx.event(id, no_family, EventKind::Signal(Box::new(signal.clone())));
     Ok(Done::SignalSent)
 }

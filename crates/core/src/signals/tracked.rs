@@ -259,7 +259,8 @@ pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAcces
     let token = Tracked { claims, until, hangs_elsewhere: has_unnamed_roots };
     let token_key = keys::tracked(&tenant.id, slot);
     subject_index::update(ctx, &token_key, &[], token.name().as_slice())?;
-    expiry::put(ctx, token_key, None, &token, until)?;
+    let old_value = None;
+    expiry::put(ctx, token_key, old_value, &token, until)?;
 
     let (list, index) = slots.index(slot);
     let uri = Arc::from(slots.uri(&tenant.id, list, &issuer.issuer.endpoints));

@@ -133,6 +133,7 @@ pub(super) fn run_on_overlay<W>(
     };
 
     let output = work(&mut draft_ctx)?;
+    // The context's `changes` are for the revocation feed. The overlay's `changes` are row writes.
     let feed = draft_ctx.changes;
     Ok((output, TransactionDraft { changes: tables.changes, rows_digest, collected_events, feed }))
 }

@@ -1,8 +1,11 @@
 //! Decides which replies report that a token or session was invalidated.
 //!
-//! The decision starts from the classification of the operation. A repeated invalidation counts,
-//! too, although it changes nothing. Its caller also expects that no node accepts the token once
-//! the reply has arrived.
+//! A *local check* validates a token from one node's rows alone, and that node may lag behind. A
+//! reply that reports an invalidation is therefore delayed until all nodes have seen it.
+//!
+//! [`Operation::classify`] reports whether an operation invalidates never, always, only records of
+//! one kind, or depending on its reply. A repeated invalidation counts, too, although it changes
+//! nothing. Its caller also expects that no node accepts the token once the reply has arrived.
 
 use crate::command::ending::LocalImpact;
 use crate::command::{Consume, Operation, Part, Transact};
@@ -20,7 +23,7 @@ type IsKindCheckedLocally<'a> = &'a dyn Fn(&RecordKind) -> bool;
 pub fn invalidation_position(
     operation: &Operation,
     reply: &Reply,
-    is_local: IsKindCheckedLocally<'_>,
+    is_checked_locally: IsKindCheckedLocally<'_>,
 ) -> Option<Position> {
     let (_, local_impact) = operation.classify();
     let invalidates_local_checks = match local_impact {
@@ -30,9 +33,9 @@ pub fn invalidation_position(
             // Only a change to an existing record can invalidate it. Version 1 is a new record.
             let is_new_record = matches!(operation, Operation::PutRecord(_))
                 && matches!(reply.outcome, Ok(Done::RecordPut { version: 1 }));
-            is_local(kind) && !is_new_record
+            is_checked_locally(kind) && !is_new_record
         }
-        LocalImpact::ByReply => return position_from_reply(operation, reply, is_local),
+        LocalImpact::ByReply => return position_from_reply(operation, reply, is_checked_locally),
     };
     invalidates_local_checks.then_some(reply.position)
 }
@@ -41,38 +44,39 @@ pub fn invalidation_position(
 fn position_from_reply(
     operation: &Operation,
     reply: &Reply,
-    is_local: IsKindCheckedLocally<'_>,
+    is_checked_locally: IsKindCheckedLocally<'_>,
 ) -> Option<Position> {
     let outcome = reply.outcome.as_ref();
     // Consuming a record invalidates that record. With `revoke_on_replay`, a second attempt also
     // revokes the family that was created from the record.
-    let consume_invalidates = |code: &Consume| {
+    let consume_invalidates = |consume: &Consume| {
         let is_replay = matches!(
             outcome,
             Err(Refusal::Already { .. } | Refusal::Code(CodeRefusal::Already { .. }))
         );
-        is_local(&code.kind) || is_replay && code.revoke_on_replay
+        is_checked_locally(&consume.kind) || (is_replay && consume.revoke_on_replay)
     };
 
     let invalidates_local_checks = match operation {
         Operation::Rotate(_) => match outcome {
             // An earlier attempt of this request may have revoked the family because of token
             // reuse. So delay this reply, too, until all nodes have applied the revocation.
-            Err(Refusal::Revoked(by)) => return Some(by.position),
+            Err(Refusal::Revoked(revocation)) => return Some(revocation.position),
             Err(Refusal::Reused(reuse)) => reuse.revoked,
             _ => false,
         },
         Operation::CreateFamily(create) => {
             let evicts =
                 matches!(outcome, Ok(Done::FamilyCreated(created)) if !created.evicted.is_empty());
-            // Evicting families to stay within a cap revokes them. Tests can plant a fault that
-            // ignores evictions here.
-            evicts && !Fault::UnlistedEnd.is_planted()
-                || create.code.as_deref().is_some_and(consume_invalidates)
+            // Evicting families to stay within a cap revokes them. The fault is a deliberate bug,
+            // which only tests enable: it ignores evictions.
+            let revokes_families = evicts && !Fault::UnlistedEnd.is_planted();
+            // `code` is the authorization code, a record, that the creation consumes.
+            revokes_families || create.code.as_deref().is_some_and(consume_invalidates)
         }
-        Operation::Consume(code) => consume_invalidates(code),
+        Operation::Consume(consume) => consume_invalidates(consume),
         Operation::Transact(transact) => {
-            return position_from_transaction(transact, reply, is_local);
+            return position_from_transaction(transact, reply, is_checked_locally);
         }
         // For any other operation, conservatively treat every reply as an invalidation.
         _ => true,
@@ -80,34 +84,42 @@ fn position_from_reply(
     invalidates_local_checks.then_some(reply.position)
 }
 
-/// Returns the highest invalidation position among the steps of a transaction.
+/// Returns the highest invalidation position among the operations of a transaction.
 fn position_from_transaction(
     transact: &Transact,
     reply: &Reply,
-    is_local: IsKindCheckedLocally<'_>,
+    is_checked_locally: IsKindCheckedLocally<'_>,
 ) -> Option<Position> {
     let Ok(Done::Transacted(done)) = &reply.outcome else { return None };
-    let part_position =
-        |part: &Part, reply: &Reply| invalidation_position(&part.clone().into(), reply, is_local);
+    // `Part` is the type of an operation within a transaction.
+    let position_of = |operation: &Part, reply: &Reply| {
+        invalidation_position(&operation.clone().into(), reply, is_checked_locally)
+    };
 
     // `unmet` is the first condition that failed. Without one, the `then` branch runs.
     let conditions_met = done.unmet.is_none();
     let branch = transact.branch(conditions_met);
     let executed_position = match &done.ran {
-        TransactionRun::Through(replies) => {
-            branch.iter().zip(replies).filter_map(|(part, reply)| part_position(part, reply)).max()
-        }
-        TransactionRun::Stopped { operation, answer } => {
-            branch.get(*operation as usize).and_then(|part| part_position(part, answer))
-        }
+        // All operations of the branch took effect.
+        TransactionRun::Through(replies) => branch
+            .iter()
+            .zip(replies)
+            .filter_map(|(operation, reply)| position_of(operation, reply))
+            .max(),
+        // One operation was refused, so none took effect. The refusal may still have revoked a
+        // family.
+        TransactionRun::Stopped { operation: refused_index, answer: refused_reply } => branch
+            .get(*refused_index as usize)
+            .and_then(|operation| position_of(operation, refused_reply)),
     };
     if conditions_met && matches!(done.ran, TransactionRun::Through(_)) {
         return executed_position;
     }
 
-    // Also consider the steps of the `then` branch if they didn't all run. The transaction may have
-    // failed because another caller has just invalidated the same token or record, and the reply
-    // must then wait for that invalidation.
-    let intended_positions = transact.then.iter().filter_map(|part| part_position(part, reply));
+    // Also consider the operations of the `then` branch, which didn't take effect. The transaction
+    // may have failed because another caller has just invalidated the same token or record, and the
+    // reply must then wait for that invalidation.
+    let intended_positions =
+        transact.then.iter().filter_map(|operation| position_of(operation, reply));
     intended_positions.chain(executed_position).max()
 }

@@ -58,17 +58,24 @@ pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>>
             ends_at,
         });
     };
+    let no_expiry = None;
     let has_kind = |kind| key.first() == Some(&kind);
 
     if has_kind(kind::IDENTITY)
         && let Some(name) = keys::parse_identity(key)
     {
         let KeptIdentity { identity, .. } = decode_row(value)?;
+        let no_tenant = None;
         for ApiKey { number, ends_at, .. } in identity.keys {
-            add_credential(name.as_str(), None, CredentialKind::ApiKey(number), ends_at);
+            add_credential(name.as_str(), no_tenant, CredentialKind::ApiKey(number), ends_at);
         }
         for certificate in identity.certificates {
-            add_credential(name.as_str(), None, CredentialKind::Certificate(certificate), None);
+            add_credential(
+                name.as_str(),
+                no_tenant,
+                CredentialKind::Certificate(certificate),
+                no_expiry,
+            );
         }
     } else if has_kind(kind::OAUTH_CLIENT)
         && let Some((tenant, id)) = keys::parse_oauth_client(key)
@@ -87,7 +94,7 @@ pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>>
         && let Some(id) = keys::parse_stream(key)
         && decode_row::<StoredStream>(value)?.stream.status != Status::Disabled
     {
-        add_credential(id.as_str(), Some(&tenant), CredentialKind::Stream, None);
+        add_credential(id.as_str(), Some(&tenant), CredentialKind::Stream, no_expiry);
     }
 
     Ok(credentials)

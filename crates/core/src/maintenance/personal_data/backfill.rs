@@ -10,6 +10,9 @@
 //! after the cursor will still be visited.
 //!
 //! The *level* is the cluster's feature version. It rises once all members have been upgraded.
+//!
+//! That index lists a row under *name digests*: hashes of the subjects, sessions or families that
+//! the row belongs to.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -52,11 +55,18 @@ pub(crate) fn is_complete(tables: &dyn ReadTables) -> RowsResult<bool> {
 /// Starts the backfill if the level has just risen from `old_level` to [`Level::OF_SUBJECT_INDEX`]
 /// or higher.
 pub(crate) fn begin(ctx: &mut Context<'_>, old_level: Level) -> RowsResult<()> {
-    if old_level < Level::OF_SUBJECT_INDEX
-        && ctx.level >= Level::OF_SUBJECT_INDEX
-        && let Some(progress) = run_step(ctx, Backfill::default(), limits::SWEEP_ROWS_MAX)?
-    {
-        expiry::put(ctx, keys::subject::backfill().to_vec(), None, &progress, ctx.now)?;
+    let is_index_new = old_level < Level::OF_SUBJECT_INDEX && ctx.level >= Level::OF_SUBJECT_INDEX;
+    if !is_index_new {
+        return Ok(());
+    }
+
+    let progress = run_step(ctx, Backfill::default(), limits::SWEEP_ROWS_MAX)?;
+    if let Some(progress) = progress {
+        // `expiry::put` also schedules the sweep's visit to a new row. The row is due at once, so
+        // the sweep calls `visit`, which runs the next step.
+        let old_value = None;
+        let due = ctx.now;
+        expiry::put(ctx, keys::subject::backfill().to_vec(), old_value, &progress, due)?;
     }
     Ok(())
 }
@@ -65,7 +75,9 @@ pub(crate) fn begin(ctx: &mut Context<'_>, old_level: Level) -> RowsResult<()> {
 pub(super) fn resume(ctx: &mut Context<'_>, rows_max: u32) -> RowsResult<bool> {
     let key = keys::subject::backfill();
     let Some(old) = ctx.tables.get(&key)? else { return Ok(false) };
-    if let VisitResult::Bulk { next: None, .. } = visit(ctx, &key, rows_max)? {
+    let step_result = visit(ctx, &key, rows_max)?;
+    let has_finished = matches!(step_result, VisitResult::Bulk { next: None, .. });
+    if has_finished {
         // The index is complete, so delete the row that tracked the progress. Its entry in the
         // expiry index can stay: the entry is already due, so the next sweep removes it.
         ctx.delete(&key, &old);
@@ -80,6 +92,9 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
     if let Some(progress) = &progress {
         ctx.put(key.to_vec(), Some(&old), encode(progress));
     }
+
+    // `next` is the time of the next visit. Without one, the caller removes the progress row.
+    // `rows` counts the rows that a visit has removed, and the backfill removes none.
     let next = if progress.is_some() { Some(ctx.now) } else { None };
     Ok(VisitResult::Bulk { rows: 0, next })
 }
@@ -95,23 +110,31 @@ fn run_step(
     for kind in INDEXED_KINDS {
         let mut rows = RowCursor::new(keys::all(kind), Some(&after));
         while let Some((key, value)) = rows.next(&budget.metered(ctx.tables))? {
-            let names = match kind {
+            let name_digests = match kind {
+                // A family is listed only once it is *retired*: it has ended and has left the
+                // family indexes. Checking that reads another row, which `metered` charges to this
+                // step.
                 kind::FAMILY => {
                     let tables = budget.metered(ctx.tables);
                     family::index::retired_name(&tables, &key, &value)?.into_iter().collect()
                 }
+                // For the other kinds, the digests come from the row itself, without a further
+                // read.
                 _ => indexed_names(ctx.tables, &key, &value)?,
             };
 
-            for entry in names.into_iter().map(|name| keys::subject::entry(name, &key)) {
+            for entry in name_digests.into_iter().map(|digest| keys::subject::entry(digest, &key)) {
                 if budget.metered(ctx.tables).get(&entry)?.is_none() {
+                    // An index entry is only a key. `[FORMAT]` encodes its empty value.
                     budget.count_bytes(entry.len());
-                    ctx.put(entry, None, vec![FORMAT]);
+                    let old_value = None;
+                    ctx.put(entry, old_value, vec![FORMAT]);
                 }
             }
 
             after = key;
-            if !budget.try_admit_row(ctx.tables) {
+            let may_continue = budget.try_admit_row(ctx.tables);
+            if !may_continue {
                 return Ok(Some(Backfill { after }));
             }
         }

@@ -30,7 +30,7 @@ pub(super) fn indexed_names(
     key: &[u8],
     value: &[u8],
 ) -> RowsResult<Vec<NameDigest>> {
-    let name = match key[0] {
+    let digest = match key[0] {
         kind::RECORD => return Ok(decode_row::<RecordRow>(value)?.subject_index_names()),
         kind::FEED => return Ok(decode_row::<FeedRow>(value)?.names()),
         kind::EXPIRY => NameDigest::from_expiry_entry(key),
@@ -39,7 +39,7 @@ pub(super) fn indexed_names(
         kind::REDIS_KEY => KeyHead::decode(tables, value)?.owner.as_ref().map(KeyOwner::name),
         _ => None,
     };
-    Ok(name.into_iter().collect())
+    Ok(digest.into_iter().collect())
 }
 
 /// Removes a row from the index by subject. The caller must remove the row itself.
@@ -65,7 +65,9 @@ pub(crate) fn erase_roster(
 ) -> RowsResult<RowErasureAction> {
     let families =
         keys::family_index(candidate.id, keys::index::SUBJECT, &[candidate.subject.as_str()]);
-    let has_no_families = index::scan(ctx.tables, &families, None, 1)?.is_empty();
+    let after = None;
+    let rows_max = 1;
+    let has_no_families = index::scan(ctx.tables, &families, after, rows_max)?.is_empty();
     Ok(if has_no_families { RowErasureAction::Remove } else { RowErasureAction::Unchanged })
 }
 
@@ -199,15 +201,16 @@ pub(crate) fn erase_record(
     cutoff: Position,
 ) -> RowsResult<RowErasureAction> {
     let row: RecordRow = decode_row(candidate.bytes)?;
-    let Some((_, kind, name)) = keys::record::parse_record(candidate.key) else {
+    let Some((_, kind, key_digest)) = keys::record::parse_record(candidate.key) else {
         return Ok(RowErasureAction::Unchanged);
     };
     if row.created >= cutoff {
         return Ok(RowErasureAction::Unchanged);
     }
 
-    let path = RecordPath { id: candidate.id, kind: &kind, key: &name };
-    record::write(ctx, path, Some((candidate.bytes, &row)), None)?;
+    let path = RecordPath { id: candidate.id, kind: &kind, key: &key_digest };
+    let new_row = None;
+    record::write(ctx, path, Some((candidate.bytes, &row)), new_row)?;
     Ok(RowErasureAction::AlreadyRemoved)
 }
 
@@ -229,11 +232,14 @@ pub(crate) fn erase_redis_key(
     Ok(RowErasureAction::AlreadyRemoved)
 }
 
+/// Whether a row of the revocation feed names the subject. Such a row lists *changes*: the
+/// revocations and similar events of one command.
 pub(crate) fn owns_change(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let changes = decode_row::<FeedRow>(row.bytes)?.changes;
     Ok(changes.iter().any(|change| change.subject() == Some(row.subject)))
 }
 
+/// Removes the subject's changes from a row of the revocation feed that is older than `cutoff`.
 pub(crate) fn erase_changes(
     _: &Context<'_>,
     candidate: Candidate<'_>,

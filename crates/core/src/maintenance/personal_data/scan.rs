@@ -33,6 +33,7 @@ pub(super) struct SubjectScan<'a> {
     progress: SubjectCursor,
     /// The unread rows of the key range or index that is being scanned.
     cursor: Option<RowCursor>,
+    /// The family or session whose records are being scanned, if any.
     root: Option<PendingFamilyOrSession>,
 }
 
@@ -147,17 +148,20 @@ impl<'a> SubjectScan<'a> {
         };
 
         let subject_row = match source {
-            RowSource::Rows(_) => self.filter(tables, None, (key.to_vec(), value))?,
+            RowSource::Rows(_) => {
+                let index_entry = None;
+                self.filter(tables, index_entry, (key.to_vec(), value))?
+            }
             RowSource::Index(prefix) => self.load_target(tables, prefix, &key)?,
         };
 
         // If the row is a family or session that was found through an index, return its records
         // first, and the row itself afterwards.
         if matches!(source, RowSource::Index(_))
-            && let Some(name) = subject_row.as_ref().and_then(|(row_key, _)| root_name(row_key))
+            && let Some(digest) = subject_row.as_ref().and_then(|(row_key, _)| root_digest(row_key))
             && let Some(row) = subject_row
         {
-            let records_prefix = keys::subject::entries(self.id, name, kind::RECORD);
+            let records_prefix = keys::subject::entries(self.id, digest, kind::RECORD);
             let root = PendingFamilyOrSession { entry: key, row, records_prefix };
             return self.visit_record(tables, root);
         }
@@ -227,7 +231,7 @@ impl<'a> SubjectScan<'a> {
             // family. To avoid duplicates, an export returns the record only for the first of these
             // index entries.
             Some(entry) if key[0] == kind::RECORD && !self.is_erasure => first_root(tables, row)?
-                .is_some_and(|name| keys::subject::entry(name, &key) == entry),
+                .is_some_and(|digest| keys::subject::entry(digest, &key) == entry),
             _ => dispatch::is_about(tables, row)?,
         };
         Ok(belongs_to_subject.then_some((key, bytes)))
@@ -236,7 +240,7 @@ impl<'a> SubjectScan<'a> {
 
 /// Given the key of a family or session, returns the digest under which the index by subject lists
 /// its records.
-fn root_name(key: &[u8]) -> Option<NameDigest> {
+fn root_digest(key: &[u8]) -> Option<NameDigest> {
     match key[0] {
         kind::FAMILY => keys::parse_family(key).map(|(_, family)| NameDigest::from_family(family)),
         kind::SESSION => keys::parse_session(key).as_ref().map(NameDigest::from_session),

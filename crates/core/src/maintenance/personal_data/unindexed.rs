@@ -20,10 +20,10 @@ const STEP_BYTES_MAX: usize = 1 << 20;
 /// number of erased rows, and the cursor at which to continue.
 pub(super) fn erase(
     ctx: &mut Context<'_>,
-    EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,
+    EraseSubject { tenant: id, subject, place: cursor, rows_max }: &EraseSubject,
     cutoff: Position,
 ) -> RowsResult<(u32, Option<SubjectCursor>)> {
-    let SubjectCursor { source, after, .. } = place.clone().unwrap_or_default();
+    let SubjectCursor { source, after, .. } = cursor.clone().unwrap_or_default();
     let is_erasure = true;
     let sources = sources::without_subject_index(id, subject, is_erasure, ctx.level);
     let Some((begin, to)) = sources.get(usize::from(source)) else { return Ok((0, None)) };

@@ -1,6 +1,8 @@
 //! Finds the distinct names in an index, with one seek per name, however many entries it has.
 //!
 //! Names in keys are length-prefixed, so a prefix search seeks separately for each length.
+//!
+//! A *name* is the id of a subject or of a client.
 
 use crate::ids::{ClientId, SubjectId, TenantId};
 use crate::rows::keys::{self, SessionIndex, index};

@@ -73,7 +73,7 @@ impl RevocationListing {
             // A key's first byte is its row kind. The rows that are not from the feed describe
             // predicates.
             if key[0] != kind::FEED {
-                revocations.extend(load_ending(
+                revocations.extend(load_revocation(
                     tables,
                     now,
                     id,
@@ -85,7 +85,7 @@ impl RevocationListing {
 
             let FeedRow { at, changes, .. } = decode_row(&value)?;
             for change in changes.into_iter().take(CHANGES_MAX) {
-                revocations.extend(ending_from_change(tables, now, id, position, at, change)?);
+                revocations.extend(revocation_from_change(tables, now, id, position, at, change)?);
             }
         }
         Ok((revocations, self.0.cursor()))
@@ -93,7 +93,7 @@ impl RevocationListing {
 }
 
 /// Loads the cutoff or predicate that was written at `position`. Returns `None` if it is not found.
-fn load_ending(
+fn load_revocation(
     tables: &dyn ReadTables,
     now: UnixMs,
     id: &TenantId,
@@ -111,7 +111,7 @@ fn load_ending(
 
 /// Converts a change in the feed to an item of the listing. Returns `None` if the listing omits the
 /// change.
-fn ending_from_change(
+fn revocation_from_change(
     tables: &dyn ReadTables,
     now: UnixMs,
     id: &TenantId,
@@ -148,7 +148,9 @@ fn ending_from_change(
                 Some(RevocationOrSuspension::new(revoked_at_position(&view.dead)?, criteria))
             })
         }
-        Change::Cutoff { .. } => load_ending(tables, now, id, position, RevocationCause::Cutoff)?,
+        Change::Cutoff { .. } => {
+            load_revocation(tables, now, id, position, RevocationCause::Cutoff)?
+        }
         Change::Reauthentication { subject } => {
             let criteria = Criteria { subject: Some(subject), ..no_criteria };
             Some(RevocationOrSuspension::new(
@@ -214,5 +216,6 @@ pub fn subject_suspension(
     subject: &SubjectId,
 ) -> Result<Option<RevokedBy>, Error> {
     let tenant = Tenant::require(tables, id)?;
-    Ok(suspension::suspended_by(tenant.rows(tables, now), Some(subject.as_str()), None)?)
+    let client = None;
+    Ok(suspension::suspended_by(tenant.rows(tables, now), Some(subject.as_str()), client)?)
 }

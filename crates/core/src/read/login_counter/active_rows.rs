@@ -1,5 +1,5 @@
 //! The set of active families and sessions, with a count for each *owner*: a tenant for sessions,
-//! and a tenant's client for families.
+//! a tenant's client for families, and a record kind for login records without a subject.
 //!
 //! There may be millions of rows, so the counts are updated incrementally. All rows are scanned
 //! only once per [`RESCAN_INTERVAL_S`], to find the rows that will expire before the next scan.
@@ -26,8 +26,7 @@ pub(super) struct ActiveRow {
     pub(super) owner: u32,
 }
 
-/// The login counts of one group (an *owner*): a tenant's sessions, or the families of one OAuth
-/// client.
+/// The login counts of one group (an *owner*), such as the families of one OAuth client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct OwnerCounts {
     /// The number of this group's logins, including the expired logins.
@@ -129,7 +128,7 @@ impl ActiveRows {
     /// group's number. `owners` is the number of groups.
     pub(super) fn count(&mut self, now_s: u32, owners: usize) -> &[OwnerCounts] {
         if !(self.cached_counts.at_s..self.cached_counts.until_s).contains(&now_s) {
-            self.rebuild_tally(now_s);
+            self.rebuild_counts(now_s);
         }
 
         // Subtract the rows that have expired since the last count.
@@ -154,10 +153,10 @@ impl ActiveRows {
         for HashedRow { row, .. } in self.shards.iter_mut().flatten() {
             row.owner = numbers[row.owner as usize];
         }
-        self.rebuild_tally(self.cached_counts.at_s);
+        self.rebuild_counts(self.cached_counts.at_s);
     }
 
-    fn rebuild_tally(&mut self, at_s: u32) {
+    fn rebuild_counts(&mut self, at_s: u32) {
         self.cached_counts = CachedCounts {
             at_s,
             until_s: at_s.saturating_add(RESCAN_INTERVAL_S),

@@ -70,7 +70,8 @@ impl LoginCounter {
 
     pub(super) fn forget_record(&mut self, key: &[u8]) {
         let is_independent = false;
-        self.active_rows.set(hash(key), None, is_independent);
+        let active_row = None;
+        self.active_rows.set(hash(key), active_row, is_independent);
         self.grant_records.remove(key);
     }
 

@@ -2,6 +2,9 @@
 //!
 //! An expired hash field stays in the trees until the sweep removes it. This module hides such
 //! fields from commands, so no command has to remove them, even if a million fields expire at once.
+//!
+//! The `members` tree finds a member by its name, or a list element by its index. The `ordered`
+//! tree sorts members by score, or hash fields by expiry. A member's *rank* is its index in a tree.
 
 use std::ops::Range;
 
@@ -145,7 +148,8 @@ impl Members<'_> {
         let mut batch = Vec::<&Member>::new();
         let mut bytes = 0;
         let mut next_cursor = 0;
-        tree.traverse(reader, first_rank..usize::MAX, false, &mut |_, member| {
+        let reverse = false;
+        tree.traverse(reader, first_rank..usize::MAX, reverse, &mut |_, member| {
             let is_full = batch.len() >= SCAN_BATCH_MEMBERS || bytes >= SCAN_BATCH_BYTES;
             // The cursor is a digest of a member's name, so it can't point between members with
             // equal digests. Even a full batch must therefore continue until the digest changes.
@@ -240,7 +244,9 @@ impl Members<'_> {
         self.is_changed = true;
         self.collection.bytes += member_bytes(self.collection.kind, &new);
         let number = new.number;
-        let old = self.collection.members.put(&self.reader, None, new)?;
+        // Without a rank, a tree places the member by its sort key.
+        let no_rank = None;
+        let old = self.collection.members.put(&self.reader, no_rank, new)?;
 
         // The `ordered` tree only changes if the score or the expiry has changed.
         let keeps_entry = old.as_ref().is_some_and(|old| old.number == number);
@@ -248,7 +254,7 @@ impl Members<'_> {
             self.record_removal(old, keeps_entry)?;
         }
         if !keeps_entry && let Some(ordered_entry) = ordered_entry {
-            self.collection.ordered.put(&self.reader, None, ordered_entry)?;
+            self.collection.ordered.put(&self.reader, no_rank, ordered_entry)?;
         }
 
         Ok(old.is_none_or(|old| !self.is_unexpired(&old)))
@@ -259,7 +265,8 @@ impl Members<'_> {
     pub fn remove(&mut self, name: &[u8]) -> Result<bool, CommandAbort> {
         let key = (self.name_order(name), name);
         let Some(old) = self.collection.members.take(&self.reader, key)? else { return Ok(false) };
-        self.record_removal(&old, false)?;
+        let keeps_entry = false;
+        self.record_removal(&old, keeps_entry)?;
         Ok(self.is_unexpired(&old))
     }
 
@@ -270,7 +277,8 @@ impl Members<'_> {
     ) -> Result<usize, CommandAbort> {
         let mut removed_count = 0;
         for name in names {
-            if self.remove(name)? {
+            let existed = self.remove(name)?;
+            if existed {
                 removed_count += 1;
             }
         }
@@ -299,9 +307,10 @@ impl Members<'_> {
     /// Removes elements of a list, and returns them.
     pub fn drain(&mut self, indexes: Range<usize>) -> Result<Vec<Bytes>, CommandAbort> {
         let removed_members = self.collection.members.remove(&self.reader, indexes)?;
+        let keeps_entry = false;
         removed_members
             .into_iter()
-            .map(|old| self.record_removal(&old, false).map(|()| old.value))
+            .map(|old| self.record_removal(&old, keeps_entry).map(|()| old.value))
             .collect()
     }
 

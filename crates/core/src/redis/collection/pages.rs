@@ -57,8 +57,8 @@ pub(in crate::redis) fn drop_later(
     expiry::write(ctx, keys::redis::dropped(tenant, id), &DroppedPages { next: 0 }, ctx.now)
 }
 
-/// Removes a batch of a collection's pages, starting at the page number `next`, and advances
-/// `next`. Returns how many pages it removed.
+/// Removes a batch of a collection's pages, starting at `next_page_number`, and advances that
+/// number. Returns how many pages it removed.
 pub(in crate::redis) fn drop_batch(
     ctx: &mut Context<'_>,
     tenant: &TenantId,

@@ -487,9 +487,10 @@ impl Tree {
         let mut removed_members = Vec::new();
         if !ranks.is_empty() {
             reader.charge(Work::built(ranks.len()))?;
+            let first_rank = 0;
             self.root.remove(
                 reader,
-                0,
+                first_rank,
                 &ranks,
                 &mut removed_members,
                 &mut self.freed_page_numbers,
@@ -527,7 +528,8 @@ impl Tree {
         visit: MemberVisitor<'_, 'm>,
     ) -> Result<(), CommandAbort> {
         if ranks.start < ranks.end.min(self.len()) {
-            self.root.traverse(reader, 0, &ranks, reverse, visit)?;
+            let first_rank = 0;
+            self.root.traverse(reader, first_rank, &ranks, reverse, visit)?;
         }
         Ok(())
     }
@@ -540,7 +542,8 @@ impl Tree {
     ) -> Result<Vec<&Member>, CommandAbort> {
         reader.charge(Work::built(ranks.len()))?;
         let mut members_in_range = Vec::with_capacity(ranks.len());
-        self.traverse(reader, ranks, false, &mut |_, member| {
+        let reverse = false;
+        self.traverse(reader, ranks, reverse, &mut |_, member| {
             members_in_range.push(member);
             true
         })?;

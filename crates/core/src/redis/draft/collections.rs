@@ -45,7 +45,8 @@ impl Draft<'_> {
         let rollback = self.prepare_edit(name, kind, &mut added.into_iter())?;
         let mut members = self.members(name, kind)?;
         let result = edit(&mut members)?;
-        if members.finish()? {
+        let has_changed = members.finish()?;
+        if has_changed {
             let is_empty = members.len()? == 0;
             self.commit_edit(name, kind, is_empty, rollback)?;
         }

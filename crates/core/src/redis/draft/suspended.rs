@@ -30,7 +30,7 @@ impl Draft<'_> {
     /// Returns whether a Redis command has changed the web session of a suspended user without
     /// logging that session out.
     pub(in crate::redis) fn changes_suspended_session(&self) -> bool {
-        self.cached_keys.values().any(|touched| touched.is_protected && touched.is_changed)
+        self.cached_keys.values().any(|cached| cached.is_protected && cached.is_changed)
     }
 
     /// Fails if the key `name` holds the web session of a suspended user. The draft must already
@@ -73,7 +73,7 @@ impl Draft<'_> {
                 SetWhen::Always => self.log_out(&set.name),
                 // `SET ... XX` is a logout only if the new value no longer names the same user.
                 SetWhen::Present
-                    if self.names_owner(&set.name, &KeyValue::Text(set.value.clone()))
+                    if self.contains_owner_id(&set.name, &KeyValue::Text(set.value.clone()))
                         == Some(false) =>
                 {
                     self.log_out(&set.name)
@@ -105,7 +105,7 @@ impl Draft<'_> {
     }
 
     fn is_protected(&self, name: &Bytes) -> bool {
-        self.has_suspended && self.cached_keys.get(name).is_some_and(|touched| touched.is_protected)
+        self.has_suspended && self.cached_keys.get(name).is_some_and(|cached| cached.is_protected)
     }
 
     /// Marks the key as changed if it holds the web session of a suspended user. The state machine
@@ -178,7 +178,7 @@ impl Draft<'_> {
     ) -> Result<(), CommandAbort> {
         let Some(stored_fields) = self.suspended_fields(name, fields)? else { return Ok(()) };
         let pairs = stored_fields.into_iter().map(|field| (field.name, field.value));
-        if self.names_owner(name, &KeyValue::Hash(pairs.collect())) == Some(true) {
+        if self.contains_owner_id(name, &KeyValue::Hash(pairs.collect())) == Some(true) {
             self.log_out(name)?;
         }
         Ok(())
@@ -186,7 +186,7 @@ impl Draft<'_> {
 
     /// Returns whether the user id in `value` is that of the stored key's owner. Returns `None` if
     /// the key has no owner, or if the owner rules can't parse `value`.
-    fn names_owner(&self, name: &Bytes, value: &KeyValue) -> Option<bool> {
+    fn contains_owner_id(&self, name: &Bytes, value: &KeyValue) -> Option<bool> {
         let (owner, _) = self.cached_keys.get(name)?.owner.as_ref()?;
         match KeyRules::new(self.owner_rules, name).find(value, &self.budget) {
             OwnerFinding::Read(PathContent::Subject(subject)) => Some(subject == owner.subject),

@@ -80,13 +80,14 @@ impl OwnerAssignment<'_> {
         for (name, mut key) in changes {
             let explicit_owner = explicit_owners.get(&name).copied();
             let may_have_owner = explicit_owner.is_some() || !owner_rules.is_empty();
-            if may_have_owner
-                && let Some(key) = &mut key
-                && !self.assign(&name, key, explicit_owner, &mut owned_changes.unreadable)?
-            {
-                dropped_keys.insert(name);
-                owned_changes.late += 1;
-                continue;
+            if may_have_owner && let Some(key) = &mut key {
+                let may_write =
+                    self.assign(&name, key, explicit_owner, &mut owned_changes.unreadable)?;
+                if !may_write {
+                    dropped_keys.insert(name);
+                    owned_changes.late += 1;
+                    continue;
+                }
             }
 
             if let Some(owner) = key.as_ref().and_then(|key| key.owner.as_ref())

@@ -73,8 +73,9 @@ pub fn report(
     // session under it has ended.
     let head = database.head(name)?;
     let tombstone = EndedKey::load(database.rows, db, name, head.as_ref())?;
-    let is_ended =
-        tombstone.is_late_save(database.rows, name, None, rules.has_unique_name(None))?
-            || rules.closes_name() && tombstone.blocks_name(database, name, head.as_ref())?;
+    let any_subject = None;
+    let has_unique_name = rules.has_unique_name(any_subject);
+    let is_ended = tombstone.is_late_save(database.rows, name, any_subject, has_unique_name)?
+        || rules.closes_name() && tombstone.blocks_name(database, name, head.as_ref())?;
     Ok(if is_ended { OwnerReport::Ended } else { OwnerReport::Absent })
 }
