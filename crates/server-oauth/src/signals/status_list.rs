@@ -48,7 +48,7 @@ pub(crate) struct StatusLists {
     lists: Mutex<HashMap<(TenantId, u64), CacheEntry>>,
     /// A status list is "lost" if the cluster no longer knows any of its tokens. Such lists are not
     /// cached, so this semaphore lets only one be built at a time.
-    lost_list_permit: Semaphore,
+    lost_list_permit: Arc<Semaphore>,
     /// How long a client may keep a list, in seconds.
     ttl_s: u64,
 }
@@ -101,7 +101,7 @@ impl StatusLists {
     pub(crate) fn new(ttl: Duration) -> Self {
         Self {
             lists: Mutex::default(),
-            lost_list_permit: Semaphore::new(1),
+            lost_list_permit: Arc::new(Semaphore::new(1)),
             ttl_s: ttl.as_secs().max(1),
         }
     }
@@ -123,7 +123,7 @@ impl StatusLists {
 
         let mut permit = None;
         let slot = if indexes.has_lost(number) {
-            permit = self.lost_list_permit.acquire().await.ok();
+            permit = Arc::clone(&self.lost_list_permit).acquire_owned().await.ok();
             CacheSlot::default()
         } else {
             self.cache_slot(tenant, number)
@@ -136,6 +136,9 @@ impl StatusLists {
         // isn't wasted: other callers may be waiting for the same list, and the next build reuses
         // the results for the tokens already checked.
         let build_task = tokio::spawn(async move {
+            // The task holds the permit, so that a cancelled request doesn't admit another build.
+            let _permit = permit;
+
             // Requests that arrive while the list is being built wait for this lock, and then reuse
             // the result.
             let mut cached_list = slot.lock().await;
@@ -160,7 +163,6 @@ impl StatusLists {
         });
 
         let signed_list = build_task.await.map_err(|error| not_created(&error))??;
-        drop(permit);
         let max_age_s = cache_ttl_s(ttl_s);
         Ok(signed_list.map(|SignedList { token, gzipped_token, .. }| StatusListResponse {
             token,

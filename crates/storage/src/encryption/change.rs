@@ -32,7 +32,7 @@ pub struct EncryptionMigration {
 
 impl fmt::Debug for EncryptionMigration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Change")
+        f.debug_struct("EncryptionMigration")
             .field("outdated", &self.outdated_file_count)
             .finish_non_exhaustive()
     }
