@@ -53,7 +53,7 @@ def open_browser(acme: Tenant, **options: Any) -> Any:
         flask.session.update(flask.request.args)
         return ""
 
-    @app.post("/login/<name>")
+    @app.route("/login/<name>", methods=["GET", "POST"])
     def log_in(name: str) -> str:
         if "new_password" in flask.request.args:
             acme.log_out(name)
@@ -151,8 +151,21 @@ def test_remember_me_cookie_follows_suspensions_and_logouts(
 
     browser.delete_cookie("session")
     browser.post("/logout-everywhere")
-    assert browser.get("/me").text == ""
+    late = browser.get("/me")
+    assert late.text == ""
+    # A slow response would delete the cookie of the browser's next login.
+    assert "remember_token" not in str(late.headers)
+    browser.post(f"/login/{name}")
     assert browser.get_cookie("remember_token") is None
+
+
+def test_concurrent_logout_ends_a_login_by_get(acme: Tenant) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=True)
+    browser.get(f"/login/{name}?concurrent_logout")
+    assert browser.get("/me").text == ""
+    browser.get(f"/login/{name}")
+    assert browser.get("/me").text == name
 
 
 @pytest.mark.parametrize("is_suspended", [False, True])

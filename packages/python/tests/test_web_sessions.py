@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -24,7 +25,12 @@ import django
 import flask
 import httpx
 from django.conf import settings
-from django.contrib.auth import SESSION_KEY, user_logged_in
+from django.contrib.auth import (
+    HASH_SESSION_KEY,
+    SESSION_KEY,
+    update_session_auth_hash,
+    user_logged_in,
+)
 from django.contrib.sessions.exceptions import SessionInterrupted
 from django.core.handlers.wsgi import WSGIHandler
 from django.http import HttpRequest, JsonResponse
@@ -68,6 +74,12 @@ def act(session: Any, user: str, action: str, asked: dict[str, str]) -> dict[str
         if hasattr(session, "save"):
             # Save explicitly. Django saves the session a second time when the request ends.
             session.save()
+    elif action == "switch":
+        assert session[user]
+        pauses[asked["as"]]()
+        if hasattr(session, "flush"):
+            session.flush()
+        session[user] = asked["as"]
     elif action == "note":
         session["note"] = asked["text"]
     elif action == "remember":
@@ -78,7 +90,7 @@ def act(session: Any, user: str, action: str, asked: dict[str, str]) -> dict[str
         session["flash"] = "bye"
     elif action == "logout":
         session.clear()
-    elif action == "leave":
+    elif action in ("leave", "pop"):
         session.pop(user, None)
     return dict(session)
 
@@ -340,6 +352,67 @@ def test_django_request_may_log_in_after_its_own_logout(nodes: Cluster) -> None:
         request.session.save()
         assert SessionStore(request.session.session_key)[SESSION_KEY] == name
         assert SESSION_KEY not in SessionStore(old_key)
+
+
+@pytest.mark.parametrize("updates_hash", [True, False])
+def test_django_login_continues_after_its_own_logout_only_with_a_new_hash(
+    nodes: Cluster, updates_hash: bool
+) -> None:
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
+        django_app(client.tenant("acme"))
+        from jeton.django import SessionStore
+
+        name = jeton.OpaqueToken().expose()
+        session = SessionStore()
+        session.update({SESSION_KEY: name, HASH_SESSION_KEY: "old"})
+        session.create()
+        old_key = session.session_key
+
+        client.tenant("acme").log_out(name)
+        if updates_hash:
+            account = SimpleNamespace(get_session_auth_hash=lambda: "new")
+            update_session_auth_hash(SimpleNamespace(session=session, user=account), account)
+        else:
+            session.cycle_key()
+        session.save()
+        assert SessionStore(session.session_key).get(HASH_SESSION_KEY) == (
+            "new" if updates_hash else None
+        )
+        assert SESSION_KEY not in SessionStore(old_key)
+
+
+def test_django_removing_the_user_ends_a_suspended_session(
+    nodes: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
+        acme = client.tenant("acme").strict()
+        django_app(acme)
+        monkeypatch.setattr(settings, "MIDDLEWARE", ["jeton.django.SessionMiddleware"])
+        site = ThreadedSite(WSGIHandler())
+        browser: dict[str, str] = {}
+        name = jeton.OpaqueToken().expose()
+        site.visit(f"/login?as={name}", browser)
+        for action, expected in (("/me", name), ("/pop", None)):
+            acme.suspend(subject=name)
+            site.visit(action, browser)
+            acme.resume(subject=name)
+            assert user(site.visit("/me", browser)) == expected
+
+
+def test_switch_of_users_succeeds_without_the_revoked_users_data(
+    site: Site, nodes: Cluster
+) -> None:
+    browser: dict[str, str] = {}
+    first, second = (jeton.OpaqueToken().expose() for _ in range(2))
+    site.visit(f"/login?as={first}", browser)
+    pause = pauses[second] = Pause()
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client, ThreadPoolExecutor(1) as pool:
+        switch = pool.submit(site.visit, f"/switch?as={second}", browser)
+        assert pause.reached.wait(60)
+        client.tenant("acme").log_out(first)
+        pause.over.set()
+        switch.result()
+    assert list(site.visit("/me", browser).values()) == [second]
 
 
 def test_flask_session_cookie_has_the_configured_attributes(nodes: Cluster) -> None:

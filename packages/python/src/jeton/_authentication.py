@@ -15,6 +15,11 @@ from jeton.errors import Error
 if TYPE_CHECKING:
     from jeton.tenant import Tenant
 
+BEFORE_ALL_LOGOUTS = 1
+"""The position of a login whose start is unknown."""
+_PAGE_VIEW_TIMEOUT = 2.0
+"""The longest that an outage delays a page that may not need the cluster at all, in seconds."""
+
 _running: ContextVar[list[ref[Authentication]]] = ContextVar("jeton.authentications")
 """The authentications of the current request. A request has one for each adapter that it uses."""
 _RUNNING_MAX = 64
@@ -38,6 +43,16 @@ class Authentication:
             self.position = self.position or await self._tenant.position()
         except Error as error:
             self._failure = error
+
+    async def begin_page_view(self) -> None:
+        """Reads the position for a request that is rarely a login, with a short timeout.
+
+        If the read fails, all earlier logouts of the user apply to a login by this request.
+        """
+        try:
+            self.position = self.position or await self._tenant.position(timeout=_PAGE_VIEW_TIMEOUT)
+        except Error:
+            self.position = BEFORE_ALL_LOGOUTS
 
     async def position_for(self, subject: str) -> int:
         """Returns `authenticated_at` for a login of `subject`. Raises `Error` if a call failed."""

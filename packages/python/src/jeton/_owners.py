@@ -46,6 +46,8 @@ class Owners:
         """The keys whose removal logs the user out."""
         self.is_automatic = user is True or callable(user)
         """Whether `user` is True or a function. A key keeps the defaults of release 0.3.0."""
+        self.are_named = user is not False
+        """Whether the cluster learns the users' IDs."""
         self._user = user
         self._advice = advice
         self._has_seen_owner = False

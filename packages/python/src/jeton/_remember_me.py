@@ -15,6 +15,7 @@ from itsdangerous import BadData, URLSafeSerializer
 from werkzeug.datastructures import ImmutableMultiDict
 
 from jeton._adapters import LIFETIME_MAX
+from jeton._authentication import BEFORE_ALL_LOGOUTS
 from jeton._documents import result_or_none
 from jeton._owners import Owners
 from jeton._web_sessions import Session, Values
@@ -26,8 +27,6 @@ from jeton.tokens import OpaqueToken
 _PROBE_KIND = "web/remembered"
 _ENDED_KIND = "web/forgotten"
 """The kind of the records that mark a remembered login whose browser has logged out."""
-_BEFORE_ALL_LOGOUTS = 1
-"""The position of a remembered login whose second cookie is missing or invalid."""
 
 
 @dataclass(slots=True)
@@ -35,7 +34,7 @@ class RememberedLogin:
     """The login that set a "remember me" cookie."""
 
     subject: str
-    position: int = _BEFORE_ALL_LOGOUTS
+    position: int = BEFORE_ALL_LOGOUTS
     id: str = ""
     """The random ID in the second cookie, or "" without that cookie."""
     refusal: RefusalCode | None = None

@@ -81,7 +81,18 @@ class Values(dict[str, Any]):
         self.is_cleared = False
         self.is_logged_in = False
         """Whether the framework has reported a fresh login in this request."""
+        self.assigned: set[str] = set()
+        """The names that this request has assigned, even if their values stayed the same."""
         self._user_keys = user_keys
+
+    def __setitem__(self, name: str, value: Any) -> None:
+        self.assigned.add(name)
+        super().__setitem__(name, value)
+
+    def update(self, *others: Any, **values: Any) -> None:
+        """Assigns several values."""
+        for name, value in dict(*others, **values).items():
+            self[name] = value
 
     def clear(self) -> None:
         """Removes all values, which logs the user out."""
@@ -131,9 +142,11 @@ class Sessions:
         return {} if self.current is None else self.decode(self.current.parts)
 
     async def begin(self, method: str) -> None:
-        """Reads the log position if the request may submit a password."""
+        """Reads the log position from which logouts apply to a login by this request."""
         if method not in _SAFE_METHODS:
             await self.authentication.begin()
+        elif self._owners.are_named:
+            await self.authentication.begin_page_view()
 
     def decode(self, parts: Parts) -> dict[str, Any]:
         """Deserializes a session's values."""
@@ -251,7 +264,7 @@ class Sessions:
             # previous user meanwhile, do not copy that user's data into a new session.
             had_user = session.roots.subject or usual_users(before)
             if not await self.end(session.id) and had_user:
-                return None
+                return await self._switch_user(before, values, parts)
             return await self._start(parts)
 
         if self._owners.may_hide_login(before, after):
@@ -262,6 +275,24 @@ class Sessions:
 
         changed = await self.change(session, parts)
         return session.id if changed and renew else None
+
+    async def _switch_user(
+        self, ended: Mapping[str, Any], values: Values, parts: Parts
+    ) -> str | None:
+        """Starts a session with only the request's own values, if they log another user in."""
+        own = {
+            name: text
+            for name, text in parts.items()
+            if values.is_cleared or name in values.assigned
+        }
+        user = self._user_of(self.decode(own))
+        return await self._start(own) if user and user != self._user_of(ended) else None
+
+    def _user_of(self, values: Mapping[str, Any]) -> str:
+        """Returns the user who is logged in, even if owners are turned off."""
+        if self._owners.are_named:
+            return self._owners.find(values)
+        return next(iter(usual_users(values).values()), "")
 
     async def _start(self, parts: Parts) -> str | None:
         """Creates the request's session. Returns its ID, or None if its user may not log in."""

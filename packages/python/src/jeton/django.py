@@ -20,7 +20,7 @@ from typing import Any
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from django.contrib.auth import SESSION_KEY, user_logged_in
+from django.contrib.auth import HASH_SESSION_KEY, SESSION_KEY, user_logged_in
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 from django.contrib.sessions.exceptions import SessionInterrupted
 from django.contrib.sessions.middleware import SessionMiddleware as _SessionMiddleware
@@ -56,7 +56,12 @@ class SessionMiddleware(_SessionMiddleware):
         """Saves the session. Keeps the cookie of a missing session, unless the user logs out."""
         response = super().process_response(request, response)
         session = getattr(request, "session", None)
-        if isinstance(session, SessionStore) and session._missing_key and session.is_empty():
+        if not isinstance(session, SessionStore) or not session._missing_key:
+            return response
+        if session.modified:
+            # The request has cleared or replaced the session, which therefore must not resume.
+            session.delete(session._missing_key)
+        if session.is_empty():
             # The session may only be suspended, or another tab may have received a new cookie.
             response.cookies.pop(settings.SESSION_COOKIE_NAME, None)
         return response
@@ -87,6 +92,13 @@ class SessionStore(SessionBase):
             return {}
         return self._sessions.decode(self._loaded_session.parts)
 
+    def pop(self, key: str, *args: Any, **kwargs: Any) -> Any:
+        """Removes a value. Removing the user's ID is a logout, even if the session is suspended."""
+        value = super().pop(key, *args, **kwargs)
+        if key == SESSION_KEY and self._missing_key:
+            self.modified = True
+        return value
+
     def _loads(self, text: str) -> Any:
         return self.serializer().loads(text.encode("latin-1"))
 
@@ -105,6 +117,14 @@ class SessionStore(SessionBase):
         data = self._get_session()  # type: ignore[attr-defined]
         key = self.session_key
         user = "" if self._loaded_session is None else self._loaded_session.roots.subject
+        if user and HASH_SESSION_KEY in data and self._sessions.authentication.has_logged_out(user):
+            # This request has revoked the session itself. Django accepts no login without the hash,
+            # so the login continues only if `update_session_auth_hash` now stores a new hash.
+            del data[HASH_SESSION_KEY]
+            self.delete()
+            self.create()
+            return
+
         self.create()
         self._session_cache = data
         if key and not run(self._sessions.replace(key, user)) and user:

@@ -107,7 +107,9 @@ class JetonSessions(SessionInterface):
         if hasattr(app, "login_manager"):
             if owner and sessions.owner != owner:
                 remember_me.withhold_cookie(app, response)
-            if remembered and remembered.refusal is RefusalCode.REVOKED:
+            # Other requests leave a revoked cookie alone: the browser may have a newer one by now.
+            changes_login = session.is_logged_out or session.is_logged_in
+            if changes_login and remembered and remembered.refusal is RefusalCode.REVOKED:
                 remember_me.delete_cookie(app, response)
             remember_me.set_position(app, response, sessions.current, continued)
         if before or parts:
