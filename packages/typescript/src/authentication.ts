@@ -6,10 +6,16 @@
  * own logouts are exempt, because a password change logs the user out everywhere and then in again.
  */
 
+/** A position that precedes every logout. It is the origin of logins whose start is unknown. */
+export const BEFORE_ALL_LOGOUTS = 1n;
+
+/** The longest that an outage delays a page that may not need the cluster at all. */
+const PAGE_VIEW_TIMEOUT_MS = 2_000;
+
 /** The part of a tenant that an authentication needs. */
 interface PositionSource {
   readonly name: string;
-  position(): Promise<bigint>;
+  position(options?: { timeoutMs: number }): Promise<bigint>;
 }
 
 /** A revocation that a request has made. */
@@ -45,6 +51,17 @@ export class Authentication {
   async begin(): Promise<void> {
     this.#start ??= this.#tenant.position();
     await this.#start.catch(() => undefined);
+  }
+
+  /**
+   * Reads the start position for a request that is rarely a login, with a short timeout. If the
+   * read fails, all earlier logouts of the user apply to a login by this request.
+   */
+  async beginPageView(): Promise<void> {
+    this.#start ??= this.#tenant
+      .position({ timeoutMs: PAGE_VIEW_TIMEOUT_MS })
+      .catch(() => BEFORE_ALL_LOGOUTS);
+    await this.begin();
   }
 
   /** Returns the `authenticatedAt` for a login of `subject`. */

@@ -81,7 +81,12 @@ export function jetonSessions(tenant: Tenant, options: SessionsOptions): Adapter
       return session;
     },
     getSessionAndUser: async (sessionToken) => {
-      const { text } = await sessions.read(sessionToken);
+      const { text, suspendedText } = await sessions.readEvenIfSuspended(sessionToken);
+      const isSigningIn = signIns.getStore()?.authentication !== undefined;
+      if (options.subject && suspendedText !== undefined && !isSigningIn) {
+        // After an error, Auth.js also reports no session, but doesn't delete the cookie.
+        throw new Error("the session is suspended");
+      }
       if (text === undefined) {
         return null;
       }

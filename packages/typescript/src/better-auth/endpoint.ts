@@ -26,7 +26,12 @@ export interface JetonPlugin {
   init: (context: object) => {
     options: { databaseHooks: { user: { update: { after: UserHook } } } };
   };
-  hooks: { before: { matcher: () => boolean; handler: (endpoint: object) => Promise<object> }[] };
+  hooks: { before: EndpointHook[]; after: EndpointHook[] };
+}
+
+interface EndpointHook {
+  matcher: () => boolean;
+  handler: (endpoint: object) => Promise<object>;
 }
 
 /** An error that better-auth treats as its own `APIError`, and sends with status 401. */
@@ -55,6 +60,41 @@ export function currentAuthentication(): Authentication | undefined {
     Authentication | undefined;
 }
 
+/** The calls whose cookie belongs to a suspended session. */
+const suspendedCalls = new WeakSet<Authentication>();
+
+/** Records whether a session is suspended, if the current call has that session's cookie. */
+export function noteSuspension(token: string, isSuspended: boolean): void {
+  const call = currentAuthentication();
+  if (call === undefined || !currentEndpoint()?.headers?.get("cookie")?.includes(token)) {
+    return;
+  }
+  if (isSuspended) {
+    suspendedCalls.add(call);
+  } else {
+    suspendedCalls.delete(call);
+  }
+}
+
+/** Removes the headers with which better-auth would delete the cookies of a suspended session. */
+function keepSuspendedCookies(endpoint: object): Promise<object> {
+  const call = currentAuthentication();
+  const headers = valueAt(endpoint, "context.responseHeaders") as Headers | undefined;
+  if (call && headers && suspendedCalls.has(call) && !valueAt(endpoint, "context.newSession")) {
+    const deletions = ["sessionToken", "dontRememberToken"].map(
+      (cookie) => `${String(valueAt(endpoint, `context.authCookies.${cookie}.name`))}=;`,
+    );
+    const cookies = headers.getSetCookie();
+    headers.delete("set-cookie");
+    for (const cookie of cookies) {
+      if (!deletions.some((deletion) => cookie.startsWith(deletion))) {
+        headers.append("set-cookie", cookie);
+      }
+    }
+  }
+  return Promise.resolve({});
+}
+
 /** Creates the plugin of a storage. */
 export function createPlugin(
   tenant: Tenant,
@@ -79,12 +119,18 @@ export function createPlugin(
   const handler = async (endpoint: object): Promise<object> => {
     const authentication = new Authentication(tenant.strict());
     Reflect.set(valueAt(endpoint, "context") as object, AUTHENTICATION_FIELD, authentication);
-    // A call without a body, such as a magic link, begins at its first read of the storage.
     if (valueAt(endpoint, "body") !== undefined) {
       await authentication.begin();
+    } else if (valueAt(endpoint, "path") !== "/get-session") {
+      await authentication.beginPageView();
     }
     return {};
   };
 
-  return { id: "jeton", init, hooks: { before: [{ matcher: () => owners.areNamed, handler }] } };
+  const matcher = (): boolean => owners.areNamed;
+  const hooks = {
+    before: [{ matcher, handler }],
+    after: [{ matcher, handler: keepSuspendedCookies }],
+  };
+  return { id: "jeton", init, hooks };
 }

@@ -27,6 +27,7 @@ import {
   currentAuthentication,
   currentEndpoint,
   LoginRefusedError,
+  noteSuspension,
   type JetonPlugin,
 } from "./endpoint.js";
 import {
@@ -124,9 +125,13 @@ export class JetonStorage {
       return reading.text ?? null;
     }
 
-    const { text, position } = SESSION_TOKEN_PATTERN.test(key)
-      ? await this.#sessions.read(key)
+    const isToken = SESSION_TOKEN_PATTERN.test(key);
+    const { text, suspendedText, position } = isToken
+      ? await this.#sessions.readEvenIfSuspended(key)
       : await this.#sessions.readValue(key);
+    if (isToken) {
+      noteSuspension(key, suspendedText !== undefined);
+    }
     currentAuthentication()?.beginAt(position);
     return text ?? null;
   };
@@ -167,6 +172,7 @@ export class JetonStorage {
     await this.#previous?.delete(key);
     if (SESSION_TOKEN_PATTERN.test(key)) {
       await this.#records.end(key);
+      noteSuspension(key, false);
       return;
     }
 

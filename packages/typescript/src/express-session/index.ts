@@ -25,7 +25,6 @@ import { Owners, valueAt, type OwnerOptions } from "../storage/owners.js";
 import {
   LOGIN_REFUSED_CODES,
   ReadSessions,
-  type CurrentValue,
   type PreviousStorage,
 } from "../storage/read-sessions.js";
 import { SealedRecords, type StoredValue, type WriteOptions } from "../storage/sealed-records.js";
@@ -72,6 +71,8 @@ const IDLE_MS_MIN = 1_000;
  * `JSON.stringify` omits symbol values.
  */
 const SUSPENDED_MARKER = { jetonSuspended: Symbol("a suspension hides this session") };
+/** The property of a placeholder that lists the fields which its request has removed. */
+const REMOVED_FIELDS = "jetonRemoved";
 
 const authentications = new AsyncLocalStorage<Authentication>();
 Authentication.locateWith(() => authentications.getStore());
@@ -124,15 +125,14 @@ export class JetonStore extends Store {
     const authentication = new Authentication(this.#tenant);
     this.#authentications.set(request, authentication);
     const read = this.#sessions.lastRead(String(storeIdOf(request)));
-    if (read !== undefined && !isSuspended(request.session)) {
+    if (isSuspended(request.session)) {
+      Reflect.set(request, "session", trackRemovals(request.session as object));
+    } else if (read !== undefined) {
       authentication.beginAt(read.position);
     }
     authentications.run(authentication, () => {
-      if (SAFE_METHODS.has(request.method)) {
-        next();
-      } else {
-        void authentication.begin().then(next);
-      }
+      const isPageView = SAFE_METHODS.has(request.method);
+      void (isPageView ? authentication.beginPageView() : authentication.begin()).then(next);
     });
   };
 
@@ -180,18 +180,8 @@ export class JetonStore extends Store {
     await this.#previous?.delete(id);
   }
 
-  /** Reads a session. A suspended session is returned as `suspendedText`. */
-  async #read(id: string): Promise<CurrentValue> {
-    const current = await this.#sessions.read(id);
-    if (current.text ?? current.found ?? current.suspendedText) {
-      return current;
-    }
-    const hidden = await this.#records.findToEnd(id);
-    return hidden?.text === undefined ? current : { ...current, suspendedText: hidden.text };
-  }
-
   async #find(id: string): Promise<object | null> {
-    const { text, found, suspendedText } = await this.#read(id);
+    const { text, found, suspendedText } = await this.#sessions.readEvenIfSuspended(id);
     if (suspendedText !== undefined) {
       return placeholderFor(JSON.parse(suspendedText) as SessionData);
     }
@@ -212,6 +202,7 @@ export class JetonStore extends Store {
     const text = JSON.stringify(session);
     const subject = this.#sessions.subjectOf(text);
     if (this.#isPlaceholder(session, subject)) {
+      await this.#endIfOwnerRemoved(id, session);
       return;
     }
 
@@ -229,6 +220,7 @@ export class JetonStore extends Store {
     } else {
       // Express sends the cookie as soon as `set` returns, so no `await` may precede this line.
       Reflect.deleteProperty(session, "jetonSuspended");
+      Reflect.deleteProperty(session, REMOVED_FIELDS);
       const newId = changeId(session);
       if (newId === undefined) {
         await this.#refuseOwnerChange(id, subject);
@@ -243,27 +235,34 @@ export class JetonStore extends Store {
     const text = JSON.stringify(session);
     const subject = this.#sessions.subjectOf(text);
     if (this.#isPlaceholder(session, subject)) {
+      await this.#endIfOwnerRemoved(id, session);
       return;
     }
+    Reflect.deleteProperty(session, REMOVED_FIELDS);
     const isRegenerating = generationOf(session, id) !== generation;
     if (isRegenerating) {
       this.#freshSessions.add(session);
     }
 
     for (;;) {
-      const { text: activeText, suspendedText, found } = await this.#read(id);
+      const {
+        text: activeText,
+        suspendedText,
+        found,
+      } = await this.#sessions.readEvenIfSuspended(id);
       const stored = activeText ?? suspendedText;
-      // A request that has logged its user out, as for a password change, may log her in again.
+      // After a revocation, the request may begin an empty session, as for a switch of users. Only
+      // the request that made the revocation, as for a password change, may keep the user.
+      const authentication = this.#authenticationOf(session);
+      const mayRestart =
+        authentication !== undefined &&
+        (authentication.hasLoggedOut || (subject === undefined && found === undefined));
       const isExpected =
         stored === undefined
-          ? isRegenerating && this.#authenticationOf(session)?.hasLoggedOut
+          ? isRegenerating && mayRestart
           : generationOf(JSON.parse(stored), id) === generation;
       if (!isExpected) {
-        const request = requestOf(session);
-        if (request !== undefined && this.#responses.has(request)) {
-          preventCookieDeletion(request, this.#responses.get(request) as FastifyReply);
-        }
-        throw Object.assign(new Error("the session has ended or changed"), { code: "ENOENT" });
+        this.#refuseOutdated(session);
       }
 
       const keepsOwner =
@@ -283,6 +282,9 @@ export class JetonStore extends Store {
         ? await this.#rewrite(id, session, found)
         : await this.#create(id, session, found);
       const code = put.outcome === "refused" ? put.refusal.code : undefined;
+      if (stored === undefined && code === "ALREADY") {
+        this.#refuseOutdated(session);
+      }
       if (WRITE_CONFLICT_CODES.some((conflict) => conflict === code)) {
         continue;
       }
@@ -293,6 +295,39 @@ export class JetonStore extends Store {
         await this.#end(id);
       }
       return;
+    }
+  }
+
+  /** Throws the error by which Fastify recognizes a session that has ended or changed. */
+  #refuseOutdated(session: SessionData): never {
+    const request = requestOf(session);
+    if (request !== undefined && this.#responses.has(request)) {
+      preventCookieDeletion(request, this.#responses.get(request) as FastifyReply);
+    }
+    throw Object.assign(new Error("the session has ended or changed"), { code: "ENOENT" });
+  }
+
+  /** Ends a suspended session if the changes to its placeholder would remove its owner. */
+  async #endIfOwnerRemoved(id: string, placeholder: SessionData): Promise<void> {
+    if (!this.#owners.areNamed) {
+      return;
+    }
+    const { text, suspendedText } = await this.#sessions.readEvenIfSuspended(id);
+    const storedText = text ?? suspendedText;
+    if (storedText === undefined) {
+      return;
+    }
+
+    const stored = JSON.parse(storedText) as object;
+    const changed = { ...stored, ...placeholder };
+    for (const field of removedFields(placeholder)) {
+      Reflect.deleteProperty(changed, field);
+    }
+    const hasOwner = (session: object): boolean =>
+      this.#owners.hasInvalidOwner(session) || this.#owners.subjectOf(session) !== undefined;
+    const isSameLogin = generationOf(stored, id) === generationOf(placeholder, id);
+    if (isSameLogin && hasOwner(stored) && !hasOwner(changed)) {
+      await this.#end(id);
     }
   }
 
@@ -380,6 +415,34 @@ function placeholderFor(suspended: SessionData): object {
   const metadata = valueAt(suspended, FASTIFY_METADATA);
   const placeholder = { cookie: suspended.cookie, ...SUSPENDED_MARKER };
   return metadata === undefined ? placeholder : { ...placeholder, [FASTIFY_METADATA]: metadata };
+}
+
+/**
+ * Wraps a placeholder so that it lists the fields which are deleted or set to `undefined`. Neither
+ * operation would change an empty session, so the framework wouldn't save it.
+ */
+function trackRemovals(placeholder: object): object {
+  const noteRemoval = (field: string | symbol): void => {
+    if (typeof field === "string" && isSuspended(placeholder)) {
+      Reflect.set(placeholder, REMOVED_FIELDS, [...removedFields(placeholder), field]);
+    }
+  };
+  return new Proxy(placeholder, {
+    set: (target, field, value) => {
+      if (value === undefined) {
+        noteRemoval(field);
+      }
+      return Reflect.set(target, field, value);
+    },
+    deleteProperty: (target, field) => {
+      noteRemoval(field);
+      return Reflect.deleteProperty(target, field);
+    },
+  });
+}
+
+function removedFields(placeholder: object): readonly string[] {
+  return (valueAt(placeholder, REMOVED_FIELDS) ?? []) as readonly string[];
 }
 
 /** Returns whether a session was suspended when its request read it. */

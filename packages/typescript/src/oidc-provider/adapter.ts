@@ -6,10 +6,11 @@
  * succeeds, because {@link JetonAdapter.consume} rejects the others.
  */
 
+import { BEFORE_ALL_LOGOUTS } from "../authentication.js";
 import type { RecordReadOptions } from "../operations/records.js";
 import { acceptedOr, RefusedError, type Refusal, type Refused } from "../refusal.js";
 import { LIFETIME_MAX_MS } from "../settings.js";
-import { BEFORE_ALL_LOGOUTS, type Owners } from "../storage/owners.js";
+import type { Owners } from "../storage/owners.js";
 import { SealedRecords, type StoredValue, type WriteOptions } from "../storage/sealed-records.js";
 import type { StorageSecrets } from "../storage/secrets.js";
 import type { Tenant } from "../tenant.js";
@@ -308,6 +309,8 @@ export class JetonAdapter {
     if (found === undefined || payload === undefined) {
       if (model === "Session" && LOGOUT_ROUTES.has(currentRoute())) {
         await this.#endHiddenSession(id);
+      } else if (model === "Session" && payload === undefined) {
+        await this.#noteSuspension(id);
       } else if (REVOCABLE_MODELS.has(model) && currentRoute() === "revocation") {
         // The token may exist but be suspended. Nodes of release 0.3.0 can't read a suspended record, but can delete
         // it, so send the deletion anyway.
@@ -495,7 +498,7 @@ export class JetonAdapter {
    * prevents.
    */
   async #endHiddenSession(id: string): Promise<void> {
-    const stored = payloadOf(await this.#records.findToEnd(id)) ?? (await this.#previous?.find(id));
+    const stored = await this.#findHidden(id);
     if (!stored) {
       return;
     }
@@ -506,6 +509,20 @@ export class JetonAdapter {
       }
     }
     await this.destroy(id);
+  }
+
+  /** Records whether a session that the request didn't find is only suspended. */
+  async #noteSuspension(id: string): Promise<void> {
+    const request = requests.getStore();
+    if (request !== undefined) {
+      request.hasSuspendedSession = Boolean(await this.#findHidden(id));
+    }
+  }
+
+  async #findHidden(id: string): Promise<Payload | undefined> {
+    return (
+      payloadOf(await this.#records.findToEnd(id)) ?? (await this.#previous?.find(id)) ?? undefined
+    );
   }
 
   async #newest(other: string, lookup: PreviousLookup): Promise<Payload | undefined> {

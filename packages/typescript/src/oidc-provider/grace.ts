@@ -87,6 +87,10 @@ async function finish(request: ProviderRequest): Promise<void> {
     request.reportUndelivered?.();
   }
 
+  if (request.hasSuspendedSession) {
+    keepSessionCookie(context);
+  }
+
   const { body } = context;
   if (!hasTokens(body)) {
     return;
@@ -98,6 +102,20 @@ async function finish(request: ProviderRequest): Promise<void> {
   }
 
   request.startGrace?.();
+}
+
+/** Withholds the cookie of the empty session with which the provider replaces a suspended one. */
+function keepSessionCookie({ oidc, res }: ProviderContext): void {
+  const name = oidc?.provider?.cookieName?.("session");
+  const cookies = res?.getHeader("set-cookie");
+  // A new login needs its cookie, as does a form whose CSRF token is in the session's state.
+  const isEmpty = oidc?.session?.accountId === undefined && oidc?.session?.state === undefined;
+  if (name !== undefined && isEmpty && Array.isArray(cookies) && res?.headersSent === false) {
+    const others = cookies.filter(
+      (cookie) => !cookie.startsWith(`${name}=`) && !cookie.startsWith(`${name}.`),
+    );
+    res.setHeader("set-cookie", others);
+  }
 }
 
 function hasTokens(body: unknown): body is object {

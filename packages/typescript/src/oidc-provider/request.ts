@@ -8,6 +8,7 @@
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
+import type { ServerResponse } from "node:http";
 
 import type { NewRecord, StoredRecord } from "../operations/records.js";
 import type { StoredValue } from "../storage/sealed-records.js";
@@ -18,6 +19,7 @@ export interface ProviderContext {
   body?: unknown;
   status?: number;
   readonly ip?: string;
+  readonly res?: ServerResponse;
   remove?(header: string): void;
   readonly oidc?: OidcContext | undefined;
 }
@@ -26,7 +28,11 @@ interface OidcContext {
   readonly params?: Readonly<Record<string, unknown>> | undefined;
   readonly route?: string;
   readonly entities?: { readonly Grant?: { readonly exp?: number | undefined } | undefined };
-  readonly provider?: { emit(event: string, ...details: unknown[]): unknown };
+  readonly provider?: {
+    emit(event: string, ...details: unknown[]): unknown;
+    cookieName?(type: "session"): string;
+  };
+  readonly session?: { readonly accountId?: unknown; readonly state?: unknown } | undefined;
 }
 
 /** The state that the adapters of all models share during one request. */
@@ -43,6 +49,8 @@ export interface ProviderRequest {
    * clears the field, because the grant may have changed.
    */
   grant?: StoredRecord | undefined;
+  /** Whether the browser's cookie belongs to a suspended session. */
+  hasSuspendedSession?: boolean;
   /** The refresh token that was presented, as it is stored. */
   presented?: StoredValue;
   /** The family of the presented refresh token. */

@@ -32,9 +32,6 @@ interface AnyOwnerOptions extends OwnerOptions<never, never> {
   readonly namesSubjects?: boolean | undefined;
 }
 
-/** A position that precedes every logout. It is the origin of logins from a previous store. */
-export const BEFORE_ALL_LOGOUTS = 1n;
-
 /** The adapter warns after it has created this many sessions without ever seeing an owner. */
 const OWNERLESS_SESSIONS_MAX = 100;
 const IP_BYTES_MAX = 64;

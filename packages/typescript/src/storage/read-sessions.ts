@@ -11,13 +11,13 @@
  * of. It first stores the owner, and the cluster then applies that user's earlier logouts.
  */
 
-import type { Authentication } from "../authentication.js";
+import { BEFORE_ALL_LOGOUTS, type Authentication } from "../authentication.js";
 import { now } from "../clock.js";
 import type { Origin } from "../operations/origin.js";
 import type { Put, RecordReadOptions } from "../operations/records.js";
 import { acceptedOr, type Refused } from "../refusal.js";
 import { LIFETIME_MAX_MS } from "../settings.js";
-import { BEFORE_ALL_LOGOUTS, type Owners } from "./owners.js";
+import type { Owners } from "./owners.js";
 import type { StoredValue, SealedRecords, WriteOptions } from "./sealed-records.js";
 
 /** The storage that an adapter migrates from. */
@@ -151,6 +151,16 @@ export class ReadSessions {
       }
       current = await this.#readRecord(id);
     }
+  }
+
+  /** Reads a session, and returns a suspended one as `suspendedText`. A miss costs a second read. */
+  async readEvenIfSuspended(id: string): Promise<CurrentValue> {
+    const current = await this.read(id);
+    if (current.text ?? current.found ?? current.suspendedText) {
+      return current;
+    }
+    const hidden = await this.#records.findToEnd(id);
+    return hidden?.text === undefined ? current : { ...current, suspendedText: hidden.text };
   }
 
   /** Returns this process's latest read of a session, or `undefined` if the session is new. */

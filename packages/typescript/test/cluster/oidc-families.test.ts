@@ -262,3 +262,14 @@ test("a session gets new codes for a grant whose tokens were revoked", async () 
   await provider.RefreshToken.revokeByGrantId(token?.grantId ?? assert.fail());
   assert(await isActive(await logIn(current, browser, { scope: "openid", prompt: "none" })));
 });
+
+test("a browser keeps its session through a visit during a suspension", async () => {
+  const browser = new Browser();
+  await logIn(current, browser);
+  const silent = { prompt: "none", scope: "openid" };
+  await tenant.revocations.suspend({ subject: "alice" });
+  await assert.rejects(codeFrom(current, browser, silent), /login_required/u);
+  await browser.open(authorization(current).url, `${current}/interaction/`);
+  await tenant.revocations.resume({ subject: "alice" });
+  assert(await codeFrom(current, browser, silent));
+});

@@ -8,6 +8,7 @@ import type { AddressInfo } from "node:net";
 import { after, before, test, type TestContext } from "node:test";
 import { promisify } from "node:util";
 
+import { Auth } from "@auth/core";
 import fastifyCookie from "@fastify/cookie";
 import fastifySession from "@fastify/session";
 import { betterAuth } from "better-auth";
@@ -16,6 +17,8 @@ import express from "express";
 import session from "express-session";
 import fastify from "fastify";
 
+import { jetonSessions } from "../../src/auth-js/index.js";
+import { Authentication, BEFORE_ALL_LOGOUTS } from "../../src/authentication.js";
 import { jetonStorage } from "../../src/better-auth/index.js";
 import { JetonStore, type StoreOptions } from "../../src/express-session/index.js";
 import type { Tenant } from "../../src/index.js";
@@ -123,20 +126,25 @@ async function act(request: TestRequest): Promise<string> {
       await tenant.logOut(user);
     } else if (action === "pause") {
       await new Promise((resolve) => pauses.emit("paused", resolve));
+    } else if (action === "delete") {
+      Reflect.deleteProperty(request.session, user);
+    } else if (action === "null" || action === "undefined") {
+      Reflect.set(request.session, user, action === "null" ? null : undefined);
     } else if (action === "user") {
       request.session.user = user;
     } else {
       request.session.seen = Date.now();
     }
   }
-  return request.session.user ?? "";
+  // Express completes an empty response before it has saved the session.
+  return `${request.session.user ?? ""}\n`;
 }
 
 const APPLICATIONS: Readonly<Record<string, (store: JetonStore) => Promise<RequestListener>>> = {
   express: (store) => {
     const app = express();
     app.use(session({ store, secret, resave: false, saveUninitialized: false }), store.trackLogins);
-    app.post("/", express.json(), async (request, response) => response.send(await act(request)));
+    app.all("/", express.json(), async (request, response) => response.send(await act(request)));
     return Promise.resolve(app as RequestListener);
   },
   fastify: async (store) => {
@@ -144,13 +152,17 @@ const APPLICATIONS: Readonly<Record<string, (store: JetonStore) => Promise<Reque
     await app.register(fastifyCookie);
     await app.register(fastifySession, { store, secret, cookie: { secure: false } });
     app.addHook("onRequest", store.trackLogins);
-    app.post("/", (request) => act(request));
+    app.all("/", (request) => act(request));
     await app.ready();
     return app.routing.bind(app);
   },
 };
 
-type Visit = (actions: string, cookie?: string) => Promise<{ text: string; cookie: string }>;
+type Visit = (
+  actions: string,
+  cookie?: string,
+  method?: string,
+) => Promise<{ text: string; cookie: string }>;
 
 async function serve(t: TestContext, listener: RequestListener): Promise<Visit> {
   const server = createServer(listener).listen(0, "127.0.0.1");
@@ -159,12 +171,12 @@ async function serve(t: TestContext, listener: RequestListener): Promise<Visit> 
     server.close();
     server.closeAllConnections();
   });
-  return async (actions, cookie = "") => {
+  return async (actions, cookie = "", method = "POST") => {
     const url = `http://127.0.0.1:${String((server.address() as AddressInfo).port)}/?${actions}`;
     const headers = { cookie, "content-type": "application/json" };
-    const response = await fetch(url, { method: "POST", headers, body: "{}" });
+    const response = await fetch(url, { method, headers, body: method === "POST" ? "{}" : null });
     const newCookie = response.headers.getSetCookie()[0]?.split(";")[0];
-    return { text: await response.text(), cookie: newCookie ?? cookie };
+    return { text: (await response.text()).trim(), cookie: newCookie ?? cookie };
   };
 }
 
@@ -210,6 +222,34 @@ for (const [name, make] of Object.entries(APPLICATIONS)) {
       const login = await visit("regenerate&user=erin", cookie);
       assert.equal((await visit("", login.cookie)).text, "erin");
       assert.equal((await visitOlder("", cookie)).text, "");
+    }
+  });
+
+  test(`${name}: removing the user during a suspension ends the session`, async (t) => {
+    const visit = await serve(t, await make(newStore()));
+    for (const action of ["null", "undefined", "delete"]) {
+      for (const field of ["user", "seen"]) {
+        const { cookie } = await visit("visit&user=heidi");
+        await tenant.revocations.suspend({ subject: "heidi" });
+        assert.equal((await visit(`${action}=${field}`, cookie)).text, "");
+        await tenant.revocations.resume({ subject: "heidi" });
+        assert.equal((await visit("", cookie)).text, field === "user" ? "" : "heidi", action);
+      }
+    }
+  });
+
+  test(`${name}: a logout ends its user's login by GET, but not a switch of users`, async (t) => {
+    const visit = await serve(t, await make(newStore()));
+    for (const first of ["", "user=ivan"]) {
+      for (const user of ["ivan", "judy"]) {
+        const cookie = first && (await visit(first, "", "GET")).cookie;
+        const login = visit(`pause&regenerate&user=${user}`, cookie, "GET");
+        const [proceed] = (await once(pauses, "paused")) as [() => void];
+        await tenant.logOut("ivan");
+        proceed();
+        assert.equal((await visit("", (await login).cookie)).text, user === "ivan" ? "" : user);
+        assert.equal((await visit("", cookie)).text, "");
+      }
     }
   });
 
@@ -278,4 +318,72 @@ test("better-auth: a request can log its user out everywhere, and then in again"
   const second = await api.signInEmail({ body });
   assert.equal(await storage.get(first.token ?? assert.fail()), null);
   assert(await storage.get(second.token));
+});
+
+test("all logouts apply to a page view that couldn't read its position", async () => {
+  const position = (): Promise<bigint> => Promise.reject(new Error("timeout"));
+  const authentication = new Authentication({ name: "owners", position });
+  await authentication.beginPageView();
+  assert.equal(await authentication.positionFor("alice"), BEFORE_ALL_LOGOUTS);
+});
+
+test("better-auth: a suspended session keeps its cookie until the sign-out", async () => {
+  const storage = jetonStorage(tenant, { secret, subject: true });
+  const { api } = betterAuth({
+    baseURL: "http://127.0.0.1:3000",
+    secret,
+    database: memoryAdapter({ user: [], account: [], session: [], verification: [] }),
+    emailAndPassword: { enabled: true },
+    secondaryStorage: storage,
+    plugins: [storage.trackLogins],
+  });
+  const body = { name: "Kim", email: "kim@example.com", password: "correct horse" };
+  const login = await api.signUpEmail({ body, returnHeaders: true });
+  const headers = new Headers({ cookie: login.headers.getSetCookie()[0]?.split(";")[0] ?? "" });
+  const call = { headers, asResponse: true } as const;
+  const deletesCookie = (response: Response): boolean =>
+    response.headers.getSetCookie().join().includes("session_token=;");
+
+  await tenant.revocations.suspend({ subject: login.response.user.id });
+  assert.equal(await api.getSession({ headers }), null);
+  assert.equal(deletesCookie(await api.getSession(call)), false);
+  assert.equal(deletesCookie(await api.listSessions(call)), false);
+  assert.equal(deletesCookie(await api.signOut(call)), true);
+  assert.equal(deletesCookie(await api.getSession(call)), true);
+});
+
+test("Auth.js: a suspended session keeps its cookie, and doesn't block a sign-in", async () => {
+  const user = { id: "leo", email: "leo@example.com", emailVerified: null };
+  const getUser = (): typeof user => user;
+  const users = {
+    getUser,
+    createUser: getUser,
+    updateUser: getUser,
+    getUserByEmail: getUser,
+    getUserByAccount: getUser,
+    linkAccount: () => undefined,
+  };
+  const adapter = jetonSessions(tenant, { secret, subject: true, users });
+  const config = {
+    adapter,
+    secret,
+    providers: [],
+    trustHost: true,
+    basePath: "/auth",
+    logger: { error: () => undefined },
+  };
+  const headers = { cookie: "authjs.session-token=token" };
+  const visit = (): Promise<Response> =>
+    Auth(new Request("http://127.0.0.1:3000/auth/session", { headers }), config);
+  const expires = new Date(Date.now() + 600_000);
+  await adapter.createSession?.({ sessionToken: "token", userId: "leo", expires });
+
+  await tenant.revocations.suspend({ subject: "leo" });
+  const response = await visit();
+  assert.equal(await response.json(), null);
+  assert.doesNotMatch(response.headers.getSetCookie().join(), /session-token/u);
+  await adapter.getUserByAccount?.({ provider: "github", providerAccountId: "7" });
+  assert.equal(await adapter.getSessionAndUser?.("token"), null);
+  await tenant.revocations.resume({ subject: "leo" });
+  assert.match(await (await visit()).text(), /leo@example/u);
 });
