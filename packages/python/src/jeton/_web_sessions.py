@@ -138,14 +138,16 @@ class Sessions:
         """Begins the request, and returns the values of the cookie's session."""
         self._cookie = cookie
         self.current = await self.read(cookie) if cookie else None
-        await self.begin(method)
+        # Set-ups of release 0.3.0 serve pages without a session without calling the cluster.
+        if self._owners.is_automatic or method not in _SAFE_METHODS:
+            await self.begin(method)
         return {} if self.current is None else self.decode(self.current.parts)
 
     async def begin(self, method: str) -> None:
         """Reads the log position from which logouts apply to a login by this request."""
         if method not in _SAFE_METHODS:
             await self.authentication.begin()
-        elif self._owners.are_named:
+        else:
             await self.authentication.begin_page_view()
 
     def decode(self, parts: Parts) -> dict[str, Any]:
