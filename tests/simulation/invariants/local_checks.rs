@@ -18,7 +18,6 @@ use tokio::time::sleep;
 
 use crate::callers::{CALL_TIMEOUT, Callers, TENANT, connect};
 use crate::control::FaultRequest;
-use crate::node::peer_address;
 use crate::world::{chance, choose, now};
 
 /// The minimum duration of the phase with random faults.
@@ -175,7 +174,7 @@ impl Users<'_> {
         if fault == FollowerFault::TurnedOff {
             _ = admin.disable_local_checks(short_timeout).await;
         } else if fault == FollowerFault::Removed {
-            let address = peer_address(node).to_string();
+            let address = self.callers.cluster.advertised_address(node);
             let member = status.members.iter().find(|member| member.peer_address == address);
             control.drain(node).await;
             _ = admin
