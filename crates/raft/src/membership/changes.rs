@@ -14,10 +14,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Membership;
 use crate::bootstrap::{Invitation, JoinError, node_id_at, offer_membership};
@@ -27,8 +28,27 @@ use crate::types::{Member, NodeId, TypeConfig};
 
 /// The maximum replication lag, in entries, with which a learner may be promoted.
 const PROMOTE_LAG_MAX: u64 = 1_000;
+/// The interval at which a new leader retries a change until it has committed its first entry.
+const NEW_LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
+
+/// Proposes a change of members. A new leader refuses that until it has committed an entry of its
+/// own, so the proposal is repeated meanwhile. The caller must limit the time.
+async fn propose_when_ready<T, F>(propose: impl Fn() -> F) -> Result<T, WriteError>
+where
+    F: Future<Output = Result<T, WriteError>>,
+{
+    loop {
+        match propose().await {
+            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::UncommittedLeaderLog(_),
+            ))) => {}
+            result => return result,
+        }
+        sleep(NEW_LEADER_RETRY_INTERVAL).await;
+    }
+}
 
 impl Membership {
     fn convert_write_error(&self, error: WriteError) -> MembersError {
@@ -37,9 +57,7 @@ impl Membership {
         let RaftError::APIError(error) = error else { return MembersError::InDoubt };
         match error {
             ClientWriteError::ChangeMembershipError(error) => match error {
-                // A new leader must commit an entry of its own before it changes the members.
-                ChangeMembershipError::InProgress(_)
-                | ChangeMembershipError::UncommittedLeaderLog(_) => MembersError::InProgress,
+                ChangeMembershipError::InProgress(_) => MembersError::InProgress,
                 ChangeMembershipError::LearnerNotFound(missing) => {
                     MembersError::Unknown(missing.node_id)
                 }
@@ -140,7 +158,9 @@ impl Membership {
 
         self.replica.require_leader()?;
         let wait_for_catch_up = false;
-        let add_learner = self.replica.raft().add_learner(node, member, wait_for_catch_up);
+        let add_learner = propose_when_ready(|| {
+            self.replica.raft().add_learner(node, member.clone(), wait_for_catch_up)
+        });
         timeout_at(deadline, add_learner)
             .await?
             .map_err(|error| self.convert_write_error(error))?;
@@ -221,7 +241,9 @@ impl Membership {
         deadline: Instant,
     ) -> MembersResult<()> {
         let keep_former_voters_as_learners = false;
-        let commit = self.replica.raft().change_membership(change, keep_former_voters_as_learners);
+        let commit = propose_when_ready(|| {
+            self.replica.raft().change_membership(change.clone(), keep_former_voters_as_learners)
+        });
         match timeout_at(deadline, commit).await?.map_err(|error| self.convert_write_error(error)) {
             Ok(_) => Ok(()),
             // A change may take two log entries, and leadership may have been lost after the first.
