@@ -97,7 +97,7 @@ impl HealthMonitor {
                 && let Some(candidacy) = &member.health.candidacy
             {
                 observation.is_unready = !candidacy.ready;
-                observation.unreached_voters = unreached_voters(node, candidacy, &members);
+                observation.unreached_voters = Some(unreached_voters(node, candidacy, &members));
             }
             observations.push(observation);
         }
@@ -242,11 +242,22 @@ impl HealthMonitor {
     }
 }
 
-/// Returns the voters that the leader reaches, but to which `node` has no recent round trip.
+/// Whether the leader reaches `member`, or hears from another member that does.
+fn is_running(member: &MemberStatus, members: &[MemberStatus]) -> bool {
+    let mut reported_trips = members
+        .iter()
+        .filter(|reporter| reporter.reachable == Some(true))
+        .filter_map(|reporter| reporter.health.candidacy.as_ref())
+        .flat_map(|candidacy| &candidacy.round_trips);
+    member.reachable == Some(true) || reported_trips.any(|trip| trip.node_id == member.id)
+}
+
+/// Returns the running voters to which `node` has no recent round trip. A cut link of the leader
+/// counts, too, so that it stays a problem when the leadership moves away from it.
 fn unreached_voters(node: NodeId, candidacy: &Candidacy, members: &[MemberStatus]) -> Vec<NodeId> {
     members
         .iter()
-        .filter(|other| other.id != node && other.voter && other.reachable == Some(true))
+        .filter(|other| other.id != node && other.voter && is_running(other, members))
         .filter(|other| candidacy.round_trips.iter().all(|trip| trip.node_id != other.id))
         .map(|other| other.id)
         .collect()

@@ -34,8 +34,9 @@ pub(super) struct MemberObservation {
     /// acknowledged any entry to the current leader.
     pub(super) lag_entries: Option<u64>,
     pub(super) is_unready: bool,
-    /// The voters that the leader reaches, but this member doesn't.
-    pub(super) unreached_voters: Vec<NodeId>,
+    /// The voters that are running, but that this member doesn't reach. `None` if the member has
+    /// not reported lately, as just after an election.
+    pub(super) unreached_voters: Option<Vec<NodeId>>,
 }
 
 /// Tracks the symptoms of all members.
@@ -77,8 +78,9 @@ impl SymptomTracker {
                 history.unready_since = None;
             }
 
-            history.unreached_since.retain(|voter, _| member.unreached_voters.contains(voter));
-            for voter in &member.unreached_voters {
+            let Some(unreached_voters) = &member.unreached_voters else { continue };
+            history.unreached_since.retain(|voter, _| unreached_voters.contains(voter));
+            for voter in unreached_voters {
                 history.unreached_since.entry(*voter).or_insert(now);
             }
         }
