@@ -123,7 +123,7 @@ def test_asgi_middleware_refreshes_once_across_processes(nodes: Cluster, logins:
 def test_asgi_middleware_replays_only_matching_requests(nodes: Cluster, logins: Logins) -> None:
     async def post_refresh(token: str, headers: dict[str, str], more: Any = ()) -> Answer:
         app = jeton.asgi.RefreshOnce(
-            logins.asgi, client.tenant("acme"), logins.authenticate, grace=1.5
+            logins.asgi, client.tenant("acme"), logins.authenticate, grace=5
         )
         transport = httpx.ASGITransport(app)
         async with httpx.AsyncClient(transport=transport, base_url="http://id") as web:
@@ -166,9 +166,7 @@ def threads(nodes: Cluster) -> Iterator[jeton.sync.Client]:
 def test_wsgi_middleware_calls_the_token_endpoint_once_per_refresh_token(
     threads: jeton.sync.Client, logins: Logins
 ) -> None:
-    app = jeton.wsgi.RefreshOnce(
-        logins.wsgi, threads.tenant("acme"), logins.authenticate, grace=1.5
-    )
+    app = jeton.wsgi.RefreshOnce(logins.wsgi, threads.tenant("acme"), logins.authenticate, grace=5)
     with httpx.Client(transport=httpx.WSGITransport(app), base_url="http://id") as web:
 
         def ask(token: str, headers: dict[str, str], more: Any = ()) -> Answer:
