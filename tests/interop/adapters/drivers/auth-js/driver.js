@@ -31,11 +31,18 @@ const settings = {
   logger: { error: (error) => errors.push(error) },
 };
 
+/** The adapter refuses a suspended session with an error, so that Auth.js keeps the cookie. */
+function isSuspension(error) {
+  const cause = error.cause?.err;
+  return cause ? isSuspension(cause) : error.message === "the session is suspended";
+}
+
 /** Auth.js only logs the errors of its adapter. They must not look like refusals. */
 async function send(request) {
   const response = await Auth(request, settings);
-  if (errors.length > 0) {
-    throw errors.splice(0)[0];
+  const failure = errors.splice(0).find((error) => !isSuspension(error));
+  if (failure) {
+    throw failure;
   }
   return response;
 }
