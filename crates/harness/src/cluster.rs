@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use jeton_client::admin::ClusterStatus;
-use jeton_client::{Client, Config, Reach, Tls};
+use jeton_client::{Client, Config, Reach};
 use tokio::time::{Instant, sleep};
 
 use crate::distances::{Relays, RoundTrips};
@@ -66,6 +66,9 @@ pub struct ClusterSpec {
     pub adjustable_clocks: bool,
     /// Whether all connections must use TLS, with certificates made for this cluster.
     pub tls: bool,
+    /// Whether the cluster's clients present a certificate for [`crate::pki::OPERATOR_NAME`].
+    /// Without `tls`, the nodes accept other clients without TLS, too.
+    pub operator_certificate: bool,
     /// Whether each node writes an audit log: see [`Cluster::audit_log`].
     pub audited: bool,
     /// The host of each node, by index. Nodes beyond the end of this list run on loopback.
@@ -106,6 +109,7 @@ impl ClusterSpec {
             settings: Vec::new(),
             adjustable_clocks: false,
             tls: false,
+            operator_certificate: false,
             audited: false,
             hosts: Vec::new(),
             first_client_address: None,
@@ -187,7 +191,11 @@ impl Cluster {
 
         let peers: Vec<String> = addresses.iter().map(|(_, peer)| peer.to_string()).collect();
         let bootstrap_expect = spec.bootstrap_expect.unwrap_or(spec.nodes);
-        let pki = if spec.tls { Some(Pki::new(&dir)?) } else { None };
+        let pki = if spec.tls || spec.operator_certificate {
+            Some(Pki::for_cluster(&dir, spec.tls, spec.operator_certificate)?)
+        } else {
+            None
+        };
         let relays = spec.round_trips.clone().map(Relays::new);
         let mut cluster = Self {
             spec,
@@ -299,9 +307,9 @@ impl Cluster {
         self.dir.join(&self.nodes[node].name).join(AUDIT_LOG)
     }
 
-    /// Returns the path of the CA certificate, or `None` if the cluster doesn't use TLS.
-    pub fn authorities(&self) -> Option<&Path> {
-        self.pki.as_ref().map(Pki::authorities)
+    /// Returns the cluster's certificates, or `None` if the cluster doesn't use TLS.
+    pub fn pki(&self) -> Option<&Pki> {
+        self.pki.as_ref()
     }
 
     /// Number of nodes.
@@ -368,7 +376,7 @@ impl Cluster {
         let config = Config::new(endpoints);
         match (&self.configure_client, &self.pki) {
             (Some(configure_client), _) => configure_client(config),
-            (None, Some(pki)) => config.tls(Tls::new().authorities(pki.authorities())),
+            (None, Some(pki)) => config.tls(pki.client_tls()),
             (None, None) => config,
         }
     }
@@ -672,7 +680,8 @@ fn server_args(
 
     // A segment size in `spec.flags` takes precedence over `spec.log_segment_bytes`.
     const SEGMENT_FLAG: &str = "--log-segment-bytes";
-    let has_segment_flag = spec.flags.iter().any(|flag| flag == SEGMENT_FLAG);
+    let has_segment_flag =
+        spec.flags.iter().any(|flag| flag.to_string_lossy().starts_with(SEGMENT_FLAG));
     if !has_segment_flag && let Some(bytes) = spec.log_segment_bytes {
         args.extend([SEGMENT_FLAG.into(), bytes.to_string().into()]);
     }

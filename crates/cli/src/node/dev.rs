@@ -2,15 +2,16 @@
 
 mod control;
 mod example_data;
+mod hints;
+mod operator;
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use jeton_client::admin::{IssuerChange, SettingsChange};
-use jeton_client::{Client, Config as ClientConfig, Error, Tls};
+use jeton_client::{Client, Config as ClientConfig, Error};
 use jeton_core::text::hex;
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 use jeton_harness::pki::Pki;
@@ -22,6 +23,7 @@ use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use crate::node::server::serve;
+use hints::print_getting_started;
 use jeton_cli_base::input::flags::default_endpoint;
 use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::exit::{Exit, UsageError};
@@ -38,6 +40,9 @@ const AUDIENCE: &str = "https://api";
 /// Timeout for a node to become ready, and for the election of a leader.
 const NODE_READY_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Settings of the nodes, by the name of their flag, such as `log-filter`.
+type NodeSettings = BTreeMap<String, String>;
 
 /// The arguments of `jeton dev`.
 #[derive(Debug, Args)]
@@ -96,22 +101,13 @@ pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
     };
 
     let secret = random_secret()?;
-    let clients = gateway_clients(&secret);
-    let keys = args.access_token_keys.iter();
-    let keys =
-        keys.map(|file| TokenKeys { tenant: TENANT.to_owned(), file: file.clone(), issuer: None });
-    let keys = Setting::to_toml(&keys.collect::<Vec<_>>());
-    let flags = [
-        ("access-token-keys", keys.as_str()),
-        ("gateway-clients", clients.as_str()),
-        ("reflection", "true"),
-        ("console", "true"),
-        ("receiver-hosts", "127.0.0.1:*,localhost:*"),
-        ("log-filter", &args.log_filter),
-    ];
-    let flags = flags.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let mut settings = node_settings(&args, &secret);
+    let has_operator = operator::is_needed(&settings);
+    if has_operator {
+        operator::add_to_settings(&mut settings);
+    }
 
-    let setup = DevSetup { args, format, listen_address, secret, flags };
+    let setup = DevSetup { args, format, listen_address, secret, settings, has_operator };
     if setup.args.nodes == 1 && !setup.args.control {
         run_node(setup, stop_signals).await
     } else {
@@ -125,13 +121,36 @@ struct DevSetup {
     format: Format,
     listen_address: String,
     secret: String,
-    /// The default settings of all nodes, which `--set` overrides.
-    flags: Vec<(String, String)>,
+    settings: NodeSettings,
+    /// Whether `jeton dev` issues a client certificate: see [`operator`].
+    has_operator: bool,
+}
+
+/// Returns the settings that all nodes share: the defaults of `jeton dev`, overridden by `--set`.
+fn node_settings(args: &DevArgs, secret: &str) -> NodeSettings {
+    let mut token_keys = Vec::new();
+    if let Some(file) = &args.access_token_keys {
+        token_keys.push(TokenKeys { tenant: TENANT.to_owned(), file: file.clone(), issuer: None });
+    }
+    let defaults = [
+        ("access-token-keys", Setting::to_toml(&token_keys)),
+        ("gateway-clients", gateway_clients(secret)),
+        ("reflection", "true".to_owned()),
+        ("console", "true".to_owned()),
+        ("receiver-hosts", "127.0.0.1:*,localhost:*".to_owned()),
+        ("log-filter", args.log_filter.clone()),
+    ];
+
+    let mut settings = NodeSettings::from(defaults.map(|(key, value)| (key.to_owned(), value)));
+    for (key, value) in &args.settings {
+        settings.insert(key.replace('_', "-"), value.clone());
+    }
+    settings
 }
 
 /// Runs each node as a process of its own, so that the user can kill one.
 async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::Result<Exit> {
-    let DevSetup { args, format, listen_address, secret, flags } = setup;
+    let DevSetup { args, format, listen_address, secret, settings, has_operator } = setup;
     if args.data_dir.is_some() {
         return Err(UsageError::error(
             "--data-dir needs --nodes 1: for a persistent cluster, use jeton server",
@@ -148,21 +167,17 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
         UsageError::error(format!("{listen_address}: {error}: choose another --listen"))
     })?;
 
-    // The map keeps the last value of each key, so `--set` overrides the defaults.
-    let mut settings = BTreeMap::new();
-    for (key, value) in flags.into_iter().chain(args.settings) {
-        settings.insert(key.replace('_', "-"), value);
-    }
     let mut cluster = Cluster::start(ClusterSpec {
         flags: settings.iter().map(|(key, value)| format!("--{key}={value}").into()).collect(),
         tls: args.tls,
+        operator_certificate: has_operator,
         first_client_address: Some(first_address),
         ..ClusterSpec::small(std::env::current_exe()?, args.nodes.into())
     })?;
 
     let serve = async {
         cluster.wait_ready(NODE_READY_TIMEOUT).await?;
-        prepare_tenant(&listen_address, cluster.authorities(), args.example_data).await?;
+        prepare_tenant(&listen_address, cluster.pki(), args.example_data).await?;
         if args.control {
             return control::run_commands(&mut cluster, &secret).await;
         }
@@ -181,7 +196,7 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
             "Their data and logs are in {} until then.",
             cluster.dir().display()
         ));
-        print_getting_started(&cluster.endpoints(), &secret, cluster.authorities());
+        print_getting_started(&cluster.endpoints(), &secret, cluster.pki());
         if format == Format::Json {
             format.print(&control::describe_cluster(&mut cluster, &secret))?;
         }
@@ -198,7 +213,7 @@ async fn run_cluster(setup: DevSetup, mut stop_signals: UnixSignals) -> anyhow::
 
 /// Runs a single node inside this process.
 async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<Exit> {
-    let DevSetup { args, format, listen_address, secret, mut flags } = setup;
+    let DevSetup { args, format, listen_address, secret, settings, has_operator } = setup;
     // `_temporary` deletes the temporary directory when this function returns.
     let (data_dir, _temporary) = match &args.data_dir {
         Some(dir) => (dir.clone(), None),
@@ -212,23 +227,27 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
         ("peer-listen", jeton_harness::ports::free_address()?.to_string()),
         ("bootstrap-expect", "1".to_owned()),
     ];
-    flags.extend(node_flags.map(|(key, value)| (key.to_owned(), value)));
-    let tls_setup = if args.tls { Some(TlsSetup::new()?) } else { None };
-    if let Some(tls_setup) = &tls_setup {
-        flags.extend_from_slice(&tls_setup.flags);
+    let mut flags = Vec::from(node_flags.map(|(key, value)| (key.to_owned(), value)));
+
+    // Certificates are valid for one run, so they are temporary even with `--data-dir`.
+    let certificate_dir = if args.tls || has_operator { Some(Scratch::new()?) } else { None };
+    let mut pki = None;
+    if let Some(dir) = &certificate_dir {
+        let certificates = Pki::for_cluster(dir.path(), args.tls, has_operator)?;
+        flags.extend(issue_node_certificate(&certificates, dir.path())?);
+        pki = Some(certificates);
     }
-    flags.extend(args.settings);
+    flags.extend(settings);
 
     let config = Layers { flags, ..Layers::default() }.load().map_err(StartError::from)?;
     let logging = jeton_server::logging::init(&config.log_filter, config.log_format)
         .map_err(StartError::from)?;
 
-    let authorities = tls_setup.as_ref().map(|tls_setup| tls_setup.ca_file.clone());
     // In a background task, wait until the node is ready, then create the tenant and print usage
     // hints.
     let setup_task = tokio::spawn(async move {
-        let authorities = authorities.as_deref();
-        if let Err(error) = prepare_tenant(&listen_address, authorities, args.example_data).await {
+        let pki = pki.as_ref();
+        if let Err(error) = prepare_tenant(&listen_address, pki, args.example_data).await {
             return print_stderr(&format!(
                 "the tenant {TENANT:?} could not be prepared: {error:#}"
             ));
@@ -238,10 +257,10 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
             "One node serves at {listen_address}; its data is in {data_dir}, {retention}. Ctrl-C \
              stops it."
         ));
-        print_getting_started(std::slice::from_ref(&listen_address), &secret, authorities);
+        print_getting_started(std::slice::from_ref(&listen_address), &secret, pki);
         if format == Format::Json {
             let node = control::describe_node(&listen_address, Some(std::process::id()), None);
-            if let Err(error) = format.print(&control::describe(vec![node], &secret, authorities)) {
+            if let Err(error) = format.print(&control::describe(vec![node], &secret, pki)) {
                 print_stderr(&format!("the node's address could not be printed: {error:#}"));
             }
         }
@@ -257,42 +276,29 @@ async fn run_node(setup: DevSetup, stop_signals: UnixSignals) -> anyhow::Result<
     result
 }
 
-/// Certificates for one run of the node.
-struct TlsSetup {
-    /// The TLS settings that make the node use the generated certificates.
-    flags: Vec<(String, String)>,
-    /// The file with the certificate authority that clients must trust.
-    ca_file: PathBuf,
-    _scratch: Scratch,
-}
-
-impl TlsSetup {
-    fn new() -> anyhow::Result<Self> {
-        let scratch = Scratch::new()?;
-        let pki = Pki::new(scratch.path())?;
-        let args = pki.issue_for_node("localhost", scratch.path())?;
-
-        // Convert the `--name value` arguments to pairs of setting and value.
-        let text = |arg: &OsString| arg.to_string_lossy().into_owned();
-        let pairs = args
-            .chunks(2)
-            .map(|pair| (text(&pair[0]).trim_start_matches('-').to_owned(), text(&pair[1])));
-        let flags = pairs.collect();
-        Ok(Self { flags, ca_file: pki.authorities().to_owned(), _scratch: scratch })
+/// Issues a certificate in `dir`, and returns the settings that make the node use it.
+fn issue_node_certificate(pki: &Pki, dir: &Path) -> anyhow::Result<Vec<(String, String)>> {
+    let mut settings = Vec::new();
+    // The arguments alternate between `--name` and its value.
+    for pair in pki.issue_for_node("localhost", dir)?.chunks(2) {
+        let name = pair[0].to_string_lossy().trim_start_matches('-').to_owned();
+        let value = pair[1].to_string_lossy().into_owned();
+        settings.push((name, value));
     }
+    Ok(settings)
 }
 
 /// Waits until the node is ready, creates the default tenant if it doesn't exist, and sets the
 /// tenant's issuer. Adds the example data if requested.
 async fn prepare_tenant(
     endpoint: &str,
-    ca_file: Option<&Path>,
+    pki: Option<&Pki>,
     with_examples: bool,
 ) -> anyhow::Result<()> {
     let deadline = Instant::now() + NODE_READY_TIMEOUT;
     let mut config = ClientConfig::new([endpoint]);
-    if let Some(authorities) = ca_file {
-        config = config.tls(Tls::new().authorities(authorities));
+    if let Some(pki) = pki {
+        config = config.tls(pki.client_tls());
     }
 
     let client = loop {
@@ -308,7 +314,7 @@ async fn prepare_tenant(
         Err(error) => return Err(error.into()),
     }
 
-    let scheme = if ca_file.is_some() { "https" } else { "http" };
+    let scheme = if pki.is_some_and(Pki::requires_tls) { "https" } else { "http" };
     let change = IssuerChange::new().url(&format!("{scheme}://{endpoint}"));
     // Retry until the deadline, because a new node briefly rejects `set_issuer` even after it has
     // become ready.
@@ -319,6 +325,9 @@ async fn prepare_tenant(
         sleep(READY_POLL_INTERVAL).await;
     }
 
+    if pki.and_then(Pki::operator).is_some() {
+        operator::grant_all_roles(&client, deadline).await?;
+    }
     if with_examples {
         example_data::create(&client.tenant(TENANT)?).await?;
     }
@@ -348,61 +357,4 @@ fn gateway_clients(secret: &str) -> String {
          access_token_kind = \"access_token\" }}, \
          {{ id = \"{OAUTH_CLIENT}-app\", tenant = \"{TENANT}\", kind = \"public\" }}]"
     )
-}
-
-fn print_getting_started(endpoints: &[String], secret: &str, authorities: Option<&Path>) {
-    let endpoint = &endpoints[0];
-    // With several nodes or TLS, the connection flags are long. The examples then save them in a
-    // profile first.
-    let needs_profile = endpoints.len() > 1 || authorities.is_some();
-    let mut endpoint_flag = if *endpoint == default_endpoint() && !needs_profile {
-        String::new()
-    } else {
-        format!(" --endpoint {}", endpoints.join(","))
-    };
-
-    let mut scheme = "http";
-    let mut curl_flag = String::new();
-    if let Some(authorities) = authorities {
-        let file = authorities.display();
-        endpoint_flag.push_str(&format!(" --tls-ca {file}"));
-        scheme = "https";
-        curl_flag = format!(" --cacert {file}");
-    }
-
-    // Print the CA file beside the URL, because most Redis libraries take it as a separate option.
-    let redis = match authorities {
-        Some(authorities) => {
-            format!("rediss://{endpoint}   trusting {}", authorities.display())
-        }
-        None => format!("redis://{endpoint}"),
-    };
-
-    let mut profile = String::new();
-    if needs_profile {
-        profile = format!("  jeton profile set dev{endpoint_flag}\n");
-        endpoint_flag = " --profile dev".to_owned();
-    }
-
-    print_stderr(&format!(
-        "\nTry it in another shell:\n{profile}\
-         \x20 jeton status{endpoint_flag}\n\
-         \x20 jeton token create{endpoint_flag} --subject alice --client web\n\
-         \x20 jeton token rotate{endpoint_flag} --client web <TOKEN>   twice: one successor\n\
-         \x20 jeton revoke{endpoint_flag} --subject alice\n\
-         \x20 jeton why{endpoint_flag} alice\n\
-         \n\
-         See who is logged in, in a browser:\n\
-         \x20 {scheme}://{endpoint}/console\n\
-         \n\
-         Sessions, locks and counters, for any Redis library:\n\
-         \x20 REDIS_URL={redis}\n\
-         \n\
-         OAuth (RFC 7009, RFC 7662), as the client {OAUTH_CLIENT}, until it stops:\n\
-         \x20 SECRET={secret}\n\
-         \x20 curl{curl_flag} -u {OAUTH_CLIENT}:$SECRET -d token=<TOKEN> \
-         {scheme}://{endpoint}/oauth2/introspect\n\
-         \x20 curl{curl_flag} -u {OAUTH_CLIENT}:$SECRET -d token=<TOKEN> \
-         {scheme}://{endpoint}/oauth2/revoke"
-    ));
 }

@@ -95,3 +95,21 @@ async fn invalid_control_command_makes_jeton_dev_stop_its_nodes_and_fail() {
         assert!(message.contains(expected), "{message}");
     }
 }
+
+#[tokio::test]
+async fn with_access_control_the_printed_certificate_gives_access_to_the_tenant() {
+    for flags in [["--control", "--tls"], ["--output=json", "--example-data"]] {
+        let mut dev = DevProcess::start(&["--set=access_control=true", flags[0], flags[1]]);
+        let description = dev.receive().await;
+        let address = description["nodes"][0]["address"].as_str().unwrap();
+        let file = |field: &str| description[field].as_str().unwrap();
+
+        let login = format!("token create --subject ann --client web --tls-ca {}", file("tls_ca"));
+        let refusal = stderr_text(&jeton(&login, address).await);
+        assert!(refusal.contains("access control"), "{refusal}");
+
+        let certificate = format!("--tls-cert {} --tls-key {}", file("tls_cert"), file("tls_key"));
+        let output = jeton(&format!("{login} {certificate}"), address).await;
+        assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
+    }
+}

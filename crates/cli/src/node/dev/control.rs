@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 use jeton_cli_base::output::exit::{Exit, UsageError};
 use jeton_cli_base::output::{Format, Json, Printout};
 use jeton_harness::cluster::Cluster;
+use jeton_harness::pki::Pki;
 use jeton_server::waiting::run_detached;
 
 use super::NODE_READY_TIMEOUT;
@@ -19,11 +20,14 @@ pub(super) fn describe_node(address: &str, pid: Option<u32>, log: Option<&Path>)
 }
 
 /// Describes the nodes, and the credentials that a client needs.
-pub(super) fn describe(nodes: Vec<Printout>, secret: &str, tls_ca: Option<&Path>) -> Printout {
+pub(super) fn describe(nodes: Vec<Printout>, secret: &str, pki: Option<&Pki>) -> Printout {
+    let operator = pki.and_then(Pki::operator);
     Printout::default()
         .json("nodes", Json::Array(nodes))
         .json("oauth_client_secret", secret)
-        .json("tls_ca", tls_ca.map(|path| path.display().to_string()))
+        .json("tls_ca", pki.map(|pki| pki.authorities().display().to_string()))
+        .json_if("tls_cert", operator.map(|files| files.certificate.display().to_string()))
+        .json_if("tls_key", operator.map(|files| files.key.display().to_string()))
 }
 
 /// Describes nodes that run as child processes.
@@ -34,7 +38,7 @@ pub(super) fn describe_cluster(cluster: &mut Cluster, secret: &str) -> Printout 
         let pid = if process.is_running() { process.pid() } else { None };
         nodes.push(describe_node(address, pid, Some(process.log())));
     }
-    describe(nodes, secret, cluster.authorities())
+    describe(nodes, secret, cluster.pki())
 }
 
 /// Runs the commands on standard input until it is closed, and describes the cluster at the start
