@@ -154,12 +154,24 @@ impl<I: OperationTarget> Workload for Caller<I> {
     }
 }
 
+/// The load during one step of a run.
+struct LoadStep {
+    /// The number of callers.
+    in_flight: u32,
+    /// Operations per second. With `None`, each caller sends as soon as it has a response.
+    rate: Option<u32>,
+}
+
 impl LoadArgs {
     /// Returns the number of callers and the optional request rate for each step of the run.
-    fn load_steps(&self) -> Result<Vec<(u32, Option<u32>)>> {
+    fn load_steps(&self) -> Result<Vec<LoadStep>> {
         match (self.in_flight.as_slice(), self.rate.as_slice()) {
-            (callers, []) => Ok(callers.iter().map(|callers| (*callers, None)).collect()),
-            ([callers], rates) => Ok(rates.iter().map(|rate| (*callers, Some(*rate))).collect()),
+            (callers, []) => {
+                Ok(callers.iter().map(|&in_flight| LoadStep { in_flight, rate: None }).collect())
+            }
+            (&[in_flight], rates) => {
+                Ok(rates.iter().map(|&rate| LoadStep { in_flight, rate: Some(rate) }).collect())
+            }
             _ => {
                 Err(UsageError::error("with --rate, give one --in-flight: it counts for all steps"))
             }
@@ -199,10 +211,10 @@ impl LoadArgs {
         let steps = self.load_steps()?;
 
         let mut results = Vec::new();
-        for (in_flight, rate) in &steps {
-            let callers = Caller::distribute(tenants, items, *in_flight);
+        for &LoadStep { in_flight, rate } in &steps {
+            let callers = Caller::distribute(tenants, items, in_flight);
             let (callers, measurement) =
-                load::measure(cluster, callers, warmup, duration, *rate).await?;
+                load::measure(cluster, callers, warmup, duration, rate).await?;
             items = Caller::gather(callers);
 
             let summary = LoadSummary::new(&measurement);
@@ -215,7 +227,7 @@ impl LoadArgs {
                 ));
             }
 
-            results.push(LoadStepResult { in_flight: *in_flight, rate: *rate, figures: summary });
+            results.push(LoadStepResult { in_flight, rate, figures: summary });
         }
         Ok((items, results))
     }

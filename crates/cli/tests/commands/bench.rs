@@ -96,6 +96,13 @@ async fn benchmark_with_several_request_rates_writes_a_latency_plot() {
 }
 
 #[tokio::test]
+async fn consume_benchmark_has_unused_records_for_every_caller_in_every_step() {
+    let args = "bench consume --in-flight 8,8 --seconds 1 --warmup 0 --nodes 1";
+    let output = jeton(&format!("{args} -o json"), "").await;
+    assert_eq!(exit_code(&output), 0, "{}", stderr_text(&output));
+}
+
+#[tokio::test]
 async fn invalid_benchmark_flags_are_rejected_before_any_node_starts() {
     for (args, expected) in [
         ("rotate --families 10", "at least --in-flight"),

@@ -1,6 +1,8 @@
 //! `jeton bench consume`: consumes one-time records, such as authorization codes, and verifies the
 //! returned values.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -10,6 +12,7 @@ use tokio::time::Instant;
 use super::report::LoadReport;
 use super::{LoadArgs, OperationTarget};
 use crate::bench::nodes::{self, CLIENT, STEP_TIMEOUT};
+use crate::bench::order::spread;
 use jeton_cli_base::output::Format;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::runtime::parallel;
@@ -24,16 +27,25 @@ const SURPLUS_FACTOR: f64 = 1.5;
 /// Runs `jeton bench consume`.
 pub async fn run(load: LoadArgs, format: Format) -> Result<Exit> {
     let plot = load.validate(UNLIMITED_PARTS, "records")?;
-    let step_count = u32::try_from(load.load_steps()?.len())?;
+    let load_steps = load.load_steps()?;
+    let step_count = u32::try_from(load_steps.len())?;
     let mut cluster = load.nodes.start().await?;
     let tenants = load.connect_tenants(&cluster).await?;
 
     let creation_time =
         Duration::from_secs(load.warmup + load.seconds).mul_f64(SURPLUS_FACTOR) * step_count;
-    let records = create_records(&tenants, Some(Instant::now() + creation_time)).await?;
-    let count = u32::try_from(records.len())?;
+    let deadline = Instant::now() + creation_time;
+    let mut numbers = create_records(&tenants, 0, UNLIMITED_PARTS, Some(deadline)).await?;
 
-    let (_, steps) = load.measure(&cluster, &tenants, records).await?;
+    // However slow the nodes are, each caller has one more request in flight when a step ends.
+    let caller_count: u32 = load_steps.iter().map(|step| step.in_flight).sum();
+    let next_number = numbers.iter().max().map_or(0, |last| last + 1);
+    numbers.extend(create_records(&tenants, next_number, caller_count, None).await?);
+    let count = u32::try_from(numbers.len())?;
+
+    let queue = Arc::new(RecordQueue::new(&numbers));
+    let queue_handles = vec![queue; caller_count as usize];
+    let (_, steps) = load.measure(&cluster, &tenants, queue_handles).await?;
     let durability = load.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
 
@@ -43,17 +55,23 @@ pub async fn run(load: LoadArgs, format: Format) -> Result<Exit> {
         .print(format, plot)
 }
 
-async fn create_records(tenants: &[Tenant], deadline: Option<Instant>) -> Result<Vec<Record>> {
+/// Creates `count` records, or fewer if the deadline passes. Returns their numbers.
+async fn create_records(
+    tenants: &[Tenant],
+    first_number: u32,
+    count: u32,
+    deadline: Option<Instant>,
+) -> Result<Vec<u32>> {
     let tenants = tenants.to_vec();
-    let put = move |number: u32| {
+    let put = move |index: u32| {
+        let number = first_number + index;
         let tenant = tenants[number as usize % tenants.len()].clone();
         async move {
             put(&tenant, number.to_string()).await?;
-            Ok(Record { number, is_consumed: false })
+            Ok(number)
         }
     };
-    parallel::run_all("creating records", UNLIMITED_PARTS, parallel::BULK_CALLERS, deadline, put)
-        .await
+    parallel::run_all("creating records", count, parallel::BULK_CALLERS, deadline, put).await
 }
 
 /// Creates a one-time record under the digest of `name`, with `name` as its value.
@@ -75,18 +93,30 @@ pub async fn consume(tenant: &Tenant, name: &str) -> Result<()> {
     }
 }
 
+/// The records to consume. All callers and all steps of a run share one queue, because each record
+/// can be consumed only once.
 #[derive(Debug)]
-struct Record {
-    number: u32,
-    is_consumed: bool,
+struct RecordQueue {
+    numbers: Vec<u32>,
+    next_index: AtomicUsize,
 }
 
-impl OperationTarget for Record {
+impl RecordQueue {
+    /// Queues the records in scattered order, so that even a short run uses old and new ones.
+    fn new(numbers: &[u32]) -> Self {
+        let numbers = spread(numbers.len()).map(|index| numbers[index]).collect();
+        Self { numbers, next_index: AtomicUsize::new(0) }
+    }
+}
+
+impl OperationTarget for Arc<RecordQueue> {
     type CallerState = ();
 
     async fn execute(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
-        ensure!(!self.is_consumed, "the records ran out: they are consumed faster than created");
-        self.is_consumed = true;
-        consume(tenant, &self.number.to_string()).await
+        let index = self.next_index.fetch_add(1, Ordering::Relaxed);
+        let Some(number) = self.numbers.get(index) else {
+            bail!("the records ran out: they are consumed faster than created");
+        };
+        consume(tenant, &number.to_string()).await
     }
 }
