@@ -68,16 +68,6 @@ pub fn main() -> ExitCode {
         _ => Format::Table,
     };
 
-    // A usage error in `jeton cluster check` must exit with the monitoring status UNKNOWN. A
-    // monitoring system would read the usual exit code as CRITICAL, and report the cluster as down.
-    let usage_exit_code = |exit: ExitCode| {
-        if admin::cluster::is_check_command(std::env::args_os()) {
-            Exit::Monitoring(CheckStatus::Unknown).into()
-        } else {
-            exit
-        }
-    };
-
     let precedence_result = precedence::apply(&root, &mut arguments);
     if let Err(error) = precedence_result.and_then(|()| environment::check(&root, &arguments)) {
         return usage_exit_code(print_error(&error, format));
@@ -106,11 +96,7 @@ pub fn main() -> ExitCode {
         warnings.iter().for_each(|warning| errors::warn(warning, format));
     }
 
-    // Start one worker thread fewer than there are cores, to leave a core for the threads that run
-    // Raft and write its log. Having more threads than cores causes needless wake-ups.
-    let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().max(2) - 1);
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let runtime = match runtime.worker_threads(workers).enable_all().build() {
+    let runtime = match build_runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
             print_stderr(&format!("error: the runtime could not be started: {error}"));
@@ -126,6 +112,23 @@ pub fn main() -> ExitCode {
         Err(error) if !can_print => errors::exit_code(&error),
         Err(error) => print_error(&add_tenant_context(error, &matches), format),
     }
+}
+
+/// A usage error in `jeton cluster check` must exit with the monitoring status UNKNOWN. A
+/// monitoring system would read the usual exit code as CRITICAL, and report the cluster as down.
+fn usage_exit_code(exit: ExitCode) -> ExitCode {
+    if admin::cluster::is_check_command(std::env::args_os()) {
+        Exit::Monitoring(CheckStatus::Unknown).into()
+    } else {
+        exit
+    }
+}
+
+fn build_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    // Start one worker thread fewer than there are cores, to leave a core for the threads that run
+    // Raft and write its log. Having more threads than cores causes needless wake-ups.
+    let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get().max(2) - 1);
+    tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()
 }
 
 async fn confirm_and_run(

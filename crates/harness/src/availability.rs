@@ -4,7 +4,7 @@
 //! 1. If a majority has working disks and links, writes succeed.
 //! 2. If `jeton cluster check` says OK, any one node can be stopped or restarted, and a revocation
 //!    still succeeds.
-//! 3. No automatic hand-over leaves fewer nodes serving.
+//! 3. No automatic hand-over of the leadership leaves fewer nodes serving.
 //!
 //! [`AvailabilityProbe::observe`] checks the first and the third. For the second, the test then
 //! stops one of [`Observation::nodes_to_stop`], and calls [`AvailabilityProbe::expect_write`].
@@ -32,7 +32,7 @@ pub use topology::Topology;
 pub const PLACEMENT_TIME: Duration = Duration::from_secs(45);
 /// The pause between two successful writes at one node, and between two requests for its status.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a failed write, and between two judgements.
+/// The pause after a failed write, and between two checks of the invariants.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for one call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,8 +46,8 @@ const PROBE_NAME: &str = "probe";
 pub struct TimeLimits {
     /// The longest time for which writes may fail at all nodes.
     pub write_gap: Duration,
-    /// The time after which the status must reflect a fault. Writes must also resume within this
-    /// time after a hand-over, or after a second fault.
+    /// The *time to notice*, after which the status must reflect a fault. Writes must also resume
+    /// within this time after a hand-over, or after a second fault.
     pub notice: Duration,
 }
 
@@ -115,10 +115,10 @@ impl AvailabilityProbe {
         for node in topology.working_nodes() {
             probes.push(self.keep_writing(node, &observation).boxed_local());
         }
-        let judge = async {
+        let check_until_complete = async {
             while !observation.lock().is_complete(duration) {
                 sleep(POLL_INTERVAL).await;
-                observation.lock().judge()?;
+                observation.lock().check_invariants()?;
             }
             anyhow::Ok(())
         };
@@ -126,7 +126,7 @@ impl AvailabilityProbe {
         tokio::select! {
             biased;
             (Err(violation), ..) = select_all(probes) => return Err(violation),
-            verdict = judge => verdict?,
+            verdict = check_until_complete => verdict?,
         }
         Ok(observation.into_inner())
     }

@@ -53,7 +53,7 @@ use crate::workload::{self, Drill, DrillProgress, TENANTS};
 use disk::Disk;
 use evidence::Evidence;
 use fault::FaultRequirement;
-use inject::{Injector, RECOVERY_TIMEOUT};
+use inject::{InjectedFault, Injector, RECOVERY_TIMEOUT};
 use network::Network;
 use tool::ToolError;
 
@@ -563,28 +563,8 @@ impl ChaosRun<'_> {
             };
             previous_fault = Some(fault);
 
-            let inject_and_heal = async {
-                self.timeline.lock().push(format!("{}  {fault} begins", Tick::now()));
-                let injected_fault = injector.inject(fault, cluster).await?;
-
-                let node_names: Vec<&str> =
-                    injected_fault.nodes.iter().map(|node| cluster.name(*node)).collect();
-                let now = Tick::now();
-                let node_names = node_names.join(", ");
-                self.timeline.lock().push(format!(
-                    "{now}  {fault} has ended: {node_names}: {}",
-                    injected_fault.observed_effect
-                ));
-
-                if injector.outdated_nodes.is_empty() && !self.is_upgraded.load(Relaxed) {
-                    wait_for_level(cluster).await?;
-                    self.is_upgraded.store(true, Relaxed);
-                }
-                anyhow::Ok((injected_fault, injector.run_without_faults(cluster).await?))
-            };
-
             // A failing system tool is an error of the harness. Any other error is a violation.
-            let (injected, gap) = match inject_and_heal.await {
+            let (injected, gap) = match self.inject_and_heal(&mut injector, fault, cluster).await {
                 Ok(outcome) => outcome,
                 Err(error) if error.is::<ToolError>() => return Err(error),
                 Err(error) => {
@@ -594,22 +574,60 @@ impl ChaosRun<'_> {
                 }
             };
 
-            let affects_all_nodes = injected.nodes.len() == cluster.len();
-            let node_names: Vec<&str> =
-                injected.nodes.iter().map(|node| cluster.name(*node)).collect();
-            let affected_nodes =
-                if affects_all_nodes { "all nodes".to_owned() } else { node_names.join(", ") };
-            log(&format!("{fault}: {affected_nodes}: {}", injected.observed_effect));
-
-            let mut report = self.report.lock();
-            let count = report.faults.entry(fault).or_default();
-            count.times += injected.times;
-            count.on_all_nodes += u64::from(affects_all_nodes);
-            if report.longest_gap.is_none_or(|(longest, _)| longest < gap) {
-                report.longest_gap = Some((gap, fault));
-            }
+            self.report_fault(fault, &injected, gap, cluster, log);
         }
         Ok(())
+    }
+
+    /// Injects one fault, and lets the cluster recover. Returns what was injected, and the longest
+    /// time without a successful write so far.
+    async fn inject_and_heal(
+        &self,
+        injector: &mut Injector<'_>,
+        fault: Fault,
+        cluster: &mut Cluster,
+    ) -> Result<(InjectedFault, Duration)> {
+        self.timeline.lock().push(format!("{}  {fault} begins", Tick::now()));
+        let injected_fault = injector.inject(fault, cluster).await?;
+
+        let node_names: Vec<&str> =
+            injected_fault.nodes.iter().map(|node| cluster.name(*node)).collect();
+        let now = Tick::now();
+        let node_names = node_names.join(", ");
+        self.timeline.lock().push(format!(
+            "{now}  {fault} has ended: {node_names}: {}",
+            injected_fault.observed_effect
+        ));
+
+        if injector.outdated_nodes.is_empty() && !self.is_upgraded.load(Relaxed) {
+            wait_for_level(cluster).await?;
+            self.is_upgraded.store(true, Relaxed);
+        }
+        Ok((injected_fault, injector.run_without_faults(cluster).await?))
+    }
+
+    /// Logs a fault from which the cluster has recovered, and adds it to the report.
+    fn report_fault(
+        &self,
+        fault: Fault,
+        injected: &InjectedFault,
+        gap: Duration,
+        cluster: &Cluster,
+        log: &impl Fn(&str),
+    ) {
+        let affects_all_nodes = injected.nodes.len() == cluster.len();
+        let node_names: Vec<&str> = injected.nodes.iter().map(|node| cluster.name(*node)).collect();
+        let affected_nodes =
+            if affects_all_nodes { "all nodes".to_owned() } else { node_names.join(", ") };
+        log(&format!("{fault}: {affected_nodes}: {}", injected.observed_effect));
+
+        let mut report = self.report.lock();
+        let count = report.faults.entry(fault).or_default();
+        count.times += injected.times;
+        count.on_all_nodes += u64::from(affects_all_nodes);
+        if report.longest_gap.is_none_or(|(longest, _)| longest < gap) {
+            report.longest_gap = Some((gap, fault));
+        }
     }
 }
 

@@ -195,6 +195,7 @@ async fn exercise_family(setup: Setup<'_>, object: u64) -> Result<usize> {
         };
         let timeout = caller.pick_timeout();
 
+        // The width of each range is that operation's share of the calls, in percent.
         match caller.rng.random_range(0..100) {
             0..60 => {
                 let request = Family::Rotate { presented: index, answer: None };
@@ -344,6 +345,7 @@ async fn exercise_record(setup: Setup<'_>, object: u64) -> Result<usize> {
         let tenant = caller.tenant_at_random_node();
         let timeout = caller.pick_timeout();
 
+        // The width of each range is that operation's share of the calls, in percent.
         match caller.rng.random_range(0..100) {
             0..45 => {
                 let value = next_value.fetch_add(1, Ordering::Relaxed);
@@ -410,6 +412,7 @@ async fn exercise_session(setup: Setup<'_>, object: u64) -> Result<usize> {
         let tenant = caller.tenant_at_random_node();
         let timeout = caller.pick_timeout();
 
+        // The width of each range is that operation's share of the calls, in percent.
         match caller.rng.random_range(0..100) {
             0..20 => {
                 let new = NewSession::new(session_id.as_str(), "alice");

@@ -273,21 +273,7 @@ fn is_dashed_value(command: &Command, word: &OsStr) -> bool {
 
 fn classify_dashed_word<'c>(command: &'c Command, text: &str) -> DashedWord<'c> {
     if let Some(long) = text.strip_prefix("--") {
-        let (name, value) = match long.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => (long, None),
-        };
-
-        let matches_name = |flag: &&Arg| {
-            let aliases = flag.get_all_aliases().unwrap_or_default();
-            flag.get_long() == Some(name) || aliases.contains(&name)
-        };
-        if let Some(flag) = command.get_arguments().find(matches_name) {
-            return DashedWord::Flag(flag, value);
-        }
-
-        let looks_like_flag = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
-        return if looks_like_flag { DashedWord::MisspelledFlag } else { DashedWord::Value };
+        return classify_long_word(command, long);
     }
 
     // The word begins with a single dash, so its first letter may be a short flag.
@@ -309,4 +295,23 @@ fn classify_dashed_word<'c>(command: &'c Command, text: &str) -> DashedWord<'c> 
         }
         _ => DashedWord::Value,
     }
+}
+
+/// Classifies a word that begins with `--`. `long` is the text after these dashes.
+fn classify_long_word<'c>(command: &'c Command, long: &str) -> DashedWord<'c> {
+    let (name, value) = match long.split_once('=') {
+        Some((name, value)) => (name, Some(value.to_owned())),
+        None => (long, None),
+    };
+
+    let matches_name = |flag: &&Arg| {
+        let aliases = flag.get_all_aliases().unwrap_or_default();
+        flag.get_long() == Some(name) || aliases.contains(&name)
+    };
+    if let Some(flag) = command.get_arguments().find(matches_name) {
+        return DashedWord::Flag(flag, value);
+    }
+
+    let looks_like_flag = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
+    if looks_like_flag { DashedWord::MisspelledFlag } else { DashedWord::Value }
 }

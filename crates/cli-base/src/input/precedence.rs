@@ -23,27 +23,14 @@ fn non_empty_var(name: impl AsRef<std::ffi::OsStr>) -> Option<String> {
 /// Adds the profile's flags to the command line, and disables overridden environment variables.
 pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     let command = arguments.command(root);
-    let find_flag = |name: &str| command.get_arguments().find(|arg| arg.get_long() == Some(name));
     // Commands that don't connect to a cluster have no `--profile` flag.
-    if find_flag("profile").is_none() || arguments.has_flag("help") {
+    if find_flag(command, "profile").is_none() || arguments.has_flag("help") {
         return Ok(());
     }
 
-    // Find the settings that the user has given by a flag or an environment variable.
-    let profile_name = arguments.value("profile");
-    let is_in_environment = |name: &str| {
-        let has_key = name == API_KEY_FLAG && non_empty_var(API_KEY_VAR).is_some();
-        profile_name.is_none()
-            && (has_key || find_flag(name).and_then(Arg::get_env).and_then(non_empty_var).is_some())
-    };
-    let explicit_flags: Vec<_> = PROFILE_FLAGS
-        .into_iter()
-        .filter(|name| arguments.has_flag(name) || is_in_environment(name))
-        .collect();
-
-    let needs_tenant =
-        find_flag("tenant").and_then(Arg::get_env).is_some() && !explicit_flags.contains(&"tenant");
-    let mut profile = match &profile_name {
+    let explicit_flags = explicit_flags(command, arguments);
+    let needs_tenant = has_variable(command, "tenant") && !explicit_flags.contains(&"tenant");
+    let mut profile = match &arguments.value("profile") {
         Some(name) => Profiles::load()?.get(name)?.clone(),
         None => implicit_profile(arguments.value("endpoint"), needs_tenant)?,
     };
@@ -59,15 +46,7 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
         !is_overridden
     });
 
-    // With `--profile`, ignore the environment variables for connection settings. With
-    // `--api-key-file`, ignore the environment variables for the client certificate.
-    if profile_name.is_some() {
-        arguments.ignore_flag_variables(PROFILE_FLAGS.into_iter().filter(|name| *name != "tenant"));
-    } else if arguments.has_flag(API_KEY_FLAG)
-        && !CERTIFICATE_FLAGS.iter().any(|name| arguments.has_flag(name))
-    {
-        arguments.ignore_flag_variables(CERTIFICATE_FLAGS);
-    }
+    ignore_overridden_variables(arguments);
 
     // A client certificate implies TLS. Keep TLS on even if an API key has overridden the
     // certificate, so that the key isn't sent in plaintext.
@@ -79,11 +58,53 @@ pub fn apply(root: &Command, arguments: &mut Arguments) -> Result<()> {
     // from an environment variable. Any other flag, such as `--tenant` of `access grant`, merely
     // shares its name with a profile setting, and means something else.
     for (name, value) in &profile {
-        if find_flag(name).and_then(Arg::get_env).is_some() {
+        if has_variable(command, name) {
             arguments.add_flag(name, value);
         }
     }
     Ok(())
+}
+
+fn find_flag<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
+    command.get_arguments().find(|arg| arg.get_long() == Some(name))
+}
+
+/// Returns whether `command` can also read the flag `name` from an environment variable.
+fn has_variable(command: &Command, name: &str) -> bool {
+    find_flag(command, name).and_then(Arg::get_env).is_some()
+}
+
+/// Returns whether an environment variable gives a value for the flag `name`.
+fn is_in_environment(command: &Command, name: &str) -> bool {
+    if name == API_KEY_FLAG && non_empty_var(API_KEY_VAR).is_some() {
+        return true;
+    }
+    let variable = find_flag(command, name).and_then(Arg::get_env);
+    variable.and_then(non_empty_var).is_some()
+}
+
+/// Returns the settings that override the profile: those on the command line and, without
+/// `--profile`, those in the environment.
+fn explicit_flags(command: &Command, arguments: &Arguments) -> Vec<&'static str> {
+    let uses_environment = arguments.value("profile").is_none();
+    let mut flags = Vec::new();
+    for name in PROFILE_FLAGS {
+        if arguments.has_flag(name) || (uses_environment && is_in_environment(command, name)) {
+            flags.push(name);
+        }
+    }
+    flags
+}
+
+/// With `--profile`, ignores the environment variables for connection settings. With
+/// `--api-key-file`, ignores those for the client certificate.
+fn ignore_overridden_variables(arguments: &mut Arguments) {
+    let has_certificate_flag = CERTIFICATE_FLAGS.iter().any(|name| arguments.has_flag(name));
+    if arguments.value("profile").is_some() {
+        arguments.ignore_flag_variables(PROFILE_FLAGS.into_iter().filter(|name| *name != "tenant"));
+    } else if arguments.has_flag(API_KEY_FLAG) && !has_certificate_flag {
+        arguments.ignore_flag_variables(CERTIFICATE_FLAGS);
+    }
 }
 
 /// Returns the profile to use without `--profile`: the one named in `JETON_PROFILE`, or else the

@@ -42,7 +42,8 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
             };
 
             // Continuation lines of a wrapped cell are indented to the start of its column.
-            row_text += &screen.paint(style, &wrap(cell, width).join(&format!("\n{:indent$}", "")));
+            let line_break = format!("\n{:indent$}", "");
+            row_text += &screen.paint(style, &wrap(cell, width).join(&line_break));
             row_text += &" ".repeat(width.saturating_sub(cell.width()) + COLUMN_GAP);
             indent += width + COLUMN_GAP;
         }
@@ -50,11 +51,13 @@ pub(super) fn render(headings: &[&str], rows: &[Vec<String>], screen: Screen) ->
     }
 
     // Tell the user which columns didn't fit.
-    let hidden = headings
-        .iter()
-        .enumerate()
-        .filter(|(index, _)| visible_columns.iter().all(|column| column.index != *index));
-    let hidden_headings: Vec<_> = hidden.map(|(_, heading)| *heading).collect();
+    let mut hidden_headings = Vec::new();
+    for (index, heading) in headings.iter().enumerate() {
+        let is_visible = visible_columns.iter().any(|column| column.index == index);
+        if !is_visible {
+            hidden_headings.push(*heading);
+        }
+    }
     if !hidden_headings.is_empty() && !rows.is_empty() {
         let hint = format!("A wider window or a pipe also shows {}.", hidden_headings.join(", "));
         text += &format!("{}\n", screen.paint(FAINT, &screen.fit(&hint)));

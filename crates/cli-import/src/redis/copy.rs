@@ -414,31 +414,36 @@ impl<'a> Copier<'a> {
         changes: &mut Vec<ChangedKey<'_>>,
         counts: &mut CopyPassCounts,
     ) -> Result<()> {
+        let mut conflicting_indexes = self.find_logged_out_sessions(changes).await?;
+        counts.logged_out += conflicting_indexes.len() as u64;
+        conflicting_indexes.extend(self.find_reassigned_copies(changes).await?);
+
+        // Remove from the back, so that the remaining indexes stay valid.
+        for index in conflicting_indexes.into_iter().rev() {
+            let change = changes.remove(index);
+            self.record_outcome(&change, CopyState::Foreign, false);
+        }
+        Ok(())
+    }
+
+    /// Returns the indexes of the new sessions whose user has logged out in the cluster after the
+    /// session's earliest possible login time. A session that names another user counts as new.
+    async fn find_logged_out_sessions(
+        &mut self,
+        changes: &[ChangedKey<'_>],
+    ) -> Result<BTreeSet<usize>> {
         let mut login_indexes = vec![];
         let mut logins = vec![];
-        let mut update_indexes = vec![];
-        let mut owner_queries = vec![];
-
-        // Prepare two batches of queries, and remember each query's index in `changes`. A session
-        // that is new or names another user is checked for a logout. An update is checked for the
-        // copy's current owner.
         for (index, ChangedKey { key, subject, previous, .. }) in changes.iter().enumerate() {
-            let is_new = previous.state == CopyState::Missing;
-            if let Some(subject) = subject
-                && (is_new || previous.subject_hash != Some(user_hash(&key.name, subject.as_str())))
-            {
+            let Some(subject) = subject else { continue };
+            let has_same_user =
+                previous.subject_hash == Some(user_hash(&key.name, subject.as_str()));
+            if previous.state == CopyState::Missing || !has_same_user {
                 login_indexes.push(index);
                 logins.push((subject, self.login_time(previous)));
             }
-
-            if !is_new && !self.owner_resolver.rules.is_empty() {
-                update_indexes.push(index);
-                owner_queries.push(command("JETON.OWNER", &key.name));
-            }
         }
 
-        // Don't copy a new session if its user has logged out in the cluster after the session's
-        // earliest possible login time.
         let logout_results = self.owner_resolver.are_logged_out(&logins).await?;
         let mut conflicting_indexes = BTreeSet::new();
         for (index, is_logged_out) in login_indexes.into_iter().zip(logout_results) {
@@ -446,12 +451,27 @@ impl<'a> Copier<'a> {
                 conflicting_indexes.insert(index);
             }
         }
-        counts.logged_out += conflicting_indexes.len() as u64;
+        Ok(conflicting_indexes)
+    }
 
-        // Don't overwrite a copy that an app has meanwhile assigned to another user in the cluster.
-        for (index, reply) in
-            update_indexes.into_iter().zip(self.target.pipeline(&owner_queries).await?)
-        {
+    /// Returns the indexes of the updates whose copy an app has meanwhile assigned to another user.
+    async fn find_reassigned_copies(
+        &mut self,
+        changes: &[ChangedKey<'_>],
+    ) -> Result<BTreeSet<usize>> {
+        let mut update_indexes = vec![];
+        let mut owner_queries = vec![];
+        for (index, change) in changes.iter().enumerate() {
+            let is_update = change.previous.state != CopyState::Missing;
+            if is_update && !self.owner_resolver.rules.is_empty() {
+                update_indexes.push(index);
+                owner_queries.push(command("JETON.OWNER", &change.key.name));
+            }
+        }
+
+        let replies = self.target.pipeline(&owner_queries).await?;
+        let mut conflicting_indexes = BTreeSet::new();
+        for (index, reply) in update_indexes.into_iter().zip(replies) {
             let ChangedKey { key, subject, previous, .. } = &changes[index];
             // The `JETON.OWNER` reply holds the key's state and subject. A key that the cluster
             // doesn't have can't belong to another user.
@@ -466,12 +486,7 @@ impl<'a> Copier<'a> {
             }
         }
 
-        // Remove from the back, so that the remaining indexes stay valid.
-        for index in conflicting_indexes.into_iter().rev() {
-            let change = changes.remove(index);
-            self.record_outcome(&change, CopyState::Foreign, false);
-        }
-        Ok(())
+        Ok(conflicting_indexes)
     }
 
     /// Returns the new state of a key whose copy could not be updated because the copy no longer

@@ -300,8 +300,8 @@ impl ColumnStats {
         self.refresh_type_count += u64::from(values::is_refresh_type(value));
         match &self.meaning {
             ColumnKind::Field(Field::Token, _) => {
-                self.has_non_hash_value |=
-                    value.len() != 64 || values::parse_digest(value).is_err();
+                let is_hex_sha256 = value.len() == 64 && values::parse_digest(value).is_ok();
+                self.has_non_hash_value |= !is_hex_sha256;
             }
             ColumnKind::Field(
                 Field::ExpiresAt | Field::IssuedAt | Field::Revoked | Field::Expired,
@@ -316,9 +316,9 @@ impl ColumnStats {
                 let is_status_value = value.len() < 16
                     && matches!(values::parse_status(value), Some(TokenState::Ended(_)));
                 let mentions_state = |name| value.to_ascii_lowercase().contains(name);
-                self.has_states |= is_status_value
-                    || value.starts_with(['{', '['])
-                        && STATES_IN_JSON.into_iter().any(mentions_state);
+                let is_json = value.starts_with(['{', '[']);
+                let has_state_in_json = is_json && STATES_IN_JSON.into_iter().any(mentions_state);
+                self.has_states |= is_status_value || has_state_in_json;
             }
             _ => {}
         }

@@ -106,15 +106,17 @@ impl RowParser {
 
     /// Parses a row. An error never contains the token.
     pub fn parse(&self, row: &Row) -> Result<RowContent, String> {
-        let cells = row.cells.iter().filter_map(|(column, value)| {
-            Some(Cell { column, field: self.columns.fields.get(column)?, value })
-        });
-        let cells: Vec<Cell<'_>> = cells.collect();
+        let mut cells = Vec::new();
+        for (column, value) in &row.cells {
+            if let Some(field) = self.columns.fields.get(column) {
+                cells.push(Cell { column, field, value });
+            }
+        }
 
         // Reject the row if the file may be cut off within a cell that the import reads. The
         // missing text might have marked the token as revoked.
         if row.may_be_truncated
-            && row.cells.last().is_some_and(|cell| self.columns.fields.contains_key(&cell.0))
+            && row.cells.last().is_some_and(|(column, _)| self.columns.fields.contains_key(column))
         {
             return Err("the file ends before its last value: if it is not cut off, add a line \
                         break at its end"

@@ -193,48 +193,8 @@ async fn verify(
     // to be missing from its log.
     let mut chains = fetch_chains(&admin, connection).await?;
 
-    let mut source_names = Vec::new();
-    let mut lines = Vec::new();
-    // The well-formed lines, each with its index in `lines`.
-    let mut parsed_lines = Vec::new();
-    // One error message for each member whose log can't be read.
-    let mut unchecked_logs = Vec::new();
-    let mut members = Vec::new();
-
-    for source in sources {
-        let file = source_names.len();
-        let first_index = lines.len();
-        source_names.push(source.to_string());
-        let read_future = source.for_each_line(connection, |line_number, line| {
-            let parsed_line = ParsedLine::parse(line);
-            lines.push(LogLine {
-                file,
-                line_number,
-                chain: parsed_line.as_ref().map(|parsed| parsed.line.chain),
-                sequence: parsed_line.as_ref().and_then(|parsed| parsed.sequence),
-                mac: parsed_line.as_ref().map(|parsed| parsed.line.code),
-                previous_mac: parsed_line.as_ref().and_then(|parsed| parsed.previous_mac),
-                removed_up_to: parsed_line.as_ref().and_then(|parsed| parsed.removed_through),
-                genuine: false,
-            });
-            if let Some(parsed) = parsed_line {
-                parsed_lines.push((lines.len() - 1, parsed.line));
-            }
-            Ok(())
-        });
-
-        match (read_future.await, source) {
-            (Ok(()), LogSource::Member(node, _)) => members.push(node),
-            (Err(error), LogSource::Member(..)) => {
-                // Discard the lines of the partly read log. Otherwise its unread lines would be
-                // reported as removed.
-                lines.truncate(first_index);
-                parsed_lines.retain(|(index, _)| *index < first_index);
-                unchecked_logs.push(format!("{}: {error:#}", source_names[file]));
-            }
-            (read, LogSource::File(_)) => read?,
-        }
-    }
+    let LogContents { source_names, mut lines, parsed_lines, unchecked_logs, members } =
+        read_logs(connection, sources).await?;
 
     // Let the cluster verify each line's MAC.
     wait_for_chains(&parsed_lines, &mut chains, &admin, connection).await?;
@@ -279,6 +239,63 @@ async fn verify(
         .notes(unchecked_logs.iter().map(|log| format!("not checked: {log}")))
         .json("unseen", unchecked_logs);
     Ok((printout, exit))
+}
+
+/// The audit logs that [`verify`] has read.
+#[derive(Default)]
+struct LogContents {
+    source_names: Vec<String>,
+    lines: Vec<LogLine>,
+    /// The well-formed lines, each with its index in `lines`.
+    parsed_lines: Vec<(usize, AuditLine)>,
+    /// One error message for each member whose log can't be read.
+    unchecked_logs: Vec<String>,
+    /// The ids of the members whose log was read completely.
+    members: Vec<u64>,
+}
+
+/// Reads and parses all logs. An unreadable file is an error, but an unreadable member is skipped.
+async fn read_logs(
+    connection: &Connection,
+    sources: Vec<LogSource>,
+) -> anyhow::Result<LogContents> {
+    let mut logs = LogContents::default();
+    for source in sources {
+        let file = logs.source_names.len();
+        let first_index = logs.lines.len();
+        logs.source_names.push(source.to_string());
+        let read_future = source.for_each_line(connection, |line_number, line| {
+            let parsed_line = ParsedLine::parse(line);
+            logs.lines.push(LogLine {
+                file,
+                line_number,
+                chain: parsed_line.as_ref().map(|parsed| parsed.line.chain),
+                sequence: parsed_line.as_ref().and_then(|parsed| parsed.sequence),
+                mac: parsed_line.as_ref().map(|parsed| parsed.line.code),
+                previous_mac: parsed_line.as_ref().and_then(|parsed| parsed.previous_mac),
+                removed_up_to: parsed_line.as_ref().and_then(|parsed| parsed.removed_through),
+                genuine: false,
+            });
+            if let Some(parsed) = parsed_line {
+                logs.parsed_lines.push((logs.lines.len() - 1, parsed.line));
+            }
+            Ok(())
+        });
+
+        match (read_future.await, source) {
+            (Ok(()), LogSource::Member(node, _)) => logs.members.push(node),
+            (Err(error), LogSource::Member(..)) => {
+                // Discard the lines of the partly read log. Otherwise its unread lines would be
+                // reported as removed.
+                logs.lines.truncate(first_index);
+                logs.parsed_lines.retain(|(index, _)| *index < first_index);
+                logs.unchecked_logs.push(format!("{}: {error:#}", logs.source_names[file]));
+            }
+            (read, LogSource::File(_)) => read?,
+        }
+    }
+
+    Ok(logs)
 }
 
 /// Fetches what the cluster has recorded about each audit log, by checking an empty list of lines.

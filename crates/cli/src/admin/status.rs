@@ -126,18 +126,7 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
 
     let problems =
         status.problems.iter().map(|problem| ProblemReport::from(problem.clone()).sentence());
-    // `status` reports an unresponsive member as a problem only after a few seconds. Add a note for
-    // each member that `overview` shows as unresponsive, but that `status` doesn't report yet.
-    let unreported_members = overview.members.iter().filter(|member| {
-        UNRESPONSIVE_STATES.contains(&&*member.state)
-            && status
-                .members
-                .iter()
-                .any(|peer| peer.node_id == member.node_id && peer.silent.is_none())
-    });
-    let unreported_notes: Vec<String> = unreported_members
-        .map(|member| format!("Node {} has not answered. Check whether it runs.", member.node_id))
-        .collect();
+    let unreported_notes = unreported_silence_notes(status, overview);
     // The tolerance doesn't reflect these members yet.
     let tolerance_note =
         if unreported_notes.is_empty() { status::tolerance_note(status) } else { None };
@@ -167,4 +156,20 @@ fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
         .json("active_sessions", overview.active_sessions)
         .json("calls_per_s", sample.map(|sample| sample.calls as f64 / SAMPLE_SECONDS as f64))
         .json("p99_us", sample.map(|sample| sample.p99_micros))
+}
+
+/// Returns a note for each member that `overview` shows as unresponsive, but `status` doesn't yet.
+/// The status reports such a member only after a few seconds.
+fn unreported_silence_notes(status: &ClusterStatus, overview: &Overview) -> Vec<String> {
+    let mut notes = Vec::new();
+    for member in &overview.members {
+        let id = member.node_id;
+        let is_unresponsive = UNRESPONSIVE_STATES.contains(&&*member.state);
+        let is_unreported =
+            status.members.iter().any(|peer| peer.node_id == id && peer.silent.is_none());
+        if is_unresponsive && is_unreported {
+            notes.push(format!("Node {id} has not answered. Check whether it runs."));
+        }
+    }
+    notes
 }

@@ -3,9 +3,12 @@
 
 mod key_owner;
 
+use std::time::Duration;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
+use jeton_client::admin::Admin;
 use serde_json::Value;
 
 use crate::data::ownerless;
@@ -65,59 +68,78 @@ pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow:
             format.print(&key_owner::fetch_owner(&args.connection, key).await?)?;
         }
         SubjectCommand::Export { named: SubjectArgs { subject, tenant } } => {
-            let mut previous_page = None;
-            let mut row_count = 0;
-            loop {
-                let page = admin
-                    .export_subject(&tenant, &subject, previous_page.as_ref(), timeout)
-                    .await?;
-                for row in &page.rows {
-                    let mut line: Value = serde_json::from_str(&row.json)?;
-                    if !row.payload.is_empty() {
-                        line["payload_base64"] = STANDARD.encode(&row.payload).into();
-                    }
-                    let has_reader = write(&format!("{line}\n"))?;
-                    if !has_reader {
-                        return Ok(Exit::Ok);
-                    }
-                }
-
-                row_count += page.rows.len();
-                if page.is_last() {
-                    break;
-                }
-                previous_page = Some(page);
-            }
-
-            print_stderr(&format!("{row_count} rows are about {subject}"));
+            export(&admin, &tenant, &subject, timeout).await?;
         }
         SubjectCommand::Erase { named: SubjectArgs { subject, tenant } } => {
-            let erasure = admin.erase_subject(&tenant, &subject, timeout).await?;
-            let gone_at = erasure.gone_at.0;
-            // The erasure leaves a revocation of the subject, which the cluster deletes at
-            // `gone_at`. Compute the hours until then, rounded up.
-            let hours = gone_at.saturating_sub(time::now().0).div_ceil(HOUR_MS);
-            let suspension_note = erasure.still_suspended.then(|| {
-                format!(
-                    "{subject} stays suspended, and the store keeps the name for that. To lift the \
-                     suspension: jeton resume --subject {subject} --tenant {tenant}"
-                )
-            });
-
-            let warning = ownerless::warning(&admin, &tenant, Some(&subject), timeout).await;
-            let printout = Printout::result("ERASED")
-                .field("subject", subject)
-                .field("tenant", tenant)
-                .field("rows", erasure.rows)
-                .json("gone_at_unix_ms", gone_at)
-                .json("still_suspended", erasure.still_suspended)
-                .note(format!(
-                    "\nThe revocation itself is kept for another {}, so that access tokens issued \
-                     before it are refused.",
-                    duration::format(hours * HOUR_MS)
-                ));
-            format.print(&printout.notes(suspension_note).and(warning))?;
+            format.print(&erase(&admin, &tenant, &subject, timeout).await?)?;
         }
     }
     Ok(Exit::Ok)
+}
+
+/// Prints all rows about a subject as lines of JSON. Stops early if standard output is closed.
+async fn export(
+    admin: &Admin,
+    tenant: &str,
+    subject: &str,
+    timeout: Duration,
+) -> anyhow::Result<()> {
+    let mut previous_page = None;
+    let mut row_count = 0;
+    loop {
+        let page = admin.export_subject(tenant, subject, previous_page.as_ref(), timeout).await?;
+        for row in &page.rows {
+            let mut line: Value = serde_json::from_str(&row.json)?;
+            if !row.payload.is_empty() {
+                line["payload_base64"] = STANDARD.encode(&row.payload).into();
+            }
+            let has_reader = write(&format!("{line}\n"))?;
+            if !has_reader {
+                return Ok(());
+            }
+        }
+
+        row_count += page.rows.len();
+        if page.is_last() {
+            break;
+        }
+        previous_page = Some(page);
+    }
+
+    print_stderr(&format!("{row_count} rows are about {subject}"));
+    Ok(())
+}
+
+/// Erases a subject, and returns a report that says which data remains.
+async fn erase(
+    admin: &Admin,
+    tenant: &str,
+    subject: &str,
+    timeout: Duration,
+) -> anyhow::Result<Printout> {
+    let erasure = admin.erase_subject(tenant, subject, timeout).await?;
+    let gone_at = erasure.gone_at.0;
+    // The erasure leaves a revocation of the subject, which the cluster deletes at
+    // `gone_at`. Compute the hours until then, rounded up.
+    let hours = gone_at.saturating_sub(time::now().0).div_ceil(HOUR_MS);
+    let suspension_note = erasure.still_suspended.then(|| {
+        format!(
+            "{subject} stays suspended, and the store keeps the name for that. To lift the \
+             suspension: jeton resume --subject {subject} --tenant {tenant}"
+        )
+    });
+
+    let warning = ownerless::warning(admin, tenant, Some(subject), timeout).await;
+    let printout = Printout::result("ERASED")
+        .field("subject", subject)
+        .field("tenant", tenant)
+        .field("rows", erasure.rows)
+        .json("gone_at_unix_ms", gone_at)
+        .json("still_suspended", erasure.still_suspended)
+        .note(format!(
+            "\nThe revocation itself is kept for another {}, so that access tokens issued \
+             before it are refused.",
+            duration::format(hours * HOUR_MS)
+        ));
+    Ok(printout.notes(suspension_note).and(warning))
 }

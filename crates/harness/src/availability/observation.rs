@@ -1,4 +1,8 @@
-//! Judges the writes and statuses that were seen while the faults stayed the same.
+//! Collects the writes and statuses that an [`AvailabilityProbe`](super::AvailabilityProbe) sees
+//! while the faults stay the same, and checks the [invariants](super) against them.
+//!
+//! "The check" is `jeton cluster check`. A *hand-over* moves the leadership away from a working
+//! leader, whereas a *failover* replaces a broken one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -52,6 +56,7 @@ struct Leader {
 struct HandOver {
     successor: usize,
     seen_at: Instant,
+    /// The number of nodes that served just before the hand-over.
     serving_before: usize,
 }
 
@@ -88,7 +93,7 @@ impl Observation {
     /// Returns the nodes that a test may now stop, because writes must survive the loss of any one
     /// of them. If the check says OK, these are the nodes that are most likely to disprove it.
     pub fn nodes_to_stop(&self) -> Vec<usize> {
-        if self.has_doubtful_ok() {
+        if self.check_contradicts_topology() {
             return self.topology.indispensable_nodes();
         }
         let mut nodes = self.topology.working_nodes();
@@ -137,10 +142,13 @@ impl Observation {
         Ok(())
     }
 
+    /// Records a new leader. Fails if a hand-over returns to a broken node too early.
     fn record_leader(&mut self, leader: Leader) -> Result<()> {
         let Some(previous) = self.leader.replace(leader) else { return Ok(()) };
         self.elections += 1;
         let now = Instant::now();
+
+        // A failover is no hand-over, so it may leave fewer nodes serving.
         if self.topology.broken_nodes.contains(&previous.node) {
             self.deposed_at.insert(previous.node, now);
             return Ok(());
@@ -156,14 +164,14 @@ impl Observation {
                 leader.node + 1
             );
         }
-        let serving_before = self.serving_since(now - SERVING_PERIOD);
+        let serving_before = self.count_serving_nodes(now - SERVING_PERIOD);
         let hand_over = HandOver { successor: leader.node, seen_at: now, serving_before };
         self.pending_hand_over.get_or_insert(hand_over);
         Ok(())
     }
 
     /// Fails if writes have paused for too long, at all nodes or after a hand-over.
-    pub(super) fn judge(&mut self) -> Result<()> {
+    pub(super) fn check_invariants(&mut self) -> Result<()> {
         self.update_write_gap();
         let gap = self.longest_write_gap;
         if gap > self.limits.write_gap && self.topology.has_working_majority() {
@@ -171,7 +179,7 @@ impl Observation {
         }
 
         if let Some(HandOver { successor, seen_at, serving_before }) = self.pending_hand_over {
-            let serving = self.serving_since(seen_at);
+            let serving = self.count_serving_nodes(seen_at);
             if serving >= serving_before {
                 self.pending_hand_over = None;
             } else if seen_at.elapsed() > self.limits.notice {
@@ -189,10 +197,11 @@ impl Observation {
     /// be tested at once.
     pub(super) fn is_complete(&self, duration: Duration) -> bool {
         self.pending_hand_over.is_none()
-            && (self.started_at.elapsed() >= duration || self.has_doubtful_ok())
+            && (self.started_at.elapsed() >= duration || self.check_contradicts_topology())
     }
 
-    fn has_doubtful_ok(&self) -> bool {
+    /// Returns whether the check says OK although the injected faults leave no node to spare.
+    fn check_contradicts_topology(&self) -> bool {
         self.check_says_ok && !self.topology.indispensable_nodes().is_empty()
     }
 
@@ -202,7 +211,8 @@ impl Observation {
         }
     }
 
-    fn serving_since(&self, since: Instant) -> usize {
+    /// Counts the nodes at which a successful write has started at or after `since`.
+    fn count_serving_nodes(&self, since: Instant) -> usize {
         self.served_at.values().filter(|served_at| **served_at >= since).count()
     }
 }

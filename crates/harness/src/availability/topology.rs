@@ -29,11 +29,15 @@ impl Topology {
         if nodes.len() * 2 <= self.voters {
             return false;
         }
-        match self.cut_links.iter().find(|link| link.iter().all(|end| nodes.contains(end))) {
-            // The majority can contain only one end of a cut link.
-            Some(link) => link.iter().any(|end| self.can_lose(*end)),
-            None => true,
+
+        for &[first, second] in &self.cut_links {
+            if nodes.contains(&first) && nodes.contains(&second) {
+                // The majority can contain only one end of a cut link, so try it without each end.
+                // The recursion handles the other cut links.
+                return self.can_lose(first) || self.can_lose(second);
+            }
         }
+        true
     }
 
     /// Returns whether a working majority remains without `node`.

@@ -114,12 +114,12 @@ impl Fault {
     /// # Errors
     /// Fails for an unknown name, with a message that lists the valid names.
     pub fn from_name(name: &str) -> Result<Self, String> {
-        Self::ALL.into_iter().chain([Self::None]).find(|fault| fault.name() == name).ok_or_else(
-            || {
-                let names = Self::ALL.map(Self::name).join(", ");
-                format!("unknown fault; choose from {names}, none")
-            },
-        )
+        let mut faults = Self::ALL.into_iter().chain([Self::None]);
+        if let Some(fault) = faults.find(|fault| fault.name() == name) {
+            return Ok(fault);
+        }
+        let names = Self::ALL.map(Self::name).join(", ");
+        Err(format!("unknown fault; choose from {names}, none"))
     }
 
     /// Returns whether the cluster must not react to this fault.

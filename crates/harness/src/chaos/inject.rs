@@ -514,9 +514,27 @@ impl std::fmt::Display for FileBit {
 
 impl FileBit {
     /// Chooses a random bit in data that the node reads at its next start. Skips zero bytes, which
-    /// may be free space, as well as temporary files and state files that the newest base file
-    /// supersedes.
+    /// may be free space.
     fn choose(data_dir: &Path, rng: &mut StdRng) -> Result<Self> {
+        let mut files = Self::files_read_at_start(data_dir)?;
+
+        // Take the first non-zero byte after a random offset in a random file, wrapping around.
+        files.shuffle(rng);
+        for file in files {
+            let mut bytes = Vec::new();
+            OpenOptions::new().read(true).open(&file)?.read_to_end(&mut bytes)?;
+            let start = rng.random_range(0..=bytes.len());
+            let mut offsets = (start..bytes.len()).chain(0..start);
+            if let Some(offset) = offsets.find(|offset| bytes[*offset] != 0) {
+                return Ok(Self { file, offset: offset as u64, mask: 1 << rng.random_range(0..8) });
+            }
+        }
+        bail!("{} has no data", data_dir.display())
+    }
+
+    /// Lists the files that a node reads when it starts. A *base file* is a full copy of the state,
+    /// so the newest one supersedes all older state files.
+    fn files_read_at_start(data_dir: &Path) -> Result<Vec<PathBuf>> {
         let list_files = |part: &str| -> Result<Vec<PathBuf>> {
             let entries =
                 std::fs::read_dir(data_dir.join(part)).context("can't list a directory")?;
@@ -543,18 +561,7 @@ impl FileBit {
         // Skip sled's directory, which a node discards without reading after it was killed.
         files.retain(|path| !path.is_dir());
 
-        // Take the first non-zero byte after a random offset in a random file, wrapping around.
-        files.shuffle(rng);
-        for file in files {
-            let mut bytes = Vec::new();
-            OpenOptions::new().read(true).open(&file)?.read_to_end(&mut bytes)?;
-            let start = rng.random_range(0..=bytes.len());
-            let mut offsets = (start..bytes.len()).chain(0..start);
-            if let Some(offset) = offsets.find(|offset| bytes[*offset] != 0) {
-                return Ok(Self { file, offset: offset as u64, mask: 1 << rng.random_range(0..8) });
-            }
-        }
-        bail!("{} has no data", data_dir.display())
+        Ok(files)
     }
 
     /// Flips the bit. A second call restores it.

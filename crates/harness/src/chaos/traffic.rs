@@ -66,6 +66,7 @@ impl TrafficRule {
     fn drop_above(node: usize, load: &str, limit: u32) -> Result<Self, ToolError> {
         let port = switch_port(node);
         let callers = u32::from(address(SWITCH_INDEX));
+        // Each instruction is "OPCODE SKIP_IF_TRUE SKIP_IF_FALSE OPERAND", in decimal.
         let program = [
             "32 0 0 30",                  // Load the destination address.
             &format!("21 3 0 {callers}"), // Pass if it is the callers' address.

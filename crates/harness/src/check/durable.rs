@@ -62,9 +62,10 @@ fn check_head(
         return Some((Rule::Lost, detail));
     }
 
-    if node_generation > acknowledged_generation
-        && !(may_have_rotated && node_generation == acknowledged_generation.next())
-    {
+    // A rotation whose response was lost leaves the node one generation ahead of the callers.
+    let follows_lost_response =
+        may_have_rotated && node_generation == acknowledged_generation.next();
+    if node_generation > acknowledged_generation && !follows_lost_response {
         let detail = format!(
             "{node} has head {}, but callers only received {}",
             node_generation.0, acknowledged_generation.0
@@ -87,10 +88,11 @@ fn check_responses(trace: &FamilyTrace<'_>, newest: Generation, report: &mut Che
             ObservedRotation::Refused(refusal) => {
                 format!("generation {} was refused: {refusal}", rotation.presented.0)
             }
-            ObservedRotation::Superseded { head }
-                if rotation.caller == Caller::Owner
-                    && (*head <= rotation.presented || *head > newest.next()) =>
-            {
+            ObservedRotation::Superseded { head } if rotation.caller == Caller::Owner => {
+                let is_possible_head = rotation.presented < *head && *head <= newest.next();
+                if is_possible_head {
+                    continue;
+                }
                 format!("generation {} superseded by {}", rotation.presented.0, head.0)
             }
             _ => continue,

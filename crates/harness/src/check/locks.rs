@@ -49,8 +49,7 @@ fn check_guarded_writes(history: &History, report: &mut CheckReport) {
 
     // Group the successful writes by lock and record version. A successful write also proves that
     // its fence was granted, so add that fence to `fences`.
-    let mut records: BTreeMap<&LockName, BTreeMap<u64, (&GuardedWrite, GuardedVersion)>> =
-        BTreeMap::new();
+    let mut records: BTreeMap<&LockName, WritesByVersion<'_>> = BTreeMap::new();
     for write in &history.guarded {
         let lock = &write.lock;
         let Some(written_version) = write.written else { continue };
@@ -64,32 +63,48 @@ fn check_guarded_writes(history: &History, report: &mut CheckReport) {
     }
 
     for (lock, versions) in &records {
-        for ((earlier_write, earlier), (later_write, later)) in
-            versions.values().zip(versions.values().skip(1))
-        {
-            if later_write.fence < earlier_write.fence || later.position <= earlier.position {
-                let detail = format!(
-                    "{lock}: a write with fence {} overwrote one with fence {}",
-                    later_write.fence.0, earlier_write.fence.0
-                );
-                report.add(Rule::StaleWrite, detail, &[earlier_write, later_write]);
-            }
+        check_write_order(lock, versions, report);
+        check_fences_are_current(lock, versions, &fences[lock], report);
+    }
+}
+
+/// The successful writes to one guarded record, by the version that each has produced.
+type WritesByVersion<'a> = BTreeMap<u64, (&'a GuardedWrite, GuardedVersion)>;
+
+/// Checks that each version has a later position than its predecessor, and no smaller fence.
+fn check_write_order(lock: &LockName, versions: &WritesByVersion<'_>, report: &mut CheckReport) {
+    let consecutive_writes = versions.values().zip(versions.values().skip(1));
+    for ((earlier_write, earlier), (later_write, later)) in consecutive_writes {
+        if later_write.fence < earlier_write.fence || later.position <= earlier.position {
+            let detail = format!(
+                "{lock}: a write with fence {} overwrote one with fence {}",
+                later_write.fence.0, earlier_write.fence.0
+            );
+            report.add(Rule::StaleWrite, detail, &[earlier_write, later_write]);
         }
+    }
+}
 
-        // A fence equals the position at which its holder acquired the lock. So the position of a
-        // valid write is greater than the write's fence, and no other fence of the lock lies
-        // between the two.
-        for (write, written) in versions.values() {
-            let fence = write.fence.0;
-            let position = written.position.0;
+/// Checks that each write has used the newest of the `fences` that were granted before it.
+fn check_fences_are_current(
+    lock: &LockName,
+    versions: &WritesByVersion<'_>,
+    fences: &BTreeSet<u64>,
+    report: &mut CheckReport,
+) {
+    // A fence equals the position at which its holder acquired the lock. So the position of a
+    // valid write is greater than the write's fence, and no other fence of the lock lies
+    // between the two.
+    for (write, written) in versions.values() {
+        let fence = write.fence.0;
+        let position = written.position.0;
 
-            // Search for a newer fence that was granted before the write. `max` prevents an
-            // inverted range, which would panic, if the write's position is not above its fence.
-            let newer_fence = fences[lock].range(fence + 1..position.max(fence + 1)).next();
-            if position <= fence || newer_fence.is_some() {
-                let detail = format!("{lock}: {fence} wrote at {position}, after {newer_fence:?}");
-                report.add(Rule::StaleWrite, detail, &[write]);
-            }
+        // Search for a newer fence that was granted before the write. `max` prevents an
+        // inverted range, which would panic, if the write's position is not above its fence.
+        let newer_fence = fences.range(fence + 1..position.max(fence + 1)).next();
+        if position <= fence || newer_fence.is_some() {
+            let detail = format!("{lock}: {fence} wrote at {position}, after {newer_fence:?}");
+            report.add(Rule::StaleWrite, detail, &[write]);
         }
     }
 }

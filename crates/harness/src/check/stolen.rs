@@ -7,7 +7,7 @@ use crate::history::{Caller, ObservedFamily, ObservedRotation};
 /// Checks that no thief received a token. Once a thief has a response, the family must be inactive
 /// on every node, and no later call on the family may succeed.
 pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
-    for theft in trace.family.rotations.iter().filter(|r| r.caller == Caller::Thief) {
+    for theft in trace.family.rotations.iter().filter(|rotation| rotation.caller == Caller::Thief) {
         let is_theft_detected = match &theft.seen {
             ObservedRotation::Reused { revoked: true } | ObservedRotation::Revoked { .. } => true,
             // An unknown outcome or an unexpected refusal doesn't show whether the cluster detected
@@ -33,9 +33,14 @@ pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
         }
 
         // No rotation that began after the detection may succeed.
-        let mut later_rotations =
-            trace.family.rotations.iter().filter(|r| r.call.invoked > theft.call.returned);
-        if let Some(successful_rotation) = later_rotations.find(|r| r.seen.successor().is_some()) {
+        let mut later_rotations = trace
+            .family
+            .rotations
+            .iter()
+            .filter(|rotation| rotation.call.invoked > theft.call.returned);
+        if let Some(successful_rotation) =
+            later_rotations.find(|rotation| rotation.seen.successor().is_some())
+        {
             let detail =
                 format!("generation {} succeeded after a theft", successful_rotation.presented.0);
             report.violations.push(trace.violation_at(

@@ -85,21 +85,19 @@ impl Operation for Lock {
                 }
             }
             Self::Look { held: None } => unchanged_if(lock.held_by.is_none()),
-            Self::Look { held: Some((holder, fence)) } => match lock.held_by {
-                Some((by, known_fence))
-                    if by == holder
-                        && known_fence.is_none_or(|known_fence| known_fence == fence) =>
-                {
-                    // If no earlier response has reported the current holder's fence, check that
-                    // this fence exceeds the fences of all earlier holders.
-                    let fence_grows = known_fence.is_some() || fence > lock.fence;
-                    if !fence_grows {
-                        return Vec::new();
-                    }
-                    vec![LockState { held_by: Some((holder, Some(fence))), fence }]
+            Self::Look { held: Some((holder, fence)) } => {
+                let Some((current_holder, known_fence)) = lock.held_by else { return Vec::new() };
+                let is_fence_possible = match known_fence {
+                    Some(known_fence) => fence == known_fence,
+                    // No response has reported this holder's fence yet. It must exceed the fences
+                    // of all earlier holders.
+                    None => fence > lock.fence,
+                };
+                if holder != current_holder || !is_fence_possible {
+                    return Vec::new();
                 }
-                _ => Vec::new(),
-            },
+                vec![LockState { held_by: Some((holder, Some(fence))), fence }]
+            }
         }
     }
 

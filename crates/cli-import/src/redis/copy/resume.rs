@@ -157,8 +157,9 @@ impl Copier<'_> {
 
         // A restart may have rolled Redis back to older data. So treat Redis as newer than the copy
         // only if Redis hasn't restarted since the key was copied, or if `--again` is set.
-        let is_source_trusted = self.recreates_copies
-            || old.incarnation.is_some() && old.incarnation == self.incarnation(shard);
+        let is_same_redis_run =
+            old.incarnation.is_some() && old.incarnation == self.incarnation(shard);
+        let is_source_trusted = self.recreates_copies || is_same_redis_run;
 
         // Expiry times are measured over the network, so two runs of the import never get exactly
         // the same time. Treat a small difference as no change.
@@ -184,12 +185,13 @@ impl Copier<'_> {
         // and `JETON.ADOPT` has not assigned the copy to that user. Only rewriting the copy can set
         // its owner. With `--again`, force the rewrite by recording 0 as the value's hash, so that
         // the value seems to have changed.
-        if has_copy && has_same_value && subject_hash.is_some() && subject_hash != old.subject {
-            counts.uncertain += u64::from(!self.recreates_copies);
-            return Some(TrackedRedisKey {
-                value: if self.recreates_copies { 0 } else { value },
-                ..restored_entry
-            });
+        let has_new_owner = subject_hash.is_some() && subject_hash != old.subject;
+        if has_copy && has_same_value && has_new_owner {
+            if self.recreates_copies {
+                return Some(TrackedRedisKey { value: 0, ..restored_entry });
+            }
+            counts.uncertain += 1;
+            return Some(restored_entry);
         }
 
         if has_copy && (has_same_value || is_source_trusted) {
@@ -215,7 +217,8 @@ impl Copier<'_> {
         }
 
         // In all remaining cases, the key's copy no longer exists in the cluster.
-        if self.recreates_copies || old.stage == KeyImportStage::Deleted && is_source_trusted {
+        let was_recreated_in_redis = old.stage == KeyImportStage::Deleted && is_source_trusted;
+        if self.recreates_copies || was_recreated_in_redis {
             return None;
         }
 

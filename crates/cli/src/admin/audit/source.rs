@@ -3,7 +3,7 @@
 use std::fmt;
 use std::fs::OpenOptions;
 use std::io::{BufRead as _, BufReader};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use jeton_client::Error;
@@ -70,7 +70,7 @@ impl LogSource {
         mut on_line: impl FnMut(u64, &[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut line_number = 0;
-        let mut handle_line = |line: &[u8]| {
+        let handle_line = |line: &[u8]| {
             line_number += 1;
             let line = line.strip_suffix(b"\r").unwrap_or(line);
             let line =
@@ -89,48 +89,59 @@ impl LogSource {
         };
 
         match self {
-            Self::File(file) => {
-                let open_result = OpenOptions::new().read(true).open(file);
-                let mut reader =
-                    BufReader::new(open_result.with_context(|| file.display().to_string())?);
-                let mut line = Vec::new();
-                while reader.read_until(b'\n', &mut line)? > 0 {
-                    handle_line(line.strip_suffix(b"\n").unwrap_or(&line))?;
-                    line.clear();
-                }
-            }
-            Self::Member(_, address) => {
-                let admin = connect::client(&connection.with_endpoint(address)).await?.admin();
-                let mut chunks = match admin.audit_log(connection.timeout).await {
-                    // Keep only the error's cause, because the calling function adds the node's
-                    // name to the message.
-                    Err(Error::Unavailable { why }) => {
-                        bail!("{}", why.split_once(": ").map_or(&*why, |(_, reason)| reason))
-                    }
-                    chunks => chunks?,
-                };
-
-                // A chunk may end in the middle of a line, so buffer the incomplete rest.
-                let mut buffer: Vec<u8> = Vec::new();
-                while let Some(chunk) = chunks.next().await? {
-                    buffer.extend_from_slice(&chunk);
-                    let complete_len = buffer
-                        .iter()
-                        .rposition(|byte| *byte == b'\n')
-                        .map_or(0, |offset| offset + 1);
-                    for line in buffer[..complete_len].split_inclusive(|byte| *byte == b'\n') {
-                        handle_line(line.strip_suffix(b"\n").unwrap_or(line))?;
-                    }
-                    buffer.drain(..complete_len);
-                }
-
-                if !buffer.is_empty() {
-                    handle_line(&buffer)?;
-                }
-            }
+            Self::File(file) => read_file(file, handle_line),
+            Self::Member(_, address) => read_from_member(connection, address, handle_line).await,
         }
-        Ok(())
     }
+}
+
+/// Passes each line of a file to `handle_line`, without its line feed.
+fn read_file(
+    file: &Path,
+    mut handle_line: impl FnMut(&[u8]) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let open_result = OpenOptions::new().read(true).open(file);
+    let mut reader = BufReader::new(open_result.with_context(|| file.display().to_string())?);
+    let mut line = Vec::new();
+    while reader.read_until(b'\n', &mut line)? > 0 {
+        handle_line(line.strip_suffix(b"\n").unwrap_or(&line))?;
+        line.clear();
+    }
+    Ok(())
+}
+
+/// Downloads a node's audit log, and passes each line to `handle_line`, without its line feed.
+async fn read_from_member(
+    connection: &Connection,
+    address: &str,
+    mut handle_line: impl FnMut(&[u8]) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let admin = connect::client(&connection.with_endpoint(address)).await?.admin();
+    let mut chunks = match admin.audit_log(connection.timeout).await {
+        // Keep only the error's cause, because the calling function adds the node's
+        // name to the message.
+        Err(Error::Unavailable { why }) => {
+            bail!("{}", why.split_once(": ").map_or(&*why, |(_, reason)| reason))
+        }
+        chunks => chunks?,
+    };
+
+    // A chunk may end in the middle of a line, so buffer the incomplete rest.
+    let mut buffer: Vec<u8> = Vec::new();
+    while let Some(chunk) = chunks.next().await? {
+        buffer.extend_from_slice(&chunk);
+        let complete_len =
+            buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |offset| offset + 1);
+        for line in buffer[..complete_len].split_inclusive(|byte| *byte == b'\n') {
+            handle_line(line.strip_suffix(b"\n").unwrap_or(line))?;
+        }
+        buffer.drain(..complete_len);
+    }
+
+    if !buffer.is_empty() {
+        handle_line(&buffer)?;
+    }
+    Ok(())
 }
 
 /// The fields of an audit line that verification needs.

@@ -182,12 +182,34 @@ pub fn find_faults(
     chains: &[AuditChain],
     allow_missing_prefix: bool,
 ) -> Vec<Fault> {
-    let mut runs_by_chain: BTreeMap<ChainId, Vec<LineRun<'_>>> = BTreeMap::new();
     let mut faults = Vec::new();
+    let mut runs_by_chain = group_by_chain(lines, &mut faults);
 
-    // Group the lines by MAC chain, that is, by the log that they belong to. The chain id in a
-    // forged line can't be trusted, so assign such a line to the chain of the preceding genuine
-    // line.
+    for chain in chains {
+        let runs = runs_by_chain.remove(&chain.chain).unwrap_or_default();
+        if runs.is_empty() && allow_missing_prefix {
+            continue;
+        }
+
+        check_chain(chain, runs, allow_missing_prefix, &mut faults);
+    }
+
+    // The remaining lines claim to belong to audit logs that the cluster has never recorded, so
+    // report them as inserted.
+    for line in runs_by_chain.into_values().flatten().flat_map(|run| run.lines) {
+        faults.push(Fault::Inserted { location: line.location() });
+    }
+
+    faults
+}
+
+/// Groups lines by MAC chain, that is, by the log that they belong to. The chain id in a forged
+/// line can't be trusted, so such a line joins the chain of the preceding genuine line.
+fn group_by_chain<'a>(
+    lines: &'a [LogLine],
+    faults: &mut Vec<Fault>,
+) -> BTreeMap<ChainId, Vec<LineRun<'a>>> {
+    let mut runs_by_chain: BTreeMap<ChainId, Vec<LineRun<'_>>> = BTreeMap::new();
     for file in lines.chunk_by(|one, other| one.file == other.file) {
         let first_genuine_chain = file.iter().find(|line| line.genuine).and_then(|line| line.chain);
         let mut current_chain =
@@ -208,49 +230,40 @@ pub fn find_faults(
         }
     }
 
-    // Check each chain that the cluster knows, in the order of its sequence numbers.
-    for chain in chains {
-        let mut runs = runs_by_chain.remove(&chain.chain).unwrap_or_default();
-        if runs.is_empty() && allow_missing_prefix {
-            continue;
-        }
+    runs_by_chain
+}
 
-        runs.sort_by_key(|run| run.first_sequence);
-        let first_sequence = runs.first().map_or(1, |run| run.first_sequence);
+/// Checks the lines of one chain that the cluster knows, in the order of their sequence numbers.
+fn check_chain(
+    chain: &AuditChain,
+    mut runs: Vec<LineRun<'_>>,
+    allow_missing_prefix: bool,
+    faults: &mut Vec<Fault>,
+) {
+    runs.sort_by_key(|run| run.first_sequence);
+    let first_sequence = runs.first().map_or(1, |run| run.first_sequence);
 
-        // If a genuine line reports that the node has deleted old lines, don't report the old lines
-        // as missing. If they still exist, check them like any other line.
-        let genuine_lines = runs.iter().flat_map(|run| &run.lines).filter(|line| line.genuine);
-        let last_removed = genuine_lines.filter_map(|line| line.removed_up_to).max().unwrap_or(0);
-        let next_sequence = if allow_missing_prefix {
-            first_sequence
-        } else {
-            first_sequence.min(last_removed + 1)
-        };
+    // If a genuine line reports that the node has deleted old lines, don't report the old lines
+    // as missing. If they still exist, check them like any other line.
+    let genuine_lines = runs.iter().flat_map(|run| &run.lines).filter(|line| line.genuine);
+    let last_removed = genuine_lines.filter_map(|line| line.removed_up_to).max().unwrap_or(0);
+    let next_sequence =
+        if allow_missing_prefix { first_sequence } else { first_sequence.min(last_removed + 1) };
 
-        let mut checker = ChainCheck {
-            chain,
-            next_sequence,
-            last_genuine: None,
-            forged_lines: VecDeque::new(),
-            faults: &mut faults,
-        };
-        for line in runs.into_iter().flat_map(|run| run.lines) {
-            checker.check_line(line);
-        }
-
-        // If the cluster has recorded more lines than this log contains, report the lines that are
-        // missing at the end.
-        checker.report_gaps((chain.sequence + 1).max(checker.next_sequence), GapPlace::AtEnd);
+    let mut checker = ChainCheck {
+        chain,
+        next_sequence,
+        last_genuine: None,
+        forged_lines: VecDeque::new(),
+        faults,
+    };
+    for line in runs.into_iter().flat_map(|run| run.lines) {
+        checker.check_line(line);
     }
 
-    // The remaining lines claim to belong to audit logs that the cluster has never recorded, so
-    // report them as inserted.
-    for line in runs_by_chain.into_values().flatten().flat_map(|run| run.lines) {
-        faults.push(Fault::Inserted { location: line.location() });
-    }
-
-    faults
+    // If the cluster has recorded more lines than this log contains, report the lines that are
+    // missing at the end.
+    checker.report_gaps((chain.sequence + 1).max(checker.next_sequence), GapPlace::AtEnd);
 }
 
 /// Where in a log lines are missing. Lines that are missing at its end count as a truncation.

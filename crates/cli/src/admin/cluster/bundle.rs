@@ -23,20 +23,7 @@ use jeton_cli_base::output::{Format, Printout};
 pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::Result<Exit> {
     let (_, check_report) = check::check_endpoints(connection).await;
 
-    // Fetch the member list from the first endpoint that responds, and add every member's address
-    // to the endpoints.
-    let mut endpoints = connection.endpoints.clone();
-    for endpoint in &connection.endpoints {
-        let Ok(status) = connect::status(&connection.with_endpoint(endpoint)).await else {
-            continue;
-        };
-        let members = status.members.into_iter().map(|member| member.client_address);
-        endpoints.extend(members.filter(|address| !address.is_empty()));
-        break;
-    }
-
-    let mut seen_endpoints = BTreeSet::new();
-    endpoints.retain(|endpoint| seen_endpoints.insert(endpoint.clone()));
+    let endpoints = discover_endpoints(connection).await;
     let nodes =
         join_all(endpoints.iter().map(|endpoint| fetch_diagnostics(connection, endpoint))).await;
 
@@ -100,6 +87,24 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
         .note(note);
     format.print(&printout)?;
     Ok(Exit::Ok)
+}
+
+/// Returns the configured endpoints and the members' addresses, without duplicates. The first
+/// endpoint that responds supplies the list of members.
+async fn discover_endpoints(connection: &Connection) -> Vec<String> {
+    let mut endpoints = connection.endpoints.clone();
+    for endpoint in &connection.endpoints {
+        let Ok(status) = connect::status(&connection.with_endpoint(endpoint)).await else {
+            continue;
+        };
+        let members = status.members.into_iter().map(|member| member.client_address);
+        endpoints.extend(members.filter(|address| !address.is_empty()));
+        break;
+    }
+
+    let mut seen_endpoints = BTreeSet::new();
+    endpoints.retain(|endpoint| seen_endpoints.insert(endpoint.clone()));
+    endpoints
 }
 
 /// Fetches the status and diagnostics of one node.

@@ -40,15 +40,18 @@ async fn decide(connection: &Connection, node: u64) -> StopDecision {
     let blocker = find_restart_blocker(&responses, node);
 
     let evaluation = check::evaluate_statuses(responses);
-    let (endpoint, status) = match &evaluation.source {
-        Some((endpoint, status)) if status.not_ready.is_none() && status.leader_id.is_some() => {
-            (endpoint, status)
-        }
-        _ if matches!(evaluation.result, CheckStatus::Unknown) => {
-            return unknown(evaluation.summary());
-        }
-        _ => return refusal(CheckStatus::Critical, node, &evaluation.summary()),
+    if matches!(evaluation.result, CheckStatus::Unknown) {
+        return unknown(evaluation.summary());
+    }
+
+    // No node may be stopped while the cluster doesn't serve.
+    let Some((endpoint, status)) = &evaluation.source else {
+        return refusal(CheckStatus::Critical, node, &evaluation.summary());
     };
+    if status.not_ready.is_some() || status.leader_id.is_none() {
+        return refusal(CheckStatus::Critical, node, &evaluation.summary());
+    }
+
     if check::lacks_leader_report(status) {
         return unknown(evaluation.summary());
     }
@@ -118,7 +121,8 @@ fn why_no_majority_remains(
         ));
     }
 
-    // The list of members doesn't show the two voter sets of a change, but the tolerance does.
+    // During a membership change, Raft needs a majority of both the old and the new voters. The
+    // list of members doesn't show these two sets, but the failure tolerance accounts for them.
     let is_counted = voters().any(|voter| voter.node_id == node && voter.healthy == Some(true));
     if is_counted && status.failure_tolerance == Some(0) {
         return Some("a change of the members needs its vote".to_owned());

@@ -2,6 +2,8 @@
 //!
 //! The nodes detect the problems. This command only queries several nodes and selects the most
 //! authoritative response: that of a ready node, preferably the leader.
+//!
+//! The *failure tolerance* is the number of voters that may still fail without an outage.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -139,65 +141,30 @@ pub fn evaluate_statuses(responses: Vec<EndpointStatus>) -> Evaluation {
         }
     }
 
-    // Sort the most reliable status first: prefer ready nodes, then nodes whose release measures
-    // the tolerance, then the leader, then nodes that know a leader, then the latest term.
-    reachable_nodes.sort_by_key(|(_, status)| {
-        let is_leader = status.leader_id == Some(status.node_id);
-        let knows_leader = status.leader_id.is_some();
-        let is_ready = status.not_ready.is_none();
-        let knows_tolerance = status.failure_tolerance.is_some();
-        std::cmp::Reverse((is_ready, knows_tolerance, is_leader, knows_leader, status.term))
-    });
+    sort_by_authority(&mut reachable_nodes);
     let mut reachable_nodes = reachable_nodes.into_iter();
     let Some((endpoint, best_status)) = reachable_nodes.next() else {
-        // If a node denies access, the node is running, but this command can't determine its
-        // health.
-        let check_status = if failures.iter().any(|(_, failure)| failure.is_access_denied) {
-            CheckStatus::Unknown
-        } else {
-            CheckStatus::Critical
-        };
-        let problems = failures
-            .into_iter()
-            .map(|(endpoint, failure)| no_response_problem("CRITICAL", &endpoint, failure));
-        return Evaluation { result: check_status, problems: problems.collect(), source: None };
+        return evaluate_without_status(failures);
     };
 
     // Collect the problems of the other endpoints, except for problems that `best_status` already
     // reports.
-    let is_ready = best_status.not_ready.is_none();
-    let is_reported_silent = |endpoint: &String| {
-        let mut unresponsive_members =
-            best_status.members.iter().filter(|member| member.silent.is_some());
-        unresponsive_members.any(|member| member.client_address == *endpoint)
-    };
     let mut other_endpoint_problems = Vec::new();
     for (other_endpoint, status) in reachable_nodes {
         if status.cluster != best_status.cluster && status.cluster.is_some() {
             let problems = vec![cluster_mismatch_problem(&endpoint, &other_endpoint)];
             return Evaluation { result: CheckStatus::Unknown, problems, source: None };
         }
-        // If the node that returned `best_status` is ready, that status lists all cluster-wide
-        // problems. So if another node is not ready, it has a local problem or is stopping. Report
-        // that only as a warning.
-        if is_ready && let Some(reason) = status.not_ready {
-            let node_problem = status.problems.into_iter().next().map(ProblemReport::from);
-            other_endpoint_problems.push(not_ready_problem(
-                "WARNING",
-                &other_endpoint,
-                node_problem.unwrap_or_else(|| not_started_problem(reason)),
-            ));
-        } else if is_ready {
-            other_endpoint_problems.extend(unrelayed_problems(status, &best_status));
-        }
+        other_endpoint_problems.extend(local_problems(&other_endpoint, status, &best_status));
     }
 
-    let unreachable_endpoints: Vec<_> =
-        failures.iter().map(|(endpoint, _)| endpoint.clone()).collect();
-    let failures = failures.into_iter().filter(|(endpoint, _)| !is_reported_silent(endpoint));
-    other_endpoint_problems.extend(
-        failures.map(|(endpoint, failure)| no_response_problem("WARNING", &endpoint, failure)),
-    );
+    let mut unreachable_endpoints = Vec::new();
+    for (other_endpoint, failure) in failures {
+        if !is_reported_silent(&other_endpoint, &best_status) {
+            other_endpoint_problems.push(no_response_problem("WARNING", &other_endpoint, failure));
+        }
+        unreachable_endpoints.push(other_endpoint);
+    }
 
     let mut problems = list_problems(&endpoint, best_status.clone(), &unreachable_endpoints);
     problems.extend(other_endpoint_problems);
@@ -210,6 +177,60 @@ pub fn evaluate_statuses(responses: Vec<EndpointStatus>) -> Evaluation {
         CheckStatus::Warning
     };
     Evaluation { result: check_status, problems, source: Some((endpoint, best_status)) }
+}
+
+/// Sorts the most reliable status first: ready nodes, then nodes whose release measures
+/// the tolerance, then the leader, then nodes that know a leader, then the latest term.
+fn sort_by_authority(statuses: &mut [(String, ClusterStatus)]) {
+    statuses.sort_by_key(|(_, status)| {
+        let is_leader = status.leader_id == Some(status.node_id);
+        let knows_leader = status.leader_id.is_some();
+        let is_ready = status.not_ready.is_none();
+        let knows_tolerance = status.failure_tolerance.is_some();
+        std::cmp::Reverse((is_ready, knows_tolerance, is_leader, knows_leader, status.term))
+    });
+}
+
+/// Evaluates a check in which no endpoint has returned a status.
+fn evaluate_without_status(failures: Vec<(String, StatusError)>) -> Evaluation {
+    // If a node denies access, the node is running, but this command can't determine its
+    // health.
+    let check_status = if failures.iter().any(|(_, failure)| failure.is_access_denied) {
+        CheckStatus::Unknown
+    } else {
+        CheckStatus::Critical
+    };
+    let problems = failures
+        .into_iter()
+        .map(|(endpoint, failure)| no_response_problem("CRITICAL", &endpoint, failure));
+    Evaluation { result: check_status, problems: problems.collect(), source: None }
+}
+
+/// Returns whether `status` already reports that the member at `endpoint` doesn't respond.
+fn is_reported_silent(endpoint: &str, status: &ClusterStatus) -> bool {
+    status.members.iter().any(|member| member.client_address == endpoint && member.silent.is_some())
+}
+
+/// Returns the problems that only the node at `endpoint` reports.
+fn local_problems(
+    endpoint: &str,
+    status: ClusterStatus,
+    best_status: &ClusterStatus,
+) -> Vec<ProblemReport> {
+    if best_status.not_ready.is_some() {
+        // No node is ready, and `best_status` gives the reason.
+        return Vec::new();
+    }
+    let Some(reason) = status.not_ready.clone() else {
+        return unrelayed_problems(status, best_status);
+    };
+
+    // Another node is ready, so this one has a local problem or is stopping. That is a warning.
+    let worst = match status.problems.into_iter().next() {
+        Some(problem) => ProblemReport::from(problem),
+        None => not_started_problem(reason),
+    };
+    vec![not_ready_problem("WARNING", endpoint, worst)]
 }
 
 /// Returns a node's own problems of the kinds that `best_status` lacks. A leader of an older

@@ -284,17 +284,22 @@ async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Re
             Some(deadline) => deadline.saturating_duration_since(Instant::now()),
             None => delays.kill_after,
         };
-        let all_exited = async {
-            while process_tree::signal_descendants(guard_pid, Signal::TERM) > 0 {
-                sleep_until(Instant::now() + KILL_POLL_INTERVAL * 10).await;
-            }
-        };
-        if timeout(remaining_time, all_exited).await.is_err() {
-            kill_descendants(guard_pid).await;
-        }
+        stop_descendants(guard_pid, remaining_time).await;
     }
 
     Ok(shell_exit_code(status))
+}
+
+/// Sends SIGTERM to all descendants until they have exited, and SIGKILL after `remaining_time`.
+async fn stop_descendants(guard_pid: u32, remaining_time: Duration) {
+    let all_exited = async {
+        while process_tree::signal_descendants(guard_pid, Signal::TERM) > 0 {
+            sleep_until(Instant::now() + KILL_POLL_INTERVAL * 10).await;
+        }
+    };
+    if timeout(remaining_time, all_exited).await.is_err() {
+        kill_descendants(guard_pid).await;
+    }
 }
 
 #[cfg(test)]

@@ -17,13 +17,13 @@ pub struct LoginListing {
     /// The logins that are records or Redis keys.
     pub web_sessions: Vec<LoginSummary>,
     /// Why the listing may lack some web sessions.
-    pub gap: Option<String>,
+    pub incomplete_note: Option<String>,
     /// The cluster's warning about the tenant's logins without an owner.
     pub ownerless: Option<String>,
 }
 
 impl LoginListing {
-    /// Lists a user's logins of these kinds. A failure is reported in [`Self::gap`].
+    /// Lists a user's logins of these kinds. A failure is reported in [`Self::incomplete_note`].
     pub async fn fetch(
         admin: &Admin,
         tenant: &str,
@@ -34,7 +34,8 @@ impl LoginListing {
         let mut listing = Self::default();
         for kind in kinds {
             if let Err(error) = listing.add_kind(admin, tenant, subject, *kind, timeout).await {
-                listing.gap = Some(format!("The user's logins can't all be listed: {error}."));
+                listing.incomplete_note =
+                    Some(format!("The user's logins can't all be listed: {error}."));
                 break;
             }
         }
@@ -64,14 +65,16 @@ impl LoginListing {
             logins.extend(page.items.into_iter().filter(|login| !login.auxiliary));
             self.ownerless = non_empty(&page.ownerless).map(str::to_owned);
             if !page.gap.is_empty() {
-                self.gap = Some(page.gap);
+                self.incomplete_note = Some(page.gap);
             }
 
             page_token = page.next_page_token;
             if page_token.is_empty() {
-                break;
+                return Ok(());
             }
         }
+
+        self.incomplete_note = Some("The user has too many logins to list them all.".to_owned());
         Ok(())
     }
 }

@@ -44,12 +44,14 @@ enum ActiveImpairment {
 }
 
 impl Injector<'_> {
+    /// Begins a fault, checks the invariants while it lasts, and repairs the cluster.
     pub(super) async fn inject_partial_failure(
         &mut self,
         fault: Fault,
         cluster: &mut Cluster,
     ) -> Result<InjectedFault> {
         if self.expects_no_alarm() && self.plan.round_trips.is_some() {
+            // Let the leadership reach the best region first, or that move would be a false alarm.
             sleep(PLACEMENT_TIME).await;
         }
         let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
@@ -67,14 +69,15 @@ impl Injector<'_> {
         let started_at = Instant::now();
         let mut active_impairments = Vec::new();
         for impairment in impairments {
-            active_impairments.push(self.begin(impairment, cluster).await?);
+            active_impairments.push(self.begin_impairment(impairment, cluster).await?);
         }
-        let verdict = self.judge(&probe, &topology, self.duration(fault), cluster).await;
+        let verdict =
+            self.check_availability(&probe, &topology, self.fault_duration(fault), cluster).await;
 
         // Repair the cluster even after a violation, so that the workloads can finish.
         let mut effects = vec![format!("{} s", started_at.elapsed().as_secs())];
         for impairment in active_impairments {
-            effects.push(self.end(impairment, cluster).await?);
+            effects.push(self.end_impairment(impairment, cluster).await?);
         }
         let effects = effects.join(", ");
         let verdict = verdict.with_context(|| effects.clone())?;
@@ -89,7 +92,7 @@ impl Injector<'_> {
     }
 
     /// Checks the invariants for `duration`. Returns a description of what the cluster did.
-    async fn judge(
+    async fn check_availability(
         &mut self,
         probe: &AvailabilityProbe,
         topology: &Topology,
@@ -130,7 +133,7 @@ impl Injector<'_> {
         if fault == Fault::Double { limits.with_slow_failover() } else { limits }
     }
 
-    fn duration(&self, fault: Fault) -> Duration {
+    fn fault_duration(&self, fault: Fault) -> Duration {
         let share = |percent: u32| FAULT_DURATION_MAX.min(self.plan.duration * percent / 100);
         match fault {
             _ if self.expects_no_alarm() => self.plan.duration,
@@ -149,23 +152,26 @@ impl Injector<'_> {
             Fault::SlowLink => vec![Impairment::SlowLink(follower)],
             Fault::CutLink => vec![Impairment::CutLink([follower, self.choose_peer(follower)])],
             Fault::PacketLoss => vec![Impairment::PacketLoss],
-            Fault::Double => {
-                let node = if self.rng.random() { leader } else { follower };
-                let peer = self.choose_peer(node);
-                let mut network_faults =
-                    vec![Impairment::PacketLoss, Impairment::CutLink([node, peer])];
-                // Five nodes keep a majority without two of them.
-                if self.plan.nodes >= 5 {
-                    network_faults.push(Impairment::LargePackets(peer));
-                    network_faults.push(Impairment::SlowLink(peer));
-                }
-                let network_fault = network_faults[self.rng.random_range(0..network_faults.len())];
-                vec![network_fault, Impairment::HungDisk(node)]
-            }
+            Fault::Double => self.choose_double_fault(leader, follower),
             _ => Vec::new(),
         }
     }
 
+    /// Chooses a hung disk and a network fault that together leave a majority working.
+    fn choose_double_fault(&mut self, leader: usize, follower: usize) -> Vec<Impairment> {
+        let node = if self.rng.random() { leader } else { follower };
+        let peer = self.choose_peer(node);
+        let mut network_faults = vec![Impairment::PacketLoss, Impairment::CutLink([node, peer])];
+        // Five nodes keep a majority without two of them.
+        if self.plan.nodes >= 5 {
+            network_faults.push(Impairment::LargePackets(peer));
+            network_faults.push(Impairment::SlowLink(peer));
+        }
+        let network_fault = network_faults[self.rng.random_range(0..network_faults.len())];
+        vec![network_fault, Impairment::HungDisk(node)]
+    }
+
+    /// Returns a random node other than `node`.
     fn choose_peer(&mut self, node: usize) -> usize {
         (node + self.rng.random_range(1..self.plan.nodes)) % self.plan.nodes
     }
@@ -174,7 +180,7 @@ impl Injector<'_> {
         self.resources.network.as_ref().context("no network to cut")
     }
 
-    async fn begin(
+    async fn begin_impairment(
         &self,
         impairment: Impairment,
         cluster: &mut Cluster,
@@ -211,7 +217,11 @@ impl Injector<'_> {
     }
 
     /// Ends an impairment, and returns the proof of its effect.
-    async fn end(&self, impairment: ActiveImpairment, cluster: &mut Cluster) -> Result<String> {
+    async fn end_impairment(
+        &self,
+        impairment: ActiveImpairment,
+        cluster: &mut Cluster,
+    ) -> Result<String> {
         match impairment {
             ActiveImpairment::HungDisk(disk) => {
                 disk.resume().await?;
