@@ -1,4 +1,4 @@
-"""Tests Authlib's grants in servers that fail, or that are set up wrongly."""
+"""Tests Authlib's grants in servers that fail, or that save their tokens elsewhere."""
 
 from __future__ import annotations
 
@@ -19,8 +19,10 @@ pytest.importorskip("authlib")
 
 import flask
 from authlib.integrations.flask_oauth2 import AuthorizationServer
+from authlib.oauth2.rfc6749 import AccessDeniedError
 
-from jeton.authlib import RefreshTokenGrant, Store
+from jeton.authlib import AuthorizationCodeGrant, RefreshTokenGrant, Store
+from jeton.flask import JetonSessions
 
 pytestmark = [pytest.mark.always, pytest.mark.xdist_group("adapters")]
 
@@ -44,10 +46,32 @@ def refresh(store: Store, token: str, *extensions: Any, save_token: Any = None) 
         return server.create_token_response().json
 
 
-def test_grant_fails_if_the_server_saves_its_tokens_elsewhere(acme: Tenant) -> None:
-    token = acme.create_family(USER.id, "web").token.expose()
-    with pytest.raises(RuntimeError, match="save_token"):
-        refresh(Store(acme, load_user=lambda _: USER), token, save_token=Mock())
+@pytest.mark.parametrize("rotates", [True, False])
+def test_code_works_once_if_the_server_saves_its_tokens_elsewhere(
+    acme: Tenant, rotates: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    store = Store(acme, load_user=lambda _: USER)
+    app = flask.Flask("tests")
+    app.config["OAUTH2_REFRESH_TOKEN_GENERATOR"] = True
+    database: list[dict[str, Any]] = []
+    server = AuthorizationServer(app, lambda _: CLIENT, lambda token, _: database.append({**token}))
+    server.register_grant(store.bind(AuthorizationCodeGrant))
+    if rotates:
+        server.register_grant(store.bind(RefreshTokenGrant))
+    code = token_urlsafe()
+    payload = SimpleNamespace(data={}, redirect_uri=None)
+    store.save_code(code, SimpleNamespace(client=CLIENT, user=USER, payload=payload, scope=""))
+
+    form = {"grant_type": "authorization_code", "code": code}
+    with app.test_request_context("https://id/token", method="POST", data=form, auth=("web", "s")):
+        token = server.create_token_response().json
+        assert server.create_token_response().json["error"] == "invalid_grant"
+    if rotates:
+        successor = refresh(store, token["refresh_token"], save_token=Mock())
+        assert acme.validate(successor["refresh_token"])
+    else:
+        assert token == database[0]
+    assert caplog.text.count("outside Jeton") == 1
 
 
 def test_login_survives_a_failure_after_the_rotation(acme: Tenant) -> None:
@@ -74,3 +98,18 @@ def test_code_keeps_when_and_how_the_user_logged_in(acme: Tenant, auth_time: int
     )
     code = store.query_code(text, CLIENT)
     assert (code.get_auth_time(), code.get_acr(), code.get_amr()) == (auth_time, "mfa", ["otp"])
+
+
+def test_logout_after_the_read_of_the_web_session_refuses_the_code(
+    acme: Tenant, nodes: Cluster
+) -> None:
+    store = Store(acme, load_user=lambda _: USER)
+    app = flask.Flask("tests")
+    app.session_interface = JetonSessions(acme, user=True)
+    payload = SimpleNamespace(data={}, redirect_uri="https://web", state="")
+    request = SimpleNamespace(client=CLIENT, user=USER, payload=payload, scope="")
+    with app.test_request_context():
+        request._request = flask.request
+        nodes.expect("revoke", "--tenant", "acme", "--subject", USER.id)
+        with store.authenticating(), pytest.raises(AccessDeniedError):
+            store.save_code(token_urlsafe(), request)

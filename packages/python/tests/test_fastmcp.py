@@ -255,3 +255,72 @@ def test_login_survives_a_failure_after_the_rotation(nodes: Cluster) -> None:
             with patch.object(server.auth._rotated_refresh_store, "put", side_effect=outage):
                 assert post(web, "/token", client, **form).status_code == 500
             refresh(web, client, token)
+
+
+def test_login_survives_a_suspension_during_the_upstream_refresh(nodes: Cluster) -> None:
+    presented: list[str] = []
+
+    def rotating(path: str, body: bytes) -> bytes:
+        presented.extend(parse_qs(body.decode()).get("refresh_token", []))
+        if len(presented) == 1:
+            nodes.expect("suspend", "--tenant", "acme", "--subject", "paused")
+        tokens = {"access_token": "upstream-paused", "refresh_token": f"r{len(presented)}"}
+        return json.dumps({**tokens, "token_type": "Bearer", "expires_in": 3600}).encode()
+
+    with answering(rotating) as other:
+        server = replica("http://127.0.0.1:1", ",".join(nodes.endpoints), other, user=True)
+        with serving(server.http_app()) as url, httpx.Client(base_url=url, timeout=60) as web:
+            client = register(web)
+            token = log_in(web, client, "paused")
+            form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
+            assert post(web, "/token", client, **form).json()["error"] == "invalid_grant"
+            nodes.expect("resume", "--tenant", "acme", "--subject", "paused")
+            refresh(web, client, refresh(web, client, token))
+    assert presented == ["r0", "r1", "r2"]
+
+
+def test_grace_repeats_no_spent_or_revoked_successor(nodes: Cluster) -> None:
+    with answering(upstream) as other:
+        server = replica("http://127.0.0.1:1", ",".join(nodes.endpoints), other, user=True)
+        with serving(server.http_app()) as url, httpx.Client(base_url=url, timeout=60) as web:
+            client = register(web)
+
+            def error_of(token: dict[str, Any]) -> Any:
+                form = {"grant_type": "refresh_token", "refresh_token": token["refresh_token"]}
+                return post(web, "/token", client, **form).json().get("error")
+
+            first = log_in(web, client, "slow")
+            second = refresh(web, client, first)
+            refresh(web, client, second)
+            assert error_of(first) == "invalid_grant"
+            assert error_of(second) is None
+            nodes.expect("revoke", "--tenant", "acme", "--subject", "slow")
+            assert error_of(second) == "invalid_grant"
+
+
+def test_concurrent_exchanges_of_a_code_store_one_login(nodes: Cluster) -> None:
+    with answering(upstream) as other, ThreadPoolExecutor(4) as pool:
+        server = replica("http://127.0.0.1:1", ",".join(nodes.endpoints), other, user=True)
+        with serving(server.http_app()) as url, httpx.Client(base_url=url, timeout=60) as web:
+            client = register(web)
+            login = Login(web, client)
+            sent = {"code": "hasty", "state": login.sent["state"]}
+            form = login.form(parameters(web.get("/auth/callback", params=sent))["code"])
+            responses = pool.map(lambda _: post(web, "/token", client, **form), range(4))
+            assert sorted(response.status_code for response in responses) == [200, 401, 401, 401]
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as operator:
+        found = operator.tenant("acme").revoke_where(subject="hasty", dry_run=True)
+    assert found.matched.records == 1
+
+
+def test_expiring_client_survives_a_logout_of_all_users(nodes: Cluster) -> None:
+    nodes.expect("tenant", "create", "everybody")
+    with answering(upstream) as other:
+        shared = "http://127.0.0.1:1", ",".join(nodes.endpoints), other
+        server = replica(*shared, tenant="everybody", client_registration_ttl_seconds=3600)
+        with serving(server.http_app()) as url, httpx.Client(base_url=url, timeout=60) as web:
+            client = register(web)
+            token = log_in(web, client, "alice")
+            nodes.expect("revoke", "--tenant", "everybody", "--all-users", "--yes")
+            assert call(web, token).status_code == 401
+            refresh(web, client, log_in(web, client, "alice"))

@@ -80,7 +80,8 @@ def open_browser(acme: Tenant, **options: Any) -> Any:
     @app.post("/clear")
     def clear() -> str:
         flask.session.clear()
-        return ""
+        # A template looks at the user, too.
+        return flask_login.current_user.get_id() or ""
 
     @app.get("/me")
     def me() -> str:
@@ -131,19 +132,23 @@ def test_only_the_request_that_logged_the_user_out_may_log_them_in(acme: Tenant)
     assert browser.get("/me").text == name
 
 
-@pytest.mark.parametrize("has_position", [True, False])
-def test_remember_me_cookie_follows_suspensions_and_logouts(
-    acme: Tenant, has_position: bool
-) -> None:
+def remember(browser: Any, name: str, is_older: bool = False) -> str:
+    """Leaves only a "remember me" cookie in the browser, and returns its value."""
+    if is_older:
+        browser.set_cookie("remember_token", flask_login.encode_cookie(name, key="of tests"))
+    else:
+        browser.post(f"/login/{name}?remember")
+        browser.delete_cookie("session")
+    return str(browser.get_cookie("remember_token").value)
+
+
+@pytest.mark.parametrize("is_older", [True, False])
+def test_remember_me_cookie_follows_suspensions_and_logouts(acme: Tenant, is_older: bool) -> None:
     name = token_hex()
     browser = open_browser(acme, user=True)
-    if has_position:
+    if not is_older:
         acme.log_out(name)
-    browser.post(f"/login/{name}?remember")
-    if not has_position:
-        browser.delete_cookie("remember_token_position")
-
-    browser.delete_cookie("session")
+    remember(browser, name, is_older)
     acme.suspend(subject=name)
     assert browser.get("/me").text == ""
     acme.resume(subject=name)
@@ -156,7 +161,90 @@ def test_remember_me_cookie_follows_suspensions_and_logouts(
     # A slow response would delete the cookie of the browser's next login.
     assert "remember_token" not in str(late.headers)
     browser.post(f"/login/{name}")
-    assert browser.get_cookie("remember_token") is None
+    browser.delete_cookie("session")
+    assert browser.get("/me").text == ""
+
+
+@pytest.mark.parametrize("is_older", [True, False])
+@pytest.mark.parametrize("user", [True, False])
+@pytest.mark.parametrize("logout", ["/logout", "/clear", "/login/another?remember"])
+def test_logout_ends_a_stolen_remember_me_cookie(
+    acme: Tenant, logout: str, user: bool, is_older: bool
+) -> None:
+    name = token_hex()
+    browser, early_thief, late_thief, phone = (open_browser(acme, user=user) for _ in range(4))
+    remember(phone, name)
+    stolen = remember(browser, name, is_older)
+    late_thief.set_cookie("remember_token", stolen)
+    if not is_older:
+        early_thief.set_cookie("remember_token", stolen)
+        assert early_thief.get("/me").text == name
+
+    browser.post(logout)
+    assert early_thief.get("/me").text == late_thief.get("/me").text == ""
+    assert phone.get("/me").text == name
+    browser.delete_cookie("session")
+    assert browser.get("/me").text == ("another" if "another" in logout else "")
+
+
+@pytest.mark.parametrize("is_older", [True, False])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "reauthenticate {}",
+        "subject erase {}",
+        "revoke --subject {} --device laptop",
+        "revoke --subject {} --ip 10.0.0.2",
+    ],
+)
+def test_operator_ends_a_remembered_login(
+    acme: Tenant, nodes: Cluster, command: str, is_older: bool
+) -> None:
+    name = token_hex()
+    address = "10.0.0.1"
+    browser = open_browser(acme, user=True, origin=lambda _: jeton.Origin(address, "laptop"))
+    remember(browser, name, is_older)
+    address = "10.0.0.2"
+    assert browser.get("/me").text == name
+    nodes.expect(*command.format(name).split(), "--tenant", "acme")
+    address = "10.0.0.3"
+    assert browser.get("/me").text == ""
+
+
+def test_slow_request_cannot_renew_a_remembered_login_after_the_logout(acme: Tenant) -> None:
+    browser, slow_tab = (open_browser(acme, user=True) for _ in range(2))
+    slow_tab.application.config["REMEMBER_COOKIE_REFRESH_EACH_REQUEST"] = True
+    slow_tab.application.get("/slow")(lambda: browser.post("/logout").text)
+    browser.post(f"/login/{token_hex()}?remember")
+    for cookie in ("session", "remember_token"):
+        slow_tab.set_cookie(cookie, browser.get_cookie(cookie).value)
+    assert browser.get_cookie("remember_token").value in slow_tab.get("/me").headers["Set-Cookie"]
+    assert "Set-Cookie" not in slow_tab.get("/slow").headers
+    assert slow_tab.get("/me").text == ""
+
+
+def test_strong_protection_keeps_a_suspended_login(acme: Tenant) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=True)
+    browser.application.config["SESSION_PROTECTION"] = "strong"
+    browser.post(f"/login/{name}?remember")
+    acme.suspend(subject=name)
+    browser.post("/set?csrf=1")
+    assert "Set-Cookie" not in browser.get("/me").headers
+    acme.resume(subject=name)
+    assert browser.get("/me").text == name
+
+
+def test_removing_a_custom_key_ends_a_suspended_session(acme: Tenant) -> None:
+    name = token_hex()
+    browser = open_browser(acme, user=lambda session: session.get("account"))
+    browser.post(f"/set?account={name}")
+    cookie = browser.get_cookie("session").value
+    acme.suspend(subject=name)
+    with browser.session_transaction() as session:
+        session.pop("account", None)
+    acme.resume(subject=name)
+    assert not acme.get_record("web/session", cookie)
 
 
 def test_concurrent_logout_ends_a_login_by_get(acme: Tenant) -> None:
@@ -178,7 +266,7 @@ def test_late_request_cannot_restore_a_remembered_login(
     phone.post(f"/login/{name}?remember")
     phone.delete_cookie("session")
     browser.post(f"/login/{name}?remember")
-    for cookie in ("session", "remember_token", "remember_token_position"):
+    for cookie in ("session", "remember_token"):
         late_tab.set_cookie(cookie, browser.get_cookie(cookie).value)
 
     if is_suspended:

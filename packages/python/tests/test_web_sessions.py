@@ -31,9 +31,12 @@ from django.contrib.auth import (
     update_session_auth_hash,
     user_logged_in,
 )
+from django.contrib.sessions.backends import cache
+from django.contrib.sessions.backends.base import UpdateError
 from django.contrib.sessions.exceptions import SessionInterrupted
 from django.core.handlers.wsgi import WSGIHandler
 from django.http import HttpRequest, JsonResponse
+from django.test import override_settings
 from django.urls import path
 from starlette.applications import Starlette
 from starlette.requests import Request
@@ -88,7 +91,7 @@ def act(session: Any, user: str, action: str, asked: dict[str, str]) -> dict[str
         # Log out, and then store a message in the session.
         del session[user]
         session["flash"] = "bye"
-    elif action == "logout":
+    elif action in ("logout", "clear"):
         session.clear()
     elif action in ("leave", "pop"):
         session.pop(user, None)
@@ -282,6 +285,9 @@ def test_django_cycle_key_cannot_restore_a_session_after_a_logout(nodes: Cluster
         assert slow[SESSION_KEY] == "alice"
 
         session.flush()
+        for _ in range(3):
+            with pytest.raises(UpdateError):
+                slow.save()
         with pytest.raises(SessionInterrupted):
             slow.cycle_key()
 
@@ -309,7 +315,7 @@ def test_django_cycle_key_cannot_restore_a_session_of_a_revoked_subject(
         assert SESSION_KEY not in SessionStore(slow.session_key)
 
 
-@pytest.mark.parametrize("action", ["logout", "leave", "me"])
+@pytest.mark.parametrize("action", ["logout", "leave", "pop", "clear", "login?as=bob", "me"])
 def test_suspended_session_works_again_after_resume_unless_the_user_logged_out(
     site: Site, nodes: Cluster, action: str
 ) -> None:
@@ -319,9 +325,84 @@ def test_suspended_session_works_again_after_resume_unless_the_user_logged_out(
     with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
         acme = client.tenant("acme").strict()
         jeton.unwrap(acme.suspend(subject=name))
-        assert user(site.visit(f"/{action}", dict(browser))) is None
+        assert user(site.visit(f"/{action}", dict(browser))) != name
         jeton.unwrap(acme.resume(subject=name))
     assert user(site.visit("/me", browser)) == (name if action == "me" else None)
+
+
+def test_suspended_session_survives_writes_and_a_refused_login(site: Site, nodes: Cluster) -> None:
+    browser: dict[str, str] = {}
+    name = jeton.OpaqueToken().expose()
+    before = site.visit(f"/login?as={name}", browser)
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
+        client.tenant("acme").suspend(subject=name)
+        assert "set-cookie" not in site.ask("/me", browser).headers
+        for text in ("first", "second"):
+            site.visit(f"/note?text={text}", browser)
+            assert site.visit("/me", browser) == {"note": text}
+        assert "set-cookie" not in site.ask(f"/login?as={name}", browser).headers
+        client.tenant("acme").resume(subject=name)
+    assert site.visit("/me", browser) == before
+
+
+@pytest.mark.parametrize("has_ended", [True, False])
+def test_late_write_leaves_the_cookie_of_a_newer_login(
+    site: Site, has_ended: bool, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if request.node.callspec.params["site"] == "django":
+        monkeypatch.setattr(settings, "MIDDLEWARE", ["jeton.django.SessionMiddleware"])
+        site = ThreadedSite(WSGIHandler())
+    old: dict[str, str] = {}
+    site.visit("/note?text=early", old)
+    if has_ended:
+        site.ask("/logout", old)
+    site.ask("/login?as=alice", old)
+    assert "set-cookie" not in site.ask("/note?text=late", old).headers
+    assert site.visit("/me", old) == {"note": "late"}
+
+
+@pytest.mark.parametrize("has_new_key", [True, False])
+def test_django_logout_ends_concurrent_rotations(nodes: Cluster, has_new_key: bool) -> None:
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
+        django_app(client.tenant("acme"))
+        from jeton.django import SessionStore
+
+        session = SessionStore()
+        session[SESSION_KEY] = "alice"
+        session.create()
+        first, second, slow = (SessionStore(session.session_key) for _ in range(3))
+        assert first[SESSION_KEY] == second[SESSION_KEY] == slow[SESSION_KEY]
+        first.cycle_key()
+        second.cycle_key()
+
+        SessionStore((first if has_new_key else session).session_key).flush()
+        assert SESSION_KEY not in SessionStore(second.session_key)
+        with pytest.raises(SessionInterrupted):
+            slow.cycle_key()
+
+
+@pytest.mark.parametrize("command", ["log_out", "require_reauthentication", "suspend"])
+def test_django_session_of_the_previous_engine_moves_once_and_follows_earlier_logouts(
+    nodes: Cluster, command: str
+) -> None:
+    with jeton.sync.Client(nodes.endpoints, timeout=60) as client:
+        acme = client.tenant("acme")
+        site = ThreadedSite(django_app(acme))
+        previous = cache.SessionStore()
+        name = previous[SESSION_KEY] = jeton.OpaqueToken().expose()
+        previous.create()
+        browser = {"sessionid": previous.session_key}
+
+        with override_settings(JETON_PREVIOUS_ENGINE=cache.__name__):
+            getattr(acme, command)(subject=name)
+            assert user(site.visit("/me", browser)) is None
+            acme.resume(subject=name)
+            assert user(site.visit("/me", browser)) == (name if command == "suspend" else None)
+            assert not previous.exists(previous.session_key)
+
+            site.ask("/logout", browser)
+            previous.save(must_create=True)
+            assert user(site.visit("/me", browser)) is None
 
 
 def test_django_deletes_the_cookie_of_a_missing_session_only_at_a_logout(

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 BEFORE_ALL_LOGOUTS = 1
 """The position of a login whose start is unknown."""
+REQUEST_KEY = "jeton.authentication"
+"""Where a session adapter leaves its `Authentication` in a request's environment or scope."""
 _PAGE_VIEW_TIMEOUT = 2.0
 """The longest that an outage delays a page that may not need the cluster at all, in seconds."""
 
@@ -53,6 +55,19 @@ class Authentication:
             self.position = self.position or await self._tenant.position(timeout=_PAGE_VIEW_TIMEOUT)
         except Error:
             self.position = BEFORE_ALL_LOGOUTS
+
+    def include_session(self, request: object) -> None:
+        """Moves the start back to the read of the request's session, which may name the user."""
+        for name in ("META", "environ", "scope"):
+            values = getattr(request, name, None)
+            earlier = values.get(REQUEST_KEY) if isinstance(values, dict) else None
+            # Another client may use another cluster, whose positions mean nothing here.
+            if earlier is None or earlier._tenant._core is not self._tenant._core:
+                continue
+            is_known = earlier.position not in (None, BEFORE_ALL_LOGOUTS)
+            if is_known and earlier._tenant.name == self._tenant.name:
+                self.position = min(self.position or earlier.position, earlier.position)
+                self._own_logouts = earlier._own_logouts | self._own_logouts
 
     async def position_for(self, subject: str) -> int:
         """Returns `authenticated_at` for a login of `subject`. Raises `Error` if a call failed."""

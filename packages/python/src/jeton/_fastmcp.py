@@ -26,7 +26,8 @@ from jeton.model import unwrap
 from jeton.tenant import Tenant
 from jeton.tokens import digest
 
-# The proxy's collections of pending authorization requests, codes and upstream tokens.
+# The proxy's collections of OAuth clients, authorization requests, codes and upstream tokens.
+CLIENTS = "mcp-oauth-proxy-clients"
 TRANSACTIONS = "mcp-oauth-transactions"
 CODES = "mcp-authorization-codes"
 TOKEN_SETS = "mcp-upstream-tokens"
@@ -72,6 +73,17 @@ class _RefreshLock:
         await give_back(self._lease)
 
 
+async def is_current(proxy: Any, refresh_token: str) -> bool:
+    """Returns whether a refresh token of the proxy is unspent, and its login active."""
+    mapping = await proxy._jti_mapping_store.get(key=_claims(refresh_token)["jti"])
+    return bool(mapping and await proxy._upstream_token_store.get(key=mapping.upstream_token_id))
+
+
+def _claims(token: str) -> Any:
+    """Returns a JWT's claims without verifying them."""
+    return json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))
+
+
 def replicate(proxy: Any, tenant: Tenant) -> None:
     """Patches FastMCP's OAuth proxy for use on several replicas.
 
@@ -81,6 +93,7 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
     load = proxy.load_access_token
     exchange = proxy.exchange_refresh_token
     load_refresh = proxy.load_refresh_token
+    exchange_code = proxy.exchange_authorization_code
     lock = partial(_RefreshLock, tenant)
     rotations = Rotations(tenant)
 
@@ -95,7 +108,7 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
     async def exchange_with_lock(client: Any, refresh_token: Any, scopes: list[str]) -> Any:
         # The token needs no verification here: FastMCP has found it in its own storage, so it is a
         # JWT that FastMCP issued.
-        claims = json.loads(urlsafe_b64decode(refresh_token.token.split(".")[1] + "=="))
+        claims = _claims(refresh_token.token)
         mapping = await proxy._jti_mapping_store.get(key=claims["jti"])
         token_hash = sha256(refresh_token.token.encode()).hexdigest()
         metadata = await proxy._refresh_token_store.get(key=token_hash)
@@ -124,7 +137,13 @@ def replicate(proxy: Any, tenant: Tenant) -> None:
         await rotations.finish_repair(refresh_token)
         return await load_refresh(client, refresh_token)
 
+    async def exchange_code_with_lock(client: Any, authorization_code: Any) -> Any:
+        # The proxy spends a code last, so each concurrent exchange would leave a login behind.
+        async with lock(authorization_code.code):
+            return await exchange_code(client, authorization_code)
+
     proxy._get_refresh_lock = lock
+    proxy.exchange_authorization_code = exchange_code_with_lock
     proxy.load_access_token = load_or_fail
     proxy.load_refresh_token = load_after_repair
     proxy.exchange_refresh_token = exchange_with_lock

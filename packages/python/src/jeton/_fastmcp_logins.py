@@ -8,6 +8,7 @@ therefore passes to the code, and from the code to the token set.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Any
@@ -17,13 +18,21 @@ from fastmcp.server.dependencies import get_http_request
 from mcp.server.auth.provider import TokenError
 
 from jeton import _documents as documents
-from jeton._adapters import OriginOption, origin_of
-from jeton._fastmcp import CODES, TOKEN_SETS, TRANSACTIONS, RecordFailures
+from jeton._adapters import LIFETIME_MAX, OriginOption, clamp_lifetime, origin_of
+from jeton._fastmcp import CODES, TOKEN_SETS, TRANSACTIONS, RecordFailures, storage_timeout
 from jeton._owners import UserOption, subject_of
 from jeton.errors import invalid
 from jeton.kv import JetonStore
 from jeton.model import Origin, RecordLogin, Refusal, RefusalCode, Roots, unwrap
+from jeton.tokens import Secret
 
+_PENDING_KIND = "fastmcp/pending"
+"""The kind of the records with upstream tokens that arrived after their login was suspended.
+
+Such a record is encrypted with the login's former tokens, so it is unreadable once the login ends.
+"""
+_refreshed_set: ContextVar[str | None] = ContextVar("jeton.fastmcp.set", default=None)
+"""The token set that the current request has read under the refresh lock, as JSON."""
 _authenticated_at: ContextVar[int | None] = ContextVar("jeton.fastmcp.login", default=None)
 """The position of the login for which the proxy is creating a code or a token set."""
 _reused_from: ContextVar[Origin | None] = ContextVar("jeton.fastmcp.reuse", default=None)
@@ -66,6 +75,36 @@ class _Logins:
         return getattr(self._store, name)
 
     async def get(self, key: str, *, collection: str) -> dict[str, Any] | None:
+        """Returns a value. During a refresh, raises `TokenError` unless the login is active."""
+        value = await self._read(key, collection)
+        is_refreshing = collection == TOKEN_SETS and storage_timeout.get() is not None
+        if not is_refreshing:
+            return value
+        if value is None:
+            # The proxy would fall back to an earlier read, whose upstream token may be spent.
+            raise TokenError("invalid_grant", "the login is revoked or suspended")
+
+        former = json.dumps(value, sort_keys=True)
+        _refreshed_set.set(former)
+        tenant = self._store._tenant
+        record = documents.result_or_none(await tenant.get_record(_PENDING_KIND, former))
+        if record is None:
+            return value
+        return documents.open_document(tenant, _PENDING_KIND, former, record, Secret(former))
+
+    async def _keep_pending(self, value: Mapping[str, Any], ttl: float | None) -> None:
+        """Keeps new upstream tokens for a resume, because the former ones are spent."""
+        if former := _refreshed_set.get():
+            tenant = self._store._tenant
+            await tenant.put_record(
+                _PENDING_KIND,
+                former,
+                documents.seal(tenant, _PENDING_KIND, former, value, Secret(former)),
+                lifetime=clamp_lifetime(ttl or LIFETIME_MAX),
+                timeout=storage_timeout.get(),
+            )
+
+    async def _read(self, key: str, collection: str) -> dict[str, Any] | None:
         """Returns a value. A token set that has no owner first gets one."""
         with RecordFailures():
             while entry := await self._store._find(collection, key, {}):
@@ -94,8 +133,9 @@ class _Logins:
         if position is None:
             # A refresh must never create a token set. The read afterwards applies earlier logouts
             # to an older set, whose owner was unknown while its upstream token was expired.
-            await self._store._update(collection, key, value, ttl)
-            is_active = await self.get(key, collection=collection) is not None
+            if not await self._store._update(collection, key, value, ttl):
+                await self._keep_pending(value, ttl)
+            is_active = await self._read(key, collection) is not None
         else:
             origin = _request_origin(self._origin)
             written = await self._store._write(

@@ -1,156 +1,205 @@
-"""Applies logouts to the "remember me" cookie of Flask-Login.
+"""Stores the "remember me" logins of Flask-Login, so that they can end.
 
-That cookie holds only the user's ID, so it would log the user in again after any logout. A second,
-signed cookie therefore holds the log position of the login that set the first cookie. It also
-holds a random ID, under which a logout of only this browser is recorded.
+Flask-Login's cookie is only the user's signed ID, which stays valid after any logout. So that value
+never leaves the server: the browser gets a token instead, which is the key of a login record.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from secrets import token_urlsafe
+import hmac
+from dataclasses import replace
+from time import time
 
 from flask import Flask, Request, Response
-from itsdangerous import BadData, URLSafeSerializer
+from flask_login import decode_cookie, encode_cookie  # type: ignore[import-untyped]
 from werkzeug.datastructures import ImmutableMultiDict
+from werkzeug.http import parse_cookie, parse_date
 
-from jeton._adapters import LIFETIME_MAX
-from jeton._authentication import BEFORE_ALL_LOGOUTS
+from jeton import _older_logins as older_logins
+from jeton._adapters import LIFETIME_MAX, clamp_lifetime
+from jeton._authentication import Authentication
 from jeton._documents import result_or_none
 from jeton._owners import Owners
-from jeton._web_sessions import Session, Values
+from jeton._web_sessions import Session, Sessions
 from jeton.errors import InvalidRequest
-from jeton.model import Refusal, RefusalCode, Roots, unwrap
-from jeton.sync import Tenant
-from jeton.tokens import OpaqueToken
+from jeton.model import Record, RecordLogin, Refusal, RefusalCode, unwrap
+from jeton.tenant import Tenant
+from jeton.tokens import Secret, digest
 
-_PROBE_KIND = "web/remembered"
-_ENDED_KIND = "web/forgotten"
-"""The kind of the records that mark a remembered login whose browser has logged out."""
+_KIND = "web/remembered"
 
 
-@dataclass(slots=True)
-class RememberedLogin:
-    """The login that set a "remember me" cookie."""
+class RememberMe:
+    """Translates the "remember me" cookie of one request and its response."""
 
-    subject: str
-    position: int = BEFORE_ALL_LOGOUTS
-    id: str = ""
-    """The random ID in the second cookie, or "" without that cookie."""
-    refusal: RefusalCode | None = None
-    """Why Flask-Login may not restore the login, or None if it may."""
+    def __init__(self, app: Flask, request: Request, tenant: Tenant, sessions: Sessions) -> None:
+        self._app = app
+        self._request = request
+        self._tenant = tenant
+        self._sessions = sessions
+        self._name: str = app.config.get("REMEMBER_COOKIE_NAME", "remember_token")
+        self._token = request.cookies.get(self._name, "")
+        # A cookie that Flask-Login has set by itself is the same in all browsers of its user.
+        self._is_shared = self._decode(self._token) is not None
+        self._position: int | None = None
+        self.user: str | None = None
+        """The user who is logged in or remembered when the request begins."""
+
+    async def open(self, user: str | None, owners: Owners) -> None:
+        """Shows Flask-Login its own cookie if the login is active. `user` is the session's user."""
+        self.user = user
+        if not self._token:
+            return
+        if user is None:
+            cookie = await self._use(owners)
+            self.user = self._decode(cookie)
+        else:
+            # The user is logged in anyway, so the cookie needs no check.
+            cookie = encode_cookie(user, key=self._app.secret_key) if self._app.secret_key else ""
+        cookies = self._request.cookies.to_dict(flat=False)
+        self._request.cookies = ImmutableMultiDict({**cookies, self._name: [cookie]})
+
+    def continue_login(self) -> None:
+        """Makes the request's new session a part of the remembered login."""
+        self._sessions.authentication = Authentication(self._tenant, self._position)
+        if not self._is_shared:
+            self._sessions.lineage = (digest(self._token),)
+
+    async def has_ended(self) -> bool:
+        """Returns whether the remembered login has ended. A suspended login has not."""
+        return await self._find() is None
+
+    async def end(self, response: Response, *, with_sessions: bool) -> None:
+        """Ends the browser's remembered login, and optionally the sessions that it has restored."""
+        if self._is_shared:
+            await self._find()
+        # The request lacks the token if the cookie has a narrower path, or is still on its way.
+        cookie = self._sessions.cookie
+        for token in filter(None, {self._token, cookie and _token_for(cookie)}):
+            deleted = unwrap(await self._tenant.delete_record(_KIND, token))
+            if with_sessions:
+                await self._sessions.end_lineage(digest(token))
+            if deleted.existed and not self._header(response):
+                response.delete_cookie(
+                    self._name,
+                    domain=self._app.config.get("REMEMBER_COOKIE_DOMAIN"),
+                    path=self._app.config.get("REMEMBER_COOKIE_PATH", "/"),
+                    secure=self._app.config.get("REMEMBER_COOKIE_SECURE", False),
+                )
+
+    def is_deleted_by(self, response: Response) -> bool:
+        """Returns whether Flask-Login deletes its cookie."""
+        return self._header(response).startswith(f"{self._name}=;")
+
+    def take_header(self, response: Response) -> str:
+        """Removes the header that sets Flask-Login's own cookie, and returns it, or ""."""
+        if self.is_deleted_by(response):
+            return ""
+        header = self._header(response)
+        self._remove_headers(response)
+        return header
+
+    async def save(self, response: Response, header: str, session: Session) -> None:
+        """Stores or renews the login of `header`, and sets its token, unless `session` is gone."""
+        fields = parse_cookie(header)
+        cookie = fields[self._name]
+        expires = parse_date(fields.get("Expires"))
+        lifetime = clamp_lifetime(max(1, expires.timestamp() - time())) if expires else LIFETIME_MAX
+
+        record = await self._find() if self._token else None
+        if record is not None and self._open(record) == cookie:
+            token = self._token
+            written = await self._tenant.update_record(_KIND, token, lifetime=lifetime)
+        else:
+            token = _token_for(session.id)
+            written = await self._tenant.put_record(
+                _KIND,
+                token,
+                self._seal(token, cookie),
+                lifetime=lifetime,
+                roots=session.roots,
+                authenticated_at=session.position,
+                login=RecordLogin(ip=self._sessions.origin().ip if session.roots.subject else ""),
+            )
+            # Check after the write, because a logout deletes the session first.
+            if await self._sessions.has_ended(session.id):
+                unwrap(await self._tenant.delete_record(_KIND, token))
+                return
+        if result_or_none(written) is not None:
+            if token != cookie:
+                header = f"{self._name}={token};{header.partition(';')[2]}"
+            self._remove_headers(response)
+            response.headers.add("Set-Cookie", header)
+
+    async def _use(self, owners: Owners) -> str:
+        """Updates the login's owner and origin. Returns Flask-Login's cookie, or "" if refused."""
+        record = await self._find()
+        if record is None:
+            return ""
+        cookie = self._open(record)
+        user = self._decode(cookie)
+        if user is None:
+            return ""
+
+        roots = record.roots
+        login = RecordLogin()
+        if subject := roots.subject or owners.find({"_user_id": user}):
+            origin = self._sessions.origin()
+            roots = replace(roots, subject=subject, device=origin.device or roots.device)
+            login = RecordLogin(ip=origin.ip)
+        try:
+            written = await self._tenant.put_record(
+                _KIND,
+                self._token,
+                record.value,
+                created=record.created_position,
+                expires_at=record.expires_at,
+                roots=roots,
+                authenticated_at=record.origin_position,
+                login=login,
+            )
+        except InvalidRequest:
+            # The user's ID is no valid subject, so no logout could reach this login.
+            return ""
+        if isinstance(written, Refusal) and written.code is RefusalCode.REVOKED:
+            unwrap(await self._tenant.delete_record(_KIND, self._token))
+        self._position = record.origin_position
+        return "" if result_or_none(written) is None else cookie
+
+    async def _find(self) -> Record | None:
+        """Returns the login's record, even if it is suspended."""
+        token = self._token
+        found = await self._tenant.get_record(_KIND, token, include_suspended=True)
+        if isinstance(found, Refusal) and self._is_shared:
+            value = self._seal(token, token)
+            await older_logins.move(self._tenant, _KIND, token, value, LIFETIME_MAX, is_signed=True)
+            found = await self._tenant.get_record(_KIND, token, include_suspended=True)
+        return result_or_none(found)
+
+    def _seal(self, token: str, cookie: str) -> bytes:
+        return self._tenant.seal_value(_KIND, token, cookie.encode(), [Secret(token)])
+
+    def _open(self, record: Record) -> str:
+        token = self._token
+        return self._tenant.open_value(_KIND, token, record.value, Secret(token)).decode()
+
+    def _decode(self, cookie: str) -> str | None:
+        # Flask-Login raises an error for a signature that is not ASCII.
+        if not self._app.secret_key or not cookie.rpartition("|")[2].isascii():
+            return None
+        user: str | None = decode_cookie(cookie, key=self._app.secret_key)
+        return user
+
+    def _remove_headers(self, response: Response) -> None:
+        headers = response.headers.getlist("Set-Cookie")
+        others = [header for header in headers if not header.startswith(f"{self._name}=")]
+        response.headers.setlist("Set-Cookie", others)
+
+    def _header(self, response: Response) -> str:
+        headers = response.headers.getlist("Set-Cookie")
+        return next((header for header in headers if header.startswith(f"{self._name}=")), "")
 
 
-def check(
-    app: Flask, request: Request, session: Values, tenant: Tenant, owners: Owners
-) -> RememberedLogin | None:
-    """Returns the login of the request's "remember me" cookie, if any.
-
-    Hides the cookie from Flask-Login if its login is revoked or suspended.
-    """
-    name = _cookie_name(app)
-    if name not in request.cookies or not hasattr(app, "login_manager"):
-        return None
-    from flask_login import decode_cookie  # type: ignore[import-untyped]
-
-    user = decode_cookie(request.cookies[name], key=app.secret_key)
-    if user is None:
-        return None
-    subject = owners.find({"_user_id": user})
-    if not subject:
-        return None
-
-    login = _read_login(app, request, subject)
-    if user == str(session.get("_user_id", "")):
-        # The user is logged in anyway, so the cookie needs no check.
-        return login
-    login.refusal = RefusalCode.REVOKED if has_ended(tenant, login) else _probe(tenant, login)
-    if login.refusal is not None:
-        # Keep the cookie's name, so that `logout_user` still deletes the cookie.
-        request.cookies = ImmutableMultiDict({**request.cookies.to_dict(flat=False), name: [""]})
-    return login
-
-
-def end(tenant: Tenant, login: RememberedLogin) -> None:
-    """Ends a remembered login, so that a concurrent request with its cookies can't restore it."""
-    if login.id and login.refusal is not RefusalCode.REVOKED:
-        unwrap(tenant.put_record(_ENDED_KIND, login.id, lifetime=LIFETIME_MAX))
-    login.refusal = RefusalCode.REVOKED
-
-
-def has_ended(tenant: Tenant, login: RememberedLogin) -> bool:
-    """Returns whether the login's browser has logged out."""
-    return bool(login.id) and result_or_none(tenant.get_record(_ENDED_KIND, login.id)) is not None
-
-
-def withhold_cookie(app: Flask, response: Response) -> None:
-    """Removes Flask-Login's cookie from the response to a refused login."""
-    prefix = f"{_cookie_name(app)}="
-    headers = response.headers.getlist("Set-Cookie")
-    kept = [header for header in headers if not header.startswith(prefix)]
-    response.headers.setlist("Set-Cookie", kept)
-
-
-def delete_cookie(app: Flask, response: Response) -> None:
-    """Deletes Flask-Login's cookie, unless the response already sets or deletes it."""
-    if not _cookie_headers(app, response):
-        response.delete_cookie(
-            _cookie_name(app),
-            domain=app.config.get("REMEMBER_COOKIE_DOMAIN"),
-            path=app.config.get("REMEMBER_COOKIE_PATH", "/"),
-            secure=app.config.get("REMEMBER_COOKIE_SECURE", False),
-        )
-
-
-def set_position(
-    app: Flask, response: Response, session: Session | None, continued: RememberedLogin | None
-) -> None:
-    """Sets or deletes the second cookie whenever the response sets or deletes the first one.
-
-    `continued` is the remembered login whose cookie Flask-Login merely renews, if any.
-    """
-    id = continued.id if continued and continued.id else token_urlsafe(16)
-    for header in _cookie_headers(app, response):
-        signed = ""
-        if session is not None and session.roots.subject:
-            signed = _serializer(app).dumps([session.roots.subject, session.position, id])
-        attributes = header.partition(";")[2]
-        response.headers.add("Set-Cookie", f"{_cookie_name(app)}_position={signed};{attributes}")
-
-
-def _cookie_headers(app: Flask, response: Response) -> list[str]:
-    headers = response.headers.getlist("Set-Cookie")
-    return [header for header in headers if header.startswith(f"{_cookie_name(app)}=")]
-
-
-def _probe(tenant: Tenant, login: RememberedLogin) -> RefusalCode | None:
-    """Writes a short-lived record for the login, and returns the code of the refusal, if any."""
-    try:
-        written = tenant.put_record(
-            _PROBE_KIND,
-            OpaqueToken().expose(),
-            lifetime=0.001,
-            roots=Roots(subject=login.subject),
-            authenticated_at=login.position,
-        )
-    except InvalidRequest:
-        # The position lies ahead of the log, so the cookie comes from another cluster.
-        return RefusalCode.REVOKED
-    return written.code if isinstance(written, Refusal) else None
-
-
-def _read_login(app: Flask, request: Request, subject: str) -> RememberedLogin:
-    signed = request.cookies.get(f"{_cookie_name(app)}_position", "")
-    try:
-        login = RememberedLogin(*_serializer(app).loads(signed))
-    except BadData:
-        return RememberedLogin(subject)
-    return login if login.subject == subject else RememberedLogin(subject)
-
-
-def _cookie_name(app: Flask) -> str:
-    return str(app.config.get("REMEMBER_COOKIE_NAME", "remember_token"))
-
-
-def _serializer(app: Flask) -> URLSafeSerializer:
-    return URLSafeSerializer(app.config["SECRET_KEY"], salt="jeton/remember-me/1")
+def _token_for(session_id: str) -> str:
+    """Derives the token from the session, so that concurrent requests remember only one login."""
+    return hmac.digest(session_id.encode(), b"jeton/remember-me/1", "sha256").hex()

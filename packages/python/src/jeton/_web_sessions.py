@@ -11,16 +11,22 @@ removals by concurrent requests are preserved.
 
 The session gets a new cookie whenever its user ID changes, such as at a login, which prevents
 session fixation. An older session that lacks its owner gets the owner when it is next read.
+
+A cookie is *reserved* while its session is suspended, and just after a login has replaced it. A new
+cookie would then cost the browser its login. So anonymous values, such as a CSRF token, go into a
+*guest session*, whose ID is derived from the reserved cookie.
 """
 
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from jeton import _documents as documents
+from jeton import _older_logins as older_logins
 from jeton._adapters import LIFETIME_MAX, clamp_lifetime
 from jeton._authentication import Authentication
 from jeton._operations.base import outcome_or_refusal
@@ -48,6 +54,8 @@ _ROTATED_KIND = "web/replaced"
 """The kind of the short-lived records that remember which session IDs were just replaced."""
 _REQUEST_DURATION_MAX = 60.0
 """The assumed maximum duration of a request, in seconds."""
+_ID_PATTERN = re.compile(r"[\w-]{32,}")
+"""Matches generated IDs. Several browsers may share any other cookie, such as "null"."""
 _SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 """HTTP methods with which a browser submits no password."""
 
@@ -66,6 +74,8 @@ class Session:
     roots: Roots
     position: int
     """Revocations after this log position end the session."""
+    lineage: tuple[bytes, ...]
+    """The index key that all sessions of one login share, if that login can have several."""
 
 
 class Values(dict[str, Any]):
@@ -83,11 +93,18 @@ class Values(dict[str, Any]):
         """Whether the framework has reported a fresh login in this request."""
         self.assigned: set[str] = set()
         """The names that this request has assigned, even if their values stayed the same."""
+        self.removed: set[str] = set()
+        """The names that this request has removed or emptied, even if they were absent."""
         self._user_keys = user_keys
 
     def __setitem__(self, name: str, value: Any) -> None:
         self.assigned.add(name)
+        if value is None or (isinstance(value, str) and not value):
+            self.removed.add(name)
         super().__setitem__(name, value)
+
+    def __delitem__(self, name: str) -> None:
+        self.pop(name)
 
     def update(self, *others: Any, **values: Any) -> None:
         """Assigns several values."""
@@ -103,6 +120,7 @@ class Values(dict[str, Any]):
     def pop(self, name: str, /, *default: Any) -> Any:
         """Removes a value from the session. Removing the user's ID logs the user out."""
         self.is_logged_out |= name in self._user_keys
+        self.removed.add(name)
         return super().pop(name, *default)
 
 
@@ -122,7 +140,12 @@ class Sessions:
         self._owners = owners
         self._loads = loads
         self._idle = idle
-        self._cookie: str | None = None
+        self.cookie: str | None = None
+        """The request's session cookie."""
+        self.guest: Session | None = None
+        """The guest session that the request uses, because its cookie is reserved."""
+        self.lineage: tuple[bytes, ...] = ()
+        """The lineage of the logins that this request creates."""
         self.origin = origin
         """Returns the request's origin. It is called only if a user logs in."""
         self.authentication = Authentication(self._tenant)
@@ -136,12 +159,44 @@ class Sessions:
 
     async def open(self, cookie: str | None, method: str) -> dict[str, Any]:
         """Begins the request, and returns the values of the cookie's session."""
-        self._cookie = cookie
+        self.cookie = cookie
         self.current = await self.read(cookie) if cookie else None
         # Set-ups of release 0.3.0 serve pages without a session without calling the cluster.
         if self._owners.is_automatic or method not in _SAFE_METHODS:
             await self.begin(method)
-        return {} if self.current is None else self.decode(self.current.parts)
+        if self.current is not None:
+            return self.decode(self.current.parts)
+        return await self.open_guest(cookie) if cookie and await self.is_reserved(cookie) else {}
+
+    async def is_reserved(self, cookie: str) -> bool:
+        """Returns whether the browser must keep a cookie for which `read` has found no session."""
+        return bool(await self._find(_KIND, cookie) or await self._find(_ROTATED_KIND, cookie))
+
+    async def has_ended(self, id: str) -> bool:
+        """Returns whether a session has ended. A suspended session has not."""
+        return await self._find(_KIND, id) is None
+
+    async def open_guest(self, cookie: str) -> dict[str, Any]:
+        """Returns the values of a reserved cookie's guest session."""
+        self.guest = await self.read(_guest_id(cookie))
+        return {} if self.guest is None else self.decode(self.guest.parts)
+
+    async def save_guest(self, cookie: str, parts: Parts, lifetime: Seconds = LIFETIME_MAX) -> None:
+        """Saves anonymous values for a reserved cookie."""
+        if self.guest is None and parts:
+            await self.create({}, _guest_id(cookie), lifetime)
+            # Start from the empty first version, so that concurrent requests' values are merged.
+            if stored := await self.read(_guest_id(cookie)):
+                self.guest = replace(stored, parts={}, version=1)
+        if self.guest is not None and parts != self.guest.parts:
+            self.guest = await self.change(self.guest, parts, lifetime)
+
+    async def move_in(self, id: str, parts: Parts, lifetime: Seconds) -> bool:
+        """Stores a session of a previous store, and returns whether that store may delete it."""
+        value = documents.seal(self._tenant, _KIND, id, parts, Secret(id))
+        return await older_logins.move(
+            self._tenant, _KIND, id, value, clamp_lifetime(lifetime), is_signed=False
+        )
 
     async def begin(self, method: str) -> None:
         """Reads the log position from which logouts apply to a login by this request."""
@@ -159,7 +214,9 @@ class Sessions:
         while record := await self._get(id):
             parts = documents.open_document(self._tenant, _KIND, id, record, Secret(id))
             owner = self._owners.find(self.decode(parts))
-            session = Session(id, record.version, parts, record.roots, record.origin_position)
+            session = Session(
+                id, record.version, parts, record.roots, record.origin_position, record.index_keys
+            )
             if not owner or owner == record.roots.subject:
                 return session
 
@@ -208,27 +265,55 @@ class Sessions:
         """Deletes a session, and returns whether it existed."""
         return unwrap(await self._tenant.delete_record(_KIND, id)).existed
 
+    async def log_out(self, id: str) -> None:
+        """Deletes a session, and the sessions to which concurrent requests have rotated it."""
+        record = await self._find(_KIND, id)
+        await self.end(id)
+        record = await self._find(_ROTATED_KIND, id) or record
+        for key in record.index_keys if record else ():
+            unwrap(await self._tenant.delete_records(_ROTATED_KIND, key))
+            await self.end_lineage(key)
+
+    async def end_lineage(self, key: bytes) -> None:
+        """Deletes all sessions of one login."""
+        unwrap(await self._tenant.delete_records(_KIND, key))
+
+    async def retire(self, cookie: str) -> None:
+        """Ends the sessions of a cookie that a login has replaced, and reserves that cookie."""
+        if _ID_PATTERN.fullmatch(cookie):
+            step = self._tenant.step
+            done = await self._tenant.transact(
+                step.delete_record(_KIND, cookie),
+                step.delete_record(_KIND, _guest_id(cookie)),
+                step.put_record(_ROTATED_KIND, cookie, lifetime=_REQUEST_DURATION_MAX),
+            )
+            unwrap(done)
+
     async def replace(self, id: str, user: str) -> bool:
         """Deletes a session's old record when the session gets a new ID.
 
         Returns whether the caller may continue the session under the new ID. The result is False if
         the session had already ended. If the record is missing only because a concurrent request
-        has just replaced the same ID, the result is True, unless `user` has been revoked since.
+        has just replaced the same ID, the result is True, unless that login has ended since.
         """
         step = self._tenant.step
         done = await self._tenant.transact(
             step.delete_record(_KIND, id),
             step.put_record(
-                _ROTATED_KIND, id, b"", lifetime=_REQUEST_DURATION_MAX, roots=Roots(subject=user)
+                _ROTATED_KIND,
+                id,
+                b"",
+                lifetime=_REQUEST_DURATION_MAX,
+                roots=Roots(subject=user),
+                index_keys=self.lineage,
             ),
             when=[When.record_exists(_KIND, id)],
         )
 
         if unwrap(done).unmet is None:
             return True
-        return (
-            documents.result_or_none(await self._tenant.get_record(_ROTATED_KIND, id)) is not None
-        )
+        rotated = await self._find(_ROTATED_KIND, id)
+        return rotated is not None and rotated.roots.subject == user
 
     async def save(self, values: Values, parts: Parts, *, renew: bool = False) -> str | None:
         """Saves the changes since `open`, and returns the cookie value to set.
@@ -238,11 +323,7 @@ class Sessions:
         session ID stays the same.
         """
         if (session := self.current) is None:
-            if self._cookie and (parts or values.is_logged_out):
-                # The cookie's session was not found, but a suspended session is not found either.
-                # Delete the session, so that it does not come back when a suspension is lifted.
-                await self.end(self._cookie)
-            return await self._start(parts) if parts else None
+            return await self._save_without_session(values, parts)
         if not parts:
             if not (values.is_logged_out or self.owner or usual_users(self.decode(session.parts))):
                 # Removing the last value is no logout, so keep what other requests have added.
@@ -264,6 +345,8 @@ class Sessions:
         if not is_same_owner or usual_users(before) != usual_users(after):
             # The user has changed, so replace the session. If another request has logged out the
             # previous user meanwhile, do not copy that user's data into a new session.
+            if self._user_of(before) == self._user_of(after):
+                self.lineage = session.lineage
             had_user = session.roots.subject or usual_users(before)
             if not await self.end(session.id) and had_user:
                 return await self._switch_user(before, values, parts)
@@ -277,6 +360,37 @@ class Sessions:
 
         changed = await self.change(session, parts)
         return session.id if changed and renew else None
+
+    async def _save_without_session(self, values: Values, parts: Parts) -> str | None:
+        """Saves the values of a request whose session is missing or suspended."""
+        cookie = self.cookie
+        if not cookie:
+            return await self._start(parts) if parts else None
+        if values.is_logged_out or await self._removes_hidden_user(cookie, values.removed):
+            await self.end(cookie)
+        if self._is_login(parts):
+            return await self._start(parts)
+        if parts == (self.guest.parts if self.guest else {}):
+            return None
+        if await self.is_reserved(cookie):
+            await self.save_guest(cookie, parts)
+            return None
+        # Nodes of release 0.3.0 can't report a suspended session, which must end with its cookie.
+        await self.end(cookie)
+        return await self._start(parts) if parts else None
+
+    async def _removes_hidden_user(self, id: str, removed: set[str]) -> bool:
+        """Returns whether the removal of these names logs out the user of a suspended session."""
+        record = await self._find(_KIND, id) if removed else None
+        if record is None:
+            return False
+        hidden = self.decode(documents.open_document(self._tenant, _KIND, id, record, Secret(id)))
+        kept = {name: value for name, value in hidden.items() if name not in removed}
+        return self._user_of(kept) != self._user_of(hidden)
+
+    def _is_login(self, parts: Parts) -> bool:
+        values = self.decode(parts)
+        return bool(self._owners.find(values) or usual_users(values))
 
     async def _switch_user(
         self, ended: Mapping[str, Any], values: Values, parts: Parts
@@ -299,7 +413,16 @@ class Sessions:
     async def _start(self, parts: Parts) -> str | None:
         """Creates the request's session. Returns its ID, or None if its user may not log in."""
         self.current = documents.result_or_none(await self.create(parts))
-        return None if self.current is None else self.current.id
+        if self.current is None:
+            return None
+        if self.cookie and self._is_login(parts):
+            await self.retire(self.cookie)
+        return self.current.id
+
+    async def _find(self, kind: str, id: str) -> Record | None:
+        """Returns a record even if it is suspended, so the result must never grant access."""
+        found = await self._tenant.get_record(kind, id, include_suspended=True)
+        return documents.result_or_none(found)
 
     async def _get(self, id: str) -> Record | None:
         # `Tenant.get_record` would drop the log position of a read that finds nothing.
@@ -323,6 +446,7 @@ class Sessions:
             lifetime=LIFETIME_MAX if record.idle else None,
             expires_at=None if record.idle else record.expires_at,
             idle=record.idle,
+            index_keys=record.index_keys,
             roots=roots,
             authenticated_at=record.origin_position,
             login=RecordLogin(),
@@ -348,6 +472,7 @@ class Sessions:
             position = await self.authentication.position_for(owner)
             login = RecordLogin(ip=origin.ip)
 
+        lineage = self.lineage if stored is None else stored.lineage
         written = await self._tenant.put_record(
             _KIND,
             id,
@@ -359,10 +484,15 @@ class Sessions:
             roots=roots,
             authenticated_at=position,
             login=login,
+            index_keys=lineage,
         )
         if isinstance(written, Refusal):
             return written
-        return Session(id, written.version, parts, roots, position or written.position)
+        return Session(id, written.version, parts, roots, position or written.position, lineage)
+
+
+def _guest_id(cookie: str) -> str:
+    return f"{cookie}/guest"
 
 
 def _merge(before: Parts, after: Parts, stored: Parts) -> Parts:

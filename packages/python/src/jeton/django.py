@@ -16,6 +16,7 @@ responds to that request with 400.
 from __future__ import annotations
 
 from functools import partial
+from importlib import import_module
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -24,14 +25,17 @@ from django.contrib.auth import HASH_SESSION_KEY, SESSION_KEY, user_logged_in
 from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
 from django.contrib.sessions.exceptions import SessionInterrupted
 from django.contrib.sessions.middleware import SessionMiddleware as _SessionMiddleware
+from django.core.exceptions import ImproperlyConfigured
 from django.dispatch import receiver
 from django.http import HttpRequest, HttpResponse
 
 from jeton._adapters import origin_of
+from jeton._authentication import REQUEST_KEY
 from jeton._owners import Owners
 from jeton._transport.blocking import run
-from jeton._web_sessions import Session, Sessions
+from jeton._web_sessions import Parts, Session, Sessions
 from jeton.model import Refusal, RefusalCode, Refused
+from jeton.tokens import digest
 
 _owners = Owners(SESSION_KEY, "Log users in with django.contrib.auth.login")
 
@@ -50,6 +54,7 @@ class SessionMiddleware(_SessionMiddleware):
         if isinstance(request.session, SessionStore):
             sessions = request.session._sessions
             sessions.origin = partial(origin_of, getattr(settings, "JETON_ORIGIN", False), request)
+            request.META[REQUEST_KEY] = sessions.authentication
             run(sessions.begin(request.method or ""))
 
     def process_response(self, request: HttpRequest, response: HttpResponse) -> HttpResponse:
@@ -58,10 +63,7 @@ class SessionMiddleware(_SessionMiddleware):
         session = getattr(request, "session", None)
         if not isinstance(session, SessionStore) or not session._missing_key:
             return response
-        if session.modified:
-            # The request has cleared or replaced the session, which therefore must not resume.
-            session.delete(session._missing_key)
-        if session.is_empty():
+        if session._is_guest or (session.is_empty() and not session._is_logged_out):
             # The session may only be suspended, or another tab may have received a new cookie.
             response.cookies.pop(settings.SESSION_COOKIE_NAME, None)
         return response
@@ -76,28 +78,65 @@ class SessionStore(SessionBase):
         self._loaded_session: Session | None = None
         """The session as this request last read or wrote it."""
         self._missing_key: str | None = None
-        """The session key that `load` did not find.
+        """The request's session key, if its session is suspended or has ended."""
+        self._is_logged_out = False
+        """Whether the request has cleared the session, or has removed its user."""
 
-        `delete` still needs the key, because `load` does not find suspended sessions, and a logout
-        must delete those, too.
-        """
+    @property
+    def _is_guest(self) -> bool:
+        """Whether the session's key is a reserved cookie, under which no login may be stored."""
+        return self._missing_key is not None and self.session_key == self._missing_key
 
     def load(self) -> dict[str, Any]:
-        """Returns the session's data, or an empty dictionary if the session has ended."""
+        """Returns the session's data, which has no user if the session is suspended or ended."""
         key = self.session_key
         self._loaded_session = run(self._sessions.read(key)) if key else None
-        if self._loaded_session is None:
-            self._missing_key = key
-            self._session_key = None
-            return {}
-        return self._sessions.decode(self._loaded_session.parts)
+        if (
+            key
+            and self._loaded_session is None
+            and (previous := _previous_session(key)) is not None
+        ):
+            self._move_in(key, previous)
+            self._loaded_session = run(self._sessions.read(key))
+        if self._loaded_session is not None:
+            self._missing_key = None if self._is_guest else self._missing_key
+            return self._sessions.decode(self._loaded_session.parts)
+
+        self._missing_key = key
+        if key and run(self._sessions.is_reserved(key)):
+            return run(self._sessions.open_guest(key))
+        self._session_key = None
+        return {}
+
+    def _move_in(self, key: str, previous: SessionBase) -> None:
+        """Moves a session from the previous engine to Jeton."""
+        if data := dict(previous.items()):
+            age = max(1, previous.get_expiry_age())
+            if run(self._sessions.move_in(key, self._encode(data), age)):
+                previous.delete(key)
+
+    def clear(self) -> None:
+        """Removes all values. That is a logout, even if the session is suspended."""
+        super().clear()
+        self._is_logged_out = True
 
     def pop(self, key: str, *args: Any, **kwargs: Any) -> Any:
         """Removes a value. Removing the user's ID is a logout, even if the session is suspended."""
-        value = super().pop(key, *args, **kwargs)
-        if key == SESSION_KEY and self._missing_key:
+        if key == SESSION_KEY:
+            self._is_logged_out = True
             self.modified = True
-        return value
+        return super().pop(key, *args, **kwargs)
+
+    async def apop(self, key: str, *args: Any, **kwargs: Any) -> Any:
+        """Removes a value. Removing the user's ID is a logout, even if the session is suspended."""
+        return await sync_to_async(self.pop)(key, *args, **kwargs)
+
+    def __delitem__(self, key: str) -> None:
+        self.pop(key)
+
+    def _encode(self, data: dict[str, Any]) -> Parts:
+        json = self.serializer()
+        return {name: json.dumps(value).decode("latin-1") for name, value in data.items()}
 
     def _loads(self, text: str) -> Any:
         return self.serializer().loads(text.encode("latin-1"))
@@ -115,7 +154,7 @@ class SessionStore(SessionBase):
     def cycle_key(self) -> None:
         """Rotates the session key. Raises `SessionInterrupted` after a concurrent logout."""
         data = self._get_session()  # type: ignore[attr-defined]
-        key = self.session_key
+        key = None if self._is_guest else self.session_key
         user = "" if self._loaded_session is None else self._loaded_session.roots.subject
         if user and HASH_SESSION_KEY in data and self._sessions.authentication.has_logged_out(user):
             # This request has revoked the session itself. Django accepts no login without the hash,
@@ -125,10 +164,12 @@ class SessionStore(SessionBase):
             self.create()
             return
 
+        if key and user and self._loaded_session is not None:
+            self._sessions.lineage = self._loaded_session.lineage or (digest(key),)
         self.create()
         self._session_cache = data
         if key and not run(self._sessions.replace(key, user)) and user:
-            self.delete()
+            run(self._sessions.end(self.session_key or ""))
             raise SessionInterrupted("the session has ended meanwhile")
 
     async def acycle_key(self) -> None:
@@ -137,13 +178,32 @@ class SessionStore(SessionBase):
 
     def save(self, must_create: bool = False) -> None:
         """Saves the changed values. Raises `UpdateError` if the session has ended meanwhile."""
-        key = self.session_key
-        if key is None:
+        data = self._get_session(no_load=must_create)  # type: ignore[attr-defined]
+        if not must_create:
+            if self.session_key and self._loaded_session is None and not self._is_guest:
+                # `clear` skips the load.
+                self.load()
+            if self._missing_key and self._is_logged_out:
+                self.delete(self._missing_key)
+
+        if self.session_key is None or self._is_guest:
+            key = self._missing_key
+            if key and SESSION_KEY not in data and self._keeps_cookie(key):
+                self._session_key = key
+                age = max(1, self.get_expiry_age())
+                return run(self._sessions.save_guest(key, self._encode(data), age))
             return self.create()
 
-        data = self._get_session(no_load=must_create)  # type: ignore[attr-defined]
-        json = self.serializer()
-        parts = {name: json.dumps(value).decode("latin-1") for name, value in data.items()}
+        self._write(self.session_key, data, must_create)
+        if self._missing_key and SESSION_KEY in data:
+            run(self._sessions.retire(self._missing_key))
+            self._missing_key = None
+
+    def _keeps_cookie(self, key: str) -> bool:
+        return not self._is_logged_out and run(self._sessions.is_reserved(key))
+
+    def _write(self, key: str, data: dict[str, Any], must_create: bool) -> None:
+        parts = self._encode(data)
         age = max(1, self.get_expiry_age())
         if must_create:
             created = run(self._sessions.create(parts, key, age))
@@ -154,12 +214,17 @@ class SessionStore(SessionBase):
             self._loaded_session = created
             return
 
-        if self._loaded_session is None or self._loaded_session.id != key:
-            self._loaded_session = run(self._sessions.read(key))
-        if self._loaded_session is not None:
-            self._loaded_session = run(self._sessions.change(self._loaded_session, parts, age))
-        if self._loaded_session is None:
+        session = self._loaded_session
+        if session is None or session.id != key:
+            session = run(self._sessions.read(key))
+        if session is not None:
+            session = run(self._sessions.change(session, parts, age))
+        if session is None:
+            if self._is_logged_out:
+                # The session may have been suspended or rotated since the request read it.
+                self.delete(key)
             raise UpdateError
+        self._loaded_session = session
 
         # Copy other requests' changes into this request's data. Otherwise, a second `save` in this
         # request would undo them.
@@ -173,14 +238,34 @@ class SessionStore(SessionBase):
     def delete(self, session_key: str | None = None) -> None:
         """Ends a session."""
         key = (self.session_key or self._missing_key) if session_key is None else session_key
-        if key is not None:
-            run(self._sessions.end(key))
-        if key == self._missing_key:
-            self._missing_key = None
+        if key is None:
+            return
+        if (previous := _previous_session(key)) is not None:
+            # The move leaves a mark, so that a concurrent request can't move the session again.
+            self._move_in(key, previous)
+            previous.delete(key)
+        run(self._sessions.log_out(key))
+        self._sessions.lineage = ()
+        if session_key is None and self._is_logged_out:
+            self._missing_key = self._missing_key or key
 
     @classmethod
     def clear_expired(cls) -> None:
         """Does nothing, because the cluster removes expired sessions."""
+
+
+def _previous_session(key: str) -> SessionBase | None:
+    """Returns the session in the engine `JETON_PREVIOUS_ENGINE`, or None without that setting."""
+    engine = getattr(settings, "JETON_PREVIOUS_ENGINE", None)
+    if not engine:
+        return None
+    if engine in (__name__, "django.contrib.sessions.backends.signed_cookies"):
+        raise ImproperlyConfigured(
+            f"JETON_PREVIOUS_ENGINE is {engine!r}, from which no session can be moved. "
+            "Name another engine that stores sessions on the server, or remove the setting"
+        )
+    session: SessionBase = import_module(engine).SessionStore(key)
+    return session
 
 
 @receiver(user_logged_in)

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta, timezone
 from functools import cache, partial
+from typing import TYPE_CHECKING
 
 import flask
 from flask import Flask, Request, Response
 from flask.json.tag import TaggedJSONSerializer
 from flask.sessions import SessionInterface, SessionMixin
 
-from jeton import _remember_me as remember_me
 from jeton._adapters import LIFETIME_MAX, OriginOption, origin_of
-from jeton._authentication import Authentication
+from jeton._authentication import REQUEST_KEY
 from jeton._owners import Owners, UserOption
 from jeton._transport.blocking import run
 from jeton._web_sessions import Sessions, Values
-from jeton.model import RefusalCode
 from jeton.sync import Tenant
+
+if TYPE_CHECKING:
+    from jeton._remember_me import RememberMe
 
 _json = TaggedJSONSerializer()
 
@@ -26,7 +28,14 @@ class _FlaskSession(Values, SessionMixin):
     """The object behind `flask.session`."""
 
     sessions: Sessions
-    remembered: remember_me.RememberedLogin | None
+    remember_me: RememberMe | None = None
+    is_restored = False
+    """Whether Flask-Login has logged the user in from its cookie, without credentials."""
+
+    @property
+    def login_id(self) -> str | None:
+        """The ID of Flask-Login's user, or None."""
+        return None if self.get("_user_id") is None else str(self["_user_id"])
 
 
 class JetonSessions(SessionInterface):
@@ -62,8 +71,6 @@ class JetonSessions(SessionInterface):
 
         Raises `Error` if the call fails.
         """
-        if hasattr(app, "login_manager"):
-            _connect_to_flask_login()
         cookie = request.cookies.get(self.get_cookie_name(app))
         sessions = Sessions(
             self._tenant._inner,
@@ -74,47 +81,27 @@ class JetonSessions(SessionInterface):
         )
         session = _FlaskSession(run(sessions.open(cookie, request.method)), self._owners.keys)
         session.sessions = sessions
-        session.remembered = remember_me.check(app, request, session, self._tenant, self._owners)
+        request.environ[REQUEST_KEY] = sessions.authentication
+        if hasattr(app, "login_manager"):
+            # This module needs Flask-Login, which is optional.
+            from jeton._remember_me import RememberMe
+
+            _connect_to_flask_login()
+            session.remember_me = RememberMe(app, request, self._tenant._inner, sessions)
+            run(session.remember_me.open(session.login_id, self._owners))
         return session
 
     def save_session(self, app: Flask, session: SessionMixin, response: Response) -> None:
         """Saves the changed values, and updates the cookie. Raises `Error` if the call fails."""
-        assert isinstance(session, _FlaskSession)
-        parts = {name: _json.dumps(value) for name, value in session.items()}
-        sessions = session.sessions
-        remembered = session.remembered
-        is_fresh = session.get("_fresh", True)
-        owner = self._owners.find(session)
-        continued = None
-        if remembered and remembered.subject != owner:
-            if session.is_logged_out:
-                remember_me.end(self._tenant, remembered)
-        elif remembered and remembered.refusal is None and not session.is_logged_in:
-            continued = remembered
-
-        if continued and not is_fresh:
-            # Flask-Login has restored a login from its cookie, and has checked no credentials.
-            if sessions.owner != owner and remember_me.has_ended(self._tenant, continued):
-                remember_me.withhold_cookie(app, response)
-                return
-            sessions.authentication = Authentication(self._tenant._inner, continued.position)
-
-        # Resend the cookie when `permanent` changes, because its expiry changes, too.
-        name = "_permanent"
-        before = {} if sessions.current is None else sessions.current.parts
-        renew = parts.get(name) != before.get(name)
-        new = run(sessions.save(session, parts, renew=renew))
-        if hasattr(app, "login_manager"):
-            if owner and sessions.owner != owner:
-                remember_me.withhold_cookie(app, response)
-            # Other requests leave a revoked cookie alone: the browser may have a newer one by now.
-            changes_login = session.is_logged_out or session.is_logged_in
-            if changes_login and remembered and remembered.refusal is RefusalCode.REVOKED:
-                remember_me.delete_cookie(app, response)
-            remember_me.set_position(app, response, sessions.current, continued)
-        if before or parts:
+        if not isinstance(session, _FlaskSession):
+            # `open_session` has failed, and Flask is sending the error page.
+            return
+        if session or session.sessions.cookie:
             response.vary.add("Cookie")
-
+        if session.remember_me is None:
+            new = run(_save(session))
+        else:
+            new = run(_save_with_flask_login(session, session.remember_me, response))
         if new is None:
             return
         ends = datetime.now(timezone.utc) + timedelta(seconds=LIFETIME_MAX)
@@ -135,20 +122,82 @@ class JetonSessions(SessionInterface):
         )
 
 
+async def _save(session: _FlaskSession) -> str | None:
+    """Saves the session, and returns the result of `Sessions.save`."""
+    parts = {name: _json.dumps(value) for name, value in session.items()}
+    current = session.sessions.current
+    # Resend the cookie when `permanent` changes, because its expiry changes, too.
+    renew = current is not None and parts.get("_permanent") != current.parts.get("_permanent")
+    return await session.sessions.save(session, parts, renew=renew)
+
+
+async def _save_with_flask_login(
+    session: _FlaskSession, remember_me: RememberMe, response: Response
+) -> str | None:
+    """Saves the session and its "remember me" login, and returns the result of `Sessions.save`."""
+    sessions = session.sessions
+    header = remember_me.take_header(response)
+    is_restored = session.is_restored and session.login_id == remember_me.user
+    if is_restored and (session.is_cleared or "_user_id" in session.removed):
+        # The request has logged out, and has then looked at `current_user`.
+        session.pop("_user_id", None)
+        is_restored = False
+    if is_restored:
+        remember_me.continue_login()
+
+    new = await _save(session)
+    # Check after the write, because a logout ends the remembered login before its sessions.
+    if new and is_restored and await remember_me.has_ended():
+        await sessions.end(new)
+        return None
+
+    if session.login_id is None:
+        if session.is_cleared or "_user_id" in session.removed:
+            await remember_me.end(response, with_sessions=True)
+    elif session.login_id != remember_me.user and (new or remember_me.user is not None):
+        await remember_me.end(response, with_sessions=True)
+    elif remember_me.is_deleted_by(response):
+        await remember_me.end(response, with_sessions=False)
+    if header and session.login_id is not None and sessions.current is not None:
+        await remember_me.save(response, header, sessions.current)
+    return new
+
+
 @cache
 def _connect_to_flask_login() -> None:
-    """Subscribes to logins and logouts, because neither always changes the session's values."""
-    from flask_login import user_logged_in, user_logged_out  # type: ignore[import-untyped]
+    """Subscribes to Flask-Login's signals, because the session's values don't show its intent."""
+    import flask_login  # type: ignore[import-untyped]
 
-    user_logged_in.connect(_note_login)
-    user_logged_out.connect(_note_logout)
+    flask_login.user_logged_in.connect(_note_login)
+    flask_login.user_logged_out.connect(_note_logout)
+    flask_login.user_loaded_from_cookie.connect(_note_restoration)
+    flask_login.session_protected.connect(_keep_hidden_login)
 
 
 def _note_login(app: Flask, **_: object) -> None:
     if isinstance(flask.session, _FlaskSession) and flask.session.get("_fresh"):
         flask.session.is_logged_in = True
+        flask.session.is_restored = False
 
 
 def _note_logout(app: Flask, **_: object) -> None:
     if isinstance(flask.session, _FlaskSession):
+        flask.session.pop("_user_id", None)
         flask.session.is_logged_out = True
+
+
+def _note_restoration(app: Flask, **_: object) -> None:
+    if isinstance(flask.session, _FlaskSession):
+        flask.session.is_restored = True
+
+
+def _keep_hidden_login(app: Flask, **_: object) -> None:
+    """Undoes the logout with which "strong" protection responds to any anonymous session."""
+    session = flask.session
+    if not isinstance(session, _FlaskSession) or session.remember_me is None:
+        return
+    is_strong = "_fresh" not in session
+    if is_strong and session.remember_me.user is None and not session.is_cleared:
+        session.pop("_remember", None)
+        session.removed.discard("_user_id")
+        session.is_logged_out = False

@@ -44,7 +44,7 @@ from key_value.aio.protocols import AsyncKeyValue
 
 from jeton import _documents as documents
 from jeton._adapters import LIFETIME_MAX
-from jeton._fastmcp import CODES, TOKEN_SETS, TRANSACTIONS, RecordFailures, storage_timeout
+from jeton._fastmcp import CLIENTS, CODES, TOKEN_SETS, TRANSACTIONS, RecordFailures, storage_timeout
 from jeton.errors import Overloaded, SealError, invalid
 from jeton.model import (
     Origin,
@@ -63,6 +63,8 @@ from jeton.tokens import Pepper, Secret, digest
 from jeton.transactions import Step, Transacted, When
 
 _KIND = "kv"
+_CLIENT_KIND = "mcp/client"
+"""Copies of FastMCP's expiring clients, as a logout of all users ends expiring `kv` values."""
 VALUE_BYTES_MAX = 256 * 1024
 """Maximum size of a value after encryption."""
 _READS_MAX = 1_000
@@ -168,12 +170,23 @@ class JetonStore(AsyncKeyValue):
         self, collection: str | None, key: str, reads: dict[bytes, int]
     ) -> tuple[dict[str, Any] | None, float | None]:
         entry = await self._find(collection, key, reads)
+        if entry is None and collection == CLIENTS:
+            entry = await self._find_client_copy(key, reads)
         if entry is None:
             return None, None
         if entry.record.expires_at is None:
             return entry.value, None
         remaining = entry.record.expires_at - datetime.now(timezone.utc)
         return entry.value, max(0.0, remaining.total_seconds())
+
+    async def _find_client_copy(self, key: str, reads: dict[bytes, int]) -> _Entry | None:
+        record_keys = self._digests(CLIENTS, key)
+        for record_key, opener in zip(record_keys, self._record_secrets, strict=True):
+            read = await self._tenant.get_record(_CLIENT_KIND, record_key)
+            if record := documents.result_or_none(read):
+                reads[record_keys[0]] = record.read.position
+                return _Entry(self._open(record_key, record, opener), record)
+        return None
 
     async def _find(
         self, collection: str | None, key: str, reads: dict[bytes, int], lookups: int = 1
@@ -236,7 +249,8 @@ class JetonStore(AsyncKeyValue):
         # record to another.
         locations = self._digests(collection, key)
         removals = (
-            self._tenant.step.delete_record(_KIND, record_key, reused_from=reused_from)
+            self._tenant.step.delete_record(kind, record_key, reused_from=reused_from)
+            for kind in ((_KIND, _CLIENT_KIND) if collection == CLIENTS else (_KIND,))
             for record_key in locations
         )
         return any(response.existed for response in await self._transact(*removals))
@@ -277,11 +291,17 @@ class JetonStore(AsyncKeyValue):
             self._warn_of_ownerless_logins()
 
         async def put_one(key: str, value: bytes) -> None:
-            position = reads.get(self._digests(collection, key)[0])
+            record_key = self._digests(collection, key)[0]
+            position = reads.get(record_key)
             put = self._put(
                 collection, key, value, lifetime=lifetime, authenticated_at=position, login=login
             )
             unwrap(await put)
+            if collection == CLIENTS and lifetime is not None:
+                copy = self._tenant.put_record(
+                    _CLIENT_KIND, record_key, value, lifetime=lifetime, authenticated_at=position
+                )
+                unwrap(await copy)
 
         await gather(*(put_one(key, value) for key, value in sealed))
 
@@ -299,8 +319,8 @@ class JetonStore(AsyncKeyValue):
 
     async def _update(
         self, collection: str, key: str, value: Mapping[str, Any], ttl: float | None
-    ) -> None:
-        """Replaces a value and keeps its owner. Does nothing if the value is gone or suspended."""
+    ) -> bool:
+        """Replaces a value and keeps its owner. Returns False if the value is gone or suspended."""
         for _ in range(_LOOKUPS_MAX):
             updated = await self._tenant.update_record(
                 _KIND,
@@ -311,7 +331,7 @@ class JetonStore(AsyncKeyValue):
             )
             # If the value is stored under another encryption key, the read moves it back.
             if documents.result_or_none(updated) or not await self._find(collection, key, {}):
-                return
+                return not isinstance(updated, Refusal)
         raise Overloaded(_MOVING_MESSAGE)
 
     async def _rewrite(

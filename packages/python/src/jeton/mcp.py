@@ -55,7 +55,7 @@ from jeton._adapters import (
     origin_of,
 )
 from jeton._authentication import Authentication
-from jeton._fastmcp import replicate
+from jeton._fastmcp import is_current, replicate
 from jeton._operations.families import Code
 from jeton._owners import UserOption
 from jeton._refreshes import PresentedRefresh, Refreshes, canonical_scope
@@ -164,7 +164,8 @@ def refresh_once(
       the request to a `jeton.Origin`.
     """
     tenant = tenant.strict()
-    if hasattr(provider, "_get_refresh_lock"):
+    is_proxy = hasattr(provider, "_get_refresh_lock")
+    if is_proxy:
         # This module needs FastMCP, which is optional.
         from jeton._fastmcp_logins import name_owners
 
@@ -184,6 +185,9 @@ def refresh_once(
         if isinstance(found, bytes):
             result = presented.stored_response(found)
             if result is None:
+                return None
+            # A client that received a spent successor would later be treated as a thief.
+            if is_proxy and not await is_current(provider, result["refresh_token"]):
                 return None
             # Give the token all scopes of the client and of the stored response, so that the SDK's
             # scope check passes. `exchange_once` does the real check: it compares the requested
@@ -371,6 +375,7 @@ class JetonProvider(
         while the block runs, the new login is refused.
         """
         attempt = _LoginAttempt(Authentication(self._tenant), origin_of(self._origin, request))
+        attempt.authentication.include_session(request)
         await attempt.authentication.begin()
         before = _attempt.set(attempt)
         try:

@@ -12,6 +12,7 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from jeton._adapters import LIFETIME_MAX, OriginOption, origin_of
+from jeton._authentication import REQUEST_KEY
 from jeton._owners import Owners, UserOption
 from jeton._web_sessions import Sessions, Values
 from jeton.model import Seconds
@@ -77,11 +78,14 @@ class SessionMiddleware:
         origin = partial(origin_of, self._origin, connection)
         sessions = Sessions(self._tenant, self._owners, json.loads, idle=self._idle, origin=origin)
         stored = await sessions.open(cookie, scope.get("method", "GET"))
+        scope[REQUEST_KEY] = sessions.authentication
         scope["session"] = values = Values(stored, self._owners.keys)
 
         async def save_and_send(message: Message) -> None:
             if message["type"] == "http.response.start":
                 data = scope["session"]
+                if data is not values and not data:
+                    values.clear()
                 parts = {name: json.dumps(value) for name, value in data.items()}
                 new = await sessions.save(values, parts)
                 headers = MutableHeaders(scope=message)

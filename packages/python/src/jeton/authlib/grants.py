@@ -31,14 +31,19 @@ def _tenant_must_exist() -> Iterator[None]:
 class _StoredGrant(grants.BaseGrant):
     """A grant whose code or refresh token only `Store.save_token` can spend."""
 
+    store: Store
+
     def save_token(self, token: dict[str, Any]) -> Any:
-        """Saves the token. Raises `RuntimeError` unless the server calls `Store.save_token`."""
+        """Lets the server save the token, and spends the grant if the server hasn't done so."""
         saved = super().save_token(token)  # type: ignore[no-untyped-call]
-        if not getattr(self.request, "_is_saved_in_jeton", False):
-            raise RuntimeError(
-                "the server didn't save its token in Jeton, so the grant could be used again. Pass "
-                "save_token=store.save_token. With Django, use the server in jeton.authlib.django"
+        if not hasattr(self.request, "_saved_in_jeton"):
+            # Another refresh grant knows only the refresh token that the server has saved.
+            find_in_jeton = RefreshTokenGrant.authenticate_refresh_token
+            rotates = any(
+                getattr(grant, "authenticate_refresh_token", None) is find_in_jeton
+                for grant, _ in self.server._token_grants
             )
+            self.store._save_after_server(token, self.request, rotates=rotates)
         return saved
 
 
@@ -92,7 +97,7 @@ class RefreshTokenGrant(_StoredGrant, grants.RefreshTokenGrant):
             try:
                 return create_response()
             except BaseException:
-                if getattr(request, "_is_saved_in_jeton", False):
+                if hasattr(request, "_saved_in_jeton"):
                     self.store._rotations.mark_undelivered(request.refresh_token.text)
                 raise
 

@@ -13,6 +13,7 @@ Keys are digests. Values of records are sealed under the token, code or user cod
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -126,6 +127,7 @@ class Store:
         self._replay_grace = ms(replay_grace) / 1000
         self._origin = origin
         self._rotations = Rotations(self._tenant._inner)
+        self._has_warned = False
 
     @contextmanager
     def authenticating(self, position: int | None = None) -> Iterator[None]:
@@ -143,8 +145,9 @@ class Store:
         finally:
             _authentication.reset(before)
 
-    def _authenticated_at(self, user: str) -> int:
+    def _authenticated_at(self, user: str, request: Any = None) -> int:
         authentication = _authentication.get() or Authentication(self._tenant._inner)
+        authentication.include_session(getattr(request, "_request", None))
         return run(authentication.position_for(user))
 
     def _request_origin(self, request: Any) -> Origin:
@@ -168,6 +171,8 @@ class Store:
 
         Raises `InvalidGrantError` if the presented code or refresh token was used or revoked.
         """
+        if getattr(request, "_saved_in_jeton", None) == token["access_token"]:
+            return
         client = request.client.get_client_id()
         user = None if request.user is None else self._user_id(request.user)
         scope = token.get("scope") or ""
@@ -180,7 +185,24 @@ class Store:
             self._rotate(token, presented, client, self._request_origin(request))
         else:
             self._save_first_tokens(token, request, scope, client, user)
-        request._is_saved_in_jeton = True
+        request._saved_in_jeton = token["access_token"]
+
+    def _save_after_server(self, token: dict[str, Any], request: Any, *, rotates: bool) -> None:
+        """Spends the grant of a token that the server has saved elsewhere.
+
+        A new login keeps the server's refresh token, unless Jeton `rotates` the server's tokens.
+        """
+        if not self._has_warned:
+            self._has_warned = True
+            logging.getLogger("jeton").warning(
+                "the Authlib server saves tokens outside Jeton, where no logout ends them. Pass "
+                "save_token=store.save_token. With Django, use the server in jeton.authlib.django"
+            )
+        if isinstance(request.refresh_token, Token):
+            self.save_token(token, request)
+        elif self._source(request) is not None:
+            access = {name: value for name, value in token.items() if name != "refresh_token"}
+            self.save_token(token if rotates else access, request)
 
     def _save_first_tokens(
         self, token: dict[str, Any], request: Any, scope: str, client: str, user: str | None
@@ -188,7 +210,7 @@ class Store:
         """Consumes the request's code, if it has one, and stores the tokens of a new login."""
         source = self._source(request)
         # A login that is made from a code inherits the code's position.
-        position = self._authenticated_at(user) if user and source is None else None
+        position = self._authenticated_at(user, request) if user and source is None else None
         if isinstance(request.authorization_code, AuthorizationCode):
             origin = request.authorization_code.origin
         else:
@@ -404,7 +426,7 @@ class Store:
             lifetime=self._code_lifetime,
             roots=Roots(subject=user, client=client, grant=random_bytes(16).hex()),
             preconditions={"client": client},
-            authenticated_at=self._authenticated_at(user),
+            authenticated_at=self._authenticated_at(user, request),
         )
 
         if documents.result_or_none(put) is None:
