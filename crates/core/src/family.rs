@@ -77,8 +77,7 @@ pub(crate) fn read(tenant: &Tenant, family: FamilyId, bytes: &Bytes) -> RowsResu
     let mut row = Box::new(FamilyRow::decode(bytes)?);
     row.assert_invariants();
 
-    // `dead` is the revocation that is stored in the row itself, if there is one.
-    if row.dead.is_none()
+    if row.own_revocation.is_none()
         && !tenant.active_predicates.is_empty()
         && let Some(revocation) =
             predicate::find_active_match(tenant, &row.matched_fields(), &row.roots(family))
@@ -99,7 +98,7 @@ pub(crate) fn load(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<
     }
 
     let direct_revocation =
-        row.dead.clone().or(row.suspended.clone().map(Suspended::into_revoked_by));
+        row.own_revocation.clone().or(row.suspended.clone().map(Suspended::into_revoked_by));
     let earliest_revocation =
         roots::earliest(direct_revocation, roots::revoked_by(rows, &row.roots(family))?);
     Ok(Some(LoadedFamily { key, bytes, row, revoked: earliest_revocation }))
@@ -135,7 +134,7 @@ pub(crate) fn find_revocation(
             break;
         }
 
-        revoked = roots::earliest(revoked, row.dead.clone());
+        revoked = roots::earliest(revoked, row.own_revocation.clone());
         revoked = roots::earliest(revoked, revocation::find_cutoff(rows, &row.roots(family))?);
         if let Some(session) = &row.session {
             revoked = roots::earliest(

@@ -47,8 +47,8 @@ pub(crate) fn is_held(
     lease_now: LeaseMs,
 ) -> RowsResult<bool> {
     let row: Option<LockRow> = read_row(tables, &keys::lock(id, lock))?;
-    let current_lease = row.and_then(|row| row.held);
-    Ok(current_lease.is_some_and(|held| held.fence == fence && held.expires > lease_now))
+    let current_lease = row.and_then(|row| row.lease);
+    Ok(current_lease.is_some_and(|current| current.fence == fence && current.expires > lease_now))
 }
 
 /// Adds an entry to the lease index, so that `ExpireLeases` visits the row with the key `target`

@@ -146,7 +146,8 @@ pub(crate) fn load(
 
     let is_bulk_deleted = delete::is_bulk_deleted(tables, id, kind, &row.index)?;
     let is_gone = is_revoked || ended_by_restore || row.deleted || is_bulk_deleted;
-    let may_have_been_consumed = last_restore.is_some_and(|restored| restored.revokes(row.rooted));
+    let may_have_been_consumed =
+        last_restore.is_some_and(|restored| restored.revokes(row.last_write));
     let suspension = if is_revoked { None } else { root_revocation };
     Ok(Some(LoadedRecord {
         bytes,

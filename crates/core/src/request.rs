@@ -52,13 +52,14 @@ const REDIS_REPLY_RETENTION: DurationMs = DurationMs(limits::KEYS_TTL.0 + 60_000
 /// The stored reply to a request, which is returned again if the request is retried.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename = "Remembered")]
-pub(crate) struct Remembered {
+pub(crate) struct StoredReply {
     /// The digest of the request, which detects a different request that reuses the request id.
     request: u128,
     /// The families, sessions and records that a successful reply reported as active. If one of
     /// them has been revoked or suspended since, a retry is refused instead of getting the stored
     /// reply.
-    alive: Vec<Alive>,
+    #[serde(rename = "alive")]
+    active_items: Vec<ActiveItem>,
     pub(crate) reply: Reply,
     /// The earliest time at which the reply may expire. It is 0 unless undoing a clock jump has
     /// extended the retention.
@@ -67,7 +68,7 @@ pub(crate) struct Remembered {
 
 /// A family, session or record that a successful reply reported as active.
 #[derive(Debug, Serialize, Deserialize)]
-enum Alive {
+enum ActiveItem {
     Family(FamilyId),
     Session(SessionId),
     Record(RecordKind, KeyDigest),
@@ -75,31 +76,31 @@ enum Alive {
 
 /// Returns the family, session or record that a reply reported as active. `$kind` is `Operation` or
 /// `Part` (an operation within a transaction), whose variants have the same names.
-macro_rules! reported_alive {
+macro_rules! reported_active {
     ($kind:ident, $operation:expr, $reply:expr) => {
         Some(match ($operation, &$reply.outcome) {
-            ($kind::CreateFamily(create), _) => Alive::Family(create.family),
-            ($kind::UpdateFamily(update), _) => Alive::Family(update.family),
-            (_, Ok(Done::Rotated(rotated))) => Alive::Family(rotated.family),
-            (_, Ok(Done::Replayed(replayed))) => Alive::Family(replayed.rotated.family),
-            (_, Ok(Done::Adopted(adopted))) => Alive::Family(adopted.rotated.family),
-            ($kind::CreateSession(create), _) => Alive::Session(create.session.clone()),
-            ($kind::TouchSession(touch), _) => Alive::Session(touch.session.clone()),
-            ($kind::PutRecord(put), _) => Alive::Record(put.kind.clone(), put.key),
-            ($kind::UpdateRecord(update), _) => Alive::Record(update.kind.clone(), update.key),
-            ($kind::Consume(consume), _) => Alive::Record(consume.kind.clone(), consume.key),
+            ($kind::CreateFamily(create), _) => ActiveItem::Family(create.family),
+            ($kind::UpdateFamily(update), _) => ActiveItem::Family(update.family),
+            (_, Ok(Done::Rotated(rotated))) => ActiveItem::Family(rotated.family),
+            (_, Ok(Done::Replayed(replayed))) => ActiveItem::Family(replayed.rotated.family),
+            (_, Ok(Done::Adopted(adopted))) => ActiveItem::Family(adopted.rotated.family),
+            ($kind::CreateSession(create), _) => ActiveItem::Session(create.session.clone()),
+            ($kind::TouchSession(touch), _) => ActiveItem::Session(touch.session.clone()),
+            ($kind::PutRecord(put), _) => ActiveItem::Record(put.kind.clone(), put.key),
+            ($kind::UpdateRecord(update), _) => ActiveItem::Record(update.kind.clone(), update.key),
+            ($kind::Consume(consume), _) => ActiveItem::Record(consume.kind.clone(), consume.key),
             _ => return None,
         })
     };
 }
 
-impl Alive {
+impl ActiveItem {
     fn reported_by(operation: &Operation, reply: &Reply) -> Option<Self> {
-        reported_alive!(Operation, operation, reply)
+        reported_active!(Operation, operation, reply)
     }
 
     fn reported_by_part(part: &Part, reply: &Reply) -> Option<Self> {
-        reported_alive!(Part, part, reply)
+        reported_active!(Part, part, reply)
     }
 
     /// Returns the revocation or suspension that applies to this object, if any.
@@ -112,7 +113,7 @@ impl Alive {
     }
 }
 
-impl Remembered {
+impl StoredReply {
     /// Returns when the stored reply expires, ignoring clock jumps.
     pub(crate) fn expires_at(&self) -> UnixMs {
         let retention = match self.reply.outcome {
@@ -138,7 +139,7 @@ impl Remembered {
 
 /// Tells the sweep whether a stored reply has expired, or when to check it again.
 pub(crate) fn visit(ctx: &Context<'_>, _: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
-    Ok(VisitResult::from_expiry(decode_row::<Remembered>(bytes)?.ends_at(ctx)?, ctx.now))
+    Ok(VisitResult::from_expiry(decode_row::<StoredReply>(bytes)?.ends_at(ctx)?, ctx.now))
 }
 
 /// Returns a digest that is equal for all attempts of a request. It excludes the request's age, and
@@ -179,7 +180,7 @@ pub(crate) fn find_reply(
         return Ok(ReplyLookup::Missing(None));
     };
 
-    let stored_reply: Remembered = decode_row(&row)?;
+    let stored_reply: StoredReply = decode_row(&row)?;
     if ctx.now >= stored_reply.ends_at(ctx)? || Fault::ForgottenReply.is_planted() {
         return Ok(ReplyLookup::Missing(Some(row)));
     }
@@ -189,8 +190,8 @@ pub(crate) fn find_reply(
 
     // A retry must not report success for a login that has been revoked since the first attempt.
     if let Some(tenant) = ctx.tenant(id)? {
-        for alive in &stored_reply.alive {
-            if let Some(by) = alive.revoked_by(ctx.tenant_rows(&tenant))? {
+        for item in &stored_reply.active_items {
+            if let Some(by) = item.revoked_by(ctx.tenant_rows(&tenant))? {
                 return Ok(ReplyLookup::Reply(ctx.reply(Err(Refusal::Revoked(by)))));
             }
         }
@@ -236,23 +237,27 @@ pub(crate) fn store_reply(
     reply: &Reply,
     old_row: Option<&Bytes>,
 ) -> RowsResult<()> {
-    let alive = reported_alive(ctx, id, operation, reply)?;
-    let stored_reply =
-        Remembered { request: request_digest, alive, reply: reply.clone(), kept_until: UnixMs(0) };
+    let active_items = reported_active(ctx, id, operation, reply)?;
+    let stored_reply = StoredReply {
+        request: request_digest,
+        active_items,
+        reply: reply.clone(),
+        kept_until: UnixMs(0),
+    };
     let key = keys::reply(id, request_name.id);
     expiry::put(ctx, key, old_row, &stored_reply, stored_reply.expires_at())
 }
 
 /// Returns the families, sessions and records that `reply` reports as active.
-fn reported_alive(
+fn reported_active(
     ctx: &mut Context<'_>,
     id: &TenantId,
     operation: &Operation,
     reply: &Reply,
-) -> RowsResult<Vec<Alive>> {
+) -> RowsResult<Vec<ActiveItem>> {
     let Ok(done) = &reply.outcome else { return Ok(Vec::new()) };
     let (Operation::Transact(command), Done::Transacted(transaction)) = (operation, done) else {
-        return Ok(Alive::reported_by(operation, reply).into_iter().collect());
+        return Ok(ActiveItem::reported_by(operation, reply).into_iter().collect());
     };
     let Some(tenant) = ctx.tenant(id)? else { return Ok(Vec::new()) };
     // `Through` means that all operations of the transaction's chosen branch ran.
@@ -262,10 +267,10 @@ fn reported_alive(
     let operations_with_replies = command.branch(transaction.unmet.is_none()).iter().zip(replies);
     let mut still_active_items = Vec::new();
     for (part, reply) in operations_with_replies {
-        let Some(alive) = Alive::reported_by_part(part, reply) else { continue };
+        let Some(item) = ActiveItem::reported_by_part(part, reply) else { continue };
         // Omit a login or record that a later operation of the same transaction revoked.
-        if alive.revoked_by(ctx.tenant_rows(&tenant))?.is_none() {
-            still_active_items.push(alive);
+        if item.revoked_by(ctx.tenant_rows(&tenant))?.is_none() {
+            still_active_items.push(item);
         }
     }
     Ok(still_active_items)
@@ -286,7 +291,7 @@ pub(crate) fn stored_reply(
     id: &TenantId,
     request: RequestId,
 ) -> RowsResult<Option<Reply>> {
-    let stored_reply: Option<Remembered> = read_row(tables, &keys::reply(id, request))?;
+    let stored_reply: Option<StoredReply> = read_row(tables, &keys::reply(id, request))?;
     Ok(stored_reply.map(|row| row.reply))
 }
 
@@ -298,7 +303,7 @@ pub(crate) fn replace_reply(
     reply: &Reply,
 ) -> RowsResult<()> {
     let key = keys::reply(id, request);
-    let stored_reply: Option<Remembered> = read_row(ctx.tables, &key)?;
+    let stored_reply: Option<StoredReply> = read_row(ctx.tables, &key)?;
     let Some(stored_reply) = stored_reply else { return Ok(()) };
-    ctx.write(key, &Remembered { reply: reply.clone(), ..stored_reply })
+    ctx.write(key, &StoredReply { reply: reply.clone(), ..stored_reply })
 }

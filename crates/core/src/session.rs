@@ -64,9 +64,8 @@ impl LoadedSession {
 pub(crate) fn read(tenant: &Tenant, session: &SessionId, bytes: &Bytes) -> RowsResult<SessionRow> {
     let mut row: SessionRow = decode_row(bytes)?;
     row.check();
-    // `dead` is the revocation of the session itself, as opposed to a cutoff of its roots.
-    if row.dead.is_none() && !tenant.active_predicates.is_empty() {
-        row.dead =
+    if row.own_revocation.is_none() && !tenant.active_predicates.is_empty() {
+        row.own_revocation =
             predicate::find_active_match(tenant, &row.matched_fields(session), &row.roots(session));
     }
     Ok(row)
@@ -87,7 +86,8 @@ pub(crate) fn load(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<Opti
     let revoking_cutoff = revocation::find_cutoff(rows, &row.roots(session))?;
     let client = None;
     let suspended_by = suspension::suspended_by(rows, Some(row.subject.as_str()), client)?;
-    let revoked = roots::earliest(roots::earliest(row.dead.clone(), revoking_cutoff), suspended_by);
+    let revoked =
+        roots::earliest(roots::earliest(row.own_revocation.clone(), revoking_cutoff), suspended_by);
     Ok(Some(LoadedSession { key, bytes, row, revoked }))
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn permanent_revocation(
     }
 
     let cutoff = revocation::find_cutoff(rows, &row.roots(session))?;
-    Ok(roots::earliest(row.dead, cutoff))
+    Ok(roots::earliest(row.own_revocation, cutoff))
 }
 
 /// Handles a session that is due in the sweep. Clears its payload and attributes one retention
@@ -126,7 +126,9 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     let id = keys::parse_tenant(key).expect("a session's row key contains its tenant");
     let session = keys::parse_session(key).expect("a session's row key contains its id");
 
-    if let Some(until) = outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())? {
+    if let Some(until) =
+        outliving::retained_until(ctx, &id, row.own_revocation.as_ref(), row.ends_at())?
+    {
         index::extend_retention(ctx, index::subject_entry_key(&id, &row.subject, &session), until)?;
         return Ok(VisitResult::Later(until, None));
     }

@@ -121,9 +121,8 @@ fn check_conflicts(
     }
 
     let existing_identities = identities(ctx.tables)?;
-    if existing_identities.len() >= limits::IDENTITIES_MAX
-        && existing_identities.iter().all(|(other_name, _)| other_name != name)
-    {
+    let is_new = existing_identities.iter().all(|(other, _)| other != name);
+    if is_new && existing_identities.len() >= limits::IDENTITIES_MAX {
         return Err(Refusal::limit("IDENTITIES_MAX", limits::IDENTITIES_MAX).into());
     }
 
@@ -132,21 +131,16 @@ fn check_conflicts(
             continue;
         }
 
-        if other_identity
-            .certificates
-            .iter()
-            .any(|certificate| identity.certificates.contains(certificate))
-        {
+        let shares_certificate =
+            other_identity.certificates.iter().any(|name| identity.certificates.contains(name));
+        if shares_certificate {
             let problem =
                 format!("names a certificate that belongs to {other}: remove it there first");
             return Err(Refusal::invalid("certificates", &problem).into());
         }
 
-        if other_identity
-            .keys
-            .iter()
-            .any(|other_key| identity.keys.iter().any(|key| key.hash == other_key.hash))
-        {
+        let is_shared = |other: &ApiKey| identity.keys.iter().any(|key| key.hash == other.hash);
+        if other_identity.keys.iter().any(is_shared) {
             let problem = format!("contains a key that belongs to {other}: create a new one");
             return Err(Refusal::invalid("keys", &problem).into());
         }

@@ -6,6 +6,7 @@
 //!
 //! The codec finds a structure in this list by the name that serde reports. Each listed structure
 //! pins that name with `#[serde(rename)]`, so that renaming its type can't change stored bytes.
+//! Fields are listed by their serde names, too.
 
 use crate::command::level::Level;
 

@@ -41,7 +41,8 @@ pub(crate) struct Roster {
     members: Vec<(Position, FamilyId)>,
     /// Whether `members` grew too long and was cleared. The next time that a family is created with
     /// a cap, the list is rebuilt from the family index.
-    given_up: bool,
+    #[serde(rename = "given_up")]
+    has_overflowed: bool,
 }
 
 /// Whether a family in a roster is still active.
@@ -118,7 +119,7 @@ pub(crate) fn plan_evictions(
         // Use the stored roster if there is a valid one. Otherwise build a roster, but only if the
         // new family has a cap of this scope.
         let roster = if let Some(roster) = stored_roster
-            && !roster.given_up
+            && !roster.has_overflowed
         {
             roster
         } else if cap.is_some() {
@@ -174,19 +175,20 @@ fn member_state(
     family: FamilyId,
 ) -> RowsResult<CappedFamilyState> {
     let state = member_state_at(rows, creation_position, family)?;
+    if !matches!(state, CappedFamilyState::Ended) {
+        return Ok(state);
+    }
+
     // A family that seems to have ended may only have expired because of a recent clock jump. Check
     // it again at the time that the clock would show without the jump.
-    if let CappedFamilyState::Ended = state
-        && let Some(time_without_jump) = clock::without_doubted_jump(rows.tables, rows.now)?
-        && let CappedFamilyState::Active(_) = member_state_at(
-            rows.tenant.rows(rows.tables, time_without_jump),
-            creation_position,
-            family,
-        )?
-    {
-        return Ok(CappedFamilyState::ExpiredByJump);
+    let Some(time_without_jump) = clock::without_doubted_jump(rows.tables, rows.now)? else {
+        return Ok(state);
+    };
+    let rows_without_jump = rows.tenant.rows(rows.tables, time_without_jump);
+    match member_state_at(rows_without_jump, creation_position, family)? {
+        CappedFamilyState::Active(_) => Ok(CappedFamilyState::ExpiredByJump),
+        _ => Ok(state),
     }
-    Ok(state)
 }
 
 fn member_state_at(
@@ -311,7 +313,7 @@ impl EvictionPlan {
         for LoadedRoster { key, old_row_bytes, mut roster } in self.rosters {
             roster.members.push((ctx.position, family));
             if roster.members.len() > limits::ROSTER_MEMBERS_MAX {
-                roster = Roster { members: Vec::new(), given_up: true };
+                roster = Roster { members: Vec::new(), has_overflowed: true };
             }
             // For a new roster, this also schedules the sweep, which calls `visit`.
             expiry::put(ctx, key, old_row_bytes.as_ref(), &roster, next_visit(ctx.now))?;

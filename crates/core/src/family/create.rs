@@ -23,8 +23,8 @@ use crate::command::CreateFamily;
 use crate::context::level::Level;
 use crate::context::{Context, expiry};
 use crate::error::{Error, Outcome};
-use crate::ids::{FamilyId, UnixMs};
-use crate::record::consume;
+use crate::ids::{FamilyId, TenantId, UnixMs};
+use crate::record::{RecordRow, consume};
 use crate::reply::{Done, FamilyCreated, LoginEventKind, Refusal};
 use crate::request::admission;
 use crate::revocation::{denial, exchange, outliving, predicate, roots};
@@ -56,14 +56,9 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
 
     let mut row = row::new(ctx, tenant, command, session.as_ref().map(|(_, loaded)| &loaded.row));
     if let Some((_, code)) = &code {
-        // Inherit the authorization code's origin, so that a revocation after the code's creation
-        // also revokes the family.
-        row.origin = row.origin.min(code.row.origin);
-        let authentication_times =
-            row.authenticated_at.into_iter().chain(code.row.authenticated_at);
-        row.authenticated_at = authentication_times.min();
-        row.links.grant = row.links.grant.or_else(|| code.row.roots.grant.clone());
+        inherit_from_code(&mut row, &code.row);
     }
+
     if let Some(parent) = command.parent {
         // A family must not outlive its parent.
         row.expires_at = row.expires_at.min(parent_expiry(ctx.tenant_rows(tenant), parent)?);
@@ -71,29 +66,11 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     }
     row.assert_invariants();
 
-    // Refuse a family that would be suspended or revoked from the start.
-    if let Some(suspension) =
-        roots::suspended_by(ctx.tenant_rows(tenant), &row.roots(command.family))?
-    {
-        return Err(Refusal::Suspended(suspension).into());
-    }
-    if let Some(revocation) =
-        roots::revoked_by(ctx.tenant_rows(tenant), &row.roots(command.family))?
-    {
-        return Err(revocation.refusal().into());
-    }
+    check_roots(ctx.tenant_rows(tenant), command.family, &row)?;
     if let Some((_, code)) = &code {
         predicate::check_code(ctx.tenant_rows(tenant), &code.row, command.family, &row)?;
     }
-
-    if let Some(grant) = &row.links.grant {
-        let index = keys::family_index(id, keys::index::GRANT, &[grant.as_str()]);
-        let max = limits::GRANT_FAMILIES_MAX;
-        let after = None;
-        if index::scan(ctx.tables, &index, after, max)?.len() >= max {
-            return Err(Refusal::limit("GRANT_FAMILIES_MAX", max).into());
-        }
-    }
+    check_grant_capacity(ctx.tenant_rows(tenant), &row)?;
 
     let key = keys::family(id, command.family);
     // An earlier family with this id may have a row that the sweep has not removed yet.
@@ -123,21 +100,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     }
     let evicted_ids = evictions.apply(ctx, id, command.family)?;
 
-    // Store the family and its index entries, replacing those of an earlier family with this id.
-    if let Some(old) = &old {
-        index::remove(ctx, id, command.family, &FamilyRow::decode(old)?)?;
-        index::decrement_count(ctx, id)?;
-    }
-    expiry::schedule_new(ctx, &key, old.as_ref(), next_visit(&row, ctx.now))?;
-    ctx.put(key, old.as_ref(), row.encode());
-    index::insert(ctx, id, command.family, &row);
-    exchange::insert(ctx, id, command.family, &row)?;
-    if command.opaque {
-        opaque::start_chain(ctx, id, command.family, &row)?;
-    }
-    if command.issued_at.is_some() {
-        import::record_import(ctx, id)?;
-    }
+    store(ctx, id, command, &row, key, old.as_ref())?;
 
     row.emit_login_event(ctx, id, command.family, LoginEventKind::SignedIn(row.expires_at));
     let over_soft_quota = index::increment_count(ctx, id, &tenant.settings)?;
@@ -149,6 +112,70 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     }))
 }
 
+/// Copies the authorization code's origin, authentication and grant to the family, so that a
+/// revocation after the code's creation also revokes the family.
+fn inherit_from_code(row: &mut FamilyRow, code: &RecordRow) {
+    row.origin = row.origin.min(code.origin);
+    let authentications = [row.authenticated_at, code.authenticated_at];
+    row.authenticated_at = authentications.into_iter().flatten().min();
+    if row.links.grant.is_none() {
+        row.links.grant = code.roots.grant.clone();
+    }
+}
+
+/// Refuses a family that would be suspended or revoked from the start.
+fn check_roots(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> Result<(), Error> {
+    let family_roots = row.roots(family);
+    if let Some(suspension) = roots::suspended_by(rows, &family_roots)? {
+        return Err(Refusal::Suspended(suspension).into());
+    }
+    if let Some(revocation) = roots::revoked_by(rows, &family_roots)? {
+        return Err(revocation.refusal().into());
+    }
+    Ok(())
+}
+
+/// Refuses a family whose grant already has the maximum number of families.
+fn check_grant_capacity(rows: TenantRows<'_>, row: &FamilyRow) -> Result<(), Error> {
+    let Some(grant) = &row.links.grant else { return Ok(()) };
+
+    let index = keys::family_index(rows.id(), keys::index::GRANT, &[grant.as_str()]);
+    let max = limits::GRANT_FAMILIES_MAX;
+    let after = None;
+    if index::scan(rows.tables, &index, after, max)?.len() >= max {
+        return Err(Refusal::limit("GRANT_FAMILIES_MAX", max).into());
+    }
+    Ok(())
+}
+
+/// Writes the family and its index entries. They replace those of `old`, the row of an earlier
+/// family with this id.
+fn store(
+    ctx: &mut Context<'_>,
+    id: &TenantId,
+    command: &CreateFamily,
+    row: &FamilyRow,
+    key: Vec<u8>,
+    old: Option<&Bytes>,
+) -> Result<(), Error> {
+    if let Some(old) = old {
+        index::remove(ctx, id, command.family, &FamilyRow::decode(old)?)?;
+        index::decrement_count(ctx, id)?;
+    }
+
+    expiry::schedule_new(ctx, &key, old, next_visit(row, ctx.now))?;
+    ctx.put(key, old, row.encode());
+    index::insert(ctx, id, command.family, row);
+    exchange::insert(ctx, id, command.family, row)?;
+    if command.opaque {
+        opaque::start_chain(ctx, id, command.family, row)?;
+    }
+    if command.issued_at.is_some() {
+        import::record_import(ctx, id)?;
+    }
+    Ok(())
+}
+
 /// Checks that a new family may use the id in the command. `old` is the stored row of an earlier
 /// family with this id, if there is one.
 fn check_id_is_free(
@@ -158,7 +185,8 @@ fn check_id_is_free(
     old: Option<&Bytes>,
 ) -> Result<(), Error> {
     let old = old.map(|old| super::read(tenant, *family, old)).transpose()?;
-    let ended_at = old.as_ref().map(|old| outliving::last_end(old.dead.as_ref(), old.ends_at()));
+    let ended_at =
+        old.as_ref().map(|old| outliving::last_end(old.own_revocation.as_ref(), old.ends_at()));
     if old.is_some_and(|old| ctx.now < old.forgotten_at())
         || outliving::is_id_reserved(ctx, tenant, Root::Family(*family), ended_at)?
     {

@@ -245,7 +245,8 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
     let (id, family, created) = keys::parse_chain(key).expect("the sweep passes only chain keys");
     if let Some(row) = ctx.tables.get(&keys::family(&id, family))? {
         let row = FamilyRow::decode(&row)?;
-        let retained_until = outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())?;
+        let retained_until =
+            outliving::retained_until(ctx, &id, row.own_revocation.as_ref(), row.ends_at())?;
         let ends_at = retained_until.unwrap_or(row.ends_at().plus(limits::RETENTION));
         if row.created == created && ends_at > ctx.now {
             return Ok(VisitResult::Later(ends_at, None));

@@ -30,7 +30,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
     // Access tokens may outlive an ended family. If they still need the family's row, keep the row,
     // but remove the sealed refresh token.
     if let Some(retained_until) =
-        outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())?
+        outliving::retained_until(ctx, &id, row.own_revocation.as_ref(), row.ends_at())?
     {
         let had_seal = row.head.seal.take().is_some();
         let new_value = if had_seal { Some(row.encode()) } else { None };

@@ -1,8 +1,8 @@
 //! The commands that revoke one family: `RevokeFamily`, and `RevokeToken` (RFC 7009).
 //!
-//! Both store the revocation in the family's own row (the field `dead`). A family can also be
-//! revoked indirectly, through a *root* such as its subject or session, which leaves its row
-//! unchanged. *Views* are the resource servers' local copies of the revocations.
+//! Both store the revocation in the family's own row (the field `own_revocation`). A family can
+//! also be revoked indirectly, through a *root* such as its subject or session, which leaves its
+//! row unchanged. *Views* are the resource servers' local copies of the revocations.
 
 use super::{ChainLocation, LoadedFamily, import, opaque};
 use crate::command::{Presented, RevokeFamily, RevokeToken};
@@ -50,7 +50,7 @@ pub(crate) fn notify_views(
     mut loaded: LoadedFamily,
     revocation: RevokedBy,
 ) -> RowsResult<()> {
-    if ctx.level < Level::OF_INDIRECT_ENDS || loaded.row.dead.is_some() {
+    if ctx.level < Level::OF_INDIRECT_ENDS || loaded.row.own_revocation.is_some() {
         return Ok(());
     }
 

@@ -73,9 +73,9 @@ pub(crate) struct RotationInputs {
 
 impl RotationInputs {
     /// Compares the request's device and IP address with those stored in the family.
-    fn origin_match(&self, rotation_request: &RotationRequest<'_>) -> OriginMatch {
+    fn origin_match(&self, rotation: &RotationRequest<'_>) -> OriginMatch {
         let row = &self.loaded.row;
-        let origin = &rotation_request.command.origin;
+        let origin = &rotation.command.origin;
         let device_pair = row.device.as_ref().zip(origin.device.as_ref());
         let ip_pair = row.ip.as_ref().zip(origin.ip.as_ref());
         OriginMatch {
@@ -131,16 +131,15 @@ pub(crate) enum RotationDecision {
 pub(crate) fn apply_table(
     inputs: &RotationInputs,
     tenant: &Tenant,
-    rotation_request: &RotationRequest<'_>,
+    rotation: &RotationRequest<'_>,
 ) -> RotationDecision {
     let row = &inputs.loaded.row;
-    let command = rotation_request.command;
-    let presented_at = rotation_request.presented_at();
+    let command = rotation.command;
+    let presented_at = rotation.presented_at();
 
     // Rows 1 to 3 of the rotation table: the family is revoked or suspended, has expired, or ended
     // so long ago that it counts as unknown.
-    if let Some(refusal) =
-        inputs.loaded.liveness_for_request(rotation_request.now, presented_at).refusal()
+    if let Some(refusal) = inputs.loaded.liveness_for_request(rotation.now, presented_at).refusal()
     {
         return RotationDecision::Refused(refusal);
     }
@@ -162,25 +161,23 @@ pub(crate) fn apply_table(
         return RotationDecision::Integrity;
     }
 
-    if reuses_request_id(inputs, location, rotation_request) {
+    if reuses_request_id(inputs, location, rotation) {
         return RotationDecision::Refused(Refusal::NameReused);
     }
 
     match location {
         // Row 6 of the rotation table: the token is the family's newest. Rotate it, unless the
         // request exceeds the rate limit, in which case nothing changes.
-        ChainLocation::Head => match check_rate_limit(row.arrival, tenant, rotation_request.now) {
+        ChainLocation::Head => match check_rate_limit(row.rate_limit_state, tenant, rotation.now) {
             Ok(_) if inputs.existing_successor.is_some() => {
                 RotationDecision::Refused(Refusal::DigestInUse)
             }
             Ok(_) => RotationDecision::Rotate,
             Err(retry_after) => RotationDecision::RateLimited { retry_after },
         },
-        ChainLocation::Ring(index) => {
-            decide_for_recent_token(inputs, tenant, rotation_request, index)
-        }
+        ChainLocation::Ring(index) => decide_for_recent_token(inputs, tenant, rotation, index),
         ChainLocation::Older | ChainLocation::Foreign => {
-            decide_for_older_token(inputs, tenant, rotation_request)
+            decide_for_older_token(inputs, tenant, rotation)
         }
     }
 }
@@ -190,29 +187,24 @@ pub(crate) fn apply_table(
 fn decide_for_recent_token(
     inputs: &RotationInputs,
     tenant: &Tenant,
-    rotation_request: &RotationRequest<'_>,
+    rotation: &RotationRequest<'_>,
     index: usize,
 ) -> RotationDecision {
     let row = &inputs.loaded.row;
     let spent = &row.ring[index];
-    let presented_at = rotation_request.presented_at();
+    let presented_at = rotation.presented_at();
     let is_predecessor = index == 0;
 
     // A replay returns the sealed successor, and the family stores a seal only for its newest
     // token. So only that token's direct predecessor can be replayed.
-    let seal = if is_predecessor {
-        row.replayable_seal(inputs.grace_start, rotation_request.now)
-    } else {
-        None
-    };
+    let seal =
+        if is_predecessor { row.replayable_seal(inputs.grace_start, rotation.now) } else { None };
 
     // Row 7 of the rotation table: the request that spent the token is retried. A retry doesn't
     // count as reuse, even after the grace.
-    if is_retry(spent, rotation_request) {
+    if is_retry(spent, rotation) {
         return match seal {
-            Some(seal) => {
-                RotationDecision::Replay(seal.clone(), inputs.origin_match(rotation_request))
-            }
+            Some(seal) => RotationDecision::Replay(seal.clone(), inputs.origin_match(rotation)),
             None => RotationDecision::Superseded { older_than_ring: false },
         };
     }
@@ -242,7 +234,7 @@ fn decide_for_recent_token(
     if let Some(seal) = seal
         && within_grace
         && !is_successor_settled
-        && let Some(decision) = decide_for_sibling(inputs, rotation_request, spent, seal)
+        && let Some(decision) = decide_for_sibling(inputs, rotation, spent, seal)
     {
         return decision;
     }
@@ -254,14 +246,14 @@ fn decide_for_recent_token(
     }
 
     // Row 10 of the rotation table: after its grace, presenting a spent token counts as reuse.
-    RotationDecision::Reuse(classify_reuse(inputs, tenant, rotation_request, Some((index, spent))))
+    RotationDecision::Reuse(classify_reuse(inputs, tenant, rotation, Some((index, spent))))
 }
 
 /// Applies rows 7, 9 and 10 of the rotation table to a spent token that has left the ring.
 fn decide_for_older_token(
     inputs: &RotationInputs,
     tenant: &Tenant,
-    rotation_request: &RotationRequest<'_>,
+    rotation: &RotationRequest<'_>,
 ) -> RotationDecision {
     if inputs.is_late_retry {
         // Row 7 of the rotation table: the request is a retry, but so many rotations have followed
@@ -271,7 +263,7 @@ fn decide_for_older_token(
 
     let row = &inputs.loaded.row;
     if let Some(oldest) = row.ring.last()
-        && !oldest.rotated_at.passed(row.grace.time(), rotation_request.presented_at())
+        && !oldest.rotated_at.passed(row.grace.time(), rotation.presented_at())
     {
         // Row 9 of the rotation table: the presented token is older than all spent tokens that the
         // family stores, so its rotation time is unknown. The oldest stored token is still within
@@ -282,7 +274,7 @@ fn decide_for_older_token(
     // Row 10 of the rotation table: in all remaining cases, presenting a spent token counts as
     // reuse.
     let ring_entry = None;
-    RotationDecision::Reuse(classify_reuse(inputs, tenant, rotation_request, ring_entry))
+    RotationDecision::Reuse(classify_reuse(inputs, tenant, rotation, ring_entry))
 }
 
 /// Decides the case in which a second request presents a spent token within its grace (row 8 of the
@@ -292,14 +284,14 @@ fn decide_for_older_token(
 /// the existing successor. Returns `None` if the presented token can't open the sealed successor.
 fn decide_for_sibling(
     inputs: &RotationInputs,
-    rotation_request: &RotationRequest<'_>,
+    rotation: &RotationRequest<'_>,
     spent_token: &Spent,
     seal: &Bytes,
 ) -> Option<RotationDecision> {
     let row = &inputs.loaded.row;
-    let origin_match = inputs.origin_match(rotation_request);
+    let origin_match = inputs.origin_match(rotation);
 
-    if matches!(rotation_request.command.losers, Losers::Adopt)
+    if matches!(rotation.command.losers, Losers::Adopt)
         && let Some(chain) = &row.opaque
     {
         // If the request's successor is already in the newest generation, this request is a retry.
@@ -337,19 +329,18 @@ pub(crate) fn satisfies_binding(bound: &Binding, proved: &Binding) -> bool {
 /// Returns whether the request is a retry of the rotation that spent this token. The request id is
 /// honoured only for [`REPLY_RETENTION`], so that an attacker can't resend a captured request
 /// later.
-fn is_retry(spent: &Spent, rotation_request: &RotationRequest<'_>) -> bool {
-    spent.request == rotation_request.request.id
-        && !spent.rotated_at.passed(REPLY_RETENTION, rotation_request.now)
+fn is_retry(spent: &Spent, rotation: &RotationRequest<'_>) -> bool {
+    spent.request == rotation.request.id && !spent.rotated_at.passed(REPLY_RETENTION, rotation.now)
 }
 
 /// Whether this request's id was already used to rotate another token of the family.
 fn reuses_request_id(
     inputs: &RotationInputs,
     location: ChainLocation,
-    rotation_request: &RotationRequest<'_>,
+    rotation: &RotationRequest<'_>,
 ) -> bool {
     let spent_tokens = inputs.loaded.row.ring.iter().enumerate();
-    let mut same_request = spent_tokens.filter(|(_, spent)| is_retry(spent, rotation_request));
+    let mut same_request = spent_tokens.filter(|(_, spent)| is_retry(spent, rotation));
     same_request.any(|(index, spent)| {
         location != ChainLocation::Ring(index) || !inputs.matches_spent(spent)
     })
@@ -358,14 +349,14 @@ fn reuses_request_id(
 fn classify_reuse(
     inputs: &RotationInputs,
     tenant: &Tenant,
-    rotation_request: &RotationRequest<'_>,
+    rotation: &RotationRequest<'_>,
     ring_entry: Option<(usize, &Spent)>,
 ) -> Reuse {
     // A reused token doesn't revoke its family in two cases: the tenant is in shadow mode, or the
     // token's MAC key has leaked, so that the token may be forged.
     let is_exempt = tenant.settings.shadow || tenant.is_compromised(inputs.token.kid);
     let newest_generation = inputs.loaded.row.head.generation;
-    let OriginMatch { same_device, same_ip } = inputs.origin_match(rotation_request);
+    let OriginMatch { same_device, same_ip } = inputs.origin_match(rotation);
 
     Reuse {
         class: match ring_entry {
@@ -373,7 +364,7 @@ fn classify_reuse(
             Some(_) => ReuseClass::Recent,
             None => ReuseClass::Ancestor,
         },
-        age: ring_entry.map(|(_, spent)| rotation_request.presented_at().since(spent.rotated_at)),
+        age: ring_entry.map(|(_, spent)| rotation.presented_at().since(spent.rotated_at)),
         generation_gap: newest_generation.0 - inputs.token.generation.0,
         same_device,
         same_ip,
@@ -407,13 +398,13 @@ fn check_rate_limit(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<Uni
 /// exist.
 pub(crate) fn decide(
     rows: TenantRows<'_>,
-    rotation_request: &RotationRequest<'_>,
+    rotation: &RotationRequest<'_>,
 ) -> RowsResult<(Option<RotationInputs>, RotationDecision)> {
-    if let Err(violation) = rotation_request.command.check() {
+    if let Err(violation) = rotation.command.check() {
         return Ok((None, RotationDecision::Refused(violation.into())));
     }
 
-    let (inputs, decision) = decide_at(rows, rotation_request)?;
+    let (inputs, decision) = decide_at(rows, rotation)?;
 
     // If the family has expired only because the clock jumped, setting the clock back would make it
     // active again. So also check for token reuse as if the clock had not jumped.
@@ -424,7 +415,7 @@ pub(crate) fn decide(
     };
     if has_expired && let Some(now) = clock::without_recent_jump(rows.tables, rows.now)? {
         let rows_without_jump = rows.tenant.rows(rows.tables, now);
-        let request_without_jump = RotationRequest { now, ..*rotation_request };
+        let request_without_jump = RotationRequest { now, ..*rotation };
         let (inputs, decision) = decide_at(rows_without_jump, &request_without_jump)?;
         if matches!(decision, RotationDecision::Reuse(_)) {
             return Ok((inputs, decision));
@@ -435,26 +426,21 @@ pub(crate) fn decide(
 
 fn decide_at(
     rows: TenantRows<'_>,
-    rotation_request: &RotationRequest<'_>,
+    rotation: &RotationRequest<'_>,
 ) -> RowsResult<(Option<RotationInputs>, RotationDecision)> {
-    let token_lookup = opaque::resolve(rows, &rotation_request.command.token)?;
+    let token_lookup = opaque::resolve(rows, &rotation.command.token)?;
     let Some((token, loaded)) = token_lookup else {
         return Ok((None, RotationDecision::Refused(Refusal::NotFound)));
     };
 
     let existing_successor = match loaded.row.opaque {
-        Some(_) => opaque::find(rows, rotation_request.command.successor)?,
+        Some(_) => opaque::find(rows, rotation.command.successor)?,
         None => None,
     };
     let existing_successor = existing_successor.map(|(ancestor, _)| ancestor);
 
-    let is_late_retry = trail::contains(
-        rows,
-        token.family,
-        &loaded.row,
-        token.generation,
-        rotation_request.request.id,
-    )?;
+    let is_late_retry =
+        trail::contains(rows, token.family, &loaded.row, token.generation, rotation.request.id)?;
 
     // Outages and suspensions can restart the grace only for the newest token's direct predecessor.
     let newest_token = &loaded.row.head;
@@ -465,7 +451,7 @@ fn decide_at(
     };
 
     let inputs = RotationInputs { loaded, token, existing_successor, is_late_retry, grace_start };
-    let decision = apply_table(&inputs, rows.tenant, rotation_request);
+    let decision = apply_table(&inputs, rows.tenant, rotation);
     Ok((Some(inputs), decision))
 }
 
@@ -491,29 +477,38 @@ pub(crate) fn build_reply(
         | RotationDecision::Adopt(_)
         | RotationDecision::Adopted { .. } => {
             let inputs = inputs.expect("these decisions require a loaded family");
-            let row = &inputs.loaded.row;
-            let newest_token = &row.head;
-            let rotated = row.head_reply(inputs.token.family);
-
-            // A repeated reply carries the position and time of the original command.
-            let (position, at, done) = match decision {
-                RotationDecision::Replay(seal, origin_match) => {
-                    let successor = newest_token.digest;
-                    let replayed = Replayed { rotated, successor, seal, origin_match };
-                    (newest_token.position, newest_token.made_at, Done::Replayed(replayed))
-                }
-                RotationDecision::Adopt(origin_match) => {
-                    return new_reply(Ok(Done::Adopted(Adopted { rotated, origin_match })));
-                }
-                RotationDecision::Adopted { since, at, origin_match } => {
-                    (since, at, Done::Adopted(Adopted { rotated, origin_match }))
-                }
-                _ => (newest_token.position, newest_token.made_at, Done::Rotated(rotated)),
-            };
-            return Reply { position, at, outcome: Ok(done) };
+            return reply_with_successor(inputs, decision, new_reply);
         }
     };
     new_reply(outcome)
+}
+
+/// Builds the reply for a decision that gives the caller a valid successor.
+fn reply_with_successor(
+    inputs: &RotationInputs,
+    decision: RotationDecision,
+    new_reply: impl FnOnce(Result<Done, Refusal>) -> Reply,
+) -> Reply {
+    let row = &inputs.loaded.row;
+    let newest_token = &row.head;
+    let rotated = row.head_reply(inputs.token.family);
+
+    // A repeated reply carries the position and time of the original command.
+    let (position, at, done) = match decision {
+        RotationDecision::Replay(seal, origin_match) => {
+            let successor = newest_token.digest;
+            let replayed = Replayed { rotated, successor, seal, origin_match };
+            (newest_token.position, newest_token.made_at, Done::Replayed(replayed))
+        }
+        RotationDecision::Adopt(origin_match) => {
+            return new_reply(Ok(Done::Adopted(Adopted { rotated, origin_match })));
+        }
+        RotationDecision::Adopted { since, at, origin_match } => {
+            (since, at, Done::Adopted(Adopted { rotated, origin_match }))
+        }
+        _ => (newest_token.position, newest_token.made_at, Done::Rotated(rotated)),
+    };
+    Reply { position, at, outcome: Ok(done) }
 }
 
 /// Applies a `Rotate` command: decides it, writes the changes, and returns the reply.
@@ -523,10 +518,10 @@ pub(crate) fn rotate(
     request: RequestName,
     command: &Rotate,
 ) -> RowsResult<Reply> {
-    let rotation_request = RotationRequest { command, request, now: ctx.now };
-    let (mut inputs, decision) = decide(ctx.tenant_rows(tenant), &rotation_request)?;
+    let rotation = RotationRequest { command, request, now: ctx.now };
+    let (mut inputs, decision) = decide(ctx.tenant_rows(tenant), &rotation)?;
     if let Some(inputs) = &mut inputs {
-        apply_decision(ctx, tenant, &rotation_request, inputs, &decision)?;
+        apply_decision(ctx, tenant, &rotation, inputs, &decision)?;
     }
     Ok(build_reply(inputs.as_ref(), decision, |outcome| ctx.reply(outcome)))
 }
@@ -535,7 +530,7 @@ pub(crate) fn rotate(
 fn apply_decision(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    rotation_request: &RotationRequest<'_>,
+    rotation: &RotationRequest<'_>,
     inputs: &mut RotationInputs,
     decision: &RotationDecision,
 ) -> RowsResult<()> {
@@ -544,10 +539,10 @@ fn apply_decision(
     let presented_generation = inputs.token.generation;
 
     match decision {
-        RotationDecision::Rotate => advance_head(ctx, tenant, rotation_request, inputs)?,
-        RotationDecision::Adopt(_) => adopt(ctx, id, rotation_request, inputs)?,
+        RotationDecision::Rotate => advance_head(ctx, tenant, rotation, inputs)?,
+        RotationDecision::Adopt(_) => adopt(ctx, id, rotation, inputs)?,
         RotationDecision::ClientMismatch => {
-            let presented_client = rotation_request.command.client.clone();
+            let presented_client = rotation.command.client.clone();
             ctx.event(id, family, EventKind::ClientMismatch { presented: presented_client });
         }
         RotationDecision::BindingMismatch => ctx.event(id, family, EventKind::BindingMismatch),
@@ -563,7 +558,7 @@ fn apply_decision(
             ctx.event(id, family, EventKind::OldTokenInGrace);
         }
         RotationDecision::Reuse(reuse) => {
-            let origin = &rotation_request.command.origin;
+            let origin = &rotation.command.origin;
             inputs.loaded.row.emit_reuse(ctx, id, inputs.token.family, reuse, origin);
 
             if reuse.revoked {
@@ -592,7 +587,7 @@ fn apply_decision(
 fn advance_head(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    rotation_request: &RotationRequest<'_>,
+    rotation: &RotationRequest<'_>,
     inputs: &mut RotationInputs,
 ) -> RowsResult<()> {
     let RotationInputs { loaded, token, .. } = inputs;
@@ -602,28 +597,28 @@ fn advance_head(
     let old_generation = row.head.generation;
     let idle_time = now.since(row.head.made_at);
 
-    if let Ok(arrival) = check_rate_limit(row.arrival, tenant, now) {
-        row.arrival = arrival;
+    if let Ok(arrival) = check_rate_limit(row.rate_limit_state, tenant, now) {
+        row.rate_limit_state = arrival;
     }
 
-    let request = rotation_request.request.id;
+    let request = rotation.request.id;
     let evicted_token = if row.ring.len() == limits::RING_LEN { row.ring.pop() } else { None };
     row.ring.insert(0, Spent { digest: token.digest, request, rotated_at: now });
     row.head = super::row::Head {
         generation: old_generation.next(),
-        digest: rotation_request.command.successor,
+        digest: rotation.command.successor,
         kid: if row.opaque.is_some() { opaque::NO_KEY } else { tenant.kid },
         position: ctx.position,
         made_at: now,
         confirmed_at: None,
-        seal: Some(rotation_request.command.seal.clone()),
+        seal: Some(rotation.command.seal.clone()),
     };
     row.links.is_undelivered = false;
     // Switch the row to the compact encoding once all members can read it.
-    row.is_brief = ctx.level >= Level::OF_BRIEF_FAMILIES;
+    row.is_compact = ctx.level >= Level::OF_BRIEF_FAMILIES;
     row.idle_expires_at = now.plus(row.idle).min(row.expires_at);
-    if rotation_request.command.origin.ip.is_some() {
-        row.ip = rotation_request.command.origin.ip.clone();
+    if rotation.command.origin.ip.is_some() {
+        row.ip = rotation.command.origin.ip.clone();
     }
     assert!(row.head.generation > old_generation, "the generation must increase");
 
@@ -650,7 +645,7 @@ fn advance_head(
 fn adopt(
     ctx: &mut Context<'_>,
     id: &TenantId,
-    rotation_request: &RotationRequest<'_>,
+    rotation: &RotationRequest<'_>,
     inputs: &mut RotationInputs,
 ) -> RowsResult<()> {
     let RotationInputs { loaded, token, .. } = inputs;
@@ -664,7 +659,7 @@ fn adopt(
         family,
         loaded.row.created,
         newest_generation,
-        rotation_request.command.successor,
+        rotation.command.successor,
     )?;
 
     let chain = loaded.row.opaque.as_mut().expect("native tokens are never adopted");

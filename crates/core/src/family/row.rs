@@ -47,11 +47,13 @@ pub(crate) struct FamilyRow {
     pub(crate) idle_expires_at: UnixMs,
     /// The state of the family's rotation rate limiter: the "theoretical arrival time" of the
     /// generic cell rate algorithm (GCRA, ITU-T I.371).
-    pub(crate) arrival: UnixMs,
+    #[serde(rename = "arrival")]
+    pub(crate) rate_limit_state: UnixMs,
     /// The client's last known IP address.
     pub(crate) ip: Option<Arc<str>>,
     /// The revocation of the family itself. Cutoffs are looked up separately.
-    pub(crate) dead: Option<RevokedBy>,
+    #[serde(rename = "dead")]
+    pub(crate) own_revocation: Option<RevokedBy>,
     /// The suspension of the family itself. Suspensions of its roots are looked up separately.
     pub(crate) suspended: Option<Suspended>,
     /// The bookkeeping for the digests of opaque tokens; `None` for a family of native tokens.
@@ -84,7 +86,7 @@ pub(crate) struct FamilyRow {
     pub(crate) links: Links,
     /// Whether the row uses the compact encoding, which earlier releases can't read.
     #[serde(skip)]
-    pub(crate) is_brief: bool,
+    pub(crate) is_compact: bool,
 }
 
 /// The family fields that newer releases have added, and that few families use. They are encoded
@@ -154,9 +156,9 @@ plain!(FamilyRow {
     head,
     ring,
     idle_expires_at,
-    arrival,
+    rate_limit_state,
     ip,
-    dead,
+    own_revocation,
     suspended,
     opaque,
     version,
@@ -175,7 +177,7 @@ plain!(FamilyRow {
     grace,
     attributes,
     payload,
-} later { links, is_brief });
+} later { links, is_compact });
 plain!(Links { grant, parent } later { trail, is_undelivered });
 plain!(Head { generation, digest, kid, position, made_at, confirmed_at, seal });
 plain!(Spent { digest, request, rotated_at });
@@ -201,13 +203,13 @@ pub(crate) enum ChainLocation {
 impl FamilyRow {
     /// Encodes the row for storage.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        encode_plain(self, &self.links, self.is_brief)
+        encode_plain(self, &self.links, self.is_compact)
     }
 
     /// Decodes a stored row.
     pub(crate) fn decode(bytes: &[u8]) -> RowsResult<Self> {
         let (row, links) = decode_plain(bytes)?;
-        Ok(Self { links, is_brief: bytes[0] == COMPACT_FORM, ..row })
+        Ok(Self { links, is_compact: bytes[0] == COMPACT_FORM, ..row })
     }
 
     /// Returns the idle expiry of an encoded row, if the family has rotated and is not itself
@@ -224,7 +226,7 @@ impl FamilyRow {
         Vec::<Spent>::skip(reader)?;
         let (idle_expires_at, _arrival) = <(UnixMs, UnixMs)>::read(reader)?;
 
-        // Skip `ip`. The next two bytes are the option tags of `dead` and `suspended`.
+        // Skip `ip`. The next two bytes are the option tags of `own_revocation` and `suspended`.
         Option::<Bytes>::skip(reader)?;
         let is_active = <[u8; 2]>::read(reader)? == [0, 0];
         Ok((generation > Generation(0) && is_active).then_some(idle_expires_at))
@@ -348,8 +350,8 @@ impl FamilyRow {
 
     /// Marks the family as revoked, and erases its seal.
     pub(crate) fn mark_revoked(&mut self, by: RevokedBy) {
-        assert!(self.dead.is_none(), "the family is already revoked");
-        self.dead = Some(by);
+        assert!(self.own_revocation.is_none(), "the family is already revoked");
+        self.own_revocation = Some(by);
         self.head.seal = None;
     }
 
@@ -415,7 +417,7 @@ impl FamilyRow {
     /// earlier. Ignores cutoffs, because their times are not stable: a newer cutoff can replace an
     /// older cutoff.
     pub(crate) fn ends_at(&self) -> UnixMs {
-        match &self.dead {
+        match &self.own_revocation {
             Some(revocation) => revocation.at.min(self.idle_expires_at),
             None => self.idle_expires_at,
         }
@@ -453,7 +455,7 @@ pub(super) fn new(
 
     let idle_lifetime = command.idle.unwrap_or(settings.idle_default);
     FamilyRow {
-        is_brief: ctx.level >= Level::OF_BRIEF_FAMILIES,
+        is_compact: ctx.level >= Level::OF_BRIEF_FAMILIES,
         head: Head {
             generation: Generation(0),
             digest: command.digest,
@@ -465,9 +467,9 @@ pub(super) fn new(
         },
         ring: Vec::new(),
         idle_expires_at: now.plus(idle_lifetime).min(expires_at),
-        arrival: now,
+        rate_limit_state: now,
         ip: command.ip.clone(),
-        dead: None,
+        own_revocation: None,
         suspended: None,
         opaque: command.opaque.then_some(Chain {
             ancestors_max: settings.ancestors_max,

@@ -107,18 +107,18 @@ pub(super) fn extend(
     // The time between the two rotations is shorter than `REPLY_RETENTION`, so its milliseconds fit
     // in 32 bits.
     let interval = oldest_in_ring.rotated_at.since(evicted_token.rotated_at).0 as u32;
-    let encoded_entries = Bytes::from(
-        [&earlier_marks[..], &hash_request_id(evicted_token.request), &interval.to_le_bytes()]
-            .concat(),
-    );
-    if generation % ROTATIONS_PER_PAGE < ROTATIONS_PER_PAGE - 1 {
-        row.links.trail = encoded_entries;
+    let request_hash = hash_request_id(evicted_token.request);
+    let marks = Bytes::from([&earlier_marks[..], &request_hash, &interval.to_le_bytes()].concat());
+
+    let completes_page = generation % ROTATIONS_PER_PAGE == ROTATIONS_PER_PAGE - 1;
+    if !completes_page {
+        row.links.trail = marks;
         return Ok(());
     }
 
     // This rotation is the last of its page. Move the collected request hashes out of the family's
     // row, into a row of their own.
-    let page = TrailPage { followed_at: oldest_in_ring.rotated_at, marks: encoded_entries };
+    let page = TrailPage { followed_at: oldest_in_ring.rotated_at, marks };
     let key = keys::trail_page(id, family, generation / ROTATIONS_PER_PAGE);
     expiry::write(ctx, key, &page, page.forgotten_at())
 }

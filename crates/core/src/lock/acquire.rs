@@ -93,12 +93,12 @@ fn reply_to_retry(
     lock: &mut LoadedLock<'_>,
     reply: Reply,
 ) -> RowsResult<Option<Reply>> {
-    // `asked` is the position of the request's latest attempt. Update it, so that a `Withdraw` of
-    // an earlier attempt has no effect.
+    // Update the position of the latest attempt, so that a `Withdraw` of an earlier attempt has no
+    // effect.
     match &reply.outcome {
-        Ok(Done::Granted(granted)) => match &mut lock.row.held {
-            Some(held) if held.fence == granted.fence => {
-                held.asked = ctx.position;
+        Ok(Done::Granted(granted)) => match &mut lock.row.lease {
+            Some(current) if current.fence == granted.fence => {
+                current.last_attempt = ctx.position;
                 Ok(Some(reply))
             }
             _ => Ok(Some(ctx.reply(Err(Refusal::Lost)))),
@@ -107,7 +107,7 @@ fn reply_to_retry(
             let key = keys::lock_waiter(id, &command.lock, reply.position);
             let waiter: Option<Waiter> = read_row(ctx.tables, &key)?;
             let Some(waiter) = waiter else { return Ok(None) };
-            ctx.write(key, &Waiter { asked: ctx.position, ..waiter })?;
+            ctx.write(key, &Waiter { last_attempt: ctx.position, ..waiter })?;
             let outcome = Ok(Done::Queued { asked: ctx.position });
             Ok(Some(Reply { outcome, ..reply }))
         }
@@ -130,9 +130,9 @@ fn grant_or_queue(
     let remaining_wait = DurationMs(command.wait.0.saturating_sub(request_name.age.0));
     let deadline = ctx.lease_now.plus(remaining_wait);
     let waiter =
-        Waiter { holder, ttl, request: request_name.id, asked: request_position, deadline };
+        Waiter { holder, ttl, request: request_name.id, last_attempt: request_position, deadline };
 
-    let Some(current_lease) = &lock.row.held else {
+    let Some(current_lease) = &lock.row.lease else {
         let waited = false;
         return lock.grant(ctx, waiter, waited);
     };
@@ -168,9 +168,10 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
         |attempt: Position| withdraw.asked.is_none_or(|expected| expected == attempt);
     match reply.outcome {
         Ok(Done::Granted(granted)) => {
-            let current_lease = lock.row.held.as_ref();
-            if current_lease
-                .is_some_and(|held| held.fence == granted.fence && is_same_attempt(held.asked))
+            let current_lease = lock.row.lease.as_ref();
+            if let Some(lease) = current_lease
+                && lease.fence == granted.fence
+                && is_same_attempt(lease.last_attempt)
             {
                 lock.end_lease(ctx);
             }
@@ -179,7 +180,7 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
             let key = keys::lock_waiter(id, &withdraw.lock, reply.position);
             if let Some(bytes) = ctx.tables.get(&key)? {
                 let waiter: Waiter = decode_row(&bytes)?;
-                if is_same_attempt(waiter.asked) {
+                if is_same_attempt(waiter.last_attempt) {
                     lock.remove_waiter(ctx, &key, &bytes, &waiter);
                     let lost_reply = ctx.reply(Err(Refusal::Lost));
                     lock.send_reply(ctx, &key, lost_reply);

@@ -82,13 +82,13 @@ fn visit_lock(
 ) -> RowsResult<bool> {
     let mut lock = LoadedLock::load(ctx, id, name)?;
     let now = ctx.lease_now;
-    let has_expired = match &mut lock.row.held {
-        Some(held) if held.expires > now => {
-            // The lease was renewed, and renewals don't update the lease index. `visit` is the due
-            // time of the lock's index entry: move it to the new expiry.
-            assert_eq!(held.visit, due_at, "the lock disagrees with the lease index");
-            held.visit = held.expires;
-            let lease_expiry = held.expires;
+    let has_expired = match &mut lock.row.lease {
+        Some(current) if current.expires > now => {
+            // The lease was renewed, and renewals don't update the lease index. `next_check` is the
+            // due time of the lock's index entry: move it to the new expiry.
+            assert_eq!(current.next_check, due_at, "the lock disagrees with the lease index");
+            current.next_check = current.expires;
+            let lease_expiry = current.expires;
             unschedule(ctx, due_at, key);
             schedule(ctx, lease_expiry, key);
             false
@@ -118,9 +118,9 @@ fn visit_waiter(
     };
     let waiter: Waiter = decode_row(&bytes)?;
 
-    match &lock.row.held {
-        Some(held) => {
-            let reply = ctx.reply(Err(held.refusal(ctx.lease_now)));
+    match &lock.row.lease {
+        Some(current) => {
+            let reply = ctx.reply(Err(current.refusal(ctx.lease_now)));
             lock.remove_waiter(ctx, key, &bytes, &waiter);
             lock.send_reply(ctx, key, reply);
         }

@@ -24,10 +24,10 @@ pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, command: &Renew) -> Ou
         lock.expire_and_grant_next(ctx)?;
         if !lock.is_held_by(ctx, lease) {
             lost_leases.push(index);
-        } else if let Some(held) = &mut lock.row.held {
+        } else if let Some(current) = &mut lock.row.lease {
             // The lease index keeps the old due time. `ExpireLeases` moves the entry when it finds
             // that the lease was renewed.
-            held.expires = held.expires.max(ctx.lease_now.plus(held.ttl));
+            current.expires = current.expires.max(ctx.lease_now.plus(current.ttl));
         }
         lock.store(ctx);
     }

@@ -10,7 +10,8 @@ use crate::reply::{HeldView, Refusal};
 /// A lock. If it has neither a holder nor waiters, there is no row.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LockRow {
-    pub(crate) held: Option<CurrentLease>,
+    #[serde(rename = "held")]
+    pub(crate) lease: Option<CurrentLease>,
     /// The number of [`Waiter`] rows of this lock.
     pub(crate) waiters: u32,
 }
@@ -25,11 +26,13 @@ pub(crate) struct CurrentLease {
     /// When `ExpireLeases` will next check this lease, which is at or before `expires`. A renewal
     /// doesn't change this time. If `ExpireLeases` finds that the lease was renewed, it schedules
     /// another check.
-    pub(crate) visit: LeaseMs,
+    #[serde(rename = "visit")]
+    pub(crate) next_check: LeaseMs,
     /// Id of the request that got the lock.
     pub(crate) request: RequestId,
     /// Position of the latest attempt of the acquiring request.
-    pub(crate) asked: Position,
+    #[serde(rename = "asked")]
+    pub(crate) last_attempt: Position,
 }
 
 /// A caller that waits for a lock.
@@ -39,7 +42,8 @@ pub(crate) struct Waiter {
     pub(crate) ttl: DurationMs,
     pub(crate) request: RequestId,
     /// Position of the latest attempt of the waiter's request.
-    pub(crate) asked: Position,
+    #[serde(rename = "asked")]
+    pub(crate) last_attempt: Position,
     /// When the wait times out. The waiter's entry in the lease index is due at the same time.
     pub(crate) deadline: LeaseMs,
 }

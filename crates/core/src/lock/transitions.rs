@@ -52,7 +52,7 @@ impl<'a> LoadedLock<'a> {
 
     /// Ends a lease whose time has run out, and grants a free lock to the first waiter.
     pub(super) fn expire_and_grant_next(&mut self, ctx: &mut Context<'_>) -> RowsResult<()> {
-        if self.row.held.as_ref().is_some_and(|held| held.expires <= ctx.lease_now) {
+        if self.row.lease.as_ref().is_some_and(|current| current.expires <= ctx.lease_now) {
             self.end_lease(ctx);
         }
         self.grant_next(ctx)
@@ -60,15 +60,17 @@ impl<'a> LoadedLock<'a> {
 
     /// Whether `lease` is the current lease, and has not ended.
     pub(super) fn is_held_by(&self, ctx: &Context<'_>, lease: &LeaseName) -> bool {
-        self.row.held.as_ref().is_some_and(|held| {
-            held.fence == lease.fence && held.holder == lease.holder && held.expires > ctx.lease_now
+        self.row.lease.as_ref().is_some_and(|current| {
+            current.fence == lease.fence
+                && current.holder == lease.holder
+                && current.expires > ctx.lease_now
         })
     }
 
     /// Ends the current lease.
     pub(super) fn end_lease(&mut self, ctx: &mut Context<'_>) {
-        if let Some(held) = self.row.held.take() {
-            unschedule(ctx, held.visit, &self.key);
+        if let Some(current) = self.row.lease.take() {
+            unschedule(ctx, current.next_check, &self.key);
             self.notify_changed(ctx);
         }
     }
@@ -84,14 +86,14 @@ impl<'a> LoadedLock<'a> {
     /// Grants the lock, which must be free, and returns the reply. `waited` is true if the caller
     /// had been in the queue.
     pub(super) fn grant(&mut self, ctx: &mut Context<'_>, waiter: Waiter, waited: bool) -> Reply {
-        assert!(self.row.held.is_none(), "only a free lock can be granted");
+        assert!(self.row.lease.is_none(), "only a free lock can be granted");
         assert!(
             self.granted_at.is_none(),
             "a second grant by the same command would reuse its fence"
         );
         self.granted_at = Some(ctx.position);
 
-        let Waiter { holder, ttl, request, asked, .. } = waiter;
+        let Waiter { holder, ttl, request, last_attempt, .. } = waiter;
         let mut fence = Fence::from(ctx.position);
         let expires = ctx.lease_now.plus(ttl);
         // A deliberate bug for tests: clearing the low bits gives nearby grants the same fence.
@@ -100,14 +102,21 @@ impl<'a> LoadedLock<'a> {
         }
 
         schedule(ctx, expires, &self.key);
-        self.row.held =
-            Some(CurrentLease { holder, fence, ttl, expires, visit: expires, request, asked });
+        self.row.lease = Some(CurrentLease {
+            holder,
+            fence,
+            ttl,
+            expires,
+            next_check: expires,
+            request,
+            last_attempt,
+        });
         ctx.reply(Ok(Done::Granted(Granted { fence, ttl, waited })))
     }
 
     /// Grants the lock, if it is free, to the first waiter whose time has not run out.
     fn grant_next(&mut self, ctx: &mut Context<'_>) -> RowsResult<()> {
-        if self.row.held.is_some() || self.row.waiters == 0 {
+        if self.row.lease.is_some() || self.row.waiters == 0 {
             return Ok(());
         }
 
@@ -170,7 +179,7 @@ impl<'a> LoadedLock<'a> {
         schedule(ctx, waiter.deadline, &key);
         ctx.put(key, None, encode(waiter));
         self.row.waiters += 1;
-        ctx.reply(Ok(Done::Queued { asked: waiter.asked }))
+        ctx.reply(Ok(Done::Queued { asked: waiter.last_attempt }))
     }
 
     /// Writes the lock's row if it has changed. Deletes the row if the lock has no holder and no

@@ -28,8 +28,8 @@ pub fn lock(
 ) -> Result<LockView, Error> {
     Tenant::require(tables, tenant)?;
     let row = read_row(tables, &keys::lock(tenant, lock))?;
-    let LockRow { held, waiters } = row.unwrap_or_default();
-    Ok(LockView { held: held.and_then(|held| held.view(meta.lease_clock)), waiters })
+    let LockRow { lease, waiters } = row.unwrap_or_default();
+    Ok(LockView { held: lease.and_then(|lease| lease.view(meta.lease_clock)), waiters })
 }
 
 /// Returns the state of a single flight: its published result, if that has not expired and its
@@ -82,7 +82,7 @@ pub fn acquire_result(
     let position = meta.position;
     let at = meta.clock;
     let row: Option<LockRow> = read_row(tables, &keys::lock(tenant, lock))?;
-    let current_lease = row.and_then(|row| row.held);
+    let current_lease = row.and_then(|row| row.lease);
     let cached_reply = request::stored_reply(tables, tenant, acquire_request_id)?;
 
     // The request has left the queue. It has succeeded only if it was granted the lock and still

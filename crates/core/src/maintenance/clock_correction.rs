@@ -42,7 +42,7 @@ use crate::record::{self, RecordPath, RecordRow};
 use crate::redis::owner::EndedKey;
 use crate::redis::{self, KeyEnd, StoredKey};
 use crate::reply::{Done, Refusal};
-use crate::request::Remembered;
+use crate::request::StoredReply;
 use crate::revocation::predicate::Predicate;
 use crate::rows::keys::{self, kind};
 use crate::session::SessionRow;
@@ -123,7 +123,19 @@ impl ClockCorrection {
             })?;
         }
 
-        // With the rows corrected, reschedule their entries in the expiry index.
+        self.correct_expiry_index(ctx, &rescheduled_keys)?;
+
+        // The cached tenants may contain uncorrected timestamps.
+        ctx.tenants.clear();
+        Ok(())
+    }
+
+    /// Reschedules entries in the expiry index, after the rows have been corrected.
+    fn correct_expiry_index(
+        &self,
+        ctx: &mut Context<'_>,
+        rescheduled_keys: &BTreeSet<Bytes>,
+    ) -> RowsResult<()> {
         let due_after_jump = (keys::expiry_from(self.jump.to), vec![kind::EXPIRY + 1]);
         for_each_row(ctx, due_after_jump, |ctx, entry, value| {
             let Some((due_ms, target)) = keys::due_target(entry) else { return Ok(()) };
@@ -137,11 +149,7 @@ impl ClockCorrection {
                 expiry::schedule(ctx, target, due)?;
             }
             Ok(())
-        })?;
-
-        // The cached tenants may contain uncorrected timestamps.
-        ctx.tenants.clear();
-        Ok(())
+        })
     }
 
     /// If the timestamp is at or after the clock jump, moves it back by the size of the correction.
@@ -288,7 +296,7 @@ impl ClockCorrection {
     /// Replies from before the jump stay cached for longer, until a deadline that is computed from
     /// the stored jump. The correction overwrites the stored jump, so this function copies that
     /// deadline into the reply's row.
-    pub(crate) fn correct_reply(&self, row: &mut Remembered) -> bool {
+    pub(crate) fn correct_reply(&self, row: &mut StoredReply) -> bool {
         let deadline = self.jump.reply_retention_deadline(row.reply.at);
         let mut has_changed = self.shift(&mut row.reply.at);
 
@@ -367,9 +375,9 @@ impl ClockCorrection {
     }
 
     fn shift_family_times(&self, row: &mut FamilyRow, keeps_expiry: bool) -> bool {
-        let mut has_changed = self.shift(&mut row.arrival);
+        let mut has_changed = self.shift(&mut row.rate_limit_state);
         has_changed |= self.shift_optional(row.head.confirmed_at.as_mut());
-        has_changed |= self.shift_optional(row.dead.as_mut().map(|by| &mut by.at));
+        has_changed |= self.shift_optional(row.own_revocation.as_mut().map(|by| &mut by.at));
         has_changed |=
             self.shift_optional(row.suspended.as_mut().map(|suspended| &mut suspended.at));
         for spent in &mut row.ring {
@@ -394,7 +402,7 @@ impl ClockCorrection {
     }
 
     fn shift_session_times(&self, row: &mut SessionRow) -> bool {
-        let mut has_changed = self.shift_optional(row.dead.as_mut().map(|by| &mut by.at));
+        let mut has_changed = self.shift_optional(row.own_revocation.as_mut().map(|by| &mut by.at));
         has_changed |= self.shift_optional(row.proof.as_mut().and_then(|proof| proof.at.as_mut()));
 
         if self.is_new(row.created) {
@@ -421,9 +429,9 @@ impl ClockCorrection {
         self.shift_optional(new.consumed_at.as_mut());
         if self.level >= Level::OF_EXACT_CLOCK_CORRECTION {
             self.correct_record_expiry(&mut new);
-        } else if self.is_new(new.rooted) {
+        } else if self.is_new(new.last_write) {
             self.shift_optional(new.expires_at.as_mut());
-            self.shift_optional(new.last.as_mut());
+            self.shift_optional(new.absolute_expiry.as_mut());
         }
 
         if new != old {
@@ -440,11 +448,11 @@ impl ClockCorrection {
         let mut renewal = row.last_renewal();
         self.shift_optional(renewal.as_mut());
 
-        // With an idle lifetime, the caller's limit is stored in `last`, and `expires_at` is
-        // recomputed below. Without one, `expires_at` itself is the limit.
-        let end = if row.idle.is_some() { &mut row.last } else { &mut row.expires_at };
+        // With an idle lifetime, the caller's limit is stored in `absolute_expiry`, and
+        // `expires_at` is recomputed below. Without one, `expires_at` itself is the limit.
+        let end = if row.idle.is_some() { &mut row.absolute_expiry } else { &mut row.expires_at };
         if let Some(end) = end
-            && self.is_new(row.end_set.unwrap_or(row.rooted))
+            && self.is_new(row.expiry_write.unwrap_or(row.last_write))
         {
             self.shift_expiry(end, row.is_end_absolute);
             // Enforce the maximum lifetime, so that the record can't outlive a cutoff that revokes
@@ -454,7 +462,7 @@ impl ClockCorrection {
 
         match renewal {
             Some(at) => row.renew(at, self.level),
-            None if row.idle.is_some() => row.expires_at = row.last,
+            None if row.idle.is_some() => row.expires_at = row.absolute_expiry,
             None => {}
         }
     }

@@ -32,7 +32,7 @@ use crate::command::{Criteria, Suspendable};
 use crate::context::expiry::{self, VisitResult};
 use crate::context::level::Level;
 use crate::context::{Context, subject_index};
-use crate::error::Outcome;
+use crate::error::{Error, Outcome};
 use crate::ids::{Position, SubjectId, TenantId, UnixMs};
 use crate::maintenance::dispatch;
 use crate::reply::{Done, EventKind, Refusal};
@@ -98,20 +98,8 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
     let tenant = ctx.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
     let mark_key = keys::erased(id, subject);
 
-    // The first step, which has no cursor, revokes the subject's logins and records the erasure.
     if cursor.is_none() {
-        ctx.is_erasure = true;
-        let subject_criteria = Criteria { subject: Some(subject.clone()), ..Criteria::default() };
-        revocation::revoke_exact(ctx, &tenant, subject_criteria)?;
-        restate_suspension(ctx, &tenant, subject)?;
-        ctx.is_erasure = false;
-
-        let tokens_expire_at = tenant.tokens_expired_at(ctx.now);
-        let retention_end = feed::retention_end(ctx.now, tokens_expire_at);
-        let open = ctx.level >= Level::OF_LASTING_REVOCATIONS;
-        let erasure_mark = ErasureMark { cutoff: ctx.position, until: retention_end, open };
-        // For a new mark, this also schedules the sweep, which calls `visit` at `retention_end`.
-        expiry::write(ctx, mark_key.clone(), &erasure_mark, retention_end)?;
+        begin_erasure(ctx, &tenant, subject)?;
     }
 
     let Some(ErasureMark { cutoff, until, open }) = read_row(ctx.tables, &mark_key)? else {
@@ -136,6 +124,23 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
         ctx.write(mark_key, &ErasureMark { cutoff, until, open: false })?;
     }
     Ok(Done::SubjectErased { next, erased, until })
+}
+
+/// Revokes the subject's logins, and stores the [`ErasureMark`]. Runs in the first step only.
+fn begin_erasure(ctx: &mut Context<'_>, tenant: &Tenant, subject: &SubjectId) -> Result<(), Error> {
+    ctx.is_erasure = true;
+    let subject_criteria = Criteria { subject: Some(subject.clone()), ..Criteria::default() };
+    revocation::revoke_exact(ctx, tenant, subject_criteria)?;
+    restate_suspension(ctx, tenant, subject)?;
+    ctx.is_erasure = false;
+
+    let tokens_expire_at = tenant.tokens_expired_at(ctx.now);
+    let retention_end = feed::retention_end(ctx.now, tokens_expire_at);
+    let open = ctx.level >= Level::OF_LASTING_REVOCATIONS;
+    let erasure_mark = ErasureMark { cutoff: ctx.position, until: retention_end, open };
+    // For a new mark, this also schedules the sweep, which calls `visit` at `retention_end`.
+    expiry::write(ctx, keys::erased(&tenant.id, subject), &erasure_mark, retention_end)?;
+    Ok(())
 }
 
 /// Erases the subject's data from the next batch of rows that the indexes list. Returns the number

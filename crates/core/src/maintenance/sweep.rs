@@ -80,87 +80,113 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     let end_key = keys::expiry_from(ctx.now.plus(DurationMs(1)));
     // Read one extra entry to detect whether more rows are due than this command may visit.
     let mut due_entries = ctx.tables.scan(&from, &end_key, rows_max as usize + 1)?;
-    let mut has_more = due_entries.len() > rows_max as usize;
+    let has_more = due_entries.len() > rows_max as usize;
     due_entries.truncate(rows_max as usize);
 
-    let mut visited_count = 0;
-    let mut reclaimed_count = 0;
+    let mut totals = SweepTotals { visited: 0, reclaimed: 0, has_more };
     for (entry, value) in &due_entries {
-        if visited_count >= rows_max || ctx.tables.is_spent() {
-            has_more = true;
+        if totals.visited >= rows_max || ctx.tables.is_spent() {
+            totals.has_more = true;
             break;
         }
-        visited_count += 1;
+        totals.visited += 1;
 
-        // Skip an index entry that this sweep has already removed. That can happen because
-        // processing a bulk deletion (`RecordCut`) removes many records, together with their
-        // entries.
-        if ctx.tables.get(entry)?.is_none() {
-            continue;
-        }
-
-        // The rows of a deleted tenant are removed without being evaluated.
-        let target = keys::expiry_target(entry);
-        if let Some(target) = target
-            && tenant::is_leftover(ctx, target)?
-        {
-            ctx.delete(entry, value);
-            ctx.remove(target)?;
-            reclaimed_count += 1;
-            continue;
-        }
-
-        // Records and bulk deletions of records have their own handler. It may read further rows,
-        // which count towards `rows_max`.
-        if let Some(target) = target.filter(|key| matches!(key[0], kind::RECORD | kind::RECORD_CUT))
-        {
-            let sweep_counts = reclaim::visit(ctx, entry, target)?;
-            visited_count += sweep_counts.scanned_rows;
-            reclaimed_count += sweep_counts.reclaimed_rows;
-            if sweep_counts.scanned_rows > 0 && visited_count >= rows_max {
-                has_more = true;
-                break;
-            }
-            continue;
-        }
-
-        // Remove the entry before the visit. If the row stays, it gets a new entry below.
-        expiry::remove(ctx, entry, value)?;
-        let Some(target) = target else { continue };
-        let Some(row) = ctx.tables.get(target)? else { continue };
-        match visit_row(ctx, target, &row, rows_max - visited_count)? {
-            VisitResult::Remove => {
-                ctx.delete(target, &row);
-                reclaimed_count += 1;
-            }
-            VisitResult::Later(due, new_value) => {
-                assert!(due > ctx.now, "the next visit must be in the future");
-                if let Some(value) = new_value {
-                    ctx.put(target.to_vec(), Some(&row), value);
-                }
-                schedule(ctx, target, due)?;
-            }
-            VisitResult::Bulk { rows, next } => {
-                visited_count += rows;
-                reclaimed_count += rows;
-                match next {
-                    Some(due) => {
-                        schedule(ctx, target, due)?;
-                        has_more = true;
-                    }
-                    None => {
-                        ctx.delete(target, &row);
-                        reclaimed_count += 1;
-                    }
-                }
-            }
-        }
+        sweep_entry(ctx, entry, value, rows_max, &mut totals)?;
     }
 
     // If the budget is spent, the last visit may have stopped early, so request another sweep.
     Ok(Done::Swept {
-        visited: visited_count,
-        reclaimed: reclaimed_count,
-        more: has_more || ctx.tables.is_spent(),
+        visited: totals.visited,
+        reclaimed: totals.reclaimed,
+        more: totals.has_more || ctx.tables.is_spent(),
     })
+}
+
+/// What one `Sweep` command has done so far.
+struct SweepTotals {
+    visited: u32,
+    reclaimed: u32,
+    /// Whether due rows remain for the next command.
+    has_more: bool,
+}
+
+/// Processes one due entry of the expiry index. The entry's key names its *target*, the due row.
+fn sweep_entry(
+    ctx: &mut Context<'_>,
+    entry: &Bytes,
+    value: &Bytes,
+    rows_max: u32,
+    totals: &mut SweepTotals,
+) -> RowsResult<()> {
+    // Skip an index entry that this sweep has already removed. That can happen because processing a
+    // bulk deletion (`RecordCut`) removes many records, together with their entries.
+    if ctx.tables.get(entry)?.is_none() {
+        return Ok(());
+    }
+
+    // The rows of a deleted tenant are removed without being evaluated.
+    let target = keys::expiry_target(entry);
+    if let Some(target) = target
+        && tenant::is_leftover(ctx, target)?
+    {
+        ctx.delete(entry, value);
+        ctx.remove(target)?;
+        totals.reclaimed += 1;
+        return Ok(());
+    }
+
+    // Records and bulk deletions of records have their own handler. It may read further rows, which
+    // count towards `rows_max`.
+    if let Some(target) = target.filter(|key| matches!(key[0], kind::RECORD | kind::RECORD_CUT)) {
+        let sweep_counts = reclaim::visit(ctx, entry, target)?;
+        totals.visited += sweep_counts.scanned_rows;
+        totals.reclaimed += sweep_counts.reclaimed_rows;
+        if sweep_counts.scanned_rows > 0 && totals.visited >= rows_max {
+            totals.has_more = true;
+        }
+        return Ok(());
+    }
+
+    // Remove the entry before the visit. If the row stays, it gets a new entry.
+    expiry::remove(ctx, entry, value)?;
+    let Some(target) = target else { return Ok(()) };
+    sweep_row(ctx, target, rows_max, totals)
+}
+
+/// Removes the due row under the key `target`, or schedules its next visit.
+fn sweep_row(
+    ctx: &mut Context<'_>,
+    target: &[u8],
+    rows_max: u32,
+    totals: &mut SweepTotals,
+) -> RowsResult<()> {
+    let Some(row) = ctx.tables.get(target)? else { return Ok(()) };
+    match visit_row(ctx, target, &row, rows_max - totals.visited)? {
+        VisitResult::Remove => {
+            ctx.delete(target, &row);
+            totals.reclaimed += 1;
+        }
+        VisitResult::Later(due, new_value) => {
+            assert!(due > ctx.now, "the next visit must be in the future");
+            if let Some(value) = new_value {
+                ctx.put(target.to_vec(), Some(&row), value);
+            }
+            schedule(ctx, target, due)?;
+        }
+        VisitResult::Bulk { rows, next } => {
+            totals.visited += rows;
+            totals.reclaimed += rows;
+            match next {
+                Some(due) => {
+                    schedule(ctx, target, due)?;
+                    totals.has_more = true;
+                }
+                None => {
+                    ctx.delete(target, &row);
+                    totals.reclaimed += 1;
+                }
+            }
+        }
+    }
+    Ok(())
 }

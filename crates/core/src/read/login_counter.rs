@@ -40,8 +40,8 @@ use active_rows::{ActiveRow, ActiveRows};
 pub use records::OwnerlessLogins;
 
 /// The number of OAuth clients without any family that the login counter tolerates. Above this
-/// number, it removes such clients from its `owner_indexes` map.
-const IDLE_OWNERS_MAX: usize = 10_000;
+/// number, it removes such clients from its `group_indexes` map.
+const IDLE_GROUPS_MAX: usize = 10_000;
 /// The value of a write hint which means that the row's new expiry is unknown, so the counter must
 /// read the row again.
 const NO_EXPIRY_HINT: u32 = 0;
@@ -54,8 +54,8 @@ pub struct LoginCounter {
     tenants: DecodedTenants,
     /// Families and sessions that nothing has revoked or suspended, by the hash of their key.
     active_rows: ActiveRows,
-    /// The number assigned to each owner. Here, an *owner* is a [`LoginGroup`], not a user.
-    owner_indexes: BTreeMap<(TenantId, LoginGroup), u32>,
+    /// The number under which `active_rows` counts each group of logins.
+    group_indexes: BTreeMap<(TenantId, LoginGroup), u32>,
     /// The active login records that belong to a grant.
     grant_records: records::GrantRecords,
     /// The keys of the rows that have been written, but whose effect on the counts has not been
@@ -208,12 +208,12 @@ impl LoginCounter {
     /// Returns each tenant's active logins at `now`, rounded down to whole seconds.
     pub fn count(&mut self, now: UnixMs, position: Position) -> BTreeMap<TenantId, ActiveLogins> {
         let now_s = (now.0 / 1_000) as u32;
-        let owner_counts = self.active_rows.count(now_s, self.owner_indexes.len());
+        let group_counts = self.active_rows.count(now_s, self.group_indexes.len());
         let at = UnixMs(u64::from(now_s) * 1_000);
 
         let mut tenants = BTreeMap::new();
-        for ((tenant, group), owner) in &self.owner_indexes {
-            let count = owner_counts[*owner as usize].active;
+        for ((tenant, group), index) in &self.group_indexes {
+            let count = group_counts[*index as usize].active;
             let logins = tenants.entry(tenant.clone()).or_insert_with(|| ActiveLogins {
                 position,
                 at,
@@ -235,35 +235,35 @@ impl LoginCounter {
             logins.clients.truncate(limits::COUNTED_CLIENTS_MAX);
         }
 
-        let totals: Vec<_> = owner_counts.iter().map(|rows| rows.total).collect();
-        let idle_owner_count = totals.iter().filter(|totals| **totals == 0).count();
-        if idle_owner_count > IDLE_OWNERS_MAX.max(totals.len() / 2) {
-            self.prune_idle_owners(&totals);
+        let totals: Vec<_> = group_counts.iter().map(|rows| rows.total).collect();
+        let idle_group_count = totals.iter().filter(|totals| **totals == 0).count();
+        if idle_group_count > IDLE_GROUPS_MAX.max(totals.len() / 2) {
+            self.prune_idle_groups(&totals);
         }
         tenants
     }
 
     /// Stops counting for the OAuth clients that have no family, and renumbers the remaining
-    /// entries of `owner_indexes` without gaps.
-    fn prune_idle_owners(&mut self, totals: &[u64]) {
+    /// entries of `group_indexes` without gaps.
+    fn prune_idle_groups(&mut self, totals: &[u64]) {
         let mut new_indexes = vec![0; totals.len()];
-        let mut next_owner_index = 0;
-        self.owner_indexes.retain(|(_, group), owner| {
-            let old_owner_index = *owner as usize;
-            let is_retained = *group == LoginGroup::Sessions || totals[old_owner_index] > 0;
+        let mut next_group_index = 0;
+        self.group_indexes.retain(|(_, group), index| {
+            let old_group_index = *index as usize;
+            let is_retained = *group == LoginGroup::Sessions || totals[old_group_index] > 0;
             if is_retained {
-                new_indexes[old_owner_index] = next_owner_index;
-                *owner = next_owner_index;
-                next_owner_index += 1;
+                new_indexes[old_group_index] = next_group_index;
+                *index = next_group_index;
+                next_group_index += 1;
             }
             is_retained
         });
-        self.active_rows.renumber_owners(&new_indexes);
+        self.active_rows.renumber_groups(&new_indexes);
     }
 
-    fn owner_index(&mut self, tenant: &TenantId, group: LoginGroup) -> u32 {
-        let next_owner_index = self.owner_indexes.len() as u32;
-        *self.owner_indexes.entry((tenant.clone(), group)).or_insert(next_owner_index)
+    fn group_index(&mut self, tenant: &TenantId, group: LoginGroup) -> u32 {
+        let next_group_index = self.group_indexes.len() as u32;
+        *self.group_indexes.entry((tenant.clone(), group)).or_insert(next_group_index)
     }
 
     /// Updates the counts after the row under `key` has changed. A family or session is evaluated
@@ -296,20 +296,7 @@ impl LoginCounter {
             kind::RECORD => return self.recount_record(rows, key),
             kind::SESSION => return self.recount_session(rows, &key),
             kind::TENANT => self.recount_tenant(&tenant),
-            kind::PREDICATE => match read_row::<Predicate>(tables, &key)? {
-                // A scan was already queued for this predicate. Its row has only changed because
-                // the sweep saved its progress.
-                Some(_) if self.predicates.contains(&key) => {}
-                Some(predicate) => {
-                    self.predicates.insert(key);
-                    self.queue_scans(&id, &predicate.matching);
-                }
-                // The predicate is finished. Its sweep has rewritten every matching row, and each
-                // of those writes is recorded separately.
-                None => {
-                    self.predicates.remove(&key);
-                }
-            },
+            kind::PREDICATE => self.recount_predicate(tables, &id, key)?,
             kind::GRANT_CUT => {
                 self.pending_keys.extend(self.grant_records.of_grant(&key).cloned());
                 if let Some((_, grant)) = keys::parse_name(&key) {
@@ -339,12 +326,36 @@ impl LoginCounter {
         if is_new_tenant {
             // Register the tenant, so that it is reported even without logins. The full scan below
             // also covers its existing predicates.
-            self.owner_index(id, LoginGroup::Sessions);
+            self.group_index(id, LoginGroup::Sessions);
             for predicate in &tenant.active_predicates {
                 self.predicates.insert(keys::predicate(id, predicate.position));
             }
         }
         self.queue_scans(id, &Criteria::default());
+    }
+
+    /// Queues scans of the logins that the predicate under `key` may match, if it is new.
+    fn recount_predicate(
+        &mut self,
+        tables: &dyn ReadTables,
+        id: &TenantId,
+        key: Vec<u8>,
+    ) -> RowsResult<()> {
+        match read_row::<Predicate>(tables, &key)? {
+            // A scan was already queued for this predicate. Its row has only changed because the
+            // sweep saved its progress.
+            Some(_) if self.predicates.contains(&key) => {}
+            Some(predicate) => {
+                self.predicates.insert(key);
+                self.queue_scans(id, &predicate.matching);
+            }
+            // The predicate is finished. Its sweep has rewritten every matching row, and each of
+            // those writes is recorded separately.
+            None => {
+                self.predicates.remove(&key);
+            }
+        }
+        Ok(())
     }
 
     /// Queues scans of all families and sessions with the subject, client, device and session in
@@ -357,19 +368,20 @@ impl LoginCounter {
             self.pending_keys.insert(keys::session(id, session));
         } else if can_match_sessions(matching) {
             let source = CandidateSource::for_sessions(id, matching);
-            let is_full_scan = |scan: &PendingScan| {
-                matches!(scan.source, CandidateSource::All) && scan.tenant == *id
-            };
-            let is_unstarted =
-                |scan: &PendingScan| scan.kind == kind::SESSION && scan.last_scanned_key.is_none();
-            // Don't queue a scan of all the tenant's sessions if such a scan is already waiting to
-            // start.
-            if !matches!(source, CandidateSource::All)
-                || !self.scans.iter().any(|pending| is_full_scan(pending) && is_unstarted(pending))
-            {
-                self.scans
-                    .push_back(PendingScan { kind: kind::SESSION, ..PendingScan::new(id, source) });
-            }
+            self.queue_scan(PendingScan { kind: kind::SESSION, ..PendingScan::new(id, source) });
+        }
+    }
+
+    /// Queues a scan, unless it is a full scan and an equal one is already waiting to start.
+    fn queue_scan(&mut self, scan: PendingScan) {
+        let is_equal = |queued: &PendingScan| {
+            queued.is_unstarted_full_scan()
+                && queued.kind == scan.kind
+                && queued.tenant == scan.tenant
+        };
+        let is_redundant = scan.is_unstarted_full_scan() && self.scans.iter().any(is_equal);
+        if !is_redundant {
+            self.scans.push_back(scan);
         }
     }
 
@@ -418,11 +430,9 @@ impl LoginCounter {
                 self.child_families.insert((parent_key_hash, key.clone()));
             }
             if is_unblocked(loaded.revoked.as_ref()) {
-                active = Some(ActiveRow {
-                    ends_s: ceil_seconds(ends_at(rows, &loaded.row)?),
-                    owner: self
-                        .owner_index(rows.id(), LoginGroup::Families(loaded.row.client.clone())),
-                });
+                let ends_s = ceil_seconds(ends_at(rows, &loaded.row)?);
+                let group = LoginGroup::Families(loaded.row.client.clone());
+                active = Some(ActiveRow { ends_s, group: self.group_index(rows.id(), group) });
             }
         }
 
@@ -449,9 +459,9 @@ impl LoginCounter {
         let loaded = session::load(rows, &name)?;
         let active_session = loaded.filter(|loaded| is_unblocked(loaded.revoked.as_ref()));
 
-        let owner = self.owner_index(rows.id(), LoginGroup::Sessions);
+        let group = self.group_index(rows.id(), LoginGroup::Sessions);
         let new = active_session
-            .map(|session| ActiveRow { ends_s: ceil_seconds(session.row.idle_expires_at), owner });
+            .map(|session| ActiveRow { ends_s: ceil_seconds(session.row.idle_expires_at), group });
         let is_independent = true;
         let old = self.active_rows.set(hash(key), new, is_independent);
 
@@ -471,6 +481,10 @@ impl PendingScan {
     /// Creates a scan over all families in `source`.
     fn new(tenant: &TenantId, source: CandidateSource) -> Self {
         Self { tenant: tenant.clone(), source, kind: kind::FAMILY, last_scanned_key: None }
+    }
+
+    fn is_unstarted_full_scan(&self) -> bool {
+        matches!(self.source, CandidateSource::All) && self.last_scanned_key.is_none()
     }
 }
 

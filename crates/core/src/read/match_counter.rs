@@ -130,12 +130,7 @@ impl MatchCounter {
     ) -> RowsResult<bool> {
         // Use the subject index if it is complete, and the criteria name a session or a subject.
         if self.progress.last_scanned_key.is_none() && backfill::is_complete(rows.tables)? {
-            let Criteria { subject, session, .. } = &self.criteria;
-            let name_digest = session.as_ref().map(NameDigest::from_session);
-            let name_digest =
-                name_digest.or_else(|| subject.as_ref().map(NameDigest::from_subject));
-            let login_records = (!self.criteria.is_exact()).then_some(NameDigest::LOGIN_RECORDS);
-            let name_digest = name_digest.or(login_records);
+            let name_digest = self.indexed_name();
             self.progress.index =
                 name_digest.map(|name| keys::subject::entries(rows.id(), name, kind));
         }
@@ -168,6 +163,18 @@ impl MatchCounter {
             }
         }
         Ok(page.len() < PAGE_ROWS)
+    }
+
+    /// Returns the name under which the subject index lists all rows that the criteria can match.
+    fn indexed_name(&self) -> Option<NameDigest> {
+        if let Some(session) = &self.criteria.session {
+            return Some(NameDigest::from_session(session));
+        }
+        if let Some(subject) = &self.criteria.subject {
+            return Some(NameDigest::from_subject(subject));
+        }
+        // Criteria such as an address range can only match the records that are logins.
+        if self.criteria.is_exact() { None } else { Some(NameDigest::LOGIN_RECORDS) }
     }
 
     fn matches_record(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {

@@ -117,14 +117,14 @@ fn revoke_issued_tokens(
         return if can_deny { denial::deny_family(ctx, tenant, family) } else { Ok(()) };
     };
 
-    // `loaded.revoked` includes revocations of the family's roots. `loaded.row.dead` is only set
-    // once the family's own row has been marked as revoked.
+    // `loaded.revoked` includes revocations of the family's roots. `loaded.row.own_revocation` is
+    // only set once the family's own row has been marked as revoked.
     let is_revoked = loaded.revoked.as_ref().is_some_and(RevokedBy::is_permanent);
     let needs_revocation =
         !is_revoked || family::revoke::needs_revocation(rows, ctx.level, family, &loaded)?;
     let reason = None;
     let revocation = ctx.revocation(RevocationCause::CodeReplay, reason);
-    if loaded.row.dead.is_none() && needs_revocation {
+    if loaded.row.own_revocation.is_none() && needs_revocation {
         family::revoke::mark_revoked(ctx, &tenant.id, family, &mut loaded, revocation);
         return Ok(());
     }

@@ -87,11 +87,14 @@ fn delete_if_hidden_by_jump(
     DeleteRecord { kind, key, version, .. }: &DeleteRecord,
 ) -> RowsResult<()> {
     let earliest = clock::earliest_time(ctx)?;
-    if earliest < ctx.now
-        && let Some(loaded) = super::load(tenant.rows(ctx.tables, earliest), kind, key)?
-        && let Some(row) = loaded.existing_row(earliest)
-        && version.is_none_or(|version| version == row.version)
-    {
+    if earliest >= ctx.now {
+        return Ok(());
+    }
+
+    let rows_without_jump = tenant.rows(ctx.tables, earliest);
+    let Some(loaded) = super::load(rows_without_jump, kind, key)? else { return Ok(()) };
+    let Some(row) = loaded.existing_row(earliest) else { return Ok(()) };
+    if version.is_none_or(|version| version == row.version) {
         let path = RecordPath { id: &tenant.id, kind, key };
         super::write(ctx, path, Some((&loaded.bytes, row)), tombstone(row).as_ref())?;
     }

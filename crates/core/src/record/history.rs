@@ -38,7 +38,7 @@ pub(super) fn emit_put(
 
     let is_new_owner = old.is_none_or(|old| old.roots.subject != new.roots.subject);
     if is_new_owner && let Some(subject) = marked_owner(path, new) {
-        let ends_at = new.last.or(new.expires_at).unwrap_or_default();
+        let ends_at = new.absolute_expiry.or(new.expires_at).unwrap_or_default();
         let event = new_event(ctx, path, new, LoginEventKind::SignedIn(ends_at));
         ctx.replies.login(path.id, subject, event);
     }

@@ -198,7 +198,7 @@ pub(crate) fn stored_roots<'a>(
     kind: &RecordKind,
     row: &'a RecordRow,
 ) -> RowsResult<Roots<'a>> {
-    roots_since(rows, kind, row, row.rooted)
+    roots_since(rows, kind, row, row.last_write)
 }
 
 /// Returns the roots against which `row` is checked for revocation before it is written. `replaced`
@@ -208,13 +208,14 @@ pub(crate) fn stored_roots<'a>(
 /// that a delayed write can't recreate a login. The logout is ignored if `row` only updates a
 /// record that survived the logout.
 ///
-/// `origin` is the position at which the record began, and `rooted` is that of its latest write:
+/// `origin` is the position at which the record began, and `last_write` is that of its latest
+/// write:
 ///
 /// ```text
-///  10  put R, which is not a login       origin 10, rooted 10
+///  10  put R, which is not a login       origin 10, last_write 10
 ///  20  log out all users                R survives
-///  30  put R again, now as a login       origin 10, rooted 30: accepted, no logout since 30
-///  40  put login S, authenticated at 15  origin 15, rooted 40: refused, a logout since 15
+///  30  put R again, now as a login       origin 10, last_write 30: accepted, no logout since 30
+///  40  put login S, authenticated at 15  origin 15, last_write 40: refused, a logout since 15
 /// ```
 pub(super) fn new_roots<'a>(
     rows: TenantRows<'_>,
@@ -223,7 +224,7 @@ pub(super) fn new_roots<'a>(
     replaced: Option<&RecordRow>,
 ) -> RowsResult<Roots<'a>> {
     let is_new_version = replaced.is_some_and(|replaced| replaced.origin == row.origin);
-    let logouts_since = if is_new_version { row.rooted } else { row.origin };
+    let logouts_since = if is_new_version { row.last_write } else { row.origin };
     roots_since(rows, kind, row, logouts_since)
 }
 
@@ -236,11 +237,12 @@ pub(super) fn is_ended_by_restore(
     row: &RecordRow,
 ) -> RowsResult<bool> {
     let last_restore = rows.tenant.restored.as_ref();
-    if row.is_permanent() || !last_restore.is_some_and(|restored| restored.ends_record(row.rooted))
-    {
+    let predates_restore =
+        last_restore.is_some_and(|restored| restored.ends_record(row.last_write));
+    if row.is_permanent() || !predates_restore {
         return Ok(false);
     }
-    Ok(!row.roots.is_empty() || row.rooted < declaration(rows, kind)?.last_restore(rows.tenant))
+    Ok(!row.roots.is_empty() || row.last_write < declaration(rows, kind)?.last_restore(rows.tenant))
 }
 
 /// Returns a record's roots for a revocation check. The result is marked as exempt from logouts of
@@ -302,9 +304,12 @@ fn is_login_by_default(kind: &RecordKind, row: &RecordRow) -> bool {
 
     // The vault of the Go client library first stores each entry as an expiring record without
     // roots. That placeholder must not count as a login.
-    let is_non_login_kind =
-        NON_LOGIN_KINDS.contains(&kind) || kind == "vault" && row.roots.is_empty();
+    let is_vault_placeholder = kind == "vault" && row.roots.is_empty();
 
-    row.login.is_some()
-        || !(row.is_permanent() || is_non_login_kind || is_non_login_model || is_consent)
+    let is_other_data = row.is_permanent()
+        || NON_LOGIN_KINDS.contains(&kind)
+        || is_non_login_model
+        || is_consent
+        || is_vault_placeholder;
+    row.login.is_some() || !is_other_data
 }

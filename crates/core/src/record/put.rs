@@ -11,17 +11,19 @@
 //!  30  put for Alice, with authenticated_at = 10   refused: origin 10 is before 20
 //! ```
 
+use std::sync::Arc;
+
 use super::{IndexKey, LoadedRecord, LoginMark, RecordPath, RecordRow, history, kind, logins};
 use crate::command::{OnExpiry, PutRecord, PutWhen, RecordKey};
 use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::{Error, Outcome};
-use crate::ids::{DurationMs, KeyDigest, Position, UnixMs};
+use crate::ids::{DurationMs, KeyDigest, Position, RecordKind, UnixMs};
 use crate::planted::Fault;
 use crate::reply::{Done, Refusal};
 use crate::request::admission;
 use crate::revocation::roots;
-use crate::tenant::Tenant;
+use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
 pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -> Outcome {
@@ -38,34 +40,57 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     let ends_at = ends_at(ctx, command.lifetime, command.ends_at)?;
     let mut row = new_row(ctx, previous_row, command, keep_after_expiry, ends_at);
     if let Some(source) = &command.made_from {
-        inherit(ctx, tenant, source, &mut row)?;
+        inherit_from_source(ctx, tenant, source, &mut row)?;
     }
 
-    if let Some(session_id) = &command.roots.session
-        && let Some(session) = session::load(ctx.tenant_rows(tenant), session_id)?
-    {
-        // A record that belongs to a session inherits the session's origin.
-        let session_auth = session.row.authenticated_at;
-        if row.authenticated_at.is_none_or(|record_auth| session_auth < record_auth) {
-            row.authenticated_at = Some(session_auth);
-        }
-        row.origin = row.origin.min(session_auth);
-    }
-
+    inherit_from_session(ctx.tenant_rows(tenant), &mut row)?;
     if row.login.is_some() {
         // A login always has an authentication, so that `RequireReauthentication` applies to it.
         row.authenticated_at.get_or_insert(row.origin);
     }
 
+    check_not_revoked(ctx.tenant_rows(tenant), &command.kind, &row, loaded.as_ref())?;
+
+    let old = loaded.as_ref().map(|loaded| (&loaded.bytes, &loaded.row));
+    let path = RecordPath { id, kind: &command.kind, key: &command.key };
+    super::write(ctx, path, old, Some(&row))?;
+    history::emit_put(ctx, path, previous_row, &row);
+    Ok(Done::RecordPut { version: row.version })
+}
+
+/// Moves the record's authentication and origin back to its session's authentication, if that is
+/// earlier.
+fn inherit_from_session(rows: TenantRows<'_>, row: &mut RecordRow) -> Result<(), Error> {
+    let Some(session_id) = &row.roots.session else { return Ok(()) };
+    let Some(session) = session::load(rows, session_id)? else { return Ok(()) };
+
+    let session_auth = session.row.authenticated_at;
+    let record_auth = row.authenticated_at.unwrap_or(session_auth);
+    row.authenticated_at = Some(record_auth.min(session_auth));
+    row.origin = row.origin.min(session_auth);
+    Ok(())
+}
+
+/// Refuses a new row that would be revoked or suspended from the start. `stored` is the record that
+/// has the same key, whether or not it is still active.
+fn check_not_revoked(
+    rows: TenantRows<'_>,
+    kind: &RecordKind,
+    row: &RecordRow,
+    stored: Option<&LoadedRecord>,
+) -> Result<(), Error> {
+    let tenant = rows.tenant;
+    let previous_row = stored.and_then(|stored| stored.visible_row(rows.now));
+
     // A request that began before a predicate must not write back a login that it has revoked.
-    if let Some(by) = loaded.as_ref().and_then(|loaded| loaded.row.revoking_predicate(tenant))
+    if let Some(by) = stored.and_then(|stored| stored.row.revoking_predicate(tenant))
         && row.origin < by.position
     {
         return Err(by.refusal().into());
     }
 
-    let new_roots = logins::new_roots(ctx.tenant_rows(tenant), &command.kind, &row, previous_row)?;
-    if let Some(by) = roots::revoked_by(ctx.tenant_rows(tenant), &new_roots)? {
+    let new_roots = logins::new_roots(rows, kind, row, previous_row)?;
+    if let Some(by) = roots::revoked_by(rows, &new_roots)? {
         return Err(by.refusal().into());
     }
 
@@ -78,12 +103,7 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
     {
         return Err(restored.to_revocation().refusal().into());
     }
-
-    let old = loaded.as_ref().map(|loaded| (&loaded.bytes, &loaded.row));
-    let path = RecordPath { id, kind: &command.kind, key: &command.key };
-    super::write(ctx, path, old, Some(&row))?;
-    history::emit_put(ctx, path, previous_row, &row);
-    Ok(Done::RecordPut { version: row.version })
+    Ok(())
 }
 
 /// Checks that the command may write to this key, given its conditions and the stored record. A
@@ -155,7 +175,7 @@ pub(super) fn index_keys(
 
 /// Copies the origin and grant of the record `source` to `row`, which is derived from it. Refuses
 /// if the source is missing, revoked or suspended. The source is usually a consumed code.
-fn inherit(
+fn inherit_from_source(
     ctx: &Context<'_>,
     tenant: &Tenant,
     source: &RecordKey,
@@ -206,15 +226,15 @@ fn new_row(
         keep: keep_after_expiry,
         index: index_keys(previous, &command.index, position),
         roots: command.roots.clone(),
-        rooted: position,
+        last_write: position,
         family: command.family,
         preconditions: command.preconditions.clone(),
         consumed_at: None,
         deleted: false,
         value_kept: false,
         idle: command.idle,
-        last: if command.idle.is_some() { ends_at } else { None },
-        end_set: None,
+        absolute_expiry: if command.idle.is_some() { ends_at } else { None },
+        expiry_write: None,
         is_end_absolute: command.ends_at.is_some() && ctx.level >= Level::OF_EXACT_CLOCK_CORRECTION,
         renewed_at: None,
         login: new_login_mark(previous, command),
@@ -225,9 +245,19 @@ fn new_row(
 
 fn new_login_mark(previous: Option<&RecordRow>, command: &PutRecord) -> Option<LoginMark> {
     let login = command.login.as_ref()?;
-    let same_owner = previous.filter(|row| row.roots.subject == command.roots.subject);
-    let ip = login.ip.clone().or_else(|| same_owner?.login.as_ref()?.ip.clone());
+
     // An address is personal data, and an erasure can only find it through a subject.
-    let ip = ip.filter(|_| command.roots.subject.is_some());
+    let mut ip = None;
+    if command.roots.subject.is_some() {
+        ip = login.ip.clone().or_else(|| previous_ip_of_same_owner(previous?, command));
+    }
+
     Some(LoginMark { ip, anonymous: login.anonymous, revoked: None })
+}
+
+fn previous_ip_of_same_owner(previous: &RecordRow, command: &PutRecord) -> Option<Arc<str>> {
+    if previous.roots.subject != command.roots.subject {
+        return None;
+    }
+    previous.login.as_ref()?.ip.clone()
 }

@@ -4,14 +4,14 @@
 //! The row stores three positions in the log:
 //!
 //! ```text
-//!  position  event                            origin  created  rooted
+//!  position  event                            origin  created  last_write
 //!  10        the user's password is checked
 //!  20        put, with authenticated_at = 10  10      20       20
 //!  30        another put under the same key   10      20       30
 //! ```
 //!
 //! A revocation of the subject applies if it is later than `origin`. `created` distinguishes the
-//! record from others that have used its key. `rooted` advances with each put, and with each
+//! record from others that have used its key. `last_write` advances with each put, and with each
 //! update that changes a field. The roots were active at that position.
 //!
 //! A record has an index entry for each of its index keys, and an entry in the expiry index for the
@@ -61,7 +61,8 @@ pub(crate) struct RecordRow {
     pub(crate) roots: RecordRoots,
     /// The position of the latest put, or update of a field. A session or family that is created
     /// after this position is not a root of the record, even if it reuses a root's id.
-    pub(crate) rooted: Position,
+    #[serde(rename = "rooted")]
+    pub(crate) last_write: Position,
     /// The family that the record belongs to, or that was created from the record.
     pub(crate) family: Option<FamilyId>,
     /// The record's preconditions, sorted by name.
@@ -77,16 +78,18 @@ pub(crate) struct RecordRow {
     pub(crate) idle: Option<DurationMs>,
     /// The time at which the record expires even if it is used continually. Only set if the record
     /// has an idle lifetime.
-    pub(crate) last: Option<UnixMs>,
-    /// The position of the command that set the expiry, or `None` if that position equals `rooted`.
-    /// This field, `is_end_absolute` and `renewed_at` are only needed to correct the expiry when
-    /// the clock is set back.
-    pub(crate) end_set: Option<Position>,
+    #[serde(rename = "last")]
+    pub(crate) absolute_expiry: Option<UnixMs>,
+    /// The position of the command that set the expiry, or `None` if that position equals
+    /// `last_write`. This field, `is_end_absolute` and `renewed_at` are only needed to correct the
+    /// expiry when the clock is set back.
+    #[serde(rename = "end_set")]
+    pub(crate) expiry_write: Option<Position>,
     /// Whether the caller gave the record's expiry as an absolute timestamp rather than as a
     /// duration.
     pub(crate) is_end_absolute: bool,
-    /// When the idle lifetime was last restarted. It is only stored if the absolute expiry (`last`)
-    /// has capped `expires_at`, because otherwise it can be computed from `expires_at`.
+    /// When the idle lifetime was last restarted. It is only stored if the absolute expiry has
+    /// capped `expires_at`, because otherwise it can be computed from `expires_at`.
     pub(crate) renewed_at: Option<UnixMs>,
     /// Set if the caller has marked the record as a login or as an anonymous session.
     pub(crate) login: Option<LoginMark>,
@@ -124,7 +127,7 @@ impl RecordRow {
         assert!(!self.deleted || self.consumed_at.is_some(), "only tombstones are marked deleted");
 
         let has_bounded_lifetime = self.roots.is_empty()
-            || self.expires_at.is_some() && (self.idle.is_none() || self.last.is_some());
+            || self.expires_at.is_some() && (self.idle.is_none() || self.absolute_expiry.is_some());
         assert!(has_bounded_lifetime, "a record with roots must not outlive their cutoffs");
     }
 
@@ -140,7 +143,7 @@ impl RecordRow {
             family: self.roots.family,
             grant: self.roots.grant.as_ref(),
             origin: self.origin,
-            created: self.rooted,
+            created: self.last_write,
             authenticated_at: self.authenticated_at,
             is_revoked_by_restore: false,
         }
@@ -157,7 +160,7 @@ impl RecordRow {
             session: self.roots.session.as_ref(),
             attributes: &[],
             created_at: self.created_at,
-            written: self.rooted,
+            written: self.last_write,
         })
     }
 
@@ -209,8 +212,9 @@ impl RecordRow {
     pub(crate) fn renew(&mut self, now: UnixMs, level: Level) {
         if let Some(span) = self.idle_span() {
             let idle_end = now.plus(span);
-            self.expires_at = Some(self.last.map_or(idle_end, |last| idle_end.min(last)));
-            let is_cut_short = self.expires_at == self.last;
+            self.expires_at =
+                Some(self.absolute_expiry.map_or(idle_end, |limit| idle_end.min(limit)));
+            let is_cut_short = self.expires_at == self.absolute_expiry;
             self.renewed_at =
                 (is_cut_short && level >= Level::OF_EXACT_CLOCK_CORRECTION).then_some(now);
         }
@@ -222,10 +226,10 @@ impl RecordRow {
             return self.renewed_at;
         }
 
-        // Unless the absolute expiry (`last`) has capped it, `expires_at` is one idle span after
-        // the last renewal.
+        // Unless the absolute expiry has capped it, `expires_at` is one idle span after the last
+        // renewal.
         let idle_end = self.expires_at?;
-        if self.last == Some(idle_end) {
+        if self.absolute_expiry == Some(idle_end) {
             return None;
         }
         Some(idle_end.minus(self.idle_span()?))
@@ -235,7 +239,9 @@ impl RecordRow {
     /// if the record would otherwise expire less than one idle lifetime after this use.
     pub(crate) fn needs_renewal(&self, now: UnixMs) -> bool {
         let (Some(idle), Some(ends_at)) = (self.idle, self.expires_at) else { return false };
-        now < ends_at && ends_at < now.plus(idle) && self.last.is_none_or(|last| ends_at < last)
+        now < ends_at
+            && ends_at < now.plus(idle)
+            && self.absolute_expiry.is_none_or(|limit| ends_at < limit)
     }
 
     pub(crate) fn is_expired(&self, now: UnixMs) -> bool {

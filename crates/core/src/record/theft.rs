@@ -86,7 +86,7 @@ fn store_victim(
         created: ctx.position,
         created_at: ctx.now,
         origin: ctx.position,
-        rooted: ctx.position,
+        last_write: ctx.position,
         roots: RecordRoots { subject: Some(subject.clone()), ..RecordRoots::default() },
         expires_at: Some(ctx.now.plus(VICTIM_RETENTION)),
         consumed_at: Some(ctx.now),

@@ -5,21 +5,22 @@
 //! lifetime but keeps the version, so that other callers' conditional updates don't fail. A
 //! consumed record is never changed.
 //!
-//! The row stores the log positions of its last change (`rooted`) and, if that differs, of the
-//! command that set its expiry (`end_set`):
+//! The row stores the log positions of its last change (`last_write`) and, if that differs, of the
+//! command that set its expiry (`expiry_write`):
 //!
 //! ```text
-//!  position 10  put with a lifetime   rooted = 10, end_set = None
-//!  position 20  update the value      rooted = 20, end_set = 10
-//!  position 30  update the lifetime   rooted = 30, end_set = None
+//!  position 10  put with a lifetime   last_write = 10, expiry_write = None
+//!  position 20  update the value      last_write = 20, expiry_write = 10
+//!  position 30  update the lifetime   last_write = 30, expiry_write = None
 //! ```
 
 use super::put::{ends_at, index_keys};
-use super::{LoadedRecord, RecordPath};
+use super::{LoadedRecord, RecordPath, RecordRow};
 use crate::command::UpdateRecord;
 use crate::context::Context;
 use crate::context::level::Level;
 use crate::error::Outcome;
+use crate::ids::UnixMs;
 use crate::reply::{Done, Refusal};
 use crate::tenant::Tenant;
 
@@ -56,12 +57,25 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
         return Ok(Done::RecordPut { version: old.version });
     }
 
+    let row = updated_row(ctx, old, command, new_expiry);
+    let path = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
+    super::write(ctx, path, Some((&loaded.bytes, old)), Some(&row))?;
+    Ok(Done::RecordPut { version: row.version })
+}
+
+/// Returns the row with the command's changes, and with its idle lifetime restarted.
+fn updated_row(
+    ctx: &Context<'_>,
+    old: &RecordRow,
+    command: &UpdateRecord,
+    new_expiry: Option<UnixMs>,
+) -> RecordRow {
     let mut row = old.clone();
     if command.has_changes() {
         row.version = row.version.saturating_add(1);
         // All roots of the record are active, so none has been replaced by a new session or family
-        // with the same id. It is therefore safe to advance `rooted`.
-        row.rooted = ctx.position;
+        // with the same id. It is therefore safe to advance `last_write`.
+        row.last_write = ctx.position;
     }
     if let Some(value) = &command.value {
         row.value = value.clone();
@@ -71,23 +85,21 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
     }
     if new_expiry.is_some() {
         row.expires_at = new_expiry;
-        // `last` is the absolute expiry, beyond which renewals can't extend the idle lifetime.
-        row.last = if row.idle.is_some() { new_expiry } else { None };
+        row.absolute_expiry = if row.idle.is_some() { new_expiry } else { None };
     }
 
-    // Record in `end_set` the position of the command that set the expiry, so that the expiry can
-    // be corrected if the clock is set back. `None` means that this position equals `row.rooted`.
+    // Record in `expiry_write` the position of the command that set the expiry, so that the expiry
+    // can be corrected if the clock is set back. `None` means that this position equals
+    // `row.last_write`.
     if ctx.level >= Level::OF_EXACT_CLOCK_CORRECTION {
         if new_expiry.is_some() {
-            row.end_set = None;
+            row.expiry_write = None;
             row.is_end_absolute = command.ends_at.is_some();
         } else if command.has_changes() && old.expires_at.is_some() {
-            row.end_set = old.end_set.or(Some(old.rooted));
+            row.expiry_write = old.expiry_write.or(Some(old.last_write));
         }
     }
 
     row.renew(ctx.now, ctx.level);
-    let path = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
-    super::write(ctx, path, Some((&loaded.bytes, old)), Some(&row))?;
-    Ok(Done::RecordPut { version: row.version })
+    row
 }

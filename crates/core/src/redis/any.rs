@@ -1,8 +1,10 @@
 //! Runs the Redis commands on keys of any type, such as `DEL`, `EXPIRE` and `RENAME`, on a
 //! [`Draft`]: the in-memory copy of the keys. In the commands, `end` means the key's expiry.
 
+use bytes::Bytes;
+
 use super::draft::{CommandResult, Draft, RunnableCommand};
-use crate::command::{AnyCommand, EndChange, EndWhen, RedisError};
+use crate::command::{AnyCommand, EndChange, EndWhen, NewEnd, RedisError};
 use crate::ids::UnixMs;
 use crate::reply::RedisAnswer;
 
@@ -44,35 +46,12 @@ impl RunnableCommand for AnyCommand {
             }
             Self::TimeLeft { name, in_seconds } => {
                 let now = keys.now;
-                expiry_reply(keys, name, |end| {
-                    let remaining_ms = end.since(now).0;
-                    // Round to the nearest second, as Redis does.
-                    if *in_seconds { (remaining_ms + 500) / 1_000 } else { remaining_ms }
-                })?
+                expiry_reply(keys, name, |end| in_reply_unit(end.since(now).0, *in_seconds))?
             }
             Self::EndTime { name, in_seconds } => {
-                expiry_reply(
-                    keys,
-                    name,
-                    |end| if *in_seconds { (end.0 + 500) / 1_000 } else { end.0 },
-                )?
+                expiry_reply(keys, name, |end| in_reply_unit(end.0, *in_seconds))?
             }
-            Self::SetEnd { name, end, when } => {
-                // An expiry in the past also deletes a key that only appears missing, because it
-                // has expired or its owner is suspended.
-                keys.delete_hidden_if_expiring(name, EndChange::Set(*end))?;
-                let Some(key) = keys.get(name)? else { return Ok(false.into()) };
-
-                let old_end = key.end;
-                let old_expiry = old_end.map(|end| end.at);
-                let change = EndChange::Set(*end);
-                let new_expiry =
-                    keys.resolve_expiry(change, old_end).map_or(UnixMs(0), |end| end.at);
-                if !should_replace_expiry(*when, old_expiry, new_expiry) {
-                    return Ok(false.into());
-                }
-                keys.set_expiry(name, change)?.into()
-            }
+            Self::SetEnd { name, end, when } => expire(keys, name, *end, *when)?,
             Self::Persist { name } => {
                 let has_expiry = keys.get(name)?.is_some_and(|key| key.end.is_some());
                 if !has_expiry {
@@ -80,25 +59,7 @@ impl RunnableCommand for AnyCommand {
                 }
                 keys.set_expiry(name, EndChange::Remove)?.into()
             }
-            Self::Rename { from, to, only_new } => {
-                if keys.get(from)?.is_none() {
-                    // A suspended session needs a different error. Spring Session ignores "no such
-                    // key", and would assume that the session's old name is gone.
-                    keys.refuse_if_suspended(from)?;
-                    return Err(RedisError::NoSuchKey.into());
-                }
-                if keys.get(to)?.is_some() && *only_new {
-                    return Ok(false.into());
-                }
-
-                if from != to {
-                    let removed_key = keys.take(from)?;
-                    if let Some(key) = removed_key {
-                        keys.put(to, key)?;
-                    }
-                }
-                if *only_new { true.into() } else { RedisAnswer::Ok }
-            }
+            Self::Rename { from, to, only_new } => rename(keys, from, to, *only_new)?,
             Self::Copy { from, to, replace } => {
                 let should_copy =
                     keys.get(from)?.is_some() && (*replace || keys.get(to)?.is_none());
@@ -122,13 +83,56 @@ impl RunnableCommand for AnyCommand {
     }
 }
 
+/// Runs `EXPIRE` and its variants.
+fn expire(keys: &mut Draft<'_>, name: &Bytes, end: NewEnd, when: EndWhen) -> CommandResult {
+    // An expiry in the past also deletes a key that only appears missing, because it has expired or
+    // its owner is suspended.
+    keys.delete_hidden_if_expiring(name, EndChange::Set(end))?;
+    let Some(key) = keys.get(name)? else { return Ok(false.into()) };
+
+    let old_end = key.end;
+    let old_expiry = old_end.map(|end| end.at);
+    let change = EndChange::Set(end);
+    let new_expiry = keys.resolve_expiry(change, old_end).map_or(UnixMs(0), |end| end.at);
+    if !should_replace_expiry(when, old_expiry, new_expiry) {
+        return Ok(false.into());
+    }
+    Ok(keys.set_expiry(name, change)?.into())
+}
+
+/// Runs `RENAME`, or `RENAMENX` if `only_new` is set.
+fn rename(keys: &mut Draft<'_>, from: &Bytes, to: &Bytes, only_new: bool) -> CommandResult {
+    if keys.get(from)?.is_none() {
+        // A suspended session needs a different error. Spring Session ignores "no such key", and
+        // would assume that the session's old name is gone.
+        keys.refuse_if_suspended(from)?;
+        return Err(RedisError::NoSuchKey.into());
+    }
+    if keys.get(to)?.is_some() && only_new {
+        return Ok(false.into());
+    }
+
+    if from != to {
+        let removed_key = keys.take(from)?;
+        if let Some(key) = removed_key {
+            keys.put(to, key)?;
+        }
+    }
+    Ok(if only_new { true.into() } else { RedisAnswer::Ok })
+}
+
 /// Builds the reply to commands such as `TTL`: the result of calling `convert` on the key's expiry
 /// time, -2 if the key is missing, or -1 if the key never expires.
 fn expiry_reply(
     keys: &mut Draft<'_>,
-    name: &bytes::Bytes,
+    name: &Bytes,
     convert: impl FnOnce(UnixMs) -> u64,
 ) -> CommandResult {
     let Some(key) = keys.get(name)? else { return Ok(RedisAnswer::Int(-2)) };
     Ok(RedisAnswer::Int(key.end.map_or(-1, |end| convert(end.at) as i64)))
+}
+
+/// Returns the milliseconds unchanged, or rounded to the nearest second, as Redis does.
+fn in_reply_unit(millis: u64, in_seconds: bool) -> u64 {
+    if in_seconds { (millis + 500) / 1_000 } else { millis }
 }

@@ -87,12 +87,12 @@ struct PlannedBatch {
     notices: Vec<KeyNotice>,
 }
 
-/// Runs as many of the batch's Redis commands (its steps) as fit in one log entry, and returns
-/// their replies and changes without writing them. If an attempt exceeds a limit, it is repeated
-/// with fewer steps.
+/// Runs as many of the batch's Redis commands as fit in one log entry, and returns their replies
+/// and changes without writing them. If an attempt exceeds a limit, it is repeated with fewer
+/// commands.
 ///
-/// A returned refusal applies to the first step, or to all steps if the batch is atomic. Sets
-/// `work` to the cost of the most expensive attempt.
+/// A returned refusal applies to the first command, or to all if the batch is atomic. Sets `work`
+/// to the cost of the most expensive attempt.
 fn plan_changes(
     ctx: &Context<'_>,
     rows: DatabaseRows<'_>,
@@ -108,19 +108,19 @@ fn plan_changes(
     // An owner rule without a prefix may have to search all fields of a hash for a user id.
     let searches_sessions = command.owner_rules.iter().any(|rule| rule.prefix.is_empty());
 
-    let mut steps = &command.steps[..];
+    let mut redis_commands = &command.steps[..];
     loop {
         let mut draft =
             Draft::new(rows, ctx.now, ctx.position).with_budget(hard_limit).at_level(ctx.level);
         draft.owner_rules = &command.owner_rules;
         draft.search_cost = (searches_sessions && !command.whole).then_some(Work::NONE);
-        let BatchResult { replies, exceeded_limit } = draft.run_all(steps, soft_limit)?;
+        let BatchResult { replies, exceeded_limit } = draft.run_all(redis_commands, soft_limit)?;
         let budget = draft.budget().clone();
         *work = budget.spent().max(*work);
 
-        steps = &steps[..replies.len()];
+        redis_commands = &redis_commands[..replies.len()];
         if exceeded_limit {
-            let can_retry_with_fewer = !command.whole && !steps.is_empty();
+            let can_retry_with_fewer = !command.whole && !redis_commands.is_empty();
             if can_retry_with_fewer {
                 // The draft contains changes of the Redis command that exceeded the limit. Discard
                 // the draft, and run only the preceding commands again.
@@ -151,7 +151,7 @@ fn plan_changes(
         let assignment = OwnerAssignment {
             rows,
             command,
-            steps,
+            steps: redis_commands,
             former_owners,
             paged_sessions,
             adopted: adopted_keys,
@@ -169,9 +169,9 @@ fn plan_changes(
         // that command, retry with fewer commands until they succeed or only one is left.
         match assignment_result {
             Ok(changes) => return Ok(PlannedBatch { replies, flushed, changes, notices }),
-            Err(CommandAbort::Refused(_)) if !command.whole && steps.len() > 1 => {
-                let step_count = if budget.is_spent() { 1 } else { steps.len() / 2 };
-                steps = &steps[..step_count];
+            Err(CommandAbort::Refused(_)) if !command.whole && redis_commands.len() > 1 => {
+                let command_count = if budget.is_spent() { 1 } else { redis_commands.len() / 2 };
+                redis_commands = &redis_commands[..command_count];
             }
             Err(abort) => return Err(abort),
         }

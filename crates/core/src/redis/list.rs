@@ -96,26 +96,7 @@ impl RunnableCommand for ListCommand {
                 RedisAnswer::texts(elements_in_range.iter().map(|element| &element.value))
             }
             Self::Find { name, value, rank, count, looks_max } => {
-                // `LPOS` starts at match number `rank`, and searches backwards if it is negative.
-                let matches_to_skip = rank.unsigned_abs().saturating_sub(1);
-                let wanted_count = count.unwrap_or(1);
-                let matches_max = if wanted_count == 0 {
-                    0
-                } else {
-                    matches_to_skip.saturating_add(wanted_count)
-                };
-                let search =
-                    ListSearch { reverse: *rank < 0, matches_max, compared_max: *looks_max };
-                let matching_indexes = find_indexes(&keys.members(name, List)?, value, search)?;
-
-                let mut index_replies = matching_indexes
-                    .into_iter()
-                    .skip(matches_to_skip as usize)
-                    .map(RedisAnswer::count);
-                match count {
-                    None => index_replies.next().unwrap_or(RedisAnswer::Nil),
-                    Some(_) => RedisAnswer::List(index_replies.collect()),
-                }
+                find_positions(keys, name, value, *rank, *count, *looks_max)?
             }
             Self::Push { name, values, front, only_existing } => {
                 keys.edit(name, List, values, |list| {
@@ -125,39 +106,9 @@ impl RunnableCommand for ListCommand {
                     list.len().map(RedisAnswer::count)
                 })?
             }
-            Self::Pop { name, count, front } => {
-                if keys.get(name)?.is_none() {
-                    return Ok(if count.is_some() {
-                        RedisAnswer::NilList
-                    } else {
-                        RedisAnswer::Nil
-                    });
-                }
-
-                let pop_count = count.unwrap_or(1) as usize;
-                let popped_elements =
-                    keys.edit(name, List, [], |list| pop_elements(list, pop_count, *front))?;
-                match count {
-                    Some(_) => RedisAnswer::texts(&popped_elements),
-                    None => RedisAnswer::text(popped_elements.first()),
-                }
-            }
+            Self::Pop { name, count, front } => pop(keys, name, *count, *front)?,
             Self::Move { from, to, from_front, to_front } => {
-                let moved_element =
-                    element_at(&keys.members(from, List)?, if *from_front { 0 } else { -1 })?;
-                let Some(moved_element) = moved_element else { return Ok(RedisAnswer::Nil) };
-
-                if from != to {
-                    // Push first, because it fails if the destination has another type.
-                    keys.edit(to, List, [&moved_element], |list| {
-                        push(list, &moved_element, *to_front)
-                    })?;
-                }
-                keys.edit(from, List, [], |list| {
-                    pop_elements(list, 1, *from_front)?;
-                    if from == to { push(list, &moved_element, *to_front) } else { Ok(()) }
-                })?;
-                RedisAnswer::Text(moved_element)
+                move_element(keys, from, to, *from_front, *to_front)?
             }
             Self::Set { name, index: at, value } => keys.edit(name, List, [value], |list| {
                 // A length of zero means that the key doesn't exist.
@@ -181,37 +132,108 @@ impl RunnableCommand for ListCommand {
                     list.len().map(RedisAnswer::count)
                 })?
             }
-            Self::Remove { name, count, value } => keys.edit(name, List, [], |list| {
-                let search = ListSearch {
-                    reverse: *count < 0,
-                    matches_max: count.unsigned_abs(),
-                    ..ListSearch::default()
-                };
-                let mut matching_indexes = find_indexes(list, value, search)?;
-
-                // Remove runs of adjacent matches from the back, so that the indexes stay valid.
-                matching_indexes.sort_unstable();
-                for run in matching_indexes.chunk_by(|previous, next| previous + 1 == *next).rev() {
-                    list.drain(run[0]..run[0] + run.len())?;
-                }
-                Ok(RedisAnswer::count(matching_indexes.len()))
-            })?,
-            Self::Trim { name, from, to } => keys.edit(name, List, [], |list| {
-                let len = list.len()?;
-                let retained_range = resolve_range(*from, *to, len);
-
-                // Copying an element costs about eight times as much as removing one, so only
-                // rebuild the list if less than an eighth of it remains.
-                if 8 * retained_range.len() < len {
-                    list.replace(list.range(retained_range)?.into_iter().cloned().collect());
-                } else {
-                    list.drain(retained_range.end..len)?;
-                    list.drain(0..retained_range.start)?;
-                }
-                Ok(RedisAnswer::Ok)
-            })?,
+            Self::Remove { name, count, value } => {
+                keys.edit(name, List, [], |list| remove_matches(list, value, *count))?
+            }
+            Self::Trim { name, from, to } => {
+                keys.edit(name, List, [], |list| trim(list, *from, *to))?
+            }
         })
     }
+}
+
+/// Runs `LPOS`. `looks_max` is its option `MAXLEN`.
+fn find_positions(
+    keys: &mut Draft<'_>,
+    name: &Bytes,
+    value: &Bytes,
+    rank: i64,
+    count: Option<u64>,
+    looks_max: u64,
+) -> CommandResult {
+    // `LPOS` starts at match number `rank`, and searches backwards if it is negative.
+    let matches_to_skip = rank.unsigned_abs().saturating_sub(1);
+    let wanted_count = count.unwrap_or(1);
+    let matches_max =
+        if wanted_count == 0 { 0 } else { matches_to_skip.saturating_add(wanted_count) };
+    let search = ListSearch { reverse: rank < 0, matches_max, compared_max: looks_max };
+    let matching_indexes = find_indexes(&keys.members(name, List)?, value, search)?;
+
+    let mut index_replies =
+        matching_indexes.into_iter().skip(matches_to_skip as usize).map(RedisAnswer::count);
+    Ok(match count {
+        None => index_replies.next().unwrap_or(RedisAnswer::Nil),
+        Some(_) => RedisAnswer::List(index_replies.collect()),
+    })
+}
+
+/// Runs `LPOP` or `RPOP`. The reply is a list only if the caller has given a count.
+fn pop(keys: &mut Draft<'_>, name: &Bytes, count: Option<u64>, front: bool) -> CommandResult {
+    if keys.get(name)?.is_none() {
+        return Ok(if count.is_some() { RedisAnswer::NilList } else { RedisAnswer::Nil });
+    }
+
+    let pop_count = count.unwrap_or(1) as usize;
+    let popped_elements = keys.edit(name, List, [], |list| pop_elements(list, pop_count, front))?;
+    Ok(match count {
+        Some(_) => RedisAnswer::texts(&popped_elements),
+        None => RedisAnswer::text(popped_elements.first()),
+    })
+}
+
+/// Runs `LMOVE`. Source and destination may be the same list.
+fn move_element(
+    keys: &mut Draft<'_>,
+    from: &Bytes,
+    to: &Bytes,
+    from_front: bool,
+    to_front: bool,
+) -> CommandResult {
+    let moved_element = element_at(&keys.members(from, List)?, if from_front { 0 } else { -1 })?;
+    let Some(moved_element) = moved_element else { return Ok(RedisAnswer::Nil) };
+
+    if from != to {
+        // Push first, because it fails if the destination has another type.
+        keys.edit(to, List, [&moved_element], |list| push(list, &moved_element, to_front))?;
+    }
+    keys.edit(from, List, [], |list| {
+        pop_elements(list, 1, from_front)?;
+        if from == to { push(list, &moved_element, to_front) } else { Ok(()) }
+    })?;
+    Ok(RedisAnswer::Text(moved_element))
+}
+
+/// Runs `LREM`. A negative `count` removes from the back, and zero removes all matches.
+fn remove_matches(list: &mut Members<'_>, value: &Bytes, count: i64) -> CommandResult {
+    let search = ListSearch {
+        reverse: count < 0,
+        matches_max: count.unsigned_abs(),
+        ..ListSearch::default()
+    };
+    let mut matching_indexes = find_indexes(list, value, search)?;
+
+    // Remove runs of adjacent matches from the back, so that the indexes stay valid.
+    matching_indexes.sort_unstable();
+    for run in matching_indexes.chunk_by(|previous, next| previous + 1 == *next).rev() {
+        list.drain(run[0]..run[0] + run.len())?;
+    }
+    Ok(RedisAnswer::count(matching_indexes.len()))
+}
+
+/// Runs `LTRIM`.
+fn trim(list: &mut Members<'_>, from: i64, to: i64) -> CommandResult {
+    let len = list.len()?;
+    let retained_range = resolve_range(from, to, len);
+
+    // Copying an element costs about eight times as much as removing one, so only rebuild the list
+    // if less than an eighth of it remains.
+    if 8 * retained_range.len() < len {
+        list.replace(list.range(retained_range)?.into_iter().cloned().collect());
+    } else {
+        list.drain(retained_range.end..len)?;
+        list.drain(0..retained_range.start)?;
+    }
+    Ok(RedisAnswer::Ok)
 }
 
 #[cfg(test)]

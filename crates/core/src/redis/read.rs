@@ -171,7 +171,8 @@ pub fn run_reads(
 
         bytes += reply.estimated_size();
         replies.push(reply);
-        if bytes >= limits::PAGE_BYTES_MAX || !whole && draft.budget().spent() > Work::STEP {
+        let should_yield = !whole && draft.budget().spent() > Work::STEP;
+        if bytes >= limits::PAGE_BYTES_MAX || should_yield {
             break;
         }
     }

@@ -225,17 +225,14 @@ impl RunnableCommand for SortedCommand {
                 let sorted_set = keys.members(name, Sorted)?;
                 let (mut members, next_cursor) = sorted_set.scan(*cursor, pattern.as_ref())?;
                 members.sort_by_key(|member| member.number);
-                let format_name_and_score = |member: &Member| {
-                    [member.name.clone(), format_float(decode_score(member.number)).into()]
-                };
-                scan_reply(
-                    next_cursor,
-                    members
-                        .into_iter()
-                        .flat_map(format_name_and_score)
-                        .map(RedisAnswer::Text)
-                        .collect(),
-                )
+
+                let mut replies = Vec::with_capacity(2 * members.len());
+                for member in members {
+                    let score = format_float(decode_score(member.number));
+                    replies.push(RedisAnswer::Text(member.name.clone()));
+                    replies.push(RedisAnswer::Text(score.into()));
+                }
+                scan_reply(next_cursor, replies)
             }
             Self::Combine(combination) => {
                 let scores = combine_sorted_sets(combination, keys)?;
@@ -248,35 +245,10 @@ impl RunnableCommand for SortedCommand {
                 members_reply(members, combination.with_scores)
             }
             Self::Add { name, pairs, when, changes: counts_updates } => {
-                keys.edit(name, Sorted, pairs.iter().map(|(_, member)| member), |sorted| {
-                    let mut count = 0;
-                    for (score, member) in pairs {
-                        let old_score = sorted.score(member)?;
-                        if old_score != Some(*score) && replaces_score(*when, old_score, *score) {
-                            let is_new =
-                                sorted.put(Member::with_score((member.clone(), *score)))?;
-                            // With the option CH, updated members count, too.
-                            count += usize::from(is_new || *counts_updates);
-                        }
-                    }
-                    Ok(RedisAnswer::count(count))
-                })?
+                add_members(keys, name, pairs, *when, *counts_updates)?
             }
             Self::AddTo { name, member, by, when } => {
-                keys.edit(name, Sorted, [member], |sorted| {
-                    let old_score = sorted.score(member)?;
-                    // Adding 0.0 turns -0.0 into 0.0.
-                    let new = old_score.unwrap_or_default() + by + 0.0;
-                    if new.is_nan() {
-                        return Err(RedisError::ScoreNotNumber.into());
-                    }
-                    if !replaces_score(*when, old_score, new) {
-                        return Ok(RedisAnswer::Nil);
-                    }
-
-                    sorted.put(Member::with_score((member.clone(), new)))?;
-                    Ok(RedisAnswer::Float(new))
-                })?
+                increment_score(keys, name, member, *by, *when)?
             }
             Self::Remove { name, members } => {
                 RedisAnswer::count(
@@ -303,4 +275,50 @@ impl RunnableCommand for SortedCommand {
             })?,
         })
     }
+}
+
+/// Runs `ZADD`.
+fn add_members(
+    keys: &mut Draft<'_>,
+    name: &Bytes,
+    pairs: &[(f64, Bytes)],
+    when: ScoreWhen,
+    counts_updates: bool,
+) -> CommandResult {
+    keys.edit(name, Sorted, pairs.iter().map(|(_, member)| member), |sorted| {
+        let mut count = 0;
+        for (score, member) in pairs {
+            let old_score = sorted.score(member)?;
+            if old_score != Some(*score) && replaces_score(when, old_score, *score) {
+                let is_new = sorted.put(Member::with_score((member.clone(), *score)))?;
+                // With the option CH, updated members count, too.
+                count += usize::from(is_new || counts_updates);
+            }
+        }
+        Ok(RedisAnswer::count(count))
+    })
+}
+
+/// Runs `ZINCRBY`, or `ZADD` with the option `INCR`.
+fn increment_score(
+    keys: &mut Draft<'_>,
+    name: &Bytes,
+    member: &Bytes,
+    by: f64,
+    when: ScoreWhen,
+) -> CommandResult {
+    keys.edit(name, Sorted, [member], |sorted| {
+        let old_score = sorted.score(member)?;
+        // Adding 0.0 turns -0.0 into 0.0.
+        let new = old_score.unwrap_or_default() + by + 0.0;
+        if new.is_nan() {
+            return Err(RedisError::ScoreNotNumber.into());
+        }
+        if !replaces_score(when, old_score, new) {
+            return Ok(RedisAnswer::Nil);
+        }
+
+        sorted.put(Member::with_score((member.clone(), new)))?;
+        Ok(RedisAnswer::Float(new))
+    })
 }

@@ -32,24 +32,7 @@ impl RunnableCommand for TextCommand {
                 RedisAnswer::Text(text.slice(resolve_range(*from, *to, text.len())))
             }
             Self::Set(set) => set.run(keys)?,
-            Self::SetMany { pairs, only_new } => {
-                // `MSETNX` sets nothing if any of the keys exists.
-                if *only_new {
-                    for (name, _) in pairs {
-                        if keys.get(name)?.is_some() {
-                            return Ok(false.into());
-                        }
-                    }
-                }
-
-                // Validate all pairs first, so that a refused command changes nothing.
-                pairs.iter().try_for_each(|(name, value)| keys.check_sizes(name, value.len()))?;
-                for (name, value) in pairs {
-                    let no_expiry = None;
-                    keys.put(name, Key::new(value.clone().into(), no_expiry))?;
-                }
-                if *only_new { true.into() } else { RedisAnswer::Ok }
-            }
+            Self::SetMany { pairs, only_new } => set_many(keys, pairs, *only_new)?,
             Self::GetDelete { name } => {
                 // Also delete a key that only appears missing, because it has expired or its owner
                 // is suspended. It could otherwise reappear.
@@ -69,25 +52,7 @@ impl RunnableCommand for TextCommand {
                 let new = [&read_whole(keys, name)?.unwrap_or_default()[..], value].concat();
                 write_whole(keys, name, new)?
             }
-            Self::Overwrite { name, at, value } => {
-                let text = read_whole(keys, name)?.unwrap_or_default();
-                if value.is_empty() {
-                    return Ok(RedisAnswer::count(text.len()));
-                }
-
-                let end = at.saturating_add(value.len() as u64);
-                if end > limits::KEY_VALUE_BYTES_MAX as u64 {
-                    return Err(RedisError::ValueTooLarge { bytes: end }.into());
-                }
-
-                // `SETRANGE` pads the string with zero bytes if it is too short.
-                let offset = *at as usize;
-                let end = end as usize;
-                let mut new = text.to_vec();
-                new.resize(new.len().max(end), 0);
-                new[offset..end].copy_from_slice(value);
-                write_whole(keys, name, new)?
-            }
+            Self::Overwrite { name, at, value } => set_range(keys, name, *at, value)?,
             Self::Add { name, by } => {
                 let old_value = match read_whole(keys, name)? {
                     Some(text) => integer(&text).ok_or(RedisError::NotInteger)?,
@@ -105,6 +70,47 @@ impl RunnableCommand for TextCommand {
             }
         })
     }
+}
+
+/// Runs `MSET`, or `MSETNX` if `only_new` is set.
+fn set_many(keys: &mut Draft<'_>, pairs: &[(Bytes, Bytes)], only_new: bool) -> CommandResult {
+    // `MSETNX` sets nothing if any of the keys exists.
+    if only_new {
+        for (name, _) in pairs {
+            if keys.get(name)?.is_some() {
+                return Ok(false.into());
+            }
+        }
+    }
+
+    // Validate all pairs first, so that a refused command changes nothing.
+    pairs.iter().try_for_each(|(name, value)| keys.check_sizes(name, value.len()))?;
+    for (name, value) in pairs {
+        let no_expiry = None;
+        keys.put(name, Key::new(value.clone().into(), no_expiry))?;
+    }
+    Ok(if only_new { true.into() } else { RedisAnswer::Ok })
+}
+
+/// Runs `SETRANGE`, which writes `value` at the byte offset `at`.
+fn set_range(keys: &mut Draft<'_>, name: &Bytes, at: u64, value: &Bytes) -> CommandResult {
+    let text = read_whole(keys, name)?.unwrap_or_default();
+    if value.is_empty() {
+        return Ok(RedisAnswer::count(text.len()));
+    }
+
+    let end = at.saturating_add(value.len() as u64);
+    if end > limits::KEY_VALUE_BYTES_MAX as u64 {
+        return Err(RedisError::ValueTooLarge { bytes: end }.into());
+    }
+
+    // `SETRANGE` pads the string with zero bytes if it is too short.
+    let offset = at as usize;
+    let end = end as usize;
+    let mut new = text.to_vec();
+    new.resize(new.len().max(end), 0);
+    new[offset..end].copy_from_slice(value);
+    write_whole(keys, name, new)
 }
 
 /// Returns a string value, and charges the budget for reading all of it.

@@ -50,8 +50,7 @@ impl RevocationFacts for TenantRows<'_> {
             return Ok(family_denial.or(family_suspension.as_ref().map(Mark::from)));
         }
 
-        // `dead` is the revocation of the family itself, as opposed to one of its roots.
-        Ok(row.dead.or(family_suspension).as_ref().map(Mark::from))
+        Ok(row.own_revocation.or(family_suspension).as_ref().map(Mark::from))
     }
 
     fn suspension(&self, subject: Option<&str>, client: Option<&str>) -> RowsResult<Option<Mark>> {
@@ -73,7 +72,7 @@ impl RevocationFacts for TenantRows<'_> {
                 outliving::denial(*self, Root::Session(&session), row.idle_expires_at)?;
             return Ok(session_denial.map(|denial| denial.mark(RevocationCause::Session)));
         }
-        Ok(row.dead.as_ref().map(Mark::from))
+        Ok(row.own_revocation.as_ref().map(Mark::from))
     }
 
     fn lineage(&self, claims: &Claims<'_>) -> RowsResult<Lineage> {

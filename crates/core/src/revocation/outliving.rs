@@ -127,11 +127,8 @@ pub(crate) fn denial(
     let counts_late_rotations = level::in_force(rows.tables)? >= Level::OF_OUTLIVING_TOKENS;
     let last_token_issued_at =
         if counts_late_rotations { last_issued_at(ended_at) } else { ended_at };
-    if !clock::is_in_force(
-        rows.tables,
-        rows.now,
-        rows.tenant.tokens_expired_at(last_token_issued_at),
-    )? {
+    let tokens_expire_at = rows.tenant.tokens_expired_at(last_token_issued_at);
+    if !clock::is_in_force(rows.tables, rows.now, tokens_expire_at)? {
         return Ok(None);
     }
 

@@ -56,7 +56,8 @@ pub(crate) struct Predicate {
     pub(crate) progress: SweepProgress,
     /// Identifies the sweep pass that processes this predicate. Predicates can share a pass, and
     /// this is the position of the oldest among them. `None` until the pass starts.
-    pub(super) walk: Option<Position>,
+    #[serde(rename = "walk")]
+    pub(super) sweep_pass: Option<Position>,
     /// Which rows the predicate's sweep is scanning, or that it has finished.
     pub(super) stage: Stage,
     /// The sweep's cursor: the last row key that it visited in the current stage.
@@ -279,7 +280,7 @@ pub(super) fn begin(
         spared,
         reason: command.reason.clone(),
         progress: SweepProgress { rows_estimate, ..SweepProgress::default() },
-        walk: None,
+        sweep_pass: None,
         stage: Stage::Families,
         after: None,
         ignores_ports: command.matching.ip.is_some() && ctx.level >= Level::OF_IGNORED_PORTS,

@@ -324,21 +324,26 @@ pub(crate) fn begin_backfill(ctx: &mut Context<'_>) -> RowsResult<()> {
     let mut tenants = PagedScan::new(keys::all(kind::TENANT), SCAN_BATCH_ROWS);
     while let Some(page) = tenants.next(ctx.tables)? {
         for id in page.iter().filter_map(|(key, _)| keys::parse_tenant(key)) {
-            // Use the indexes to test whether the tenant has logins, because index rows are small.
-            for (login_kind, index_kind) in
-                [(kind::FAMILY, kind::FAMILY_INDEX), (kind::SESSION, kind::SESSION_INDEX)]
-            {
-                if has_rows(ctx.tables, index_kind, &id)? {
-                    let prefix = keys::tenant_range(login_kind, &id).0;
-                    let report = PendingReport::new(ctx, Purpose::Backfill, prefix);
-                    ctx.write(report.key(&id), &report)?;
-                }
-            }
-
-            if has_rows(ctx.tables, kind::STREAM, &id)? {
-                horizon::begin_recording(ctx, &id)?;
-            }
+            begin_tenant_backfill(ctx, &id)?;
         }
+    }
+    Ok(())
+}
+
+fn begin_tenant_backfill(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
+    // Use the indexes to test whether the tenant has logins, because index rows are small.
+    for (login_kind, index_kind) in
+        [(kind::FAMILY, kind::FAMILY_INDEX), (kind::SESSION, kind::SESSION_INDEX)]
+    {
+        if has_rows(ctx.tables, index_kind, id)? {
+            let prefix = keys::tenant_range(login_kind, id).0;
+            let report = PendingReport::new(ctx, Purpose::Backfill, prefix);
+            ctx.write(report.key(id), &report)?;
+        }
+    }
+
+    if has_rows(ctx.tables, kind::STREAM, id)? {
+        horizon::begin_recording(ctx, id)?;
     }
     Ok(())
 }

@@ -88,42 +88,18 @@ impl Spared {
             }
         }
 
-        for (index, family) in except.families.iter().chain(&carried_over).enumerate() {
-            let Some(loaded_family) = family::load(rows, *family)? else { continue };
-            let in_partly_revoked = loaded_family
-                .row
-                .session
-                .as_ref()
-                .is_some_and(|bound| partly_revoked.contains(&bound));
-            let is_full = exempt_logins.families.len() + exempt_logins.sessions.len()
-                >= limits::EXCEPTIONS_MAX;
+        for family in &except.families {
+            let Some(loaded) = family::load(rows, *family)? else { continue };
+            exempt_logins.try_spare(rows, matching, earlier_cutoff.as_ref(), *family, loaded)?;
+        }
 
-            // Families beyond `except.families` come from the exceptions of the replaced cutoff.
-            // Keep such a family only if it belongs to a partly revoked session, and the limit on
-            // exceptions has not been reached.
-            let is_carried_over = index >= except.families.len();
-            if is_carried_over && (!in_partly_revoked || is_full) {
-                continue;
-            }
-
-            let loaded_family = loaded_family.without_suspension();
-            if loaded_family.liveness(now) != Liveness::Active || exempt_logins.has_family(*family)
-            {
-                continue;
-            }
-
-            // The earlier cutoff did not match this family, but may have revoked records that are
-            // bound to it. Sparing the family now would make those records active again.
-            if let Some(earlier_cutoff) = &earlier_cutoff
-                && loaded_family.row.origin < earlier_cutoff.position
-                && !earlier_cutoff.spared.spares(&loaded_family.row.roots(*family))
-                && level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS
-            {
-                continue;
-            }
-
-            if !exempt_logins.revokes_session(rows, matching, &loaded_family.row)? {
-                exempt_logins.families.push((*family, loaded_family.row.created));
+        // Keep an exception of the replaced cutoff only if it belongs to a partly revoked session.
+        for family in carried_over {
+            let Some(loaded) = family::load(rows, family)? else { continue };
+            let Some(session) = &loaded.row.session else { continue };
+            let exception_count = exempt_logins.families.len() + exempt_logins.sessions.len();
+            if partly_revoked.contains(&session) && exception_count < limits::EXCEPTIONS_MAX {
+                exempt_logins.try_spare(rows, matching, earlier_cutoff.as_ref(), family, loaded)?;
             }
         }
 
@@ -138,6 +114,38 @@ impl Spared {
         }
 
         Ok(exempt_logins)
+    }
+
+    /// Adds a family to the spared logins, unless it has ended, ends with its session, or would
+    /// reactivate something that `earlier_cutoff` has revoked.
+    fn try_spare(
+        &mut self,
+        rows: TenantRows<'_>,
+        matching: &Criteria,
+        earlier_cutoff: Option<&Cutoff>,
+        family: FamilyId,
+        loaded: LoadedFamily,
+    ) -> RowsResult<()> {
+        let loaded = loaded.without_suspension();
+        if loaded.liveness(rows.now) != Liveness::Active || self.has_family(family) {
+            return Ok(());
+        }
+
+        // The earlier cutoff did not match this family, but may have revoked records that are bound
+        // to it. Sparing the family now would make those records active again.
+        let row = &loaded.row;
+        let may_have_revoked_records = earlier_cutoff.is_some_and(|cutoff| {
+            row.origin < cutoff.position && !cutoff.spared.spares(&row.roots(family))
+        });
+        if may_have_revoked_records && level::in_force(rows.tables)? >= Level::OF_STRICT_EXCEPTIONS
+        {
+            return Ok(());
+        }
+
+        if !self.revokes_session(rows, matching, row)? {
+            self.families.push((family, row.created));
+        }
+        Ok(())
     }
 
     /// Returns whether a revocation with the criteria `matching` and these exceptions revokes the

@@ -178,20 +178,20 @@ impl SweepPass {
         };
 
         // Newer predicates join the oldest predicate's pass only if the pass scans all families,
-        // and only at the start of the pass. A predicate's `walk` identifies the pass that it has
-        // joined, by the position of the pass's oldest predicate.
-        let is_starting = first.walk.is_none();
+        // and only at the start of the pass. A predicate's `sweep_pass` identifies the pass that it
+        // has joined, by the position of the pass's oldest predicate.
+        let is_starting = first.sweep_pass.is_none();
         let is_full_scan = matches!(
             CandidateSource::for_families(rows.id(), &first.matching),
             CandidateSource::All
         );
         swept_predicates.retain(|SweptPredicate { predicate, .. }| {
-            let shares_pass = is_full_scan && (is_starting || predicate.walk == Some(oldest));
+            let shares_pass = is_full_scan && (is_starting || predicate.sweep_pass == Some(oldest));
             shares_pass || predicate.position == oldest
         });
 
         for member in &mut swept_predicates {
-            member.predicate.walk = Some(oldest);
+            member.predicate.sweep_pass = Some(oldest);
         }
         Ok(Some(Self { members: swept_predicates }))
     }
@@ -211,6 +211,19 @@ impl SweepPass {
         for member in &mut self.members {
             member.predicate.progress.looked += rows as u64;
         }
+    }
+
+    /// Moves the cursor to the start of the next stage that this pass needs.
+    fn begin_next_stage(&mut self, level: Level) {
+        let needs_session_stage =
+            self.members.iter().any(|member| can_match_sessions(&member.predicate.matching));
+        let oldest_predicate = self.oldest_predicate();
+        oldest_predicate.stage = match oldest_predicate.stage {
+            Stage::Families if needs_session_stage => Stage::Sessions,
+            Stage::Families | Stage::Sessions if level >= Level::OF_LOGIN_RECORDS => Stage::Records,
+            _ => Stage::Done,
+        };
+        oldest_predicate.after = None;
     }
 }
 
@@ -240,17 +253,7 @@ fn step(
         // If the batch was not full although the budget is not exhausted, the current stage has no
         // more rows.
         if scanned < batch_size && !ctx.tables.is_spent() {
-            let needs_session_stage =
-                pass.members.iter().any(|member| can_match_sessions(&member.predicate.matching));
-            let oldest_predicate = pass.oldest_predicate();
-            oldest_predicate.stage = match oldest_predicate.stage {
-                Stage::Families if needs_session_stage => Stage::Sessions,
-                Stage::Families | Stage::Sessions if ctx.level >= Level::OF_LOGIN_RECORDS => {
-                    Stage::Records
-                }
-                _ => Stage::Done,
-            };
-            oldest_predicate.after = None;
+            pass.begin_next_stage(ctx.level);
         }
         remaining_rows -= scanned;
     }
@@ -355,9 +358,12 @@ fn mark_family(
     let mut row = FamilyRow::decode(&bytes)?;
 
     // A newer family may have reused the id. That family has its own index entry. Also skip a row
-    // that is already marked as revoked (`dead`).
+    // that is already marked as revoked.
     let is_id_reused = created.is_some_and(|created| created != row.created);
-    if is_id_reused || row.dead.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
+    if is_id_reused
+        || row.own_revocation.is_some()
+        || is_forgotten(ctx, tenant, row.forgotten_at())?
+    {
         return Ok(false);
     }
 
@@ -399,7 +405,7 @@ fn mark_session(
     let key = keys::session(id, &session);
     let Some(bytes) = source.row(ctx.tables, &key, scanned_value)? else { return Ok(false) };
     let mut row: SessionRow = decode_row(&bytes)?;
-    if row.dead.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
+    if row.own_revocation.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
         return Ok(false);
     }
 
@@ -425,7 +431,7 @@ fn mark_session(
         }
     }
 
-    row.dead = Some(revoked_by);
+    row.own_revocation = Some(revoked_by);
     ctx.put(key, Some(&bytes), encode(&row));
     let subject = row.subject;
     let no_family = None;

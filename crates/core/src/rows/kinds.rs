@@ -127,7 +127,7 @@ macro_rules! every_kind {
                 clock [by correct_family] person [by owns_family erase_family] backup [by unseal]
                 due [by crate::family::reclaim::visit]
             /// The stored reply to a request, which is returned again for a retry.
-            0x41 REPLY reply [tenant, request] [crate::request::Remembered]
+            0x41 REPLY reply [tenant, request] [crate::request::StoredReply]
                 clock [moves |by, row| by.correct_reply(row)]
                 person [nobody] backup [out] due [by crate::request::visit]
             /// An entry of the expiry index.

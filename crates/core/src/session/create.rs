@@ -44,8 +44,9 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
         .as_ref()
         .map(|old_session| super::read(tenant, &command.session, old_session))
         .transpose()?;
-    let ended_at =
-        old_session.as_ref().map(|old| outliving::last_end(old.dead.as_ref(), old.ends_at()));
+    let ended_at = old_session
+        .as_ref()
+        .map(|old| outliving::last_end(old.own_revocation.as_ref(), old.ends_at()));
     if old_session.as_ref().is_some_and(|old| ctx.now < old.forgotten_at())
         || outliving::is_id_reserved(ctx, tenant, Root::Session(&command.session), ended_at)?
     {
@@ -79,7 +80,7 @@ fn new_row(ctx: &Context<'_>, tenant: &Tenant, command: &CreateSession) -> Sessi
     SessionRow {
         idle_expires_at: now.plus(idle).min(expires_at),
         touched_at: now,
-        dead: None,
+        own_revocation: None,
         version: 1,
         clients: 0,
         subject: command.subject.clone(),

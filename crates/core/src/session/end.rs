@@ -54,13 +54,17 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
 
     // If a device's cutoff ended the session, views may have missed that, because they don't know a
     // session's device. They must then be notified even though the session has already ended,
-    // unless its own row is already marked as revoked (`dead`).
+    // unless its own row is already marked as revoked.
     let is_new_to_views = ctx.level >= Level::OF_INDIRECT_ENDS
         && loaded.row.device.is_some()
-        && loaded.row.dead.is_none();
+        && loaded.row.own_revocation.is_none();
     if is_first_revocation || is_new_to_views {
-        assert!(loaded.row.dead.is_none(), "a session's row is marked as revoked only once");
-        loaded.row.dead = Some(ctx.revocation(RevocationCause::Session, command.reason.clone()));
+        assert!(
+            loaded.row.own_revocation.is_none(),
+            "a session's row is marked as revoked only once"
+        );
+        loaded.row.own_revocation =
+            Some(ctx.revocation(RevocationCause::Session, command.reason.clone()));
         let session = command.session.clone();
         let subject = loaded.row.subject.clone();
         ctx.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));

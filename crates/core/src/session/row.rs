@@ -3,8 +3,8 @@
 //!
 //! A session expires at the end of its idle lifetime, which each touch restarts, and at the latest
 //! at its absolute expiry. One retention period after the absolute expiry it is *forgotten*, and
-//! its row can be removed. `EndSession` stores its revocation in the field `dead`. Cutoffs and
-//! suspensions of the session's roots are looked up separately.
+//! its row can be removed. `EndSession` stores its revocation in the field `own_revocation`.
+//! Cutoffs and suspensions of the session's roots are looked up separately.
 //!
 //! A session's *roots* are its subject, device and tenant. A *cutoff* is a row that revokes all
 //! logins of a root that began before the cutoff's position in the log.
@@ -30,7 +30,8 @@ pub(crate) struct SessionRow {
     pub(crate) idle_expires_at: UnixMs,
     pub(crate) touched_at: UnixMs,
     /// The session's revocation by `EndSession` or a predicate. Cutoffs are looked up separately.
-    pub(crate) dead: Option<RevokedBy>,
+    #[serde(rename = "dead")]
+    pub(crate) own_revocation: Option<RevokedBy>,
     /// Counts changes of attributes and payload.
     pub(crate) version: u64,
     /// The number of distinct clients that have a family bound to the session, or that
@@ -101,7 +102,7 @@ impl SessionRow {
     /// Returns the earlier of the session's expiry and the revocation in its own row. Cutoffs are
     /// ignored, because their time changes when a newer cutoff replaces them.
     pub(super) fn ends_at(&self) -> UnixMs {
-        match &self.dead {
+        match &self.own_revocation {
             Some(revocation) => revocation.at.min(self.idle_expires_at),
             None => self.idle_expires_at,
         }

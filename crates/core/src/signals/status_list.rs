@@ -20,6 +20,7 @@
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::ops::Range;
 
 use crate::command::Suspendable;
 use crate::ids::{
@@ -75,6 +76,29 @@ struct ListUpdate {
     /// The next slot whose token must be compared with the recent changes in the revocation feed.
     /// The comparison is complete when this reaches `known_slots`.
     next_slot: usize,
+}
+
+impl ListUpdate {
+    /// Collects the identifiers from up to `rows_max` feed entries, and advances the cursor.
+    fn read_feed(
+        &mut self,
+        tables: &dyn ReadTables,
+        id: &TenantId,
+        after: Position,
+        rows_max: usize,
+    ) -> Result<(), TablesError> {
+        let entries = feed::entries(tables, id, after, rows_max)?;
+        for entry in &entries {
+            self.changed_identifiers.add(entry);
+        }
+
+        let last_position = entries.last().map(|entry| entry.position);
+        self.feed_cursor = if entries.len() == rows_max { last_position } else { None };
+        // If the feed contained no relevant change, skip phase 2, which rechecks the tokens in the
+        // list.
+        self.next_slot = if self.changed_identifiers.is_empty() { self.known_slots } else { 0 };
+        Ok(())
+    }
 }
 
 /// The number of known tokens that one update step compares with the recent changes.
@@ -138,23 +162,12 @@ impl StatusList {
         // Phase 1: read the revocation feed since the last update, and collect the subjects,
         // clients and other identifiers that its entries affect.
         if let Some(after) = update.feed_cursor {
-            let entries = feed::entries(tables, id, after, rows_max)?;
-            for entry in &entries {
-                update.changed_identifiers.add(entry);
-            }
-            let last_position = entries.last().map(|entry| entry.position);
-            update.feed_cursor = if entries.len() == rows_max { last_position } else { None };
-            // If the feed contained no relevant change, skip phase 2, which rechecks the tokens in
-            // the list.
-            update.next_slot =
-                if update.changed_identifiers.is_empty() { update.known_slots } else { 0 };
+            update.read_feed(tables, id, after, rows_max)?;
             self.update = Some(update);
             return Ok(false);
         }
 
         let rows = tenant.rows(tables, meta.clock);
-        let first_slot = self.number * STATUS_LIST_LEN;
-        let end_slot = first_slot + STATUS_LIST_LEN;
 
         // Phase 2: recheck the tokens in the list whose claims contain an identifier that phase 1
         // collected.
@@ -182,36 +195,57 @@ impl StatusList {
         }
 
         // Phase 3: add the tokens that were issued since the last update.
-        let page = tracked::page(
-            tables,
-            id,
-            first_slot + self.identifier_hashes.len() as u64..end_slot,
-            rows_max,
-        )?;
+        let added_count = self.add_new_tokens(rows, rows_max)?;
+        if added_count == rows_max {
+            self.update = Some(update);
+            return Ok(false);
+        }
+
+        // Slots are only lost in a restore, so only the list's first update needs this step.
+        if self.last_update.is_none() {
+            self.deny_lost_slots(rows)?;
+        }
+
+        self.last_update = Some(update.start);
+        Ok(true)
+    }
+
+    /// Returns the part of the tenant's slots that this list covers.
+    fn slots(&self) -> Range<u64> {
+        let first_slot = self.number * STATUS_LIST_LEN;
+        first_slot..first_slot + STATUS_LIST_LEN
+    }
+
+    /// Adds up to `rows_max` tokens that the list doesn't contain yet. Returns their number.
+    fn add_new_tokens(
+        &mut self,
+        rows: TenantRows<'_>,
+        rows_max: usize,
+    ) -> Result<usize, TablesError> {
+        let slots = self.slots();
+        let first_new_slot = slots.start + self.identifier_hashes.len() as u64;
+        let page = tracked::page(rows.tables, rows.id(), first_new_slot..slots.end, rows_max)?;
+
         for (slot, token) in &page {
             let access = access::check_claims(&rows, &token.claims.as_claims())?;
             self.set_denied(*slot, access != Access::Active);
             // The rows of expired tokens are gone, so fill their slots with empty hashes.
             self.identifier_hashes
-                .resize((*slot - first_slot) as usize, IdentifierHashes::default());
+                .resize((*slot - slots.start) as usize, IdentifierHashes::default());
             self.identifier_hashes.push(IdentifierHashes::from_token(token));
         }
-        if page.len() == rows_max {
-            self.update = Some(update);
-            return Ok(false);
-        }
+        Ok(page.len())
+    }
 
-        // Mark as denied the slots whose tokens were lost when a backup was restored. Slots are
-        // never lost at any other time, so only the list's first update needs this step.
-        if self.last_update.is_none() {
-            for (from, to) in tracked::load_slots(tables, id)?.lost {
-                (from.max(first_slot)..to.min(end_slot))
-                    .for_each(|slot| self.set_denied(slot, true));
+    /// Marks as denied the slots whose tokens were lost when a backup was restored.
+    fn deny_lost_slots(&mut self, rows: TenantRows<'_>) -> Result<(), TablesError> {
+        let slots = self.slots();
+        for (from, to) in tracked::load_slots(rows.tables, rows.id())?.lost {
+            for slot in from.max(slots.start)..to.min(slots.end) {
+                self.set_denied(slot, true);
             }
         }
-
-        self.last_update = Some(update.start);
-        Ok(true)
+        Ok(())
     }
 
     /// Returns the next batch of tokens that are already in the status list and must be checked

@@ -132,11 +132,14 @@ fn evict_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error
     let mut oldest_stream: Option<(UnixMs, StreamId)> = None;
     for (id, stored) in list_for_tenant(ctx.tables, tenant)? {
         // Never evict a back-channel logout stream, because an operator has created it.
-        if !matches!(stored.stream.delivery, Delivery::Logout { .. })
-            && let Some((_, acknowledged)) = load(ctx.tables, tenant, &id)?
-            && acknowledged.at.passed(limits::STREAM_ABANDONED_AFTER, ctx.now)
-            && oldest_stream.as_ref().is_none_or(|(at, _)| acknowledged.at < *at)
-        {
+        if matches!(stored.stream.delivery, Delivery::Logout { .. }) {
+            continue;
+        }
+        let Some((_, acknowledged)) = load(ctx.tables, tenant, &id)? else { continue };
+
+        let is_abandoned = acknowledged.at.passed(limits::STREAM_ABANDONED_AFTER, ctx.now);
+        let is_oldest = oldest_stream.as_ref().is_none_or(|(at, _)| acknowledged.at < *at);
+        if is_abandoned && is_oldest {
             oldest_stream = Some((acknowledged.at, id));
         }
     }

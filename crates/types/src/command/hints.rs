@@ -1,5 +1,7 @@
 //! Hints: fields that client libraries send regardless of the cluster's level.
 //!
+//! The *level* is the feature version that all members of the cluster support.
+//!
 //! Nodes of release 0.3.0 ignore these fields. Newer nodes drop them below
 //! [`Level::OF_HINTS`](super::level::Level::OF_HINTS), so requests keep working during an upgrade.
 //! A field may only be a hint if dropping it never grants access.

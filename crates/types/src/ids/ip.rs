@@ -82,19 +82,9 @@ impl FromStr for IpRange {
 
         let (max_prefix_len, _) = left_aligned_bits(parsed_address);
         let prefix = match prefix {
-            // Require the prefix length to consist only of digits, because `str::parse` would also
-            // accept a leading `+`.
-            Some(digits) if !digits.bytes().all(|digit| digit.is_ascii_digit()) => {
-                return Err(IpRangeError::Prefix { max: max_prefix_len });
-            }
-            Some(digits) => {
-                digits.parse().map_err(|_| IpRangeError::Prefix { max: max_prefix_len })?
-            }
+            Some(digits) => parse_prefix_len(digits, max_prefix_len)?,
             None => max_prefix_len,
         };
-        if prefix > max_prefix_len {
-            return Err(IpRangeError::Prefix { max: max_prefix_len });
-        }
 
         let network = network_address(parsed_address, prefix);
         let range = Self { network, prefix };
@@ -111,6 +101,16 @@ impl FromStr for IpRange {
             return Ok(Self { network: v4, prefix: prefix - 96 });
         }
         Ok(range)
+    }
+}
+
+/// Parses the number after the slash of a range.
+fn parse_prefix_len(digits: &str, max: u8) -> Result<u8, IpRangeError> {
+    // `str::parse` alone would also accept a leading `+`.
+    let has_only_digits = digits.bytes().all(|digit| digit.is_ascii_digit());
+    match digits.parse::<u8>() {
+        Ok(len) if has_only_digits && len <= max => Ok(len),
+        _ => Err(IpRangeError::Prefix { max }),
     }
 }
 

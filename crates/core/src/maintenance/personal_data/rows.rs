@@ -91,8 +91,8 @@ pub(crate) fn erase_family(
     index::remove(ctx, candidate.id, family, &row)?;
 
     // Keep the row as a revoked family, but clear every field that could identify the user.
-    match &mut row.dead {
-        Some(dead) => dead.reason = None,
+    match &mut row.own_revocation {
+        Some(revocation) => revocation.reason = None,
         None => row.mark_revoked(cutoff_revocation(ctx, cutoff)),
     }
     row.subject = erased_subject();
@@ -127,9 +127,9 @@ pub(crate) fn erase_session(
         devices::remove(ctx, candidate.id, &session, &row)?;
     }
 
-    match &mut row.dead {
+    match &mut row.own_revocation {
         Some(revocation) => revocation.reason = None,
-        None => row.dead = Some(cutoff_revocation(ctx, cutoff)),
+        None => row.own_revocation = Some(cutoff_revocation(ctx, cutoff)),
     }
     row.subject = erased_subject();
     row.device = None;

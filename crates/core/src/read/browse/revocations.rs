@@ -132,21 +132,22 @@ fn revocation_from_change(
         Change::FamilyRevoked { cause: RevocationCause::Predicate, .. } => None,
         Change::FamilyRevoked { family, .. }
         | Change::Suspended { what: Suspendable::Family(family) } => {
-            ignore_not_found(read::past_family(tables, now, id, family))?.and_then(|login| {
-                let revoked_by = revoked_at_position(&login.dead)?;
-                Some(RevocationOrSuspension {
-                    by: revoked_by,
-                    target: AffectedLogins::Login(Box::new(login)),
-                })
-            })
+            let login = ignore_not_found(read::past_family(tables, now, id, family))?;
+            let Some(login) = login else { return Ok(None) };
+            let Some(by) = revoked_at_position(&login.dead) else { return Ok(None) };
+            Some(RevocationOrSuspension { by, target: AffectedLogins::Login(Box::new(login)) })
         }
         Change::SessionEnded { session } => {
-            ignore_not_found(read::session(tables, now, id, &session))?.and_then(|view| {
-                let subject = Some(view.subject);
-                let session = Some(session);
-                let criteria = Criteria { subject, session, device: view.device, ..no_criteria };
-                Some(RevocationOrSuspension::new(revoked_at_position(&view.dead)?, criteria))
-            })
+            let view = ignore_not_found(read::session(tables, now, id, &session))?;
+            let Some(view) = view else { return Ok(None) };
+            let Some(by) = revoked_at_position(&view.dead) else { return Ok(None) };
+            let criteria = Criteria {
+                subject: Some(view.subject),
+                session: Some(session),
+                device: view.device,
+                ..no_criteria
+            };
+            Some(RevocationOrSuspension::new(by, criteria))
         }
         Change::Cutoff { .. } => {
             load_revocation(tables, now, id, position, RevocationCause::Cutoff)?

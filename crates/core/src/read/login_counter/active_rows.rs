@@ -1,5 +1,5 @@
-//! The set of active families and sessions, with a count for each *owner*: a tenant for sessions,
-//! a tenant's client for families, and a record kind for login records without a subject.
+//! The set of active families and sessions, with a count for each *group*: a tenant for sessions, a
+//! tenant's client for families, and a record kind for login records without a subject.
 //!
 //! There may be millions of rows, so the counts are updated incrementally. All rows are scanned
 //! only once per [`RESCAN_INTERVAL_S`], to find the rows that will expire before the next scan.
@@ -23,12 +23,12 @@ pub(super) struct ActiveRow {
     /// The expiry in Unix seconds, rounded up.
     pub(super) ends_s: u32,
     /// The number of the group in which the login is counted.
-    pub(super) owner: u32,
+    pub(super) group: u32,
 }
 
-/// The login counts of one group (an *owner*), such as the families of one OAuth client.
+/// The login counts of one group, such as the families of one OAuth client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct OwnerCounts {
+pub(super) struct GroupCounts {
     /// The number of this group's logins, including the expired logins.
     pub(super) total: u64,
     /// The number of this group's logins that have not expired.
@@ -57,9 +57,9 @@ struct HashedRow {
 struct CachedCounts {
     at_s: u32,
     until_s: u32,
-    owners: Vec<OwnerCounts>,
+    groups: Vec<GroupCounts>,
     /// The number of logins that are about to expire, keyed by the Unix second of the expiry and by
-    /// the number of the counted group (`owner`).
+    /// the number of the counted group.
     expiries: BTreeMap<(u32, u32), u64>,
 }
 
@@ -124,9 +124,9 @@ impl ActiveRows {
         table.entry(hash, |stored| stored_hash(stored) == hash, stored_hash)
     }
 
-    /// Returns the login counts of every group (*owner*) at the Unix second `now_s`, indexed by the
-    /// group's number. `owners` is the number of groups.
-    pub(super) fn count(&mut self, now_s: u32, owners: usize) -> &[OwnerCounts] {
+    /// Returns the login counts of every group at the Unix second `now_s`, indexed by the group's
+    /// number. `groups` is the number of groups.
+    pub(super) fn count(&mut self, now_s: u32, groups: usize) -> &[GroupCounts] {
         if !(self.cached_counts.at_s..self.cached_counts.until_s).contains(&now_s) {
             self.rebuild_counts(now_s);
         }
@@ -134,24 +134,23 @@ impl ActiveRows {
         // Subtract the rows that have expired since the last count.
         let cached_counts = &mut self.cached_counts;
         while let Some(earliest) = cached_counts.expiries.first_entry() {
-            let (ends_s, owner) = *earliest.key();
+            let (ends_s, group) = *earliest.key();
             if ends_s > now_s {
                 break;
             }
             let expired_count = earliest.remove();
-            cached_counts.owners[owner as usize].active -= expired_count;
+            cached_counts.groups[group as usize].active -= expired_count;
         }
 
         cached_counts.at_s = now_s;
-        cached_counts.owners.resize(owners, OwnerCounts::default());
-        &cached_counts.owners
+        cached_counts.groups.resize(groups, GroupCounts::default());
+        &cached_counts.groups
     }
 
-    /// Renumbers the groups in which logins are counted: a login of group `owner` moves to group
-    /// `numbers[owner]`.
-    pub(super) fn renumber_owners(&mut self, numbers: &[u32]) {
+    /// Renumbers the groups in which logins are counted: group `n` becomes `numbers[n]`.
+    pub(super) fn renumber_groups(&mut self, numbers: &[u32]) {
         for HashedRow { row, .. } in self.shards.iter_mut().flatten() {
-            row.owner = numbers[row.owner as usize];
+            row.group = numbers[row.group as usize];
         }
         self.rebuild_counts(self.cached_counts.at_s);
     }
@@ -170,17 +169,17 @@ impl ActiveRows {
 
 impl CachedCounts {
     /// Adds a login to the counts if `delta` is 1, and subtracts it if `delta` is -1.
-    fn add(&mut self, ActiveRow { ends_s, owner }: ActiveRow, delta: i64) {
+    fn add(&mut self, ActiveRow { ends_s, group }: ActiveRow, delta: i64) {
         let add = |count: &mut u64| *count = count.wrapping_add_signed(delta);
-        if self.owners.len() <= owner as usize {
-            self.owners.resize(owner as usize + 1, OwnerCounts::default());
+        if self.groups.len() <= group as usize {
+            self.groups.resize(group as usize + 1, GroupCounts::default());
         }
 
-        add(&mut self.owners[owner as usize].total);
+        add(&mut self.groups[group as usize].total);
         if ends_s > self.at_s {
-            add(&mut self.owners[owner as usize].active);
+            add(&mut self.groups[group as usize].active);
             if ends_s < self.until_s {
-                add(self.expiries.entry((ends_s, owner)).or_default());
+                add(self.expiries.entry((ends_s, group)).or_default());
             }
         }
     }
@@ -205,16 +204,16 @@ mod tests {
             let quarter_intervals_to_seconds = |quarters| quarters * RESCAN_INTERVAL_S / 4;
 
             for (hash, new, now) in steps {
-                let new = new.map(|(ends, owner)| {
-                    ActiveRow { ends_s: quarter_intervals_to_seconds(ends), owner }
+                let new = new.map(|(ends, group)| {
+                    ActiveRow { ends_s: quarter_intervals_to_seconds(ends), group }
                 });
                 let old = std::mem::replace(&mut model[hash as usize], new);
                 prop_assert_eq!(rows.set(hash, new, now % 2 == 0), old);
 
-                let mut expected = [OwnerCounts::default(); 3];
+                let mut expected = [GroupCounts::default(); 3];
                 for row in model.iter().flatten() {
-                    expected[row.owner as usize].total += 1;
-                    expected[row.owner as usize].active +=
+                    expected[row.group as usize].total += 1;
+                    expected[row.group as usize].active +=
                         u64::from(row.ends_s > quarter_intervals_to_seconds(now));
                 }
                 prop_assert_eq!(rows.count(quarter_intervals_to_seconds(now), 3), expected);

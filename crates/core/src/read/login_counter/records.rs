@@ -51,9 +51,9 @@ impl GrantRecords {
 impl LoginCounter {
     /// Returns the active logins without an owner at `now`. Omits tenants that have none.
     pub fn count_ownerless(&mut self, now: UnixMs) -> OwnerlessLogins {
-        let counts = self.active_rows.count((now.0 / 1_000) as u32, self.owner_indexes.len());
+        let counts = self.active_rows.count((now.0 / 1_000) as u32, self.group_indexes.len());
         let mut tenants = OwnerlessLogins::new();
-        for ((tenant, group), index) in &self.owner_indexes {
+        for ((tenant, group), index) in &self.group_indexes {
             let count = counts[*index as usize].active;
             if let LoginGroup::Ownerless(kind) = group
                 && count > 0
@@ -91,7 +91,7 @@ impl LoginCounter {
 
         let active = ActiveRow {
             ends_s: row.expires_at.map_or(u32::MAX, ceil_seconds),
-            owner: self.owner_index(rows.id(), group),
+            group: self.group_index(rows.id(), group),
         };
         let is_independent = false;
         self.active_rows.set(hash(&key), Some(active), is_independent);
@@ -108,20 +108,12 @@ impl LoginCounter {
             return;
         }
 
-        let is_waiting_full_scan = |scan: &PendingScan| {
-            scan.kind == kind::RECORD
-                && scan.tenant == *id
-                && scan.last_scanned_key.is_none()
-                && matches!(scan.source, CandidateSource::All)
-        };
         let source = if matching.subject.is_some() || !matching.is_exact() {
             CandidateSource::for_login_records(id, matching)
-        } else if self.scans.iter().any(is_waiting_full_scan) {
-            return;
         } else {
             CandidateSource::All
         };
-        self.scans.push_back(PendingScan { kind: kind::RECORD, ..PendingScan::new(id, source) });
+        self.queue_scan(PendingScan { kind: kind::RECORD, ..PendingScan::new(id, source) });
     }
 }
 
@@ -132,6 +124,8 @@ pub(super) fn may_be_login(key: &[u8], row: &[u8]) -> bool {
 
 /// Returns the row key of the record that a scan has found, unless it is certainly no login.
 pub(super) fn candidate(source: &CandidateSource, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
-    let is_skipped = matches!(source, CandidateSource::All) && !may_be_login(key, value);
-    (!is_skipped).then(|| source.record(key).to_vec())
+    if matches!(source, CandidateSource::All) && !may_be_login(key, value) {
+        return None;
+    }
+    Some(source.record(key).to_vec())
 }

@@ -29,6 +29,8 @@ use crate::tables::{RowsResult, TablesError};
 const PAGE_BYTES_MAX: usize = 768;
 /// The size overhead of a member or subtree in a page, excluding its strings.
 const ITEM_OVERHEAD_BYTES: usize = 16;
+/// The number of a page that has never been stored. `Subtree::write` allocates its real number.
+const UNSTORED_PAGE: u64 = 0;
 
 /// An element of a collection. The meaning of its fields depends on the collection's type; see the
 /// table in [`super`].
@@ -54,7 +56,8 @@ pub(crate) enum MemberPage {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Subtree {
     /// The separator key: a lower bound for the subtree's members. Empty in a page's first subtree.
-    edge: (u64, Bytes),
+    #[serde(rename = "edge")]
+    separator: (u64, Bytes),
     link: PageLink,
     #[serde(skip)]
     page: OnceCell<MemberPage>,
@@ -133,7 +136,7 @@ impl MemberPage {
         match self {
             Self::Leaf(members) => members.iter().map(Member::bytes).sum(),
             Self::Branch(subtrees) => {
-                subtrees.iter().map(|subtree| ITEM_OVERHEAD_BYTES + subtree.edge.1.len()).sum()
+                subtrees.iter().map(|subtree| ITEM_OVERHEAD_BYTES + subtree.separator.1.len()).sum()
             }
         }
     }
@@ -152,7 +155,7 @@ impl MemberPage {
             return None;
         }
 
-        let (edge, half) = match self {
+        let (separator, half) = match self {
             Self::Leaf(members) if members.len() >= 2 => {
                 let upper_half = members.split_off(members.len() / 2);
                 members.shrink_to_fit();
@@ -162,11 +165,11 @@ impl MemberPage {
             // the tree's height linear in its size.
             Self::Branch(subtrees) if subtrees.len() >= 4 => {
                 let mut upper_half = subtrees.split_off(subtrees.len() / 2);
-                (std::mem::take(&mut upper_half[0].edge), Self::Branch(upper_half))
+                (std::mem::take(&mut upper_half[0].separator), Self::Branch(upper_half))
             }
             _ => return None,
         };
-        Some(Subtree { edge, ..Subtree::new(half) })
+        Some(Subtree { separator, ..Subtree::new(half) })
     }
 }
 
@@ -203,13 +206,12 @@ fn leaf_indexes(leaf: &[Member], first: usize, ranks: &Range<usize>) -> Range<us
 
 impl Subtree {
     fn new(page: MemberPage) -> Self {
-        // Page number 0 means that the page has never been stored. `write` allocates its number.
-        let link = PageLink { number: 0, members: page.member_count() };
+        let link = PageLink { number: UNSTORED_PAGE, members: page.member_count() };
         Self { link, page: page.into(), is_changed: true, ..Self::default() }
     }
 
     fn separator(&self) -> SortKey<'_> {
-        let (order, name) = &self.edge;
+        let (order, name) = &self.separator;
         (*order, &name[..])
     }
 
@@ -321,7 +323,7 @@ impl Subtree {
                 // Drop the empty children. The new first child must not have a separator key.
                 subtrees.retain(|subtree| subtree.len() > 0);
                 if let Some(first_child) = subtrees.first_mut() {
-                    first_child.edge = Default::default();
+                    first_child.separator = Default::default();
                 }
             }
         }
@@ -378,7 +380,7 @@ impl Subtree {
             subtrees.iter_mut().for_each(|subtree| subtree.write(last_number, changes));
         }
 
-        if self.link.number == 0 {
+        if self.link.number == UNSTORED_PAGE {
             *last_number += 1;
             self.link.number = *last_number;
         }
@@ -553,12 +555,11 @@ impl Tree {
     /// Allocates numbers for the new pages, and appends all changed and removed pages to `changes`.
     /// Returns the link to the root page.
     pub(super) fn write(mut self, last_number: &mut u64, changes: &mut PageChanges) -> PageLink {
-        changes.extend(
-            self.freed_page_numbers
-                .iter()
-                .filter(|number| **number > 0)
-                .map(|number| (*number, None)),
-        );
+        for &number in &self.freed_page_numbers {
+            if number != UNSTORED_PAGE {
+                changes.push((number, None));
+            }
+        }
         self.root.write(last_number, changes);
         self.root.link
     }

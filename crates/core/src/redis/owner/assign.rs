@@ -149,14 +149,8 @@ impl OwnerAssignment<'_> {
             _ => false,
         };
 
-        // A Redis hash that holds a session must stay small enough to be searched for its user id.
-        // A hash that was already too large before owner rules were configured may keep its size,
-        // but must not grow.
-        let stored_pages = key.origin().filter(|origin| origin.name == name);
-        let bytes_max =
-            stored_pages.map_or(0, |origin| origin.bytes).max(limits::KEY_VALUE_BYTES_MAX);
-        if is_hash && may_be_owned && key.bytes() > bytes_max {
-            return Err(RedisError::ValueTooLarge { bytes: key.bytes() as u64 }.into());
+        if is_hash && may_be_owned {
+            check_session_size(name, key)?;
         }
 
         let no_subject = None;
@@ -193,6 +187,21 @@ impl OwnerAssignment<'_> {
             return Ok(true);
         }
 
+        self.assign_from_stored_row(name, key, &rules, content, carried_owner, unreadable)
+    }
+
+    /// The slow path of [`Self::assign`], for a key that is new, changes its user, or has no
+    /// readable user id. `content` is what the rules found in the new value. Returns `false` if the
+    /// write would recreate a session that has ended.
+    fn assign_from_stored_row(
+        &self,
+        name: &[u8],
+        key: &mut Key,
+        rules: &KeyRules<'_>,
+        content: PathContent,
+        carried_owner: Option<KeyOwner>,
+        unreadable: &mut u32,
+    ) -> Result<bool, CommandAbort> {
         // Charge for reading the old row, the tombstone, a cutoff and a suspension.
         self.charge(Work::rows(4))?;
         let head = self.rows.head(name)?;
@@ -229,7 +238,7 @@ impl OwnerAssignment<'_> {
         } else {
             state != Some(KeyState::Exists)
         };
-        if is_new && self.recreates_ended_session(name, head.as_ref(), subject.as_ref(), &rules)? {
+        if is_new && self.recreates_ended_session(name, head.as_ref(), subject.as_ref(), rules)? {
             return Ok(false);
         }
 
@@ -241,7 +250,7 @@ impl OwnerAssignment<'_> {
             subject,
             since: owned_since,
             has_unique_name,
-            closes_name,
+            closes_name: rules.closes_name(),
         });
         let is_adopted = self.adopted.contains_key(name);
         if !is_adopted && roots::suspended_by(self.rows.rows, &owner.roots())?.is_some() {
@@ -342,4 +351,18 @@ impl OwnerAssignment<'_> {
         self.budget.spend(work);
         if self.budget.is_spent() { Err(RedisError::TooCostly) } else { Ok(()) }
     }
+}
+
+/// Checks that a Redis hash which holds a session stays small enough to be searched for its user
+/// id. A hash that was already too large before owner rules were configured may keep its size, but
+/// must not grow.
+fn check_session_size(name: &[u8], key: &Key) -> Result<(), CommandAbort> {
+    let stored_bytes = match key.origin() {
+        Some(origin) if origin.name == name => origin.bytes,
+        _ => 0,
+    };
+    if key.bytes() > stored_bytes.max(limits::KEY_VALUE_BYTES_MAX) {
+        return Err(RedisError::ValueTooLarge { bytes: key.bytes() as u64 }.into());
+    }
+    Ok(())
 }

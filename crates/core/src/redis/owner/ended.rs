@@ -103,11 +103,13 @@ impl EndedKey {
         subject: Option<&SubjectId>,
         has_unique_name: bool,
     ) -> RowsResult<bool> {
-        let revoked_sessions = self
-            .blocking_sessions(rows, has_unique_name)?
-            .filter(|session| session.logged_out.is_none());
-        let mut owners = revoked_sessions.map(|session| session.owner);
-        Ok(owners.any(|owner| subject.is_none_or(|subject| owner == owner_digest(name, subject))))
+        for session in self.blocking_sessions(rows, has_unique_name)? {
+            let was_revoked = session.logged_out.is_none();
+            if was_revoked && subject.is_none_or(|user| session.owner == owner_digest(name, user)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns whether writes to a key name are blocked because its session was logged out, was
@@ -326,18 +328,8 @@ pub(in crate::redis) fn write_tombstone_if_ended(
     let closes_name = head.owner.as_ref().is_some_and(|owner| owner.closes_name)
         && !flush::is_flushed(ctx.tables, key, head)?;
 
-    // Determine how the session ended. A revocation takes precedence over the other causes.
-    let session = match EndedSession::from_revoked_row(ctx.tenant_rows(&tenant), name, head)? {
-        None if closes_name && switches_user => {
-            EndedSession::from_logout(ctx.tenant_rows(&tenant), name, head)?
-                .map(|session| EndedSession { was_switched: true, ..session })
-        }
-        None if closes_name => EndedSession::from_logout(ctx.tenant_rows(&tenant), name, head)?
-            .map(|session| EndedSession { has_unique_name: true, ..session })
-            .or_else(|| EndedSession::from_expired_row(name, head, ctx.now)),
-        None => EndedSession::from_logout(ctx.tenant_rows(&tenant), name, head)?,
-        revoked => revoked,
-    };
+    let rows = ctx.tenant_rows(&tenant);
+    let session = describe_end(rows, name, head, closes_name, switches_user)?;
 
     // Write no tombstone if the period during which it would block writes is already over.
     let confirmed_now = clock::certain_time(ctx.tables, ctx.now)?;
@@ -351,4 +343,30 @@ pub(in crate::redis) fn write_tombstone_if_ended(
     tombstone.sessions.retain(|older| confirmed_now < older.retained_until());
     tombstone.add(session);
     expiry::put(ctx, tombstone_key, old.as_ref(), &tombstone, tombstone.ends_at())
+}
+
+/// Builds the tombstone entry that describes how a session has ended, if that end needs one. A
+/// revocation takes precedence over the other causes.
+fn describe_end(
+    rows: TenantRows<'_>,
+    name: &[u8],
+    head: &KeyHead,
+    closes_name: bool,
+    switches_user: bool,
+) -> RowsResult<Option<EndedSession>> {
+    if let Some(revoked) = EndedSession::from_revoked_row(rows, name, head)? {
+        return Ok(Some(revoked));
+    }
+
+    let logout = EndedSession::from_logout(rows, name, head)?;
+    if !closes_name {
+        return Ok(logout);
+    }
+    if switches_user {
+        return Ok(logout.map(|session| EndedSession { was_switched: true, ..session }));
+    }
+    match logout {
+        Some(session) => Ok(Some(EndedSession { has_unique_name: true, ..session })),
+        None => Ok(EndedSession::from_expired_row(name, head, rows.now)),
+    }
 }

@@ -8,9 +8,9 @@
 //!   whose revocation they can't infer from an access token's claims.
 //! - *Receivers* get Shared Signals events or back-channel logouts, and need each login's id.
 //!
-//! A login is revoked either in its own row (the field `dead`), which has already produced a feed
-//! entry, or indirectly, such as by a *cutoff*: one row that revokes all older logins of a subject,
-//! client or device. Only indirect revocations are reported here.
+//! A login is revoked either in its own row (the field `own_revocation`), which has already
+//! produced a feed entry, or indirectly, such as by a *cutoff*: one row that revokes all older
+//! logins of a subject, client or device. Only indirect revocations are reported here.
 
 use super::{PendingReport, Purpose};
 use crate::codec::read_row;
@@ -116,8 +116,8 @@ fn report_session_to_views(
     let Some(bytes) = ctx.tables.get(&key)? else { return Ok(()) };
     let mut row = session::read(tenant, &session, &bytes)?;
 
-    // A revocation in the session's own row (`dead`) already has its own feed entry.
-    if row.dead.is_some() || row.device.is_none() {
+    // A revocation in the session's own row already has its own feed entry.
+    if row.own_revocation.is_some() || row.device.is_none() {
         return Ok(());
     }
 
@@ -139,7 +139,7 @@ fn report_session_to_views(
     // If the session had already expired, store the revocation in its row. That keeps its id from
     // being reused while views still deny the id.
     if row.idle_expires_at < revoked_by.at {
-        row.dead = Some(revoked_by);
+        row.own_revocation = Some(revoked_by);
         ctx.write(key, &row)?;
     }
 
@@ -161,9 +161,9 @@ fn report_family_to_views(
     let Some(bytes) = ctx.tables.get(&key)? else { return Ok(()) };
     let mut row = family::read(tenant, family, &bytes)?;
 
-    // There is nothing to report if the family itself is revoked (`dead`), or if it has neither a
-    // device nor a parent.
-    if row.dead.is_some() || (row.device.is_none() && row.links.parent.is_none()) {
+    // There is nothing to report if the family itself is revoked, or if it has neither a device nor
+    // a parent.
+    if row.own_revocation.is_some() || (row.device.is_none() && row.links.parent.is_none()) {
         return exchange::remove(ctx, id, family, &row);
     }
 
@@ -265,7 +265,11 @@ fn report_session_to_receivers(
     let Some(loaded_session) = session::load(ctx.tenant_rows(tenant), &session)? else {
         return Ok(());
     };
-    if should_report(report, loaded_session.ended(ctx.now), loaded_session.row.dead.as_ref()) {
+    if should_report(
+        report,
+        loaded_session.ended(ctx.now),
+        loaded_session.row.own_revocation.as_ref(),
+    ) {
         append_to_listing(ctx, &tenant.id, report, |ended| ended.sessions.push(session));
     }
     Ok(())
@@ -281,7 +285,7 @@ fn report_family_to_receivers(
     let Some(loaded_family) = family::load(ctx.tenant_rows(tenant), family)? else { return Ok(()) };
     // Ignore a revocation that came after the family had expired.
     let revoked_by = loaded_family.revoked.filter(|by| by.at < loaded_family.row.idle_expires_at);
-    if should_report(report, revoked_by, loaded_family.row.dead.as_ref()) {
+    if should_report(report, revoked_by, loaded_family.row.own_revocation.as_ref()) {
         append_to_listing(ctx, &tenant.id, report, |ended| ended.families.push(family));
     }
     Ok(())

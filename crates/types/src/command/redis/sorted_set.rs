@@ -360,15 +360,7 @@ fn parse_add(args: &mut Args<'_>) -> Parsed {
     }
 
     let pairs = args.pairs().map_err(|_| RedisError::Syntax)?;
-    if when.absent && when.present {
-        let message = "ERR XX and NX options at the same time are not compatible";
-        return Err(RedisError::new(message));
-    }
-    let compares_scores = when.greater || when.less;
-    if (when.greater && when.less) || (when.absent && compares_scores) {
-        let message = "ERR GT, LT, and/or NX options at the same time are not compatible";
-        return Err(RedisError::new(message));
-    }
+    check_conditions(when)?;
 
     let parse_pair = |(score, member): &(Bytes, Bytes)| Some((float(score)?, member.clone()));
     let pairs: Option<Vec<_>> = pairs.iter().map(parse_pair).collect();
@@ -384,4 +376,18 @@ fn parse_add(args: &mut Args<'_>) -> Parsed {
     }
     let (by, member) = pairs.remove(0);
     Ok(SortedCommand::AddTo { name, member, by, when }.into())
+}
+
+/// Refuses options of `ZADD` that contradict each other.
+fn check_conditions(when: ScoreWhen) -> Result<(), RedisError> {
+    if when.absent && when.present {
+        let message = "ERR XX and NX options at the same time are not compatible";
+        return Err(RedisError::new(message));
+    }
+    let compares_scores = when.greater || when.less;
+    if (when.greater && when.less) || (when.absent && compares_scores) {
+        let message = "ERR GT, LT, and/or NX options at the same time are not compatible";
+        return Err(RedisError::new(message));
+    }
+    Ok(())
 }
