@@ -246,44 +246,8 @@ impl Authority {
 pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError> {
     let authority = Authority::read(dir)?;
     let ca_path = dir.join(CA_CERTIFICATE_FILE);
-    let now = ASN1Time::now().to_datetime();
-    let crl_entry = |serial: &[u8], revocation_time| RevokedCertParams {
-        serial_number: SerialNumber::from_slice(serial),
-        revocation_time,
-        reason_code: None,
-        invalidity_date: None,
-    };
-
-    // Split the CA file into the entries of this authority's CRL, and all other PEM text.
-    let mut other_pem = String::new();
-    let mut revoked_by_serial = BTreeMap::new();
-    let pem_header = format!("-----BEGIN {CRL_PEM_LABEL}-----");
-    let pem_footer = format!("-----END {CRL_PEM_LABEL}-----");
-    for part in authority.certificate().split_inclusive(&pem_footer) {
-        let Some((before, text)) = part.split_once(&pem_header) else {
-            other_pem.push_str(part);
-            continue;
-        };
-        other_pem.push_str(before);
-
-        let text = format!("{pem_header}{text}");
-        let unreadable_crl_error =
-            || invalid_file(&ca_path, "contains a list of revoked certificates that can't be read");
-        let (_, pem) = parse_x509_pem(text.as_bytes()).map_err(|_| unreadable_crl_error())?;
-        let (_, list) = CertificateRevocationList::from_der(&pem.contents)
-            .map_err(|_| unreadable_crl_error())?;
-        if list.issuer().to_string() != authority.name()? {
-            // Keep the lists of other authorities unchanged.
-            other_pem.push_str(&text);
-            continue;
-        }
-
-        for entry in list.iter_revoked_certificates() {
-            let serial = entry.raw_serial();
-            let revoked_at = entry.revocation_date.to_datetime();
-            revoked_by_serial.insert(serial.to_vec(), crl_entry(serial, revoked_at));
-        }
-    }
+    let now = ASN1Time::now();
+    let CaFile { mut revoked_by_serial, other_pem } = split_ca_file(&authority, &ca_path)?;
 
     // Add the newly revoked certificates to the revocation list. A certificate that is already
     // listed keeps its original revocation time.
@@ -303,6 +267,7 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
     }
 
     // Sign the new CRL, and replace the CA file.
+    let now = now.to_datetime();
     let crl_params = CertificateRevocationListParams {
         this_update: now - BACKDATE_MARGIN,
         next_update: now + LIFETIME_MAX,
@@ -315,6 +280,57 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
     let replace_existing = true;
     write(&ca_path, &format!("{}\n{crl_pem}", other_pem.trim()), replace_existing, "")?;
     Ok(ca_path)
+}
+
+/// The content of [`CA_CERTIFICATE_FILE`].
+struct CaFile {
+    /// The entries of this authority's revocation list.
+    revoked_by_serial: BTreeMap<Vec<u8>, RevokedCertParams>,
+    /// The certificates, and the revocation lists of other authorities.
+    other_pem: String,
+}
+
+/// Separates the authority's revocation list from the rest of its file. Errors name `ca_path`.
+fn split_ca_file(authority: &Authority, ca_path: &Path) -> Result<CaFile, PkiError> {
+    let mut other_pem = String::new();
+    let mut revoked_by_serial = BTreeMap::new();
+    let pem_header = format!("-----BEGIN {CRL_PEM_LABEL}-----");
+    let pem_footer = format!("-----END {CRL_PEM_LABEL}-----");
+    for part in authority.certificate().split_inclusive(&pem_footer) {
+        let Some((before, text)) = part.split_once(&pem_header) else {
+            other_pem.push_str(part);
+            continue;
+        };
+        other_pem.push_str(before);
+
+        let text = format!("{pem_header}{text}");
+        let unreadable_crl_error =
+            || invalid_file(ca_path, "contains a list of revoked certificates that can't be read");
+        let (_, pem) = parse_x509_pem(text.as_bytes()).map_err(|_| unreadable_crl_error())?;
+        let (_, list) = CertificateRevocationList::from_der(&pem.contents)
+            .map_err(|_| unreadable_crl_error())?;
+        if list.issuer().to_string() != authority.name()? {
+            // Keep the lists of other authorities unchanged.
+            other_pem.push_str(&text);
+            continue;
+        }
+
+        for entry in list.iter_revoked_certificates() {
+            let serial = entry.raw_serial();
+            let revoked_at = entry.revocation_date;
+            revoked_by_serial.insert(serial.to_vec(), crl_entry(serial, revoked_at));
+        }
+    }
+    Ok(CaFile { revoked_by_serial, other_pem })
+}
+
+fn crl_entry(serial: &[u8], revoked_at: ASN1Time) -> RevokedCertParams {
+    RevokedCertParams {
+        serial_number: SerialNumber::from_slice(serial),
+        revocation_time: revoked_at.to_datetime(),
+        reason_code: None,
+        invalidity_date: None,
+    }
 }
 
 /// Reads the names of the certificate in a file, in the form that [`Authority::issue`] accepts.

@@ -32,9 +32,9 @@ impl CallerCertificates {
         let Certificate { not_before, not_after, .. } = *certificate;
         let holder = certificate.names.all().next()?;
         let mut callers = self.0.lock();
-        if not_after.saturating_sub(not_before) < LIFETIME_S_MIN
-            || (callers.len() >= CALLERS_MAX && !callers.contains_key(holder))
-        {
+        let is_short_lived = not_after.saturating_sub(not_before) < LIFETIME_S_MIN;
+        let has_room = callers.len() < CALLERS_MAX || callers.contains_key(holder);
+        if is_short_lived || !has_room {
             return None;
         }
 
@@ -51,7 +51,9 @@ impl CallerCertificates {
     pub(crate) fn next_to_expire(&self, now_s: u64) -> Option<Validity> {
         let mut callers = self.0.lock();
         callers.retain(|_, caller| {
-            if Arc::strong_count(&caller.validity) > 1 {
+            // Each open connection holds a clone of the `Arc`.
+            let is_connected = Arc::strong_count(&caller.validity) > 1;
+            if is_connected {
                 caller.last_connected_s = now_s;
             }
             now_s < caller.validity.not_after && now_s < caller.last_connected_s + RETENTION_S

@@ -205,35 +205,46 @@ impl Dialer {
             }
             DialMode::Server(tls) => tls.secure(&host, connect_tcp()).await,
             DialMode::Member(local_port, verifier) => {
-                let config = local_port.client_config().ok_or(io::ErrorKind::InvalidInput)?;
-                let stream = match handshake(config, &host, connect_tcp().await?).await {
-                    Ok(stream) => stream,
-                    Err(error) if local_port.mode() == Mode::Prefer && peer_lacks_tls(&error) => {
-                        return connect_tcp().await.map(OutgoingConnection::new);
-                    }
-                    Err(error) => return Err(with_advice(&error)),
-                };
-
-                let certificate = peer_certificate(&stream);
-                let names = certificate.as_ref().map(|peer| peer.names.clone()).unwrap_or_default();
-                let revocation_check = certificate.map(|certificate| (local_port, certificate));
-                let connection =
-                    OutgoingConnection { revocation_check, ..OutgoingConnection::new(stream) };
-                connection.check_revocation()?;
-
-                // The handshake has verified only the CA. Now check that the certificate belongs to
-                // the expected member.
-                let member_id = uri.path().trim_start_matches('/').parse().ok();
-                verifier.admit(member_id, &names).map_err(|why| {
-                    let address = uri.authority().map(ToString::to_string);
-                    tracing::warn!(address, why, "another node answers at the address of a member");
-                    io::Error::new(io::ErrorKind::PermissionDenied, why)
-                })?;
-
-                Ok(connection)
+                connect_to_member(local_port, &*verifier, &uri, &host, port).await
             }
         }
     }
+}
+
+/// Connects to another member, and checks its certificate. The path of `uri` is the member's id.
+async fn connect_to_member(
+    local_port: Arc<Port>,
+    verifier: &dyn PeerVerifier,
+    uri: &Uri,
+    host: &str,
+    port: u16,
+) -> io::Result<OutgoingConnection> {
+    let connect_tcp = || addresses::connect(host, port);
+    let config = local_port.client_config().ok_or(io::ErrorKind::InvalidInput)?;
+    let stream = match handshake(config, host, connect_tcp().await?).await {
+        Ok(stream) => stream,
+        Err(error) if local_port.mode() == Mode::Prefer && peer_lacks_tls(&error) => {
+            return connect_tcp().await.map(OutgoingConnection::new);
+        }
+        Err(error) => return Err(with_advice(&error)),
+    };
+
+    let certificate = peer_certificate(&stream);
+    let names = certificate.as_ref().map(|peer| peer.names.clone()).unwrap_or_default();
+    let revocation_check = certificate.map(|certificate| (local_port, certificate));
+    let connection = OutgoingConnection { revocation_check, ..OutgoingConnection::new(stream) };
+    connection.check_revocation()?;
+
+    // The handshake has verified only the CA. Now check that the certificate belongs to the
+    // expected member.
+    let member_id = uri.path().trim_start_matches('/').parse().ok();
+    verifier.admit(member_id, &names).map_err(|why| {
+        let address = uri.authority().map(ToString::to_string);
+        tracing::warn!(address, why, "another node answers at the address of a member");
+        io::Error::new(io::ErrorKind::PermissionDenied, why)
+    })?;
+
+    Ok(connection)
 }
 
 /// A handshake with a member has failed because of a certificate. Contains the reason.

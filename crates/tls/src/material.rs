@@ -228,19 +228,8 @@ fn load_identity(
     let chain = parse_certificates(&files.certificate, certificate_text)?;
 
     let key_error = |problem: String| TlsError::Content { path: files.key.clone(), problem };
-    let key = PrivateKeyDer::from_pem_slice(key_text).map_err(|_| {
-        let problem = if contains_bytes(key_text, b"BEGIN ENCRYPTED PRIVATE KEY-----")
-            || contains_bytes(key_text, b"Proc-Type: 4,ENCRYPTED")
-        {
-            "has a passphrase: remove it with `openssl pkey`, and let only the node's user read \
-             the file"
-        } else if contains_bytes(key_text, b"BEGIN CERTIFICATE-----") {
-            "contains a certificate and no private key: are the two files mixed up?"
-        } else {
-            "contains no private key: one begins with -----BEGIN PRIVATE KEY-----"
-        };
-        key_error(problem.to_owned())
-    })?;
+    let key = PrivateKeyDer::from_pem_slice(key_text)
+        .map_err(|_| key_error(explain_unreadable_key(key_text).to_owned()))?;
 
     let content_error =
         |problem: String| TlsError::Content { path: files.certificate.clone(), problem };
@@ -259,6 +248,20 @@ fn load_identity(
             error => key_error(format!("can't be used: {error}")),
         })?;
     Ok((Arc::new(certified_key), leaf))
+}
+
+/// Returns why a PEM file has no usable private key, as the rest of a sentence about the file.
+fn explain_unreadable_key(key_text: &[u8]) -> &'static str {
+    if contains_bytes(key_text, b"BEGIN ENCRYPTED PRIVATE KEY-----")
+        || contains_bytes(key_text, b"Proc-Type: 4,ENCRYPTED")
+    {
+        "has a passphrase: remove it with `openssl pkey`, and let only the node's user read \
+         the file"
+    } else if contains_bytes(key_text, b"BEGIN CERTIFICATE-----") {
+        "contains a certificate and no private key: are the two files mixed up?"
+    } else {
+        "contains no private key: one begins with -----BEGIN PRIVATE KEY-----"
+    }
 }
 
 /// Returns an error message if the certificate is expired or not yet valid.

@@ -9,7 +9,9 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use rustls::client::Resumption;
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
+use rustls::{
+    ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection,
+};
 use tokio::net::TcpStream;
 
 use crate::accepted::IncomingConnection;
@@ -244,20 +246,9 @@ impl CurrentConfig {
             Callers::Members => vec![b"h2".to_vec()],
         };
 
-        // Configure outgoing connections to members. The custom verifier skips the host name check,
-        // because the dialer checks the member's registered name after the handshake.
         let client = match (callers, material.authorities) {
             (Callers::Members, Some(authorities)) => {
-                let verifier = AuthorityVerifier { authorities, provider: provider() };
-                let client = ClientConfig::builder_with_provider(provider())
-                    .with_protocol_versions(oldest.versions())?
-                    .dangerous()
-                    .with_custom_certificate_verifier(Arc::new(verifier));
-                let mut client = client.with_client_cert_resolver(resolver);
-                // A resumed session would hide that a certificate is no longer accepted.
-                client.resumption = Resumption::disabled();
-                client.alpn_protocols = vec![b"h2".to_vec()];
-                Some(Arc::new(client))
+                Some(Arc::new(member_client_config(authorities, resolver, oldest)?))
             }
             _ => None,
         };
@@ -279,6 +270,25 @@ impl CurrentConfig {
             ),
         })
     }
+}
+
+/// Configures outgoing connections to members. The custom verifier skips the host name check,
+/// because the dialer checks the member's registered name after the handshake.
+fn member_client_config(
+    authorities: Arc<RootCertStore>,
+    resolver: Arc<SingleCertAndKey>,
+    oldest: Oldest,
+) -> Result<ClientConfig, TlsError> {
+    let verifier = AuthorityVerifier { authorities, provider: provider() };
+    let client = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(oldest.versions())?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let mut client = client.with_client_cert_resolver(resolver);
+    // A resumed session would hide that a certificate is no longer accepted.
+    client.resumption = Resumption::disabled();
+    client.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(client)
 }
 
 /// Passes the handshake's messages back and forth, until one side fails or has nothing to send.

@@ -36,6 +36,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The memory that each unidentified connection may use without counting towards the port's memory
 /// limit. It is enough for a typical request.
 const EXEMPT_BYTES: usize = 4 * 1024;
+/// An evicted connection loses its grace period once it has sent more than this.
+const EVICTED_BYTES_MAX: usize = 16 * EXEMPT_BYTES;
 /// How long after it was accepted an evicted connection may stay open, if it has sent data. This
 /// gives it time to finish its first request.
 const REQUEST_GRACE: Duration = Duration::from_millis(100);
@@ -397,54 +399,57 @@ impl Probation {
     /// Closes the connection when it times out or is evicted, unless its caller identifies itself
     /// first.
     async fn supervise(self: Arc<Self>) {
-        let timeout_path = async {
-            sleep_until(self.opened_at + IDENTIFY_TIMEOUT).await;
-            while self.is_idle.load(Ordering::Relaxed) {
-                sleep(IDENTIFY_TIMEOUT).await;
-            }
-            self.advance(Stage::Leaving);
-            sleep(DRAIN_TIMEOUT).await;
-        };
-
-        let eviction_path = async {
-            self.eviction_signal.notified().await;
-            sleep(IO_DELAY).await;
-
-            let has_tls = self.has_tls.load(Ordering::Relaxed);
-            // Only a connection that has sent data gets extra time before it is closed. Connections
-            // that have sent nothing are closed at once, so that a flood of them can't delay other
-            // callers.
-            if has_tls || self.received() > 0 {
-                let permits = &self.open_connections.handshake_permits;
-                let handshake_permit = if has_tls { permits.try_acquire().ok() } else { None };
-                let grace =
-                    if handshake_permit.is_some() { HANDSHAKE_GRACE } else { REQUEST_GRACE };
-                let deadline = self.opened_at + grace;
-
-                // An evicted connection no longer counts towards the port's memory limit. So check
-                // its memory here, and close it before the deadline if it uses too much.
-                while Instant::now() < deadline && self.uses_little_memory() {
-                    sleep_until(deadline.min(Instant::now() + REQUEST_GRACE)).await;
-                }
-
-                self.advance(Stage::Leaving);
-                sleep(IO_DELAY).await;
-            }
-        };
-
         tokio::select! {
             biased;
             // Stop supervising: the caller has identified itself, or the connection no longer
             // counts towards the port's limits.
             _ = self.wait_for_rejection() => return,
-            () = timeout_path => {}
-            () = eviction_path => {}
+            () = self.wait_for_timeout() => {}
+            () = self.wait_for_eviction() => {}
         }
         self.advance(Stage::Closed);
     }
 
+    /// Waits until the caller has run out of time, asks it to leave, and lets its requests finish.
+    async fn wait_for_timeout(&self) {
+        sleep_until(self.opened_at + IDENTIFY_TIMEOUT).await;
+        while self.is_idle.load(Ordering::Relaxed) {
+            sleep(IDENTIFY_TIMEOUT).await;
+        }
+        self.advance(Stage::Leaving);
+        sleep(DRAIN_TIMEOUT).await;
+    }
+
+    /// Waits until the connection has been evicted, and its grace period is over.
+    async fn wait_for_eviction(&self) {
+        self.eviction_signal.notified().await;
+        sleep(IO_DELAY).await;
+
+        let has_tls = self.has_tls.load(Ordering::Relaxed);
+        // Only a connection that has sent data gets extra time before it is closed. Connections
+        // that have sent nothing are closed at once, so that a flood of them can't delay other
+        // callers.
+        if !has_tls && self.received() == 0 {
+            return;
+        }
+
+        let permits = &self.open_connections.handshake_permits;
+        let handshake_permit = if has_tls { permits.try_acquire().ok() } else { None };
+        let grace = if handshake_permit.is_some() { HANDSHAKE_GRACE } else { REQUEST_GRACE };
+        let deadline = self.opened_at + grace;
+
+        // An evicted connection no longer counts towards the port's memory limit. So check its
+        // memory here, and close it before the deadline if it uses too much.
+        while Instant::now() < deadline && self.uses_little_memory() {
+            sleep_until(deadline.min(Instant::now() + REQUEST_GRACE)).await;
+        }
+
+        self.advance(Stage::Leaving);
+        sleep(IO_DELAY).await;
+    }
+
     fn uses_little_memory(&self) -> bool {
-        !self.is_too_large.load(Ordering::Relaxed) && self.received() <= 16 * EXEMPT_BYTES
+        !self.is_too_large.load(Ordering::Relaxed) && self.received() <= EVICTED_BYTES_MAX
     }
 }
 

@@ -101,17 +101,7 @@ impl RequestParser {
                 }
 
                 let Some(line) = read_line(input, LINE_BYTES_MAX)? else { return Ok(None) };
-                let count = parse_integer(&line[1..]).ok_or(ProtocolError::InvalidArrayLength)?;
-                // A negative count is treated as an empty request, which is ignored, as in Redis.
-                self.arg_count = usize::try_from(count).unwrap_or_default();
-                if self.arg_count > ARRAY_LEN_MAX {
-                    return Err(ProtocolError::InvalidArrayLength);
-                }
-
-                self.args_remaining = self.arg_count;
-                // The declared count is untrusted, so preallocate only a few slots.
-                self.args = Vec::with_capacity(self.args_remaining.min(16));
-                self.total_bytes = 0;
+                self.begin_request(&line)?;
                 continue;
             }
 
@@ -123,38 +113,12 @@ impl RequestParser {
                 }
 
                 let Some(line) = read_line(input, LINE_BYTES_MAX)? else { return Ok(None) };
-                let len = parse_integer(&line[1..]).and_then(|len| usize::try_from(len).ok());
-                let len = len
-                    .filter(|len| *len <= BULK_BYTES_MAX)
-                    .ok_or(ProtocolError::InvalidBulkLength)?;
-
-                self.total_bytes += len;
-                if self.is_too_large() {
-                    self.args = Vec::new();
-                }
-                // The two extra bytes are the CRLF after the argument.
-                self.arg_bytes_remaining = Some(len + 2);
+                self.begin_arg(&line)?;
                 continue;
             };
 
-            // Read the argument's data, or discard the data if the request is too large.
-            if self.is_too_large() {
-                let skipped_bytes = unread_bytes.min(input.len());
-                input.advance(skipped_bytes);
-                self.arg_bytes_remaining = Some(unread_bytes - skipped_bytes);
-                if skipped_bytes < unread_bytes {
-                    return Ok(None);
-                }
-            } else {
-                if input.len() < unread_bytes {
-                    return Ok(None);
-                }
-                let arg = input.split_to(unread_bytes - 2).freeze();
-                if !input.starts_with(b"\r\n") {
-                    return Err(ProtocolError::MissingCrlf);
-                }
-                input.advance(2);
-                self.args.push(arg);
+            if !self.read_arg(input, unread_bytes)? {
+                return Ok(None);
             }
 
             // The argument is complete. Return the request if this was its last argument.
@@ -164,6 +128,63 @@ impl RequestParser {
                 return Ok(Some(self.finish_request()));
             }
         }
+    }
+
+    /// Starts a request, given the line with its `*<count>` header.
+    fn begin_request(&mut self, line: &[u8]) -> Result<(), ProtocolError> {
+        let count = parse_integer(&line[1..]).ok_or(ProtocolError::InvalidArrayLength)?;
+        // A negative count is treated as an empty request, which is ignored, as in Redis.
+        self.arg_count = usize::try_from(count).unwrap_or_default();
+        if self.arg_count > ARRAY_LEN_MAX {
+            return Err(ProtocolError::InvalidArrayLength);
+        }
+
+        self.args_remaining = self.arg_count;
+        // The declared count is untrusted, so preallocate only a few slots.
+        self.args = Vec::with_capacity(self.args_remaining.min(16));
+        self.total_bytes = 0;
+        Ok(())
+    }
+
+    /// Starts an argument, given the line with its `$<length>` header.
+    fn begin_arg(&mut self, line: &[u8]) -> Result<(), ProtocolError> {
+        let len = parse_integer(&line[1..]).and_then(|len| usize::try_from(len).ok());
+        let len =
+            len.filter(|len| *len <= BULK_BYTES_MAX).ok_or(ProtocolError::InvalidBulkLength)?;
+
+        self.total_bytes += len;
+        if self.is_too_large() {
+            self.args = Vec::new();
+        }
+        // The two extra bytes are the CRLF after the argument.
+        self.arg_bytes_remaining = Some(len + 2);
+        Ok(())
+    }
+
+    /// Reads the current argument's data and its CRLF, or discards them if the request is too
+    /// large. Returns whether the argument is complete.
+    fn read_arg(
+        &mut self,
+        input: &mut BytesMut,
+        unread_bytes: usize,
+    ) -> Result<bool, ProtocolError> {
+        if self.is_too_large() {
+            let skipped_bytes = unread_bytes.min(input.len());
+            input.advance(skipped_bytes);
+            self.arg_bytes_remaining = Some(unread_bytes - skipped_bytes);
+            return Ok(skipped_bytes == unread_bytes);
+        }
+        if input.len() < unread_bytes {
+            return Ok(false);
+        }
+
+        let arg = input.split_to(unread_bytes - 2).freeze();
+        if !input.starts_with(b"\r\n") {
+            return Err(ProtocolError::MissingCrlf);
+        }
+        input.advance(2);
+        self.args.push(arg);
+        Ok(true)
     }
 
     /// Returns the request whose last argument has just been read.

@@ -47,19 +47,29 @@ pub(super) fn find_issuers(certificates: &[CertificateDer<'_>]) -> Vec<Validity>
 /// Compares the issuer's name, and its key id if both certificates have one. An old CA and its
 /// replacement often have the same name.
 fn is_issued_by(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> bool {
-    let wanted_id = certificate.iter_extensions().find_map(|extension| {
-        let ParsedExtension::AuthorityKeyIdentifier(authority) = extension.parsed_extension()
-        else {
-            return None;
-        };
-        Some(authority.key_identifier.as_ref()?.0)
-    });
-    let actual_id = issuer.iter_extensions().find_map(|extension| {
-        let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() else {
-            return None;
-        };
-        Some(id.0)
-    });
-    certificate.issuer().as_raw() == issuer.subject().as_raw()
-        && (wanted_id.is_none() || actual_id.is_none() || wanted_id == actual_id)
+    if certificate.issuer().as_raw() != issuer.subject().as_raw() {
+        return false;
+    }
+    match (authority_key_id(certificate), subject_key_id(issuer)) {
+        (Some(wanted), Some(actual)) => wanted == actual,
+        _ => true,
+    }
+}
+
+/// Returns the id of the key that has signed the certificate.
+fn authority_key_id<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a [u8]> {
+    certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(authority) => {
+            authority.key_identifier.as_ref().map(|id| id.0)
+        }
+        _ => None,
+    })
+}
+
+/// Returns the id of the certificate's own key.
+fn subject_key_id<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a [u8]> {
+    certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
+        _ => None,
+    })
 }
