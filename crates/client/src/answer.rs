@@ -53,7 +53,11 @@ pub struct Read<T> {
 }
 
 impl<T> Read<T> {
-    pub(crate) fn from_outcome(read: ReadOutcome<T>) -> Result<Self, Error> {
+    /// Converts the result of decoding a response. Fails if it is malformed, or is a refusal.
+    pub(crate) fn from_decoded(
+        decoded: Result<ReadOutcome<T>, impl ToString>,
+    ) -> Result<Self, Error> {
+        let read = decoded.map_err(Error::protocol)?;
         let value = read.outcome.map_err(Error::Refused)?;
         Ok(Self { value, position: read.position, age: read.age })
     }

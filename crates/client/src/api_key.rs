@@ -13,6 +13,8 @@ use crate::entropy::{Entropy, EntropyError};
 
 /// The prefix of every key.
 const PREFIX: &str = "jkey_";
+/// The maximum length of a key after its prefix.
+const SECRET_BYTES_MAX: usize = 240;
 
 /// An API key that authenticates a client. Its `Debug` output hides the key. Call
 /// [`ApiKey::reveal`] to get the text.
@@ -34,13 +36,17 @@ impl ApiKey {
     pub fn new(text: &str) -> Result<Self, NoApiKey> {
         // U+FEFF is the byte order mark that some editors put at the start of a file.
         let text = text.trim_start_matches('\u{feff}').trim().trim_matches(['"', '\'', '`']);
-        let has_bearer_prefix =
-            text.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("bearer "));
-        let text = if has_bearer_prefix { text[7..].trim() } else { text };
+        let text = match text.split_once(' ') {
+            Some((scheme, key)) if scheme.eq_ignore_ascii_case("bearer") => key.trim(),
+            _ => text,
+        };
 
         let is_valid_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
         let secret = text.strip_prefix(PREFIX).ok_or(NoApiKey)?;
-        if !secret.is_empty() && secret.len() <= 240 && secret.chars().all(is_valid_char) {
+        if !secret.is_empty()
+            && secret.len() <= SECRET_BYTES_MAX
+            && secret.chars().all(is_valid_char)
+        {
             Ok(Self(Zeroizing::new(text.to_owned())))
         } else {
             Err(NoApiKey)

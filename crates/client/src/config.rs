@@ -137,23 +137,7 @@ impl Config {
             violations.push(Violation::new("api_key", problem));
         }
 
-        if self.endpoints.is_empty() || self.endpoints.len() > ENDPOINTS_MAX {
-            let len = self.endpoints.len();
-            let problem = format!("has {len} addresses: give 1 to {ENDPOINTS_MAX}");
-            violations.push(Violation::new("endpoints", problem));
-        }
-        for (index, endpoint) in self.endpoints.iter_mut().enumerate() {
-            let conflicts_with_tls = self.tls.is_some() && endpoint.starts_with("http://");
-            let field = format!("endpoints[{index}]");
-            match endpoint_uri(endpoint) {
-                Ok(_) if conflicts_with_tls => {
-                    let problem = "has the scheme http, but TLS is on: write https, or host:port";
-                    violations.push(Violation::new(&field, problem));
-                }
-                Ok(uri) => *endpoint = uri,
-                Err(problem) => violations.push(Violation::new(&field, problem)),
-            }
-        }
+        self.normalize_endpoints(&mut violations);
 
         let durations = [
             ("connect_timeout", self.connect_timeout),
@@ -168,6 +152,28 @@ impl Config {
         }
 
         if violations.is_empty() { Ok(self) } else { Err(Error::InvalidArgument { violations }) }
+    }
+
+    /// Turns every endpoint into a URI, and adds the problems that it finds to `violations`.
+    fn normalize_endpoints(&mut self, violations: &mut Vec<Violation>) {
+        if self.endpoints.is_empty() || self.endpoints.len() > ENDPOINTS_MAX {
+            let len = self.endpoints.len();
+            let problem = format!("has {len} addresses: give 1 to {ENDPOINTS_MAX}");
+            violations.push(Violation::new("endpoints", problem));
+        }
+
+        for (index, endpoint) in self.endpoints.iter_mut().enumerate() {
+            let conflicts_with_tls = self.tls.is_some() && endpoint.starts_with("http://");
+            let field = format!("endpoints[{index}]");
+            match endpoint_uri(endpoint) {
+                Ok(_) if conflicts_with_tls => {
+                    let problem = "has the scheme http, but TLS is on: write https, or host:port";
+                    violations.push(Violation::new(&field, problem));
+                }
+                Ok(uri) => *endpoint = uri,
+                Err(problem) => violations.push(Violation::new(&field, problem)),
+            }
+        }
     }
 
     /// Sets how long a node may take to accept a connection before the client tries the next one.

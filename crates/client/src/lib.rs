@@ -120,6 +120,7 @@ pub use operations::session::{
 };
 pub use operations::single_flight::{FlightError, Landed, SingleFlight};
 pub use operations::suspension::Held;
+pub use operations::theft::ReuseOrigin;
 pub use operations::transact::{
     Performed, Step, Stopped, StoppedBy, Transacted, Transaction, When,
 };

@@ -15,5 +15,6 @@ pub(crate) mod revocation;
 pub(crate) mod session;
 pub(crate) mod single_flight;
 pub(crate) mod suspension;
+pub(crate) mod theft;
 pub(crate) mod transact;
 pub(crate) mod watch;

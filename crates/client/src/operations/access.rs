@@ -135,8 +135,7 @@ impl Tenant {
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
 
         let Response::CheckAccess(response) = response else { return Err(response_mismatch()) };
-        let outcome = check_access::decode_response(response).map_err(Error::protocol)?;
-        let read = Read::from_outcome(outcome)?;
+        let read = Read::from_decoded(check_access::decode_response(response))?;
         if read.value.len() != tokens.len() {
             return Err(Error::protocol("the numbers of results and access tokens differ"));
         }

@@ -25,6 +25,7 @@ use crate::error::Error;
 use crate::id::{IntoId, validate_id};
 use crate::operations::families::types::{Check, FamilyUpdate, NewFamily, RotateContext};
 use crate::operations::opaque::Token;
+use crate::operations::theft::ReuseOrigin;
 use crate::token::{Issued, RefreshToken};
 use crate::transport::retry::RetryPolicy;
 
@@ -206,8 +207,7 @@ impl Tenant {
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
 
         let Response::Validate(response) = response else { return Err(response_mismatch()) };
-        let outcome = validate::decode_response(response).map_err(Error::protocol)?;
-        match Read::from_outcome(outcome) {
+        match Read::from_decoded(validate::decode_response(response)) {
             Ok(read) => Ok(Validation::Active(Box::new(read))),
             Err(Error::Refused(refusal)) => Ok(Validation::Refused(refusal)),
             Err(error) => Err(error),
@@ -245,7 +245,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Position, Error> {
         let (token, mac) = token.to_presented();
-        let header = self.header(None)?.mac(mac.as_ref());
+        let header = self.default_header()?.mac(mac.as_ref());
         let response = self.mutate(header, &Touch { token, undelivered: true }, deadline).await?;
         into_position(response)
     }
@@ -267,8 +267,7 @@ impl Tenant {
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
 
         let Response::GetFamily(response) = response else { return Err(response_mismatch()) };
-        let outcome = get_family::decode_response(response).map_err(Error::protocol)?;
-        Read::from_outcome(outcome)
+        Read::from_decoded(get_family::decode_response(response))
     }
 
     /// Changes a family, if its version still equals the version in `update`. Returns the new
@@ -319,6 +318,23 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Revoked, Error> {
         let revoke = RevokeFamily { family, reason: reason.map(Into::into), reused_from: None };
+        let response = self.mutate(self.default_header()?, &revoke, deadline).await?;
+        into_revoked(response)
+    }
+
+    /// Revokes a family because your server has detected the reuse of a refresh token, and reports
+    /// the theft. `reason` may have up to 256 bytes, and appears in events and refusals.
+    ///
+    /// # Errors
+    /// Fails with the [common errors](Error#common-errors).
+    pub async fn revoke_family_reused_from(
+        &self,
+        family: FamilyId,
+        reason: Option<&str>,
+        origin: ReuseOrigin,
+        deadline: impl Into<Deadline>,
+    ) -> Result<Revoked, Error> {
+        let revoke = origin.into_revocation(family, reason)?;
         let response = self.mutate(self.default_header()?, &revoke, deadline).await?;
         into_revoked(response)
     }

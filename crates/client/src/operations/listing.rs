@@ -181,8 +181,7 @@ impl Tenant {
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
 
         let Response::ListFamilies(response) = response else { return Err(response_mismatch()) };
-        let outcome = list_families::decode_response(response).map_err(Error::protocol)?;
-        let page = Read::from_outcome(outcome)?;
+        let page = Read::from_decoded(list_families::decode_response(response))?;
         Ok(page.map(|page| FamilyPage { families: page.rows, next: page.next }))
     }
 
@@ -205,8 +204,7 @@ impl Tenant {
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
 
         let Response::CountFamilies(response) = response else { return Err(response_mismatch()) };
-        let outcome = count_families::decode_response(response).map_err(Error::protocol)?;
-        let count = Read::from_outcome(outcome)?;
+        let count = Read::from_decoded(count_families::decode_response(response))?;
         Ok(count.map(|Count { families, at_least }| FamilyCount { families, at_least }))
     }
 }

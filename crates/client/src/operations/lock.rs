@@ -346,8 +346,7 @@ impl Tenant {
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
 
         let Response::GetLock(response) = response else { return Err(response_mismatch()) };
-        let outcome = get_lock::decode_response(response).map_err(Error::protocol)?;
-        Read::from_outcome(outcome)
+        Read::from_decoded(get_lock::decode_response(response))
     }
 }
 

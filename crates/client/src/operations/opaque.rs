@@ -397,8 +397,7 @@ impl Tenant {
 
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
         let Response::GetFamily(response) = response else { return Err(response_mismatch()) };
-        let outcome = get_family::decode_response(response).map_err(Error::protocol)?;
-        Read::from_outcome(outcome)
+        Read::from_decoded(get_family::decode_response(response))
     }
 
     fn text_seal_context<'a>(

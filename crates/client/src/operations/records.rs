@@ -21,6 +21,7 @@ use crate::id::{IntoId, validate_id};
 use crate::operations::records::types::{
     Collected, Consumed, Consumption, NewRecord, RecordPage, RecordUpdate, Seen, digest,
 };
+use crate::operations::theft::ReuseOrigin;
 use crate::transport::retry::RetryPolicy;
 
 impl Tenant {
@@ -56,20 +57,7 @@ impl Tenant {
         let kind = validate_id("kind", kind)?;
         let by = RecordName::Key(key);
         let include_suspended = false;
-        let build_request = || {
-            Request::GetRecord(get_record::encode_request(
-                self.id(),
-                &kind,
-                &by,
-                include_suspended,
-                consistency,
-            ))
-        };
-        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
-
-        let Response::GetRecord(response) = response else { return Err(response_mismatch()) };
-        let outcome = get_record::decode_response(response).map_err(Error::protocol)?;
-        Read::from_outcome(outcome)
+        self.read_record(&kind, &by, include_suspended, consistency, deadline.into()).await
     }
 
     /// Returns a record even if it is suspended, and doesn't renew its idle lifetime. Use this only
@@ -89,20 +77,7 @@ impl Tenant {
         let kind = validate_id("kind", kind)?;
         let by = RecordName::Key(key);
         let include_suspended = true;
-        let build_request = || {
-            Request::GetRecord(get_record::encode_request(
-                self.id(),
-                &kind,
-                &by,
-                include_suspended,
-                consistency,
-            ))
-        };
-        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
-
-        let Response::GetRecord(response) = response else { return Err(response_mismatch()) };
-        let outcome = get_record::decode_response(response).map_err(Error::protocol)?;
-        Read::from_outcome(outcome)
+        self.read_record(&kind, &by, include_suspended, consistency, deadline.into()).await
     }
 
     /// Returns the newest of the records that have `index_key`.
@@ -122,20 +97,30 @@ impl Tenant {
         let kind = validate_id("kind", kind)?;
         let by = RecordName::Index(index_key);
         let include_suspended = false;
+        self.read_record(&kind, &by, include_suspended, consistency, deadline.into()).await
+    }
+
+    async fn read_record(
+        &self,
+        kind: &RecordKind,
+        by: &RecordName,
+        include_suspended: bool,
+        consistency: Consistency,
+        deadline: Deadline,
+    ) -> Result<Read<RecordView>, Error> {
         let build_request = || {
             Request::GetRecord(get_record::encode_request(
                 self.id(),
-                &kind,
-                &by,
+                kind,
+                by,
                 include_suspended,
                 consistency,
             ))
         };
-        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+        let response = self.call(RetryPolicy::Read, deadline, build_request).await?;
 
         let Response::GetRecord(response) = response else { return Err(response_mismatch()) };
-        let outcome = get_record::decode_response(response).map_err(Error::protocol)?;
-        Read::from_outcome(outcome)
+        Read::from_decoded(get_record::decode_response(response))
     }
 
     /// Updates a record, and returns its new version. Fields that `update` doesn't set stay
@@ -172,27 +157,10 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordPage>, Error> {
         let kind = validate_id("kind", kind)?;
-        let page = page.unwrap_or_default();
-        let consistency = Consistency::Linearizable;
-
+        let deadline = deadline.into();
         let include_suspended = false;
-        let build_request = || {
-            Request::FindRecords(find_records::encode_request(
-                self.id(),
-                &kind,
-                &index_key,
-                records_max,
-                page,
-                include_suspended,
-                consistency,
-            ))
-        };
-        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
-
-        let Response::FindRecords(response) = response else { return Err(response_mismatch()) };
-        let outcome = find_records::decode_response(response).map_err(Error::protocol)?;
-        let page_response = Read::from_outcome(outcome)?;
-        Ok(page_response.map(|page| RecordPage { records: page.rows, next: page.next }))
+        self.read_record_page(&kind, index_key, page, records_max, include_suspended, deadline)
+            .await
     }
 
     /// Returns a page of the records that have `index_key`, like [`Tenant::find_records`], but
@@ -211,26 +179,36 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordPage>, Error> {
         let kind = validate_id("kind", kind)?;
-        let page = page.unwrap_or_default();
-        let consistency = Consistency::Linearizable;
-
+        let deadline = deadline.into();
         let include_suspended = true;
+        self.read_record_page(&kind, index_key, page, records_max, include_suspended, deadline)
+            .await
+    }
+
+    async fn read_record_page(
+        &self,
+        kind: &RecordKind,
+        index_key: KeyDigest,
+        page: Option<&str>,
+        records_max: u32,
+        include_suspended: bool,
+        deadline: Deadline,
+    ) -> Result<Read<RecordPage>, Error> {
         let build_request = || {
             Request::FindRecords(find_records::encode_request(
                 self.id(),
-                &kind,
+                kind,
                 &index_key,
                 records_max,
-                page,
+                page.unwrap_or_default(),
                 include_suspended,
-                consistency,
+                Consistency::Linearizable,
             ))
         };
-        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+        let response = self.call(RetryPolicy::Read, deadline, build_request).await?;
 
         let Response::FindRecords(response) = response else { return Err(response_mismatch()) };
-        let outcome = find_records::decode_response(response).map_err(Error::protocol)?;
-        let page_response = Read::from_outcome(outcome)?;
+        let page_response = Read::from_decoded(find_records::decode_response(response))?;
         Ok(page_response.map(|page| RecordPage { records: page.rows, next: page.next }))
     }
 
@@ -299,6 +277,23 @@ impl Tenant {
         let delete = DeleteRecord { kind, key, version, created, reused_from: None };
         let response = self.mutate(self.default_header()?, &delete, deadline).await?;
         into_value(response).map(drop)
+    }
+
+    /// Deletes a record because your server has detected the reuse of a refresh token, and reports
+    /// the theft. Returns whether the record existed.
+    ///
+    /// # Errors
+    /// Fails with the [common errors](Error#common-errors).
+    pub async fn delete_record_reused_from(
+        &self,
+        kind: impl IntoId<RecordKind>,
+        key: KeyDigest,
+        origin: ReuseOrigin,
+        deadline: impl Into<Deadline>,
+    ) -> Result<bool, Error> {
+        let delete = origin.into_deletion(kind, key)?;
+        let response = self.mutate(self.default_header()?, &delete, deadline).await?;
+        into_value(response)
     }
 
     /// Deletes all records that have `index_key`, however many there are. Returns the position at

@@ -453,7 +453,6 @@ impl Tenant {
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
 
         let Response::GetRevocation(response) = response else { return Err(response_mismatch()) };
-        let outcome = get_revocation::decode_response(response).map_err(Error::protocol)?;
-        Read::from_outcome(outcome)
+        Read::from_decoded(get_revocation::decode_response(response))
     }
 }

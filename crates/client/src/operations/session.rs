@@ -374,8 +374,7 @@ impl Tenant {
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
 
         let Response::GetSession(response) = response else { return Err(response_mismatch()) };
-        let outcome = get_session::decode_response(response).map_err(Error::protocol)?;
-        Read::from_outcome(outcome)
+        Read::from_decoded(get_session::decode_response(response))
     }
 
     /// Returns a page of a subject's sessions, without their payloads. Pass `None` as `cursor` for
@@ -410,8 +409,7 @@ impl Tenant {
         let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
 
         let Response::ListSessions(response) = response else { return Err(response_mismatch()) };
-        let outcome = list_sessions::decode_response(response).map_err(Error::protocol)?;
-        Read::from_outcome(outcome)
+        Read::from_decoded(list_sessions::decode_response(response))
     }
 
     /// Returns a page of up to 1,000 OAuth clients whose families were bound to a session. Pass
@@ -446,7 +444,6 @@ impl Tenant {
         let Response::ListSessionClients(response) = response else {
             return Err(response_mismatch());
         };
-        let outcome = list_session_clients::decode_response(response).map_err(Error::protocol)?;
-        Read::from_outcome(outcome)
+        Read::from_decoded(list_session_clients::decode_response(response))
     }
 }

@@ -170,40 +170,35 @@ impl Tenant {
         let lock = &flight.lease.lock;
         let deadline = deadline.into();
         loop {
-            match self.acquire(flight.lease.clone(), deadline).await? {
-                Acquisition::Granted(lease) => {
-                    // The lock may be free because its previous holder has already published a
-                    // result. Check for that result before repeating the work.
-                    let existing_result =
-                        self.await_result(lock, flight.after, Duration::ZERO, deadline);
-                    if let Awaited::Landed { fence, sealed } = existing_result.await? {
-                        // Dropping the lease releases the lock in the background, so the caller
-                        // gets the result without waiting for the release.
-                        drop(lease);
-                        return Ok(self.open_result(flight, fence, &sealed)?);
-                    }
-                    return self.run_and_publish(flight, lease, deadline, work).await;
+            let acquisition = self.acquire(flight.lease.clone(), deadline).await?;
+            if let Acquisition::Granted(lease) = acquisition {
+                // The lock may be free because its previous holder has already published a result.
+                // Check for that result before repeating the work.
+                let existing_result =
+                    self.await_result(lock, flight.after, Duration::ZERO, deadline);
+                if let Awaited::Landed { fence, sealed } = existing_result.await? {
+                    // Dropping the lease releases the lock in the background, so the caller gets
+                    // the result without waiting for the release.
+                    drop(lease);
+                    return Ok(self.open_result(flight, fence, &sealed)?);
                 }
-                Acquisition::Held { .. } => {
-                    let remaining = deadline.at().saturating_duration_since(Instant::now());
-                    // Wait for the other caller's result for nine tenths of the remaining time, and
-                    // leave one tenth for the network round trip.
-                    let wait_timeout = remaining - remaining / 10;
-                    let round_trip_deadline = Deadline::after(remaining - wait_timeout);
-                    match self
-                        .await_result(lock, flight.after, wait_timeout, round_trip_deadline)
-                        .await?
-                    {
-                        Awaited::Landed { fence, sealed } => {
-                            return Ok(self.open_result(flight, fence, &sealed)?);
-                        }
-                        // The lock is free again, but its holder has published no result. Try again
-                        // to acquire the lock.
-                        Awaited::Grounded if Instant::now() < deadline.at() => {}
-                        Awaited::Grounded | Awaited::Flying { .. } => {
-                            return Err(FlightError::DeadlineExceeded);
-                        }
-                    }
+                return self.run_and_publish(flight, lease, deadline, work).await;
+            }
+
+            let remaining = deadline.at().saturating_duration_since(Instant::now());
+            // Wait for the other caller's result for nine tenths of the remaining time, and leave
+            // one tenth for the network round trip.
+            let wait_timeout = remaining - remaining / 10;
+            let round_trip_deadline = Deadline::after(remaining - wait_timeout);
+            match self.await_result(lock, flight.after, wait_timeout, round_trip_deadline).await? {
+                Awaited::Landed { fence, sealed } => {
+                    return Ok(self.open_result(flight, fence, &sealed)?);
+                }
+                // The lock is free again, but its holder has published no result. Try again to
+                // acquire the lock.
+                Awaited::Grounded if Instant::now() < deadline.at() => {}
+                Awaited::Grounded | Awaited::Flying { .. } => {
+                    return Err(FlightError::DeadlineExceeded);
                 }
             }
         }

@@ -186,16 +186,16 @@ impl<'a> RetryState<'a> {
     }
 
     /// Decides whether and how to retry after an error response from the cluster.
-    fn evaluate_failure(&mut self, mut failure: Failure, now: Instant) -> RetryDecision {
+    fn evaluate_failure(&mut self, failure: Failure, now: Instant) -> RetryDecision {
         self.reached_node = true;
         let is_overloaded =
             failure.code == Code::ResourceExhausted && failure.reason != reason::RATE_LIMITED;
         let is_transient =
             matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled);
 
-        if !failure.not_executed
-            && (is_transient || is_overloaded || failure.code == Code::Internal)
-        {
+        let may_have_been_interrupted =
+            is_transient || is_overloaded || failure.code == Code::Internal;
+        if may_have_been_interrupted && !failure.not_executed {
             self.mark_outcome_unknown();
         }
 
@@ -203,25 +203,7 @@ impl<'a> RetryState<'a> {
         // have taken effect, because only a retry can reveal that attempt's outcome.
         let is_rate_limited = failure.reason == reason::RATE_LIMITED;
         if is_transient || is_overloaded || (is_rate_limited && self.outcome_unknown) {
-            let leader = if is_transient { failure.metadata.remove(LEADER) } else { None };
-            // This flag applies only if the redirect is followed. A node that merely isn't the
-            // leader can still serve other operations.
-            let fail_over = failure.reason != reason::NOT_LEADER;
-
-            let message = failure.message.into_owned();
-            // If this attempt only timed out before it was executed, keep the error message of the
-            // previous attempt, which is more informative.
-            let timed_out = failure.not_executed && failure.code == Code::DeadlineExceeded;
-            if !timed_out || self.last_server_error.is_none() {
-                self.last_server_error = Some(message.clone());
-            }
-
-            let next_action = self.schedule_retry(failure.retry_after, message, now);
-            let redirect =
-                leader.and_then(|address| self.redirect(address, fail_over, &next_action, now));
-            // Switch to another node only after a transient error. If the call has hit a limit,
-            // switching wouldn't help, because all nodes have the same limits.
-            return RetryDecision { redirect, next: next_action, fail_over: is_transient };
+            return self.retry_after_failure(failure, is_transient, now);
         }
 
         // During an upgrade, another node may already have the method.
@@ -236,6 +218,35 @@ impl<'a> RetryState<'a> {
             next: RetryAction::Stop(self.convert_failure(failure)),
             fail_over: false,
         }
+    }
+
+    /// Schedules a retry after a transient error, or after the call has hit one of the cluster's
+    /// limits. Only a transient error can redirect the call to the leader.
+    fn retry_after_failure(
+        &mut self,
+        mut failure: Failure,
+        is_transient: bool,
+        now: Instant,
+    ) -> RetryDecision {
+        let leader = if is_transient { failure.metadata.remove(LEADER) } else { None };
+        // This flag applies only if the redirect is followed. A node that merely isn't the leader
+        // can still serve other operations.
+        let fail_over = failure.reason != reason::NOT_LEADER;
+
+        let message = failure.message.into_owned();
+        // If this attempt only timed out before it was executed, keep the error message of the
+        // previous attempt, which is more informative.
+        let timed_out = failure.not_executed && failure.code == Code::DeadlineExceeded;
+        if !timed_out || self.last_server_error.is_none() {
+            self.last_server_error = Some(message.clone());
+        }
+
+        let next_action = self.schedule_retry(failure.retry_after, message, now);
+        let redirect =
+            leader.and_then(|address| self.redirect(address, fail_over, &next_action, now));
+        // Switch to another node only after a transient error. If the call has hit a limit,
+        // switching wouldn't help, because all nodes have the same limits.
+        RetryDecision { redirect, next: next_action, fail_over: is_transient }
     }
 
     /// Returns a redirect to the leader, if the policy and the deadline allow one.

@@ -6,6 +6,7 @@
 mod admin;
 mod hints;
 mod leases;
+mod logins;
 mod multiplexing;
 mod node;
 mod outcomes;

@@ -130,6 +130,14 @@ impl NewRecord {
         self
     }
 
+    /// Marks the record as a session in which no user is logged in, so that it isn't reported as a
+    /// login without an owner. Such a record can't have a subject.
+    #[must_use]
+    pub fn anonymous(mut self) -> Self {
+        self.put.login = Some(RecordLogin { ip: None, anonymous: true });
+        self
+    }
+
     /// Replaces the record only if its current version equals `version`.
     #[must_use]
     pub fn at_version(mut self, version: u64) -> Self {

@@ -16,6 +16,7 @@ use crate::operations::families::types::{FamilyUpdate, NewFamily, RotateContext}
 use crate::operations::opaque::{OpaqueRotationParts, OpaqueToken, Token};
 use crate::operations::records::types::{Consumption, NewRecord, RecordUpdate, digest};
 use crate::operations::session::{NewSession, SessionChange};
+use crate::operations::theft::ReuseOrigin;
 use crate::token::RefreshToken;
 
 /// One operation of a transaction. It takes the same arguments as a single call, except for the
@@ -112,6 +113,15 @@ impl Step {
             reused_from: None,
         };
         Self::plain(validate_id("kind", kind).map(build_delete_command).map(Part::DeleteRecord))
+    }
+
+    /// Deletes a record, and reports that a refresh token was reused from `origin`.
+    pub fn delete_record_reused_from(
+        kind: impl IntoId<RecordKind>,
+        key: KeyDigest,
+        origin: ReuseOrigin,
+    ) -> Self {
+        Self::plain(origin.into_deletion(kind, key).map(Part::DeleteRecord))
     }
 
     /// Deletes all records that had the index key `index` before the transaction. This step must
@@ -220,6 +230,16 @@ impl Step {
     pub fn revoke_family(family: FamilyId, reason: Option<&str>) -> Self {
         let revoke = RevokeFamily { family, reason: reason.map(Into::into), reused_from: None };
         Self::plain(Ok(Part::RevokeFamily(revoke)))
+    }
+
+    /// Revokes a family, and reports that a refresh token was reused from `origin`.
+    #[must_use]
+    pub fn revoke_family_reused_from(
+        family: FamilyId,
+        reason: Option<&str>,
+        origin: ReuseOrigin,
+    ) -> Self {
+        Self::plain(origin.into_revocation(family, reason).map(Part::RevokeFamily))
     }
 
     /// Creates a session.
