@@ -79,7 +79,7 @@ func (s *Storage) GetDeviceAuthorizatonState(
 	// Remember the record and its grant for the token creation that follows in the same HTTP request.
 	stateFromContext(ctx).device = record.Key
 	stateFromContext(ctx).grant = record.Roots.Grant
-	stateFromContext(ctx).devicePosition = record.OriginPosition
+	stateFromContext(ctx).authenticatedAt = record.OriginPosition
 
 	state := &op.DeviceAuthorizationState{
 		ClientID: client, Scopes: device.Scopes, Expires: device.ExpiresAt, Denied: device.Denied, Done: device.Login != nil,
@@ -122,7 +122,8 @@ func (s *Storage) decodeDevice(ctx context.Context, record jeton.Record) (*Devic
 }
 
 // AnswerDevice approves a device authorization for login, or denies it if login is nil. It fails if the subject is
-// invalid, or if the authorization has changed since it was read.
+// invalid, if the authorization has changed since it was read, or if an approval would replace a
+// denial or the approval of another user.
 func (s *Storage) AnswerDevice(ctx context.Context, device *Device, login *Login) error {
 	updated := *device
 	updated.Denied = login == nil
@@ -130,6 +131,9 @@ func (s *Storage) AnswerDevice(ctx context.Context, device *Device, login *Login
 		checked, err := login.validate()
 		if err != nil {
 			return err
+		}
+		if device.Denied || device.Login != nil && device.Login.Subject != login.Subject {
+			return errors.New("the device was already denied, or approved by another user")
 		}
 		updated.Login = &checked
 	}

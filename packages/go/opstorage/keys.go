@@ -1,6 +1,7 @@
 package opstorage
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"crypto/rsa"
@@ -27,6 +28,8 @@ const (
 	keyCacheTTL = 5 * time.Minute
 	// keyRetryInterval is the delay before reloading the keys after a failed read.
 	keyRetryInterval = 5 * time.Second
+	// keyCheckTimeout is the longest that an outage delays the check of the cached keys.
+	keyCheckTimeout = time.Second
 )
 
 // signingKey is a key that all processes share. It implements [op.SigningKey].
@@ -82,6 +85,7 @@ func (s *Storage) KeySet(ctx context.Context) ([]op.Key, error) {
 // signingKeys returns the current and retired signing keys, oldest first. It generates a new signing key if none is
 // younger than keyLifetime.
 func (s *Storage) signingKeys(ctx context.Context) ([]*signingKey, error) {
+	s.expireChangedKeys(ctx)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if time.Since(s.keysLoadedAt) < keyCacheTTL {
@@ -116,9 +120,52 @@ func (s *Storage) signingKeys(ctx context.Context) ([]*signingKey, error) {
 		}
 		keys = append(keys, &signingKey{KeyID: rand.Text(), CreatedAt: time.Now(), PKCS8: encoded})
 		if err := s.storeKeys(ctx, keys[max(0, len(keys)-retainedKeys):], version); err != nil {
-			return nil, toOAuthError(ctx, err)
+			// A suspended tenant refuses the write, but logouts still need the existing keys.
+			if len(keys) > 1 {
+				s.keys = keys[:len(keys)-1]
+			} else if len(s.keys) == 0 || !isRefusal(err) {
+				stateFromContext(ctx).outage = err
+				return nil, toOAuthError(ctx, err)
+			}
+			s.keysLoadedAt = time.Now().Add(keyRetryInterval - keyCacheTTL)
+			return s.keys, nil
 		}
 	}
+}
+
+// expireChangedKeys expires the cache if the keys' record has changed or ended, as after a
+// revocation of the tenant. No other process could verify a token that a removed key has signed.
+func (s *Storage) expireChangedKeys(ctx context.Context) {
+	s.mu.Lock()
+	cached := s.keysRecord
+	s.mu.Unlock()
+	state := stateFromContext(ctx)
+	if cached == nil || state.hasCheckedKeys {
+		return
+	}
+	state.hasCheckedKeys = true
+
+	ctx, cancel := context.WithTimeout(ctx, keyCheckTimeout)
+	defer cancel()
+	stored, err := s.tenant.IncludingSuspended().GetRecord(ctx, keysKind, cached.Key)
+	if errors.Is(err, jeton.ErrNotFound) || err == nil && !bytes.Equal(stored.Value, cached.Value) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.keysRecord = nil
+		s.keysLoadedAt = time.Time{}
+	}
+}
+
+// readKeys reads a record of signing keys. It ignores suspensions, because a logout must still be
+// able to verify its token.
+func (s *Storage) readKeys(
+	ctx context.Context, key jeton.Digest, keys *[]*signingKey,
+) (jeton.Record, error) {
+	record, err := s.tenant.IncludingSuspended().GetRecord(ctx, keysKind, key)
+	if err == nil {
+		err = s.open(record, keys)
+	}
+	return record, err
 }
 
 // storeKeys replaces the stored signing keys if their record still has the given version. If another process has
@@ -145,12 +192,12 @@ func (s *Storage) storeKeys(ctx context.Context, keys []*signingKey, version uin
 }
 
 func (s *Storage) loadKeys(ctx context.Context) (keys []*signingKey, version uint64, err error) {
-	record, err := s.get(ctx, keysKind, jeton.Key(keysKind), &keys)
+	record, err := s.readKeys(ctx, jeton.Key(keysKind), &keys)
 	version = record.Version
 	for _, pepper := range s.peppers {
 		if errors.Is(err, jeton.ErrNotFound) || errors.Is(err, jeton.ErrSealUnreadable) {
 			// Older releases stored the signing keys under a record key derived from the secret, so look there too.
-			legacyRecord, legacyErr := s.get(ctx, keysKind, pepper.Key(keysKind), &keys)
+			legacyRecord, legacyErr := s.readKeys(ctx, pepper.Key(keysKind), &keys)
 			if !errors.Is(legacyErr, jeton.ErrNotFound) {
 				record = legacyRecord
 				err = legacyErr
@@ -164,7 +211,7 @@ func (s *Storage) loadKeys(ctx context.Context) (keys []*signingKey, version uin
 	if _, primarySecretErr := s.tenant.Open(keysKind, record.Key, record.Value, opener(s.peppers[0])); err == nil && primarySecretErr != nil {
 		// The signing keys were encrypted with one of Options.OtherSecrets, which may be removed soon. Re-encrypt them with
 		// Options.Secret.
-		if err = s.storeKeys(ctx, keys, version); err == nil {
+		if s.storeKeys(ctx, keys, version) == nil {
 			return s.loadKeys(ctx)
 		}
 	}
@@ -176,6 +223,9 @@ func (s *Storage) loadKeys(ctx context.Context) (keys []*signingKey, version uin
 			return nil, 0, fmt.Errorf("the signing key %s can't be read: %w", key.KeyID, errors.Join(keyErr))
 		}
 		key.private = private
+	}
+	if err == nil {
+		s.keysRecord = &record
 	}
 	return keys, version, err
 }

@@ -3,6 +3,7 @@ package opstorage
 import (
 	"context"
 	"errors"
+	"net"
 	"net/http"
 
 	"github.com/zitadel/oidc/v3/pkg/oidc"
@@ -19,8 +20,10 @@ type requestState struct {
 	device jeton.Digest
 	// grant is the grant name of the device authorization.
 	grant string
-	// devicePosition is the position at which the device authorization began, and so precedes the user's login.
-	devicePosition uint64
+	// authenticatedAt is the position from which logouts apply to the tokens of this request.
+	authenticatedAt uint64
+	// hasCheckedKeys is true once the request has compared the cached signing keys with the cluster.
+	hasCheckedKeys bool
 	// issued holds the family and position for the claims of this request's access token.
 	issued jeton.IssuedToken
 	// markUndelivered is set between a rotation and the response that delivers the successor.
@@ -52,6 +55,17 @@ func toOAuthError(ctx context.Context, err error) error {
 	}
 	stateFromContext(ctx).outage = err
 	return oidc.ErrServerError().WithParent(err).WithDescription("the login can't be looked up now: try again")
+}
+
+// noteDirectoryOutage returns the error of a [Directory] unchanged. If it shows an outage, the
+// request gets status 503, instead of a response that blames the client or its token.
+func noteDirectoryOutage(ctx context.Context, err error) error {
+	_, isNetworkError := errors.AsType[net.Error](err)
+	oauthError, isOAuthError := errors.AsType[*oidc.Error](err)
+	if isNetworkError || isOAuthError && oauthError.ErrorType == oidc.ServerError {
+		stateFromContext(ctx).outage = err
+	}
+	return err
 }
 
 // interceptOutages is middleware that responds with status 503 if the storage failed during the request. Without it,
@@ -93,6 +107,8 @@ func (r *outageWriter) Write(body []byte) (int, error) {
 	if r.replaced {
 		return len(body), nil
 	}
-	r.state.markUndelivered = nil
+	if r.state.request.Context().Err() == nil { // Otherwise the client has stopped waiting.
+		r.state.markUndelivered = nil
+	}
 	return r.ResponseWriter.Write(body)
 }

@@ -181,6 +181,8 @@ func (s *Storage) AuthRequestByCode(ctx context.Context, code string) (op.AuthRe
 	if len(record.Value) == 0 {
 		return nil, errors.New("the code was used before") // Earlier releases erased the value.
 	}
+	// After a logout, another approval can replace the record before the code is consumed.
+	stateFromContext(ctx).authenticatedAt = record.OriginPosition
 	request := &Request{isReplayed: !record.ConsumedAt.IsZero() && time.Since(record.ConsumedAt) > replayGrace}
 	return request, toOAuthError(ctx, s.open(record, request))
 }

@@ -46,7 +46,8 @@ import (
 // lifetimeMax is the longest lifetime that the cluster accepts, minus a day for clock skew.
 const lifetimeMax = 399 * 24 * time.Hour
 
-// Directory gives the storage access to your clients and users.
+// Directory gives the storage access to your clients and users. If a method fails with a
+// [net.Error], such as a timeout, or with [oidc.ErrServerError], the request gets status 503.
 type Directory interface {
 	// Client returns the client with this id, or an error if it is unknown.
 	Client(ctx context.Context, id string) (op.Client, error)
@@ -93,6 +94,8 @@ type Storage struct {
 	mu           sync.Mutex
 	keys         []*signingKey
 	keysLoadedAt time.Time
+	// keysRecord is the record from which the keys were loaded.
+	keysRecord *jeton.Record
 }
 
 var (
@@ -167,18 +170,20 @@ func (s *Storage) Health(ctx context.Context) error {
 
 // GetClientByClientID implements [op.Storage].
 func (s *Storage) GetClientByClientID(ctx context.Context, id string) (op.Client, error) {
-	return s.directory.Client(ctx, id)
+	client, err := s.directory.Client(ctx, id)
+	return client, noteDirectoryOutage(ctx, err)
 }
 
 // AuthorizeClientIDSecret implements [op.Storage].
 func (s *Storage) AuthorizeClientIDSecret(ctx context.Context, id, secret string) error {
-	return s.directory.CheckSecret(ctx, id, secret)
+	return noteDirectoryOutage(ctx, s.directory.CheckSecret(ctx, id, secret))
 }
 
 // GetKeyByIDAndClientID implements [op.Storage].
 func (s *Storage) GetKeyByIDAndClientID(ctx context.Context, keyID, client string) (*jose.JSONWebKey, error) {
 	if directory, ok := s.directory.(KeyDirectory); ok {
-		return directory.ClientKey(ctx, client, keyID)
+		key, err := directory.ClientKey(ctx, client, keyID)
+		return key, noteDirectoryOutage(ctx, err)
 	}
 	return nil, errors.New("the directory doesn't implement KeyDirectory")
 }
@@ -204,15 +209,6 @@ func (s *Storage) sealRecord(record jeton.NewRecord, value any) (jeton.NewRecord
 	text, err := json.Marshal(value)
 	if err == nil {
 		record.Value, err = s.tenant.Seal(record.Kind, record.Key, text, opener(s.peppers[0]))
-	}
-	return record, err
-}
-
-// get reads a record, and decodes its content into value.
-func (s *Storage) get(ctx context.Context, kind string, key jeton.Digest, value any) (jeton.Record, error) {
-	record, err := s.tenant.GetRecord(ctx, kind, key)
-	if err == nil {
-		err = s.open(record, value)
 	}
 	return record, err
 }

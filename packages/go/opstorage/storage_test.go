@@ -43,7 +43,10 @@ func init() {
 
 type directory struct{}
 
-// isDirectoryDown makes the directory fail for the user "unlucky".
+// disconnectKey names a function in a context with which the directory cancels the request.
+type disconnectKey struct{}
+
+// isDirectoryDown makes the directory fail for the user "unlucky" and the client "api".
 var isDirectoryDown atomic.Bool
 
 func (directory) Client(_ context.Context, id string) (op.Client, error) {
@@ -54,13 +57,19 @@ func (directory) Client(_ context.Context, id string) (op.Client, error) {
 }
 
 func (directory) CheckSecret(_ context.Context, client, secret string) error {
+	if client == "api" && isDirectoryDown.Load() {
+		return context.DeadlineExceeded
+	}
 	if secret != "secret of "+client {
 		return errors.New("wrong secret")
 	}
 	return nil
 }
 
-func (directory) SetUserinfo(_ context.Context, info *oidc.UserInfo, subject string, _ []string) error {
+func (directory) SetUserinfo(ctx context.Context, info *oidc.UserInfo, subject string, _ []string) error {
+	if disconnect, ok := ctx.Value(disconnectKey{}).(context.CancelFunc); ok {
+		disconnect()
+	}
 	if subject == "unlucky" && isDirectoryDown.Load() {
 		return errors.New("the database is down")
 	}
@@ -150,6 +159,14 @@ func (s server) call(t *testing.T, path, client string, form url.Values) (status
 	_ = json.NewDecoder(response.Body).Decode(&body)
 	location, _ = response.Location()
 	return response.StatusCode, body, location
+}
+
+// serveForm handles a request of the client "browser" with the given context.
+func (s server) serveForm(ctx context.Context, path string, form url.Values) {
+	form.Set("client_id", "browser")
+	request := httptest.NewRequestWithContext(ctx, http.MethodPost, path, strings.NewReader(form.Encode()))
+	request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	s.Config.Handler.ServeHTTP(httptest.NewRecorder(), request)
 }
 
 const verifier = "a verifier that has more than forty-three characters"
@@ -297,6 +314,11 @@ func TestProviderIssuesAndRevokesTokens(t *testing.T) {
 			t.Fatal(err)
 		}
 
+		approved, err := one.storage.Device(t.Context(), device["user_code"].(string))
+		if err != nil || one.storage.AnswerDevice(t.Context(), approved, &opstorage.Login{Subject: "ben"}) == nil {
+			t.Errorf("another user has replaced the approval: %v", err)
+		}
+
 		tokens := poll()
 		if tokens["refresh_token"] == nil || claimsOf(t, tokens["id_token"])["sub"] != "anna" {
 			t.Fatalf("%v", tokens)
@@ -321,12 +343,22 @@ func TestLoginSurvivesAFailureAfterTheRotation(t *testing.T) {
 	_, tokens := provider.exchange(t, "web", provider.authorize(t, "web", "unlucky"))
 	isDirectoryDown.Store(true)
 	status, _ := provider.refresh(t, "web", tokens["refresh_token"])
+	introspection, _, _ := provider.call(t, "/oauth/introspect", "api", url.Values{"token": {"any"}})
 	isDirectoryDown.Store(false)
-	if status != http.StatusServiceUnavailable {
-		t.Fatalf("the failed refresh: %d", status)
+	if status != http.StatusServiceUnavailable || introspection != status {
+		t.Fatalf("the failed refresh: %d, the introspection: %d", status, introspection)
 	}
 
+	_, impatient := provider.exchange(t, "browser", provider.authorize(t, "browser", "anna"))
+	ctx, disconnect := context.WithCancel(t.Context())
+	provider.serveForm(context.WithValue(ctx, disconnectKey{}, disconnect), "/oauth/token", url.Values{
+		"grant_type": {"refresh_token"}, "refresh_token": {impatient["refresh_token"].(string)},
+	})
+
 	time.Sleep(3 * grace)
+	if status, body := provider.refresh(t, "browser", impatient["refresh_token"]); status != http.StatusOK {
+		t.Errorf("the retry after a disconnect: %v", body)
+	}
 	if status, body := provider.refresh(t, "web", tokens["refresh_token"]); status != http.StatusOK {
 		t.Errorf("the retry after the grace: %v", body)
 	}

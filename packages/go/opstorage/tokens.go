@@ -65,6 +65,10 @@ func (s *Storage) TokenRequestByRefreshToken(ctx context.Context, token string) 
 func (s *Storage) CreateAccessAndRefreshTokens(
 	ctx context.Context, request op.TokenRequest, current string,
 ) (id, next string, expiresAt time.Time, err error) {
+	if err := s.checkExchange(ctx, request); err != nil {
+		return "", "", time.Time{}, err
+	}
+
 	var issued jeton.IssuedToken
 	if current != "" {
 		issued, err = s.rotate(ctx, jeton.Token(current), clientOf(request))
@@ -125,7 +129,7 @@ func (s *Storage) createFamily(ctx context.Context, request op.TokenRequest) (je
 	origin := s.requestOrigin(ctx)
 	family := jeton.NewFamily{
 		Subject: request.GetSubject(), Client: clientOf(request), Payload: payload, Code: source,
-		IP: origin.IP, Device: origin.Device, AuthenticatedAt: stateFromContext(ctx).devicePosition,
+		IP: origin.IP, Device: origin.Device, AuthenticatedAt: stateFromContext(ctx).authenticatedAt,
 	}
 	if s.options.Family != nil {
 		s.options.Family(ctx, &family)
@@ -145,7 +149,12 @@ func (s *Storage) createFamily(ctx context.Context, request op.TokenRequest) (je
 
 // CreateAccessToken implements [op.Storage].
 func (s *Storage) CreateAccessToken(ctx context.Context, request op.TokenRequest) (string, time.Time, error) {
+	if err := s.checkExchange(ctx, request); err != nil {
+		return "", time.Time{}, err
+	}
+
 	id, record, token := s.newAccessToken(request)
+	record.AuthenticatedAt = stateFromContext(ctx).authenticatedAt
 	source, err := sourceRecord(ctx, request)
 	if err != nil {
 		return "", time.Time{}, err
@@ -162,7 +171,6 @@ func (s *Storage) CreateAccessToken(ctx context.Context, request op.TokenRequest
 		// Consume the code in the same transaction. Without a family, the access token stands for the user's login.
 		origin := s.requestOrigin(ctx)
 		record.MadeFrom = &jeton.RecordKey{Kind: source.Kind, Key: source.Key}
-		record.AuthenticatedAt = stateFromContext(ctx).devicePosition
 		record.Roots.Device = origin.Device
 		tx.Then.Consume(*source)
 		tx.Then.PutLoginRecord(record, jeton.RecordLogin{IP: origin.IP})
@@ -216,7 +224,10 @@ func clientOf(request op.TokenRequest) string {
 
 // loadAccessToken returns an access token that is neither revoked nor expired.
 func (s *Storage) loadAccessToken(ctx context.Context, id string) (token storedAccessToken, err error) {
-	_, err = s.get(ctx, accessKind, jeton.Key(id), &token)
+	record, err := s.tenant.GetRecord(ctx, accessKind, jeton.Key(id))
+	if err == nil {
+		err = s.open(record, &token)
+	}
 	return token, toOAuthError(ctx, err)
 }
 
@@ -227,7 +238,7 @@ func (s *Storage) SetUserinfoFromToken(ctx context.Context, info *oidc.UserInfo,
 		return err
 	}
 	info.Subject = token.Subject
-	return s.directory.SetUserinfo(ctx, info, token.Subject, token.Scopes)
+	return noteDirectoryOutage(ctx, s.directory.SetUserinfo(ctx, info, token.Subject, token.Scopes))
 }
 
 // SetIntrospectionFromToken implements [op.Storage].
@@ -242,7 +253,7 @@ func (s *Storage) SetIntrospectionFromToken(ctx context.Context, response *oidc.
 
 	info := &oidc.UserInfo{Subject: token.Subject}
 	if err := s.directory.SetUserinfo(ctx, info, token.Subject, token.Scopes); err != nil {
-		return err
+		return noteDirectoryOutage(ctx, err)
 	}
 
 	response.SetUserInfo(info)
@@ -310,6 +321,7 @@ func (s *Storage) GetRefreshTokenInfo(_ context.Context, _, token string) (subje
 // RevokeToken implements [op.Storage]. Revoking a refresh token ends the whole login. Revoking an access token affects
 // only that token.
 func (s *Storage) RevokeToken(ctx context.Context, token, subject, client string) *oidc.Error {
+	ctx = context.WithoutCancel(ctx) // An app may exit right after it has sent its logout.
 	var err error
 	if _, ok := jeton.Token(token).Family(); ok {
 		_, err = s.tenant.RevokeToken(ctx, jeton.Token(token), client)
@@ -359,6 +371,7 @@ func (s *Storage) revokeAccessToken(ctx context.Context, id, subject, client str
 // endLogin revokes all tokens and records of a grant. A [jeton.View] doesn't see revocations by grant, so access tokens
 // without a family carry the grant's name as their session id (`sid`). endLogin revokes that session id too.
 func (s *Storage) endLogin(ctx context.Context, grant, reason string) error {
+	ctx = context.WithoutCancel(ctx) // The user may close the browser right after the logout.
 	_, err := s.tenant.RevokeWhere(ctx, jeton.WhereGrant(grant), jeton.Because(reason))
 	if err == nil {
 		_, err = s.tenant.RevokeWhere(ctx, jeton.WhereSession(grant), jeton.Because(reason))
@@ -368,6 +381,7 @@ func (s *Storage) endLogin(ctx context.Context, grant, reason string) error {
 
 // TerminateSession implements [op.Storage]: it ends all logins of a user at a client.
 func (s *Storage) TerminateSession(ctx context.Context, subject, client string) error {
+	ctx = context.WithoutCancel(ctx)
 	_, err := s.tenant.RevokeWhere(ctx, jeton.WhereSubject(subject), jeton.WhereClient(client), jeton.Because("logout"))
 	return toOAuthError(ctx, err)
 }
